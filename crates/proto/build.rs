@@ -1,6 +1,6 @@
 //! Compiles the .proto files in Rust (protox), so that nobody needs protoc.
 //!
-//! Two artefacts: the Rust code of package `z4.v1`, and the file descriptor set that reflection serves.
+//! It writes the Rust code of package `z4.v1` and of etcd's API, and the file descriptor set that reflection serves.
 
 use std::path::PathBuf;
 
@@ -17,9 +17,10 @@ const FILES: [&str; 5] = [
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
-    let descriptors = protox::compile(FILES, ["proto"])?;
+    let mut descriptors = protox::compile(FILES, ["proto"])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?).join("z4.v1.bin");
     std::fs::write(out, descriptors.encode_to_vec())?;
+    descriptors.file.extend(protox::compile(["etcd.proto"], ["proto"])?.file);
     // Requests must know the names of their types. With these, a host finds the method when it forwards a request.
     let mut config = Config::new();
     config.enable_type_names();

@@ -21,7 +21,13 @@ pub mod v1 {
     tonic::include_proto!("z4.v1");
 }
 
-/// The descriptors of all .proto files, as an encoded `google.protobuf.FileDescriptorSet`. Used for gRPC reflection.
+/// The generated code of etcd's API, which the key-value store offers: messages, clients and server traits.
+#[allow(missing_docs, unreachable_pub, clippy::all, clippy::disallowed_methods, clippy::disallowed_types)]
+pub mod etcd {
+    tonic::include_proto!("etcdserverpb");
+}
+
+/// The descriptors of the package `z4.v1`, as an encoded `google.protobuf.FileDescriptorSet`. Used for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/z4.v1.bin"));
 
 /// Largest gRPC message, bytes. Set this limit on both sides, since tonic's default of 4 MiB is too small for a full

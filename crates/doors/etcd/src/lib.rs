@@ -56,9 +56,7 @@ const VERSION: &str = "3.5.30";
 /// The messages and services, generated from the .proto files. Each package has a module of its own.
 pub(crate) mod proto {
     #![allow(clippy::all, missing_docs, unreachable_pub)]
-    pub(crate) mod etcdserverpb {
-        tonic::include_proto!("etcdserverpb");
-    }
+    pub(crate) use z4_proto::etcd as etcdserverpb;
     pub(crate) mod v3lockpb {
         tonic::include_proto!("v3lockpb");
     }
