@@ -76,6 +76,14 @@ planted_bugs! {
     LeaseGrantedTwice = "bug-lease-granted-twice",
     /// State machines forget the ids of requests after two seconds.
     RequestForgotten = "bug-request-forgotten",
+    /// A watcher of the key-value store that has missed events continues one revision too late.
+    WatchEventLost = "bug-watch-event-lost",
+    /// After a restart or a snapshot, the key-value store does not know that it has leases to end.
+    LeaseLivesOn = "bug-lease-lives-on",
+    /// A follower answers linearizable reads from its own rows, which may be stale.
+    StaleReadFromFollower = "bug-stale-read-from-follower",
+    /// A transaction notices a missing lease only when it gets to that put, and keeps what it has written before.
+    TxnHalfApplied = "bug-txn-half-applied",
 }
 
 impl PlantedBug {
