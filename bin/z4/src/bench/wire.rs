@@ -99,12 +99,12 @@ fn varint(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
-fn varint_field(out: &mut Vec<u8>, number: u8, value: u64) {
+pub(super) fn varint_field(out: &mut Vec<u8>, number: u8, value: u64) {
     out.push(number << 3);
     varint(out, value);
 }
 
-fn bytes_field(out: &mut Vec<u8>, number: u8, value: &[u8]) {
+pub(super) fn bytes_field(out: &mut Vec<u8>, number: u8, value: &[u8]) {
     out.push(number << 3 | 2);
     varint(out, value.len() as u64);
     out.extend_from_slice(value);
@@ -112,13 +112,13 @@ fn bytes_field(out: &mut Vec<u8>, number: u8, value: &[u8]) {
 
 /// The value of one field of a protobuf message.
 #[derive(Debug, Clone, Copy)]
-enum Value<'a> {
+pub(super) enum Value<'a> {
     Number(u64),
     Bytes(&'a [u8]),
 }
 
 /// Iterates over the fields of an encoded protobuf message.
-struct Fields<'a>(&'a [u8]);
+pub(super) struct Fields<'a>(pub(super) &'a [u8]);
 
 impl<'a> Fields<'a> {
     fn number(&mut self) -> Option<u64> {
