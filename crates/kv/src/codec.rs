@@ -9,7 +9,7 @@
 mod answer;
 mod request;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use z4_machine::Fault;
 
 use crate::pair::{LeaseId, Pair, Revision};
@@ -18,6 +18,9 @@ pub use answer::{decode_answer, encode_answer};
 
 /// How deeply transactions can be nested. If they are nested more deeply, they have too many operations anyway.
 const DEPTH_MAX: usize = crate::request::TXN_OPERATIONS_MAX + 1;
+
+/// Room for the numbers around a key or value, so that a buffer seldom grows for them alone.
+const NUMBERS_BYTES: usize = 24;
 
 /// The bytes cannot be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -47,7 +50,7 @@ impl Reader {
 
     pub(crate) fn byte(&mut self) -> Result<u8, Malformed> {
         let byte = *self.rest.first().ok_or(Malformed(self.what))?;
-        drop(self.rest.split_to(1));
+        self.rest.advance(1);
         Ok(byte)
     }
 
@@ -61,7 +64,7 @@ impl Reader {
             number |= bits << shift;
             shift += 7;
             if byte & 0x80 == 0 {
-                drop(self.rest.split_to(at + 1));
+                self.rest.advance(at + 1);
                 return Ok(number);
             }
         }
@@ -140,6 +143,7 @@ impl Writer {
     }
 
     pub(crate) fn bytes(&mut self, bytes: &[u8]) {
+        self.0.reserve(bytes.len() + NUMBERS_BYTES);
         self.number(bytes.len() as u64);
         self.0.extend_from_slice(bytes);
     }

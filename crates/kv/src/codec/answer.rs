@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{DEPTH_MAX, Malformed, Reader, Writer};
+use super::{DEPTH_MAX, Malformed, NUMBERS_BYTES, Reader, Writer};
 use crate::Error;
 use crate::answer::{Answer, Body, Status};
 use crate::history::History;
@@ -76,6 +76,9 @@ impl Writer {
                 self.list(previous, Self::pair);
             }
             Body::Range { pairs, more, count } => {
+                self.0.reserve(
+                    pairs.iter().map(|pair| pair.key.len() + pair.value.len() + NUMBERS_BYTES).sum(),
+                );
                 self.list(pairs, Self::pair);
                 self.byte(u8::from(*more));
                 self.number(*count);
