@@ -3,9 +3,11 @@
 //! * `walk`: does what a new user does. It forms a cluster by hand, stops a host, goes on working, starts the host
 //!   again, and checks that every task was delivered exactly once.
 //! * `etcdctl`: uses the key-value store with the tool of etcd, which has to be installed.
+//! * `clients`: uses it with etcd's client libraries for Go, Rust and Python, while the leader is killed.
+//! * `kubernetes`: uses it as a Kubernetes apiserver does, and checks every list and every event.
 //! * `starts`: starts hosts that form a cluster by themselves, many times and in random order.
 //!
-//! The tests use the hosts only through `z4t` and `etcdctl`, as a user would.
+//! The tests use the hosts only through `z4t` and etcd's clients, as a user would.
 //!
 //! # Not here
 //! - Leaders that are killed or stopped under load: see `z4 demo --kills 20` and its option `--gracefully`.
@@ -17,6 +19,7 @@ use anyhow::Result;
 
 use crate::crash::server;
 
+mod clients;
 mod containers;
 mod etcdctl;
 mod fleet;
@@ -54,6 +57,18 @@ enum Test {
         #[arg(long, default_value = "etcdctl")]
         etcdctl: PathBuf,
     },
+    /// Use etcd's client libraries while the leader is killed. Example: cargo xtask cluster clients go etcd3
+    Clients {
+        /// The libraries to use. They have to be installed.
+        #[arg(default_values = ["go", "rust", "etcd3", "etcd3gw", "z4t"])]
+        libraries: Vec<clients::Library>,
+    },
+    /// Use the key-value store as a Kubernetes apiserver does. Example: cargo xtask cluster kubernetes
+    Kubernetes {
+        /// How long to run. It compacts every five minutes.
+        #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
+        minutes: u32,
+    },
     /// Start clusters whose hosts find each other with Z4_INITIAL_PEERS. Example: cargo xtask cluster starts
     /// --times 50
     Starts {
@@ -89,6 +104,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
             usize::try_from(*hosts)?,
             processes::Forming::ByHand,
         )?),
+        Test::Clients { libraries } => libraries.iter().try_for_each(|each| clients::library(&folder, *each)),
+        Test::Kubernetes { minutes } => clients::kubernetes(&folder, *minutes),
         Test::Starts { times, seed } => starts::run(&folder, *times, *seed),
     }
 }
