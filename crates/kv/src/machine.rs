@@ -4,6 +4,7 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 use z4_machine::{Alarm, Apply, At, Fault, Lead, LongQuery, Millis, Outcome, Read, Store, Time};
+use z4_types::PlantedBug;
 
 use crate::answer::{Answer, Body, Status};
 use crate::codec::encode_answer;
@@ -48,7 +49,7 @@ impl State {
             meta: Meta::read(rows)?,
             counts: Counts::read(rows)?,
             retention: rows::read_retention(rows)?,
-            first_end: Cell::new(lease::first_end(rows)?),
+            first_end: Cell::new(lease::first_end(rows)?.filter(|_| !PlantedBug::LeaseLivesOn.is_on())),
             first_mark: first_mark(rows)?.map(|(at, _)| at),
         })
     }

@@ -8,6 +8,7 @@
 use std::cmp::Ordering;
 
 use z4_machine::{Fault, Read};
+use z4_types::PlantedBug;
 
 use crate::Error;
 use crate::answer::{Answer, Body};
@@ -26,7 +27,9 @@ struct Chosen<'t> {
 /// Runs a transaction.
 pub(crate) fn run(write: &mut Write<'_>, txn: &Txn) -> Result<Result<Body, Error>, Fault> {
     let chosen = choose(write.rows, txn)?;
-    if let Err(error) = check(write.rows, &write.state.meta, &chosen)? {
+    if let Err(error) = check(write.rows, &write.state.meta, &chosen)?
+        && !(PlantedBug::TxnHalfApplied.is_on() && error == Error::LeaseNotFound)
+    {
         return Ok(Err(error));
     }
     run_chosen(write, &chosen)
@@ -149,6 +152,11 @@ fn run_chosen(write: &mut Write<'_>, chosen: &Chosen<'_>) -> Result<Result<Body,
     let mut answers = Vec::new();
     for (operation, nested) in &chosen.operations {
         let body = match (operation, nested) {
+            (Operation::Put(put), _)
+                if PlantedBug::TxnHalfApplied.is_on() && check_put(write.rows, put)?.is_err() =>
+            {
+                return Ok(Err(Error::LeaseNotFound));
+            }
             (Operation::Put(put), _) => Body::Put { previous: write.put(put)? },
             (Operation::Delete(delete), _) => {
                 let (count, previous) = write.delete(delete)?;

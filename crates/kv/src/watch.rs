@@ -23,6 +23,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use z4_types::PlantedBug;
 
 use crate::event::{Event, Events};
 use crate::history::History;
@@ -256,6 +257,9 @@ impl Watchers {
     pub fn fall_behind(&mut self) {
         for watcher in self.watchers.values_mut().filter(|watcher| watcher.is_live()) {
             watcher.next = watcher.next.max(self.notified.next());
+            if PlantedBug::WatchEventLost.is_on() {
+                watcher.next = watcher.next.next();
+            }
             watcher.place = Place::Behind;
         }
     }

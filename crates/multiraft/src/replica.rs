@@ -17,7 +17,7 @@ use z4_consensus::{
 };
 use z4_store::GroupStore;
 use z4_types::limits::PROPOSALS_INFLIGHT_MAX;
-use z4_types::{Entry, EntryKind, Fault, HardState, Index, Kind, Millis, ShardId, Term, Time};
+use z4_types::{Entry, EntryKind, Fault, HardState, Index, Kind, Millis, PlantedBug, ShardId, Term, Time};
 use z4_wal::Record;
 
 use crate::clock::GroupClock;
@@ -223,6 +223,9 @@ impl<M: StateMachine> Replica<M> {
 
     /// Adds a read. It is answered when a majority has confirmed that this replica is still the leader.
     pub(crate) fn take_read(&mut self, read: Read<M>) {
+        if PlantedBug::StaleReadFromFollower.is_on() && !self.leading {
+            return self.confirmed_reads.push_back((0, Some(Index(1)), vec![read]));
+        }
         self.waiting_reads.push(read);
     }
 

@@ -16,11 +16,15 @@ struct Effort {
     few: u64,
     /// After how many seeds without success the search for the bug ends.
     most: u64,
+    /// Only violations of promises whose names begin with this count.
+    promises: &'static str,
 }
 
-const ONE_HOST: Effort = Effort { few: 100, most: 2_000 };
+const ONE_HOST: Effort = Effort { few: 100, most: 2_000, promises: "" };
 /// The effort for bugs that only show in a cluster. Its simulation takes longer than that of one host.
-const CLUSTER: Effort = Effort { few: 50, most: 3_000 };
+const CLUSTER: Effort = Effort { few: 50, most: 3_000, promises: "" };
+/// The effort for bugs that the checks of the key-value store must find themselves, even if other checks can.
+const KV: Effort = Effort { few: 20, most: 3_000, promises: "KV-" };
 
 /// Looks for the planted bugs with these names, or for all of them if there are no names, and prints how many seeds
 /// each needed. Returns whether all were found.
@@ -46,6 +50,10 @@ pub(crate) fn run(names: &[String], jobs: usize) -> bool {
             | PlantedBug::SnapshotRecordBeforeRows
             | PlantedBug::LeaseGrantedTwice
             | PlantedBug::RequestForgotten => find::<cluster::Outcome>(bug, &CLUSTER, jobs),
+            PlantedBug::WatchEventLost
+            | PlantedBug::LeaseLivesOn
+            | PlantedBug::StaleReadFromFollower
+            | PlantedBug::TxnHalfApplied => find::<cluster::Outcome>(bug, &KV, jobs),
             _ => find::<Outcome>(bug, &ONE_HOST, jobs),
         };
         if !is_found {
@@ -59,13 +67,14 @@ pub(crate) fn run(names: &[String], jobs: usize) -> bool {
 }
 
 fn find<S: Seeded>(bug: PlantedBug, effort: &Effort, jobs: usize) -> bool {
-    let &Effort { few, most } = effort;
+    let &Effort { few, most, promises } = effort;
+    let counts = |outcome: &S| outcome.violation().is_some_and(|found| found.promise.starts_with(promises));
     let sample: Vec<u64> = (1..=few).collect();
-    let mut found = found_by(run_all::<S>(&sample, jobs, false, |_| false));
+    let mut found = found_by(run_all::<S>(&sample, jobs, false, |_| false), counts);
     let share = found.len();
     if found.is_empty() {
         let rest: Vec<u64> = (few + 1..=most).collect();
-        found = found_by(run_all::<S>(&rest, jobs, false, |outcome| outcome.violation().is_some()));
+        found = found_by(run_all::<S>(&rest, jobs, false, counts), counts);
     }
     let name = bug.name();
     match found.first() {
@@ -77,10 +86,14 @@ fn find<S: Seeded>(bug: PlantedBug, effort: &Effort, jobs: usize) -> bool {
     !found.is_empty()
 }
 
-/// Returns the seeds that found a violation, in order.
-fn found_by<S: Seeded>(outcomes: BTreeMap<usize, (u64, S, Option<S>)>) -> Vec<(u64, Violation)> {
+/// Returns the seeds that found a violation that `counts`, in order.
+fn found_by<S: Seeded>(
+    outcomes: BTreeMap<usize, (u64, S, Option<S>)>,
+    counts: impl Fn(&S) -> bool,
+) -> Vec<(u64, Violation)> {
     outcomes
         .into_values()
+        .filter(|(_, outcome, _)| counts(outcome))
         .filter_map(|(seed, outcome, _)| Some((seed, outcome.violation()?.clone())))
         .collect()
 }

@@ -16,6 +16,7 @@
 //! - `D2`: a command that failed has no effect
 //! - `T1`: only tasks that were pushed are delivered, with the content that was pushed
 //! - `T10`: tasks are delivered in order
+//! - `KV-LIN`, `KV-MODEL`, `KV-WATCH`, `KV-LEASE`: the promises of the key-value store (see `kv.rs`)
 //! - `LIVE`: the system makes progress
 //! - `STATE`: the rows do not contradict each other
 //! - `FAULT`: the host ends, or refuses to start, only if there is a reason

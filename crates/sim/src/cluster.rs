@@ -14,7 +14,7 @@
 //! ```
 //!
 //! Most seeds also have *host changes*: hosts join, lose their disks, or are removed. These use a random stream of
-//! their own.
+//! their own. So do the clients of the key-value store (`kv.rs`).
 //!
 //! The phases are: faults → all faults end → the hosts agree within a limited time → all requests without an
 //! answer are repeated → all tasks are delivered → the power of all hosts fails → they agree again → everything is
@@ -41,6 +41,7 @@ use crate::checks::{Checked, Digests, Violation, check_machines, ensure};
 use crate::clock::SimClock;
 use crate::disk::Faults as DiskFaults;
 use crate::faults as disk_faults;
+use crate::kv::{self, KvClients};
 use crate::lively::Lively;
 use crate::net::SimNet;
 use crate::report::Reached;
@@ -98,6 +99,8 @@ pub struct World {
     lively: Lively,
     /// The clients of the counter. None if this seed has no counter.
     counter: Option<CounterClients>,
+    /// The clients of the key-value store. None if this seed has no store.
+    kv: Option<KvClients>,
     consensus: Consensus,
     digests: Digests,
     reached: Reached,
@@ -141,7 +144,7 @@ pub fn run(seed: u64, trace: bool) -> Outcome {
             None
         }
     };
-    world.finish(violation)
+    Outcome { seed, ..world.finish(violation) }
 }
 
 impl World {
@@ -156,7 +159,8 @@ impl World {
         let digests = Digests::default();
         let counter = first_registry.shard_named(counter::KIND).map(|shard| shard.id);
         let mut lively = Lively::new(swarm.seed, &swarm.work, &digests.tap);
-        lively.without_tasks = counter;
+        let kv = first_registry.shard_named(kv::KIND).map(|shard| shard.id);
+        lively.other_entries = counter.into_iter().chain(kv).map(|shard| (shard, Vec::new())).collect();
         lively.place(|queue| first_registry.shard_of(queue));
         let hosts = swarm.hosts + swarm.host_changes.more;
         let nodes: Vec<Node> = (0..hosts).map(|at| Node::new(&swarm, at, &rng)).collect();
@@ -170,6 +174,7 @@ impl World {
             rng: rng.fork(14),
             changes_rng: rng.fork(15),
             answers: Answers::default(),
+            kv: kv.map(|shard| KvClients::new(shard, swarm.steps, rng.fork(17))),
             swarm,
             time,
             net,
@@ -249,6 +254,7 @@ impl World {
             }
             self.act_lively();
             self.act_counter();
+            self.with_kv(KvClients::act)?;
             if self.rng.chance(1, self.swarm.fault_every) {
                 let fault = swarm::choose(&mut self.rng, &self.swarm.faults.clone());
                 self.strike(fault)?;
@@ -256,6 +262,23 @@ impl World {
             self.change_a_host()?;
         }
         self.end()
+    }
+
+    /// Checks what the clients of the key-value store were told, and then lets them `act` on the hosts that they can
+    /// reach. Returns None if this seed has no store.
+    fn with_kv<T>(
+        &mut self,
+        act: impl FnOnce(&mut KvClients, &mut [kv::Host<'_>], &mut Reached) -> Result<T, Violation>,
+    ) -> Result<Option<T>, Violation> {
+        let now = self.now();
+        let Self { kv: Some(clients), lively, digests, nodes, reached, .. } = self else { return Ok(None) };
+        lively.follow(reached)?;
+        let (shard, is_reached) = (clients.shard, |host: usize| now >= nodes[host].cut_off_until);
+        let lines = clients.follow(&lively.take_entries(shard), digests.last(shard), is_reached, reached)?;
+        let mut hosts: Vec<_> = nodes.iter_mut().filter_map(|node| node.kv_host(shard, now)).collect();
+        let result = act(clients, &mut hosts, reached);
+        lines.iter().for_each(|line| self.note(format_args!("{line}")));
+        result.map(Some)
     }
 
     /// Lets a short time pass. Messages arrive, hosts run, and clients give up waiting.

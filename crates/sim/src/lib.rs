@@ -12,7 +12,7 @@
 //! ```
 //!
 //! [`lively`] adds queues on which clients use every command. [`cluster`] does the same with one to seven hosts
-//! and a network.
+//! and a network, and adds a key-value store with its own clients and model (`kv`).
 //!
 //! # Invariants
 //! - The same seed gives exactly the same run. Nothing here reads a real clock or real random numbers.
@@ -25,6 +25,7 @@ mod clock;
 pub mod cluster;
 mod disk;
 pub mod faults;
+mod kv;
 pub mod lively;
 pub mod model;
 mod net;

@@ -167,10 +167,8 @@ pub struct Lively {
     /// Collects all log entries that are applied.
     tap: Tap,
     twins: BTreeMap<ShardId, Twin>,
-    /// A shard that holds no tasks and is not the registry, if there is one.
-    pub without_tasks: Option<ShardId>,
-    /// The entries of the shard `without_tasks`. Other parts of the simulator check them.
-    pub other_entries: Vec<Entry>,
+    /// The new entries of the shards that hold no tasks and are not the registry. Other parts of the simulator check them.
+    pub other_entries: BTreeMap<ShardId, Vec<Entry>>,
     ledger: Ledger,
     clients: Clients,
     features: Features,
@@ -197,8 +195,7 @@ impl Lively {
         Self {
             tap: tap.clone(),
             twins: BTreeMap::new(),
-            without_tasks: None,
-            other_entries: Vec::new(),
+            other_entries: BTreeMap::new(),
             ledger: Ledger::default(),
             clients,
             features,
@@ -240,14 +237,19 @@ impl Lively {
         (self.clients.calls, self.ledger.told, tasks)
     }
 
+    /// Returns the entries of a shard without tasks that were applied since the last call.
+    pub fn take_entries(&mut self, shard: ShardId) -> Vec<Entry> {
+        self.other_entries.get_mut(&shard).map(std::mem::take).unwrap_or_default()
+    }
+
     /// Checks the log entries that were applied since the last call.
     ///
     /// # Errors
     /// The first violation.
     pub fn follow(&mut self, reached: &mut Reached) -> Checked {
         for (shard, entry) in self.tap.take()? {
-            if Some(shard) == self.without_tasks {
-                self.other_entries.push(entry);
+            if let Some(entries) = self.other_entries.get_mut(&shard) {
+                entries.push(entry);
                 continue;
             }
             if shard.0 == 0 || !self.is_on() {

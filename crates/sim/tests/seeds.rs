@@ -18,6 +18,7 @@ fn clusters_keep_every_promise_and_replay_to_the_same_digest() {
         let first = cluster::run(seed, false);
         assert_eq!(first.violation, None, "seed {seed}");
         assert!(first.facts > 0 && first.boots >= first.hosts, "seed {seed} shows something");
+        assert_eq!(first.reached.count("kv history complete"), 1, "seed {seed} has a key-value store");
         assert_eq!(cluster::run(seed, false).digest, first.digest, "seed {seed} replays");
     }
 }

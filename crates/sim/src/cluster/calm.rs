@@ -13,9 +13,11 @@ use z4_types::ShardId;
 use super::World;
 use super::clients::Context;
 use super::node::{Directories, Node};
-use crate::checks::{Checked, ensure};
+use crate::checks::{Checked, Violation, ensure};
 use crate::disk::Faults as DiskFaults;
+use crate::kv::{self, KvClients};
 use crate::net::Links;
+use crate::report::Reached;
 
 /// How many ticks it can take until all hosts agree after the faults have ended. This is enough for elections,
 /// several changes of members one after the other, and snapshots that must start again.
@@ -45,6 +47,8 @@ const LEAP_MS: (u64, u64) = (500, 12 * 3_600_000);
 const OUTBOX_MS: u64 = 12;
 /// For how many tasks each consumer gets credit: more than it can ever use.
 const PLENTY: u32 = 10_000;
+/// The time between two steps of the clients of the key-value store, milliseconds.
+const KV_STEP_MS: u64 = 50;
 
 impl World {
     pub(super) fn end(&mut self) -> Checked {
@@ -60,12 +64,14 @@ impl World {
         self.ask_again()?;
         self.calm_counter()?;
         self.deliver_all()?;
+        self.calm_kv(KvClients::leave_a_lease)?;
         self.note(format_args!("last loss of power"));
         let all: Vec<usize> = (0..self.nodes.len()).collect();
         self.consensus.exclude(BTreeSet::new());
         self.lose_power(&all)?;
         self.converge()?;
         self.run_with_removed_hosts()?;
+        self.calm_kv(KvClients::calm)?;
         self.ask_again()?;
         self.deliver_all()?;
         self.calm_lively()?;
@@ -223,6 +229,22 @@ impl World {
         None
     }
 
+    /// Repeats a `step` of the clients of the key-value store until it says that nothing is missing.
+    fn calm_kv(
+        &mut self,
+        step: impl Fn(&mut KvClients, &mut [kv::Host<'_>], &mut Reached) -> Result<Option<Violation>, Violation>,
+    ) -> Checked {
+        let until = self.now() + kv::CALM_MS * 1_000_000;
+        while let Some(missing) = self.with_kv(&step)?.flatten() {
+            if self.now() > until {
+                return Err(missing);
+            }
+            self.moment(KV_STEP_MS * 1_000_000)?;
+        }
+        // The answers of the last step have to be checked, too.
+        self.with_kv(|_, _, _| Ok(())).map(drop)
+    }
+
     fn with_clients(&mut self, act: impl FnOnce(&mut super::Clients, &mut Context<'_>)) {
         let Self { clients, nodes, history, reached, time, .. } = self;
         let now = z4_env::Clock::monotonic_ns(time);
@@ -324,7 +346,7 @@ impl World {
     }
 
     /// Asks for the counters of all shards. Returns how many tasks are waiting or leased.
-    fn count(&mut self) -> Result<u64, super::Violation> {
+    fn count(&mut self) -> Result<u64, Violation> {
         for _ in 0..TRIES_MAX {
             self.counted.clear();
             for shard in self.task_shards() {

@@ -345,7 +345,7 @@ impl World {
     pub(super) fn follow_counter(&mut self) -> Checked {
         let Self { counter, lively, nodes, time, reached, .. } = self;
         let Some(clients) = counter else { return Ok(()) };
-        let read = clients.read_log(std::mem::take(&mut lively.other_entries));
+        let read = clients.read_log(lively.take_entries(clients.shard));
         read.map_err(|fault| Violation::new("STATE", fault.what))?;
         let now = time.monotonic_ns();
         clients.receive(|host| now >= nodes[host].cut_off_until, reached)?;

@@ -19,6 +19,7 @@ use crate::checks::Digests;
 use crate::clock::SimClock;
 use crate::disk::{Counters, SimDisk};
 use crate::faults;
+use crate::kv;
 use crate::net::SimNet;
 use crate::report::Reached;
 use crate::shell::{Shell, Step};
@@ -319,6 +320,13 @@ impl Node {
     #[must_use]
     pub fn registry(&self) -> Option<Arc<Registry>> {
         self.shell.as_ref().map(Shell::registry)
+    }
+
+    /// Returns the host for the clients of the key-value store in `shard`, if they can reach it at the time `now`.
+    pub(super) fn kv_host(&mut self, shard: ShardId, now: u64) -> Option<kv::Host<'_>> {
+        let driver = &mut self.shell.as_mut().filter(|_| now >= self.cut_off_until)?.driver;
+        let (disk, errors_before) = (&self.disk, self.errors_before.0);
+        Some(kv::Host { at: self.at, lives: self.lives, shard, driver, disk, errors_before })
     }
 
     /// Returns whether the host leads `shard`.

@@ -82,6 +82,33 @@ pub const REACHED: &[&str] = &[
     "addition with an unknown outcome",
     "counter watched",
     "counter complete",
+    "kv lease outlived a leader",
+    "kv write with unknown outcome took effect",
+    "kv answer checked",
+    "kv stale read was behind",
+    "kv transaction refused",
+    "kv transaction succeeded",
+    "kv transaction took the other branch",
+    "kv range deleted",
+    "kv lease renewed",
+    "kv lease revoked",
+    "kv compacted on request",
+    "kv read of a compacted revision",
+    "kv read at a revision",
+    "kv linearizable read",
+    "kv lease expired with keys",
+    "kv compacted by age",
+    "kv watcher lost its host",
+    "kv watcher resumed ahead of its host",
+    "kv watcher resumed",
+    "kv progress reported",
+    "kv watcher overtaken by compaction",
+    "kv watcher's replica got a snapshot",
+    "kv events from a leader",
+    "kv events from a follower",
+    "kv events from the history",
+    "kv history complete",
+    "kv request while two hosts claim to lead",
     "converged",
     "drained",
 ];
@@ -128,7 +155,8 @@ impl Seeded for Outcome {
     }
 
     fn describe(seed: u64) -> String {
-        format!("{}\n  {:?}", super::Swarm::draw(seed), Features::of(seed))
+        let swarm = super::Swarm::draw(seed);
+        format!("{swarm}\n  {:?}", Features::of(swarm.seed))
     }
 
     fn again(seed: u64) -> String {

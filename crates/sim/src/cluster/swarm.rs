@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 use std::path::Path;
 
 use z4_env::{Rng, SeededRng};
@@ -10,6 +11,7 @@ use z4_host::{Config, Machines};
 use z4_types::HostId;
 
 use super::counter::{Counter, KIND};
+use crate::kv;
 use crate::net::Links;
 use crate::swarm::{HostSizes, Work, half, spread};
 
@@ -19,6 +21,9 @@ const HOST_CHANGES_STREAM: u64 = 5_083;
 /// The number of the random stream that decides whether a simulation has a counter. It was chosen in the same way as
 /// `HOST_CHANGES_STREAM`.
 const COUNTER_STREAM: u64 = 5_192;
+/// The seeds that have no key-value store: 1000000082 is seed 82 without it. One more shard changes the whole course of
+/// a simulation, so this is how `regressions-cluster.txt` names the seeds from before there was a store.
+const WITHOUT_KV: Range<u64> = 1_000_000_000..1_000_010_000;
 /// How many hosts a cluster can have.
 const HOSTS_MAX: usize = 7;
 
@@ -132,6 +137,8 @@ pub struct Swarm {
     pub host_changes: HostChanges,
     /// Whether there is a shard with a counter (see `counter.rs`).
     pub has_counter: bool,
+    /// Whether there is a shard with a key-value store (see `kv.rs`).
+    pub has_kv: bool,
     /// How the network delays and loses messages.
     pub links: Links,
     /// The longest time step, milliseconds.
@@ -148,6 +155,9 @@ impl Swarm {
     /// Chooses the settings for `seed`.
     #[must_use]
     pub fn draw(seed: u64) -> Self {
+        if WITHOUT_KV.contains(&seed) {
+            return Self { has_kv: false, ..Self::draw(seed - WITHOUT_KV.start) };
+        }
         let mut rng = SeededRng::new(seed).fork(11);
         let rng = &mut rng;
         let hosts = [1, 2, 3, 3, 3, 3, 3, 4, 5, 5, 5, 7][rng.below(12) as usize];
@@ -175,6 +185,7 @@ impl Swarm {
             fault_every: spread(rng, 8, 200),
             host_changes: HostChanges::draw(seed, hosts),
             has_counter: SeededRng::new(seed).fork(COUNTER_STREAM).chance(1, 2),
+            has_kv: true,
             links: Links {
                 loss_ppm: loss,
                 duplicate_ppm: twice,
@@ -210,13 +221,16 @@ impl Swarm {
         if self.has_counter {
             config.machines = Machines::new().with(KIND, |_| Counter);
         }
+        if self.has_kv {
+            config.machines = config.machines.with(kv::KIND, |_| z4_kv::Machine::new());
+        }
         config
     }
 
     /// Returns the id of the last shard.
     #[must_use]
     pub fn last_shard(&self) -> u32 {
-        self.sizes.task_shards + u32::from(self.has_counter)
+        self.sizes.task_shards + u32::from(self.has_counter) + u32::from(self.has_kv)
     }
 }
 
@@ -318,7 +332,7 @@ impl fmt::Display for Swarm {
         )?;
         writeln!(f, "  {:?}", self.links)?;
         writeln!(f, "  {:?}", self.host_changes)?;
-        writeln!(f, "  counter: {}", self.has_counter)?;
+        writeln!(f, "  counter: {}, key-value store: {}", self.has_counter, self.has_kv)?;
         write!(f, "  faults:")?;
         for (fault, weight) in self.faults.iter().filter(|(_, weight)| *weight > 0) {
             write!(f, " {fault:?}={weight}")?;
