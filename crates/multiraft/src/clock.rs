@@ -14,6 +14,10 @@
 //! our own. Small differences are corrected slowly. A large difference means that clocks were set. It is accepted
 //! after [`BELIEVED_AFTER_NS`].
 //!
+//! A host that has just started, or was alone for a while, has only its own clock. It can win an election before it
+//! learns that this clock is wrong. So a new leader proposes nothing until other clocks confirm its time
+//! ([`Confirmation`]).
+//!
 //! [`GroupClock`] measures the elapsed time of a shard. While the replica follows the log or leads, it uses the
 //! monotonic clock, so it notices when the wall clock is set. After a restart only the wall clock can tell how long
 //! the host was away.
@@ -36,6 +40,9 @@ const STEP_MS: u64 = 1_000;
 /// How long a large difference between clocks must last before it is accepted, nanoseconds. Clocks are sometimes set
 /// twice in a row.
 const BELIEVED_AFTER_NS: u64 = 2_000_000_000;
+/// How long a new leader waits at most for other clocks to confirm its time, nanoseconds. That is enough to ask the
+/// other hosts and to accept a large difference.
+const CONFIRMED_WITHIN_NS: u64 = 2_000_000_000 + BELIEVED_AFTER_NS;
 
 /// The wall time as most hosts see it. See the documentation of the module.
 #[derive(Debug, Clone)]
@@ -46,6 +53,8 @@ pub struct WallClock {
     corrected_ns: u64,
     /// The wall clocks of the other hosts, minus our monotonic clock, nanoseconds.
     others: Vec<i128>,
+    /// Whether this host asks others for their clocks at all.
+    compares: bool,
     /// A large difference that is not accepted yet: when it was first seen (monotonic time), and the difference.
     /// Nanoseconds.
     doubted: Option<(u64, i128)>,
@@ -58,13 +67,13 @@ impl WallClock {
     #[must_use]
     pub fn new(clock: &dyn Clock) -> Self {
         let (offset_ns, corrected_ns) = (own_offset(clock), clock.monotonic_ns());
-        Self { offset_ns, corrected_ns, others: Vec::new(), doubted: None, steps: (0, 0) }
+        Self { offset_ns, corrected_ns, others: Vec::new(), compares: false, doubted: None, steps: (0, 0) }
     }
 
     /// Sets the wall clocks of all other hosts that have answered lately. Each is the difference to our monotonic
     /// clock, in nanoseconds.
     pub fn hear(&mut self, others: Vec<i128>) {
-        self.others = others;
+        (self.others, self.compares) = (others, true);
     }
 
     /// Returns the time in milliseconds. It is rounded down, so that nothing is due too early.
@@ -117,6 +126,16 @@ impl WallClock {
         u64::try_from(ns.max(0)).unwrap_or(u64::MAX)
     }
 
+    /// Returns whether the time is good enough for a new leader of a shard with this many voters: no step is about to
+    /// be accepted, and either most clocks agree or there are no more to hear.
+    fn is_confirmed(&self, voters: usize) -> bool {
+        if !self.compares {
+            return true;
+        }
+        let agreeing = self.others.iter().filter(|other| (*other - self.offset_ns).abs() < STEP_NS).count();
+        self.doubted.is_none() && (agreeing >= voters / 2 || self.others.len() + 1 >= voters)
+    }
+
     /// Returns the median of all clocks. If their number is even, it returns the one of the two in the middle that is
     /// closer to our own. When two hosts disagree, nobody can tell who is right, so the clock of the leader is used.
     fn median(&self, own: i128) -> i128 {
@@ -131,6 +150,30 @@ impl WallClock {
 /// Returns the difference between the host's own wall clock and its monotonic clock, nanoseconds.
 fn own_offset(clock: &dyn Clock) -> i128 {
     i128::from(clock.wall().0) * 1_000_000 - i128::from(clock.monotonic_ns())
+}
+
+/// Whether a new leader may use the wall time of its host. See the documentation of the module.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Confirmation {
+    /// The leader was just elected.
+    Wanted,
+    /// The leader has been waiting since this monotonic time, nanoseconds.
+    Awaited(u64),
+    /// The time is confirmed, or the leader has waited long enough and its own time counts.
+    Done,
+}
+
+impl Confirmation {
+    /// Ends the wait if `wall` is confirmed for a shard with this many voters, or if the wait has been long enough.
+    pub(crate) fn check(&mut self, wall: &WallClock, voters: usize, mono_ns: u64) {
+        let since = match *self {
+            Self::Wanted => mono_ns,
+            Self::Awaited(since) => since,
+            Self::Done => return,
+        };
+        let done = wall.is_confirmed(voters) || mono_ns.saturating_sub(since) >= CONFIRMED_WITHIN_NS;
+        *self = if done { Self::Done } else { Self::Awaited(since) };
+    }
 }
 
 /// The time of a shard. See the documentation of the module.

@@ -259,19 +259,8 @@ impl<M: StateMachine> Driver<M> {
     /// Updates the time: runs the ticks that are due, and wakes the state machines whose deadline has come. Call this
     /// before every pass.
     pub fn advance(&mut self) {
-        let mono = self.clock.monotonic_ns();
-        self.mono_ns = mono;
-        let steps = self.wall.steps();
-        self.now = self.wall.now(&*self.clock);
-        if self.wall.steps() != steps {
-            let seconds = self.wall.steps().1 as f64 / 1e3;
-            tracing::warn!(
-                seconds,
-                "the wall clock was set: dates follow it from now on, and leases are not affected"
-            );
-            // This matters to every shard that waits for a date, and to every leader.
-            self.dirty.extend(self.groups.keys());
-        }
+        self.advance_wall();
+        let mono = self.mono_ns;
         if mono >= self.next_tick_ns {
             // There is one tick, however late it is. If this host has slept, it must not think that the others were
             // silent for long.
@@ -284,6 +273,21 @@ impl<M: StateMachine> Driver<M> {
         }
         let now = self.now;
         self.dirty.extend(self.deadlines.iter().filter(|(_, at)| **at <= now).map(|(shard, _)| *shard));
+    }
+
+    fn advance_wall(&mut self) {
+        self.mono_ns = self.clock.monotonic_ns();
+        let steps = self.wall.steps();
+        self.now = self.wall.now(&*self.clock);
+        if self.wall.steps() != steps {
+            let seconds = self.wall.steps().1 as f64 / 1e3;
+            tracing::warn!(
+                seconds,
+                "the wall clock was set: dates follow it from now on, and leases are not affected"
+            );
+            // This matters to every shard that waits for a date, and to every leader.
+            self.dirty.extend(self.groups.keys());
+        }
     }
 
     /// Proposes what is waiting, and collects what is ready. Returns a batch for the log if none is being written.
@@ -307,6 +311,7 @@ impl<M: StateMachine> Driver<M> {
             if group.installing {
                 continue;
             }
+            group.confirm_time(&self.wall, mono_ns);
             if may_propose {
                 let now = group.time(now, mono_ns);
                 group.propose(now)?;
@@ -510,6 +515,8 @@ impl<M: StateMachine> Driver<M> {
     /// clock of this host, in nanoseconds.
     pub fn hear_clocks(&mut self, others: Vec<i128>) {
         self.wall.hear(others);
+        // A new leader must not take its time as confirmed by clocks that it was not compared with yet.
+        self.advance_wall();
     }
 
     /// Returns how many milliseconds the host's own wall clock is ahead of the wall time that the host uses for

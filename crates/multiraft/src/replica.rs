@@ -20,7 +20,7 @@ use z4_types::limits::PROPOSALS_INFLIGHT_MAX;
 use z4_types::{Entry, EntryKind, Fault, HardState, Index, Kind, Millis, PlantedBug, ShardId, Term, Time};
 use z4_wal::Record;
 
-use crate::clock::GroupClock;
+use crate::clock::{Confirmation, GroupClock, WallClock};
 use crate::digests::Digests;
 use crate::driver::DigestWatch;
 use crate::machine::{Admission, Applied, Read, Refused, StateMachine, refuse};
@@ -145,6 +145,8 @@ pub struct Replica<M: StateMachine> {
     leading: bool,
     /// The term in which this replica is the leader.
     lead_term: Term,
+    /// Whether other clocks have confirmed the time of this leader.
+    confirmation: Confirmation,
     /// Entries that this leader has proposed and that are not applied yet.
     inflight: usize,
     waiting_reads: Vec<Read<M>>,
@@ -193,6 +195,7 @@ impl<M: StateMachine> Replica<M> {
             committed_bytes: 0,
             leading: false,
             lead_term: Term(0),
+            confirmation: Confirmation::Done,
             inflight: 0,
             waiting_reads: Vec::new(),
             confirmed_reads: VecDeque::new(),
@@ -246,10 +249,17 @@ impl<M: StateMachine> Replica<M> {
         Ok(())
     }
 
-    /// Returns whether this replica is the leader and has applied all earlier entries. Until then it does not know
-    /// the time of the shard or its leases, so it proposes nothing.
+    /// Returns whether this replica is the leader, has applied all earlier entries, and may use its wall time. Until
+    /// then it does not know the time of the shard or its leases, so it proposes nothing.
     pub(crate) fn has_taken_over(&self) -> bool {
-        self.leading && self.store.meta().term == self.lead_term
+        self.leading && self.store.meta().term == self.lead_term && self.confirmation == Confirmation::Done
+    }
+
+    /// Lets a new leader check whether other clocks confirm its time.
+    pub(crate) fn confirm_time(&mut self, wall: &WallClock, mono_ns: u64) {
+        if self.leading {
+            self.confirmation.check(wall, self.consensus.membership().voters.len(), mono_ns);
+        }
     }
 
     /// Takes everything that the consensus engine has ready.
@@ -520,6 +530,7 @@ impl<M: StateMachine> Replica<M> {
         }
         self.leading = leads;
         self.lead_term = term;
+        self.confirmation = Confirmation::Wanted;
         self.inflight = 0;
         if leads {
             self.machine.lead();

@@ -130,3 +130,25 @@ fn after_a_restart_the_wall_tells_how_long_the_host_was_away() {
     let booted = group.time(last, Millis(60_000), 5);
     assert_eq!(booted, Time { wall: Millis(60_000), elapsed: Millis(START) });
 }
+
+#[test]
+fn a_new_leader_waits_until_other_clocks_confirm_its_time_but_not_for_ever() {
+    let waited_ms = |voters: usize, hours_ahead: &[i128]| {
+        let hands = Hands::new();
+        let (mut clock, mut confirmation) = (WallClock::new(&hands), Confirmation::Wanted);
+        let other = |hours: &i128| own_offset(&hands) + hours * i128::from(HOUR) * 1_000_000;
+        clock.hear(hours_ahead.iter().map(other).collect());
+        (0..10_000).step_by(100).find(|_| {
+            clock.now(&hands);
+            confirmation.check(&clock, voters, hands.monotonic_ns());
+            hands.pass(100);
+            confirmation == Confirmation::Done
+        })
+    };
+    assert_eq!(waited_ms(1, &[]), Some(0));
+    assert_eq!(waited_ms(3, &[0]), Some(0), "a normal failover");
+    assert_eq!(waited_ms(2, &[-1]), Some(0), "nobody else can be asked");
+    assert_eq!(waited_ms(3, &[-1, -1]), Some(2_000), "until it uses the time of the others");
+    assert_eq!(waited_ms(3, &[-1]), Some(4_000), "the third host may still answer");
+    assert_eq!(waited_ms(5, &[0]), Some(4_000));
+}
