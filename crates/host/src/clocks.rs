@@ -26,7 +26,8 @@
 //! # Not here
 //! - Asking the other hosts: `cluster/clocks.rs`. Setting clocks: that is the job of NTP on each host.
 //! # Caveats
-//! - A new host can lead although its clock is wrong, until it has compared clocks for the first time.
+//! - A host can be elected although its clock is wrong. It proposes nothing until it has compared clocks, but waits
+//!   for that only some seconds.
 //! - If there are only two clocks, nobody can tell which one is wrong. Then the clock of each shard's leader
 //!   counts. With more clocks, a host that differs from most others in the same direction knows that its own clock
 //!   is the wrong one.

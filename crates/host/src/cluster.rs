@@ -69,6 +69,8 @@ const LEADERS_PASSES: u32 = 5;
 /// Once in this many passes of the controller, clocks are compared. That is every five seconds, so that a clock that
 /// was set is noticed soon. It costs a short connection to each host.
 const CLOCKS_PASSES: u32 = 50;
+/// Clocks are compared after this many passes while too few are known, because new leaders wait for them.
+const LACKING_CLOCKS_PASSES: u32 = 5;
 /// Once in this many passes of the controller, other hosts are asked how full their disks are. That is every three
 /// seconds.
 const DISKS_PASSES: u32 = 30;
@@ -204,7 +206,9 @@ impl Cluster {
                 cluster.warn_of_leaving();
             }
             // This runs in the background, so that a host that does not answer delays nothing else.
-            let compare = pass.is_multiple_of(CLOCKS_PASSES) || cluster.peer_clocks().is_empty();
+            let compare = pass.is_multiple_of(CLOCKS_PASSES)
+                || cluster.peer_clocks().is_empty()
+                || pass.is_multiple_of(LACKING_CLOCKS_PASSES) && cluster.lacks_clocks();
             if compare && !cluster.comparing.swap(true, Relaxed) {
                 let cluster = Arc::clone(&cluster);
                 tokio::spawn(async move {
@@ -300,6 +304,7 @@ impl Cluster {
             let mut unfit = this.hosts_with_wrong_clocks();
             unfit.extend(this.apply_disk_limits(driver));
             controller.set_unfit_leaders(unfit);
+            controller.set_full_hosts(crate::disks::full(&this.all_disks()));
             driver.hear_clocks(this.walls());
             let errands = controller.pass(driver, &registry, &records);
             let outdated = policies::outdated(driver, registry.policies.version);

@@ -106,19 +106,33 @@ pub struct Controller {
     quiet: BTreeMap<ShardId, u32>,
     /// Hosts that should not lead, because of a wrong clock or a full disk.
     unfit: BTreeSet<HostId>,
+    /// Hosts whose disks are full, even if no other host has much more room.
+    full: BTreeSet<HostId>,
 }
 
 impl Controller {
     /// Returns a controller. `own` is what the registry should know about this host.
     #[must_use]
     pub fn new(own: Announcement, machines: Machines) -> Self {
-        Self { own, machines, routes: BTreeMap::new(), quiet: BTreeMap::new(), unfit: BTreeSet::new() }
+        Self {
+            own,
+            machines,
+            routes: BTreeMap::new(),
+            quiet: BTreeMap::new(),
+            unfit: BTreeSet::new(),
+            full: BTreeSet::new(),
+        }
     }
 
     /// Sets the hosts that should not lead. They get no leaderships, and if this host is one of them, it hands
     /// over its own.
     pub fn set_unfit_leaders(&mut self, hosts: BTreeSet<HostId>) {
         self.unfit = hosts;
+    }
+
+    /// Sets the hosts whose disks are full. They keep their leaderships, but get none just to spread the leaders.
+    pub fn set_full_hosts(&mut self, hosts: BTreeSet<HostId>) {
+        self.full = hosts;
     }
 
     /// Compares the registry with what this host runs, and returns what the caller should do about the differences.
@@ -155,7 +169,7 @@ impl Controller {
             let Some(members) = groups.members(shard.id) else { continue };
             self.route(groups, shard);
             let quiet = self.quiet.entry(shard.id).or_default();
-            errands.extend(lead(groups, shard, &members, quiet, &self.unfit));
+            errands.extend(lead(groups, shard, &members, quiet, &self.unfit, &self.full));
         }
         errands
     }
@@ -194,6 +208,7 @@ fn lead(
     members: &Members,
     quiet: &mut u32,
     unfit: &BTreeSet<HostId>,
+    full: &BTreeSet<HostId>,
 ) -> Option<Errand> {
     let passes = std::mem::take(quiet);
     if !members.leading || !members.settled || members.transferring {
@@ -213,19 +228,23 @@ fn lead(
         .collect();
     let done = match next_step(shard, &actual, &caught_up, members.replica) {
         Step::Wait => Ok(()),
-        Step::Nothing => match home(shard, unfit) {
-            Some(home)
-                if home != members.replica
-                    && caught_up.contains(&home)
-                    && (passes >= HOME_PASSES || is_unfit(shard, members.replica, unfit)) =>
-            {
-                groups.transfer_leader(shard.id, home)
-            }
-            _ => {
+        Step::Nothing => {
+            let can_lead = |id: &u64| *id != members.replica && caught_up.contains(id);
+            let home = home(shard, unfit).filter(can_lead);
+            let next = if is_on(shard, members.replica, unfit) {
+                // The preferred leader may be down. Then any fit voter is better than this one.
+                let mut voters = shard.voters().map(|voter| voter.id);
+                home.or_else(|| voters.find(|id| can_lead(id) && !is_on(shard, *id, unfit)))
+            } else {
+                home.filter(|id| passes >= HOME_PASSES && !is_on(shard, *id, full))
+            };
+            if let Some(next) = next {
+                groups.transfer_leader(shard.id, next)
+            } else {
                 *quiet = passes.saturating_add(1);
                 Ok(())
             }
-        },
+        }
         Step::AddLearner(id) => {
             let change = Change { add_learners: vec![id], ..Change::default() };
             groups.change_members(shard.id, &change)
@@ -255,8 +274,8 @@ fn home(shard: &z4_registry::Shard, unfit: &BTreeSet<HostId>) -> Option<u64> {
     voters.get(turn).map(|replica| replica.id)
 }
 
-fn is_unfit(shard: &z4_registry::Shard, replica: u64, unfit: &BTreeSet<HostId>) -> bool {
-    shard.replicas.iter().any(|known| known.id == replica && unfit.contains(&known.host))
+fn is_on(shard: &z4_registry::Shard, replica: u64, hosts: &BTreeSet<HostId>) -> bool {
+    shard.replicas.iter().any(|known| known.id == replica && hosts.contains(&known.host))
 }
 
 impl Groups for Driver<HostMachine> {

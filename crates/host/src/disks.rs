@@ -76,14 +76,17 @@ impl Disks {
     }
 }
 
+/// Returns the hosts that refuse new tasks because their disks are full.
+pub(crate) fn full(disks: &BTreeMap<HostId, HostDisk>) -> BTreeSet<HostId> {
+    disks.iter().filter(|(_, disk)| disk.fullness >= Fullness::Full).map(|(host, _)| host.clone()).collect()
+}
+
 /// Returns the hosts that should not lead because their disks are full. None if all others are almost as full.
 pub(crate) fn too_full(disks: &BTreeMap<HostId, HostDisk>) -> BTreeSet<HostId> {
     let is_full = |disk: &HostDisk| disk.fullness >= Fullness::Full;
     let most = |full: bool| disks.values().filter(|disk| is_full(disk) == full).map(|disk| disk.left).max();
     match (most(false), most(true)) {
-        (Some(roomy), Some(full)) if roomy >= full + CLEARLY_BYTES => {
-            disks.iter().filter(|(_, disk)| is_full(disk)).map(|(host, _)| host.clone()).collect()
-        }
+        (Some(roomy), Some(tight)) if roomy >= tight + CLEARLY_BYTES => full(disks),
         _ => BTreeSet::new(),
     }
 }

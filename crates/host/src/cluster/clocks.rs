@@ -23,6 +23,13 @@ impl Cluster {
         self.clocks.lock().unwrap_or_else(PoisonError::into_inner).known(self.clock.monotonic_ns())
     }
 
+    /// Returns whether some clocks are not known, and those that agree with ours are no majority without them.
+    pub(super) fn lacks_clocks(&self) -> bool {
+        let known = self.peer_clocks();
+        let hosts = self.peers.lock().unwrap_or_else(PoisonError::into_inner).len();
+        known.len() + 1 < hosts && known.values().filter(|clock| !clock.off).count() < hosts / 2
+    }
+
     /// Returns a warning for each wrong clock. It tells the operator what to do.
     pub(crate) fn clock_warnings(&self) -> Vec<String> {
         let clocks = self.clocks.lock().unwrap_or_else(PoisonError::into_inner);

@@ -289,3 +289,36 @@ fn a_learner_that_has_acknowledged_nothing_is_not_made_a_voter() {
         assert_eq!(groups.changes.iter().any(|(_, change)| change.promote == [b1]), promoted, "{matched}");
     }
 }
+
+#[test]
+fn an_unfit_leader_hands_over_to_whichever_voter_is_up() {
+    let mut registry = with_b();
+    let add = Command::AddHost { host: host("c"), address: "c:1".into(), instance: Some(7) };
+    assert_eq!(registry.apply(&add), Ok(true));
+    let [b1, c1] = ["b", "c"].map(|name| registry.replica_on(ShardId(1), &host(name)).expect("is placed").id);
+    for up in [b1, c1] {
+        let (mut controller, mut groups) = (controller("a", 5), Script::default());
+        groups
+            .members
+            .insert(ShardId(1), leading(2, Membership::of(vec![2, b1, c1]), 900, &[(2, 900), (up, 900)]));
+        controller.set_unfit_leaders(BTreeSet::from([host("a")]));
+        controller.pass(&mut groups, &registry, &records_of_a());
+        assert_eq!(groups.transfers, [(ShardId(1), up)]);
+    }
+}
+
+#[test]
+fn if_all_disks_are_full_the_leaders_stay_where_they_are() {
+    let registry = with_b();
+    let b1 = registry.replica_on(ShardId(1), &host("b")).expect("is placed").id;
+    let (mut controller, mut groups) = (controller("a", 5), Script::default());
+    groups.members.insert(ShardId(1), leading(2, Membership::of(vec![2, b1]), 900, &[(2, 900), (b1, 900)]));
+    controller.set_full_hosts(BTreeSet::from([host("a"), host("b")]));
+    for _ in 0..2 * HOME_PASSES {
+        controller.pass(&mut groups, &registry, &records_of_a());
+    }
+    assert_eq!(groups.transfers, []);
+    controller.set_full_hosts(BTreeSet::new());
+    controller.pass(&mut groups, &registry, &records_of_a());
+    assert_eq!(groups.transfers, [(ShardId(1), b1)], "the preferred leader has room again");
+}
