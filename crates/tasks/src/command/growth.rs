@@ -19,9 +19,10 @@ impl Command {
                 payload.is_some() || metadata.is_some()
             }
             // Changing an existing queue must work on a full disk: a shorter retention or fewer events free space.
+            // The other modes can create a queue.
             Self::SetQueue(set) => {
                 let SetQueue { mode, patch, .. } = &**set;
-                *mode == SetMode::Create || patch.set.non_retryable.is_some()
+                *mode != SetMode::Update || patch.set.non_retryable.is_some()
             }
             Self::SetGroup(set) => set.patch.set != GroupSettings::default(),
             Self::Lease { .. }

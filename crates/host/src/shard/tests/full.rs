@@ -1,6 +1,6 @@
 //! Tests with a full disk: whatever takes space waits or is refused, and whatever frees space works.
 
-use z4_tasks::command::{Purge, RunSchedule, SetMode};
+use z4_tasks::command::{Purge, RunSchedule, SetMode, SetQueue};
 use z4_tasks::outcome::{Refusal, Settled};
 use z4_tasks::{Overlap, SchedulePatch};
 use z4_types::TaskStates;
@@ -67,6 +67,14 @@ fn on_a_full_disk_only_requests_that_free_space_are_accepted() {
     let run = RunSchedule { queue: mail(), name: "tick".into(), request: None };
     assert_eq!(rig.manage(&Command::RunSchedule(run)), Err(Error::DiskFull));
     assert_eq!(rig.schedule(), Err(Error::DiskFull));
+    let set = |queue: &str, mode| {
+        let queue = QueueName::new(queue).expect("a valid name");
+        Command::SetQueue(Box::new(SetQueue { queue, mode, etag: None, patch: Default::default() }))
+    };
+    for mode in [SetMode::Create, SetMode::Upsert] {
+        assert_eq!(rig.manage(&set("new", mode)), Err(Error::DiskFull), "{mode:?}");
+    }
+    rig.manage(&set("mail", SetMode::Update)).expect("other settings can make room");
     let purge = Purge {
         queue: mail(),
         states: TaskStates::ALL,
