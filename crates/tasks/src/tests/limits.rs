@@ -1,11 +1,15 @@
 //! Tests of limits that are too large for a script.
 
+use std::borrow::Cow;
+use std::cell::Cell;
+
 use z4_types::limits::QUEUES_PER_SHARD_MAX;
 use z4_types::{Millis, QueueName, RequestId};
 
 use crate::command::{Command, NewTask};
 use crate::outcome::{Outcome, Refusal};
-use crate::{EntryBuilder, ListFilter, Machine, MemoryStore, list};
+use crate::store::Visit;
+use crate::{EntryBuilder, Fault, ListFilter, Machine, MemoryStore, Read, list};
 
 fn create(machine: &mut Machine, rows: &mut MemoryStore, queue: &str, request: Option<RequestId>) -> Outcome {
     let task = NewTask { payload: "x".into(), ..NewTask::default() };
@@ -58,4 +62,49 @@ fn a_page_ends_early_when_its_bytes_are_in_metadata() {
         }
     }
     assert_eq!(seen, 300);
+}
+
+/// Counts the rows that are read from a store.
+struct Counted(MemoryStore, Cell<usize>);
+
+impl Read for Counted {
+    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Fault> {
+        self.1.update(|rows| rows + 1);
+        self.0.get(key)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Fault> {
+        self.0.scan(from, to, &mut |key, value| {
+            self.1.update(|rows| rows + 1);
+            visit(key, value)
+        })
+    }
+
+    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), Fault> {
+        self.1.update(|rows| rows + keys.len());
+        self.0.get_many(keys, found)
+    }
+}
+
+#[test]
+fn listing_a_queue_with_groups_reads_few_rows_however_many_tasks_have_the_same_time() {
+    let mut rows = MemoryStore::default();
+    let mut machine = Machine::open(&rows).expect("an empty shard opens");
+    let [few, many] = ["few", "many"].map(|name| QueueName::new(name).expect("a valid name"));
+    let task = NewTask { group: Some("g".into()), ..NewTask::default() };
+    let mut entry = EntryBuilder::new(Millis(1_000));
+    for (queue, count) in [(&few, 1), (&many, 1_000), (&few, 1)] {
+        entry.push(&Command::Create {
+            queue: queue.clone(),
+            request: None,
+            tasks: vec![task.clone(); count],
+        });
+    }
+    machine.apply(&mut rows, &entry.finish()).expect("storage does not fail");
+    let rows = Counted(rows, Cell::new(0));
+    for (queue, listed) in [(few, 2), (many, 5)] {
+        assert_eq!(list(&rows, &queue, ListFilter::default(), None, 5).expect("reads").tasks.len(), listed);
+        let read = rows.1.take();
+        assert!(read < 200, "{read} rows were read for {listed} tasks");
+    }
 }
