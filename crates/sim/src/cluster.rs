@@ -48,6 +48,7 @@ use crate::report::Reached;
 
 mod calm;
 pub mod clients;
+pub mod clocks;
 pub mod consensus;
 pub mod counter;
 mod faults;
@@ -114,6 +115,8 @@ pub struct World {
     latest_ns: u128,
     /// When the hosts compare their clocks next, real time in nanoseconds.
     compare_at: u64,
+    /// Until when hosts get no answers when they ask for clocks, real time in nanoseconds.
+    clocks_unheard_until: u64,
     healed: bool,
     /// Whether clients are asking for the counters of all shards, which happens at the end. `scanned` is the number
     /// of answers so far.
@@ -171,6 +174,7 @@ impl World {
             latest: time.wall(),
             latest_ns: u128::from(time.wall().0) * 1_000_000,
             compare_at: 0,
+            clocks_unheard_until: 0,
             rng: rng.fork(14),
             changes_rng: rng.fork(15),
             answers: Answers::default(),
@@ -307,28 +311,34 @@ impl World {
         self.latest = Millis(u64::try_from(self.latest_ns / 1_000_000).expect("some centuries") + 2);
     }
 
-    /// Every five seconds, lets the hosts that can reach each other compare their clocks.
+    /// Every five seconds, lets the hosts that can reach each other compare their clocks. A host that has not heard
+    /// all others keeps asking.
     fn compare_clocks(&mut self) {
         let now = self.now();
-        if now < self.compare_at {
-            return;
+        let is_time = now >= self.compare_at;
+        if is_time {
+            self.compare_at = now + COMPARE_NS;
         }
-        self.compare_at = now + COMPARE_NS;
         let is_there = |node: &Node| node.is_up() && now >= node.paused_until;
         for at in 0..self.nodes.len() {
             let node = &self.nodes[at];
-            if !is_there(node) {
+            if !is_there(node) || !is_time && node.clocks_heard == Some(self.nodes.len() - 1) {
                 continue;
             }
             let mono = i128::from(node.clock.monotonic_ns());
             let hears = |other: &&Node| {
                 let is_cut =
                     self.net.is_cut(&node.name, &other.name) || self.net.is_cut(&other.name, &node.name);
-                other.at != at && is_there(other) && !is_cut
+                other.at != at && is_there(other) && !is_cut && now >= self.clocks_unheard_until
             };
             let others = self.nodes.iter().filter(hears);
-            let walls = others.map(|other| i128::from(other.clock.wall().0) * 1_000_000 - mono).collect();
-            self.nodes[at].shell.as_mut().expect("it is up").driver.hear_clocks(walls);
+            let walls: Vec<i128> =
+                others.map(|other| i128::from(other.clock.wall().0) * 1_000_000 - mono).collect();
+            let node = &mut self.nodes[at];
+            if is_time || node.clocks_heard < Some(walls.len()) {
+                node.clocks_heard = Some(walls.len());
+                node.shell.as_mut().expect("it is up").driver.hear_clocks(walls);
+            }
         }
     }
 

@@ -77,6 +77,8 @@ pub struct Node {
     pub clock: SimClock,
     /// How much too fast the host's clock runs, in millionths. Negative: too slow.
     pub rate_ppm: i64,
+    /// How many other clocks the host knows. None if it has not asked since it was started.
+    pub clocks_heard: Option<usize>,
     /// The running host, or `None` while it is down.
     pub shell: Option<Shell>,
     /// What the host has sent to clients since it was last started.
@@ -121,6 +123,7 @@ impl Node {
             cut_off_until: 0,
             clock: SimClock::new(),
             rate_ppm: 0,
+            clocks_heard: None,
             shell: None,
             letters: Letters::default(),
             lives: 0,
@@ -161,7 +164,7 @@ impl Node {
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
         let mut boot = boot(&self.config, disk, Arc::new(self.clock.clone()), draw)?;
         self.instance = boot.identity.instance;
-        self.stop = None;
+        (self.stop, self.clocks_heard) = (None, None);
         self.letters = Letters::default();
         let mut compare = digests.watch(true);
         let letters = self.letters.clone();
