@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::client::{Client, Talk};
-use super::hosts::Cluster;
+use super::hosts::{Cluster, until_async};
 use crate::pb;
 
 const PUTS: u64 = 200;
@@ -74,5 +74,21 @@ async fn a_watcher_misses_nothing_and_a_lease_keeps_its_time_when_the_leader_die
     let left = writing.ask::<pb::LeaseTimeToLiveResponse>("Lease/LeaseTimeToLive", &look).await;
     let left = left.expect("is answered").ttl;
     assert!((9_000..10_000).contains(&left), "{left} of 10,000 seconds are left");
+    cluster.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_ends_instead_of_falling_silent_when_the_store_leaves_its_host() {
+    let cluster = Cluster::start(3).await;
+    let leader = cluster.leader().await;
+    let leaving = &cluster.members[(leader + 1) % 3];
+    let client = Client::new(&leaving.address);
+    let mut watcher = watch_from_the_start(&client).await;
+    events(&mut watcher, put(&client, "key", 1).await).await;
+    let name = &leaving.host.handle().identity().host;
+    let staying = cluster.members[leader].host.handle();
+    until_async("the host is removed", async || staying.remove_peer(name).await.ok()).await;
+    let end = watcher.next().await.expect_err("the stream ends");
+    assert_eq!(end.code(), tonic::Code::Unavailable, "with this code, clients watch again: {end}");
     cluster.stop();
 }

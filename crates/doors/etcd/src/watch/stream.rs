@@ -314,6 +314,12 @@ impl Stream {
     }
 
     async fn look(&mut self) -> Result<(), End> {
+        // Without a replica, no more events come. The client would take that for a quiet store, and wait for ever.
+        if !self.store.is_here()? || self.store.door.handle().is_removed() {
+            let what =
+                "the store has moved away from this host; watch again, from the next revision that you need";
+            return Err(failures::failure(Kind::Unavailable, what).into());
+        }
         let now = Instant::now();
         if self.needs_leader {
             if self.store.door.route(self.store.shard()?) != Route::Nowhere {
