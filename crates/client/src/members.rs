@@ -50,6 +50,39 @@ impl Client {
         Ok(self.call(About::Nothing, Again::Always, request, send).await?.shards_left)
     }
 
+    /// Begins to move all data away from a host, which stays a member. Returns how many shards still need the host.
+    /// Keep it running until [`Client::drain_progress`] returns 0. Calling this again does no harm.
+    ///
+    /// # Errors
+    /// `NotFound` if there is no such member; `Invalid` if no other host can take the data; any other kind.
+    pub async fn start_draining_host(&self, id: &str) -> Result<u32, Error> {
+        Ok(self.drain(v1::DrainHostRequest { id: id.into(), progress_only: false }).await?.shards_left)
+    }
+
+    /// Returns how many shards still need a host that is being drained. None if the host is not drained.
+    ///
+    /// # Errors
+    /// `NotFound` if there is no such host; any other kind.
+    pub async fn drain_progress(&self, id: &str) -> Result<Option<u32>, Error> {
+        let reply = self.drain(v1::DrainHostRequest { id: id.into(), progress_only: true }).await?;
+        Ok(reply.draining.then_some(reply.shards_left))
+    }
+
+    async fn drain(&self, request: v1::DrainHostRequest) -> Result<v1::DrainHostResponse, Error> {
+        let send = |c, r| async move { admin(c).drain_host(r).await };
+        self.call(About::Nothing, Again::Always, request, send).await
+    }
+
+    /// Lets a drained host hold data again. The cluster then moves replicas to it by itself.
+    ///
+    /// # Errors
+    /// `NotFound` if there is no such member; any other kind.
+    pub async fn undrain_host(&self, id: &str) -> Result<(), Error> {
+        let request = v1::UndrainHostRequest { id: id.into() };
+        let send = |c, r| async move { admin(c).undrain_host(r).await };
+        self.call(About::Nothing, Again::Always, request, send).await.map(drop)
+    }
+
     /// Returns all shards: who leads each, and which hosts have a replica.
     ///
     /// # Errors

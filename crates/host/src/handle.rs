@@ -11,6 +11,7 @@
 //! - A list shows a single point in time of one shard, but different shards are read at different times.
 
 mod cluster;
+mod draining;
 mod events;
 mod keys;
 mod machines;

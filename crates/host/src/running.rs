@@ -187,7 +187,7 @@ impl Host {
     }
 
     /// Hands over the leadership of every shard to other hosts, so that stopping this host interrupts nobody.
-    /// Gives up after `patience`. If this host was removed from the cluster but some shards still need its vote,
+    /// Gives up after `patience`. If this host was removed or drained but some shards still need its vote,
     /// it keeps running for up to five seconds more. Blocks the thread.
     pub fn hand_over(&self, patience: Duration) {
         if !self.wait_until(patience, |driver| driver.hand_over() == 0) {
@@ -197,7 +197,7 @@ impl Host {
         }
         let registry = self.handle.registry();
         let known = registry.host(&self.handle.identity().host);
-        if known.is_none_or(z4_registry::Host::is_member) {
+        if known.is_none_or(z4_registry::Host::is_active) {
             return;
         }
         // A Raft group does not tell a member that it was removed. So other hosts tell this one when its last
@@ -208,8 +208,8 @@ impl Host {
         };
         if !self.wait_until(RELEASE_MAX, is_released) {
             tracing::error!(
-                "this host was removed from its cluster, but some shards still need its vote: start it again, and stop it when \
-                `z4t shard list` no longer shows it"
+                "this host is being removed or drained, but some shards still need its vote: start it again, repeat \
+                `z4t host remove` or `z4t host drain`, and stop it when that command has ended"
             );
         }
     }

@@ -32,7 +32,7 @@ pub enum Refusal {
         host: HostId,
     },
     /// The last active host cannot leave, because somebody must keep the data.
-    #[error("host {0} is the last one in the cluster; add another host first")]
+    #[error("host {0} is the last one that can hold data; first add another host, or undrain one")]
     LastVoter(HostId),
     /// Another data directory is recorded for this host.
     #[error(

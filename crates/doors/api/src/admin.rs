@@ -61,6 +61,20 @@ impl Admin for AdminService {
         self.door.unary(request, members::remove).await
     }
 
+    async fn drain_host(
+        &self,
+        request: Request<v1::DrainHostRequest>,
+    ) -> Result<Response<v1::DrainHostResponse>, Status> {
+        self.door.unary(request, members::drain).await
+    }
+
+    async fn undrain_host(
+        &self,
+        request: Request<v1::UndrainHostRequest>,
+    ) -> Result<Response<v1::UndrainHostResponse>, Status> {
+        self.door.unary(request, members::undrain).await
+    }
+
     async fn list_shards(
         &self,
         request: Request<v1::ListShardsRequest>,

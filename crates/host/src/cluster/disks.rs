@@ -28,10 +28,18 @@ impl Cluster {
         disks
     }
 
-    /// Returns the hosts that have not answered for half a minute.
+    /// Returns the hosts to which the connection is lost in both directions, and those that have not answered for half
+    /// a minute.
     pub(crate) fn silent_hosts(&self) -> BTreeSet<HostId> {
         let now = self.clock.monotonic_ns();
-        self.disks.lock().unwrap_or_else(PoisonError::into_inner).silent(now)
+        let mut silent = self.disks.lock().unwrap_or_else(PoisonError::into_inner).silent(now);
+        let peers = self.transport().map(|transport| transport.status().peers).unwrap_or_default();
+        // One failure is a broken connection, or a first attempt that came too early. The second one confirms it.
+        let lost = peers.into_iter().filter(|(_, peer)| {
+            peer.urgent.failures > 1 && !peer.urgent.connected && !peer.from_urgent.connected
+        });
+        silent.extend(lost.map(|(host, _)| host));
+        silent
     }
 
     /// Returns the hosts that should not lead because their disks are full. Also tells the Raft groups on this host

@@ -162,17 +162,6 @@ impl Handle {
         self.cluster()?.change_and_hear(command, is_gone).await
     }
 
-    /// Lets a draining host have replicas again.
-    ///
-    /// # Errors
-    /// As [`Handle::invite`].
-    pub async fn undrain(&self, host: &HostId) -> Result<(), Error> {
-        self.refuse_if_idle()?;
-        let command = Command::UndrainHost { host: host.clone() };
-        let is_active = |registry: &Registry| registry.host(host).is_none_or(z4_registry::Host::is_active);
-        self.cluster()?.change_and_hear(command, is_active).await
-    }
-
     /// Removes a host for good. Its replicas move to other hosts. Returns how many shards still have a replica on it.
     /// The host must keep running until [`Handle::shards_left_on`] returns zero. This call can be repeated.
     ///
@@ -275,7 +264,7 @@ impl Handle {
         }
     }
 
-    /// Returns the hosts that have not answered this one for half a minute: they are down or cut off.
+    /// Returns the hosts that are down or cut off: the connection is lost, or they have not answered for half a minute.
     #[must_use]
     pub fn silent_hosts(&self) -> BTreeSet<HostId> {
         self.shared.cluster.as_ref().map(|cluster| cluster.silent_hosts()).unwrap_or_default()
@@ -287,7 +276,7 @@ impl Handle {
         HostDisk::own(self.runner_metrics())
     }
 
-    fn cluster(&self) -> Result<&Cluster, Error> {
+    pub(super) fn cluster(&self) -> Result<&Cluster, Error> {
         self.shared.cluster.as_deref().ok_or(Error::NoPeerPort)
     }
 }

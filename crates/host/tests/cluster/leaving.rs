@@ -1,4 +1,4 @@
-//! A removed host can be stopped as soon as it is reported that nobody needs it, and the cluster keeps working.
+//! A removed or drained host can be stopped as soon as it is reported that nobody needs it, and the cluster keeps working.
 
 use std::time::Duration;
 
@@ -61,4 +61,31 @@ async fn a_removed_host_that_is_stopped_too_early_waits_until_it_is_not_needed()
     stopped.await.expect("no panic").expect("stops properly");
     machines.push(&queue("mail")).await;
     machines.count(&queue("mail"), 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_draining_host_that_is_stopped_too_early_waits_until_it_is_not_needed() {
+    let mut machines = pair().await;
+    let b = machines.all[1].id();
+    machines.all[1].handle().drain(&b).await.expect("begins");
+    let host = machines.all[1].host.take().expect("runs");
+    let stopped = tokio::task::spawn_blocking(move || {
+        host.hand_over(HAND_OVER);
+        host.stop()
+    });
+    stopped.await.expect("no panic").expect("stops properly");
+    machines.push(&queue("mail")).await;
+    let first = machines.all[0].handle();
+    until("the registry can still be changed", || async { first.undrain(&b).await.ok() }).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stopped_host_is_reported_as_silent_before_its_last_answer_has_expired() {
+    let mut machines = pair().await;
+    let (first, b) = (machines.all[0].handle(), machines.all[1].id());
+    until("it has answered", || async { first.disks().contains_key(&b).then_some(()) }).await;
+    assert!(first.silent_hosts().is_empty());
+    machines.all[1].stop();
+    until("it is silent", || async { first.silent_hosts().contains(&b).then_some(()) }).await;
+    assert!(first.disks().contains_key(&b), "it took half a minute to notice");
 }

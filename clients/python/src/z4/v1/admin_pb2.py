@@ -16,7 +16,7 @@ from google.protobuf import duration_pb2 as google_dot_protobuf_dot_duration__pb
 from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x11z4/v1/admin.proto\x12\x05z4.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\r\n\x0bInfoRequest\"\xdd\x01\n\x0cInfoResponse\x12\x11\n\tserver_id\x18\x01 \x01(\t\x12\x16\n\x0eleader_address\x18\x02 \x01(\t\x12\x1e\n\x07members\x18\x03 \x03(\x0b\x32\r.z4.v1.Member\x12\x14\n\x0c\x63luster_name\x18\x04 \x01(\t\x12\x12\n\ncluster_id\x18\x05 \x01(\t\x12\x1c\n\x06shards\x18\x06 \x03(\x0b\x32\x0c.z4.v1.Shard\x12\x0f\n\x07version\x18\x07 \x01(\t\x12)\n\x06uptime\x18\x08 \x01(\x0b\x32\x19.google.protobuf.Duration\"\x92\x01\n\x06Member\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x17\n\x0fservice_address\x18\x03 \x01(\t\x12 \n\x04role\x18\x04 \x01(\x0e\x32\x12.z4.v1.ReplicaRole\x12\x0e\n\x06leader\x18\x05 \x01(\x08\x12\x10\n\x08\x64raining\x18\x06 \x01(\x08\x12\x0e\n\x06silent\x18\x07 \x01(\x08\"\xce\x01\n\x05Shard\x12\n\n\x02id\x18\x01 \x01(\r\x12\x0e\n\x06leader\x18\x02 \x01(\t\x12\x0c\n\x04term\x18\x03 \x01(\x04\x12\x0e\n\x06\x63ommit\x18\x04 \x01(\x04\x12\x0f\n\x07\x61pplied\x18\x05 \x01(\x04\x12\x12\n\nlast_index\x18\x06 \x01(\x04\x12\x0e\n\x06\x64igest\x18\x07 \x01(\t\x12\x0f\n\x07replica\x18\x08 \x01(\x04\x12 \n\x04role\x18\t \x01(\x0e\x32\x12.z4.v1.ReplicaRole\x12#\n\x07\x64igests\x18\n \x03(\x0b\x32\x12.z4.v1.StateDigest\",\n\x0bStateDigest\x12\r\n\x05index\x18\x01 \x01(\x04\x12\x0e\n\x06\x64igest\x18\x02 \x01(\t\"\r\n\x0bPingRequest\"]\n\x0cPingResponse\x12\x11\n\tserver_id\x18\x01 \x01(\t\x12(\n\x04time\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x10\n\x08warnings\x18\x03 \x03(\t\"\x13\n\x11\x44iagnosticRequest\"\"\n\x12\x44iagnosticResponse\x12\x0c\n\x04json\x18\x01 \x01(\t\"-\n\x0e\x41\x64\x64PeerRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\"\x11\n\x0f\x41\x64\x64PeerResponse\"H\n\x11RemovePeerRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\'\n\x04wait\x18\x02 \x01(\x0b\x32\x19.google.protobuf.Duration\")\n\x12RemovePeerResponse\x12\x13\n\x0bshards_left\x18\x01 \x01(\r\"\x13\n\x11ListShardsRequest\";\n\x12ListShardsResponse\x12%\n\x06shards\x18\x01 \x03(\x0b\x32\x15.z4.v1.ShardPlacement\"s\n\x0eShardPlacement\x12\n\n\x02id\x18\x01 \x01(\r\x12\x0e\n\x06leader\x18\x02 \x01(\t\x12)\n\x08replicas\x18\x03 \x03(\x0b\x32\x17.z4.v1.ReplicaPlacement\x12\x0c\n\x04kind\x18\x04 \x01(\t\x12\x0c\n\x04name\x18\x05 \x01(\t\"N\n\x10ReplicaPlacement\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0c\n\x04host\x18\x02 \x01(\t\x12 \n\x04role\x18\x03 \x01(\x0e\x32\x12.z4.v1.ReplicaRole\"4\n\x15TransferLeaderRequest\x12\r\n\x05shard\x18\x01 \x01(\r\x12\x0c\n\x04host\x18\x02 \x01(\t\".\n\x16TransferLeaderResponse\x12\x14\n\x0c\x66orwarded_to\x18\x0f \x01(\t\"%\n\x13VerifyShardsRequest\x12\x0e\n\x06shards\x18\x01 \x03(\r\";\n\x14VerifyShardsResponse\x12#\n\x06shards\x18\x01 \x03(\x0b\x32\x13.z4.v1.ShardVerdict\"\xdd\x01\n\x0cShardVerdict\x12\r\n\x05shard\x18\x01 \x01(\r\x12*\n\x06result\x18\x02 \x01(\x0e\x32\x1a.z4.v1.ShardVerdict.Result\x12\r\n\x05index\x18\x03 \x01(\x04\x12&\n\x08replicas\x18\x04 \x03(\x0b\x32\x14.z4.v1.ReplicaDigest\"[\n\x06Result\x12\x16\n\x12RESULT_UNSPECIFIED\x10\x00\x12\x10\n\x0cRESULT_MATCH\x10\x01\x12\x13\n\x0fRESULT_MISMATCH\x10\x02\x12\x12\n\x0eRESULT_UNKNOWN\x10\x03\"^\n\rReplicaDigest\x12\x0f\n\x07replica\x18\x01 \x01(\x04\x12\x0c\n\x04host\x18\x02 \x01(\t\x12\x0f\n\x07\x61pplied\x18\x03 \x01(\x04\x12\x0e\n\x06\x64igest\x18\x04 \x01(\t\x12\r\n\x05\x65rror\x18\x05 \x01(\t*w\n\x0bReplicaRole\x12\x1c\n\x18REPLICA_ROLE_UNSPECIFIED\x10\x00\x12\x16\n\x12REPLICA_ROLE_VOTER\x10\x01\x12\x18\n\x14REPLICA_ROLE_LEARNER\x10\x02\x12\x18\n\x14REPLICA_ROLE_LEAVING\x10\x03\x32\x9d\x04\n\x05\x41\x64min\x12\x34\n\x04Info\x12\x12.z4.v1.InfoRequest\x1a\x13.z4.v1.InfoResponse\"\x03\x90\x02\x01\x12\x34\n\x04Ping\x12\x12.z4.v1.PingRequest\x1a\x13.z4.v1.PingResponse\"\x03\x90\x02\x01\x12\x46\n\nDiagnostic\x12\x18.z4.v1.DiagnosticRequest\x1a\x19.z4.v1.DiagnosticResponse\"\x03\x90\x02\x01\x12\x38\n\x07\x41\x64\x64Peer\x12\x15.z4.v1.AddPeerRequest\x1a\x16.z4.v1.AddPeerResponse\x12\x41\n\nRemovePeer\x12\x18.z4.v1.RemovePeerRequest\x1a\x19.z4.v1.RemovePeerResponse\x12\x46\n\nListShards\x12\x18.z4.v1.ListShardsRequest\x1a\x19.z4.v1.ListShardsResponse\"\x03\x90\x02\x01\x12M\n\x0eTransferLeader\x12\x1c.z4.v1.TransferLeaderRequest\x1a\x1d.z4.v1.TransferLeaderResponse\x12L\n\x0cVerifyShards\x12\x1a.z4.v1.VerifyShardsRequest\x1a\x1b.z4.v1.VerifyShardsResponse\"\x03\x90\x02\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x11z4/v1/admin.proto\x12\x05z4.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\r\n\x0bInfoRequest\"\xdd\x01\n\x0cInfoResponse\x12\x11\n\tserver_id\x18\x01 \x01(\t\x12\x16\n\x0eleader_address\x18\x02 \x01(\t\x12\x1e\n\x07members\x18\x03 \x03(\x0b\x32\r.z4.v1.Member\x12\x14\n\x0c\x63luster_name\x18\x04 \x01(\t\x12\x12\n\ncluster_id\x18\x05 \x01(\t\x12\x1c\n\x06shards\x18\x06 \x03(\x0b\x32\x0c.z4.v1.Shard\x12\x0f\n\x07version\x18\x07 \x01(\t\x12)\n\x06uptime\x18\x08 \x01(\x0b\x32\x19.google.protobuf.Duration\"\x92\x01\n\x06Member\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x17\n\x0fservice_address\x18\x03 \x01(\t\x12 \n\x04role\x18\x04 \x01(\x0e\x32\x12.z4.v1.ReplicaRole\x12\x0e\n\x06leader\x18\x05 \x01(\x08\x12\x10\n\x08\x64raining\x18\x06 \x01(\x08\x12\x0e\n\x06silent\x18\x07 \x01(\x08\"\xce\x01\n\x05Shard\x12\n\n\x02id\x18\x01 \x01(\r\x12\x0e\n\x06leader\x18\x02 \x01(\t\x12\x0c\n\x04term\x18\x03 \x01(\x04\x12\x0e\n\x06\x63ommit\x18\x04 \x01(\x04\x12\x0f\n\x07\x61pplied\x18\x05 \x01(\x04\x12\x12\n\nlast_index\x18\x06 \x01(\x04\x12\x0e\n\x06\x64igest\x18\x07 \x01(\t\x12\x0f\n\x07replica\x18\x08 \x01(\x04\x12 \n\x04role\x18\t \x01(\x0e\x32\x12.z4.v1.ReplicaRole\x12#\n\x07\x64igests\x18\n \x03(\x0b\x32\x12.z4.v1.StateDigest\",\n\x0bStateDigest\x12\r\n\x05index\x18\x01 \x01(\x04\x12\x0e\n\x06\x64igest\x18\x02 \x01(\t\"\r\n\x0bPingRequest\"]\n\x0cPingResponse\x12\x11\n\tserver_id\x18\x01 \x01(\t\x12(\n\x04time\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x10\n\x08warnings\x18\x03 \x03(\t\"\x13\n\x11\x44iagnosticRequest\"\"\n\x12\x44iagnosticResponse\x12\x0c\n\x04json\x18\x01 \x01(\t\"-\n\x0e\x41\x64\x64PeerRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\"\x11\n\x0f\x41\x64\x64PeerResponse\"H\n\x11RemovePeerRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\'\n\x04wait\x18\x02 \x01(\x0b\x32\x19.google.protobuf.Duration\")\n\x12RemovePeerResponse\x12\x13\n\x0bshards_left\x18\x01 \x01(\r\"5\n\x10\x44rainHostRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x15\n\rprogress_only\x18\x02 \x01(\x08\"P\n\x11\x44rainHostResponse\x12\x13\n\x0bshards_left\x18\x01 \x01(\r\x12\x10\n\x08\x64raining\x18\x02 \x01(\x08\x12\x14\n\x0c\x66orwarded_to\x18\x0f \x01(\t\" \n\x12UndrainHostRequest\x12\n\n\x02id\x18\x01 \x01(\t\"\x15\n\x13UndrainHostResponse\"\x13\n\x11ListShardsRequest\";\n\x12ListShardsResponse\x12%\n\x06shards\x18\x01 \x03(\x0b\x32\x15.z4.v1.ShardPlacement\"s\n\x0eShardPlacement\x12\n\n\x02id\x18\x01 \x01(\r\x12\x0e\n\x06leader\x18\x02 \x01(\t\x12)\n\x08replicas\x18\x03 \x03(\x0b\x32\x17.z4.v1.ReplicaPlacement\x12\x0c\n\x04kind\x18\x04 \x01(\t\x12\x0c\n\x04name\x18\x05 \x01(\t\"N\n\x10ReplicaPlacement\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0c\n\x04host\x18\x02 \x01(\t\x12 \n\x04role\x18\x03 \x01(\x0e\x32\x12.z4.v1.ReplicaRole\"4\n\x15TransferLeaderRequest\x12\r\n\x05shard\x18\x01 \x01(\r\x12\x0c\n\x04host\x18\x02 \x01(\t\".\n\x16TransferLeaderResponse\x12\x14\n\x0c\x66orwarded_to\x18\x0f \x01(\t\"%\n\x13VerifyShardsRequest\x12\x0e\n\x06shards\x18\x01 \x03(\r\";\n\x14VerifyShardsResponse\x12#\n\x06shards\x18\x01 \x03(\x0b\x32\x13.z4.v1.ShardVerdict\"\xdd\x01\n\x0cShardVerdict\x12\r\n\x05shard\x18\x01 \x01(\r\x12*\n\x06result\x18\x02 \x01(\x0e\x32\x1a.z4.v1.ShardVerdict.Result\x12\r\n\x05index\x18\x03 \x01(\x04\x12&\n\x08replicas\x18\x04 \x03(\x0b\x32\x14.z4.v1.ReplicaDigest\"[\n\x06Result\x12\x16\n\x12RESULT_UNSPECIFIED\x10\x00\x12\x10\n\x0cRESULT_MATCH\x10\x01\x12\x13\n\x0fRESULT_MISMATCH\x10\x02\x12\x12\n\x0eRESULT_UNKNOWN\x10\x03\"^\n\rReplicaDigest\x12\x0f\n\x07replica\x18\x01 \x01(\x04\x12\x0c\n\x04host\x18\x02 \x01(\t\x12\x0f\n\x07\x61pplied\x18\x03 \x01(\x04\x12\x0e\n\x06\x64igest\x18\x04 \x01(\t\x12\r\n\x05\x65rror\x18\x05 \x01(\t*w\n\x0bReplicaRole\x12\x1c\n\x18REPLICA_ROLE_UNSPECIFIED\x10\x00\x12\x16\n\x12REPLICA_ROLE_VOTER\x10\x01\x12\x18\n\x14REPLICA_ROLE_LEARNER\x10\x02\x12\x18\n\x14REPLICA_ROLE_LEAVING\x10\x03\x32\xa3\x05\n\x05\x41\x64min\x12\x34\n\x04Info\x12\x12.z4.v1.InfoRequest\x1a\x13.z4.v1.InfoResponse\"\x03\x90\x02\x01\x12\x34\n\x04Ping\x12\x12.z4.v1.PingRequest\x1a\x13.z4.v1.PingResponse\"\x03\x90\x02\x01\x12\x46\n\nDiagnostic\x12\x18.z4.v1.DiagnosticRequest\x1a\x19.z4.v1.DiagnosticResponse\"\x03\x90\x02\x01\x12\x38\n\x07\x41\x64\x64Peer\x12\x15.z4.v1.AddPeerRequest\x1a\x16.z4.v1.AddPeerResponse\x12\x41\n\nRemovePeer\x12\x18.z4.v1.RemovePeerRequest\x1a\x19.z4.v1.RemovePeerResponse\x12>\n\tDrainHost\x12\x17.z4.v1.DrainHostRequest\x1a\x18.z4.v1.DrainHostResponse\x12\x44\n\x0bUndrainHost\x12\x19.z4.v1.UndrainHostRequest\x1a\x1a.z4.v1.UndrainHostResponse\x12\x46\n\nListShards\x12\x18.z4.v1.ListShardsRequest\x1a\x19.z4.v1.ListShardsResponse\"\x03\x90\x02\x01\x12M\n\x0eTransferLeader\x12\x1c.z4.v1.TransferLeaderRequest\x1a\x1d.z4.v1.TransferLeaderResponse\x12L\n\x0cVerifyShards\x12\x1a.z4.v1.VerifyShardsRequest\x1a\x1b.z4.v1.VerifyShardsResponse\"\x03\x90\x02\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,8 +33,8 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['_ADMIN'].methods_by_name['ListShards']._serialized_options = b'\220\002\001'
   _globals['_ADMIN'].methods_by_name['VerifyShards']._options = None
   _globals['_ADMIN'].methods_by_name['VerifyShards']._serialized_options = b'\220\002\001'
-  _globals['_REPLICAROLE']._serialized_start=1887
-  _globals['_REPLICAROLE']._serialized_end=2006
+  _globals['_REPLICAROLE']._serialized_start=2081
+  _globals['_REPLICAROLE']._serialized_end=2200
   _globals['_INFOREQUEST']._serialized_start=93
   _globals['_INFOREQUEST']._serialized_end=106
   _globals['_INFORESPONSE']._serialized_start=109
@@ -61,28 +61,36 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['_REMOVEPEERREQUEST']._serialized_end=1041
   _globals['_REMOVEPEERRESPONSE']._serialized_start=1043
   _globals['_REMOVEPEERRESPONSE']._serialized_end=1084
-  _globals['_LISTSHARDSREQUEST']._serialized_start=1086
-  _globals['_LISTSHARDSREQUEST']._serialized_end=1105
-  _globals['_LISTSHARDSRESPONSE']._serialized_start=1107
-  _globals['_LISTSHARDSRESPONSE']._serialized_end=1166
-  _globals['_SHARDPLACEMENT']._serialized_start=1168
-  _globals['_SHARDPLACEMENT']._serialized_end=1283
-  _globals['_REPLICAPLACEMENT']._serialized_start=1285
-  _globals['_REPLICAPLACEMENT']._serialized_end=1363
-  _globals['_TRANSFERLEADERREQUEST']._serialized_start=1365
-  _globals['_TRANSFERLEADERREQUEST']._serialized_end=1417
-  _globals['_TRANSFERLEADERRESPONSE']._serialized_start=1419
-  _globals['_TRANSFERLEADERRESPONSE']._serialized_end=1465
-  _globals['_VERIFYSHARDSREQUEST']._serialized_start=1467
-  _globals['_VERIFYSHARDSREQUEST']._serialized_end=1504
-  _globals['_VERIFYSHARDSRESPONSE']._serialized_start=1506
-  _globals['_VERIFYSHARDSRESPONSE']._serialized_end=1565
-  _globals['_SHARDVERDICT']._serialized_start=1568
-  _globals['_SHARDVERDICT']._serialized_end=1789
-  _globals['_SHARDVERDICT_RESULT']._serialized_start=1698
-  _globals['_SHARDVERDICT_RESULT']._serialized_end=1789
-  _globals['_REPLICADIGEST']._serialized_start=1791
-  _globals['_REPLICADIGEST']._serialized_end=1885
-  _globals['_ADMIN']._serialized_start=2009
-  _globals['_ADMIN']._serialized_end=2550
+  _globals['_DRAINHOSTREQUEST']._serialized_start=1086
+  _globals['_DRAINHOSTREQUEST']._serialized_end=1139
+  _globals['_DRAINHOSTRESPONSE']._serialized_start=1141
+  _globals['_DRAINHOSTRESPONSE']._serialized_end=1221
+  _globals['_UNDRAINHOSTREQUEST']._serialized_start=1223
+  _globals['_UNDRAINHOSTREQUEST']._serialized_end=1255
+  _globals['_UNDRAINHOSTRESPONSE']._serialized_start=1257
+  _globals['_UNDRAINHOSTRESPONSE']._serialized_end=1278
+  _globals['_LISTSHARDSREQUEST']._serialized_start=1280
+  _globals['_LISTSHARDSREQUEST']._serialized_end=1299
+  _globals['_LISTSHARDSRESPONSE']._serialized_start=1301
+  _globals['_LISTSHARDSRESPONSE']._serialized_end=1360
+  _globals['_SHARDPLACEMENT']._serialized_start=1362
+  _globals['_SHARDPLACEMENT']._serialized_end=1477
+  _globals['_REPLICAPLACEMENT']._serialized_start=1479
+  _globals['_REPLICAPLACEMENT']._serialized_end=1557
+  _globals['_TRANSFERLEADERREQUEST']._serialized_start=1559
+  _globals['_TRANSFERLEADERREQUEST']._serialized_end=1611
+  _globals['_TRANSFERLEADERRESPONSE']._serialized_start=1613
+  _globals['_TRANSFERLEADERRESPONSE']._serialized_end=1659
+  _globals['_VERIFYSHARDSREQUEST']._serialized_start=1661
+  _globals['_VERIFYSHARDSREQUEST']._serialized_end=1698
+  _globals['_VERIFYSHARDSRESPONSE']._serialized_start=1700
+  _globals['_VERIFYSHARDSRESPONSE']._serialized_end=1759
+  _globals['_SHARDVERDICT']._serialized_start=1762
+  _globals['_SHARDVERDICT']._serialized_end=1983
+  _globals['_SHARDVERDICT_RESULT']._serialized_start=1892
+  _globals['_SHARDVERDICT_RESULT']._serialized_end=1983
+  _globals['_REPLICADIGEST']._serialized_start=1985
+  _globals['_REPLICADIGEST']._serialized_end=2079
+  _globals['_ADMIN']._serialized_start=2203
+  _globals['_ADMIN']._serialized_end=2878
 # @@protoc_insertion_point(module_scope)

@@ -143,6 +143,34 @@ class RemovePeerResponse(_message.Message):
     shards_left: int
     def __init__(self, shards_left: _Optional[int] = ...) -> None: ...
 
+class DrainHostRequest(_message.Message):
+    __slots__ = ("id", "progress_only")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    PROGRESS_ONLY_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    progress_only: bool
+    def __init__(self, id: _Optional[str] = ..., progress_only: bool = ...) -> None: ...
+
+class DrainHostResponse(_message.Message):
+    __slots__ = ("shards_left", "draining", "forwarded_to")
+    SHARDS_LEFT_FIELD_NUMBER: _ClassVar[int]
+    DRAINING_FIELD_NUMBER: _ClassVar[int]
+    FORWARDED_TO_FIELD_NUMBER: _ClassVar[int]
+    shards_left: int
+    draining: bool
+    forwarded_to: str
+    def __init__(self, shards_left: _Optional[int] = ..., draining: bool = ..., forwarded_to: _Optional[str] = ...) -> None: ...
+
+class UndrainHostRequest(_message.Message):
+    __slots__ = ("id",)
+    ID_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    def __init__(self, id: _Optional[str] = ...) -> None: ...
+
+class UndrainHostResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
 class ListShardsRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...

@@ -1,7 +1,10 @@
-//! Add a host to the cluster, or remove one.
+//! Add a host to the cluster, drain it, or remove it.
 //!
 //! The host itself asks the leader of the registry, so these calls are not forwarded. Adding a host returns when
 //! it is a member. Removing one returns when no data is left on it.
+//!
+//! Draining is the exception. It is forwarded, because only the leader of the registry knows whether the host's vote
+//! is still needed.
 
 use std::time::Duration;
 
@@ -57,6 +60,34 @@ pub(super) async fn remove(
         return Err(Failure::new(Kind::Unavailable, reason::STILL_MOVING, what).with_retry_after(ANSWER));
     }
     Ok(v1::RemovePeerResponse { shards_left: u32::try_from(left).unwrap_or(u32::MAX) })
+}
+
+pub(super) async fn drain(
+    call: Call<'_>,
+    request: v1::DrainHostRequest,
+) -> Result<v1::DrainHostResponse, Failure> {
+    call.serve(ShardId(0), request, |request| drain_here(call, request)).await
+}
+
+async fn drain_here(call: Call<'_>, request: v1::DrainHostRequest) -> Result<v1::DrainHostResponse, Failure> {
+    let host = host_id(request.id)?;
+    if !request.progress_only {
+        call.write(call.handle().drain(&host)).await?;
+    }
+    let left = call.read(call.handle().shards_that_need(&host)).await?;
+    Ok(v1::DrainHostResponse {
+        shards_left: u32::try_from(left).unwrap_or(u32::MAX),
+        draining: call.handle().registry().host(&host).is_some_and(|known| !known.is_active()),
+        forwarded_to: String::new(),
+    })
+}
+
+pub(super) async fn undrain(
+    call: Call<'_>,
+    request: v1::UndrainHostRequest,
+) -> Result<v1::UndrainHostResponse, Failure> {
+    call.write(call.handle().undrain(&host_id(request.id)?)).await?;
+    Ok(v1::UndrainHostResponse {})
 }
 
 /// Refuses the name of a host that is certainly running. Adding a member again is allowed, because the first
