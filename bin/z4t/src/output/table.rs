@@ -6,12 +6,14 @@
 //! 1. Columns in which nothing stands, or only zeros, are left out.
 //! 2. Long texts are cut, the last column first: payloads before reasons.
 //! 3. Columns that are good to have and no more are left out.
-//! 4. Names are cut.
+//! 4. Names and other words are cut, the longest first.
 //!
 //! With `-o wide` nothing gives way. Into a pipe or file nothing is cut, but empty columns are left out as well, so
 //! that people see the same with and without `less`; programs should ask for JSON.
 
 use std::io::{self, Write as _};
+
+use unicode_width::UnicodeWidthStr as _;
 
 use super::terminal::{Text, columns, has_colours};
 use super::{Format, harmless};
@@ -35,7 +37,7 @@ pub(crate) struct Column {
     wide: bool,
     /// Whether the column is left out if the terminal is too narrow.
     spare: bool,
-    /// The smallest width to which the column can be cut. `None`: it is never cut.
+    /// The smallest width to which the column can be cut. `None`: it is cut only if nothing else helps.
     cut: Option<usize>,
 }
 
@@ -49,7 +51,7 @@ impl Column {
         Self { stays: true, ..Self::new(head) }
     }
 
-    /// Creates a column for short texts, which are never cut.
+    /// Creates a column for short texts, which are cut only if nothing else helps.
     pub(crate) const fn word(head: &'static str) -> Self {
         Self::new(head)
     }
@@ -120,7 +122,7 @@ impl<const N: usize> Table<N> {
         for row in std::iter::once(&heads).chain(&self.rows) {
             for (place, (at, width)) in shown.iter().enumerate() {
                 let cell = cut(&row[*at].text, *width);
-                let room = " ".repeat(width - cell.chars().count());
+                let room = " ".repeat(width.saturating_sub(cell.width()));
                 let painted = row[*at].mark.paint(&cell, colours);
                 let last = place + 1 == shown.len();
                 match self.columns[*at].number {
@@ -144,7 +146,7 @@ impl<const N: usize> Table<N> {
         let says_something =
             |at: usize| self.rows.iter().any(|row| !["", "0", "-"].contains(&row[at].text.as_str()));
         let natural = |at: usize| {
-            let cells = self.rows.iter().map(|row| row[at].text.chars().count());
+            let cells = self.rows.iter().map(|row| row[at].text.width());
             cells.chain([self.columns[at].head.len()]).max().unwrap_or_default()
         };
         let is_shown = |at: &usize| {
@@ -167,10 +169,10 @@ impl<const N: usize> Table<N> {
             }
             self.cut_texts(&mut shown, excess);
         }
-        let names = shown.iter().position(|(at, _)| self.columns[*at].stays && !self.columns[*at].number);
-        if let Some(place) = names {
-            let less = excess(&shown).min(shown[place].1.saturating_sub(NAME_MIN));
-            shown[place].1 -= less;
+        for _ in 0..excess(&shown) {
+            let long = shown.iter_mut().filter(|(at, width)| !self.columns[*at].number && *width > NAME_MIN);
+            let Some((_, longest)) = long.max_by_key(|(_, width)| *width) else { break };
+            *longest -= 1;
         }
         shown
     }
@@ -186,12 +188,15 @@ impl<const N: usize> Table<N> {
     }
 }
 
-/// Shortens a text to at most `width` characters.
+/// Shortens a text to at most `width` columns of the terminal. Chinese characters and emoji take two columns each.
 pub(crate) fn cut(text: &str, width: usize) -> String {
-    if text.chars().count() <= width {
+    if text.width() <= width {
         return text.to_owned();
     }
-    text.chars().take(width.saturating_sub(1)).chain([CUT]).collect()
+    // Some characters take no room, so the search needs a limit of its own.
+    let beginnings = text.char_indices().map(|(at, _)| &text[..at]).take(4 * width);
+    let kept = beginnings.take_while(|beginning| beginning.width() < width).last().unwrap_or_default();
+    format!("{kept}{CUT}")
 }
 
 /// Prints names and values, one pair a line. Pairs without a value are left out.
@@ -261,6 +266,22 @@ ID                          FAILURES  ERROR                          PAYLOAD
             table.text(Some(30), false),
             "QUEUE                  WAITING\nacme/emails/of/the/n…       17\n"
         );
+    }
+
+    #[test]
+    fn wide_characters_take_two_columns() {
+        let mut table = Table::new(None, [Column::name("KEY"), Column::text("PAYLOAD", 7)]);
+        table.row(["東京".into(), "日本語日本語".into()]);
+        assert_eq!(table.text(Some(14), false), "KEY   PAYLOAD\n東京  日本語…\n");
+    }
+
+    #[test]
+    fn long_names_fit_in_whichever_column_they_are() {
+        let mut table =
+            Table::new(None, [Column::name("QUEUE"), Column::name("SCHEDULE"), Column::word("ZONE")]);
+        table.row(["shop/reports/daily".into(), "s".repeat(90).into(), "z".repeat(90).into()]);
+        let text = table.text(Some(80), false);
+        assert!(text.lines().all(|line| line.width() <= 80) && text.contains("shop/reports/daily"), "{text}");
     }
 
     #[test]
