@@ -246,7 +246,7 @@ pub(crate) enum EventOf {
     Expired,
     /// Somebody changed the task
     Updated,
-    /// The task was dead, and has got new attempts
+    /// The task was dead and got its attempts back
     Redriven,
     /// A consumer gave the task back, which is not a failure
     Released,
@@ -288,6 +288,10 @@ a queue, each setting comes from the longest pattern that has it."
         #[arg(value_name = "PATTERN")]
         pattern: String,
 
+        /// Do not ask for confirmation, even if several queues match
+        #[arg(short, long)]
+        yes: bool,
+
         #[command(flatten)]
         settings: Box<SettingFlags>,
     },
@@ -302,6 +306,10 @@ a queue, each setting comes from the longest pattern that has it."
         /// Pattern for the names of queues, such as 'shop/*'
         #[arg(value_name = "PATTERN")]
         pattern: String,
+
+        /// Do not ask for confirmation, even if several queues match
+        #[arg(short, long)]
+        yes: bool,
     },
 }
 

@@ -76,7 +76,7 @@ Examples:
   z4t task run $(z4t task push shop/mail 'hello' --delay 5m)
   z4t task run shop/mail --filter 'metadata.customer = c7'
 
-Tasks that are dead need new attempts: see `z4t task redrive`.")]
+To run dead tasks again, use `z4t task redrive`.")]
     Run(Which),
 
     /// Try dead tasks again; each gets all its attempts back
@@ -90,7 +90,7 @@ Examples:
   z4t task redrive shop/mail --filter 'metadata.customer = c7'
   z4t task redrive shop/mail --filter 'last_error:timeout' --rate 10/s
 
-All dead tasks of a queue: `z4t queue redrive QUEUE`.")]
+To try all dead tasks of a queue again, use `z4t queue redrive QUEUE`.")]
     Redrive(Redrive),
 
     /// Change the delivery time, priority, payload or labels of waiting tasks

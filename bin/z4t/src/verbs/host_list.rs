@@ -33,8 +33,10 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
             continue;
         }
         let status = match host {
+            _ if host.silent && host.draining && copies <= 1 => Text::warn("drained, silent"),
             _ if host.silent => Text::bad("silent"),
-            _ if host.draining => Text::warn("leaving"),
+            // Every member keeps a copy of the registry.
+            _ if host.draining => Text::warn(if copies > 1 { "draining" } else { "drained" }),
             _ => Text::good("ok"),
         };
         let registry = if host.leader { "leader" } else { role(host.role()) };

@@ -49,7 +49,7 @@ pub(super) async fn run(z4: &Session, events: QueueEvents) -> Result<(), Failure
     match more {
         Some(token) => {
             tell_of_more(shown, "event");
-            output::talk(format_args!("to go on behind the last one: --from {token}"));
+            output::talk(format_args!("to continue: --from {token}"));
         }
         None if shown == 0 && clock.is_some() => output::talk(format_args!("no events")),
         None => {}

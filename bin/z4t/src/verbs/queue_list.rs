@@ -189,7 +189,7 @@ pub(super) async fn why_late(z4: &Session, queues: &[QueueStatus], clock: Clock)
 }
 
 /// Returns whether a queue matches a pattern: a name, or `shop/*` for all queues below `shop`.
-fn matches(pattern: &str, queue: &str) -> bool {
+pub(super) fn matches(pattern: &str, queue: &str) -> bool {
     match pattern.strip_suffix('*') {
         Some(above) => queue.starts_with(above),
         None => queue == pattern || pattern.ends_with('/') && queue.starts_with(pattern),

@@ -3,18 +3,21 @@
 use serde_json::{Value, json};
 use z4_client::Policy;
 
+use super::queue_list::{Queues, matches};
 use super::queue_set::settings;
 use crate::args::{PolicyVerb, SettingFlags};
+use crate::ask::confirm;
 use crate::failure::Failure;
-use crate::output::{self, Column, Table, Text};
+use crate::output::{self, Column, Table, Text, is_person, things};
 use crate::session::Session;
 use crate::settings::fields;
 
 pub(super) async fn run(z4: &Session, verb: PolicyVerb) -> Result<(), Failure> {
     match verb {
-        PolicyVerb::Set { pattern, settings } => set(z4, &pattern, *settings).await,
+        PolicyVerb::Set { pattern, yes, settings } => set(z4, &pattern, *settings, yes).await,
         PolicyVerb::List => list(z4).await,
-        PolicyVerb::Delete { pattern } => {
+        PolicyVerb::Delete { pattern, yes } => {
+            ask(z4, "Delete", &pattern, yes).await?;
             z4.client.delete_policy(&pattern).await?;
             if z4.is_json() {
                 output::json(&json!({ "pattern": pattern, "deleted": true }))
@@ -25,13 +28,14 @@ pub(super) async fn run(z4: &Session, verb: PolicyVerb) -> Result<(), Failure> {
     }
 }
 
-async fn set(z4: &Session, pattern: &str, flags: SettingFlags) -> Result<(), Failure> {
+async fn set(z4: &Session, pattern: &str, flags: SettingFlags, yes: bool) -> Result<(), Failure> {
     let patch = flags.patch();
     if patch.is_empty() {
         let what =
             "give at least one setting, such as --max-attempts 5; `z4t queue policy set --help` lists all";
         return Err(Failure::Usage(what.to_owned()));
     }
+    ask(z4, "Set", pattern, yes).await?;
     let policy = z4.client.set_policy(pattern, patch).await?;
     if z4.is_json() {
         return output::json(&policy_json(&policy));
@@ -39,6 +43,21 @@ async fn set(z4: &Session, pattern: &str, flags: SettingFlags) -> Result<(), Fai
     let mut pairs: Vec<(String, Text)> = vec![("pattern".into(), policy.pattern.as_str().into())];
     pairs.extend(settings(policy.settings.as_ref()));
     output::fields(&pairs.iter().map(|(name, text)| (name.as_str(), text.clone())).collect::<Vec<_>>())
+}
+
+/// Asks the user before the settings of several queues change.
+async fn ask(z4: &Session, verb: &str, pattern: &str, yes: bool) -> Result<(), Failure> {
+    if yes || !is_person() {
+        return Ok(());
+    }
+    let count = Queues::all(z4).await?.list.iter().filter(|queue| matches(pattern, &queue.queue)).count();
+    if count > 1 {
+        confirm(&format!(
+            "{verb} the policy of {pattern}? It applies to {}.",
+            things(count as u64, "queue")
+        ))?;
+    }
+    Ok(())
 }
 
 async fn list(z4: &Session) -> Result<(), Failure> {

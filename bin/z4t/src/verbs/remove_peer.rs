@@ -8,7 +8,7 @@
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use z4_client::Kind;
+use z4_client::{Error, Kind};
 
 use crate::args::HostRemove;
 use crate::ask::confirm;
@@ -36,23 +36,12 @@ pub(super) async fn run(z4: &Session, remove: HostRemove) -> Result<(), Failure>
             ))?;
         }
     }
-    let all = z4.client.start_removing_peer(&host, Duration::ZERO).await?;
-    let mut left = all;
-    let mut said = None;
-    let mut heard = Instant::now();
-    while !no_wait && left > 0 {
-        if said != Some(left) {
-            talk(format_args!("moving data off {host}: {} of {all} shards done", all.saturating_sub(left)));
-            said = Some(left);
-        }
-        match z4.client.start_removing_peer(&host, LOOK_EVERY.min(z4.timeout / 2)).await {
-            Ok(now) => (left, heard) = (now, Instant::now()),
-            // There is an election, or we have asked the very host that is being removed.
-            Err(error) if may_pass(error.kind()) && heard.elapsed() < PATIENCE_MIN.max(z4.timeout) => {
-                tokio::time::sleep(LOOK_EVERY).await;
-            }
-            Err(error) => return Err(error.into()),
-        }
+    let mut left = z4.client.start_removing_peer(&host, Duration::ZERO).await?;
+    if !no_wait {
+        let look =
+            async || z4.client.start_removing_peer(&host, LOOK_EVERY.min(z4.timeout / 2)).await.map(Some);
+        wait_until_empty(z4, &host, left, look).await?;
+        left = 0;
     }
     if left == 0 {
         talk(format_args!("nothing is left on {host}; you can stop it now"));
@@ -63,9 +52,39 @@ pub(super) async fn run(z4: &Session, remove: HostRemove) -> Result<(), Failure>
         ));
     }
     if z4.is_json() {
-        return output::json(&json!({ "id": host, "removed": true, "shards_left": left }));
+        return output::json(&json!({ "id": host, "removed": left == 0, "shards_left": left }));
     }
-    output::line("peer removed")
+    output::line(if left == 0 { "peer removed" } else { "peer is being removed" })
+}
+
+/// Shows the progress until `all` shards have left a host. `look` waits a moment and returns how many are still there,
+/// or `None` if they are no longer meant to leave.
+pub(super) async fn wait_until_empty(
+    z4: &Session,
+    host: &str,
+    all: u32,
+    look: impl AsyncFn() -> Result<Option<u32>, Error>,
+) -> Result<(), Failure> {
+    let (mut left, mut said, mut heard) = (all, None, Instant::now());
+    while left > 0 {
+        if said != Some(left) {
+            let shards = things(all.into(), "shard");
+            talk(format_args!("moving data off {host}: {} of {shards} done", all.saturating_sub(left)));
+            said = Some(left);
+        }
+        match look().await {
+            Ok(Some(now)) => (left, heard) = (now, Instant::now()),
+            Ok(None) => {
+                return Err(Failure::Failed(format!("somebody has undrained {host}; keep it running")));
+            }
+            // There is an election, or we have asked the very host that is being removed.
+            Err(error) if may_pass(error.kind()) && heard.elapsed() < PATIENCE_MIN.max(z4.timeout) => {
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
 }
 
 fn may_pass(kind: Kind) -> bool {

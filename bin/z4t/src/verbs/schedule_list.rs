@@ -68,7 +68,7 @@ async fn of_queue(client: &Client, queue: &str) -> Result<Vec<ScheduleStatus>, E
     }
 }
 
-async fn of_all(client: &Client) -> Result<Vec<ScheduleStatus>, Error> {
+pub(super) async fn of_all(client: &Client) -> Result<Vec<ScheduleStatus>, Error> {
     let (mut found, mut token) = (Vec::new(), String::new());
     loop {
         let page = client.list_queues(PAGE, &token).await?;

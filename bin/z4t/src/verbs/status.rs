@@ -4,9 +4,10 @@
 //! shows more or solves it. If nothing is wrong, it says so.
 
 use serde_json::json;
-use z4_client::{Info, ShardPlacement};
+use z4_client::{Info, ScheduleStatus, ShardPlacement};
 
 use super::queue_list::{Queues, lateness, why_late};
+use super::schedule_list;
 use crate::failure::Failure;
 use crate::output::{self, Column, Mark, Table, Text, things};
 use crate::session::Session;
@@ -15,6 +16,8 @@ use crate::time::Clock;
 
 /// At most this many problems are shown, so that the output of `status` stays short.
 const PROBLEMS_MAX: usize = 20;
+/// Finding paused schedules takes a request for each queue. With more queues than this, `status` would be slow.
+const SCHEDULE_QUEUES_MAX: usize = 1_000;
 
 /// A problem that `z4t status` reports.
 #[derive(Debug)]
@@ -46,9 +49,18 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
             Queues::default()
         }
     };
+    warnings.extend(incomplete(&queues));
     let clock = z4.clock().await;
     let mut problems = of_cluster(&info, &shards);
     problems.extend(of_queues(z4, &queues, clock).await);
+    if queues.list.len() > SCHEDULE_QUEUES_MAX {
+        output::talk(format_args!("too many queues to look for paused schedules; see `z4t schedule list`"));
+    } else if !queues.list.is_empty() && queues.shards_without_leader.is_empty() {
+        match schedule_list::of_all(client).await {
+            Ok(schedules) => problems.extend(schedules.iter().filter_map(of_schedule)),
+            Err(error) => warnings.push(format!("cannot list the schedules: {error}")),
+        }
+    }
     // Keeps the order otherwise.
     problems.sort_by_key(|problem| problem.trouble.mark != Mark::Bad);
 
@@ -102,6 +114,20 @@ fn print(z4: &Session, problems: Vec<Problem>) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Returns a warning if some queues could not be counted. Without it, "0 tasks" would look like lost data.
+fn incomplete(queues: &Queues) -> Option<String> {
+    let missing = queues.shards_without_leader.len() as u64;
+    (missing > 0).then(|| {
+        format!("these numbers leave out the queues of {} without a leader", things(missing, "shard"))
+    })
+}
+
+fn of_schedule(schedule: &ScheduleStatus) -> Option<Problem> {
+    let ScheduleStatus { queue, name, pause, .. } = schedule;
+    let trouble = Text::warn(format!("schedule {name} is paused"));
+    pause.as_ref().map(|_| Problem::new(queue, trouble, format!("z4t schedule resume {queue} {name}")))
+}
+
 fn of_cluster(info: &Info, shards: &[ShardPlacement]) -> Vec<Problem> {
     let mut problems = Vec::new();
     for shard in shards.iter().filter(|shard| shard.leader.is_empty()) {
@@ -117,7 +143,8 @@ fn of_cluster(info: &Info, shards: &[ShardPlacement]) -> Vec<Problem> {
                 "z4t host list",
             ));
         } else if host.draining {
-            problems.push(Problem::new(&host.id, Text::warn("gives its data away"), "z4t host list"));
+            let next = format!("z4t host undrain {}", host.id);
+            problems.push(Problem::new(&host.id, Text::warn("drained: it gets no data"), next));
         }
     }
     problems
@@ -144,4 +171,16 @@ async fn of_queues(z4: &Session, queues: &Queues, clock: Clock) -> Vec<Problem> 
         }
     }
     problems
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_that_leave_out_shards_say_so() {
+        assert_eq!(incomplete(&Queues::default()), None);
+        let queues = Queues { list: Vec::new(), shards_without_leader: vec![1, 3] };
+        assert!(incomplete(&queues).expect("a warning").contains("2 shards without a leader"));
+    }
 }
