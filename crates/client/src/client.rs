@@ -177,7 +177,7 @@ pub(crate) fn admin(channel: Channel) -> AdminClient<Channel> {
 }
 
 /// Returns the addresses at which the hosts of the cluster serve clients.
-fn services(info: &Info) -> impl Iterator<Item = &str> {
+pub(crate) fn services(info: &Info) -> impl Iterator<Item = &str> {
     info.members.iter().map(|member| member.service_address.as_str()).filter(|address| !address.is_empty())
 }
 
@@ -279,15 +279,17 @@ impl Client {
         Answer: Future<Output = Result<tonic::Response<Rep>, tonic::Status>>,
     {
         let reply = call(self.endpoints(), self.inner.rules, about, again, request, send).await?;
-        self.look_around();
+        // Programs that fail fast end soon, unless they open a stream.
+        if !self.fails_fast() {
+            self.look_around();
+        }
         Ok(reply)
     }
 
     /// Asks for the hosts of the cluster from time to time, in the background. So the address of one host is
-    /// enough, and if that host fails, the others are known. Clients that fail fast do not do this, because such
-    /// programs end soon.
+    /// enough, and if that host fails, the others are known.
     pub(crate) fn look_around(&self) {
-        if self.inner.rules.fail_fast || !self.endpoints().look_around() {
+        if !self.endpoints().look_around() {
             return;
         }
         let client = self.clone();
