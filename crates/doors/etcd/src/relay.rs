@@ -24,12 +24,22 @@ pub(crate) struct RelayService(pub(crate) Store);
 #[async_trait]
 impl Relay for RelayService {
     async fn run(&self, request: Request<RunRequest>) -> Result<Response<Answered>, Status> {
-        self.0.unary(request, async |store, call, request| run(call, store.shard()?, request).await).await
+        self.0
+            .unary(request, async |store, call, request| run(call, store.shard()?, checked(request)?).await)
+            .await
     }
 
     async fn ask(&self, request: Request<AskRequest>) -> Result<Response<Answered>, Status> {
         self.0.unary(request, async |store, call, request| ask(call, store.shard()?, request).await).await
     }
+}
+
+/// Checks a command that has arrived as bytes. Any client can call this service, and a log entry that cannot be decoded
+/// would stop every replica, also after a restart.
+fn checked(request: RunRequest) -> Result<RunRequest, Failure> {
+    let command = z4_kv::Command::decode(&request.command)
+        .map_err(|error| Failure::invalid("command", reason::MESSAGE_MALFORMED, error))?;
+    Ok(RunRequest { grows: command.grows(), ..request })
 }
 
 /// Runs a command on the leader of `shard`.
