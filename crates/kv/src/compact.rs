@@ -11,7 +11,8 @@
 //! changes        a new    b new    a=2      b=2      a=3      b deleted
 //! old versions   a=1 until 5, b=1 until 6, a=2 until 7, b=2 until 8
 //!
-//! compact 7, then sweep: changes 3 to 6 are removed, with a=1 (replaced in 5) and b=1 (replaced in 6)
+//! compact 7, then sweep: changes 3 to 6 are removed, with a=1 (replaced in 5) and b=1 (replaced in 6);
+//!                        change 7 stays for watchers, but a=2 (replaced in 7) is removed too
 //! ```
 //! The leader proposes a sweep whenever there is something to remove. If many changes were written since the last
 //! sweep, the next one removes more. So old versions cannot pile up.
@@ -30,7 +31,7 @@ use crate::answer::Body;
 use crate::machine::State;
 use crate::pair::Revision;
 use crate::request::Retention;
-use crate::rows::{self, Change, EXISTENCE, MARK, Meta, RETENTION, UPDATE, scan};
+use crate::rows::{self, Change, EXISTENCE, MARK, Meta, RETENTION, SWEEP, UPDATE, scan};
 use crate::write::Write;
 
 /// A sweep, which deletes the rows of compacted history, removes at least this many changes, if there are any.
@@ -66,7 +67,7 @@ impl State {
     /// Returns whether there are clearly more revisions than the retention allows.
     fn is_too_long(&self) -> bool {
         let keep = self.retention.revisions;
-        keep > 0 && self.meta.revision.0 - self.meta.compacted.0 > keep + keep / 8 + SWEPT_MIN
+        keep > 0 && self.meta.revision.0 - self.meta.compacted.0 > keep.saturating_add(keep / 8 + SWEPT_MIN)
     }
 }
 
@@ -98,6 +99,11 @@ impl Write<'_> {
         self.state.retention = retention;
         let row = [retention.revisions.to_le_bytes(), retention.age_ms.to_le_bytes()].concat();
         self.rows.put(RETENTION, &row);
+        // No marks were stored while there was no limit for the age.
+        if self.state.meta.revision > self.state.meta.compacted.max(Revision(1)) {
+            self.state.mark(self.rows, self.at.time.elapsed);
+            self.save_meta();
+        }
     }
 
     /// Compacts the history as the retention says, and removes some of the rows that cannot be read any more.
@@ -109,7 +115,11 @@ impl Write<'_> {
         }
         let meta = self.state.meta;
         let max = SWEPT_MIN.max(SWEPT_PER_REVISION * (meta.revision.0 - meta.swept_at.0));
-        let swept = self.sweep_changes(EXISTENCE, max)?.min(self.sweep_changes(UPDATE, max)?);
+        let mut swept = self.sweep_changes(EXISTENCE, max)?.min(self.sweep_changes(UPDATE, max)?);
+        if meta.swept < swept && swept == meta.compacted && !self.sweep_compacted(max)? {
+            // The next sweep has to go on with this revision.
+            swept = Revision(swept.0 - 1);
+        }
         let meta = &mut self.state.meta;
         (meta.swept, meta.swept_at) = (swept, meta.revision);
         self.save_meta();
@@ -127,6 +137,10 @@ impl Write<'_> {
             self.state.meta.compact_to(revision);
             self.rows.delete(&rows::mark(first));
             self.state.first_mark = first_mark(self.rows)?.map(|(at, _)| at);
+            if self.state.first_mark.is_none() && revision < self.state.meta.revision {
+                // The last revisions came too soon for a mark of their own, and there may never be another write.
+                self.state.mark(self.rows, self.at.time.elapsed.min(first + MARKS_APART));
+            }
         }
         Ok(())
     }
@@ -142,15 +156,45 @@ impl Write<'_> {
         })?;
         for change in &changes {
             self.rows.delete(&change.row_key());
-            if change.before != Revision(0) {
-                self.rows.delete(&rows::past(&change.key, change.before));
-            }
-            if change.before_apart {
-                self.rows.delete(&rows::value(change.before, &change.key));
-            }
+            self.drop_replaced(change);
         }
         let is_done = (changes.len() as u64) < max;
         Ok(changes.last().filter(|_| !is_done).map_or(compacted, |last| last.revision))
+    }
+
+    /// Removes some of the versions that the compacted revision itself has replaced or deleted. Returns whether all are gone.
+    ///
+    /// They cannot wait for the next compaction. On a full disk, a large delete is the last revision until its space is
+    /// free. Its changes stay for watchers, so a row has to remember how far we have come.
+    fn sweep_compacted(&mut self, max: u64) -> Result<bool, Fault> {
+        let compacted = self.state.meta.compacted;
+        for letter in [EXISTENCE, UPDATE] {
+            let reached = self.rows.get(&[SWEEP, letter])?.unwrap_or_default().into_owned();
+            let from = reached.max(rows::changes(letter, compacted));
+            let mut changes = Vec::new();
+            scan(self.rows, &from, &rows::changes(letter, compacted.next()), |row, value| {
+                changes.push(Change::read(row, value)?);
+                Ok((changes.len() as u64) < max)
+            })?;
+            changes.iter().for_each(|change| self.drop_replaced(change));
+            if let Some(last) = changes.last() {
+                self.rows.put(&[SWEEP, letter], &[&last.row_key()[..], &[0]].concat());
+            }
+            if changes.len() as u64 == max {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Removes the version that a change has replaced or deleted, if it is still there.
+    fn drop_replaced(&mut self, change: &Change) {
+        if change.before != Revision(0) {
+            self.rows.delete(&rows::past(&change.key, change.before));
+        }
+        if change.before_apart {
+            self.rows.delete(&rows::value(change.before, &change.key));
+        }
     }
 }
 

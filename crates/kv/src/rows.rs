@@ -27,6 +27,8 @@ const LEASE: u8 = b'L';
 pub(crate) const LEASE_END: u8 = b'X';
 const ATTACHED: u8 = b'A';
 pub(crate) const MARK: u8 = b'T';
+/// The first byte of the rows that say how far a sweep has come within the compacted revision.
+pub(crate) const SWEEP: u8 = b'S';
 
 /// Returns the key of a row: a letter and some parts.
 pub(crate) fn row(letter: u8, parts: &[&[u8]]) -> Vec<u8> {

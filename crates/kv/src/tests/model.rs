@@ -93,6 +93,6 @@ proptest! {
         prop_assert_eq!(hash(&harness), before);
         let letters = |letter: u8| harness.rows.rows.rows().keys().filter(|key| key[0] == letter).count();
         prop_assert_eq!(letters(b'K'), model.keys());
-        prop_assert_eq!((letters(b'H'), letters(b'V')), (model.versions_at_last_revision(), model.large_values()));
+        prop_assert_eq!((letters(b'H'), letters(b'V')), (0, model.large_values()));
     }
 }

@@ -272,15 +272,9 @@ impl Model {
         self.now().pairs.len()
     }
 
-    /// Returns how many versions the last revision has replaced. They are kept until the next compaction.
-    pub(super) fn versions_at_last_revision(&self) -> usize {
-        self.now().events.iter().filter(|event| event.previous.is_some()).count()
-    }
-
-    /// Returns how many values are stored in their own rows, including those that the last revision has replaced.
+    /// Returns how many values are stored in their own rows.
     pub(super) fn large_values(&self) -> usize {
-        let replaced = self.now().events.iter().filter_map(|event| event.previous.as_ref());
-        self.now().pairs.values().chain(replaced).filter(|pair| pair.value.len() > VALUE_INLINE_MAX).count()
+        self.now().pairs.values().filter(|pair| pair.value.len() > VALUE_INLINE_MAX).count()
     }
 }
 
