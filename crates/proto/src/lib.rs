@@ -27,6 +27,10 @@ pub mod etcd {
     tonic::include_proto!("etcdserverpb");
 }
 
+/// The name of the gRPC metadata with the request id of a key-value transaction: 32 hexadecimal digits. A transaction that
+/// is repeated with the same id runs only once. etcd has no such thing.
+pub const KV_REQUEST_ID: &str = "z4-request-id";
+
 /// The descriptors of the package `z4.v1`, as an encoded `google.protobuf.FileDescriptorSet`. Used for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/z4.v1.bin"));
 

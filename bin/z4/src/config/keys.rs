@@ -4,6 +4,7 @@
 //! and the flag is `--peer-id`.
 
 use z4_host::Config;
+use z4_kv::Retention;
 use z4_multiraft::LogMode;
 
 use super::value::{Kind, bytes_text};
@@ -155,6 +156,20 @@ pub(crate) const KEYS: &[Key] = &[
         help: "How many hosts store each shard (part of the data) of a new cluster, 1 to 7. With 3, one host may fail",
         value_name: "COUNT",
         ..required(Kind::Count { least: 1, most: 7 })
+    },
+    Key {
+        name: "kv_history_seconds",
+        default: || Some((Retention::default().age_ms / 1_000).to_string()),
+        help: "How long the key-value store keeps old revisions; 0 for no limit. Use the same value on all hosts",
+        value_name: "SECONDS",
+        ..required(Kind::Count { least: 0, most: 1_000_000_000 })
+    },
+    Key {
+        name: "kv_history_revisions",
+        default: || Some(Retention::default().revisions.to_string()),
+        help: "How many old revisions the key-value store keeps; 0 for no limit. Use the same value on all hosts",
+        value_name: "COUNT",
+        ..required(Kind::Count { least: 0, most: 1_000_000_000_000 })
     },
     Key {
         name: "log_mode",

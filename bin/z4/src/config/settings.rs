@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 use z4_host::{Config, Machines};
+use z4_kv::Retention;
 use z4_multiraft::LogMode;
 use z4_types::HostId;
 
@@ -34,6 +35,8 @@ pub(crate) struct Settings {
     pub(crate) debug: bool,
     /// Number of threads for network connections and requests.
     pub(crate) worker_threads: usize,
+    /// How much history the key-value store keeps.
+    pub(crate) retention: Retention,
 }
 
 impl Settings {
@@ -89,6 +92,10 @@ impl Settings {
             advertise_open,
             debug: read.bool("debug_logging_enabled")?,
             worker_threads: read.size("worker_threads")?,
+            retention: Retention {
+                revisions: read.number("kv_history_revisions")?,
+                age_ms: read.number("kv_history_seconds")? * 1_000,
+            },
         };
         settings.check()?;
         Ok(settings)

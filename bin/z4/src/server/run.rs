@@ -66,10 +66,12 @@ async fn live(mut settings: Settings, print_ports: bool) -> Result<ExitCode> {
     let (stop, stopping) = watch::channel(false);
     let mut port = Port::new(host.handle().clone(), stopping.clone());
     z4_api::open(&mut port);
-    z4_etcd::open(&mut port);
-    port.add_routes(z4_http::metrics_route(host.handle().clone()));
+    let store = z4_etcd::open(&mut port);
+    tokio::spawn(store.clone().retain(settings.retention));
+    let more: z4_http::MoreMetrics = Arc::new(move || Box::pin(store.clone().metrics()));
+    port.add_routes(z4_http::metrics_route(host.handle().clone(), Arc::clone(&more)));
     let api = tokio::spawn(port.serve(service));
-    let http = tokio::spawn(z4_http::serve(host.handle().clone(), metrics, stopping));
+    let http = tokio::spawn(z4_http::serve(host.handle().clone(), more, metrics, stopping));
     let identity = host.handle().identity();
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),

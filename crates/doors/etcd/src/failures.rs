@@ -58,6 +58,10 @@ pub(crate) fn status(failure: Failure) -> Status {
             let (code, text) = match reason {
                 reason::NO_LEADER | reason::NOT_LEADER => (Code::Unavailable, "etcdserver: no leader"),
                 reason::BATCH_TOO_LARGE => (Code::InvalidArgument, "etcdserver: request is too large"),
+                // Only transactions can be nested. The decoder gives up before the store can count their operations.
+                reason::MESSAGE_MALFORMED if failure.message.ends_with("recursion limit reached") => {
+                    (Code::InvalidArgument, "etcdserver: too many operations in txn request")
+                }
                 reason::OVERLOADED => (Code::ResourceExhausted, "etcdserver: too many requests"),
                 reason::DISK_FULL => (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded"),
                 reason::DRAINING => (Code::Unavailable, "etcdserver: server stopped"),

@@ -50,6 +50,8 @@ struct Inbox {
     bytes: usize,
     missed: bool,
     filled: Arc<Notify>,
+    /// How many watchers the stream has, for the metrics.
+    watchers: u64,
 }
 
 /// What a watch stream takes out of its inbox.
@@ -105,6 +107,13 @@ impl Hub {
         let filled = Arc::clone(&inbox.filled);
         state.inboxes.insert(stream, inbox);
         Subscription { hub: Arc::clone(self), stream, ranges: Vec::new(), filled }
+    }
+
+    /// Returns the numbers of streams, of their watchers, and of the streams that have missed events.
+    pub(crate) fn counts(&self) -> (u64, u64, u64) {
+        self.lock().inboxes.values().fold((0, 0, 0), |(streams, watchers, behind), inbox| {
+            (streams + 1, watchers + inbox.watchers, behind + u64::from(inbox.missed))
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -177,6 +186,7 @@ impl Subscription {
     pub(crate) fn watch(&mut self, range: KeyRange) -> Taken {
         let mut state = self.hub.lock();
         state.interest.add(self.stream, &range);
+        state.inboxes.entry(self.stream).and_modify(|inbox| inbox.watchers += 1);
         let taken = state.take(self.stream);
         drop(state);
         self.ranges.push(range);
@@ -187,6 +197,7 @@ impl Subscription {
     pub(crate) fn unwatch(&mut self, range: &KeyRange) {
         if let Some(at) = self.ranges.iter().position(|known| known == range) {
             self.ranges.swap_remove(at);
+            self.hub.lock().inboxes.entry(self.stream).and_modify(|inbox| inbox.watchers -= 1);
             if !self.ranges.contains(range) {
                 self.hub.lock().interest.remove(self.stream, range);
             }

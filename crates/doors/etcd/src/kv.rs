@@ -1,12 +1,15 @@
 //! The service `KV`: read, set and delete keys, transactions, compaction.
 
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, async_trait};
 use z4_grpc::{Call, Pauses};
 use z4_kv::{Answer, Command, Question};
 use z4_proto::status::Failure;
-use z4_types::Kind;
+use z4_proto::{KV_REQUEST_ID, reason};
+use z4_types::{Kind, RequestId};
 
 use crate::pb::kv_server::Kv;
+use crate::pb::request_op::Request as Operation;
 use crate::pb::response_op::Response as Body;
 use crate::store::Store;
 use crate::{answers, failures, pb, requests};
@@ -31,7 +34,8 @@ impl Kv for KvService {
     }
 
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
-        self.0.unary(request, txn).await
+        let id = request_id(request.metadata());
+        self.0.unary(request, async |store, call, request| txn(store, call, request, id?).await).await
     }
 
     async fn compact(
@@ -40,6 +44,27 @@ impl Kv for KvService {
     ) -> Result<Response<pb::CompactionResponse>, Status> {
         self.0.unary(request, compact).await
     }
+}
+
+/// Returns the request id of a call. Only z4's own client sends one.
+fn request_id(metadata: &MetadataMap) -> Result<Option<RequestId>, Failure> {
+    let Some(value) = metadata.get(KV_REQUEST_ID) else { return Ok(None) };
+    match value.to_str().map(|digits| u128::from_str_radix(digits, 16)) {
+        Ok(Ok(id)) if value.len() == 32 => Ok(Some(RequestId(id))),
+        _ => Err(Failure::invalid(
+            KV_REQUEST_ID,
+            reason::REQUEST_ID_INVALID,
+            "must have 32 hexadecimal digits",
+        )),
+    }
+}
+
+/// Returns whether a transaction consists of serializable reads. One that has only conditions does not ask for old data.
+fn is_serializable(txn: &pb::TxnRequest) -> bool {
+    let mut operations = txn.success.iter().chain(&txn.failure).peekable();
+    operations.peek().is_some()
+        && operations
+            .all(|each| matches!(&each.request, Some(Operation::RequestRange(range)) if range.serializable))
 }
 
 /// Returns the response to a request about keys.
@@ -96,12 +121,16 @@ pub(crate) async fn txn(
     store: Store,
     call: Call<'_>,
     request: pb::TxnRequest,
+    id: Option<RequestId>,
 ) -> Result<pb::TxnResponse, Failure> {
+    let is_stale = is_serializable(&request);
     let txn = requests::txn(request).map_err(failures::refused)?;
-    let answer = if txn.only_reads() {
+    let answer = if is_stale {
+        store.ask_here(call, &Question::Txn(txn)).await?
+    } else if txn.only_reads() {
         store.ask(call, &Question::Txn(txn)).await?
     } else {
-        store.run(call, &Command::Txn(txn)).await?
+        store.run_once(call, &Command::Txn(txn), id).await?
     };
     match respond(&store, answer)? {
         Body::ResponseTxn(response) => Ok(response),

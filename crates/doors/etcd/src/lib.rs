@@ -34,6 +34,7 @@ mod snapshot;
 mod store;
 #[cfg(test)]
 mod tests;
+mod upkeep;
 mod watch;
 
 use std::sync::Arc;
@@ -45,6 +46,8 @@ use crate::proto::v3electionpb::election_server::ElectionServer;
 use crate::proto::v3lockpb::lock_server::LockServer;
 use crate::proto::z4kv::relay_server::RelayServer;
 use crate::store::Store;
+
+pub use upkeep::Upkeep;
 
 /// The name of the shard with the key-value store.
 pub const STORE: &str = "kv";
@@ -78,7 +81,7 @@ const CREATES: [&str; 3] = ["/etcdserverpb.KV/Put", "/etcdserverpb.KV/Txn", "/et
 const WAITS: [&str; 2] = ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"];
 
 /// Adds the API of etcd to `port`. Must be called in a tokio runtime.
-pub fn open(port: &mut Port) {
+pub fn open(port: &mut Port) -> Upkeep {
     let door = port.open(DoorConfig {
         name: DOOR,
         descriptors: DESCRIPTORS,
@@ -97,10 +100,11 @@ pub fn open(port: &mut Port) {
     port.add(relay.max_decoding_message_size(REQUEST_BYTES_MAX).max_encoding_message_size(usize::MAX));
     port.add(LockServer::new(lock::LockService { store: store.clone(), hub: Arc::clone(&hub) }));
     port.add(ElectionServer::new(election::ElectionService { store: store.clone(), hub: Arc::clone(&hub) }));
-    let watch = watch::WatchService { store: store.clone(), hub };
+    let watch = watch::WatchService { store: store.clone(), hub: Arc::clone(&hub) };
     port.add(pb::watch_server::WatchServer::new(watch).max_encoding_message_size(usize::MAX));
     port.add(pb::lease_server::LeaseServer::new(lease::LeaseService(store.clone())));
     port.add(pb::cluster_server::ClusterServer::new(cluster::ClusterService(store.clone())));
     port.add(pb::maintenance_server::MaintenanceServer::new(maintenance::MaintenanceService(store.clone())));
-    port.add(pb::auth_server::AuthServer::new(auth::AuthService(store)));
+    port.add(pb::auth_server::AuthServer::new(auth::AuthService(store.clone())));
+    Upkeep { store, hub }
 }

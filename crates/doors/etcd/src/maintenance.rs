@@ -108,6 +108,9 @@ pub(crate) async fn status(
         raft_applied_index: applied,
         errors,
         db_size_in_use: size,
+        is_learner: members::all(handle)
+            .iter()
+            .any(|each| each.is_learner && each.id == store.headers().member),
         ..Default::default()
     })
 }

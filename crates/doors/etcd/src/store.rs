@@ -14,7 +14,7 @@ use z4_host::Error;
 use z4_kv::{Answer, Body, Command, Question, decode_answer};
 use z4_proto::reason;
 use z4_proto::status::Failure;
-use z4_types::{Index, Kind, ShardId};
+use z4_types::{Index, Kind, RequestId, ShardId};
 
 use crate::answers::Headers;
 use crate::proto::z4kv::AskRequest;
@@ -101,13 +101,24 @@ impl Store {
 
     /// Runs a command (a change of the key-value store) on the leader.
     pub(crate) async fn run(&self, call: Call<'_>, command: &Command) -> Result<Answer, Failure> {
+        self.run_once(call, command, None).await
+    }
+
+    /// Runs a command, unless one with the request id that the client has chosen was run before.
+    pub(crate) async fn run_once(
+        &self,
+        call: Call<'_>,
+        command: &Command,
+        id: Option<RequestId>,
+    ) -> Result<Answer, Failure> {
         // Invalid commands should not get into the log.
         command.check().map_err(failures::refused)?;
         let bytes = command.encode();
         if bytes.len() > COMMAND_BYTES_MAX {
             return Err(failures::failure(Kind::Invalid, "request is too large"));
         }
-        let request = relay::once(bytes, command.grows(), self.door.handle().request_id());
+        let request =
+            relay::once(bytes, command.grows(), id.unwrap_or_else(|| self.door.handle().request_id()));
         let answer = decode(&relay::run(call, self.shard()?, request).await?.answer)?;
         self.seen.changed.fetch_max(answer.revision.0, Relaxed);
         Ok(answer)

@@ -5,5 +5,6 @@ mod client;
 mod failover;
 mod hosts;
 mod limits;
+mod operation;
 mod turns;
 mod values;

@@ -11,4 +11,5 @@ mod process;
 mod server;
 mod text;
 
-pub use server::{metrics_route, serve};
+pub use metrics::Gauges;
+pub use server::{MoreMetrics, metrics_route, serve};

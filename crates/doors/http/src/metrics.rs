@@ -22,8 +22,11 @@ const CLOCK_OFFSET: &str = "z4_host_clock_offset_seconds";
 const COUNTER: &str = "counter";
 const GAUGE: &str = "gauge";
 
+/// Gauges without labels: the name, the description and the value of each.
+pub type Gauges = Vec<(&'static str, &'static str, u64)>;
+
 /// Returns the page with all metrics.
-pub(crate) fn metrics(handle: &Handle, snapshot: &Snapshot) -> String {
+pub(crate) fn metrics(handle: &Handle, snapshot: &Snapshot, more: Gauges) -> String {
     let mut page = Page::default();
     tasks(&mut page, handle);
     queues(&mut page, snapshot);
@@ -31,6 +34,9 @@ pub(crate) fn metrics(handle: &Handle, snapshot: &Snapshot) -> String {
     shards(&mut page, snapshot);
     calls(&mut page, handle);
     host(&mut page, handle);
+    for (name, help, value) in more {
+        page.single(name, GAUGE, help, value);
+    }
     page.finish()
 }
 

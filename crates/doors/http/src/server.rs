@@ -4,6 +4,8 @@
 //! serve requests: it belongs to a cluster, every shard on it has a leader, and it is not stopping. Send it no traffic
 //! otherwise.
 
+use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -18,7 +20,7 @@ use tokio::time::timeout;
 use z4_host::{Handle, Snapshot};
 
 use crate::listener::{CONNECTIONS_MAX, Limited, PATIENCE};
-use crate::metrics::metrics;
+use crate::metrics::{Gauges, metrics};
 
 /// How long the driver, the thread that runs all shards, may take to answer. It does so between two rounds of its
 /// work, so a longer delay means trouble.
@@ -28,22 +30,31 @@ const DRAIN_MAX: Duration = Duration::from_secs(1);
 const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 const JSON: &str = "application/json";
 
+/// Reads the metrics that the host itself does not know, such as those of the key-value store.
+pub type MoreMetrics = Arc<dyn Fn() -> Pin<Box<dyn Future<Output = Gauges> + Send>> + Send + Sync>;
+
 #[derive(Clone)]
 struct Door {
     handle: Handle,
+    more: MoreMetrics,
     stopping: watch::Receiver<bool>,
 }
 
 /// Serves `handle` on `listener` until the sender of `stopping` is dropped. As soon as `stopping` is true,
 /// `/readyz` answers that the host is not ready, so load balancers learn early that the host is going away.
-pub async fn serve(handle: Handle, listener: TcpListener, stopping: watch::Receiver<bool>) {
+pub async fn serve(
+    handle: Handle,
+    more: MoreMetrics,
+    listener: TcpListener,
+    stopping: watch::Receiver<bool>,
+) {
     let mut ended = stopping.clone();
     let router = Router::new()
         .route("/metrics", get(show_metrics))
         .route("/healthz", get(async || "ok\n"))
         .route("/readyz", get(ready))
         .fallback(async || (StatusCode::NOT_FOUND, "not found; there are /metrics, /healthz and /readyz\n"))
-        .with_state(Door { handle, stopping });
+        .with_state(Door { handle, more, stopping });
     let end = async move { while ended.changed().await.is_ok() {} };
     let (cut, cutting) = tokio::sync::oneshot::channel::<()>();
     let serving = axum::serve(Limited::new(listener, CONNECTIONS_MAX, PATIENCE), router)
@@ -60,17 +71,17 @@ pub async fn serve(handle: Handle, listener: TcpListener, stopping: watch::Recei
 }
 
 /// Returns a route with the same metrics for another port. Tools of etcd look for `/metrics` on the port for clients.
-pub fn metrics_route(handle: Handle) -> Router {
-    Router::new().route("/metrics", get(async move || page(&handle).await))
+pub fn metrics_route(handle: Handle, more: MoreMetrics) -> Router {
+    Router::new().route("/metrics", get(async move || page(&handle, &more).await))
 }
 
 async fn show_metrics(State(door): State<Door>) -> Response {
-    page(&door.handle).await
+    page(&door.handle, &door.more).await
 }
 
-async fn page(handle: &Handle) -> Response {
+async fn page(handle: &Handle, more: &MoreMetrics) -> Response {
     match look(handle).await {
-        Some(snapshot) => ([(CONTENT_TYPE, TEXT)], metrics(handle, &snapshot)).into_response(),
+        Some(snapshot) => ([(CONTENT_TYPE, TEXT)], metrics(handle, &snapshot, more().await)).into_response(),
         None => {
             (StatusCode::SERVICE_UNAVAILABLE, "the host does not respond; look at its log\n").into_response()
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::Router;
-use axum::http::StatusCode;
+use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde_json::json;
@@ -120,7 +120,7 @@ pub(crate) fn routes(store: &Store, hub: &Arc<Hub>) -> Router {
         .route("/v3/election/observe", streamed(Arc::clone(&schema), observe))
         .route("/v3/watch", streamed(schema, watch))
         .route("/version", get(async || text(version())))
-        .route("/health", get(async move || health(&alive)))
+        .route("/health", get(async move |uri: Uri| health(&alive, &uri)))
 }
 
 /// Returns the JSON for `/version`: the version of the server and that of the cluster. Clients parse both as numbers.
@@ -128,10 +128,12 @@ fn version() -> String {
     json!({"etcdserver": VERSION, "etcdcluster": "3.5.0"}).to_string()
 }
 
-/// Returns the answer of the health check: whether the key-value store has a leader.
-fn health(store: &Store) -> Response {
+/// Returns the answer of the health check: whether the key-value store has a leader. With `?serializable=true` it is
+/// enough that this host answers. Liveness probes ask that way, so that they do not restart hosts that only lack a majority.
+fn health(store: &Store, uri: &Uri) -> Response {
+    let is_local = uri.query().is_some_and(|query| query.split('&').any(|part| part == "serializable=true"));
     let is_led = store.shard().is_ok_and(|shard| store.door.route(shard) != Route::Nowhere);
-    let (status, health, reason) = if is_led {
+    let (status, health, reason) = if is_led || is_local {
         (StatusCode::OK, "true", "")
     } else {
         (StatusCode::SERVICE_UNAVAILABLE, "false", "RAFT NO LEADER")

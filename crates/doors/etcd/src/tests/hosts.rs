@@ -12,7 +12,7 @@ use z4_grpc::Port;
 use z4_host::{Config, Host, Machines, Network, Route};
 use z4_types::HostId;
 
-use crate::{DOOR, STORE};
+use crate::{DOOR, STORE, Upkeep};
 
 /// A test fails if something takes longer than this. It is much longer than needed, even on a busy machine.
 pub(super) const PATIENCE: Duration = Duration::from_secs(120);
@@ -20,6 +20,7 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(120);
 pub(super) struct Member {
     pub(super) host: Host,
     pub(super) address: String,
+    pub(super) upkeep: Upkeep,
     stop: watch::Sender<bool>,
     /// The runtime with all connections of the host. `None` if the host was killed.
     runtime: Option<Runtime>,
@@ -106,12 +107,12 @@ impl Member {
             let network = Network { runtime: handle, listener: moved(peers) };
             let host = Host::start_with(&config, network, |_| {}).expect("starts");
             let mut port = Port::new(host.handle().clone(), stopping);
-            crate::open(&mut port);
+            let upkeep = crate::open(&mut port);
             tokio::spawn(port.serve(moved(door)));
-            host
+            (host, upkeep)
         });
-        let host = started.await.expect("no panic");
-        Self { host, address, stop, runtime: Some(runtime) }
+        let (host, upkeep) = started.await.expect("no panic");
+        Self { host, address, upkeep, stop, runtime: Some(runtime) }
     }
 }
 

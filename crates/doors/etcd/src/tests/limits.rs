@@ -139,6 +139,7 @@ async fn nonsense_is_refused_as_etcd_refuses_it_and_harms_nobody() {
     }
     let refused = client.call("KV/Txn", nested.encode_to_vec().into()).await.expect_err("too deep");
     assert_eq!(refused.code(), Code::InvalidArgument, "{refused:?}");
+    assert_eq!(refused.message(), "etcdserver: too many operations in txn request");
     let request = pb::RangeRequest { key: "a".into(), ..Default::default() };
     client.ask::<pb::RangeResponse>("KV/Range", &request).await.expect("the host goes on");
     cluster.stop();

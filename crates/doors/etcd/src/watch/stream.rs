@@ -51,6 +51,8 @@ pub(super) struct Stream {
     needs_leader: bool,
     /// When we last saw that the store has a leader.
     led: Instant,
+    /// When we last checked for a leader. Requests and events must not put off the next check.
+    looked: Instant,
 }
 
 struct Wishes {
@@ -83,7 +85,7 @@ impl Requests {
 
 /// Why a stream ends.
 enum End {
-    /// The client has disconnected, or has closed its side of the stream.
+    /// The client has disconnected.
     Gone,
     /// There was an error, which the client gets.
     Failed(Failure),
@@ -122,6 +124,7 @@ impl Stream {
             forwarded,
             needs_leader,
             led: Instant::now(),
+            looked: Instant::now(),
         }
     }
 
@@ -145,10 +148,13 @@ impl Stream {
             () = door.stopping() => return Err(z4_grpc::draining().into()),
             () = sleep(LEADER_PATIENCE) => return Err(failures::no_leader().into()),
         }
+        let mut is_half_closed = false;
         loop {
             tokio::select! {
-                request = requests.next() => match request? {
+                request = requests.next(), if !is_half_closed => match request? {
                     Some(request) => self.take(request).await?,
+                    // As in etcd, a client that has no more requests still gets its events.
+                    None if !self.forwarded => is_half_closed = true,
                     None => return Err(End::Gone),
                 },
                 () = self.subscription.filled() => self.deliver_new().await?,
@@ -308,7 +314,7 @@ impl Stream {
     /// Returns when to check for due progress reports and for the leader.
     fn next_look(&self) -> Instant {
         let reports = self.wishes.values().filter_map(|wishes| wishes.progress_at).min();
-        let leader = self.needs_leader.then(|| Instant::now() + LOOK_EVERY);
+        let leader = self.needs_leader.then(|| self.looked + LOOK_EVERY);
         let never = Instant::now() + PROGRESS_EVERY;
         reports.into_iter().chain(leader).min().unwrap_or(never)
     }
@@ -321,6 +327,7 @@ impl Stream {
             return Err(failures::failure(Kind::Unavailable, what).into());
         }
         let now = Instant::now();
+        self.looked = now;
         if self.needs_leader {
             if self.store.door.route(self.store.shard()?) != Route::Nowhere {
                 self.led = now;

@@ -1,0 +1,82 @@
+//! What a server does for the key-value store besides answering clients: it reports metrics, and sets how much history is kept.
+//!
+//! All replicas must compact at the same place in the log, so the retention is a part of the replicated state, and a host cannot
+//! simply use its own setting. Instead, a host proposes its setting whenever it becomes the leader. After a rolling restart with a
+//! new setting, the whole cluster has it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+use z4_grpc::Call;
+use z4_host::Route;
+use z4_kv::{Body, Command, KeyRange, Question, Range, Retention};
+
+use crate::hub::Hub;
+use crate::store::Store;
+
+/// How often a host checks whether it has become the leader of the store.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How long the metrics wait for this host's replica. Prometheus gives up on the whole page after ten seconds.
+const METRICS_WAIT: Duration = Duration::from_secs(2);
+
+/// The server's access to the key-value store, which [`crate::open`] returns. Cheap to clone.
+#[derive(Clone)]
+pub struct Upkeep {
+    pub(crate) store: Store,
+    pub(crate) hub: Arc<Hub>,
+}
+
+impl Upkeep {
+    /// Makes the store keep this much history whenever this host leads it. Runs until the host stops.
+    pub async fn retain(self, retention: Retention) {
+        let (door, mut is_set) = (&self.store.door, false);
+        while !door.is_stopping() {
+            if !self.store.shard().is_ok_and(|shard| door.route(shard) == Route::Here) {
+                is_set = false;
+            } else if !is_set {
+                is_set = self.store.run(Call::begin(door, false), &Command::Retain(retention)).await.is_ok();
+            }
+            sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// Returns the name, the description and the value of each metric. Those about the data come from this host's
+    /// replica, and are left out if it has none.
+    pub async fn metrics(self) -> Vec<(&'static str, &'static str, u64)> {
+        let (streams, watchers, behind) = self.hub.counts();
+        let mut metrics = vec![
+            ("z4_kv_watch_streams", "Watch streams and waiting locks on this host.", streams),
+            ("z4_kv_watchers", "Watchers in these streams.", watchers),
+            (
+                "z4_kv_watch_streams_behind",
+                "Streams that have to read missed events from the history.",
+                behind,
+            ),
+        ];
+        if !self.store.is_here().unwrap_or(false) {
+            return metrics;
+        }
+        let call = Call::begin(&self.store.door, false);
+        let call = call.until(call.deadline.sooner(METRICS_WAIT));
+        let keys = Range { range: KeyRange::prefix(b""), count_only: true, ..Range::default() };
+        for question in [Question::Status, Question::Range(keys), Question::Leases] {
+            match self.store.ask_here(call, &question).await.map(|answer| answer.body) {
+                Ok(Body::Status(status)) => metrics.extend([
+                    ("z4_kv_revision", "The newest revision of the key-value store.", status.revision.0),
+                    ("z4_kv_compacted_revision", "The oldest revision that can be read.", status.compacted.0),
+                    ("z4_kv_compacting", "1 while old versions are being removed.", status.sweeping.into()),
+                ]),
+                Ok(Body::Range { count, .. }) => {
+                    metrics.push(("z4_kv_keys", "Keys in the key-value store.", count))
+                }
+                Ok(Body::Leases(all)) => {
+                    metrics.push(("z4_kv_leases", "Leases in the key-value store.", all.len() as u64));
+                }
+                // The replica is installing a snapshot, or is too busy.
+                _ => break,
+            }
+        }
+        metrics
+    }
+}
