@@ -49,6 +49,8 @@ reasons! {
     RESUME_TOKEN_INVALID
     /// The events after the resume token are no longer kept.
     EVENTS_COMPACTED
+    /// The key-value store no longer keeps this revision.
+    REVISION_COMPACTED
     /// The queue keeps no events.
     EVENTS_OFF
     /// The page token does not belong to this query.

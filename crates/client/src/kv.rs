@@ -1,0 +1,103 @@
+//! Calls of the key-value store: read keys, run transactions, watch.
+//!
+//! The store has the API of etcd, so any client of etcd works with it, and the messages here are etcd's. This client adds
+//! one thing. When a host dies during a change, a client of etcd cannot know whether the change was made. We send a request
+//! id with it, and repeat it on another host. The store then makes the change once, and gives the first answer again.
+//!
+//! # Not here
+//! - Leases, locks and elections: use a client of etcd.
+//!
+//! # Caveats
+//! - The store does not keep answers above 1 KiB. If such an answer is lost, the error says that the change was made.
+
+mod watch;
+
+use tonic::transport::Channel;
+use tonic::{Code, Request, Status};
+use z4_proto::etcd::cluster_client::ClusterClient;
+use z4_proto::etcd::kv_client::KvClient;
+use z4_proto::etcd::{self, RangeRequest, RangeResponse, TxnRequest, TxnResponse};
+use z4_proto::status::Failure;
+use z4_proto::{KV_REQUEST_ID, reason};
+use z4_types::Kind;
+
+use crate::call::Again;
+use crate::endpoints::About;
+use crate::{Client, Error, request_id};
+
+pub use watch::KeyWatch;
+
+impl Client {
+    /// Reads a key or a range of keys from the key-value store.
+    ///
+    /// # Errors
+    /// `Conflict` with reason `REVISION_COMPACTED` if the revision is not kept any more; any other kind.
+    pub async fn kv_range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
+        let send = |c, r| async move { kv(c).range(r).await.map_err(translated) };
+        self.call(About::Nothing, Again::Always, request, send).await
+    }
+
+    /// Runs a transaction of the key-value store. Retries cannot run it twice. To set or delete a key, use a transaction
+    /// without conditions.
+    ///
+    /// # Errors
+    /// An error of any kind. A condition that does not hold is not an error: the answer says so.
+    pub async fn kv_txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
+        let id = request_id();
+        let send = |c, mut r: Request<TxnRequest>| {
+            r.metadata_mut()
+                .insert(KV_REQUEST_ID, id.parse().expect("hexadecimal digits are valid metadata"));
+            async move { kv(c).txn(r).await.map_err(translated) }
+        };
+        self.call(About::Nothing, Again::SameId, request, send).await
+    }
+
+    /// Adds a host like [`Client::add_peer`], but as a learner: it serves clients, and neither votes nor gets data
+    /// until it is promoted.
+    ///
+    /// # Errors
+    /// As [`Client::add_peer`]; `Conflict` if a member has this address.
+    pub async fn add_learner(&self, id: &str, address: &str) -> Result<(), Error> {
+        // The invitation records that whoever joins from this address is a learner.
+        let invite =
+            etcd::MemberAddRequest { peer_ur_ls: vec![format!("http://{address}")], is_learner: true };
+        let send = |c, r| async move { ClusterClient::new(c).member_add(r).await.map_err(translated) };
+        let invited = self.call(About::Nothing, Again::IfNotDone, invite, send).await?;
+        let added = self.add_peer(id, address).await;
+        if let (Err(_), Some(member)) = (&added, invited.member.filter(|member| member.name.is_empty())) {
+            let send = |c, r| async move { ClusterClient::new(c).member_remove(r).await.map_err(translated) };
+            let withdraw = etcd::MemberRemoveRequest { id: member.id };
+            // If this fails too, the first error is the one that helps.
+            drop(self.call(About::Nothing, Again::Always, withdraw, send).await);
+        }
+        added
+    }
+}
+
+fn kv(channel: Channel) -> KvClient<Channel> {
+    // The caller limits the size of an answer, with the number of keys that it asks for.
+    KvClient::new(channel).max_decoding_message_size(usize::MAX)
+}
+
+/// Gives an error of etcd's API the kind and the reason that z4's own errors have. Only its text tells what happened.
+fn translated(status: Status) -> Status {
+    let Some(text) = status.message().strip_prefix("etcdserver: ") else { return status };
+    let (kind, reason, text) = match text {
+        "no leader" => {
+            let what = "the key-value store has no leader; check that most hosts run, or read stale data";
+            (Kind::Unavailable, reason::NO_LEADER, what)
+        }
+        "server stopped" => (Kind::Unavailable, reason::DRAINING, "the host is stopping; use another one"),
+        "mvcc: database space exceeded" => {
+            (Kind::Overloaded, reason::DISK_FULL, "the disk is full; delete keys or free some space")
+        }
+        "mvcc: required revision has been compacted" => (
+            Kind::Conflict,
+            reason::REVISION_COMPACTED,
+            "this revision is not kept any more; read a newer one",
+        ),
+        text if status.code() == Code::InvalidArgument => (Kind::Invalid, reason::FIELD_INVALID, text),
+        _ => return status,
+    };
+    Failure::new(kind, reason, text).into()
+}
