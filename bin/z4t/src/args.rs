@@ -11,6 +11,7 @@ mod consume;
 mod help;
 mod hints;
 mod host;
+mod kv;
 mod push;
 mod queue;
 mod schedule;
@@ -30,6 +31,7 @@ use crate::time::parse_span;
 
 pub(crate) use consume::Consume;
 pub(crate) use host::{HostAdd, HostRemove, HostVerb};
+pub(crate) use kv::{KeyVerb, KvRead, KvScan, KvSet, KvVerb, KvWatch};
 pub(crate) use push::Push;
 pub(crate) use queue::{
     GroupSet, GroupVerb, PolicyVerb, Purge, PurgeOf, QueueEvents, QueuePause, QueueSet, QueueTop, QueueVerb,
@@ -115,8 +117,16 @@ Example:
   z4t schedule create shop/reports daily --cron '0 8 * * MON-FRI'")]
     Schedule(ScheduleVerb),
 
-    /// Look at the hosts of the cluster, add and remove them
-    #[command(subcommand, visible_alias = "hosts", after_help = "Example:\n  z4t host list")]
+    /// Read, change and watch the keys of the key-value store
+    #[command(subcommand, after_help = "Example:\n  z4t kv set config/colour blue")]
+    Kv(KvVerb),
+
+    #[command(flatten)]
+    Key(KeyVerb),
+
+    /// Look at the hosts of the cluster; add, drain and remove them
+    #[command(subcommand, visible_alias = "hosts", aliases = ["node", "nodes", "peers", "members"])]
+    #[command(after_help = "Example:\n  z4t host list")]
     Host(HostVerb),
 
     /// Look at shards (the parts of the data): which hosts have a copy, which one leads, and whether the copies agree
@@ -145,10 +155,12 @@ Example:
 
     /// Add a host to the cluster; the same as `host add`
     #[command(after_help = "Example:\n  z4t -p localhost:6456 -id peer2 add-peer")]
+    #[command(visible_alias = "add_node")]
     AddPeer(HostAdd),
 
     /// Remove a host from the cluster for good; the same as `host remove`
     #[command(after_help = "Example:\n  z4t -id peer2 remove-peer")]
+    #[command(visible_alias = "remove_node")]
     RemovePeer(HostRemove),
 
     /// Print a script that lets a shell complete commands, options, and the names of queues, schedules and hosts

@@ -19,6 +19,10 @@ pub(crate) enum Failure {
     Usage(String),
     /// Another failure, such as a file that cannot be read or an output that cannot be written.
     Failed(String),
+    /// A key does not exist.
+    NotFound(String),
+    /// The condition of a change did not hold.
+    Conflict(String),
     /// The host answers, but is not ready to serve calls.
     NotServing(String),
     /// Nobody reads the output any more, as in `z4t … | head -1`: end quietly.
@@ -34,6 +38,8 @@ impl Failure {
             Self::Closed => 0,
             Self::Failed(_) => 1,
             Self::Usage(_) => 2,
+            Self::NotFound(_) => 3,
+            Self::Conflict(_) => 4,
             Self::NotServing(_) => 6,
             Self::Partly(code) => *code,
             Self::Api(error) => code_of(error),
@@ -68,7 +74,11 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Api(error) => error.fmt(f),
-            Self::Usage(text) | Self::Failed(text) | Self::NotServing(text) => f.write_str(text),
+            Self::Usage(text)
+            | Self::Failed(text)
+            | Self::NotFound(text)
+            | Self::Conflict(text)
+            | Self::NotServing(text) => f.write_str(text),
             Self::Closed => f.write_str("output closed"),
             Self::Partly(_) => f.write_str("some items failed"),
         }

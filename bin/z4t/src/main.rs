@@ -13,6 +13,7 @@ mod ask;
 mod complete;
 mod failure;
 mod output;
+mod pairs;
 mod schedules;
 mod session;
 mod settings;

@@ -11,7 +11,7 @@ mod table;
 mod terminal;
 
 use std::fmt;
-use std::io::{self, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
 
 use serde::Serialize;
 use z4_client::Freshness;
@@ -19,7 +19,7 @@ use z4_client::Freshness;
 use crate::failure::Failure;
 use crate::time::format_time;
 
-pub(crate) use json::{DeliveryJson, Payload, TaskJson};
+pub(crate) use json::{DeliveryJson, Payload, TaskJson, base64};
 pub(crate) use progress::Progress;
 pub(crate) use table::{Column, Table, cut, fields};
 pub(crate) use terminal::{Mark, Text, columns, is_person};
@@ -80,6 +80,17 @@ pub(crate) fn lines(text: &str) -> Result<(), Failure> {
 /// Prints one line in its colour and flushes it.
 pub(crate) fn text(text: &Text) -> Result<(), Failure> {
     exactly(&text.mark.paint(&harmless(&text.text), terminal::has_colours(&io::stdout())))
+}
+
+/// Prints a stored value. A file or a pipe gets exactly its bytes, and a terminal gets its lines as harmless text.
+pub(crate) fn value(bytes: &[u8]) -> Result<(), Failure> {
+    let mut out = io::stdout();
+    if out.is_terminal() {
+        let Ok(text) = std::str::from_utf8(bytes) else { return line(payload(bytes)) };
+        return text.lines().try_for_each(line);
+    }
+    out.write_all(bytes)?;
+    Ok(out.flush()?)
 }
 
 fn exactly(text: &str) -> Result<(), Failure> {

@@ -9,6 +9,10 @@ mod follow;
 mod health;
 mod host_list;
 mod info;
+mod kv_key;
+mod kv_scan;
+mod kv_txn;
+mod kv_watch;
 mod matched;
 mod names;
 mod ping;
@@ -52,7 +56,9 @@ mod task_tail;
 mod task_update;
 mod version;
 
-use crate::args::{Cli, GroupVerb, HostVerb, QueueVerb, ScheduleVerb, ShardVerb, TaskVerb, Verb};
+use crate::args::{
+    Cli, GroupVerb, HostVerb, KeyVerb, KvVerb, QueueVerb, ScheduleVerb, ShardVerb, TaskVerb, Verb,
+};
 use crate::failure::Failure;
 use crate::output::Format;
 use crate::session::Session;
@@ -90,6 +96,9 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
         Verb::Task(verb) => task(&z4, verb).await,
         Verb::Queue(verb) => queue(&z4, verb).await,
         Verb::Schedule(verb) => schedule(&z4, verb).await,
+        Verb::Key(verb) | Verb::Kv(KvVerb::Key(verb)) => key(&z4, verb).await,
+        Verb::Kv(KvVerb::Watch(watch)) => kv_watch::run(&z4, watch).await,
+        Verb::Kv(KvVerb::Txn) => kv_txn::run(&z4).await,
         Verb::Completions { .. } => unreachable!("answered above, without a client"),
     }
 }
@@ -149,6 +158,15 @@ async fn schedule(z4: &Session, verb: ScheduleVerb) -> Result<(), Failure> {
             schedule_next::preview(z4, &cron, &time_zone, count).await
         }
         ScheduleVerb::History { named, limit } => schedule_history::run(z4, &named, limit).await,
+    }
+}
+
+async fn key(z4: &Session, verb: KeyVerb) -> Result<(), Failure> {
+    match verb {
+        KeyVerb::Get { key, read } => kv_key::get(z4, key, read).await,
+        KeyVerb::Set(set) => kv_key::set(z4, set).await,
+        KeyVerb::Delete { key } => kv_key::delete(z4, key).await,
+        KeyVerb::Scan(scan) => kv_scan::run(z4, scan).await,
     }
 }
 

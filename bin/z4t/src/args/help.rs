@@ -37,6 +37,11 @@ Schedules
   schedule run | history        create a task now; show what happened before
   schedule delete               delete a schedule
 
+Key-value store (get, set, delete and scan also work without kv)
+  kv get | set | delete KEY     read a key; set it to a value; delete it
+  kv scan [PREFIX]              list keys with their values
+  kv watch | txn                follow changes; change several keys at once
+
 Cluster
   host list | add | remove      the hosts (also: add-peer, remove-peer)
   shard list | verify           show the leaders; compare all copies

@@ -10,14 +10,9 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, Error};
 
 /// Commands that users may try but that do not exist, and which command to use instead.
-const COMMANDS: [(&str, &str); 14] = [
-    (
-        "get",
-        "to list: z4t queue list, z4t task list QUEUE; to look at one: z4t queue get QUEUE, z4t task get ID",
-    ),
+const COMMANDS: [(&str, &str); 11] = [
     ("describe", "z4t queue get QUEUE, z4t task get ID; `explain` in place of `get` says what holds it back"),
     ("create", "z4t task push QUEUE PAYLOAD, z4t queue create QUEUE, z4t schedule create QUEUE NAME"),
-    ("delete", "z4t task cancel ID, z4t queue purge QUEUE, z4t queue delete QUEUE"),
     (
         "drain",
         "to stop a host for a while, send it SIGTERM; it first hands over to others. For good: z4t host remove HOST",
@@ -33,7 +28,6 @@ const COMMANDS: [(&str, &str); 14] = [
     ("demo", "z4 demo"),
     ("bench", "z4 bench"),
     ("sql", "z4 does not support SQL yet; to find tasks: z4t task list QUEUE --filter FILTER"),
-    ("kv", "use etcdctl: the key-value store has the API of etcd"),
 ];
 
 /// Options that users may try but that do not exist, and which option to use instead.

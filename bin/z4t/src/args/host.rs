@@ -40,6 +40,10 @@ pub(crate) struct HostAdd {
     /// Address at which other hosts reach the new one, as an option instead of an argument
     #[arg(short, long, value_name = "HOST:PORT", conflicts_with = "address", hide = true)]
     pub(crate) peer: Option<String>,
+
+    /// Let the host serve clients, but give it no vote and no data until `z4t host undrain`
+    #[arg(long)]
+    pub(crate) learner: bool,
 }
 
 #[derive(Debug, Args)]

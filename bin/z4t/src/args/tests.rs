@@ -49,6 +49,7 @@ fn every_command_has_examples_that_are_commands() {
         assert!(example.len() <= 78, "a line break would break {of}: {example}");
         // Enough of a shell for these lines.
         let line = example.split(" && ").next().expect("a command").split(" > ").next().expect("a command");
+        let line = line.split(" < ").next().expect("a command");
         let line = line.replace("$(z4t task push shop/mail 'hello')", "00000000000000000000000007");
         let line =
             line.replace("$(z4t task push shop/mail 'hello' --delay 5m)", "00000000000000000000000007");
@@ -249,11 +250,17 @@ fn tasks_are_named_by_id_key_or_filter() {
 }
 
 #[test]
+fn add_node_and_remove_node_are_other_names_for_the_peer_commands() {
+    let verb = |line: &str| parse_line(line).expect(line).verb;
+    assert!(matches!(verb("z4t add_node 2 h:6356 --learner"), Some(Verb::AddPeer(add)) if add.learner));
+    assert!(matches!(verb("z4t remove_node 2"), Some(Verb::RemovePeer(remove)) if remove.host == "2"));
+}
+
+#[test]
 fn an_error_names_the_right_word() {
     let said = |line: &str| parse_line(line).expect_err(line).to_string();
     assert!(said("z4t task list jobs --state failed").contains("did you mean dead?"));
     assert!(said("z4t drain peer2").contains("z4t host remove"));
-    assert!(said("z4t get queues").contains("z4t queue list"));
     assert!(said("z4t task push jobs -f x").contains("@FILE"));
     assert!(said("z4t queue pause").contains("z4t queue list shows"));
     let usage = said("z4t -t h:1 queue stats");

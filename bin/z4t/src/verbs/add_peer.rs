@@ -10,9 +10,13 @@ use crate::output;
 use crate::session::Session;
 
 pub(super) async fn run(z4: &Session, add: HostAdd) -> Result<(), Failure> {
-    let HostAdd { host, address, peer } = add;
+    let HostAdd { host, address, peer, learner } = add;
     let address = address.or(peer).unwrap_or_default();
-    z4.client.add_peer(&host, &address).await?;
+    if learner {
+        z4.client.add_learner(&host, &address).await?;
+    } else {
+        z4.client.add_peer(&host, &address).await?;
+    }
     if z4.is_json() {
         return output::json(&json!({ "id": host, "address": address, "added": true }));
     }

@@ -1,0 +1,65 @@
+//! `kv txn`: runs a transaction of the key-value store. It reads and prints the same text as `etcdctl txn`.
+//!
+//! Unlike etcdctl, it ends with exit code 4 if a condition did not hold, so that scripts need not read the output.
+
+mod text;
+
+use std::io::IsTerminal as _;
+
+use serde_json::{Value, json};
+use z4_proto::etcd::KeyValue;
+use z4_proto::etcd::response_op::Response;
+
+use super::kv_key::read_value;
+use crate::failure::Failure;
+use crate::session::Session;
+use crate::{output, pairs};
+
+pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
+    if std::io::stdin().is_terminal() {
+        output::talk(format_args!("type the transaction and then Ctrl-D; z4t kv txn --help shows its form"));
+    }
+    let text = String::from_utf8(read_value("-")?).map_err(|_| {
+        Failure::Usage("the transaction is not UTF-8; write other bytes like \"\\xff\"".to_owned())
+    })?;
+    let answer = z4.client.kv_txn(text::parse(&text).map_err(Failure::Usage)?).await?;
+    let responses = answer.responses.iter().filter_map(|each| each.response.as_ref());
+    if z4.is_json() {
+        let (revision, results) = (pairs::revision(answer.header), responses.map(to_json).collect::<Value>());
+        output::json(&json!({ "succeeded": answer.succeeded, "revision": revision, "results": results }))?;
+    } else {
+        output::line(if answer.succeeded { "SUCCESS" } else { "FAILURE" })?;
+        responses.into_iter().try_for_each(print)?;
+    }
+    if answer.succeeded { Ok(()) } else { Err(Failure::Conflict("a condition did not hold".to_owned())) }
+}
+
+/// Returns the pairs that an operation has read, replaced or deleted.
+fn pairs_of(response: &Response) -> &[KeyValue] {
+    match response {
+        Response::ResponseRange(range) => &range.kvs,
+        Response::ResponsePut(put) => put.prev_kv.as_slice(),
+        Response::ResponseDeleteRange(deleted) => &deleted.prev_kvs,
+        Response::ResponseTxn(_) => &[],
+    }
+}
+
+fn to_json(response: &Response) -> Value {
+    let pairs: Value = pairs_of(response).iter().map(|pair| pairs::json(pair, true)).collect();
+    match response {
+        Response::ResponseRange(range) => json!({ "count": range.count, "pairs": pairs }),
+        Response::ResponseDeleteRange(deleted) => json!({ "deleted": deleted.deleted, "previous": pairs }),
+        Response::ResponsePut(_) | Response::ResponseTxn(_) => json!({ "previous": pairs }),
+    }
+}
+
+fn print(response: &Response) -> Result<(), Failure> {
+    output::line("")?;
+    match response {
+        Response::ResponsePut(_) => output::line("OK")?,
+        Response::ResponseDeleteRange(deleted) => output::line(deleted.deleted)?,
+        Response::ResponseRange(_) | Response::ResponseTxn(_) => {}
+    }
+    let mut texts = pairs_of(response).iter().flat_map(|pair| [&pair.key, &pair.value]);
+    texts.try_for_each(|bytes| output::line(output::payload(bytes)))
+}
