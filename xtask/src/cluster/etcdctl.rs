@@ -1,8 +1,8 @@
 //! Uses the key-value store with `etcdctl`, the tool of etcd, as an operator of etcd would.
 //!
-//! Every command of `etcdctl help` is run, except those for users and roles, and those that only read files of etcd. The cluster
-//! grows with `member add`. At the end, its leader is killed while one client holds a lock, one waits for it, one is elected and one
-//! watches.
+//! Every command of `etcdctl help` is run, except those for users and roles, those that only read files of etcd, and
+//! `check perf`, whose result depends on the machine. The cluster grows with `member add`. At the end, its leader is killed while
+//! one client holds a lock, one waits for it, one is elected and one watches.
 //!
 //! `etcdctl` is not installed by this test. Debian has version 3.4 as `etcd-client`. If there is none, the test is skipped.
 
@@ -19,8 +19,8 @@ use super::processes::Processes;
 
 /// The number of hosts that are members of the cluster during the whole test.
 const HOSTS: usize = 3;
-/// Longest wait for anything that needs an election or a snapshot.
-const TIMEOUT: Duration = Duration::from_secs(60);
+/// Longest wait for anything. The slowest is the lease of a killed `etcdctl elect`, which lasts a minute.
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// How many keys the test sets: half of them before the leader is killed, half of them after that.
 const PUTS: usize = 40;
 
