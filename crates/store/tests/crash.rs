@@ -229,6 +229,23 @@ fn a_full_disk_loses_nothing_and_the_next_checkpoint_succeeds() {
 }
 
 #[test]
+fn the_space_of_deleted_rows_is_used_by_the_very_next_checkpoint() {
+    let disk = MemDisk::default();
+    let store = open(&disk).unwrap();
+    let mut shard = store.group(ShardId(1)).unwrap();
+    let [first, _, second] = [true, false, true].map(|fills| {
+        for key in 0..200u8 {
+            if fills { shard.put(&[key], &[1; 60_000]) } else { shard.delete(&[key]) }
+        }
+        let done = store.checkpoint(&[shard.freeze().unwrap()]).unwrap();
+        shard.installed(&done);
+        // The file is longer than the space that it takes, so we count the blocks that were written.
+        disk.read(BASE.as_ref()).chunks(4096).filter(|block| *block != [0; 4096]).count()
+    });
+    assert!(second < first * 3 / 2, "the file has grown from {first} to {second} blocks");
+}
+
+#[test]
 fn a_failed_sync_is_internal_and_stays_so() {
     let disk = MemDisk::default();
     let store = open(&disk).unwrap();

@@ -15,6 +15,7 @@ mod replace;
 mod snapshot;
 mod write;
 
+use std::cell::Cell;
 use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -43,6 +44,8 @@ pub(crate) struct Base {
     db: Database,
     container: Container,
     health: Arc<Health>,
+    /// Bytes of the rows that the last checkpoint has removed. We do not know that after opening, and assume the whole file.
+    removed_bytes: Cell<u64>,
 }
 
 impl Base {
@@ -60,7 +63,8 @@ impl Base {
         let health = Arc::new(Health::new(path));
         let container = Container::open(file, Arc::clone(&health))?;
         let db = Self::database(&container, &health, cache_bytes)?;
-        Ok(Self { db, container, health })
+        let removed_bytes = Cell::new(container.allocated_bytes()?);
+        Ok(Self { db, container, health, removed_bytes })
     }
 
     fn create(disk: &dyn Disk, dir: &Path, path: &Path, cache_bytes: usize) -> Result<(), Error> {

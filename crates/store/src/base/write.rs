@@ -24,6 +24,8 @@ const RUN_MIN: usize = 8;
 /// If a cursor has inserted only a few rows, the next ones are inserted one by one: at most this many, before a
 /// cursor is tried again.
 const PLAIN_MAX: usize = 4096;
+/// If a checkpoint has removed this many bytes, their pages are worth an additional commit that releases them.
+const RELEASE_BYTES_MIN: u64 = 8 << 20;
 
 /// The rows and metadata that a checkpoint writes for one shard.
 pub(crate) struct ShardRows<'f> {
@@ -62,6 +64,11 @@ impl Base {
         sizes: impl Fn(ShardId) -> Size,
     ) -> Result<WriteOutcome, Error> {
         let health = self.health();
+        if self.removed_bytes.take() >= RELEASE_BYTES_MIN {
+            // redb releases the pages of removed rows only at the end of the following commit. Without this empty one,
+            // the checkpoint would need new pages, and on a full disk it would fail again and again.
+            begin(&self.db, health)?.commit().map_err(|error| health.database(error))?;
+        }
         let transaction = begin(&self.db, health)?;
         let mut outcome = WriteOutcome::default();
         {
@@ -79,6 +86,7 @@ impl Base {
                     .write_all(&mut table, merged_changes(rows.layers))
                     .map_err(|error| health.database(error))?;
                 outcome.rows += writer.changed;
+                self.removed_bytes.update(|bytes| bytes + writer.removed_bytes);
                 let mut meta = rows.meta.clone();
                 if PlantedBug::AppliedNotInCheckpoint.is_on() {
                     meta.applied = meta.applied.next();
@@ -98,6 +106,7 @@ pub(super) struct RowWriter {
     /// Size of the shard's rows, including the changes so far.
     pub(super) size: Size,
     changed: u64,
+    removed_bytes: u64,
     /// How many rows to insert one by one before the next attempt with a cursor, and how many there were the last
     /// time.
     plain_left: usize,
@@ -108,7 +117,14 @@ pub(super) type Rows<'t> = Table<'t, Bytes, Bytes>;
 
 impl RowWriter {
     pub(super) fn new(shard: ShardId, size: Size) -> Self {
-        Self { key: shard.0.to_be_bytes().to_vec(), size, changed: 0, plain_left: 0, backoff: 0 }
+        Self {
+            key: shard.0.to_be_bytes().to_vec(),
+            size,
+            changed: 0,
+            removed_bytes: 0,
+            plain_left: 0,
+            backoff: 0,
+        }
     }
 
     fn set_key(&mut self, key: &[u8]) {
@@ -158,6 +174,7 @@ impl RowWriter {
     fn remove(&mut self, table: &mut Rows<'_>) -> Result<(), redb::Error> {
         if let Some(old) = table.remove(self.key.as_slice())?.map(|old| old.value().len() as u64) {
             self.changed += 1;
+            self.removed_bytes += self.key.len() as u64 + old;
             self.size.rows -= 1;
             self.size.bytes -= self.key.len() as u64 + old;
         }
