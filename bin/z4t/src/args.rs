@@ -30,7 +30,7 @@ use crate::output::Format;
 use crate::time::parse_span;
 
 pub(crate) use consume::Consume;
-pub(crate) use host::{HostAdd, HostRemove, HostVerb};
+pub(crate) use host::{HostAdd, HostDrain, HostRemove, HostVerb};
 pub(crate) use kv::{KeyVerb, KvRead, KvScan, KvSet, KvVerb, KvWatch};
 pub(crate) use push::Push;
 pub(crate) use queue::{
@@ -166,9 +166,11 @@ Example:
     /// Print a script that lets a shell complete commands, options, and the names of queues, schedules and hosts
     #[command(after_help = "\
 Examples:
-  source <(z4t completions bash)    # for this shell; add the line to ~/.bashrc to keep it
-  source <(z4t completions zsh)     # for this shell; add the line to ~/.zshrc to keep it
-  z4t completions fish > ~/.config/fish/completions/z4t.fish")]
+  source <(z4t completions bash)
+  source <(z4t completions zsh)
+  z4t completions fish > ~/.config/fish/completions/z4t.fish
+
+To keep the completions in bash or zsh, add the line to ~/.bashrc or ~/.zshrc.")]
     Completions {
         /// The shell that should run the script
         shell: clap_complete::Shell,

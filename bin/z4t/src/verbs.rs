@@ -7,6 +7,7 @@ mod diagnostic;
 mod exec;
 mod follow;
 mod health;
+mod host_drain;
 mod host_list;
 mod info;
 mod kv_key;
@@ -83,6 +84,8 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
         Verb::RemovePeer(remove) | Verb::Host(HostVerb::Remove(remove)) => {
             remove_peer::run(&z4, remove).await
         }
+        Verb::Host(HostVerb::Drain(drain)) => host_drain::drain(&z4, drain).await,
+        Verb::Host(HostVerb::Undrain { host }) => host_drain::undrain(&z4, &host).await,
         Verb::Host(HostVerb::List) => host_list::run(&z4).await,
         Verb::Shard(ShardVerb::List) => shard_list::run(&z4).await,
         Verb::Shard(ShardVerb::Verify { shards }) => shard_verify::run(&z4, &shards).await,

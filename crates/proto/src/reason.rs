@@ -138,7 +138,7 @@ reasons! {
     ALREADY_MEMBER
     /// Another member already has this address.
     ADDRESS_IN_USE
-    /// The host is the last one in the cluster, so it cannot be removed.
+    /// The host is the last one that can hold data, so it cannot be removed or drained.
     LAST_VOTER
     /// The host is registered with another data directory.
     WRONG_INSTANCE

@@ -36,8 +36,17 @@ const BEFORE: [(&str, &str); 10] = [
     ("queue delete", "z4t queue set shop/bills --ttl 1d --create"),
 ];
 /// Commands of `z4t` whose examples need a second host, or another shell than `sh`.
-const ELSEWHERE: [&str; 7] =
-    ["host add", "host remove", "add-peer", "remove-peer", "shard transfer-leader", "completions", "info"];
+const ELSEWHERE: [&str; 9] = [
+    "host add",
+    "host remove",
+    "host drain",
+    "host undrain",
+    "add-peer",
+    "remove-peer",
+    "shard transfer-leader",
+    "completions",
+    "info",
+];
 /// Commands of `z4t` that run until somebody stops them.
 const ENDLESS: [&str; 1] = ["queue top"];
 

@@ -44,6 +44,7 @@ Key-value store (get, set, delete and scan also work without kv)
 
 Cluster
   host list | add | remove      the hosts (also: add-peer, remove-peer)
+  host drain | undrain HOST     move all data off a host; let it hold data again
   shard list | verify           show the leaders; compare all copies
   shard transfer-leader         make another host the leader
   info | diagnostic             details of a host, as JSON

@@ -13,15 +13,9 @@ use clap::{Command, Error};
 const COMMANDS: [(&str, &str); 11] = [
     ("describe", "z4t queue get QUEUE, z4t task get ID; `explain` in place of `get` says what holds it back"),
     ("create", "z4t task push QUEUE PAYLOAD, z4t queue create QUEUE, z4t schedule create QUEUE NAME"),
-    (
-        "drain",
-        "to stop a host for a while, send it SIGTERM; it first hands over to others. For good: z4t host remove HOST",
-    ),
-    ("undrain", "start the host again; nothing else is needed"),
-    (
-        "cordon",
-        "to stop a host for a while, send it SIGTERM; it first hands over to others. For good: z4t host remove HOST",
-    ),
+    ("drain", "to empty a queue: z4t queue purge QUEUE; a host: z4t host drain HOST"),
+    ("cordon", "z4t host drain HOST"),
+    ("logs", "z4t task tail QUEUE shows what happens to tasks"),
     ("worker", "z4t consume QUEUE --exec COMMAND"),
     ("subscribe", "z4t consume QUEUE"),
     ("server", "the server is another program: z4 server"),

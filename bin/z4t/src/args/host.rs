@@ -25,6 +25,39 @@ Example:
 Keep the host running until the command has ended: its data moves to the other hosts first. If it was stopped earlier and shards have \
 lost their majority, start it again.")]
     Remove(HostRemove),
+
+    /// Move all data off a host, and wait until it can be stopped. The host stays in the cluster
+    #[command(after_help = "\
+Example:
+  z4t host drain peer2
+
+Drain a host before a long repair, and run `z4t host undrain` afterwards. You do not need this for a restart: on SIGTERM, a host hands \
+its work over to the others.")]
+    Drain(HostDrain),
+
+    /// Let a drained host hold data again
+    #[command(alias = "uncordon", after_help = "Example:\n  z4t host undrain peer2")]
+    Undrain {
+        /// Name of the drained host
+        #[arg(value_name = "HOST")]
+        host: String,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct HostDrain {
+    /// Name of the host to drain
+    #[arg(value_name = "HOST")]
+    pub(crate) host: String,
+
+    /// Return at once, while the data is still being moved. Repeat the command without this option before you stop
+    /// the host
+    #[arg(long)]
+    pub(crate) no_wait: bool,
+
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub(crate) yes: bool,
 }
 
 #[derive(Debug, Args)]
@@ -52,8 +85,8 @@ pub(crate) struct HostRemove {
     #[arg(value_name = "HOST")]
     pub(crate) host: String,
 
-    /// Return at once, while the data still moves away. Stop the host only when `z4t shard list` does not show it any
-    /// more
+    /// Return at once, while the data is still being moved. Keep the host running until `z4t shard list` no longer
+    /// shows it
     #[arg(long)]
     pub(crate) no_wait: bool,
 

@@ -37,6 +37,10 @@ fn every_command_has_examples_that_are_commands() {
     fn walk(command: &Command, path: &str, examples: &[(String, String)]) {
         let has = examples.iter().any(|(of, _)| of == path);
         assert!(has, "{path} has no example");
+        let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+        for line in help.lines().filter(|line| line.starts_with("  ")) {
+            assert!(line.len() <= 80, "a line break would break an example of {path}: {line}");
+        }
         for each in command.get_subcommands().filter(|each| each.get_name() != "help") {
             walk(each, format!("{path} {}", each.get_name()).trim(), examples);
         }
@@ -46,7 +50,6 @@ fn every_command_has_examples_that_are_commands() {
         walk(each, each.get_name(), &examples);
     }
     for (of, example) in examples {
-        assert!(example.len() <= 78, "a line break would break {of}: {example}");
         // Enough of a shell for these lines.
         let line = example.split(" && ").next().expect("a command").split(" > ").next().expect("a command");
         let line = line.split(" < ").next().expect("a command");
@@ -70,6 +73,8 @@ fn other_spellings_mean_the_same() {
     arranged("z4t consume --count 3 -q jobs", "z4t consume jobs --count 3");
     arranged("z4t task list --queue=jobs --state dead", "z4t task list jobs --state dead");
     arranged("z4t -qjobs task tail", "z4t task tail jobs");
+    arranged("z4t drain --id peer2", "z4t host drain peer2");
+    arranged("z4t nodes", "z4t nodes list");
     arranged("z4t -id peer1 remove-peer", "z4t remove-peer peer1");
     arranged("z4t -id=peer1 host remove -y", "z4t host remove peer1 -y");
     arranged("z4t -p h:2 -id peer2 add-peer", "z4t add-peer peer2 --peer h:2");
@@ -260,7 +265,9 @@ fn add_node_and_remove_node_are_other_names_for_the_peer_commands() {
 fn an_error_names_the_right_word() {
     let said = |line: &str| parse_line(line).expect_err(line).to_string();
     assert!(said("z4t task list jobs --state failed").contains("did you mean dead?"));
-    assert!(said("z4t drain peer2").contains("z4t host remove"));
+    assert!(said("z4t cordon peer2").contains("z4t host drain"));
+    assert!(said("z4t queue drain jobs").contains("z4t queue purge"));
+    assert!(said("z4t logs").contains("z4t task tail"));
     assert!(said("z4t task push jobs -f x").contains("@FILE"));
     assert!(said("z4t queue pause").contains("z4t queue list shows"));
     let usage = said("z4t -t h:1 queue stats");

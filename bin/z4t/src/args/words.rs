@@ -26,7 +26,7 @@ use super::parse_id;
 
 /// Commands that people shorten, such as `cancel` for `task cancel`. Each entry has the short form, the command
 /// that it means if a task's ID follows, and the command that it means otherwise.
-const WITHOUT_NOUN: [(&str, &str, &str); 17] = [
+const WITHOUT_NOUN: [(&str, &str, &str); 20] = [
     ("push", "task push", "task push"),
     ("run", "task run", "task run"),
     ("cancel", "task cancel", "task cancel"),
@@ -43,6 +43,9 @@ const WITHOUT_NOUN: [(&str, &str, &str); 17] = [
     ("resume", "queue resume", "queue resume"),
     ("unpause", "queue resume", "queue resume"),
     ("purge", "queue purge", "queue purge"),
+    ("drain", "host drain", "host drain"),
+    ("undrain", "host undrain", "host undrain"),
+    ("uncordon", "host undrain", "host undrain"),
     ("replicas", "shard list", "shard list"),
 ];
 
