@@ -180,8 +180,8 @@ struct Signals {
     terminate: Signal,
     interrupt: Signal,
     /// SIGHUP, which is sent when the terminal closes from which the server was started. To keep the server
-    /// running then, start it with `nohup` or `setsid`.
-    hang_up: Signal,
+    /// running then, start it with `nohup` or `setsid`. None under `nohup`, because listening would undo what it did.
+    hang_up: Option<Signal>,
 }
 
 impl Signals {
@@ -190,7 +190,7 @@ impl Signals {
         Ok(Self {
             terminate: listen(SignalKind::terminate())?,
             interrupt: listen(SignalKind::interrupt())?,
-            hang_up: listen(SignalKind::hangup())?,
+            hang_up: (!is_hang_up_ignored()).then(|| listen(SignalKind::hangup())).transpose()?,
         })
     }
 
@@ -198,7 +198,17 @@ impl Signals {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",
-            _ = self.hang_up.recv() => "SIGHUP",
+            Some(()) = async { self.hang_up.as_mut()?.recv().await } => "SIGHUP",
         }
     }
+}
+
+/// Returns whether the program that started this one has told it to ignore SIGHUP.
+#[allow(unsafe_code, reason = "sigaction has no safe form in std")]
+fn is_hang_up_ignored() -> bool {
+    // SAFETY: all zeros are a valid sigaction.
+    let mut action: libc::sigaction = unsafe { std::mem::zeroed() };
+    // SAFETY: without a new action, the call only writes the current one to `action`.
+    let known = unsafe { libc::sigaction(libc::SIGHUP, std::ptr::null(), &raw mut action) } == 0;
+    known && action.sa_sigaction == libc::SIG_IGN
 }
