@@ -14,8 +14,10 @@
 mod bulk;
 mod ceilings;
 mod cgroup;
+mod comparison;
 mod echo;
 mod hardware;
+mod kv;
 mod large;
 mod link;
 mod neighbour;
@@ -30,7 +32,7 @@ mod throughput;
 mod wire;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -39,6 +41,7 @@ use clap::ValueEnum;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::say::say;
+use comparison::compare;
 use hardware::Hardware;
 use report::{Document, Sample, figures};
 use target::{Source, Target};
@@ -53,8 +56,8 @@ const INTERRUPTED: u8 = 130;
 pub(crate) enum What {
     /// All benchmarks. They take about twenty minutes and several GB of disk space
     All,
-    /// The limits of this machine: how fast it writes to the disk, and answers gRPC calls that do nothing. Always
-    /// measured first
+    /// The limits of this machine: how fast it writes to the disk, and answers gRPC calls that do nothing. Measured
+    /// before the benchmarks of tasks
     Ceilings,
     /// Tasks pushed per second, in batches through gRPC streams
     Push,
@@ -82,6 +85,18 @@ pub(crate) enum What {
     Sustained,
     /// How the server survives a minute with producers that ignore all its requests to slow down
     Overload,
+    /// Puts, gets and ranges per second in the key-value store
+    Kv,
+    /// How long a page of 500 keys takes, in a list of a thousand keys and in one of a million
+    KvPages,
+    /// Create ten million keys, restart after kill -9, and read them all; shows the memory
+    KvLarge,
+    /// How much longer puts take while the history of the key-value store is compacted
+    KvCompaction,
+    /// How much longer puts take while ten thousand watchers get a change each second
+    KvWatchers,
+    /// How much longer puts take while ten thousand leases end in the same second
+    KvLeases,
 }
 
 impl What {
@@ -89,9 +104,13 @@ impl What {
     const STANDARD: [Self; 6] =
         [Self::Push, Self::Consume, Self::Cycle, Self::E2e, Self::Delayed, Self::Sync];
 
+    /// The benchmarks of the key-value store.
+    const KV: [Self; 6] =
+        [Self::Kv, Self::KvPages, Self::KvLarge, Self::KvCompaction, Self::KvWatchers, Self::KvLeases];
+
     /// Returns whether the benchmark takes so long that it is run only once, even if `--runs` asks for more.
     fn is_long(self) -> bool {
-        matches!(self, Self::Large | Self::Sustained | Self::Overload)
+        matches!(self, Self::Large | Self::Sustained | Self::Overload | Self::KvLarge)
     }
 }
 
@@ -109,11 +128,13 @@ pub(crate) enum Output {
 #[command(after_help = "Examples:
   z4 bench                                   the default benchmarks on a new server, about four minutes
   z4 bench push consume --runs 5             only these two, median of five runs
+  z4 bench sync --against ./z4-old --runs 7  is this build faster than that one?
   z4 bench cycle --data /mnt/nvme            use another disk
   z4 bench e2e --rate 5000 -o json           JSON on stdout, progress on stderr
   z4 bench push -t db1:6355                  measure a running host, in new queues
   z4 bench sustained --tasks 1000000         one million tasks instead of five
   z4 bench groups neighbour                  what groups cost, and what they gain
+  z4 bench kv --hosts 3 --etcd /usr/bin/etcd the key-value store, and etcd with the same load
   z4 bench overload --memory 512M            limit the server's memory (needs root)
 
 Exit code: 0 success, 1 a run failed or a promise was broken (a task was early, missing or miscounted), 130 interrupted.")]
@@ -128,6 +149,10 @@ pub(crate) struct Arguments {
     /// Number of hosts to start, all on this machine. Example: --hosts 3
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=7), conflicts_with = "target")]
     hosts: u64,
+    /// Compare with another build of z4: the servers of both take turns. Can be given several times. Example:
+    /// --against ./z4-old
+    #[arg(long, value_name = "PROGRAM", value_parser = |path: &str| std::fs::canonicalize(path), conflicts_with = "target")]
+    against: Vec<PathBuf>,
     /// Where to create the temporary folder for the servers' data. This decides which disk is measured. Example: --data
     /// /mnt/nvme
     #[arg(long, value_name = "DIR")]
@@ -139,18 +164,26 @@ pub(crate) struct Arguments {
     /// --runs 1
     #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=100))]
     runs: u64,
-    /// Duration of each benchmark in seconds. Default: cycle, groups and e2e 10, sync 5, delayed 20, overload 60. The
-    /// others have no fixed duration. Example: --seconds 30
+    /// Duration of each benchmark in seconds. Default: cycle, groups and e2e 10, sync 5, delayed 20, overload 60, kv and
+    /// kv-pages 3, kv-watchers 5. The others have no fixed duration. Example: --seconds 30
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: Option<u64>,
     /// Number of tasks. Default: push, consume and neighbour 1,000,000, delayed 100,000, sustained 5,000,000, large
     /// 10,000,000, bulk 50,000. Example: --tasks 200000
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1_000..=1_000_000_000))]
     tasks: Option<u64>,
+    /// Number of keys, watchers or leases. Default: kv and kv-compaction 100,000, kv-pages 1,000,000, kv-large
+    /// 10,000,000, kv-watchers and kv-leases 10,000. Example: --keys 50000
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1_000..=1_000_000_000))]
+    keys: Option<u64>,
+    /// For the key-value store: also measure this etcd server, with as many hosts and the same load. Example: --etcd
+    /// /usr/bin/etcd
+    #[arg(long, value_name = "PROGRAM", conflicts_with_all = ["target", "memory"])]
+    etcd: Option<PathBuf>,
     /// For e2e: how many tasks to push per second. Example: --rate 10000
     #[arg(long, value_name = "COUNT", default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     rate: u64,
-    /// Size of each payload, in bytes. Example: --payload 1000
+    /// Size of each payload or value, in bytes. Example: --payload 1000
     #[arg(long, value_name = "BYTES", default_value_t = 200, value_parser = clap::value_parser!(u64).range(16..=1_000_000))]
     payload: u64,
     /// Tasks per pushed batch. Example: --batch 100
@@ -184,6 +217,8 @@ pub(crate) struct Arguments {
 pub(crate) struct Plan {
     seconds: Option<u64>,
     tasks: Option<u64>,
+    keys: Option<u64>,
+    etcd: Option<PathBuf>,
     rate: u64,
     payload: usize,
     batch: u32,
@@ -201,6 +236,8 @@ impl Plan {
         Self {
             seconds: arguments.seconds,
             tasks: arguments.tasks,
+            keys: arguments.keys,
+            etcd: arguments.etcd.clone(),
             rate: arguments.rate,
             payload: count(arguments.payload),
             batch: arguments.batch,
@@ -211,6 +248,11 @@ impl Plan {
             callers: count(arguments.callers),
             outstanding: arguments.outstanding,
         }
+    }
+
+    /// Returns a value for the key-value store.
+    fn value(&self) -> bytes::Bytes {
+        vec![b'x'; self.payload].into()
     }
 }
 
@@ -268,46 +310,70 @@ async fn measure(arguments: &Arguments) -> Result<Document> {
     let wanted = wanted(&arguments.what);
     if let Source::Running(_) = source {
         // Check this first, so that a wrong address does not cost the user half a minute.
-        Target::open(&source, None).await?;
+        Target::open(&source, None, None).await?;
     }
-    eprintln!("ceilings …");
-    let ceilings = figures(&ceilings::run(&plan, &dir).await.context("ceilings")?, &[]);
-    let (mut samples, mut failures) = (Vec::new(), Vec::new());
-    for what in &wanted {
-        let runs = if what.is_long() { 1 } else { arguments.runs };
-        for run in 1..=runs {
-            match one(*what, &plan, &source, arguments.memory).await {
-                Ok(found) => {
-                    found.iter().for_each(|s| {
-                        eprintln!("{}, run {run} of {runs}: {:.0} {}", s.name, s.value, s.unit)
-                    });
-                    failures.extend(found.iter().filter_map(broken_promise));
-                    samples.extend(found);
-                }
-                Err(error) => {
-                    eprintln!("{what:?}, run {run} of {runs}: {error:#}");
-                    failures.push(format!("{what:?}, run {run}: {error:#}"));
-                }
-            }
-        }
+    let mut ceilings = Vec::new();
+    // The key-value store is compared with etcd instead.
+    if arguments.what.is_empty() || !arguments.what.iter().all(|what| What::KV.contains(what)) {
+        eprintln!("ceilings …");
+        ceilings = figures(&ceilings::run(&plan, &dir).await.context("ceilings")?, &[]);
     }
+    let (rounds, failures) = take_turns(arguments, &wanted, &plan, &source).await;
+    let others = arguments.against.iter().zip(&rounds[1..]);
+    let comparisons = others.flat_map(|(path, theirs)| compare(&path.to_string_lossy(), &rounds[0], theirs));
     Ok(Document {
         format: FORMAT,
         program: concat!("z4 bench ", env!("CARGO_PKG_VERSION")),
         hardware,
         settings: settings(arguments),
-        results: figures(&samples, &ceilings),
+        results: figures(&rounds[0].concat(), &ceilings),
+        comparisons: comparisons.collect(),
         ceilings,
         warnings,
         failures,
     })
 }
 
+/// Runs the benchmarks on this build and on those of `--against`. Returns the samples by build and round, with this
+/// build first, and what has failed.
+async fn take_turns(
+    arguments: &Arguments,
+    wanted: &[What],
+    plan: &Plan,
+    source: &Source,
+) -> (Vec<Vec<Vec<Sample>>>, Vec<String>) {
+    let others = arguments.against.iter().map(|path| Some(path.as_path()));
+    let mut builds: Vec<_> = [None].into_iter().chain(others).enumerate().collect();
+    let (mut rounds, mut failures) = (vec![Vec::new(); builds.len()], Vec::new());
+    for what in wanted {
+        let runs = if what.is_long() { 1 } else { arguments.runs };
+        for run in 1..=runs {
+            for &(build, program) in &builds {
+                let with = program.map(|path| format!(" with {}", path.display())).unwrap_or_default();
+                let run = format!("run {run} of {runs}{with}");
+                let found =
+                    one(*what, plan, source, arguments.memory, program).await.unwrap_or_else(|error| {
+                        let failure = format!("{what:?}, {run}: {error:#}");
+                        eprintln!("{failure}");
+                        failures.push(failure);
+                        Vec::new()
+                    });
+                found.iter().for_each(|s| eprintln!("{}, {run}: {:.0} {}", s.name, s.value, s.unit));
+                failures.extend(found.iter().filter_map(broken_promise).map(|promise| promise + &with));
+                rounds[build].push(found);
+            }
+            // No build should always be the first.
+            builds.rotate_left(1);
+        }
+    }
+    (rounds, failures)
+}
+
 /// Returns the benchmarks to run, without duplicates. `consume` is a part of `push`, because it consumes the tasks
 /// that `push` has created.
 fn wanted(named: &[What]) -> Vec<What> {
     let long = [What::Groups, What::Neighbour, What::Large, What::Bulk, What::Sustained, What::Overload];
-    let all = [&What::STANDARD[..], &long].concat();
+    let all = [&What::STANDARD[..], &long, &What::KV].concat();
     let mut wanted = match named {
         [] => What::STANDARD.to_vec(),
         named if named.contains(&What::All) => all,
@@ -322,21 +388,30 @@ fn wanted(named: &[What]) -> Vec<What> {
     wanted
 }
 
-async fn one(what: What, plan: &Plan, source: &Source, memory: Option<u64>) -> Result<Vec<Sample>> {
-    let mut target = Target::open(source, memory).await?;
+async fn one(
+    what: What,
+    plan: &Plan,
+    source: &Source,
+    memory: Option<u64>,
+    program: Option<&Path>,
+) -> Result<Vec<Sample>> {
+    let target = Target::open(source, memory, program);
     match what {
         What::All | What::Ceilings => Ok(Vec::new()),
-        What::Push | What::Consume => throughput::push_and_consume(plan, &target).await,
-        What::Cycle => throughput::cycle(plan, &target).await,
-        What::E2e => paced::e2e(plan, &target).await,
-        What::Delayed => paced::delayed(plan, &target).await,
-        What::Sync => sync::run(plan, &target).await,
-        What::Groups => throughput::groups(plan, &target).await,
-        What::Neighbour => neighbour::run(plan, &target).await,
-        What::Large => large::run(plan, &mut target).await,
-        What::Bulk => bulk::run(plan, &mut target).await,
-        What::Sustained => sustained::run(plan, &mut target).await,
-        What::Overload => overload::run(plan, &mut target).await,
+        What::Push | What::Consume => throughput::push_and_consume(plan, &target.await?).await,
+        What::Cycle => throughput::cycle(plan, &target.await?).await,
+        What::E2e => paced::e2e(plan, &target.await?).await,
+        What::Delayed => paced::delayed(plan, &target.await?).await,
+        What::Sync => sync::run(plan, &target.await?).await,
+        What::Groups => throughput::groups(plan, &target.await?).await,
+        What::Neighbour => neighbour::run(plan, &target.await?).await,
+        What::Large => large::run(plan, &mut target.await?).await,
+        What::Bulk => bulk::run(plan, &mut target.await?).await,
+        What::Sustained => sustained::run(plan, &mut target.await?).await,
+        What::Kv | What::KvPages | What::KvLarge | What::KvCompaction | What::KvWatchers | What::KvLeases => {
+            kv::run(what, plan, source, memory, program).await
+        }
+        What::Overload => overload::run(plan, &mut target.await?).await,
     }
 }
 
@@ -371,8 +446,12 @@ fn settings(arguments: &Arguments) -> BTreeMap<&'static str, serde_json::Value> 
         ("rate_per_s", arguments.rate.into()),
         ("runs", arguments.runs.into()),
     ]);
-    let optional =
-        [("seconds", arguments.seconds), ("tasks", arguments.tasks), ("memory_bytes", arguments.memory)];
+    let optional = [
+        ("seconds", arguments.seconds),
+        ("tasks", arguments.tasks),
+        ("keys", arguments.keys),
+        ("memory_bytes", arguments.memory),
+    ];
     settings.extend(optional.into_iter().filter_map(|(name, value)| Some((name, value?.into()))));
     settings
 }

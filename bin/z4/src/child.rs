@@ -57,13 +57,15 @@ pub(crate) struct Start {
     pub(crate) initial_peers: Option<String>,
     /// The folder of a control group for the process.
     pub(crate) cgroup: Option<PathBuf>,
+    /// Another build of z4 to start instead of this one.
+    pub(crate) program: Option<PathBuf>,
 }
 
 impl Start {
     /// Returns the settings for a cluster of one host, with ports chosen by the kernel.
     pub(crate) fn lone(dir: &Path) -> Self {
         let (dir, ports) = (dir.to_owned(), Ports::default());
-        Self { dir, id: "z4".into(), ports, initial_peers: None, cgroup: None }
+        Self { dir, id: "z4".into(), ports, initial_peers: None, cgroup: None, program: None }
     }
 }
 
@@ -85,7 +87,8 @@ impl Child {
         fs::create_dir_all(dir)?;
         let log = dir.join("server.log");
         let stderr = File::options().create(true).append(true).open(&log)?;
-        let program = std::env::current_exe().context("cannot find the path of this program")?;
+        let program = start.program.clone().map_or_else(std::env::current_exe, Ok);
+        let program = program.context("cannot find the path of this program")?;
         let mut command = match &start.cgroup {
             None => Command::new(&program),
             Some(group) => {
@@ -236,14 +239,12 @@ impl Child {
 
     /// Returns how much memory the server uses, or zeros if it has ended.
     pub(crate) fn memory(&self) -> Memory {
-        let text = fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap_or_default();
-        Memory { now: status_bytes(&text, "VmRSS:"), peak: status_bytes(&text, "VmHWM:") }
+        memory(self.pid())
     }
 
     /// Returns how much CPU time the server has used, seconds, or zero if it has ended.
     pub(crate) fn cpu_seconds(&self) -> f64 {
-        let text = fs::read_to_string(format!("/proc/{}/stat", self.pid())).unwrap_or_default();
-        stat_cpu_seconds(&text).unwrap_or_default()
+        cpu_seconds(self.pid())
     }
 }
 
@@ -262,6 +263,18 @@ pub(crate) struct Memory {
     pub(crate) now: u64,
     /// The most memory that the process has used so far.
     pub(crate) peak: u64,
+}
+
+/// Returns how much memory a process uses, or zeros if it has ended.
+pub(crate) fn memory(pid: u32) -> Memory {
+    let text = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    Memory { now: status_bytes(&text, "VmRSS:"), peak: status_bytes(&text, "VmHWM:") }
+}
+
+/// Returns how much CPU time a process has used, seconds, or zero if it has ended.
+pub(crate) fn cpu_seconds(pid: u32) -> f64 {
+    let text = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    stat_cpu_seconds(&text).unwrap_or_default()
 }
 
 /// Returns how much disk space the files in `dir` take, bytes. Holes in files do not count.

@@ -41,10 +41,15 @@ impl Cluster {
     ///
     /// # Errors
     /// If a host does not start. The message contains the end of its log.
-    pub(crate) async fn start(dir: &Path, count: usize, cgroup: Option<&Path>) -> Result<Self> {
-        let cgroup = cgroup.map(Path::to_owned);
+    pub(crate) async fn start(
+        dir: &Path,
+        count: usize,
+        cgroup: Option<&Path>,
+        program: Option<&Path>,
+    ) -> Result<Self> {
+        let (cgroup, program) = (cgroup.map(Path::to_owned), program.map(Path::to_owned));
         let starts = if count == 1 {
-            vec![Start { cgroup, ..Start::lone(dir) }]
+            vec![Start { cgroup, program, ..Start::lone(dir) }]
         } else {
             // Keep them all open until the last one is chosen, so that no port is chosen twice.
             let drawn = (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<Vec<_>, _>>();
@@ -61,6 +66,7 @@ impl Cluster {
                 ports: Ports { peer: *port, ..Ports::default() },
                 initial_peers: Some(peers.clone()),
                 cgroup: cgroup.clone(),
+                program: program.clone(),
             };
             ports.iter().enumerate().map(start).collect()
         };
@@ -147,6 +153,18 @@ impl Cluster {
         let host = &mut self.hosts[at];
         let child = host.child.insert(Child::start(host.start.clone()).await?);
         child.serving(within).await
+    }
+
+    /// Kills all hosts with SIGKILL, and starts them again. Returns as soon as their ports are open.
+    ///
+    /// # Errors
+    /// If a host had already ended, or does not start.
+    pub(crate) async fn kill_and_restart_all(&mut self) -> Result<()> {
+        (0..self.hosts.len()).try_for_each(|at| self.kill(at))?;
+        for host in &mut self.hosts {
+            host.child = Some(Child::start(host.start.clone()).await?);
+        }
+        Ok(())
     }
 
     /// Checks that no host has ended unexpectedly.

@@ -136,7 +136,7 @@ async fn play(arguments: &Arguments) -> Result<bool> {
     screen.say(&format!("{what}, data in {}; every OK comes after an fdatasync", folder.path().display()));
 
     let begin = Instant::now();
-    let mut cluster = Cluster::start(folder.path(), hosts, None).await?;
+    let mut cluster = Cluster::start(folder.path(), hosts, None, None).await?;
     cluster.serving(SERVE_MAX).await?;
     let addresses = cluster.addresses();
     screen.say(&format!("ready on {} after {} ms", addresses.join(", "), ms(begin.elapsed())));

@@ -30,7 +30,7 @@ enum Verb {
     /// Push and consume tasks, kill the leader half-way, and show that nothing is lost
     Demo(demo::Arguments),
     /// Measure what this machine can do, and how much of it z4 uses
-    Bench(bench::Arguments),
+    Bench(Box<bench::Arguments>),
     /// Print a script for command-line completion, for example: z4 completions bash > /etc/bash_completion.d/z4
     Completions {
         /// The shell, such as bash

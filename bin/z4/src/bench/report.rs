@@ -15,7 +15,11 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
+use super::comparison::Comparison;
 use super::hardware::Hardware;
+
+/// The name of the detail that has the servers' CPU time for a million operations, in seconds.
+pub(crate) const SERVER_CPU: &str = "server_cpu_s_per_million";
 
 /// Durations in microseconds, with three significant digits.
 pub(crate) type Micros = Histogram<u64>;
@@ -218,6 +222,8 @@ pub(crate) struct Document {
     pub(crate) ceilings: Vec<Figure>,
     /// The results of z4.
     pub(crate) results: Vec<Figure>,
+    /// The results compared with those of other builds.
+    pub(crate) comparisons: Vec<Comparison>,
     /// Reasons why the results may be wrong.
     pub(crate) warnings: Vec<String>,
     /// The promises of z4 that were broken, such as a task that was delivered early.
@@ -249,6 +255,10 @@ impl Document {
                 "median", "", "p50 ms", "p99 ms", "p99.9 ms", "of ceiling"
             ));
             figures.iter().for_each(|figure| figure_lines(&mut line, figure));
+        }
+        for build in self.comparisons.chunk_by(|one, next| one.against == next.against) {
+            line(format!("\n  this build divided by {}: median (range)", build[0].against));
+            build.iter().for_each(|comparison| line(format!("  {comparison}")));
         }
         line(String::new());
         self.warnings.iter().for_each(|warning| line(format!("  warning: {warning}")));
@@ -357,6 +367,7 @@ mod tests {
             settings: BTreeMap::from([("payload_bytes", 200.into())]),
             ceilings: Vec::new(),
             results: figures(&[sample], &[]),
+            comparisons: Vec::new(),
             warnings: Vec::new(),
             failures: vec!["x".to_owned()],
         };

@@ -13,7 +13,7 @@ use z4_proto::v1::tasks_client::TasksClient;
 use super::Plan;
 use super::ceilings::{UNARY_ECHO_1, UNARY_ECHO_MANY};
 use super::link::connect;
-use super::report::{Micros, Sample, micros, record};
+use super::report::{Micros, SERVER_CPU, Sample, micros, record};
 use super::target::Target;
 
 const SECONDS_DEFAULT: u64 = 5;
@@ -74,8 +74,10 @@ pub(crate) async fn run(plan: &Plan, target: &Target) -> Result<Vec<Sample>> {
     let mut samples = Vec::new();
     for (callers, ceiling) in [(plan.callers, UNARY_ECHO_MANY), (1, UNARY_ECHO_1)] {
         let queue = target.queue("sync").await?;
+        let cpu = target.cpu_seconds();
         let (rate, times) = load(target.address(), &queue, callers, plan.payload, time).await?;
-        let sample = Sample::new(format!("sync x{callers}"), rate, "calls/s");
+        let sample = Sample::new(format!("sync x{callers}"), rate, "calls/s")
+            .detail(SERVER_CPU, (target.cpu_seconds() - cpu) * 1e6 / times.len() as f64);
         samples.push(sample.latency("call to OK", &times).ceiling(ceiling));
     }
     Ok(samples)

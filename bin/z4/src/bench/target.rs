@@ -47,10 +47,11 @@ pub(crate) struct Target {
 
 impl Target {
     /// Starts a server, or checks that the running one answers. `memory` is the limit for a new server, bytes.
+    /// `program` is another build of z4 to start instead of this one.
     ///
     /// # Errors
     /// If the server is not ready in time, or the memory limit cannot be set.
-    pub(crate) async fn open(source: &Source, memory: Option<u64>) -> Result<Self> {
+    pub(crate) async fn open(source: &Source, memory: Option<u64>, program: Option<&Path>) -> Result<Self> {
         match source {
             Source::Running(address) => {
                 ensure!(memory.is_none(), "--memory limits a child server; leave out --target");
@@ -64,7 +65,7 @@ impl Target {
                     folder.with_context(|| format!("cannot create a folder in {}", dir.display()))?;
                 let cgroup = memory.map(Cgroup::with_memory).transpose()?;
                 let mut cluster =
-                    Cluster::start(folder.path(), *hosts, cgroup.as_ref().map(Cgroup::path)).await?;
+                    Cluster::start(folder.path(), *hosts, cgroup.as_ref().map(Cgroup::path), program).await?;
                 cluster.serving(SERVE_MAX).await?;
                 let measured = cluster.leader_of(&fresh_queue("start")).await?;
                 let address = cluster.addresses().swap_remove(measured);
@@ -115,18 +116,7 @@ impl Target {
     /// Waits until the servers have finished earlier work, such as checkpoints: until they do almost nothing for three
     /// seconds, but at most a minute. For a running host, this simply waits ten seconds.
     pub(crate) async fn until_quiet(&self) {
-        const IDLE: f64 = 0.05;
-        const SECOND: Duration = Duration::from_secs(1);
-        let (mut idle, mut before) = (0, self.cpu_seconds());
-        for second in 0..60 {
-            tokio::time::sleep(SECOND).await;
-            let now = self.cpu_seconds();
-            idle = if now - before < IDLE { idle + 1 } else { 0 };
-            before = now;
-            if idle == 3 || now.is_nan() && second == 9 {
-                return;
-            }
-        }
+        until_quiet(|| self.cpu_seconds()).await;
     }
 
     /// Returns the folder of the server's data.
@@ -152,6 +142,22 @@ impl Target {
             channels.push(connect(&self.address).await?);
         }
         Ok(channels)
+    }
+}
+
+/// Waits until `cpu_seconds` hardly grows any more. See [`Target::until_quiet`].
+pub(super) async fn until_quiet(cpu_seconds: impl Fn() -> f64) {
+    const IDLE: f64 = 0.05;
+    const SECOND: Duration = Duration::from_secs(1);
+    let (mut idle, mut before) = (0, cpu_seconds());
+    for second in 0..60 {
+        tokio::time::sleep(SECOND).await;
+        let now = cpu_seconds();
+        idle = if now - before < IDLE { idle + 1 } else { 0 };
+        before = now;
+        if idle == 3 || now.is_nan() && second == 9 {
+            return;
+        }
     }
 }
 

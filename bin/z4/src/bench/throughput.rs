@@ -18,7 +18,7 @@ use super::ceilings::{PULL_ECHO, PUSH_ECHO};
 use super::link::{
     Batch, Consumer, Goal, PATIENCE, Producer, Pushed, body, grouped_body, now_ns, stamp_of, stamped,
 };
-use super::report::{Micros, Sample, micros, record};
+use super::report::{Micros, SERVER_CPU, Sample, micros, record};
 use super::target::Target;
 
 /// Number of tasks to push and then consume.
@@ -103,7 +103,7 @@ pub(crate) async fn push_and_consume(plan: &Plan, target: &Target) -> Result<Vec
         .ceiling(PUSH_ECHO)
         .detail("tasks", pushed.tasks as f64)
         .detail("refused_frames", pushed.refusals as f64)
-        .detail("server_cpu_s_per_million", per_million(target.cpu_seconds() - cpu, pushed.tasks));
+        .detail(SERVER_CPU, per_million(target.cpu_seconds() - cpu, pushed.tasks));
 
     let goal = Goal::new(pushed.tasks);
     let channels = target.channels(plan.consumers).await?;
@@ -122,7 +122,7 @@ pub(crate) async fn push_and_consume(plan: &Plan, target: &Target) -> Result<Vec
         .latency("acks sent to OK", &latency)
         .ceiling(PULL_ECHO)
         .detail("tasks", pushed.tasks as f64)
-        .detail("server_cpu_s_per_million", per_million(target.cpu_seconds() - cpu, pushed.tasks));
+        .detail(SERVER_CPU, per_million(target.cpu_seconds() - cpu, pushed.tasks));
     Ok(vec![push, consume])
 }
 
@@ -191,7 +191,7 @@ impl Steady {
             .latency("frame sent to delivery", &self.delivery)
             .ceiling(PUSH_ECHO)
             .detail("refused_frames", self.refused as f64)
-            .detail("server_cpu_s_per_million", per_million(self.cpu_seconds, self.cycles))
+            .detail(SERVER_CPU, per_million(self.cpu_seconds, self.cycles))
     }
 }
 
