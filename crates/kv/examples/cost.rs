@@ -12,7 +12,7 @@ use bytes::Bytes;
 use z4_env::{Clock, RealClock, RealDisk};
 use z4_kv::{Body, Command, Delete, KeyRange, Machine, Put, Question, Range, decode_answer, range};
 use z4_machine::{Apply, At, Fault, Index, Lead, Millis, Read, Store, Term, Time, Visit};
-use z4_store::{Config, GroupStore};
+use z4_store::{Config, ShardStore};
 use z4_types::ShardId;
 
 type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
@@ -22,7 +22,7 @@ const VALUE_BYTES: usize = 70;
 const DELTA_BYTES: usize = 128 << 20;
 
 /// The rows of the state machine. A host puts a prefix before their keys, which is missing here.
-struct Rows(GroupStore);
+struct Rows(ShardStore);
 
 fn fault(error: z4_store::Error) -> Fault {
     Fault { kind: error.kind(), what: error.to_string() }
@@ -73,7 +73,7 @@ struct Cost {
 impl Cost {
     fn open(dir: &Path) -> Result<Self> {
         let store = z4_store::Store::open(Arc::new(RealDisk), Config::new(dir))?;
-        let rows = Rows(store.group(ShardId(1))?);
+        let rows = Rows(store.shard(ShardId(1))?);
         let mut machine = Machine::new();
         machine.reload(&rows)?;
         let index = rows.0.meta().applied.0;
@@ -166,7 +166,9 @@ fn main() -> Result {
     let mut sweeps = 0;
     cost.measure("sweep all, in total", 1, |cost, _| {
         let lead = Lead { now: Time::from(Millis(cost.index)), since: Millis(0) };
-        while let Some(alarm) = cost.machine.alarm(&cost.rows, &lead)?.filter(|alarm| alarm.at.0 == 0) {
+        while let Some(alarm) =
+            cost.machine.alarm(&cost.rows, &lead)?.filter(|alarm| alarm.at.0 < cost.index + 10)
+        {
             sweeps += 1;
             cost.apply(&alarm.command)?;
         }

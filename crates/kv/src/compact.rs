@@ -2,7 +2,7 @@
 //!
 //! To compact means to forget everything before some revision. We do it in two steps. First we store the number of the
 //! revision. From then on, older revisions cannot be read. This takes no time. Then we remove the rows that nobody can
-//! read any more. This is called *sweeping*. It starts with the oldest changes and does a few hundred at a time, so
+//! read any more. This is called *sweeping*. It starts with the oldest changes and does about a hundred at a time, so
 //! that no request has to wait for it. Each change says which old version it replaced, so sweeping does not have to
 //! search for anything.
 //!
@@ -35,10 +35,9 @@ use crate::rows::{self, Change, EXISTENCE, MARK, Meta, RETENTION, SWEEP, UPDATE,
 use crate::write::Write;
 
 /// A sweep, which deletes the rows of compacted history, removes at least this many changes, if there are any.
-const SWEPT_MIN: u64 = if cfg!(test) { 5 } else { 200 };
-/// If there were many revisions since the last sweep, a sweep removes more: this many changes of each kind per
-/// revision.
-const SWEPT_PER_REVISION: u64 = 2;
+const SWEPT_MIN: u64 = if cfg!(test) { 5 } else { 64 };
+/// If there were many changes since the last sweep, a sweep removes more: this many of each kind for each new one.
+const SWEPT_PER_CHANGE: u64 = 2;
 /// The time between two marks, which record when a revision was current. Because of this gap, history can be kept
 /// this much longer than configured.
 const MARKS_APART: Duration = Duration(10_000);
@@ -75,7 +74,7 @@ impl Meta {
     fn compact_to(&mut self, revision: Revision) {
         if self.swept == self.compacted {
             // Until now there was nothing to sweep, so this interval does not count.
-            self.swept_at = self.revision;
+            self.written = 0;
         }
         self.compacted = self.compacted.max(revision);
     }
@@ -113,15 +112,18 @@ impl Write<'_> {
             let meta = &mut self.state.meta;
             meta.compact_to(Revision(meta.revision.0 - self.state.retention.revisions));
         }
-        let meta = self.state.meta;
-        let max = SWEPT_MIN.max(SWEPT_PER_REVISION * (meta.revision.0 - meta.swept_at.0));
+        let max = SWEPT_MIN.max(SWEPT_PER_CHANGE * self.state.meta.written);
         let mut swept = self.sweep_changes(EXISTENCE, max)?.min(self.sweep_changes(UPDATE, max)?);
+        let meta = self.state.meta;
         if meta.swept < swept && swept == meta.compacted && !self.sweep_compacted(max)? {
             // The next sweep has to go on with this revision.
             swept = Revision(swept.0 - 1);
         }
         let meta = &mut self.state.meta;
-        (meta.swept, meta.swept_at) = (swept, meta.revision);
+        (meta.swept, meta.written) = (swept, 0);
+        if swept < meta.compacted {
+            self.rest();
+        }
         self.save_meta();
         Ok(())
     }

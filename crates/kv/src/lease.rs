@@ -28,9 +28,12 @@ use crate::write::Write;
 
 /// How long a new leader waits before it ends any lease.
 pub const LEADER_GRACE: Duration = Duration(2_000);
-/// How many leases one command ends at most. The next such command follows immediately, but other commands can
-/// come in between.
-const ENDED_LEASES_MAX: usize = 100;
+/// How many leases one command ends at most. The next such command follows after a short pause.
+const ENDED_LEASES_MAX: usize = 32;
+/// Once a lease is this late, catching up matters more than the latency of requests. Then a command ends up to
+/// `LATE_LEASES_MAX` leases.
+const LATE: Duration = Duration(500);
+const LATE_LEASES_MAX: usize = 500;
 /// Once a command has deleted this many keys of ended leases, it ends no further lease.
 const ENDED_KEYS_MAX: u64 = 500;
 /// How many bits of a new lease id are a counter. The other bits are the time.
@@ -98,9 +101,12 @@ impl Write<'_> {
         let mut due = Vec::new();
         let behind = rows::lease_end(self.at.time.elapsed + Duration(1), LeaseId(0));
         scan(self.rows, &[LEASE_END], &behind, |row, _| {
-            due.push(read_end(row)?);
-            Ok(due.len() < ENDED_LEASES_MAX)
+            let (end, id) = read_end(row)?;
+            due.push((end, id));
+            let is_late = end + LATE < self.at.time.elapsed;
+            Ok(due.len() < if is_late { LATE_LEASES_MAX } else { ENDED_LEASES_MAX })
         })?;
+        self.rest();
         let (mut events, mut keys) = (Vec::new(), 0);
         for (end, id) in due {
             if keys >= ENDED_KEYS_MAX {

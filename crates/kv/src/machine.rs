@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 use z4_machine::{Alarm, Apply, At, Fault, Lead, LongQuery, Millis, Outcome, Read, Store, Time};
-use z4_types::PlantedBug;
+use z4_types::{Duration, PlantedBug};
 
 use crate::answer::{Answer, Body, Status};
 use crate::codec::encode_answer;
@@ -16,13 +16,17 @@ use crate::rows::{self, META, Meta};
 use crate::write::Write;
 use crate::{Error, history, lease, range, txn};
 
+/// The pause between two steps of the machine's own work: sweeping, and ending leases. Without it, these steps would
+/// keep the log and the CPU busy, and every request would wait behind one.
+const REST: Duration = Duration(if cfg!(test) { 0 } else { 2 });
+
 /// The key-value store of one shard.
 #[derive(Debug, Default)]
 pub struct Machine {
     pub(crate) state: State,
 }
 
-/// What the machine keeps in memory. All of it can be rebuilt from the rows.
+/// What the machine keeps in memory. All that matters for answers can be rebuilt from the rows.
 #[derive(Debug, Default)]
 pub(crate) struct State {
     pub(crate) meta: Meta,
@@ -33,6 +37,8 @@ pub(crate) struct State {
     pub(crate) first_end: Cell<Option<Millis>>,
     /// The time of the oldest mark. (Marks say when a revision was made: see `compact`.)
     pub(crate) first_mark: Option<Millis>,
+    /// The time before which the leader proposes no command of its own. A restart may forget it.
+    pub(crate) rest_until: Millis,
 }
 
 impl Machine {
@@ -51,6 +57,7 @@ impl State {
             retention: rows::read_retention(rows)?,
             first_end: Cell::new(lease::first_end(rows)?.filter(|_| !PlantedBug::LeaseLivesOn.is_on())),
             first_mark: first_mark(rows)?.map(|(at, _)| at),
+            rest_until: Millis(0),
         })
     }
 }
@@ -98,7 +105,7 @@ impl Apply for Machine {
             (None, Some(sweep)) => (sweep, Command::Sweep),
             (None, None) => return Ok(None),
         };
-        Ok(Some(Alarm { at, command: command.encode(), grows: false }))
+        Ok(Some(Alarm { at: at.max(self.state.rest_until), command: command.encode(), grows: false }))
     }
 }
 
@@ -169,6 +176,11 @@ fn run(write: &mut Write<'_>, command: &Command) -> Result<Done, Fault> {
 }
 
 impl Write<'_> {
+    /// Delays the next step of the machine's own work, so that requests get through.
+    pub(crate) fn rest(&mut self) {
+        self.state.rest_until = self.at.time.elapsed + REST;
+    }
+
     /// Writes the row with the state of the whole store, such as its revision.
     pub(crate) fn save_meta(&mut self) {
         self.rows.put(META, &self.state.meta.to_row());

@@ -126,8 +126,8 @@ pub(crate) struct Meta {
     pub(crate) compacted: Revision,
     /// All changes before this revision have been removed. Invariant: `swept <= compacted`.
     pub(crate) swept: Revision,
-    /// The revision that was current at the last sweep, which removes old rows, or at the compaction after it.
-    pub(crate) swept_at: Revision,
+    /// How many changes were written since the last sweep, which removes old rows, or since the compaction after it.
+    pub(crate) written: u64,
     /// The number of leases whose id was chosen by the store.
     pub(crate) granted: u64,
     /// The time of the newest mark. A mark records when a revision was current.
@@ -137,7 +137,7 @@ pub(crate) struct Meta {
 impl Default for Meta {
     fn default() -> Self {
         let (first, none) = (Revision(1), Revision(0));
-        Self { revision: first, compacted: none, swept: none, swept_at: first, granted: 0, marked: Millis(0) }
+        Self { revision: first, compacted: none, swept: none, written: 0, granted: 0, marked: Millis(0) }
     }
 }
 
@@ -147,12 +147,12 @@ impl Meta {
         let Some((&ROWS_VERSION, fields)) = row.split_first() else {
             return Err(unreadable("meta"));
         };
-        let [revision, compacted, swept, swept_at, granted, marked] = numbers(fields, "meta")?;
+        let [revision, compacted, swept, written, granted, marked] = numbers(fields, "meta")?;
         Ok(Self {
             revision: Revision(revision),
             compacted: Revision(compacted),
             swept: Revision(swept),
-            swept_at: Revision(swept_at),
+            written,
             granted,
             marked: Millis(marked),
         })
@@ -160,8 +160,9 @@ impl Meta {
 
     pub(crate) fn to_row(self) -> Vec<u8> {
         let fields =
-            [self.revision.0, self.compacted.0, self.swept.0, self.swept_at.0, self.granted, self.marked.0];
-        let mut row = vec![ROWS_VERSION];
+            [self.revision.0, self.compacted.0, self.swept.0, self.written, self.granted, self.marked.0];
+        let mut row = Vec::with_capacity(1 + size_of_val(&fields));
+        row.push(ROWS_VERSION);
         fields.iter().for_each(|field| row.extend_from_slice(&field.to_le_bytes()));
         row
     }

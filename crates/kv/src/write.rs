@@ -192,6 +192,7 @@ impl<'m> Write<'m> {
             before_apart: before.is_some_and(|before| before.value == Value::Apart),
         };
         self.rows.insert(&change.row_key(), &change.row_value());
+        self.state.meta.written += 1;
     }
 }
 
