@@ -33,6 +33,8 @@ pub(crate) struct Hub {
     /// The same revision as in `state`, for callers that wait until it is new enough. It is updated after the
     /// events were put into the inboxes.
     reached: watch::Sender<Revision>,
+    /// The line of streams that have events to send. See [`Hub::turn`].
+    line: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
@@ -97,6 +99,16 @@ impl Hub {
     pub(crate) async fn reached(&self, revision: Revision) {
         let reached = self.reached.subscribe().wait_for(|reached| *reached >= revision).await.map(|_| ());
         reached.expect("the hub has the sender");
+    }
+
+    /// Waits until it is the caller's turn to send events.
+    ///
+    /// One change can wake thousands of streams, and a request that arrives then would wait behind all of them. So
+    /// the streams go one after the other, and each lets the other tasks of the host run first. The turn is over when
+    /// this returns, so a slow client cannot keep it.
+    pub(crate) async fn turn(&self) {
+        let _first = self.line.lock().await;
+        tokio::task::yield_now().await;
     }
 
     /// Adds a watch stream, which watches nothing yet.

@@ -15,12 +15,11 @@
 //! - Responses above 2 MiB are only split if the client asks for it (`fragment`), as in etcd.
 
 mod fragment;
+mod outbox;
 mod stream;
 
 use std::sync::Arc;
 
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 use z4_grpc::{Messages, is_forwarded};
 
@@ -28,10 +27,9 @@ use crate::hub::Hub;
 use crate::pb;
 use crate::pb::watch_server::Watch;
 use crate::store::Store;
+use outbox::Responses;
 use stream::{Requests, Stream};
 
-/// How many responses of a watch stream can wait until the connection takes them.
-const RESPONSES_MAX: usize = 1;
 /// The name of the metadata with which a client asks that its stream ends if the cluster has no leader.
 const NEEDS_LEADER: &str = "hasleader";
 
@@ -41,21 +39,17 @@ pub(crate) struct WatchService {
 }
 
 /// Serves a stream whose client has sent one request and only reads from then on.
-pub(crate) fn watch_once(
-    store: &Store,
-    hub: &Arc<Hub>,
-    request: pb::WatchRequest,
-) -> ReceiverStream<Result<pb::WatchResponse, Status>> {
-    let (responses, stream) = mpsc::channel(RESPONSES_MAX);
+pub(crate) fn watch_once(store: &Store, hub: &Arc<Hub>, request: pb::WatchRequest) -> Responses {
+    let (responses, stream) = outbox::channel();
     tokio::spawn(
         Stream::new(store.clone(), hub, responses, (false, false)).run(Requests::Single(Some(request))),
     );
-    ReceiverStream::new(stream)
+    stream
 }
 
 #[async_trait]
 impl Watch for WatchService {
-    type WatchStream = ReceiverStream<Result<pb::WatchResponse, Status>>;
+    type WatchStream = Responses;
 
     async fn watch(
         &self,
@@ -65,9 +59,9 @@ impl Watch for WatchService {
         let needs_leader = request.metadata().get(NEEDS_LEADER).is_some_and(|value| value == "true");
         let requests = Messages::of(&request);
         let requests = requests.map_err(|failure| self.store.door.status(failure, forwarded))?;
-        let (responses, stream) = mpsc::channel(RESPONSES_MAX);
+        let (responses, stream) = outbox::channel();
         let watching = Stream::new(self.store.clone(), &self.hub, responses, (forwarded, needs_leader));
         tokio::spawn(watching.run(Requests::Stream(Box::new(requests))));
-        Ok(Response::new(ReceiverStream::new(stream)))
+        Ok(Response::new(stream))
     }
 }

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::mpsc;
+use prost::Message as _;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tonic::Status;
 use z4_grpc::{Broken, Call, Messages, Served};
 use z4_host::Route;
 use z4_kv::{Body, History, KeyRange, Notice, NoticeKind, Question, Revision, Watchers};
@@ -14,6 +13,7 @@ use z4_proto::status::Failure;
 use z4_types::Kind;
 
 use super::fragment::fragments;
+use super::outbox::{BATCH_BYTES, Sender};
 use crate::hub::{Hub, Subscription, Taken};
 use crate::pb::watch_request::RequestUnion;
 use crate::store::{Store, may_pass, unexpected};
@@ -44,7 +44,7 @@ pub(super) struct Stream {
     revision: Revision,
     /// Options of each watcher, such as progress reports, by its id.
     wishes: BTreeMap<i64, Wishes>,
-    responses: mpsc::Sender<Result<pb::WatchResponse, Status>>,
+    responses: Sender,
     /// Whether another host has forwarded the stream.
     forwarded: bool,
     /// Whether the stream ends if there is no leader.
@@ -110,7 +110,7 @@ impl Stream {
     pub(super) fn new(
         store: Store,
         hub: &Arc<Hub>,
-        responses: mpsc::Sender<Result<pb::WatchResponse, Status>>,
+        responses: Sender,
         (forwarded, needs_leader): (bool, bool),
     ) -> Self {
         Self {
@@ -157,7 +157,10 @@ impl Stream {
                     None if !self.forwarded => is_half_closed = true,
                     None => return Err(End::Gone),
                 },
-                () = self.subscription.filled() => self.deliver_new().await?,
+                () = self.subscription.filled() => {
+                    self.hub.turn().await;
+                    self.deliver_new().await?;
+                }
                 () = sleep_until(self.next_look()) => self.look().await?,
                 () = responses.closed() => return Err(End::Gone),
                 () = door.stopping() => return Err(z4_grpc::draining().into()),
@@ -291,6 +294,7 @@ impl Stream {
     }
 
     async fn send(&mut self, notices: impl IntoIterator<Item = Notice>) -> Result<(), End> {
+        let (headers, mut batch, mut bytes) = (self.store.headers(), Vec::new(), 0);
         for notice in notices {
             let wishes = self.wishes.get_mut(&notice.id);
             let fragment = wishes.as_ref().is_some_and(|wishes| wishes.fragment);
@@ -303,10 +307,19 @@ impl Stream {
             {
                 self.subscription.unwatch(&wishes.range);
             }
-            let response = answers::notice(notice, self.store.headers());
+            let response = answers::notice(notice, headers);
             for part in fragments(response, fragment) {
-                self.responses.send(Ok(part)).await.map_err(|_| End::Gone)?;
+                bytes += part.encoded_len();
+                batch.push(part);
+                if bytes > BATCH_BYTES {
+                    bytes = 0;
+                    self.responses.send(Ok(std::mem::take(&mut batch))).await.map_err(|_| End::Gone)?;
+                    self.hub.turn().await;
+                }
             }
+        }
+        if !batch.is_empty() {
+            self.responses.send(Ok(batch)).await.map_err(|_| End::Gone)?;
         }
         Ok(())
     }
