@@ -6,7 +6,7 @@
 //! second entry by itself.
 //!
 //! The engine would insist on parsing membership entries in its own format. As we store our own format, such a change
-//! does not go through the engine's `propose`: [`Group::propose_membership`](crate::Group::propose_membership) makes
+//! does not go through the engine's `propose`: [`Node::propose_membership`](crate::Node::propose_membership) makes
 //! the same checks and appends the entry. Every replica then computes the new membership here, and compares it with the
 //! engine's.
 //!

@@ -25,7 +25,7 @@
 //! The engine inside is raft-rs (ADR-0002), and only this crate names it. All others see the types of `z4-types` and
 //! bytes in our own formats. So we could replace the engine without changing a stored byte.
 //!
-//! Where to read on: `group.rs` has the calls, `ready.rs` says when a message may leave, `change.rs` explains changes
+//! Where to read on: `node.rs` has the calls, `ready.rs` says when a message may leave, `change.rs` explains changes
 //! of the membership, `log.rs` shows the log to the engine, and `codec.rs` encodes messages.
 //!
 //! # Not here
@@ -37,10 +37,10 @@
 mod change;
 mod codec;
 mod error;
-mod group;
 mod log;
 mod membership;
 mod message;
+mod node;
 mod progress;
 mod ready;
 mod recovered;
@@ -49,10 +49,10 @@ mod votes;
 pub use change::Change;
 pub use codec::Malformed;
 pub use error::Error;
-pub use group::Group;
 pub use log::ReadBack;
 pub use membership::Membership;
 pub use message::{Message, SnapshotMark};
+pub use node::Node;
 pub use progress::{PeerProgress, Replication};
 pub use ready::{ReadState, Ready};
 pub use recovered::{Config, Fit, Recovered};

@@ -1,6 +1,6 @@
 //! Messages between replicas: the engine's messages, with what a driver needs to know to deliver them.
 //!
-//! A message comes from [`Group::ready`](crate::Group::ready) or [`Message::decode`] and is never built by hand.
+//! A message comes from [`Node::ready`](crate::Node::ready) or [`Message::decode`] and is never built by hand.
 //! `codec.rs` encodes it.
 //!
 //! # Invariants

@@ -9,7 +9,7 @@
 //! * **Sent after the write** ([`Ready::after_persist`]): everything else, if this `Ready` has something to write.
 //! * **Held back here**: everything else, if this `Ready` has nothing to write but an earlier write is pending. Such a
 //!   message may depend on that write; for example, it may acknowledge entries that arrived twice. It comes out as one
-//!   of the `messages` after [`Group::persisted`](crate::Group::persisted) was called for the earlier number.
+//!   of the `messages` after [`Node::persisted`](crate::Node::persisted) was called for the earlier number.
 //!
 //! So the driver has a simple rule: send `messages` now, and `after_persist` once `number` is durable.
 //!
@@ -41,7 +41,7 @@ pub struct Ready {
     /// yet. The log record of this `Ready` must also remove the log from the snapshot's index on. All of this must
     /// happen before `number` is reported as durable.
     pub snapshot: Option<SnapshotMark>,
-    /// Pass this to [`Group::persisted`](crate::Group::persisted) once `snapshot`, `hard_state` and `entries` are
+    /// Pass this to [`Node::persisted`](crate::Node::persisted) once `snapshot`, `hard_state` and `entries` are
     /// durable. `None` means that there is nothing to write. If you write several at once, report only the newest
     /// number.
     pub number: Option<u64>,
@@ -61,7 +61,7 @@ pub struct Ready {
 /// A read for which a quorum has confirmed that this replica is still the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadState {
-    /// The context that was passed to [`Group::read_index`](crate::Group::read_index).
+    /// The context that was passed to [`Node::read_index`](crate::Node::read_index).
     pub context: u64,
     /// The read can be answered as soon as the entry with this index is applied.
     pub index: Index,

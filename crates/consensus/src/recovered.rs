@@ -13,7 +13,7 @@ use crate::membership::Membership;
 #[derive(Debug, Clone)]
 pub struct Config {
     /// The shard to which the replica belongs.
-    pub group: ShardId,
+    pub shard: ShardId,
     /// This replica's id: unique in the cluster, never zero, never reused.
     pub replica: u64,
     /// Seed for the election timeouts, together with shard, replica and term. Replicas may use the same one.

@@ -121,7 +121,7 @@ pub(crate) fn boot_as(
     let store = open_store(config, &disk)?;
     store.discard_staging()?;
     let (records, told) = records::read(&store)?;
-    let metas: BTreeMap<ShardId, Meta> = store.groups()?.into_iter().filter(|(id, _)| *id != LOCAL).collect();
+    let metas: BTreeMap<ShardId, Meta> = store.shards()?.into_iter().filter(|(id, _)| *id != LOCAL).collect();
     let floor: BTreeMap<ShardId, Index> = metas.iter().map(|(shard, meta)| (*shard, meta.applied)).collect();
     let (mut wal, mut recovered) = Wal::open(Arc::clone(&disk), wal_config(config), &floor)?;
     let published: Published = Arc::new(RwLock::new(Arc::new(told.unwrap_or_else(Registry::unknown))));
@@ -135,7 +135,7 @@ pub(crate) fn boot_as(
         election_seed: 0,
     };
     let mut driver = Driver::new(config.sizes.driver.clone(), clock, store.clone());
-    let replayed = open_groups(config, &opener, &records, &metas, &mut recovered, &mut driver)?;
+    let replayed = open_replicas(config, &opener, &records, &metas, &mut recovered, &mut driver)?;
     delete_removed(config, &store, &records, &metas, &recovered, &mut wal)?;
     check_registry(config, &identity, &records, &metas, &published)?;
     let metrics = Arc::clone(&opener.metrics);
@@ -143,7 +143,7 @@ pub(crate) fn boot_as(
 }
 
 /// Opens every replica that the host has a record of. Returns how many log entries are applied again.
-fn open_groups(
+fn open_replicas(
     config: &Config,
     opener: &Opener,
     records: &ReplicaRecords,
@@ -163,7 +163,7 @@ fn open_groups(
         // A replica that has ever written to the log can be found there for ever, by its newest hard state. But
         // one that began empty writes to the log only after its first snapshot.
         let formed = if record.origin == Origin::Formed { Index(1) } else { meta.applied };
-        let log = match recovered.groups.remove(shard) {
+        let log = match recovered.shards.remove(shard) {
             Some(log) => log,
             None if meta.applied > formed => {
                 return Err(BootError::Corrupt(format!(
@@ -174,7 +174,7 @@ fn open_groups(
                     meta.applied
                 )));
             }
-            None => z4_wal::GroupLog::default(),
+            None => z4_wal::ShardLog::default(),
         };
         let (replica, again) = opener.open(*shard, *record, meta, log)?;
         replayed += again;
@@ -195,7 +195,7 @@ fn delete_removed(
 ) -> Result<(), BootError> {
     let is_removed = |shard: &ShardId| records.get(shard).is_some_and(|record| record.replica == 0);
     let removed: Vec<ShardId> =
-        recovered.groups.keys().chain(metas.keys()).filter(|shard| is_removed(shard)).copied().collect();
+        recovered.shards.keys().chain(metas.keys()).filter(|shard| is_removed(shard)).copied().collect();
     if !removed.is_empty() {
         removed.iter().for_each(|shard| wal.forget(*shard));
         // The log must have forgotten the replica, on disk, before its rows are deleted. Otherwise a new and empty
@@ -204,7 +204,7 @@ fn delete_removed(
         wal.sync()?;
     }
     for shard in metas.keys().filter(|shard| is_removed(shard)) {
-        store.delete_group(*shard)?;
+        store.delete_shard(*shard)?;
     }
     if let Some(shard) = metas.keys().find(|shard| !records.contains_key(shard)) {
         return Err(BootError::Corrupt(format!(
@@ -212,7 +212,7 @@ fn delete_removed(
             config.data_dir.display()
         )));
     }
-    match recovered.groups.keys().find(|shard| !is_removed(shard)) {
+    match recovered.shards.keys().find(|shard| !is_removed(shard)) {
         None => Ok(()),
         Some(shard) => Err(BootError::Corrupt(format!(
             "the log in {} knows shard {shard}, but the base in {} does not: the directories belong to different hosts, or one \

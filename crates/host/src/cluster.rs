@@ -43,7 +43,7 @@ use z4_registry::{Command, Registry};
 use z4_store::Meta;
 use z4_transport::Transport;
 use z4_types::{HostId, Kind, ShardId, ShardKind};
-use z4_wal::GroupLog;
+use z4_wal::ShardLog;
 
 use crate::ask::{Answer, Question};
 use crate::boot::write_identity;
@@ -339,6 +339,9 @@ impl Cluster {
         tokio::spawn(async move {
             if let Err(error) = this.change(command.clone()).await {
                 tracing::debug!(?command, %error, "the registry could not be changed; this is tried again");
+                if matches!(command, Command::Announce { .. }) {
+                    this.offer_to_all(&command).await;
+                }
             }
             this.commanding.store(false, Relaxed);
         });
@@ -383,13 +386,13 @@ impl Cluster {
                 write_identity(&this.config, &*this.disk, &identity)
                     .map_err(|error| storage(Kind::Internal, error.to_string()))?;
             }
-            let metas = this.opener.store.groups().map_err(|e| storage(e.kind(), e.to_string()))?;
+            let metas = this.opener.store.shards().map_err(|e| storage(e.kind(), e.to_string()))?;
             let (mut opened, records) = (Vec::new(), this.records());
             for shard in shards {
                 let meta = metas.get(&shard).cloned().unwrap_or_else(Meta::default);
                 let (replica, _) = this
                     .opener
-                    .open(shard, records[&shard], &meta, GroupLog::default())
+                    .open(shard, records[&shard], &meta, ShardLog::default())
                     .map_err(|fault| storage(fault.kind, fault.what))?;
                 opened.push((shard, replica));
             }

@@ -10,7 +10,7 @@
 //! ```text
 //! the registry lists a replica here, but there is none  ──> Create ──> an empty replica starts; its leader sends a snapshot
 //! a replica is here, but the registry does not list it  ──> Remove ──> its record and then its data are deleted
-//! a group that we lead has removed a replica            ──> Command(Left) ──> the registry deletes it from its list
+//! a shard that we lead has removed a replica            ──> Command(Left) ──> the registry deletes it from its list
 //! ```
 //!
 //! # Spreading the leaders
@@ -74,7 +74,7 @@ pub enum Errand {
 
 /// Gives the controller access to the Raft groups of this host. In a running host this is the driver, and in tests a
 /// script.
-pub trait Groups {
+pub trait Replicas {
     /// Returns what the replica on this host knows about the members of its Raft group. None if there is no replica of
     /// the shard.
     fn members(&self, shard: ShardId) -> Option<Members>;
@@ -139,7 +139,7 @@ impl Controller {
     /// Does nothing while the registry is not known.
     pub fn pass(
         &mut self,
-        groups: &mut dyn Groups,
+        replicas: &mut dyn Replicas,
         registry: &Registry,
         records: &ReplicaRecords,
     ) -> Vec<Errand> {
@@ -159,17 +159,17 @@ impl Controller {
                 continue;
             }
             if living == 0 {
-                let may_live = self.machines.has(shard.kind) && !groups.is_removing(shard.id);
+                let may_live = self.machines.has(shard.kind) && !replicas.is_removing(shard.id);
                 let new = placed.filter(|id| *id > removed && may_live);
                 errands.extend(new.map(|id| Errand::Create(shard.id, id)));
                 self.routes.remove(&shard.id);
                 continue;
             }
             // The record exists, but the replica may not run yet.
-            let Some(members) = groups.members(shard.id) else { continue };
-            self.route(groups, shard);
+            let Some(members) = replicas.members(shard.id) else { continue };
+            self.route(replicas, shard);
             let quiet = self.quiet.entry(shard.id).or_default();
-            errands.extend(lead(groups, shard, &members, quiet, &self.unfit, &self.full));
+            errands.extend(lead(replicas, shard, &members, quiet, &self.unfit, &self.full));
         }
         errands
     }
@@ -191,11 +191,11 @@ impl Controller {
         }))
     }
 
-    fn route(&mut self, groups: &mut dyn Groups, shard: &z4_registry::Shard) {
+    fn route(&mut self, replicas: &mut dyn Replicas, shard: &z4_registry::Shard) {
         let routes: BTreeMap<u64, HostId> =
             shard.replicas.iter().map(|replica| (replica.id, replica.host.clone())).collect();
         if self.routes.get(&shard.id) != Some(&routes) {
-            groups.set_routes(shard.id, &routes);
+            replicas.set_routes(shard.id, &routes);
             self.routes.insert(shard.id, routes);
         }
     }
@@ -203,7 +203,7 @@ impl Controller {
 
 /// Takes the next step to change the members of a Raft group, if this host leads it. Returns what to tell the registry.
 fn lead(
-    groups: &mut dyn Groups,
+    replicas: &mut dyn Replicas,
     shard: &z4_registry::Shard,
     members: &Members,
     quiet: &mut u32,
@@ -239,7 +239,7 @@ fn lead(
                 home.filter(|id| passes >= HOME_PASSES && !is_on(shard, *id, full))
             };
             if let Some(next) = next {
-                groups.transfer_leader(shard.id, next)
+                replicas.transfer_leader(shard.id, next)
             } else {
                 *quiet = passes.saturating_add(1);
                 Ok(())
@@ -247,16 +247,16 @@ fn lead(
         }
         Step::AddLearner(id) => {
             let change = Change { add_learners: vec![id], ..Change::default() };
-            groups.change_members(shard.id, &change)
+            replicas.change_members(shard.id, &change)
         }
         Step::Change { promote, demote, remove } => {
             let change = Change { promote, demote, remove, ..Change::default() };
-            groups.change_members(shard.id, &change)
+            replicas.change_members(shard.id, &change)
         }
-        Step::TransferTo(to) => groups.transfer_leader(shard.id, to),
+        Step::TransferTo(to) => replicas.transfer_leader(shard.id, to),
     };
     if let Err(error) = done {
-        tracing::debug!(shard = %shard.id, %error, "the members of the group could not be changed; this is tried again");
+        tracing::debug!(shard = %shard.id, %error, "the members of the shard could not be changed; this is tried again");
     }
     let left = departed(shard, &actual);
     (!left.is_empty()).then_some(Errand::Command(Command::Left { shard: shard.id, replicas: left }))
@@ -278,7 +278,7 @@ fn is_on(shard: &z4_registry::Shard, replica: u64, hosts: &BTreeSet<HostId>) -> 
     shard.replicas.iter().any(|known| known.id == replica && hosts.contains(&known.host))
 }
 
-impl Groups for Driver<HostMachine> {
+impl Replicas for Driver<HostMachine> {
     fn members(&self, shard: ShardId) -> Option<Members> {
         self.members(shard)
     }

@@ -27,7 +27,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use tokio::sync::oneshot;
 use z4_env::Clock;
-use z4_multiraft::{GroupStatus, Input, Metrics, Runner};
+use z4_multiraft::{Input, Metrics, ReplicaStatus, Runner};
 use z4_registry::Registry;
 use z4_tasks::command::{Command, Due, NewTask, Settlement, Verdict};
 use z4_tasks::outcome::{Made, Outcome, Refusal, Settled};
@@ -107,7 +107,7 @@ struct Shared {
 #[derive(Debug, Clone)]
 pub struct Snapshot {
     /// All replicas on this host.
-    pub groups: Vec<GroupStatus>,
+    pub replicas: Vec<ReplicaStatus>,
     /// The counters of the queues with the largest backlogs, largest first. At most a thousand.
     pub queues: Vec<(QueueName, QueueStats)>,
     /// How many tasks per second were created, delivered and acknowledged in the queues with the largest backlogs.
@@ -286,8 +286,8 @@ impl Handle {
                     due.extend(here);
                 }
             });
-            let groups = driver.status();
-            let _ = reply.send(Snapshot { groups, queues, rates, due, queues_total, totals, base_bytes });
+            let replicas = driver.status();
+            let _ = reply.send(Snapshot { replicas, queues, rates, due, queues_total, totals, base_bytes });
         });
         answer.await.map_err(|_| Error::Stopping)
     }
@@ -296,9 +296,9 @@ impl Handle {
     ///
     /// # Errors
     /// `Stopping` if the host has ended.
-    pub async fn groups(&self) -> Result<Vec<GroupStatus>, Error> {
+    pub async fn replicas(&self) -> Result<Vec<ReplicaStatus>, Error> {
         let (reply, answer) = oneshot::channel();
-        self.shared.runner.status(move |groups| drop(reply.send(groups)));
+        self.shared.runner.status(move |replicas| drop(reply.send(replicas)));
         answer.await.map_err(|_| Error::Stopping)
     }
 

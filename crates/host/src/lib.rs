@@ -39,7 +39,7 @@ pub use budget::{Budget, Permit};
 pub use calls::CallCounts;
 pub use clocks::PeerClock;
 pub use config::{Config, Sizes};
-pub use controller::{Announcement, Controller, Errand, Groups};
+pub use controller::{Announcement, Controller, Errand, Replicas};
 pub use disks::HostDisk;
 pub use error::{BootError, Error};
 pub use handle::{

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use z4_multiraft::{Admission, Applied, Fault, Proposal, Refuse, Refused, Replicated, StateMachine};
-use z4_store::{GroupStore, View};
+use z4_store::{ShardStore, View};
 use z4_types::{Entry, Index, Millis, ShardId, Term, Time};
 
 use crate::error::Error;
@@ -34,7 +34,7 @@ pub struct TasksShown<'a> {
     /// The shard, at its applied index.
     pub shard: &'a mut TaskShard,
     /// The rows of the shard.
-    pub store: &'a mut GroupStore,
+    pub store: &'a mut ShardStore,
     /// The current time of the shard.
     pub now: Time,
 }
@@ -112,7 +112,7 @@ impl StateMachine for HostMachine {
         }
     }
 
-    fn entry(&mut self, store: &GroupStore, now: Time) -> Result<Option<Bytes>, Fault> {
+    fn entry(&mut self, store: &ShardStore, now: Time) -> Result<Option<Bytes>, Fault> {
         match self {
             Self::Tasks(shard) => shard.entry(store, now),
             Self::Other(shard) => shard.entry(store, now),
@@ -126,14 +126,14 @@ impl StateMachine for HostMachine {
         }
     }
 
-    fn apply(&mut self, store: &mut GroupStore, entry: &Entry, leading: bool) -> Result<(), Fault> {
+    fn apply(&mut self, store: &mut ShardStore, entry: &Entry, leading: bool) -> Result<(), Fault> {
         match self {
             Self::Tasks(shard) => shard.apply(store, entry, leading),
             Self::Other(shard) => shard.apply(store, entry, leading),
         }
     }
 
-    fn reload(&mut self, store: &GroupStore) -> Result<(), Fault> {
+    fn reload(&mut self, store: &ShardStore) -> Result<(), Fault> {
         match self {
             Self::Tasks(shard) => shard.reload(store),
             Self::Other(shard) => shard.reload(store),
@@ -161,7 +161,7 @@ impl StateMachine for HostMachine {
         }
     }
 
-    fn deadline(&mut self, store: &GroupStore, now: Time) -> Result<Option<Millis>, Fault> {
+    fn deadline(&mut self, store: &ShardStore, now: Time) -> Result<Option<Millis>, Fault> {
         match self {
             Self::Tasks(shard) => shard.deadline(store, now),
             Self::Other(shard) => shard.deadline(store, now),

@@ -7,7 +7,7 @@ use z4_consensus::{Fit, ReadBack};
 use z4_multiraft::{Fault, Replica, ReplicaConfig, Replicated};
 use z4_store::{Meta, Store};
 use z4_types::{Entry, EntryKind, Index, Kind, ShardId, ShardKind, Term};
-use z4_wal::{GroupLog, Reader};
+use z4_wal::{Reader, ShardLog};
 
 use crate::budget::Budget;
 use crate::machine::HostMachine;
@@ -42,13 +42,13 @@ impl Opener {
         shard: ShardId,
         record: ReplicaRecord,
         meta: &Meta,
-        found: GroupLog,
+        found: ShardLog,
     ) -> Result<(Replica<HostMachine>, usize), Fault> {
         let fit = self.fit(shard, meta, found.entries);
         if let Some(from) = fit.forget_from {
             tracing::info!(%shard, %from, "the log is older than the snapshot in the base; it begins again after the snapshot");
         }
-        let store = self.store.group(shard)?;
+        let store = self.store.shard(shard)?;
         let machine = match record.kind {
             ShardKind::TASKS => {
                 let (metrics, outbox) = (Arc::clone(&self.metrics), Arc::clone(&self.outbox));
@@ -93,8 +93,8 @@ impl Opener {
             what: format!("shard {shard} should get a replica here, but it is not in the registry"),
         })?;
         records::add(&self.store, records, vec![newcomer], None)?;
-        let meta = self.store.groups()?.remove(&shard).unwrap_or_default();
-        Ok(self.open(shard, records[&shard], &meta, GroupLog::default())?.0)
+        let meta = self.store.shards()?.remove(&shard).unwrap_or_default();
+        Ok(self.open(shard, records[&shard], &meta, ShardLog::default())?.0)
     }
 
     /// Removes the record of a shard's replica from the disk. After that, the caller must delete the data of the
@@ -124,11 +124,11 @@ impl Opener {
 struct WalReadBack(Reader);
 
 impl ReadBack for WalReadBack {
-    fn entries(&self, group: ShardId, from: Index, to: Index, bytes_max: usize) -> Option<Vec<Entry>> {
-        self.0.entries(group, from, to, bytes_max).ok()
+    fn entries(&self, shard: ShardId, from: Index, to: Index, bytes_max: usize) -> Option<Vec<Entry>> {
+        self.0.entries(shard, from, to, bytes_max).ok()
     }
 
-    fn term(&self, group: ShardId, index: Index) -> Option<Term> {
-        self.0.term(group, index)
+    fn term(&self, shard: ShardId, index: Index) -> Option<Term> {
+        self.0.term(shard, index)
     }
 }

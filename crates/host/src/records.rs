@@ -1,4 +1,4 @@
-//! The host's own record of the replicas that it runs (`docs/FORMATS.md`, "Local group").
+//! The host's own record of the replicas that it runs (`docs/FORMATS.md`, "Local shard").
 //!
 //! The registry says which replicas *should* be on a host. This module records which ones really are. When a
 //! replica is created, its record is written in the same transaction as its first state. So after a crash there
@@ -76,9 +76,9 @@ pub(crate) enum FirstState {
 /// # Errors
 /// If storage fails or the rows cannot be understood.
 pub(crate) fn read(store: &Store) -> Result<(ReplicaRecords, Option<Registry>), Fault> {
-    let corrupt = |what: String| Fault { kind: Kind::Corrupt, what: format!("the local group: {what}") };
+    let corrupt = |what: String| Fault { kind: Kind::Corrupt, what: format!("the local shard: {what}") };
     let (mut records, mut told, mut wrong) = (ReplicaRecords::new(), None, None);
-    store.group(LOCAL)?.scan(&[], END, &mut |key, value| {
+    store.shard(LOCAL)?.scan(&[], END, &mut |key, value| {
         if key == TOLD {
             told = Some(value.to_vec());
         } else if let (Ok(shard), Some(record)) = (key.try_into(), decode(value)) {
@@ -106,30 +106,30 @@ pub(crate) fn add(
     new_replicas: Vec<NewReplica>,
     told: Option<&Registry>,
 ) -> Result<(), z4_store::Error> {
-    let mut local = store.group(LOCAL)?;
+    let mut local = store.shard(LOCAL)?;
     let mut frozen = Vec::new();
     let mut taken = ReplicaRecords::new();
     for NewReplica { shard, kind, replica, first_state } in new_replicas {
         let removed = records.get(&shard).map_or(0, |record| record.removed);
         assert!(replica > removed, "replica {replica} of shard {shard} was removed from this host before");
-        let mut group = store.group(shard)?;
+        let mut shard_store = store.shard(shard)?;
         let origin = match first_state {
             FirstState::Formed(membership, row) => {
-                group.set_conf(membership.encode());
+                shard_store.set_conf(membership.encode());
                 if let Some(row) = row {
-                    group.insert(&machine_key(crate::registry_shard::ROW), &row);
+                    shard_store.insert(&machine_key(crate::registry_shard::ROW), &row);
                 }
                 // The first entry counts as applied. So a replica that joins later is told that the log begins
                 // after it, and gets a snapshot.
-                group.set_applied(Index(1), Term(1));
+                shard_store.set_applied(Index(1), Term(1));
                 Origin::Formed
             }
             FirstState::Joined => {
-                group.set_conf(Membership::default().encode());
+                shard_store.set_conf(Membership::default().encode());
                 Origin::Joined
             }
         };
-        frozen.extend(group.freeze());
+        frozen.extend(shard_store.freeze());
         let record = ReplicaRecord { kind, replica, origin, removed };
         local.put(&shard.0.to_be_bytes(), &encode(record));
         taken.insert(shard, record);
@@ -184,7 +184,7 @@ pub(crate) fn remove(
         return Ok(());
     };
     let record = ReplicaRecord { replica: 0, removed: record.replica, ..record };
-    let mut local = store.group(LOCAL)?;
+    let mut local = store.shard(LOCAL)?;
     local.put(&shard.0.to_be_bytes(), &encode(record));
     store.checkpoint(&local.freeze().into_iter().collect::<Vec<_>>())?;
     records.insert(shard, record);
@@ -268,7 +268,7 @@ mod tests {
             found[&ShardId(2)],
             ReplicaRecord { kind: ShardKind::TASKS, replica: 0, origin: Origin::Joined, removed: 9 }
         );
-        let metas = store.groups().expect("reads");
+        let metas = store.shards().expect("reads");
         assert_eq!((metas[&ShardId(1)].applied, metas[&ShardId(1)].term), (Index(1), Term(1)));
         assert_eq!(Membership::decode(&metas[&ShardId(2)].conf), Some(Membership::default()));
     }

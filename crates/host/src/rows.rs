@@ -2,14 +2,14 @@
 
 use std::borrow::Cow;
 
-use z4_store::{GroupStore, View};
+use z4_store::{ShardStore, View};
 use z4_tasks::{Fault, Read, Store};
 
 /// The rows of a shard, for reading and writing.
-pub struct Rows<'a>(pub &'a mut GroupStore);
+pub struct Rows<'a>(pub &'a mut ShardStore);
 
 /// The rows of a shard, for reading.
-pub struct RowsRef<'a>(pub &'a GroupStore);
+pub struct RowsRef<'a>(pub &'a ShardStore);
 
 /// The rows of a shard in a frozen view, for reading on any thread.
 pub struct ViewRows<'a>(pub &'a View);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::net::TcpListener;
 use z4_env::{Clock, Disk, Net, RealClock, RealDisk, entropy};
-use z4_multiraft::{Disks, Driver, Fault, GroupStatus, Input, NoNet, Runner, RunnerConfig};
+use z4_multiraft::{Disks, Driver, Fault, Input, NoNet, ReplicaStatus, Runner, RunnerConfig};
 use z4_registry::Command;
 use z4_transport::Transport;
 
@@ -179,9 +179,9 @@ impl Host {
     #[must_use]
     pub fn wait_until_serving(&self, patience: Duration) -> bool {
         let is_serving = |driver: &mut Driver<HostMachine>| {
-            let groups = driver.status();
-            groups.iter().all(|g| if g.leading { g.applied == g.last } else { g.leader > 0 })
-                && !groups.is_empty()
+            let replicas = driver.status();
+            replicas.iter().all(|g| if g.leading { g.applied == g.last } else { g.leader > 0 })
+                && !replicas.is_empty()
         };
         self.wait_until(patience, is_serving)
     }
@@ -204,7 +204,7 @@ impl Host {
         // replica has left.
         let handle = self.handle.clone();
         let is_released = move |driver: &mut Driver<HostMachine>| {
-            handle.is_removed() || !driver.status().iter().any(GroupStatus::is_irreplaceable)
+            handle.is_removed() || !driver.status().iter().any(ReplicaStatus::is_irreplaceable)
         };
         if !self.wait_until(RELEASE_MAX, is_released) {
             tracing::error!(

@@ -7,7 +7,7 @@
 //! ```text
 //! own wall clock ─────┐
 //! wall clocks of the ─┴─▶ median ──▶ WallClock ──▶ wall time ──┐
-//! other hosts                                                  ├─▶ GroupClock ──▶ Time { wall, elapsed } ──▶ entries
+//! other hosts                                                  ├─▶ ShardClock ──▶ Time { wall, elapsed } ──▶ entries
 //!                monotonic clock, the log of the shard ────────┘
 //! ```
 //! [`WallClock`] uses the median of all clocks that it knows. So a single wrong clock changes nothing, even if it is
@@ -18,7 +18,7 @@
 //! learns that this clock is wrong. So a new leader proposes nothing until other clocks confirm its time
 //! ([`Confirmation`]).
 //!
-//! [`GroupClock`] measures the elapsed time of a shard. While the replica follows the log or leads, it uses the
+//! [`ShardClock`] measures the elapsed time of a shard. While the replica follows the log or leads, it uses the
 //! monotonic clock, so it notices when the wall clock is set. After a restart only the wall clock can tell how long
 //! the host was away.
 //!
@@ -178,14 +178,14 @@ impl Confirmation {
 
 /// The time of a shard. See the documentation of the module.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct GroupClock {
+pub(crate) struct ShardClock {
     /// How far the wall time is ahead of the elapsed time. Only valid if `passed` is set.
     ahead_ms: i64,
     /// An elapsed time, and the monotonic time in nanoseconds when it was current. None until this process knows it.
     passed: Option<(Millis, u64)>,
 }
 
-impl GroupClock {
+impl ShardClock {
     /// Returns the time of a shard. `last` is the time of its last entry, and `wall` the current wall time. The
     /// elapsed time is never before that of the last entry.
     pub(crate) fn time(&self, last: Time, wall: Millis, mono_ns: u64) -> Time {

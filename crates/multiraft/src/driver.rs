@@ -3,22 +3,22 @@
 //! # The problem
 //! A host has replicas of many shards, perhaps of a thousand. Each shard is a Raft group of its own: its leader writes
 //! commands to a log and sends them to followers on other hosts, which write them too. Once a majority has a command on disk,
-//! it is *committed* and can be applied. All groups of a host have to share one disk, one network card and a few cores.
+//! it is *committed* and can be applied. All shards of a host have to share one disk, one network card and a few cores.
 //!
 //! # The simplest solution
-//! Give each group a thread that does exactly this in a loop: take a command, append it to the log file of the group, call
+//! Give each shard a thread that does exactly this in a loop: take a command, append it to the log file of the shard, call
 //! `fsync`, send the command to the followers, wait for their answers, apply it. This is easy to read, and fine for three
-//! groups.
+//! shards.
 //!
 //! # Why that is not enough
 //! - **The disk.** An `fsync` takes about the same time for one command as for a thousand. If a disk can do 7,000 of them per
-//!   second, then all groups together get 7,000 commands per second.
-//! - **The network.** A leader tells its followers ten times a second that it is still alive. With a thousand groups, that is
+//!   second, then all shards together get 7,000 commands per second.
+//! - **The network.** A leader tells its followers ten times a second that it is still alive. With a thousand shards, that is
 //!   twenty thousand packets per second just to say that nothing has happened.
 //! - **The threads.** Waking up another thread takes 5 to 50 µs. Applying a command takes 3 µs.
 //!
 //! # Our solution
-//! There is one loop for all groups. In each pass it asks every group that has something to do, and collects what they want:
+//! There is one loop for all shards. In each pass it asks every shard that has something to do, and collects what they want:
 //! everything for the disk becomes one batch, written with a single `fsync`. Everything for the same host becomes one frame.
 //!
 //! While a batch is being written, nothing new is proposed. Commands that arrive in the meantime wait, and then share one log
@@ -47,7 +47,7 @@
 //! # Invariants
 //! - There is at most one batch at a time. `persisted` ends it.
 //! - There is at most one checkpoint at a time.
-//! - A group without input, tick or answer costs nothing in a pass.
+//! - A shard without input, tick or answer costs nothing in a pass.
 //!
 //! # Not here
 //! - Checkpoints: `driver/checkpoints.rs`. Full disks: `driver/admission.rs`. Frames and snapshots: `driver/peers.rs`. Members
@@ -68,7 +68,7 @@ use crate::leaders::{Leader, Leaders};
 use crate::machine::{Admission, Applied, Read, Refuse, Refused, StateMachine, refuse};
 use crate::part::Part;
 use crate::post::Post;
-use crate::replica::{GroupStatus, Replica};
+use crate::replica::{Replica, ReplicaStatus};
 use pace::Pace;
 
 mod admission;
@@ -148,7 +148,7 @@ pub struct Driver<M: StateMachine> {
     clock: Arc<dyn Clock>,
     wall: WallClock,
     store: Store,
-    groups: BTreeMap<ShardId, Replica<M>>,
+    replicas: BTreeMap<ShardId, Replica<M>>,
     dirty: BTreeSet<ShardId>,
     /// Shards that had something to propose when nothing could be proposed. They get their turn as soon as that is
     /// possible again.
@@ -195,7 +195,7 @@ impl<M: StateMachine> Driver<M> {
             wall,
             clock,
             store,
-            groups: BTreeMap::new(),
+            replicas: BTreeMap::new(),
             dirty: BTreeSet::new(),
             deferred: BTreeSet::new(),
             deadlines: BTreeMap::new(),
@@ -227,7 +227,7 @@ impl<M: StateMachine> Driver<M> {
         self.peers.release(shard, replica.durable);
         self.dirty.insert(shard);
         self.leaders.set(shard, Leader { replica: 0, here: false });
-        let before = self.groups.insert(shard, replica);
+        let before = self.replicas.insert(shard, replica);
         assert!(before.is_none(), "a shard has one replica on a host");
         self.tell_admission();
     }
@@ -238,17 +238,17 @@ impl<M: StateMachine> Driver<M> {
             return input.refuse(Refused::Stopping);
         }
         match input {
-            Input::Write(shard, write) => match self.groups.get_mut(&shard) {
-                Some(group) if group.is_leading() && !group.installing => {
-                    group.machine.write(write);
+            Input::Write(shard, write) => match self.replicas.get_mut(&shard) {
+                Some(local) if local.is_leading() && !local.installing => {
+                    local.machine.write(write);
                     self.dirty.insert(shard);
                 }
                 Some(_) => write.refuse(shard, Refused::NotLeader),
                 None => write.refuse(shard, Refused::NoSuchShard),
             },
-            Input::Read(shard, read) => match self.groups.get_mut(&shard) {
-                Some(group) => {
-                    group.take_read(read);
+            Input::Read(shard, read) => match self.replicas.get_mut(&shard) {
+                Some(local) => {
+                    local.take_read(read);
                     self.dirty.insert(shard);
                 }
                 None => refuse(read, Refused::NoSuchShard),
@@ -265,8 +265,8 @@ impl<M: StateMachine> Driver<M> {
             // There is one tick, however late it is. If this host has slept, it must not think that the others were
             // silent for long.
             self.next_tick_ns = mono + self.settings.tick_ns;
-            for (shard, group) in &mut self.groups {
-                group.tick(self.now, mono);
+            for (shard, local) in &mut self.replicas {
+                local.tick(self.now, mono);
                 self.dirty.insert(*shard);
             }
             self.tick_snapshots();
@@ -286,7 +286,7 @@ impl<M: StateMachine> Driver<M> {
                 "the wall clock was set: dates follow it from now on, and leases are not affected"
             );
             // This matters to every shard that waits for a date, and to every leader.
-            self.dirty.extend(self.groups.keys());
+            self.dirty.extend(self.replicas.keys());
         }
     }
 
@@ -307,16 +307,16 @@ impl<M: StateMachine> Driver<M> {
         }
         let dirty = std::mem::take(&mut self.dirty);
         for &shard in &dirty {
-            let Some(group) = self.groups.get_mut(&shard) else { continue };
-            if group.installing {
+            let Some(local) = self.replicas.get_mut(&shard) else { continue };
+            if local.installing {
                 continue;
             }
-            group.confirm_time(&self.wall, mono_ns);
+            local.confirm_time(&self.wall, mono_ns);
             if may_propose {
-                let now = group.time(now, mono_ns);
-                group.propose(now)?;
+                let now = local.time(now, mono_ns);
+                local.propose(now)?;
             }
-            group.confirm_reads();
+            local.confirm_reads();
             self.collect(shard)?;
         }
         let marked = std::mem::replace(&mut self.dirty, dirty);
@@ -332,10 +332,10 @@ impl<M: StateMachine> Driver<M> {
 
     /// Collects what a replica has ready: messages, a record for the next batch, a snapshot to install.
     fn collect(&mut self, shard: ShardId) -> Result<(), Fault> {
-        let Some(group) = self.groups.get_mut(&shard) else { return Ok(()) };
-        let collected = group.collect();
-        let replica = group.consensus.replica();
-        let leader = Leader { replica: group.consensus.leader(), here: group.is_leading() };
+        let Some(local) = self.replicas.get_mut(&shard) else { return Ok(()) };
+        let collected = local.collect();
+        let replica = local.consensus.replica();
+        let leader = Leader { replica: local.consensus.leader(), here: local.is_leading() };
         if self.peers.seen_leader(shard, leader) {
             self.leaders.set(shard, leader);
         }
@@ -363,9 +363,9 @@ impl<M: StateMachine> Driver<M> {
         for promise in self.writing.take().expect("a batch is under way") {
             let Promise { shard, replica, number, messages } = promise;
             // The replica may have been removed in the meantime.
-            let group = self.groups.get_mut(&shard).filter(|group| group.consensus.replica() == replica);
-            let Some(group) = group else { continue };
-            group.consensus.persisted(number);
+            let local = self.replicas.get_mut(&shard).filter(|local| local.consensus.replica() == replica);
+            let Some(local) = local else { continue };
+            local.consensus.persisted(number);
             for message in messages {
                 self.say(shard, message)?;
             }
@@ -388,35 +388,35 @@ impl<M: StateMachine> Driver<M> {
             // The working sets are full, for example because a restart applies many entries again. When the
             // checkpoint ends, every shard gets its turn. Reads take no memory, so they are still answered.
             for shard in &self.dirty {
-                let Some(group) = self.groups.get_mut(shard) else { continue };
-                let now = group.time(now, mono_ns);
-                group.serve_reads(now)?;
+                let Some(local) = self.replicas.get_mut(shard) else { continue };
+                let now = local.time(now, mono_ns);
+                local.serve_reads(now)?;
             }
             return Ok(false);
         }
         let mut progress = false;
         let mut still_dirty = BTreeSet::new();
         for shard in std::mem::take(&mut self.dirty) {
-            let Some(group) = self.groups.get_mut(&shard) else { continue };
-            if group.installing {
+            let Some(local) = self.replicas.get_mut(&shard) else { continue };
+            if local.installing {
                 continue;
             }
-            if group.apply(now, mono_ns, &mut self.watch)? {
+            if local.apply(now, mono_ns, &mut self.watch)? {
                 progress = true;
                 still_dirty.insert(shard);
             }
-            if let Some((index, digest)) = group.digests.take_news()
-                && group.is_leading()
+            if let Some((index, digest)) = local.digests.take_news()
+                && local.is_leading()
             {
-                let own = group.consensus.replica();
-                for to in group.consensus.progress().iter().map(|peer| peer.replica).filter(|id| *id != own) {
+                let own = local.consensus.replica();
+                for to in local.consensus.progress().iter().map(|peer| peer.replica).filter(|id| *id != own) {
                     self.post.put(shard, &Part::Digest { to, index, digest });
                 }
             }
-            let group_now = group.time(now, mono_ns);
-            match group.machine.deadline(&group.store, group_now)? {
-                Some(at) if group.has_taken_over() => {
-                    if at <= group_now.wall {
+            let shard_now = local.time(now, mono_ns);
+            match local.machine.deadline(&local.store, shard_now)? {
+                Some(at) if local.has_taken_over() => {
+                    if at <= shard_now.wall {
                         // The deadline has come already. The next pass proposes it, or the end of the current batch
                         // does.
                         still_dirty.insert(shard);
@@ -443,8 +443,8 @@ impl<M: StateMachine> Driver<M> {
     pub fn stop(&mut self) {
         self.stopping = true;
         self.want_checkpoint();
-        for (shard, group) in &mut self.groups {
-            group.machine.stop();
+        for (shard, local) in &mut self.replicas {
+            local.machine.stop();
             self.dirty.insert(*shard);
         }
     }
@@ -485,17 +485,17 @@ impl<M: StateMachine> Driver<M> {
 
     /// Returns the state of every replica.
     #[must_use]
-    pub fn status(&self) -> Vec<GroupStatus> {
-        self.groups.values().map(Replica::status).collect()
+    pub fn status(&self) -> Vec<ReplicaStatus> {
+        self.replicas.values().map(Replica::status).collect()
     }
 
     /// Returns the state that the replica of `shard` has applied, whether or not the shard has a leader. Returns None
     /// if there is no replica here, or if it has no complete data because it waits for a snapshot or is installing
     /// one.
     pub fn applied(&mut self, shard: ShardId) -> Option<Applied<'_, M>> {
-        let group = self.groups.get_mut(&shard)?;
-        let now = group.time(self.now, self.mono_ns);
-        group.applied(now)
+        let local = self.replicas.get_mut(&shard)?;
+        let now = local.time(self.now, self.mono_ns);
+        local.applied(now)
     }
 
     /// Returns the store that all shards share.
@@ -505,9 +505,9 @@ impl<M: StateMachine> Driver<M> {
     }
 
     /// Calls `visit` with the state machine and the rows of every replica.
-    pub fn for_each(&mut self, mut visit: impl FnMut(ShardId, &mut M, &mut z4_store::GroupStore)) {
-        for (shard, group) in &mut self.groups {
-            visit(*shard, &mut group.machine, &mut group.store);
+    pub fn for_each(&mut self, mut visit: impl FnMut(ShardId, &mut M, &mut z4_store::ShardStore)) {
+        for (shard, local) in &mut self.replicas {
+            visit(*shard, &mut local.machine, &mut local.store);
         }
     }
 

@@ -1,7 +1,7 @@
 //! Runs all Raft groups of a host: collects requests, writes the log, applies entries, writes checkpoints.
 //!
 //! ```text
-//! doors --Input--> Inbox --> Driver --Batch--> log (one fdatasync for all groups)
+//! doors --Input--> Inbox --> Driver --Batch--> log (one fdatasync for all shards)
 //! hosts --Frame-->             |  ^---persisted---'
 //!                              |--apply--> StateMachine --> answers
 //!                              |--Frame--> drivers of other hosts
@@ -10,7 +10,7 @@
 //! ```
 //! [`Driver`] is a plain value. It takes inputs and the time, and returns a batch for the log and frozen working sets
 //! for the base. [`Runner`] puts threads around it, and the simulator calls the same value from a single thread. The
-//! essay in `driver.rs` explains why one loop runs all groups.
+//! essay in `driver.rs` explains why one loop runs all shards.
 //!
 //! [`Replicated`] runs any state machine that implements [`z4_machine::Apply`].
 //!
@@ -41,7 +41,7 @@ pub use inbox::Inbox;
 pub use leaders::{Leader, Leaders};
 pub use machine::{Admission, Applied, Read, Refuse, Refused, StateMachine};
 pub use metrics::{Histogram, Metrics};
-pub use replica::{GroupStatus, Members, Replica, ReplicaConfig};
+pub use replica::{Members, Replica, ReplicaConfig, ReplicaStatus};
 pub use replicated::{
     Answer, Commands, Feed, MachineRows, News, Place, Proposal, Replicated, Unanswered, machine_key,
 };

@@ -9,7 +9,7 @@
 //! - Channels for answers. Writes and reads bring their own way to answer the caller.
 
 use bytes::Bytes;
-use z4_store::GroupStore;
+use z4_store::ShardStore;
 use z4_types::{Entry, Fault, Index, Millis, ShardId, Term, Time};
 
 /// Why a write or read was refused. In all cases nothing was proposed.
@@ -32,7 +32,7 @@ pub struct Applied<'a, M> {
     /// The state machine, at the applied index.
     pub machine: &'a mut M,
     /// The rows of the replica. The applied index is in their meta data, and is not zero.
-    pub store: &'a mut GroupStore,
+    pub store: &'a mut ShardStore,
     /// The current time of the shard. Invariant: elapsed time is not before that of the last applied entry.
     pub now: Time,
 }
@@ -86,7 +86,7 @@ pub trait StateMachine: Send + Sized {
     ///
     /// # Errors
     /// If storage fails.
-    fn entry(&mut self, store: &GroupStore, now: Time) -> Result<Option<Bytes>, Fault>;
+    fn entry(&mut self, store: &ShardStore, now: Time) -> Result<Option<Bytes>, Fault>;
 
     /// Tells the machine the index and term of the log entry that it has returned last.
     fn proposed(&mut self, index: Index, term: Term);
@@ -95,13 +95,13 @@ pub trait StateMachine: Send + Sized {
     ///
     /// # Errors
     /// If storage fails or the entry cannot be understood. The replica stops.
-    fn apply(&mut self, store: &mut GroupStore, entry: &Entry, leading: bool) -> Result<(), Fault>;
+    fn apply(&mut self, store: &mut ShardStore, entry: &Entry, leading: bool) -> Result<(), Fault>;
 
     /// Tells the machine that a snapshot has replaced all rows, so it must read them again. This replica is not the leader.
     ///
     /// # Errors
     /// If storage fails or the rows cannot be understood.
-    fn reload(&mut self, store: &GroupStore) -> Result<(), Fault>;
+    fn reload(&mut self, store: &ShardStore) -> Result<(), Fault>;
 
     /// Tells the machine that this replica has become the leader.
     fn lead(&mut self);
@@ -117,7 +117,7 @@ pub trait StateMachine: Send + Sized {
     ///
     /// # Errors
     /// If storage fails.
-    fn deadline(&mut self, store: &GroupStore, now: Time) -> Result<Option<Millis>, Fault>;
+    fn deadline(&mut self, store: &ShardStore, now: Time) -> Result<Option<Millis>, Fault>;
 
     /// Returns the time of the last applied entry.
     fn time(&self) -> Time;

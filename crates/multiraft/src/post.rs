@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_of_many_groups_share_a_frame_for_each_host_and_lane_and_keep_their_order() {
+    fn parts_of_many_shards_share_a_frame_for_each_host_and_lane_and_keep_their_order() {
         let mut post = Post::default();
         for shard in 0..3 {
             let routes = [(10 + u64::from(shard), host("a")), (20 + u64::from(shard), host("b"))];

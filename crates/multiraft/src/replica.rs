@@ -13,14 +13,14 @@
 use std::collections::VecDeque;
 
 use z4_consensus::{
-    Config, Error, Group, Membership, Message, PeerProgress, ReadBack, Recovered, SnapshotMark,
+    Config, Error, Membership, Message, Node, PeerProgress, ReadBack, Recovered, SnapshotMark,
 };
-use z4_store::GroupStore;
+use z4_store::ShardStore;
 use z4_types::limits::PROPOSALS_INFLIGHT_MAX;
 use z4_types::{Entry, EntryKind, Fault, HardState, Index, Kind, Millis, PlantedBug, ShardId, Term, Time};
 use z4_wal::Record;
 
-use crate::clock::{Confirmation, GroupClock, WallClock};
+use crate::clock::{Confirmation, ShardClock, WallClock};
 use crate::digests::Digests;
 use crate::driver::DigestWatch;
 use crate::machine::{Admission, Applied, Read, Refused, StateMachine, refuse};
@@ -55,7 +55,7 @@ pub struct ReplicaConfig {
 
 /// The state of a replica, for `info` and metrics.
 #[derive(Debug, Clone)]
-pub struct GroupStatus {
+pub struct ReplicaStatus {
     /// The shard that the replica belongs to.
     pub shard: ShardId,
     /// The id of this replica.
@@ -86,7 +86,7 @@ pub struct GroupStatus {
     pub progress: Vec<PeerProgress>,
 }
 
-impl GroupStatus {
+impl ReplicaStatus {
     /// Returns whether the other voters have no majority without this replica, as far as it knows. If this replica
     /// were gone now, the shard could not elect a leader.
     #[must_use]
@@ -136,8 +136,8 @@ pub(crate) struct Collected {
 /// The copy of a shard on this host. See the documentation of the module.
 pub struct Replica<M: StateMachine> {
     pub(crate) shard: ShardId,
-    pub(crate) consensus: Group,
-    pub(crate) store: GroupStore,
+    pub(crate) consensus: Node,
+    pub(crate) store: ShardStore,
     pub(crate) machine: M,
     committed: VecDeque<Entry>,
     /// Total size of the entries in `committed`, bytes.
@@ -159,7 +159,7 @@ pub struct Replica<M: StateMachine> {
     /// Whether a snapshot is being installed.
     pub(crate) installing: bool,
     pub(crate) digests: Digests,
-    pub(crate) clock: GroupClock,
+    pub(crate) clock: ShardClock,
     /// Which writes the state machine was told to accept.
     pub(crate) admission: Admission,
 }
@@ -170,7 +170,7 @@ impl<M: StateMachine> Replica<M> {
     ///
     /// # Errors
     /// If the log does not fit the database, or the members cannot be read.
-    pub fn open(config: ReplicaConfig, store: GroupStore, machine: M) -> Result<Self, Fault> {
+    pub fn open(config: ReplicaConfig, store: ShardStore, machine: M) -> Result<Self, Fault> {
         let meta = store.meta();
         let membership = Membership::decode(&meta.conf).ok_or_else(|| Fault {
             kind: z4_types::Kind::Corrupt,
@@ -184,11 +184,11 @@ impl<M: StateMachine> Replica<M> {
             entries: config.entries,
             read_back: config.read_back,
         };
-        let group =
-            Config { group: config.shard, replica: config.replica, election_seed: config.election_seed };
+        let raft_config =
+            Config { shard: config.shard, replica: config.replica, election_seed: config.election_seed };
         Ok(Self {
             shard: config.shard,
-            consensus: Group::open(&group, recovered)?,
+            consensus: Node::open(&raft_config, recovered)?,
             store,
             machine,
             committed: VecDeque::new(),
@@ -200,7 +200,7 @@ impl<M: StateMachine> Replica<M> {
             waiting_reads: Vec::new(),
             confirmed_reads: VecDeque::new(),
             next_context: 1,
-            clock: GroupClock::default(),
+            clock: ShardClock::default(),
             durable,
             forget_from: config.forget_from,
             installing: false,
@@ -476,8 +476,8 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Returns the state of the replica, for `info` and metrics.
-    pub(crate) fn status(&self) -> GroupStatus {
-        GroupStatus {
+    pub(crate) fn status(&self) -> ReplicaStatus {
+        ReplicaStatus {
             shard: self.shard,
             replica: self.consensus.replica(),
             leading: self.leading,

@@ -32,7 +32,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use z4_machine::{Alarm, Apply, At, Lead, LongQuery};
-use z4_store::GroupStore;
+use z4_store::ShardStore;
 use z4_types::limits::ENTRY_BYTES_TARGET;
 use z4_types::{Duration, Entry, Fault, Index, Millis, RequestId, ShardId, Term, Time};
 
@@ -122,7 +122,7 @@ impl Replicated {
     ///
     /// # Errors
     /// If storage fails or the rows cannot be understood.
-    pub fn open(machine: Box<dyn Apply>, store: &GroupStore) -> Result<Self, Fault> {
+    pub fn open(machine: Box<dyn Apply>, store: &ShardStore) -> Result<Self, Fault> {
         let applied = store.meta().applied;
         let mut this = Self {
             shard: store.id(),
@@ -155,7 +155,7 @@ impl Replicated {
     ///
     /// # Errors
     /// If storage fails or the rows cannot be understood.
-    pub fn query(&self, store: &GroupStore, now: Time, question: &Bytes) -> Result<Bytes, Fault> {
+    pub fn query(&self, store: &ShardStore, now: Time, question: &Bytes) -> Result<Bytes, Fault> {
         self.machine.query(&MachineRows(store), now, question)
     }
 
@@ -171,7 +171,7 @@ impl Replicated {
         &self.feed
     }
 
-    fn read_rows(&mut self, store: &GroupStore) -> Result<(), Fault> {
+    fn read_rows(&mut self, store: &ShardStore) -> Result<(), Fault> {
         self.requests = Requests::load(store)?;
         self.time = match store.get(&TIME)? {
             Some(row) => {
@@ -183,7 +183,7 @@ impl Replicated {
     }
 
     /// Returns the next alarm of the machine, unless one is in the log already or the disk has no room for it.
-    fn next_alarm(&self, store: &GroupStore, now: Time, since: Millis) -> Result<Option<Alarm>, Fault> {
+    fn next_alarm(&self, store: &ShardStore, now: Time, since: Millis) -> Result<Option<Alarm>, Fault> {
         if self.ringing {
             return Ok(None);
         }
@@ -221,7 +221,7 @@ impl StateMachine for Replicated {
         self.admission = admission;
     }
 
-    fn entry(&mut self, store: &GroupStore, now: Time) -> Result<Option<Bytes>, Fault> {
+    fn entry(&mut self, store: &ShardStore, now: Time) -> Result<Option<Bytes>, Fault> {
         assert!(
             self.packed.is_empty(),
             "the driver says the index of an entry before it asks for the next one"
@@ -251,7 +251,7 @@ impl StateMachine for Replicated {
         self.inflight.push_back((index, term, std::mem::take(&mut self.packed)));
     }
 
-    fn apply(&mut self, store: &mut GroupStore, entry: &Entry, _leading: bool) -> Result<(), Fault> {
+    fn apply(&mut self, store: &mut ShardStore, entry: &Entry, _leading: bool) -> Result<(), Fault> {
         let commands = Commands::read(&entry.data)?;
         // Elapsed time never goes back, even if a new leader knew it less exactly than the one before.
         let time = Time::new(commands.time.elapsed.max(self.time.elapsed), commands.time.ahead_ms());
@@ -297,7 +297,7 @@ impl StateMachine for Replicated {
         Ok(())
     }
 
-    fn reload(&mut self, store: &GroupStore) -> Result<(), Fault> {
+    fn reload(&mut self, store: &ShardStore) -> Result<(), Fault> {
         self.read_rows(store)?;
         self.feed.jumped(store.meta().applied);
         Ok(())
@@ -324,7 +324,7 @@ impl StateMachine for Replicated {
         self.feed.close();
     }
 
-    fn deadline(&mut self, store: &GroupStore, now: Time) -> Result<Option<Millis>, Fault> {
+    fn deadline(&mut self, store: &ShardStore, now: Time) -> Result<Option<Millis>, Fault> {
         if !self.leading {
             return Ok(None);
         }

@@ -27,7 +27,7 @@ use crate::inbox::Inbox;
 use crate::leaders::Leaders;
 use crate::machine::{Refused, StateMachine};
 use crate::metrics::Metrics;
-use crate::replica::GroupStatus;
+use crate::replica::ReplicaStatus;
 use crate::room::{Disks, Fullness, Holding, Reserve, Room};
 use crate::snapshot::{SnapshotDone, SnapshotWork};
 use crate::threads::{self, CheckpointJob, FULL_RETRY, LogJob, Shared, Turn};
@@ -208,7 +208,7 @@ impl<M: StateMachine + 'static> Runner<M> {
     }
 
     /// Asks for the state of every replica. `reply` is called on the driver's thread.
-    pub fn status(&self, reply: impl FnOnce(Vec<GroupStatus>) + Send + 'static) {
+    pub fn status(&self, reply: impl FnOnce(Vec<ReplicaStatus>) + Send + 'static) {
         self.look(move |driver| reply(driver.status()));
     }
 

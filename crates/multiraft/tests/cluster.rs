@@ -13,7 +13,7 @@ use z4_multiraft::{
     Driver, Fault, Input, LogOrder, Members, Read, Refuse, Refused, Replica, ReplicaConfig, Settings,
     StateMachine,
 };
-use z4_store::{GroupStore, Store};
+use z4_store::{ShardStore, Store};
 use z4_types::{Entry, HardState, HostId, Index, Millis, ShardId, Term, Time};
 use z4_wal::Wal;
 
@@ -60,17 +60,17 @@ impl StateMachine for Names {
     fn write(&mut self, write: Name) {
         self.waiting.push(write.0);
     }
-    fn entry(&mut self, _: &GroupStore, _: Time) -> Result<Option<Bytes>, Fault> {
+    fn entry(&mut self, _: &ShardStore, _: Time) -> Result<Option<Bytes>, Fault> {
         Ok(self.waiting.pop())
     }
     fn proposed(&mut self, _: Index, _: Term) {}
-    fn apply(&mut self, store: &mut GroupStore, entry: &Entry, _: bool) -> Result<(), Fault> {
+    fn apply(&mut self, store: &mut ShardStore, entry: &Entry, _: bool) -> Result<(), Fault> {
         store.put(&entry.data, b"");
         self.rows += 1;
         self.log.fetch_add(1, Relaxed);
         Ok(())
     }
-    fn reload(&mut self, store: &GroupStore) -> Result<(), Fault> {
+    fn reload(&mut self, store: &ShardStore) -> Result<(), Fault> {
         self.rows = 0;
         store.scan(b"", &[0xff; 9], &mut |_, _| {
             self.rows += 1;
@@ -83,7 +83,7 @@ impl StateMachine for Names {
         self.waiting.clear();
     }
     fn stop(&mut self) {}
-    fn deadline(&mut self, _: &GroupStore, now: Time) -> Result<Option<Millis>, Fault> {
+    fn deadline(&mut self, _: &ShardStore, now: Time) -> Result<Option<Millis>, Fault> {
         Ok((!self.waiting.is_empty()).then_some(now.wall))
     }
     fn time(&self) -> Time {
@@ -223,9 +223,9 @@ impl Host {
         let (wal, _) = Wal::open(disk, config, &[(SHARD, Index(formed))].into()).expect("opens");
         let settings = Settings { tick_ns: TICK_MS * 1_000_000, ..Settings::default() };
         let mut driver = Driver::new(settings, clock.clone(), store.clone());
-        let mut group = store.group(SHARD).expect("opens");
-        group.set_conf(membership.encode());
-        group.set_applied(Index(formed), Term(formed));
+        let mut shard_store = store.shard(SHARD).expect("opens");
+        shard_store.set_conf(membership.encode());
+        shard_store.set_applied(Index(formed), Term(formed));
         let applied = Arc::new(AtomicU64::new(0));
         let names = Names { waiting: Vec::new(), rows: 0, log: applied.clone() };
         let config = ReplicaConfig {
@@ -237,7 +237,7 @@ impl Host {
             forget_from: None,
             read_back: Box::new(NoReadBack),
         };
-        driver.add(Replica::open(config, group, names).expect("opens"));
+        driver.add(Replica::open(config, shard_store, names).expect("opens"));
         driver.set_routes(SHARD, &(1..=count).map(|id| (id, name(id))).collect());
         Self { driver, wal, store, applied, _dir: dir }
     }
@@ -333,7 +333,7 @@ fn who_joins_late_gets_a_snapshot_and_becomes_a_voter_and_who_leaves_is_forgotte
     cluster.round();
     let host = cluster.host(1);
     assert!(!host.driver.is_removing(SHARD), "log and base have forgotten it");
-    assert!(host.store.groups().expect("reads").is_empty());
+    assert!(host.store.shards().expect("reads").is_empty());
     // The others would send messages if they thought that host 1 has a replica.
     cluster.host(1).driver.receive(&name(2), Bytes::from_static(&[9])).expect("nonsense is dropped");
 }
@@ -420,7 +420,7 @@ fn mail_for_a_replica_that_does_not_live_here_is_answered_by_nobody() {
 }
 
 #[test]
-fn a_host_that_stops_hands_its_groups_to_the_voter_that_is_furthest() {
+fn a_host_that_stops_hands_its_shards_to_the_voter_that_is_furthest() {
     let mut cluster = Cluster::new(3, &[1, 2, 3]);
     cluster.write("a", 10, &[1, 2, 3]);
     let leader = cluster.wait_for_leader();

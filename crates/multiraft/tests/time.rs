@@ -10,7 +10,7 @@ use bytes::Bytes;
 use z4_consensus::{Membership, ReadBack};
 use z4_env::{Clock, RealDisk};
 use z4_multiraft::{Driver, Fault, Input, Refuse, Refused, Replica, ReplicaConfig, Settings, StateMachine};
-use z4_store::{GroupStore, Store};
+use z4_store::{ShardStore, Store};
 use z4_types::{Entry, HardState, Index, Millis, ShardId, Term, Time};
 
 const START: u64 = 1_000_000;
@@ -48,25 +48,25 @@ impl StateMachine for Stamps {
     fn write(&mut self, write: Pretend) {
         self.waiting.push(write.0);
     }
-    fn entry(&mut self, _: &GroupStore, now: Time) -> Result<Option<Bytes>, Fault> {
+    fn entry(&mut self, _: &ShardStore, now: Time) -> Result<Option<Bytes>, Fault> {
         let Some(pretended) = self.waiting.pop() else { return Ok(None) };
         self.stamped.lock().expect("one thread").push(now);
         Ok(Some(Bytes::copy_from_slice(&pretended.to_le_bytes())))
     }
     fn proposed(&mut self, _: Index, _: Term) {}
-    fn apply(&mut self, _: &mut GroupStore, entry: &Entry, _: bool) -> Result<(), Fault> {
+    fn apply(&mut self, _: &mut ShardStore, entry: &Entry, _: bool) -> Result<(), Fault> {
         let at = entry.data[..].try_into().expect("eight bytes");
         let elapsed = self.time.elapsed.max(Millis(u64::from_le_bytes(at)));
         self.time = Time { elapsed, wall: elapsed };
         Ok(())
     }
-    fn reload(&mut self, _: &GroupStore) -> Result<(), Fault> {
+    fn reload(&mut self, _: &ShardStore) -> Result<(), Fault> {
         Ok(())
     }
     fn lead(&mut self) {}
     fn follow(&mut self) {}
     fn stop(&mut self) {}
-    fn deadline(&mut self, _: &GroupStore, now: Time) -> Result<Option<Millis>, Fault> {
+    fn deadline(&mut self, _: &ShardStore, now: Time) -> Result<Option<Millis>, Fault> {
         Ok((!self.waiting.is_empty()).then_some(now.wall))
     }
     fn time(&self) -> Time {
@@ -98,16 +98,16 @@ fn pass(driver: &mut Driver<Stamps>, hands: &Hands, ms: u64) {
 }
 
 #[test]
-fn p12_a_log_that_is_ahead_moves_the_time_of_its_own_group_and_of_no_other() {
+fn p12_a_log_that_is_ahead_moves_the_time_of_its_own_shard_and_of_no_other() {
     let hands = Arc::new(Hands::default());
     let dir = tempfile::tempdir().expect("a directory");
     let store = Store::open(Arc::new(RealDisk), z4_store::Config::new(dir.path())).expect("opens");
     let mut driver = Driver::new(Settings::default(), hands.clone(), store.clone());
     let shards = [ShardId(1), ShardId(2)];
     let stamps = shards.map(|shard| {
-        let mut group = store.group(shard).expect("opens");
-        group.set_conf(Membership::of(vec![1]).encode());
-        group.set_applied(Index(1), Term(1));
+        let mut shard_store = store.shard(shard).expect("opens");
+        shard_store.set_conf(Membership::of(vec![1]).encode());
+        shard_store.set_applied(Index(1), Term(1));
         let stamped = Arc::new(Mutex::new(Vec::new()));
         let machine = Stamps { waiting: Vec::new(), time: Time::default(), stamped: stamped.clone() };
         let config = ReplicaConfig {
@@ -119,13 +119,13 @@ fn p12_a_log_that_is_ahead_moves_the_time_of_its_own_group_and_of_no_other() {
             forget_from: None,
             read_back: Box::new(NoReadBack),
         };
-        driver.add(Replica::open(config, group, machine).expect("opens"));
+        driver.add(Replica::open(config, shard_store, machine).expect("opens"));
         stamped
     });
     for _ in 0..100 {
         pass(&mut driver, &hands, 100);
     }
-    assert!(driver.status().iter().all(|group| group.leading));
+    assert!(driver.status().iter().all(|status| status.leading));
 
     let ahead = START + 10_000 + 2 * HOUR;
     driver.input(Input::Write(shards[0], Pretend(ahead)));
@@ -136,6 +136,6 @@ fn p12_a_log_that_is_ahead_moves_the_time_of_its_own_group_and_of_no_other() {
     pass(&mut driver, &hands, 1_000);
     let last = |shard: usize| *stamps[shard].lock().expect("one thread").last().expect("it proposed");
     let wall = Millis(START + 11_000);
-    assert_eq!(last(1), Time::from(wall), "the other group's time is this host's");
+    assert_eq!(last(1), Time::from(wall), "the other shard's time is this host's");
     assert_eq!(last(0), Time { wall, elapsed: Millis(ahead + 1_000) }, "its own goes on from there");
 }

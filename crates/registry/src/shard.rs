@@ -16,7 +16,7 @@ pub struct Replica {
     pub role: Role,
 }
 
-/// The role that a replica should have in its Raft group. The leader changes the group's members step by step until
+/// The role that a replica should have in its Raft group. The leader changes the shard's members step by step until
 /// they match.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {

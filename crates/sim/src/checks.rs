@@ -27,7 +27,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use z4_host::{HostMachine, RowsRef};
-use z4_multiraft::{DigestWatch, Driver, GroupStatus};
+use z4_multiraft::{DigestWatch, Driver, ReplicaStatus};
 use z4_types::{Index, ShardId, Term};
 
 use crate::lively::Tap;
@@ -153,45 +153,47 @@ impl Progress {
     ///
     /// # Errors
     /// A violation of C5; see the documentation of the module.
-    pub fn check(&mut self, groups: &[GroupStatus], recovered: bool) -> Checked {
-        for group in groups {
-            let seen = self.0.entry(group.shard).or_default();
-            let shard = group.shard;
+    pub fn check(&mut self, replicas: &[ReplicaStatus], recovered: bool) -> Checked {
+        for status in replicas {
+            let seen = self.0.entry(status.shard).or_default();
+            let shard = status.shard;
             ensure!(
-                group.applied <= group.commit && group.commit <= group.last && group.durable <= group.applied,
+                status.applied <= status.commit
+                    && status.commit <= status.last
+                    && status.durable <= status.applied,
                 "C5",
                 "shard {shard}: durable {} <= applied {} <= commit {} <= last {} does not hold",
-                group.durable,
-                group.applied,
-                group.commit,
-                group.last
+                status.durable,
+                status.applied,
+                status.commit,
+                status.last
             );
             ensure!(
-                group.term >= seen.0,
+                status.term >= seen.0,
                 "C5",
                 "shard {shard}: the term went from {} to {}",
                 seen.0,
-                group.term
+                status.term
             );
-            seen.0 = group.term;
+            seen.0 = status.term;
             if !recovered {
                 continue;
             }
             ensure!(
-                group.commit >= seen.1,
+                status.commit >= seen.1,
                 "C5",
                 "shard {shard}: the commit index went from {} to {}",
                 seen.1,
-                group.commit
+                status.commit
             );
             ensure!(
-                group.applied >= seen.2,
+                status.applied >= seen.2,
                 "C5",
                 "shard {shard}: the applied index went from {} to {}",
                 seen.2,
-                group.applied
+                status.applied
             );
-            (seen.1, seen.2) = (group.commit, group.applied);
+            (seen.1, seen.2) = (status.commit, status.applied);
         }
         Ok(())
     }

@@ -32,7 +32,7 @@ use std::fmt::Write as _;
 
 use xxhash_rust::xxh3::Xxh3;
 use z4_env::{Clock, Rng, SeededRng};
-use z4_multiraft::{Fault, GroupStatus};
+use z4_multiraft::{Fault, ReplicaStatus};
 use z4_registry::{Refusal, Registry};
 use z4_tasks::QueueStats;
 use z4_types::{Kind, Millis, ShardId};
@@ -447,12 +447,12 @@ impl World {
 
     /// Checks the replicas of a running host, and what its disk says about them.
     fn look(&mut self, at: usize) -> Checked {
-        let (groups, terms) = self.nodes[at].groups();
+        let (replicas, terms) = self.nodes[at].replicas();
         if self.trace {
-            self.show(at, &groups);
+            self.show(at, &replicas);
         }
         let disk = self.nodes[at].disk_id();
-        self.consensus.look(disk, &groups, &terms, &mut self.reached)?;
+        self.consensus.look(disk, &replicas, &terms, &mut self.reached)?;
         if self.rng.chance(1, CHECK_EVERY) {
             self.check_rows(at)?;
         }
@@ -460,16 +460,16 @@ impl World {
     }
 
     /// Prints what has changed in a host's replicas since the last call.
-    fn show(&mut self, at: usize, groups: &[GroupStatus]) {
-        for group in groups {
-            let GroupStatus { shard, replica, term, applied, durable, membership, .. } = group;
-            let leads = group.leading && group.leader == *replica;
+    fn show(&mut self, at: usize, replicas: &[ReplicaStatus]) {
+        for status in replicas {
+            let ReplicaStatus { shard, replica, term, applied, durable, membership, .. } = status;
+            let leads = status.leading && status.leader == *replica;
             let line = format!("{replica} term {term} leads {leads} of {membership:?}");
             if self.shown.get(&(at, *shard)) != Some(&line) {
                 println!(
                     "{:>12.3}  host {at} shard {shard} replica {line} applied {applied} durable {durable} last {}",
                     self.now() as f64 / 1e6,
-                    group.last
+                    status.last
                 );
                 self.shown.insert((at, *shard), line);
             }
@@ -531,7 +531,7 @@ impl World {
                 if node.lives > 1 {
                     self.reached.reach("restart");
                 }
-                let (groups, _) = node.groups();
+                let (replicas, _) = node.replicas();
                 let (disk, name) = (node.disk_id(), node.name.clone());
                 self.note(format_args!("host {at} started"));
                 let known =
@@ -539,7 +539,7 @@ impl World {
                 if known == Some(false) {
                     self.reached.reach("removed host restarted");
                 }
-                self.consensus.restarted(disk, &groups)
+                self.consensus.restarted(disk, &replicas)
             }
             Err(refusal) => {
                 let (up, errors, name) = (node.disk.is_up(), node.has_errors(), node.name.clone());

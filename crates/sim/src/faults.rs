@@ -157,14 +157,14 @@ impl Stopped<'_> {
     /// damage after all, returns that error.
     fn compare(&self, shell: &mut Shell) -> Result<Option<String>, Violation> {
         self.digests.check()?;
-        for group in shell.driver.status() {
-            let last = self.digests.last(group.shard);
+        for status in shell.driver.status() {
+            let last = self.digests.last(status.shard);
             ensure!(
-                group.applied >= last,
+                status.applied >= last,
                 "P8",
                 "shard {}: entry {last} was applied, after damage the host starts silently at {}",
-                group.shard,
-                group.applied
+                status.shard,
+                status.applied
             );
         }
         if let Err(what) = check_machines(&mut shell.driver) {

@@ -304,8 +304,8 @@ impl Shell {
         }
         let holds_tasks = |shard| self.registry.has_task_shard(shard);
         let leads =
-            self.driver.status().into_iter().filter(|group| group.leading && holds_tasks(group.shard));
-        let terms: BTreeMap<ShardId, Term> = leads.map(|group| (group.shard, group.term)).collect();
+            self.driver.status().into_iter().filter(|status| status.leading && holds_tasks(status.shard));
+        let terms: BTreeMap<ShardId, Term> = leads.map(|status| (status.shard, status.term)).collect();
         // A follower must write all entries that another leader sends.
         let is_own = |record: &&Record, entry: &&Entry| terms.get(&record.shard) == Some(&entry.term);
         let entries = batch
@@ -361,7 +361,7 @@ impl Shell {
     pub fn snapshot_step(&mut self) -> Result<Option<ShardId>, Fault> {
         let Some(work) = self.works.pop_front() else { return Ok(None) };
         let replaced = match &work {
-            SnapshotWork::Install(staged) => Some(staged.group()),
+            SnapshotWork::Install(staged) => Some(staged.shard()),
             _ => None,
         };
         let store = self.driver.store().clone();

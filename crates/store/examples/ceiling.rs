@@ -60,7 +60,7 @@ fn run(dir: &std::path::Path, tasks: u64, per_checkpoint: u64) -> Result<(), Box
     let clock = RealClock::new();
     let seconds = |since: u64| Duration::from_nanos(clock.monotonic_ns() - since).as_secs_f64();
     let store = Store::open(Arc::new(RealDisk), Config::new(dir))?;
-    let mut shard = store.group(SHARD)?;
+    let mut shard = store.shard(SHARD)?;
     let mut rng = SeededRng::new(1);
     let value = [7; BODY_BYTES];
     let (mut applying, mut writing, mut last, mut rows) = (0.0, 0.0, 0.0, 0);
@@ -121,7 +121,7 @@ fn run(dir: &std::path::Path, tasks: u64, per_checkpoint: u64) -> Result<(), Box
 }
 
 fn reads(
-    shard: &z4_store::GroupStore,
+    shard: &z4_store::ShardStore,
     clock: &RealClock,
     tasks: u64,
     rng: &mut SeededRng,

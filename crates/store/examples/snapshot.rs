@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use z4_env::{Clock, RealClock, RealDisk, Rng, SeededRng};
-use z4_store::{Config, GroupStore, SnapshotReader, Store};
+use z4_store::{Config, ShardStore, SnapshotReader, Store};
 use z4_types::{Index, ShardId, Term};
 
 const SHARD: ShardId = ShardId(1);
@@ -32,12 +32,12 @@ fn main() -> Outcome<()> {
 fn run(dir: &Path, tasks: u64) -> Outcome<()> {
     let clock = RealClock::new();
     let leader = Store::open(Arc::new(RealDisk), Config::new(dir.join("leader")))?;
-    let mut shard = leader.group(SHARD)?;
+    let mut shard = leader.shard(SHARD)?;
     // The last tenth stays in memory, as it does on a leader under load.
     fill(&leader, &mut shard, 0..tasks - tasks / 10)?;
     apply(&mut shard, tasks - tasks / 10..tasks);
     let follower = Store::open(Arc::new(RealDisk), Config::new(dir.join("follower")))?;
-    let mut old = follower.group(SHARD)?;
+    let mut old = follower.shard(SHARD)?;
     // The follower lacks the newest half and has as many other rows instead.
     fill(&follower, &mut old, tasks / 2..tasks + tasks / 2)?;
     // Resets the peak memory of the preparations, where the system allows it.
@@ -86,7 +86,7 @@ fn run(dir: &Path, tasks: u64) -> Outcome<()> {
     Ok(())
 }
 
-fn fill(store: &Store, shard: &mut GroupStore, tasks: std::ops::Range<u64>) -> Outcome<()> {
+fn fill(store: &Store, shard: &mut ShardStore, tasks: std::ops::Range<u64>) -> Outcome<()> {
     let mut from = tasks.start;
     while from < tasks.end {
         let to = tasks.end.min(from + PER_CHECKPOINT);
@@ -98,7 +98,7 @@ fn fill(store: &Store, shard: &mut GroupStore, tasks: std::ops::Range<u64>) -> O
     Ok(())
 }
 
-fn apply(shard: &mut GroupStore, tasks: std::ops::Range<u64>) {
+fn apply(shard: &mut ShardStore, tasks: std::ops::Range<u64>) {
     let mut rng = SeededRng::new(tasks.start);
     for task in tasks {
         let id = (u128::from(NOW_MS + task / 100) << 80 | u128::from(task)).to_be_bytes();

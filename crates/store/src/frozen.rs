@@ -25,7 +25,7 @@ pub struct Frozen {
 impl Frozen {
     /// Returns the shard that these changes belong to.
     #[must_use]
-    pub fn group(&self) -> ShardId {
+    pub fn shard(&self) -> ShardId {
         self.shard
     }
 

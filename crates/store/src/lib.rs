@@ -27,7 +27,7 @@
 //! ```
 //!
 //! Deleting `c` leaves a marker, a *tombstone*, or the old value would show through from the base. Deleting `d` leaves
-//! nothing: [`GroupStore::insert`] promised that the key was new, so the row is marked *fresh*, and no lower layer can
+//! nothing: [`ShardStore::insert`] promised that the key was new, so the row is marked *fresh*, and no lower layer can
 //! have it. Most tasks end like `d`: what is created and deleted between two checkpoints never reaches the base.
 //!
 //! # Checkpoints
@@ -43,7 +43,7 @@
 //! ```
 //!
 //! # Views and snapshots
-//! A listing or a backup needs rows that hold still while writes go on. [`GroupStore::view`] sets the active layer
+//! A listing or a backup needs rows that hold still while writes go on. [`ShardStore::view`] sets the active layer
 //! aside, where nobody changes it any more, and starts a new one. That layer, the older ones and a read transaction of
 //! the base are one consistent point in time. A replica that is too far behind the log is sent the rows of such a view:
 //! see [`SnapshotReader`], [`Staging`] and [`Store::install`].
@@ -83,7 +83,7 @@ pub use meta::Meta;
 pub use snapshot::{ChunkHead, SnapshotReader, Staged, Staging};
 pub use store::{BaseBytes, Config, Store};
 pub use view::View;
-pub use working_set::GroupStore;
+pub use working_set::ShardStore;
 
 /// A function that is called with the key and value of each row. It returns false to end the scan.
 pub type Visit<'v> = dyn FnMut(&[u8], &[u8]) -> bool + 'v;

@@ -15,7 +15,7 @@ use z4_env::Disk;
 use z4_types::ShardId;
 
 use crate::base::{self, Base, Health, ShardRows, Snapshot};
-use crate::{Done, Error, Frozen, GroupStore, Meta};
+use crate::{Done, Error, Frozen, Meta, ShardStore};
 
 /// Default of [`Config::cache_bytes`], bytes.
 const CACHE_BYTES: usize = 48 << 20;
@@ -87,7 +87,7 @@ impl Store {
     ///
     /// # Errors
     /// None today. Reserved for a database file that cannot be read.
-    pub fn groups(&self) -> Result<BTreeMap<ShardId, Meta>, Error> {
+    pub fn shards(&self) -> Result<BTreeMap<ShardId, Meta>, Error> {
         Ok(self.current().shards().iter().map(|(shard, (meta, _))| (*shard, meta.clone())).collect())
     }
 
@@ -96,16 +96,16 @@ impl Store {
     ///
     /// # Errors
     /// None today. Reserved for a database file that cannot be read.
-    pub fn group(&self, id: ShardId) -> Result<GroupStore, Error> {
-        Ok(GroupStore::open(self.clone(), id, self.generation(id), self.current()))
+    pub fn shard(&self, id: ShardId) -> Result<ShardStore, Error> {
+        Ok(ShardStore::open(self.clone(), id, self.generation(id), self.current()))
     }
 
-    /// Writes the changes of several shards to the database file, in one durable transaction. [`GroupStore::freeze`]
+    /// Writes the changes of several shards to the database file, in one durable transaction. [`ShardStore::freeze`]
     /// returns the changes of a shard. This takes long: call it on a background thread. If a shard was replaced or
     /// deleted after its changes were frozen, they are skipped, and are not in the result.
     ///
-    /// On success, call [`GroupStore::installed`] on every shard of the host. On `Overloaded`, call
-    /// [`GroupStore::abandoned`] on each shard whose changes were frozen. On any other error the process should end.
+    /// On success, call [`ShardStore::installed`] on every shard of the host. On `Overloaded`, call
+    /// [`ShardStore::abandoned`] on each shard whose changes were frozen. On any other error the process should end.
     ///
     /// # Errors
     /// `Overloaded` if the disk is full; `Corrupt` or `Internal` otherwise.
@@ -123,13 +123,13 @@ impl Store {
         Ok(Done { frozen: written, rows: outcome.rows })
     }
 
-    /// Durably removes the metadata and all rows of a shard. If the shard has an open [`GroupStore`], drop it before
-    /// this call, or call [`GroupStore::reset_to_base`] after it. A checkpoint that is being written skips the
+    /// Durably removes the metadata and all rows of a shard. If the shard has an open [`ShardStore`], drop it before
+    /// this call, or call [`ShardStore::reset_to_base`] after it. A checkpoint that is being written skips the
     /// shard.
     ///
     /// # Errors
     /// `Overloaded` if the disk is full (call again); `Corrupt` or `Internal` otherwise.
-    pub fn delete_group(&self, id: ShardId) -> Result<(), Error> {
+    pub fn delete_shard(&self, id: ShardId) -> Result<(), Error> {
         self.write(|base| {
             self.end_generation(id);
             base.remove_shard(id)

@@ -1,7 +1,7 @@
 //! The working set of one shard: reading, changing and freezing it, and what happens after a checkpoint.
 //!
-//! One thread owns it. Changes go into the active layer. [`GroupStore::view`] sets that layer aside for the view, which
-//! we call rotating. [`GroupStore::freeze`] hands all layers to a checkpoint, which reads them while new changes
+//! One thread owns it. Changes go into the active layer. [`ShardStore::view`] sets that layer aside for the view, which
+//! we call rotating. [`ShardStore::freeze`] hands all layers to a checkpoint, which reads them while new changes
 //! collect on top.
 //!
 //! ```text
@@ -12,9 +12,9 @@
 //! - Freezing, taking a view, and the end of a checkpoint, good or bad, do not change what a reader sees.
 //! - The base snapshot holds the rows of the last installed checkpoint, or of a later one whose rows are still frozen
 //!   here.
-//! - The layers belong to one generation of the shard's rows. [`Store::install`] and [`Store::delete_group`] replace
+//! - The layers belong to one generation of the shard's rows. [`Store::install`] and [`Store::delete_shard`] replace
 //!   the rows and so begin a new generation. From then on the layers are outdated: they are never written to the base,
-//!   and [`GroupStore::reset_to_base`] drops them.
+//!   and [`ShardStore::reset_to_base`] drops them.
 //! # Caveats
 //! - Each rotated layer is kept at least four times as large as the next newer one. Therefore a view sometimes has to
 //!   merge layers: all rows in the worst case, O(log rows) on average.
@@ -36,8 +36,8 @@ use crate::{Done, Error, Frozen, Meta, Store, View, Visit};
 const ROTATION_RATIO: usize = 4;
 
 /// The rows of one shard, to read and change them. Changes stay in memory until a checkpoint writes them to the
-/// database file. Only one `GroupStore` may exist for each shard at a time. It is `Send`.
-pub struct GroupStore {
+/// database file. Only one `ShardStore` may exist for each shard at a time. It is `Send`.
+pub struct ShardStore {
     store: Store,
     shard: ShardId,
     /// How often the shard's rows had been replaced or deleted when they were opened. If they are replaced again,
@@ -73,7 +73,7 @@ impl BaseView {
     }
 }
 
-impl GroupStore {
+impl ShardStore {
     pub(crate) fn open(store: Store, shard: ShardId, generation: u64, snapshot: Arc<Snapshot>) -> Self {
         let meta = snapshot.shards().get(&shard).map(|(meta, _)| meta.clone()).unwrap_or_default();
         Self {
@@ -143,7 +143,7 @@ impl GroupStore {
     /// Visits the rows with `from <= key < to` in key order, until `visit` returns false.
     ///
     /// # Errors
-    /// As [`GroupStore::get`].
+    /// As [`ShardStore::get`].
     pub fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Error> {
         let skipped = match self.hidden.borrow().end(from) {
             Some(Some(end)) => Some(Key::new(end)),
@@ -157,7 +157,7 @@ impl GroupStore {
     /// The keys must be sorted.
     ///
     /// # Errors
-    /// As [`GroupStore::get`].
+    /// As [`ShardStore::get`].
     pub fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), Error> {
         stack::get_many(|| self.layers(), self, keys, found)
     }
@@ -206,7 +206,7 @@ impl GroupStore {
 
     /// Returns all changes since the last call, for a checkpoint that writes them to the database file. This takes
     /// constant time. Returns `None` if nothing has changed, or if the rows were replaced and this store waits for
-    /// [`GroupStore::reset_to_base`].
+    /// [`ShardStore::reset_to_base`].
     ///
     /// # Panics
     /// Panics if the last checkpoint has not ended yet.
@@ -244,10 +244,10 @@ impl GroupStore {
     }
 
     /// Takes back the changes of a failed checkpoint. They can still be read, and the next checkpoint writes them.
-    /// Changes that were frozen before a [`GroupStore::reset_to_base`] are dropped.
+    /// Changes that were frozen before a [`ShardStore::reset_to_base`] are dropped.
     ///
     /// # Panics
-    /// Panics if `frozen` is not what the last [`GroupStore::freeze`] of this store returned.
+    /// Panics if `frozen` is not what the last [`ShardStore::freeze`] of this store returned.
     #[expect(clippy::needless_pass_by_value, reason = "the caller hands the frozen set back")]
     pub fn abandoned(&mut self, frozen: Frozen) {
         if frozen.generation != self.generation {
@@ -267,15 +267,15 @@ impl GroupStore {
         self.base = RefCell::new(BaseView::new(self.store.current(), self.shard));
     }
 
-    /// Reads the shard again from the database file, after [`Store::install`] or [`Store::delete_group`] has
+    /// Reads the shard again from the database file, after [`Store::install`] or [`Store::delete_shard`] has
     /// replaced or deleted its rows. Drops all changes in memory. The applied index may jump forward, or back to 0.
     /// Existing views stay valid.
     ///
     /// A checkpoint of the dropped changes may still be running. It does no harm, since it skips changes to rows
-    /// that were replaced. Call [`GroupStore::installed`] or [`GroupStore::abandoned`] at its end as always.
+    /// that were replaced. Call [`ShardStore::installed`] or [`ShardStore::abandoned`] at its end as always.
     ///
     /// # Errors
-    /// As [`Store::group`].
+    /// As [`Store::shard`].
     ///
     /// # Panics
     /// Panics if the rows were not replaced since this store was opened or reset: changes would be lost.
@@ -285,7 +285,7 @@ impl GroupStore {
             "shard {}: the rows were not replaced, so resetting would lose changes",
             self.shard
         );
-        *self = self.store.group(self.shard)?;
+        *self = self.store.shard(self.shard)?;
         Ok(())
     }
 
@@ -355,7 +355,7 @@ fn older_layers<'l>(rotated: &'l [LayerRef], frozen: &'l Option<Frozen>) -> impl
     rotated.iter().rev().chain(frozen).map(|at| &*at.layer)
 }
 
-impl BaseAccess for GroupStore {
+impl BaseAccess for ShardStore {
     fn known_absent(&self, key: &[u8]) -> bool {
         self.base.borrow().empty.end(key).is_some()
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use support::{MemDisk, rows};
 use z4_env::{Rng, SeededRng};
-use z4_store::{Config, Error, GroupStore, Meta, Store};
+use z4_store::{Config, Error, Meta, ShardStore, Store};
 use z4_types::{Index, Kind, ShardId, Term};
 
 const BASE: &str = "/data/base.redb";
@@ -25,14 +25,14 @@ fn open(disk: &MemDisk) -> Result<Store, Error> {
 
 fn state(store: &Store) -> Result<State, Error> {
     let mut state = State::new();
-    for (id, meta) in store.groups()? {
-        let shard = store.group(id)?;
+    for (id, meta) in store.shards()? {
+        let shard = store.shard(id)?;
         state.insert(id, (meta, rows(|from, to, visit| shard.scan(from, to, visit))?));
     }
     Ok(state)
 }
 
-fn change(shard: &mut GroupStore, model: &mut BTreeMap<Vec<u8>, Vec<u8>>, rng: &mut SeededRng) {
+fn change(shard: &mut ShardStore, model: &mut BTreeMap<Vec<u8>, Vec<u8>>, rng: &mut SeededRng) {
     for _ in 0..rng.below(400) {
         let key = (rng.below(2_000) as u16).to_be_bytes().to_vec();
         if rng.chance(1, 3) {
@@ -62,7 +62,7 @@ fn after_a_crash_the_base_is_exactly_the_last_acknowledged_checkpoint_or_the_one
             let mut underway: Option<State> = None;
             if let Ok(store) = open(&disk) {
                 assert_eq!(state(&store).unwrap(), expected, "seed {seed}");
-                let mut shards: Vec<_> = (0..2).map(|id| store.group(ShardId(id)).unwrap()).collect();
+                let mut shards: Vec<_> = (0..2).map(|id| store.shard(ShardId(id)).unwrap()).collect();
                 let mut models: Vec<_> = (0..2u32)
                     .map(|id| expected.get(&ShardId(id)).map(|(_, rows)| rows.clone()).unwrap_or_default())
                     .collect();
@@ -70,7 +70,7 @@ fn after_a_crash_the_base_is_exactly_the_last_acknowledged_checkpoint_or_the_one
                     for (shard, model) in shards.iter_mut().zip(&mut models) {
                         change(shard, model, &mut rng);
                     }
-                    let frozen: Vec<_> = shards.iter_mut().filter_map(GroupStore::freeze).collect();
+                    let frozen: Vec<_> = shards.iter_mut().filter_map(ShardStore::freeze).collect();
                     let next: State = shards
                         .iter()
                         .zip(&models)
@@ -107,12 +107,12 @@ fn after_a_crash_the_base_is_exactly_the_last_acknowledged_checkpoint_or_the_one
 fn filled(disk: &MemDisk) -> State {
     let store = open(disk).unwrap();
     let mut rng = SeededRng::new(5);
-    let mut shards: Vec<_> = (0..3).map(|id| store.group(ShardId(id)).unwrap()).collect();
+    let mut shards: Vec<_> = (0..3).map(|id| store.shard(ShardId(id)).unwrap()).collect();
     for _ in 0..3 {
         for shard in &mut shards {
             change(shard, &mut BTreeMap::new(), &mut rng);
         }
-        let frozen: Vec<_> = shards.iter_mut().filter_map(GroupStore::freeze).collect();
+        let frozen: Vec<_> = shards.iter_mut().filter_map(ShardStore::freeze).collect();
         let done = store.checkpoint(&frozen).unwrap();
         shards.iter_mut().for_each(|shard| shard.installed(&done));
     }
@@ -128,7 +128,7 @@ fn read_all(disk: &MemDisk) -> Result<State, Error> {
     let state = state(&store)?;
     // Reads of single keys visit other pages than scans.
     for (id, (_, rows)) in &state {
-        let shard = store.group(*id)?;
+        let shard = store.shard(*id)?;
         for (key, value) in rows {
             assert_eq!(shard.get(key)?.as_deref(), Some(value.as_slice()));
         }
@@ -198,7 +198,7 @@ fn a_swapped_cut_or_zeroed_part_is_reported_or_harmless() {
 fn a_full_disk_loses_nothing_and_the_next_checkpoint_succeeds() {
     let disk = MemDisk::default();
     let store = open(&disk).unwrap();
-    let mut shard = store.group(ShardId(1)).unwrap();
+    let mut shard = store.shard(ShardId(1)).unwrap();
     shard.insert(b"a", b"1");
     shard.set_applied(Index(1), Term(1));
     let done = store.checkpoint(&[shard.freeze().unwrap()]).unwrap();
@@ -232,7 +232,7 @@ fn a_full_disk_loses_nothing_and_the_next_checkpoint_succeeds() {
 fn the_space_of_deleted_rows_is_used_by_the_very_next_checkpoint() {
     let disk = MemDisk::default();
     let store = open(&disk).unwrap();
-    let mut shard = store.group(ShardId(1)).unwrap();
+    let mut shard = store.shard(ShardId(1)).unwrap();
     let [first, _, second] = [true, false, true].map(|fills| {
         for key in 0..200u8 {
             if fills { shard.put(&[key], &[1; 60_000]) } else { shard.delete(&[key]) }
@@ -249,7 +249,7 @@ fn the_space_of_deleted_rows_is_used_by_the_very_next_checkpoint() {
 fn a_failed_sync_is_internal_and_stays_so() {
     let disk = MemDisk::default();
     let store = open(&disk).unwrap();
-    let mut shard = store.group(ShardId(1)).unwrap();
+    let mut shard = store.shard(ShardId(1)).unwrap();
     shard.insert(b"a", b"1");
     let frozen = shard.freeze().unwrap();
     disk.set_fail_sync(true);
@@ -278,7 +278,7 @@ fn a_newer_container_is_refused_by_name() {
 fn the_container_and_a_row_have_their_golden_bytes() {
     let disk = MemDisk::default();
     let store = open(&disk).unwrap();
-    let mut shard = store.group(ShardId(0x0102_0304)).unwrap();
+    let mut shard = store.shard(ShardId(0x0102_0304)).unwrap();
     shard.insert(b"key", b"golden value");
     let done = store.checkpoint(&[shard.freeze().unwrap()]).unwrap();
     shard.installed(&done);

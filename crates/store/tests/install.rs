@@ -73,7 +73,7 @@ fn a_full_disk_gives_the_space_back_while_staging_and_lets_an_install_be_repeate
         staging.append(&chunk).unwrap();
     }
     let staged = staging.finish().unwrap();
-    let mut follower = store.group(SHARD).unwrap();
+    let mut follower = store.shard(SHARD).unwrap();
     follower.put(b"of before", b"1");
     disk.set_full(true);
     for _ in 0..2 {
@@ -123,7 +123,7 @@ fn what_was_frozen_before_an_install_or_a_removal_is_never_written_after_it() {
     store.install(&stage_all(&store, &mut SnapshotReader::new(shard.store.view().unwrap()))).unwrap();
     follower.store.reset_to_base().unwrap();
     let done = store.checkpoint(&sets).unwrap();
-    assert_eq!(done.frozen().iter().map(Frozen::group).collect::<Vec<_>>(), [ShardId(1)]);
+    assert_eq!(done.frozen().iter().map(Frozen::shard).collect::<Vec<_>>(), [ShardId(1)]);
     follower.store.installed(&done);
     other.store.installed(&done);
     assert_eq!(follower.store.meta(), &meta);
@@ -133,7 +133,7 @@ fn what_was_frozen_before_an_install_or_a_removal_is_never_written_after_it() {
     follower.model = model;
     follower.change(&mut rng, 5);
     let set = follower.store.freeze().unwrap();
-    store.delete_group(SHARD).unwrap();
+    store.delete_shard(SHARD).unwrap();
     follower.store.reset_to_base().unwrap();
     follower.store.abandoned(set.clone());
     assert_eq!(follower.store.meta(), &Meta::default());
@@ -141,7 +141,7 @@ fn what_was_frozen_before_an_install_or_a_removal_is_never_written_after_it() {
     // Now without a store to tell: the shard was deleted while its checkpoint is still under way.
     drop(follower);
     assert_eq!(store.checkpoint(&[set]).unwrap().frozen().len(), 0);
-    assert_eq!(store.groups().unwrap().keys().copied().collect::<Vec<_>>(), [ShardId(1), ShardId(3)]);
+    assert_eq!(store.shards().unwrap().keys().copied().collect::<Vec<_>>(), [ShardId(1), ShardId(3)]);
     assert!(state(&store)[&ShardId(3)] == before[&ShardId(3)]);
     // A new replica of the shard starts empty and is written as usual.
     let mut anew = Replica::new(&store, SHARD);
@@ -156,5 +156,5 @@ fn what_was_frozen_before_an_install_or_a_removal_is_never_written_after_it() {
 #[should_panic(expected = "resetting would lose changes")]
 fn a_store_whose_rows_nobody_replaced_is_not_reset() {
     let store = open(&MemDisk::default());
-    let _ = store.group(SHARD).unwrap().reset_to_base();
+    let _ = store.shard(SHARD).unwrap().reset_to_base();
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use support::{MemDisk, rows};
 use z4_env::{Rng, SeededRng};
-use z4_store::{Config, Done, Frozen, GroupStore, Store, View};
+use z4_store::{Config, Done, Frozen, ShardStore, Store, View};
 use z4_types::{Index, Kind, ShardId, Term};
 
 type Map = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -28,12 +28,12 @@ fn value(rng: &mut SeededRng) -> Vec<u8> {
 }
 
 struct Replica {
-    store: GroupStore,
+    store: ShardStore,
     model: Map,
     frozen: Option<Frozen>,
     views: Vec<(View, Map, Index)>,
     /// A store that gets the same changes but never writes a checkpoint. Its digest must be the same.
-    shadow: GroupStore,
+    shadow: ShardStore,
     applied: u64,
 }
 
@@ -188,11 +188,11 @@ fn history(seed: u64) -> Vec<u64> {
     let shadows = Store::open(Arc::new(MemDisk::default()), Config::new("/shadow")).unwrap();
     let mut shards: Vec<Replica> = (0..3)
         .map(|id| Replica {
-            store: store.group(ShardId(id)).unwrap(),
+            store: store.shard(ShardId(id)).unwrap(),
             model: Map::new(),
             frozen: None,
             views: Vec::new(),
-            shadow: shadows.group(ShardId(id)).unwrap(),
+            shadow: shadows.shard(ShardId(id)).unwrap(),
             applied: 0,
         })
         .collect();
@@ -220,7 +220,7 @@ fn history(seed: u64) -> Vec<u64> {
             shards = kept
                 .into_iter()
                 .map(|(id, model, shadow, applied)| Replica {
-                    store: store.group(id).unwrap(),
+                    store: store.shard(id).unwrap(),
                     model,
                     frozen: None,
                     views: Vec::new(),
@@ -258,7 +258,7 @@ fn deleting_a_shard_removes_its_rows_and_nothing_else() {
     let store = Store::open(Arc::new(disk), Config::new("/data")).unwrap();
     let mut frozen = Vec::new();
     for id in [1, 2, u32::MAX] {
-        let mut shard = store.group(ShardId(id)).unwrap();
+        let mut shard = store.shard(ShardId(id)).unwrap();
         for key in 0..500u32 {
             shard.insert(&key.to_be_bytes(), &[id as u8; 50]);
         }
@@ -267,21 +267,21 @@ fn deleting_a_shard_removes_its_rows_and_nothing_else() {
     }
     assert_eq!(store.checkpoint(&frozen).unwrap().rows(), 1_500);
     let before = store.base_bytes().unwrap().live;
-    store.delete_group(ShardId(2)).unwrap();
-    assert_eq!(store.groups().unwrap().keys().copied().collect::<Vec<_>>(), [ShardId(1), ShardId(u32::MAX)]);
+    store.delete_shard(ShardId(2)).unwrap();
+    assert_eq!(store.shards().unwrap().keys().copied().collect::<Vec<_>>(), [ShardId(1), ShardId(u32::MAX)]);
     assert_eq!(store.base_bytes().unwrap().live, before / 3 * 2);
     for (id, expected) in [(1, 500), (2, 0), (u32::MAX, 500)] {
-        let shard = store.group(ShardId(id)).unwrap();
+        let shard = store.shard(ShardId(id)).unwrap();
         assert_eq!(rows(|from, to, visit| shard.scan(from, to, visit)).unwrap().len(), expected);
     }
-    store.delete_group(ShardId(u32::MAX)).unwrap();
-    assert_eq!(store.groups().unwrap().len(), 1);
+    store.delete_shard(ShardId(u32::MAX)).unwrap();
+    assert_eq!(store.shards().unwrap().len(), 1);
 }
 
 #[test]
 fn an_unchanged_shard_has_nothing_to_freeze_and_annihilated_rows_cost_the_base_nothing() {
     let store = Store::open(Arc::new(MemDisk::default()), Config::new("/data")).unwrap();
-    let mut shard = store.group(ShardId(1)).unwrap();
+    let mut shard = store.shard(ShardId(1)).unwrap();
     assert!(shard.freeze().is_none());
     shard.insert(b"a", b"1");
     // The view puts the fresh row into a layer of its own. Deleting the row must leave nothing behind all the same.
@@ -292,7 +292,7 @@ fn an_unchanged_shard_has_nothing_to_freeze_and_annihilated_rows_cost_the_base_n
     let done = store.checkpoint(&[frozen]).unwrap();
     assert_eq!(done.rows(), 0);
     shard.installed(&done);
-    assert_eq!(store.groups().unwrap()[&ShardId(1)].applied, Index(1));
+    assert_eq!(store.shards().unwrap()[&ShardId(1)].applied, Index(1));
     assert_eq!(view.get(b"a").unwrap().as_deref(), Some(&b"1"[..]));
     assert_eq!(shard.get(b"a").unwrap(), None);
     assert_eq!((shard.bytes(), shard.frozen_bytes()), (0, 0));
@@ -303,7 +303,7 @@ fn an_unchanged_shard_has_nothing_to_freeze_and_annihilated_rows_cost_the_base_n
 fn values_cross_threads_as_the_drivers_need() {
     fn send<T: Send>() {}
     fn sync<T: Sync>() {}
-    send::<GroupStore>();
+    send::<ShardStore>();
     send::<View>();
     send::<Frozen>();
     send::<Done>();

@@ -101,7 +101,7 @@ fn journey(seed: u64) -> (u64, u64) {
         }
     }
     let seen = (line.lost, line.lives);
-    let mut follower = store.group(SHARD).unwrap();
+    let mut follower = store.shard(SHARD).unwrap();
     follower.put(b"only in memory", b"1");
     let staged = staging.finish().unwrap();
     assert_eq!((staged.rows(), staged.meta()), (model.len() as u64, &meta));
@@ -145,7 +145,7 @@ fn equal_rows_make_equal_chunks_however_they_lie_and_seeking_finds_them_again() 
     let store = open(&MemDisk::default());
     reader.seek(0).unwrap();
     store.install(&stage_all(&store, &mut reader)).unwrap();
-    let mut other = SnapshotReader::new(store.group(SHARD).unwrap().view().unwrap());
+    let mut other = SnapshotReader::new(store.shard(SHARD).unwrap().view().unwrap());
     assert_eq!(other.stream(), reader.stream());
     let last = whole.len() as u32 - 1;
     // Forward past chunks that were not read yet, then back.
@@ -165,7 +165,7 @@ fn equal_rows_make_equal_chunks_however_they_lie_and_seeking_finds_them_again() 
 #[test]
 fn an_empty_shard_travels_as_one_chunk() {
     let leader = open(&MemDisk::default());
-    let mut shard = leader.group(SHARD).unwrap();
+    let mut shard = leader.shard(SHARD).unwrap();
     shard.set_applied(Index(7), Term(2));
     let mut reader = SnapshotReader::new(shard.view().unwrap());
     let (disk, _) = filled(3, LONG);

@@ -20,7 +20,7 @@ const NANOS_PER_SIZE: u64 = 1_000_000_000;
 fn main() -> Result<(), Box<dyn Error>> {
     let dir = std::env::args_os().nth(1).map(PathBuf::from).ok_or("usage: ceiling DIRECTORY")?;
     let (mut wal, recovered) = Wal::open(Arc::new(RealDisk), Config::new(dir), &BTreeMap::new())?;
-    if !recovered.groups.is_empty() {
+    if !recovered.shards.is_empty() {
         return Err("the directory holds a log already: use an empty one".into());
     }
     let maker = wal.spare_maker();

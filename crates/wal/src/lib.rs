@@ -56,6 +56,6 @@ mod tests;
 
 pub use error::Error;
 pub use reader::Reader;
-pub use recover::{GroupLog, Recovered};
+pub use recover::{Recovered, ShardLog};
 pub use spare::SpareMaker;
 pub use wal::{Batch, Config, Record, Stats, Wal};

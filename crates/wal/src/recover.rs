@@ -41,7 +41,7 @@ use crate::wal::{Active, Config};
 
 /// What the log contains for one shard after a restart.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct GroupLog {
+pub struct ShardLog {
     /// The newest hard state (term, vote and commit index), or the default if none was written.
     pub hard_state: HardState,
     /// The entries whose effects are not durable in `z4-store` yet, in order and without gaps.
@@ -53,7 +53,7 @@ pub struct GroupLog {
 pub struct Recovered {
     /// What was found for each shard that has a record in the log. For shards that are missing here, the log has
     /// neither a hard state nor entries.
-    pub groups: BTreeMap<ShardId, GroupLog>,
+    pub shards: BTreeMap<ShardId, ShardLog>,
 }
 
 /// What was found in the log's directory while opening a log.
@@ -333,7 +333,7 @@ impl Replay<'_> {
                 });
             }
             let hard_state = index.hard_state.map(|(state, _)| state).unwrap_or_default();
-            recovered.groups.insert(*shard, GroupLog { hard_state, entries });
+            recovered.shards.insert(*shard, ShardLog { hard_state, entries });
         }
         for (shard, floor) in floor {
             log.shards.entry(*shard).or_default().released = *floor;

@@ -62,7 +62,7 @@ fn commit(wal: &mut Wal, batch: &Batch) {
 /// Returns the indexes of the entries that were recovered for a shard.
 fn indexes(recovered: &Recovered, shard: u32) -> Vec<u64> {
     recovered
-        .groups
+        .shards
         .get(&ShardId(shard))
         .map_or(Vec::new(), |g| g.entries.iter().map(|e| e.index.0).collect())
 }

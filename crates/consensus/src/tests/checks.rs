@@ -19,7 +19,7 @@ use z4_types::{Entry, Index};
 
 use super::world::{Disk, Replica};
 use crate::log::from_raft;
-use crate::{Group, Message};
+use crate::{Message, Node};
 
 #[derive(Default)]
 pub(super) struct Checks {
@@ -49,40 +49,40 @@ pub(super) struct Checks {
 
 impl Checks {
     /// Checks the invariants of a replica after a call. `before` is its commit index before the call.
-    pub(super) fn observe(&mut self, group: &Group, before: Index, disks: &BTreeMap<u64, Disk>) {
-        let (me, term, commit) = (group.replica(), group.term().0, group.commit());
-        let applied = Index(group.node.raft.raft_log.applied);
+    pub(super) fn observe(&mut self, node: &Node, before: Index, disks: &BTreeMap<u64, Disk>) {
+        let (me, term, commit) = (node.replica(), node.term().0, node.commit());
+        let applied = Index(node.engine.raft.raft_log.applied);
         // While a snapshot is being installed, the log is already ahead of the applied index.
-        assert!(group.first() <= applied.next() || !group.installing.is_empty(), "C7: replica {me}");
-        assert!(applied <= commit && commit <= group.last(), "C7: replica {me}");
-        if group.is_leader() {
+        assert!(node.first() <= applied.next() || !node.installing.is_empty(), "C7: replica {me}");
+        assert!(applied <= commit && commit <= node.last(), "C7: replica {me}");
+        if node.is_leader() {
             let new = !self.leaders.contains_key(&term);
             let leader = *self.leaders.entry(term).or_insert(me);
             assert_eq!(leader, me, "C1: two leaders in term {term}");
             if new {
                 self.elections += 1;
-                self.check_complete(group, term);
+                self.check_complete(node, term);
             }
             if commit > before {
                 for index in before.0 + 1..=commit.0 {
                     let by = self.committed_in.entry(index).or_insert(term);
                     *by = term.min(*by);
                 }
-                check_quorum(group, commit, disks);
+                check_quorum(node, commit, disks);
             }
         }
         self.commit = self.commit.max(commit);
-        self.voters = self.voters.max(group.membership().voters.len());
-        self.joint |= group.membership().is_joint();
+        self.voters = self.voters.max(node.membership().voters.len());
+        self.joint |= node.membership().is_joint();
     }
 
     /// Checks invariant C4: a later leader has every committed entry. A late vote may still elect a leader for a
     /// term that is over, and this leader need not have what was committed since.
-    fn check_complete(&self, group: &Group, term: u64) {
-        let log = &group.node.raft.raft_log;
-        for (index, entry) in self.committed.range(group.first().0..) {
+    fn check_complete(&self, node: &Node, term: u64) {
+        let log = &node.engine.raft.raft_log;
+        for (index, entry) in self.committed.range(node.first().0..) {
             if self.committed_in.get(index).is_some_and(|by| *by < term) {
-                assert!(*index <= group.last().0, "C4: the leader of term {term} lacks {index}");
+                assert!(*index <= node.last().0, "C4: the leader of term {term} lacks {index}");
                 let found = log.term(*index).expect("readable");
                 assert_eq!(found, entry.term.0, "C4: the leader of term {term} has another entry at {index}");
             }
@@ -127,9 +127,9 @@ impl Checks {
         }
     }
 
-    pub(super) fn restarted(&self, group: &Group) {
-        let promised = self.terms.get(&group.replica()).copied().unwrap_or(0);
-        assert!(group.term().0 >= promised, "C5: replica {} forgot term {promised}", group.replica());
+    pub(super) fn restarted(&self, node: &Node) {
+        let promised = self.terms.get(&node.replica()).copied().unwrap_or(0);
+        assert!(node.term().0 >= promised, "C5: replica {} forgot term {promised}", node.replica());
     }
 
     pub(super) fn read(asked_at: Index, confirmed: Index) {
@@ -143,9 +143,9 @@ impl Checks {
 }
 
 /// Checks invariant C6: committed entries are durable on a quorum.
-fn check_quorum(group: &Group, commit: Index, disks: &BTreeMap<u64, Disk>) {
-    let term = group.node.raft.raft_log.term(commit.0).expect("the committed entry is there");
-    let membership = group.membership();
+fn check_quorum(node: &Node, commit: Index, disks: &BTreeMap<u64, Disk>) {
+    let term = node.engine.raft.raft_log.term(commit.0).expect("the committed entry is there");
+    let membership = node.membership();
     for voters in [&membership.voters, &membership.voters_outgoing] {
         let have = voters.iter().filter(|id| disks[id].has(commit, term)).count();
         assert!(

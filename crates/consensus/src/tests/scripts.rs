@@ -6,8 +6,8 @@ use raft::eraftpb::{Message as RaftMessage, MessageType};
 use z4_types::PlantedBug;
 use z4_types::{Index, Term};
 
-use super::world::{GROUP, World};
-use crate::{Change, Error, Group, Membership, Message, Replication};
+use super::world::{SHARD, World};
+use crate::{Change, Error, Membership, Message, Node, Replication};
 
 /// Runs only the replicas in `ids` for `count` rounds. The others do nothing.
 fn rounds(world: &mut World, count: usize, ids: &[u64]) {
@@ -37,20 +37,20 @@ fn message(kind: MessageType, from: u64, to: u64, term: u64) -> Message {
 fn an_empty_learner_gets_a_snapshot_and_learns_the_membership_from_it() {
     let mut world = World::new(1, 2, &[1]);
     rounds(&mut world, 3, &[1, 2]);
-    assert!(!world.group(2).is_member() && world.group(2).voters().is_empty());
+    assert!(!world.node(2).is_member() && world.node(2).voters().is_empty());
     (0..5).for_each(|_| world.propose(1));
     rounds(&mut world, 3, &[1, 2]);
     let change = Change { add_learners: vec![2], ..Change::default() };
-    world.call(1, |group| group.propose_membership(&change)).expect("up").expect("leads");
+    world.call(1, |node| node.propose_membership(&change)).expect("up").expect("leads");
     rounds(&mut world, 20, &[1, 2]);
     assert_eq!(world.snapshots, 1);
-    assert!(world.group(2).is_learner() && !world.group(2).is_leader());
-    assert_eq!(world.group(2).membership(), world.group(1).membership());
+    assert!(world.node(2).is_learner() && !world.node(2).is_leader());
+    assert_eq!(world.node(2).membership(), world.node(1).membership());
     assert_eq!(world.replicas[&2].rows(), world.replicas[&1].rows());
     // The leader probes it until it acknowledges an entry.
     world.propose(1);
     rounds(&mut world, 5, &[1, 2]);
-    let progress = world.group(1).progress();
+    let progress = world.node(1).progress();
     assert_eq!(
         progress.iter().map(|p| (p.replica, p.learner, p.state)).collect::<Vec<_>>(),
         [(1, false, Replication::Replicate), (2, true, Replication::Replicate)]
@@ -76,7 +76,7 @@ fn a_follower_behind_the_log_gets_a_snapshot_whose_mark_may_be_raised() {
     }
     rounds(&mut world, 20, &[1, 2, 3]);
     assert!(world.snapshots > snapshots);
-    let progress = world.group(leader).progress();
+    let progress = world.node(leader).progress();
     assert!(progress.iter().all(|p| p.state == Replication::Replicate && p.recent_active), "{progress:?}");
     assert_eq!(world.replicas[&behind].rows(), world.replicas[&leader].rows());
 }
@@ -98,7 +98,7 @@ fn a_crash_between_rows_and_record_of_a_snapshot_loses_nothing_and_time_stands_s
             let before = world.snapshots;
             while world.snapshots == before {
                 world.now += 1;
-                world.call(leader, Group::tick);
+                world.call(leader, Node::tick);
                 world.sync(leader, u64::MAX);
                 if world.snapshots == before {
                     world.sync(behind, u64::MAX);
@@ -107,9 +107,9 @@ fn a_crash_between_rows_and_record_of_a_snapshot_loses_nothing_and_time_stands_s
             }
             assert!(world.unsynced(behind) > 0);
             for _ in 0..50 {
-                world.call(behind, Group::tick);
+                world.call(behind, Node::tick);
             }
-            assert!(!world.call(behind, Group::campaign).expect("up"));
+            assert!(!world.call(behind, Node::campaign).expect("up"));
             world.crash(behind, kept, half);
             world.settle(&[1, 2, 3]);
         }
@@ -123,18 +123,18 @@ fn leadership_is_handed_over_and_proposals_wait_meanwhile() {
     // The new leader must not hear of it before its log is complete.
     world.cut.insert((leader, to));
     world.propose(leader);
-    world.call(leader, |group| group.transfer_leader(to)).expect("up").expect("a voter that answers");
-    assert!(world.group(leader).is_transferring() && !world.group(leader).may_propose());
+    world.call(leader, |node| node.transfer_leader(to)).expect("up").expect("a voter that answers");
+    assert!(world.node(leader).is_transferring() && !world.node(leader).may_propose());
     let data = Bytes::from_static(b"kept");
-    let refused = world.call(leader, |group| group.propose(data.clone())).expect("up");
-    assert!(matches!(refused, Err(Error::Transferring(GROUP))));
+    let refused = world.call(leader, |node| node.propose(data.clone())).expect("up");
+    assert!(matches!(refused, Err(Error::Transferring(SHARD))));
     let change = Change { add_learners: vec![9], ..Change::default() };
-    let refused = world.call(leader, |group| group.propose_membership(&change)).expect("up");
+    let refused = world.call(leader, |node| node.propose_membership(&change)).expect("up");
     assert!(matches!(refused, Err(Error::Transferring(_))));
     world.cut.clear();
     rounds(&mut world, 10, &[1, 2, 3]);
     assert_eq!(world.leader(), Some(to));
-    assert!(world.call(to, |group| group.propose(data.clone())).expect("up").is_ok());
+    assert!(world.call(to, |node| node.propose(data.clone())).expect("up").is_ok());
     world.settle(&[1, 2, 3]);
 }
 
@@ -142,7 +142,7 @@ fn leadership_is_handed_over_and_proposals_wait_meanwhile() {
 fn a_hand_over_is_refused_where_it_cannot_end() {
     let (mut world, leader) = three(5);
     let follower = others(leader)[0];
-    let mut transfer = |from: u64, to: u64| world.call(from, |group| group.transfer_leader(to)).expect("up");
+    let mut transfer = |from: u64, to: u64| world.call(from, |node| node.transfer_leader(to)).expect("up");
     assert!(matches!(transfer(follower, leader), Err(Error::NotLeader(_))));
     assert!(matches!(transfer(leader, leader), Err(Error::Refused(..))));
     assert!(matches!(transfer(leader, 99), Err(Error::Refused(..))));
@@ -152,7 +152,7 @@ fn a_hand_over_is_refused_where_it_cannot_end() {
 fn one_change_at_a_time_and_never_the_last_voter() {
     let mut world = World::new(6, 2, &[1]);
     rounds(&mut world, 3, &[1]);
-    let mut propose = |change: &Change| world.call(1, |group| group.propose_membership(change)).expect("up");
+    let mut propose = |change: &Change| world.call(1, |node| node.propose_membership(change)).expect("up");
     let last = Change { remove: vec![1], ..Change::default() };
     assert!(matches!(propose(&last), Err(Error::Refused(..))));
     let add = Change { add_learners: vec![2], ..Change::default() };
@@ -168,33 +168,33 @@ fn a_joint_change_ends_under_whichever_leader() {
         world.settle(&[1, 2, 3]);
         let leader = world.leader().expect("settled");
         let add = Change { add_learners: vec![4, 5], ..Change::default() };
-        world.call(leader, |group| group.propose_membership(&add)).expect("up").expect("leads");
+        world.call(leader, |node| node.propose_membership(&add)).expect("up").expect("leads");
         rounds(&mut world, 30, &[1, 2, 3, 4, 5]);
         let follower = others(leader)[0];
         let mut swap = Change { promote: vec![4, 5], ..Change::default() };
         if demoted { &mut swap.demote } else { &mut swap.remove }.push(follower);
-        world.call(leader, |group| group.propose_membership(&swap)).expect("up").expect("one at a time");
+        world.call(leader, |node| node.propose_membership(&swap)).expect("up").expect("one at a time");
         // Run until the leader has applied the joint membership. It must stop before it can send the end of the change.
-        while !world.group(leader).membership().is_joint() {
+        while !world.node(leader).membership().is_joint() {
             world.now += 1;
             for id in 1..=5 {
                 world.sync(id, u64::MAX);
                 // The leader applies one entry at a time, so that we see it between the two entries.
                 world.apply(id, if id == leader { 1 } else { 100 });
-                world.call(id, Group::tick);
+                world.call(id, Node::tick);
             }
             world.deliver();
         }
-        assert_eq!(world.group(leader).voters(), [1, 2, 3, 4, 5]);
+        assert_eq!(world.node(leader).voters(), [1, 2, 3, 4, 5]);
         let gone: Vec<u64> = if crash_all { (1..=5).collect() } else { vec![leader] };
         gone.iter().for_each(|id| world.crash(*id, 0, false));
         let wanted: Vec<u64> = (1..=5).filter(|id| *id != follower).collect();
         gone.iter().for_each(|id| world.start(*id));
         rounds(&mut world, 100, &[1, 2, 3, 4, 5]);
-        assert_eq!(world.group(leader).membership().is_learner(follower), demoted);
+        assert_eq!(world.node(leader).membership().is_learner(follower), demoted);
         world.settle(&wanted);
-        assert!(!world.group(leader).membership().is_joint());
-        assert!(!world.group(follower).is_leader());
+        assert!(!world.node(leader).membership().is_joint());
+        assert!(!world.node(follower).is_leader());
     }
 }
 
@@ -203,27 +203,27 @@ fn a_lone_voter_tells_its_learner_nothing_before_its_term_is_durable() {
     let mut world = World::new(8, 2, &[1]);
     let add = Change { add_learners: vec![2], ..Change::default() };
     rounds(&mut world, 3, &[1, 2]);
-    world.call(1, |group| group.propose_membership(&add)).expect("up").expect("leads");
+    world.call(1, |node| node.propose_membership(&add)).expect("up").expect("leads");
     rounds(&mut world, 20, &[1, 2]);
-    let term = world.group(1).term();
-    let learner = world.group(2).last();
+    let term = world.node(1).term();
+    let learner = world.node(2).last();
     world.checkpoint(1, false);
     // It leads at once after each restart. The checks make sure that no entry changes after it was sent.
     for _ in 0..3 {
         world.crash(1, 0, false);
         world.start(1);
-        assert!(world.group(1).is_leader());
+        assert!(world.node(1).is_leader());
         world.propose(1);
         for _ in 0..5 {
             world.now += 1;
-            world.call(1, Group::tick);
+            world.call(1, Node::tick);
             world.deliver();
         }
-        assert_eq!(world.group(1).term(), term.next());
-        assert_eq!(world.group(2).last(), learner);
+        assert_eq!(world.node(1).term(), term.next());
+        assert_eq!(world.node(2).last(), learner);
     }
     rounds(&mut world, 10, &[1, 2]);
-    assert!(world.group(2).last() > learner);
+    assert!(world.node(2).last() > learner);
 }
 
 #[test]
@@ -231,25 +231,25 @@ fn a_leader_that_is_removed_steps_down_and_the_rest_goes_on() {
     let (mut world, leader) = three(9);
     let next = others(leader)[0];
     let remove_itself = Change { remove: vec![leader], ..Change::default() };
-    let refused = world.call(leader, |group| group.propose_membership(&remove_itself)).expect("up");
+    let refused = world.call(leader, |node| node.propose_membership(&remove_itself)).expect("up");
     assert!(matches!(refused, Err(Error::Refused(..))));
     // Another leader proposes the change, hands leadership to the removed replica, and that one commits it.
-    world.call(leader, |group| group.transfer_leader(next)).expect("up").expect("answers");
+    world.call(leader, |node| node.transfer_leader(next)).expect("up").expect("answers");
     rounds(&mut world, 10, &[1, 2, 3]);
     assert_eq!(world.leader(), Some(next));
-    world.call(next, |group| group.propose_membership(&remove_itself)).expect("up").expect("leads");
-    world.call(next, |group| group.transfer_leader(leader)).expect("up").expect("answers");
+    world.call(next, |node| node.propose_membership(&remove_itself)).expect("up").expect("leads");
+    world.call(next, |node| node.transfer_leader(leader)).expect("up").expect("answers");
     let wanted: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     world.settle(&wanted);
-    assert!(!world.group(leader).is_leader() && !world.group(leader).is_member());
+    assert!(!world.node(leader).is_leader() && !world.node(leader).is_member());
 }
 
 #[test]
 fn messages_that_could_break_a_replica_are_refused() {
     let (mut world, leader) = three(10);
     let follower = others(leader)[0];
-    let term = world.group(follower).term().0;
-    let mut step = |m: Message| world.call(follower, |group| group.step(m)).expect("up");
+    let term = world.node(follower).term().0;
+    let mut step = |m: Message| world.call(follower, |node| node.step(m)).expect("up");
     assert!(matches!(
         step(message(MessageType::MsgHeartbeat, leader, 77, term)),
         Err(Error::NotMine { to: 77, .. })
@@ -276,10 +276,10 @@ fn messages_that_could_break_a_replica_are_refused() {
     assert!(matches!(step(beyond), Err(Error::Inconsistent(..))));
     let mut beyond = message(MessageType::MsgAppendResponse, follower, leader, term);
     beyond.0.index = 1000;
-    let refused = world.call(leader, |group| group.step(beyond)).expect("up");
+    let refused = world.call(leader, |node| node.step(beyond)).expect("up");
     assert!(matches!(refused, Err(Error::Inconsistent(..))));
     let stranger = message(MessageType::MsgAppendResponse, 55, leader, term);
-    assert!(world.call(leader, |group| group.step(stranger)).expect("up").is_ok());
+    assert!(world.call(leader, |node| node.step(stranger)).expect("up").is_ok());
     world.settle(&[1, 2, 3]);
 }
 
@@ -288,14 +288,14 @@ fn a_restarted_cluster_keeps_its_terms_and_elects_again() {
     let (mut world, leader) = three(11);
     world.propose(leader);
     rounds(&mut world, 5, &[1, 2, 3]);
-    let (term, commit) = (world.group(leader).term(), world.group(leader).commit());
+    let (term, commit) = (world.node(leader).term(), world.node(leader).commit());
     for id in 1..=3 {
         world.crash(id, 0, false);
     }
     world.settle(&[1, 2, 3]);
     let leader = world.leader().expect("settled");
-    assert!(world.group(leader).term() > term && world.group(leader).commit() > commit);
-    assert_eq!(*world.group(leader).membership(), Membership::of(vec![1, 2, 3]));
+    assert!(world.node(leader).term() > term && world.node(leader).commit() > commit);
+    assert_eq!(*world.node(leader).membership(), Membership::of(vec![1, 2, 3]));
     assert!(term > Term(1) && commit > Index(2));
 }
 
@@ -303,7 +303,7 @@ fn a_restarted_cluster_keeps_its_terms_and_elects_again() {
 fn reads_wait_where_the_engine_would_forget_them() {
     let (mut world, leader) = three(12);
     let follower = others(leader)[0];
-    assert!(!world.call(follower, |group| group.read_index(1)).expect("up"), "a follower confirms nothing");
+    assert!(!world.call(follower, |node| node.read_index(1)).expect("up"), "a follower confirms nothing");
     let served = world.reads_served;
     world.read(leader);
     rounds(&mut world, 3, &[1, 2, 3]);
@@ -315,7 +315,7 @@ fn reads_wait_where_the_engine_would_forget_them() {
     world.read(leader);
     rounds(&mut world, 25, &[1, 2, 3]);
     assert_eq!(world.reads_served, served + 1);
-    assert!(!world.group(leader).is_leader());
+    assert!(!world.node(leader).is_leader());
 }
 
 /// Figure 8 of the Raft paper: an entry of an earlier term is on a quorum and gets lost all the same.
@@ -328,16 +328,16 @@ fn an_old_entry_on_a_quorum() {
     // One more entry, too large to share a message with others, reaches only the second replica.
     poor.iter().for_each(|id| _ = world.cut.insert((first, *id)));
     let data = Bytes::from(vec![8; 200]);
-    let (old, _) = world.call(first, |group| group.propose(data)).expect("up").expect("leads");
+    let (old, _) = world.call(first, |node| node.propose(data)).expect("up").expect("leads");
     rounds(&mut world, 3, &[first, second]);
-    assert_eq!((world.group(first).last(), world.group(second).last()), (old, old));
+    assert_eq!((world.node(first).last(), world.node(second).last()), (old, old));
     world.crash(first, 0, false);
     world.crash(second, 0, false);
     // One of the others becomes the leader and writes its first entry, at the same index, only to its own disk.
     let rival = led_by_one_of(&mut world, &poor);
     poor.iter().for_each(|id| _ = world.cut.insert((rival, *id)));
     world.sync(rival, u64::MAX);
-    assert_eq!(world.group(rival).last(), old);
+    assert_eq!(world.node(rival).last(), old);
     // Its messages get lost.
     world.deliver();
     world.crash(rival, 0, false);
@@ -350,7 +350,7 @@ fn an_old_entry_on_a_quorum() {
     let again = led_by_one_of(&mut world, &[first, second, third]);
     assert_ne!(again, third);
     let has_old = |world: &World| {
-        let progress = world.group(again).progress();
+        let progress = world.node(again).progress();
         progress.iter().any(|peer| peer.replica == third && peer.matched == old)
     };
     for _ in 0..50 {
@@ -362,7 +362,7 @@ fn an_old_entry_on_a_quorum() {
         world.deliver();
     }
     assert!(has_old(&world), "the third has the old entry and no other");
-    let counted = world.group(again).commit() >= old;
+    let counted = world.node(again).commit() >= old;
     // Its own entry is on its way to the third replica, and gets lost.
     world.cut.insert((again, third));
     world.deliver();
@@ -374,7 +374,7 @@ fn an_old_entry_on_a_quorum() {
     let last = led_by_one_of(&mut world, &[rival, poor[0], poor[1]]);
     assert_eq!(last, rival);
     rounds(&mut world, 10, &[rival, poor[0], poor[1]]);
-    assert!(world.group(rival).commit() > old);
+    assert!(world.node(rival).commit() > old);
     assert!(!counted, "an entry of an earlier term was counted as committed");
     world.settle(&[1, 2, 3, 4, 5]);
 }

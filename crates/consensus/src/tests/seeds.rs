@@ -68,7 +68,7 @@ fn run(seed: u64) -> Reached {
                 continue;
             }
             if world.rng.chance(clocks[usize::try_from(id - 1).expect("small")]) {
-                world.call(id, crate::Group::tick);
+                world.call(id, crate::Node::tick);
             }
             let may_sync = !slow_disk || world.rng.chance(30);
             if may_sync && world.rng.chance(80) {
@@ -95,8 +95,8 @@ fn run(seed: u64) -> Reached {
             }
             if world.rng.chance(impatience) {
                 let to = world.rng.pick(&ids);
-                world.call(id, |group| group.transfer_leader(to).is_ok());
-                world.call(to, |group| group.campaign());
+                world.call(id, |node| node.transfer_leader(to).is_ok());
+                world.call(to, |node| node.campaign());
             }
         }
         disturb(&mut world, &ids, mend);

@@ -11,9 +11,9 @@ use z4_types::{Entry, EntryKind, HardState, Index, ShardId, Term};
 
 use super::checks::Checks;
 use super::rng::Rng;
-use crate::{Config, Error, Fit, Group, Membership, Message, ReadBack, Ready, Recovered, SnapshotMark};
+use crate::{Config, Error, Fit, Membership, Message, Node, ReadBack, Ready, Recovered, SnapshotMark};
 
-pub(super) const GROUP: ShardId = ShardId(1);
+pub(super) const SHARD: ShardId = ShardId(1);
 
 /// The state of a state machine, as a digest of all entries up to an index.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,7 +97,7 @@ impl Disk {
 
 /// A running replica: everything that is lost in a crash.
 struct Live {
-    group: Group,
+    node: Node,
     rows: Rows,
     writes: VecDeque<Write>,
     committed: VecDeque<Entry>,
@@ -190,7 +190,7 @@ impl World {
         let found = disk.log.lock().expect("not poisoned").clone();
         let fit = Fit::new((mark.index, mark.term), found);
         disk.forget_from = fit.forget_from.or(disk.forget_from);
-        let config = Config { group: GROUP, replica: id, election_seed: self.seed };
+        let config = Config { shard: SHARD, replica: id, election_seed: self.seed };
         let recovered = Recovered {
             hard_state: disk.hard_state,
             membership: mark.membership.clone(),
@@ -198,10 +198,10 @@ impl World {
             entries: fit.entries,
             read_back: Box::new(Log(disk.log.clone())),
         };
-        let group = Group::open(&config, recovered).expect("what was written fits together");
-        self.checks.restarted(&group);
+        let node = Node::open(&config, recovered).expect("what was written fits together");
+        self.checks.restarted(&node);
         let live = Live {
-            group,
+            node,
             rows: disk.base.clone(),
             writes: VecDeque::new(),
             committed: VecDeque::new(),
@@ -234,8 +234,8 @@ impl World {
         self.replicas[&id].live.is_some()
     }
 
-    pub(super) fn group(&self, id: u64) -> &Group {
-        &self.replicas[&id].live.as_ref().expect("runs").group
+    pub(super) fn node(&self, id: u64) -> &Node {
+        &self.replicas[&id].live.as_ref().expect("runs").node
     }
 
     pub(super) fn unsynced(&self, id: u64) -> u64 {
@@ -244,17 +244,17 @@ impl World {
 
     /// Returns the running leader with the highest term.
     pub(super) fn leader(&self) -> Option<u64> {
-        let leads = |id: &&u64| self.is_up(**id) && self.group(**id).is_leader();
-        self.replicas.keys().filter(leads).max_by_key(|id| self.group(**id).term()).copied()
+        let leads = |id: &&u64| self.is_up(**id) && self.node(**id).is_leader();
+        self.replicas.keys().filter(leads).max_by_key(|id| self.node(**id).term()).copied()
     }
 
     /// Makes a call on a running replica, checks the invariants, and does what its `Ready` says.
-    pub(super) fn call<T>(&mut self, id: u64, what: impl FnOnce(&mut Group) -> T) -> Option<T> {
+    pub(super) fn call<T>(&mut self, id: u64, what: impl FnOnce(&mut Node) -> T) -> Option<T> {
         let live = self.replicas.get_mut(&id).expect("known").live.as_mut()?;
-        let before = live.group.commit();
-        let result = what(&mut live.group);
-        self.checks.observe(&live.group, before, &self.disks);
-        while let Some(ready) = self.replicas.get_mut(&id)?.live.as_mut()?.group.ready() {
+        let before = live.node.commit();
+        let result = what(&mut live.node);
+        self.checks.observe(&live.node, before, &self.disks);
+        while let Some(ready) = self.replicas.get_mut(&id)?.live.as_mut()?.node.ready() {
             self.handle(id, ready);
         }
         Some(result)
@@ -309,7 +309,7 @@ impl World {
             }
         }
         if let Some(number) = newest {
-            self.call(id, |group| group.persisted(number));
+            self.call(id, |node| node.persisted(number));
             messages.into_iter().for_each(|m| self.send(m));
         }
     }
@@ -321,18 +321,18 @@ impl World {
             let Some(entry) = live.committed.pop_front() else { return };
             let rows = &mut live.rows;
             assert_eq!(entry.index, rows.mark.index.next(), "entries are applied in order");
-            let before = live.group.commit();
+            let before = live.node.commit();
             if entry.kind == EntryKind::Membership {
                 rows.mark.membership =
-                    live.group.apply_membership(&entry).expect("a committed change applies");
-                self.checks.observe(&live.group, before, &self.disks);
+                    live.node.apply_membership(&entry).expect("a committed change applies");
+                self.checks.observe(&live.node, before, &self.disks);
             }
             for byte in entry.index.0.to_le_bytes().iter().chain(&entry.data[..]) {
                 rows.digest = (rows.digest ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01B3).rotate_left(11);
             }
             (rows.mark.index, rows.mark.term) = (entry.index, entry.term);
             self.checks.applied(entry.index, rows.digest);
-            self.call(id, |group| group.applied(entry.index));
+            self.call(id, |node| node.applied(entry.index));
         }
     }
 
@@ -343,7 +343,7 @@ impl World {
         disk.base = live.rows.clone();
         if cut {
             let mark = &disk.base.mark;
-            live.group.compact(mark.index, mark.term);
+            live.node.compact(mark.index, mark.term);
             disk.log.lock().expect("not poisoned").retain(|e| e.index > mark.index);
         }
     }
@@ -393,7 +393,7 @@ impl World {
             {
                 live.staged.insert(rows.mark.index, rows);
             }
-            if let Some(result) = self.call(packet.to, |group| group.step(message)) {
+            if let Some(result) = self.call(packet.to, |node| node.step(message)) {
                 result.expect("honest replicas send what can be taken");
             }
         }
@@ -401,16 +401,16 @@ impl World {
             std::mem::take(&mut self.reports).into_iter().partition::<Vec<_>, _>(|r| r.0 <= now);
         self.reports = later;
         for (_, to, of, ok) in due {
-            self.call(to, |group| group.report_snapshot(of, ok));
+            self.call(to, |node| node.report_snapshot(of, ok));
         }
     }
 
     /// Proposes new bytes to `id`, if it accepts proposals.
     pub(super) fn propose(&mut self, id: u64) {
         let data = Bytes::from(self.rng.next().to_le_bytes().repeat(3));
-        self.call(id, |group| {
-            let takes = group.may_propose();
-            match group.propose(data) {
+        self.call(id, |node| {
+            let takes = node.may_propose();
+            match node.propose(data) {
                 Ok(_) => assert!(takes),
                 Err(Error::NotLeader(_) | Error::Transferring(_)) => assert!(!takes),
                 Err(e) => panic!("{e}"),
@@ -424,20 +424,20 @@ impl World {
         self.next_context += 1;
         if let Some(live) = self.replicas.get_mut(&id).expect("known").live.as_mut() {
             live.reads.insert(context, asked_at);
-            self.call(id, |group| group.read_index(context));
+            self.call(id, |node| node.read_index(context));
         }
     }
 
     /// Changes the membership by one step, so that in the end the voters are those in `wanted`. In z4, a
     /// controller on the leader does this.
     pub(super) fn steer(&mut self, id: u64, wanted: &[u64]) {
-        if !self.is_up(id) || !self.group(id).is_leader() || self.group(id).membership().is_joint() {
+        if !self.is_up(id) || !self.node(id).is_leader() || self.node(id).membership().is_joint() {
             return;
         }
-        let group = self.group(id);
-        let members = group.membership();
-        let near = group.commit().0.saturating_sub(5);
-        let ready = |id: &u64| group.progress().iter().any(|p| p.replica == *id && p.matched.0 >= near);
+        let node = self.node(id);
+        let members = node.membership();
+        let near = node.commit().0.saturating_sub(5);
+        let ready = |id: &u64| node.progress().iter().any(|p| p.replica == *id && p.matched.0 >= near);
         let mut change = crate::Change::default();
         let unwanted: Vec<u64> = members.voters.iter().filter(|v| !wanted.contains(v)).copied().collect();
         change.add_learners = wanted.iter().filter(|w| !members.is_member(**w)).copied().collect();
@@ -452,9 +452,9 @@ impl World {
         let hand_over: Vec<u64> = members.voters.iter().filter(|v| wanted.contains(v)).copied().collect();
         if unwanted.contains(&id) && !hand_over.is_empty() {
             let to = self.rng.pick(&hand_over);
-            self.call(id, |group| group.transfer_leader(to));
+            self.call(id, |node| node.transfer_leader(to));
         } else if change != crate::Change::default() {
-            let result = self.call(id, |group| group.propose_membership(&change)).expect("runs");
+            let result = self.call(id, |node| node.propose_membership(&change)).expect("runs");
             assert!(!matches!(result, Err(Error::Refused(..))), "{change:?}: {result:?}");
         }
     }
@@ -472,10 +472,10 @@ impl World {
         for _ in 0..600 {
             self.round(&ids);
             if let Some(leader) = self.leader() {
-                let group = self.group(leader);
-                let done = *group.membership() == Membership::of(wanted.to_vec())
-                    && group.commit() == group.last()
-                    && self.group(leader).commit() == self.replicas[&leader].rows().expect("runs").mark.index;
+                let node = self.node(leader);
+                let done = *node.membership() == Membership::of(wanted.to_vec())
+                    && node.commit() == node.last()
+                    && self.node(leader).commit() == self.replicas[&leader].rows().expect("runs").mark.index;
                 if done && Checks::converged(&self.replicas, wanted) {
                     return;
                 }
@@ -483,7 +483,7 @@ impl World {
             }
         }
         let state: Vec<_> =
-            ids.iter().map(|id| (id, self.replicas[id].rows(), self.group(*id).term())).collect();
+            ids.iter().map(|id| (id, self.replicas[id].rows(), self.node(*id).term())).collect();
         panic!("no agreement on {wanted:?}: leader {:?}, {state:?}", self.leader());
     }
 
@@ -491,7 +491,7 @@ impl World {
     pub(super) fn round(&mut self, ids: &[u64]) {
         self.now += 1;
         for id in ids {
-            self.call(*id, Group::tick);
+            self.call(*id, Node::tick);
             self.sync(*id, u64::MAX);
         }
         self.deliver();

@@ -84,8 +84,8 @@ pub(crate) async fn status(
 ) -> Result<pb::StatusResponse, Failure> {
     let (handle, shard) = (store.door.handle(), store.shard()?);
     let revision = store.ask_here(call, &Question::Status).await?.revision;
-    let groups = call.read(handle.groups()).await?;
-    let replica = groups.into_iter().find(|group| group.shard == shard);
+    let replicas = call.read(handle.replicas()).await?;
+    let replica = replicas.into_iter().find(|status| status.shard == shard);
     // A host without a replica only knows who leads.
     let (term, commit, applied) =
         replica.map_or((1, 0, 0), |replica| (replica.term.0, replica.commit.0, replica.applied.0));

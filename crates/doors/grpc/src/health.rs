@@ -86,7 +86,7 @@ impl Health {
 async fn has_leaders(handle: &Handle) -> bool {
     // There are no shards if the host waits to be added to a cluster.
     handle
-        .groups()
+        .replicas()
         .await
-        .is_ok_and(|groups| !groups.is_empty() && groups.iter().all(|group| group.leader != 0))
+        .is_ok_and(|replicas| !replicas.is_empty() && replicas.iter().all(|replica| replica.leader != 0))
 }

@@ -153,21 +153,27 @@ fn due(page: &mut Page, handle: &Handle, snapshot: &Snapshot) {
 fn shards(page: &mut Page, snapshot: &Snapshot) {
     let mut gauge = |name: &str, help: &str, value: &dyn Fn(usize) -> u64| {
         page.metric(name, GAUGE, help);
-        for (at, group) in snapshot.groups.iter().enumerate() {
-            page.sample(name, "shard", &group.shard.to_string(), value(at));
+        for (at, status) in snapshot.replicas.iter().enumerate() {
+            page.sample(name, "shard", &status.shard.to_string(), value(at));
         }
     };
-    let groups = &snapshot.groups;
-    gauge("z4_raft_term", "Raft term.", &|at| groups[at].term.0);
-    gauge("z4_raft_is_leader", "1 if this host is the leader of the shard.", &|at| groups[at].leading.into());
-    gauge("z4_raft_has_leader", "1 if this host knows the leader of the shard.", &|at| {
-        (groups[at].leader != 0).into()
+    let replicas = &snapshot.replicas;
+    gauge("z4_raft_term", "Raft term.", &|at| replicas[at].term.0);
+    gauge("z4_raft_is_leader", "1 if this host is the leader of the shard.", &|at| {
+        replicas[at].leading.into()
     });
-    gauge("z4_raft_last_index", "Index of the last entry in the log.", &|at| groups[at].last.0);
-    gauge("z4_raft_commit_index", "Highest index that is known to be committed.", &|at| groups[at].commit.0);
-    gauge("z4_raft_applied_index", "Highest index that is applied to the state.", &|at| groups[at].applied.0);
+    gauge("z4_raft_has_leader", "1 if this host knows the leader of the shard.", &|at| {
+        (replicas[at].leader != 0).into()
+    });
+    gauge("z4_raft_last_index", "Index of the last entry in the log.", &|at| replicas[at].last.0);
+    gauge("z4_raft_commit_index", "Highest index that is known to be committed.", &|at| {
+        replicas[at].commit.0
+    });
+    gauge("z4_raft_applied_index", "Highest index that is applied to the state.", &|at| {
+        replicas[at].applied.0
+    });
     gauge("z4_raft_durable_index", "Highest applied index that is durable in the base.", &|at| {
-        groups[at].durable.0
+        replicas[at].durable.0
     });
 }
 

@@ -91,7 +91,7 @@ async fn page(handle: &Handle, more: &MoreMetrics) -> Response {
 async fn ready(State(door): State<Door>) -> Response {
     let stopping = *door.stopping.borrow() || door.handle.is_stopping();
     let leaderless: Option<Vec<u32>> = look(&door.handle).await.map(|snapshot| {
-        snapshot.groups.iter().filter(|group| group.leader == 0).map(|group| group.shard.0).collect()
+        snapshot.replicas.iter().filter(|status| status.leader == 0).map(|status| status.shard.0).collect()
     });
     let joined = door.handle.is_joined();
     let ready = !stopping && joined && leaderless.as_ref().is_some_and(Vec::is_empty);

@@ -60,7 +60,7 @@ fn refuse_promised_data(config: &Config, disk: &Arc<dyn Disk>) -> Result<(), Boo
         return Ok(());
     }
     let is_unused = match Wal::open(Arc::clone(disk), wal, &BTreeMap::new()) {
-        Ok((_, recovered)) => recovered.groups.is_empty(),
+        Ok((_, recovered)) => recovered.shards.is_empty(),
         Err(error) if error.kind() == Kind::Corrupt => false,
         Err(error) => return Err(error.into()),
     };

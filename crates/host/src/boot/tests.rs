@@ -86,7 +86,7 @@ fn the_data_of_a_removed_replica_is_deleted_at_the_next_start() {
     let next = start(&config, Absent::Form).expect("starts");
     assert_eq!(next.driver.shards().collect::<Vec<_>>(), [ShardId(0), ShardId(2)]);
     assert_eq!((next.records[&ShardId(1)].replica, next.records[&ShardId(1)].removed), (0, replica));
-    assert!(!next.opener.store.groups().expect("reads").contains_key(&ShardId(1)));
+    assert!(!next.opener.store.shards().expect("reads").contains_key(&ShardId(1)));
     drop(next);
     assert!(start(&config, Absent::Form).is_ok());
 }

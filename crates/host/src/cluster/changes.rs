@@ -41,6 +41,21 @@ impl Cluster {
         registry_shard::read_answer(&answer.bytes)
     }
 
+    /// Sends a change to every other voter of the registry, so that it reaches the leader. A host with a new address
+    /// needs this: it cannot know the leader, whose messages still go to the old address.
+    pub(super) async fn offer_to_all(&self, command: &Command) {
+        let registry = self.registry();
+        let Some(shard) = registry.shard(SHARD) else { return };
+        let question = Question::Propose(SHARD, registry_shard::request(command));
+        let voters: Vec<_> = shard.voters().filter_map(|voter| registry.host(&voter.host)).collect();
+        for host in voters {
+            if host.id != self.config.host {
+                // The controller tries again until the registry shows the change.
+                drop(self.ask(&host.address, Some(&host.id), &question, ASK).await);
+            }
+        }
+    }
+
     /// Adds the host at `address` to the cluster. That host must have the name `host`. If it does not answer, asks
     /// again until `patience` has passed.
     ///

@@ -17,7 +17,7 @@ struct Script {
     removing: BTreeSet<ShardId>,
 }
 
-impl Groups for Script {
+impl Replicas for Script {
     fn members(&self, shard: ShardId) -> Option<Members> {
         self.members.get(&shard).cloned()
     }
@@ -111,23 +111,23 @@ fn leading(replica: u64, membership: Membership, commit: u64, matched: &[(u64, u
 
 #[test]
 fn a_single_host_only_announces_its_own_changes() {
-    let mut groups = Script::default();
-    groups.members.insert(ShardId(0), leading(1, Membership::single(1), 9, &[(1, 9)]));
-    groups.members.insert(ShardId(1), leading(2, Membership::single(2), 9, &[(2, 9)]));
+    let mut replicas = Script::default();
+    replicas.members.insert(ShardId(0), leading(1, Membership::single(1), 9, &[(1, 9)]));
+    replicas.members.insert(ShardId(1), leading(2, Membership::single(2), 9, &[(2, 9)]));
     let mut controller = controller("a", 5);
-    assert_eq!(controller.pass(&mut groups, &registry(), &records_of_a()), []);
-    assert_eq!(controller.pass(&mut groups, &Registry::unknown(), &ReplicaRecords::new()), []);
-    assert!(groups.changes.is_empty() && groups.transfers.is_empty());
-    assert_eq!(groups.routes.len(), 2, "each group once");
+    assert_eq!(controller.pass(&mut replicas, &registry(), &records_of_a()), []);
+    assert_eq!(controller.pass(&mut replicas, &Registry::unknown(), &ReplicaRecords::new()), []);
+    assert!(replicas.changes.is_empty() && replicas.transfers.is_empty());
+    assert_eq!(replicas.routes.len(), 2, "each shard once");
     controller.own.address = "elsewhere:1".into();
-    let errands = controller.pass(&mut groups, &registry(), &records_of_a());
+    let errands = controller.pass(&mut replicas, &registry(), &records_of_a());
     assert!(
         matches!(&errands[..], [Errand::Command(Command::Announce { address, .. })] if address == "elsewhere:1"),
         "{errands:?}"
     );
     controller.own.instance = 99;
     assert_eq!(
-        controller.pass(&mut groups, &registry(), &records_of_a()),
+        controller.pass(&mut replicas, &registry(), &records_of_a()),
         [],
         "another instance must not speak for host a"
     );
@@ -138,49 +138,53 @@ fn a_new_host_creates_its_replicas_once_and_its_leader_adds_and_promotes_them() 
     let registry = with_b();
     let (b0, b1) = (registry.replica_on(ShardId(0), &host("b")), registry.replica_on(ShardId(1), &host("b")));
     let (b0, b1) = (b0.expect("is placed").id, b1.expect("is placed").id);
-    let mut groups = Script::default();
+    let mut replicas = Script::default();
     let mut newcomer = controller("b", 6);
     newcomer.own.doors = BTreeMap::new();
     let wanted = [Errand::Create(ShardId(0), b0), Errand::Create(ShardId(1), b1)];
-    assert_eq!(newcomer.pass(&mut groups, &registry, &ReplicaRecords::new()), wanted);
+    assert_eq!(newcomer.pass(&mut replicas, &registry, &ReplicaRecords::new()), wanted);
     let records = ReplicaRecords::from([(ShardId(0), record(b0, 0)), (ShardId(1), record(b1, 0))]);
-    assert_eq!(newcomer.pass(&mut groups, &registry, &records), [], "they have records");
+    assert_eq!(newcomer.pass(&mut replicas, &registry, &records), [], "they have records");
     let removed = ReplicaRecords::from([(ShardId(0), record(b0, 0)), (ShardId(1), record(0, b1))]);
-    assert_eq!(newcomer.pass(&mut groups, &registry, &removed), [], "removed replicas are not created again");
+    assert_eq!(
+        newcomer.pass(&mut replicas, &registry, &removed),
+        [],
+        "removed replicas are not created again"
+    );
     let mut unknown = registry.clone();
     unknown.shards[1].kind = ShardKind::literal("newer");
     assert_eq!(
-        newcomer.pass(&mut groups, &unknown, &ReplicaRecords::new()),
+        newcomer.pass(&mut replicas, &unknown, &ReplicaRecords::new()),
         wanted[..1],
         "this program cannot run a shard of this kind"
     );
-    groups.removing.insert(ShardId(1));
+    replicas.removing.insert(ShardId(1));
     let older = ReplicaRecords::from([(ShardId(0), record(b0, 0)), (ShardId(1), record(0, 1))]);
     assert_eq!(
-        newcomer.pass(&mut groups, &registry, &older),
+        newcomer.pass(&mut replicas, &registry, &older),
         [],
         "the previous replica of the shard was not removed yet"
     );
 
-    let (mut groups, mut leader) = (Script::default(), controller("a", 5));
-    groups.members.insert(ShardId(1), leading(2, Membership::single(2), 500, &[(2, 500)]));
-    leader.pass(&mut groups, &registry, &records_of_a());
+    let (mut replicas, mut leader) = (Script::default(), controller("a", 5));
+    replicas.members.insert(ShardId(1), leading(2, Membership::single(2), 500, &[(2, 500)]));
+    leader.pass(&mut replicas, &registry, &records_of_a());
     let learner = Change { add_learners: vec![b1], ..Change::default() };
-    assert_eq!(groups.changes.pop(), Some((ShardId(1), learner)));
+    assert_eq!(replicas.changes.pop(), Some((ShardId(1), learner)));
     let membership = Membership { learners: vec![b1], ..Membership::single(2) };
     for (matched, expected) in [(100, None), (499, Some(vec![b1]))] {
         let members = leading(2, membership.clone(), 500, &[(2, 500), (b1, matched)]);
-        groups.members.insert(ShardId(1), members);
-        leader.pass(&mut groups, &registry, &records_of_a());
-        assert_eq!(groups.changes.pop().map(|(_, change)| change.promote), expected, "matched {matched}");
+        replicas.members.insert(ShardId(1), members);
+        leader.pass(&mut replicas, &registry, &records_of_a());
+        assert_eq!(replicas.changes.pop().map(|(_, change)| change.promote), expected, "matched {matched}");
     }
     let mut unsettled = leading(2, membership, 500, &[(2, 500), (b1, 499)]);
     unsettled.settled = false;
-    groups.members.insert(ShardId(1), unsettled);
-    leader.pass(&mut groups, &registry, &records_of_a());
-    assert_eq!(groups.changes, [], "a membership change may be in progress");
+    replicas.members.insert(ShardId(1), unsettled);
+    leader.pass(&mut replicas, &registry, &records_of_a());
+    assert_eq!(replicas.changes, [], "a membership change may be in progress");
     let routes = BTreeMap::from([(2, host("a")), (b1, host("b"))]);
-    assert_eq!(groups.routes, [(ShardId(1), routes)]);
+    assert_eq!(replicas.routes, [(ShardId(1), routes)]);
 }
 
 #[test]
@@ -188,23 +192,23 @@ fn a_removed_host_hands_over_its_shards_and_deletes_its_replicas() {
     let mut registry = with_b();
     let b1 = registry.replica_on(ShardId(1), &host("b")).expect("is placed").id;
     assert_eq!(registry.apply(&Command::RemoveHost { host: host("a") }), Ok(true));
-    let (mut groups, mut leaving) = (Script::default(), controller("a", 5));
+    let (mut replicas, mut leaving) = (Script::default(), controller("a", 5));
     let both = Membership::of(vec![2, b1]);
-    groups.members.insert(ShardId(1), leading(2, both.clone(), 9, &[(2, 9), (b1, 9)]));
-    leaving.pass(&mut groups, &registry, &records_of_a());
-    assert_eq!(groups.transfers, [(ShardId(1), b1)]);
+    replicas.members.insert(ShardId(1), leading(2, both.clone(), 9, &[(2, 9), (b1, 9)]));
+    leaving.pass(&mut replicas, &registry, &records_of_a());
+    assert_eq!(replicas.transfers, [(ShardId(1), b1)]);
 
-    let (mut groups, mut next) = (Script::default(), controller("b", 6));
+    let (mut replicas, mut next) = (Script::default(), controller("b", 6));
     next.own.doors = BTreeMap::new();
     let records = ReplicaRecords::from([(ShardId(0), record(3, 0)), (ShardId(1), record(b1, 0))]);
-    groups.members.insert(ShardId(1), leading(b1, both, 9, &[(2, 9), (b1, 9)]));
-    assert_eq!(next.pass(&mut groups, &registry, &records), []);
-    assert_eq!(groups.changes.pop().map(|(_, change)| change.remove), Some(vec![2]));
-    groups.members.insert(ShardId(1), leading(b1, Membership::single(b1), 9, &[(b1, 9)]));
+    replicas.members.insert(ShardId(1), leading(b1, both, 9, &[(2, 9), (b1, 9)]));
+    assert_eq!(next.pass(&mut replicas, &registry, &records), []);
+    assert_eq!(replicas.changes.pop().map(|(_, change)| change.remove), Some(vec![2]));
+    replicas.members.insert(ShardId(1), leading(b1, Membership::single(b1), 9, &[(b1, 9)]));
     let left = Command::Left { shard: ShardId(1), replicas: vec![2] };
-    assert_eq!(next.pass(&mut groups, &registry, &records), [Errand::Command(left.clone())]);
+    assert_eq!(next.pass(&mut replicas, &registry, &records), [Errand::Command(left.clone())]);
     assert_eq!(registry.apply(&left), Ok(true));
-    assert_eq!(next.pass(&mut groups, &registry, &records), []);
+    assert_eq!(next.pass(&mut replicas, &registry, &records), []);
     assert_eq!(
         leaving.pass(&mut Script::default(), &registry, &records_of_a()),
         [Errand::Remove(ShardId(1), 2)],
@@ -226,26 +230,26 @@ fn a_leader_hands_over_to_the_preferred_leader_after_a_quiet_time() {
     let b0 = registry.replica_on(ShardId(0), &host("b")).expect("is placed").id;
     let b1 = registry.replica_on(ShardId(1), &host("b")).expect("is placed").id;
     let mut controller = controller("a", 5);
-    let mut groups = Script::default();
-    groups.members.insert(ShardId(0), leading(1, Membership::of(vec![1, b0]), 900, &[(1, 900), (b0, 900)]));
+    let mut replicas = Script::default();
+    replicas.members.insert(ShardId(0), leading(1, Membership::of(vec![1, b0]), 900, &[(1, 900), (b0, 900)]));
     let mut behind = leading(2, Membership::of(vec![2, b1]), 900, &[(2, 900), (b1, 900)]);
     behind.progress[1].recent_active = false;
-    groups.members.insert(ShardId(1), behind.clone());
-    let passes = |controller: &mut Controller, groups: &mut Script, count: u32| {
-        (0..count).for_each(|_| assert_eq!(controller.pass(groups, &registry, &records_of_a()), []));
+    replicas.members.insert(ShardId(1), behind.clone());
+    let passes = |controller: &mut Controller, replicas: &mut Script, count: u32| {
+        (0..count).for_each(|_| assert_eq!(controller.pass(replicas, &registry, &records_of_a()), []));
     };
-    passes(&mut controller, &mut groups, 2 * HOME_PASSES);
-    assert_eq!(groups.transfers, [], "no other voter can lead");
+    passes(&mut controller, &mut replicas, 2 * HOME_PASSES);
+    assert_eq!(replicas.transfers, [], "no other voter can lead");
     behind.progress[1].recent_active = true;
     behind.settled = false;
-    groups.members.insert(ShardId(1), behind.clone());
-    passes(&mut controller, &mut groups, 1);
+    replicas.members.insert(ShardId(1), behind.clone());
+    passes(&mut controller, &mut replicas, 1);
     behind.settled = true;
-    groups.members.insert(ShardId(1), behind);
-    passes(&mut controller, &mut groups, HOME_PASSES);
-    assert_eq!(groups.transfers, [], "the cluster was not quiet for long enough");
-    passes(&mut controller, &mut groups, 1);
-    assert_eq!(groups.transfers, [(ShardId(1), b1)], "shard 0 has its preferred leader");
+    replicas.members.insert(ShardId(1), behind);
+    passes(&mut controller, &mut replicas, HOME_PASSES);
+    assert_eq!(replicas.transfers, [], "the cluster was not quiet for long enough");
+    passes(&mut controller, &mut replicas, 1);
+    assert_eq!(replicas.transfers, [(ShardId(1), b1)], "shard 0 has its preferred leader");
 }
 
 #[test]
@@ -253,22 +257,22 @@ fn a_host_with_a_wrong_clock_hands_over_its_shards_and_gets_none() {
     let registry = with_b();
     let b1 = registry.replica_on(ShardId(1), &host("b")).expect("is placed").id;
     let mut controller = controller("a", 5);
-    let mut groups = Script::default();
-    groups.members.insert(ShardId(1), leading(2, Membership::of(vec![2, b1]), 900, &[(2, 900), (b1, 900)]));
+    let mut replicas = Script::default();
+    replicas.members.insert(ShardId(1), leading(2, Membership::of(vec![2, b1]), 900, &[(2, 900), (b1, 900)]));
     controller.set_unfit_leaders(BTreeSet::from([host("b")]));
     for _ in 0..3 * HOME_PASSES {
-        controller.pass(&mut groups, &registry, &records_of_a());
+        controller.pass(&mut replicas, &registry, &records_of_a());
     }
-    assert_eq!(groups.transfers, [], "b is the preferred leader, but its clock is wrong");
+    assert_eq!(replicas.transfers, [], "b is the preferred leader, but its clock is wrong");
     controller.set_unfit_leaders(BTreeSet::from([host("a")]));
-    controller.pass(&mut groups, &registry, &records_of_a());
-    assert_eq!(groups.transfers, [(ShardId(1), b1)]);
-    groups.transfers.clear();
+    controller.pass(&mut replicas, &registry, &records_of_a());
+    assert_eq!(replicas.transfers, [(ShardId(1), b1)]);
+    replicas.transfers.clear();
     controller.set_unfit_leaders(BTreeSet::from([host("a"), host("b")]));
-    groups.members.insert(ShardId(0), leading(1, Membership::of(vec![1]), 900, &[(1, 900)]));
-    controller.pass(&mut groups, &registry, &records_of_a());
+    replicas.members.insert(ShardId(0), leading(1, Membership::of(vec![1]), 900, &[(1, 900)]));
+    controller.pass(&mut replicas, &registry, &records_of_a());
     assert_eq!(
-        groups.transfers,
+        replicas.transfers,
         [(ShardId(1), b1)],
         "if all clocks are wrong, the preferred leaders lead as usual"
     );
@@ -281,12 +285,12 @@ fn a_learner_that_has_acknowledged_nothing_is_not_made_a_voter() {
     let b1 = registry.replica_on(ShardId(1), &host("b")).expect("is placed").id;
     let learns = Membership { voters: [2].into(), learners: [b1].into(), ..Membership::default() };
     let mut controller = controller("a", 5);
-    let mut groups = Script::default();
+    let mut replicas = Script::default();
     for (matched, promoted) in [(0, false), (1, true)] {
         let members = leading(2, learns.clone(), 9, &[(2, 9), (b1, matched)]);
-        groups.members.insert(ShardId(1), members);
-        controller.pass(&mut groups, &registry, &records_of_a());
-        assert_eq!(groups.changes.iter().any(|(_, change)| change.promote == [b1]), promoted, "{matched}");
+        replicas.members.insert(ShardId(1), members);
+        controller.pass(&mut replicas, &registry, &records_of_a());
+        assert_eq!(replicas.changes.iter().any(|(_, change)| change.promote == [b1]), promoted, "{matched}");
     }
 }
 
@@ -297,13 +301,13 @@ fn an_unfit_leader_hands_over_to_whichever_voter_is_up() {
     assert_eq!(registry.apply(&add), Ok(true));
     let [b1, c1] = ["b", "c"].map(|name| registry.replica_on(ShardId(1), &host(name)).expect("is placed").id);
     for up in [b1, c1] {
-        let (mut controller, mut groups) = (controller("a", 5), Script::default());
-        groups
+        let (mut controller, mut replicas) = (controller("a", 5), Script::default());
+        replicas
             .members
             .insert(ShardId(1), leading(2, Membership::of(vec![2, b1, c1]), 900, &[(2, 900), (up, 900)]));
         controller.set_unfit_leaders(BTreeSet::from([host("a")]));
-        controller.pass(&mut groups, &registry, &records_of_a());
-        assert_eq!(groups.transfers, [(ShardId(1), up)]);
+        controller.pass(&mut replicas, &registry, &records_of_a());
+        assert_eq!(replicas.transfers, [(ShardId(1), up)]);
     }
 }
 
@@ -311,14 +315,14 @@ fn an_unfit_leader_hands_over_to_whichever_voter_is_up() {
 fn if_all_disks_are_full_the_leaders_stay_where_they_are() {
     let registry = with_b();
     let b1 = registry.replica_on(ShardId(1), &host("b")).expect("is placed").id;
-    let (mut controller, mut groups) = (controller("a", 5), Script::default());
-    groups.members.insert(ShardId(1), leading(2, Membership::of(vec![2, b1]), 900, &[(2, 900), (b1, 900)]));
+    let (mut controller, mut replicas) = (controller("a", 5), Script::default());
+    replicas.members.insert(ShardId(1), leading(2, Membership::of(vec![2, b1]), 900, &[(2, 900), (b1, 900)]));
     controller.set_full_hosts(BTreeSet::from([host("a"), host("b")]));
     for _ in 0..2 * HOME_PASSES {
-        controller.pass(&mut groups, &registry, &records_of_a());
+        controller.pass(&mut replicas, &registry, &records_of_a());
     }
-    assert_eq!(groups.transfers, []);
+    assert_eq!(replicas.transfers, []);
     controller.set_full_hosts(BTreeSet::new());
-    controller.pass(&mut groups, &registry, &records_of_a());
-    assert_eq!(groups.transfers, [(ShardId(1), b1)], "the preferred leader has room again");
+    controller.pass(&mut replicas, &registry, &records_of_a());
+    assert_eq!(replicas.transfers, [(ShardId(1), b1)], "the preferred leader has room again");
 }

@@ -3,7 +3,7 @@
 //! As with a removed host, the question is when it can be stopped. For shards with data the registry knows the answer,
 //! because it lists a replica until that has left its Raft group. The registry's own replica never leaves a member; it
 //! only loses its vote. The registry calls it a learner at once, while its Raft group may still need the vote. So the
-//! leader of that group is asked who really votes.
+//! leader of that shard is asked who really votes.
 //!
 //! # Not here
 //! - Moving the replicas: `controller.rs`, on the host that leads each shard.

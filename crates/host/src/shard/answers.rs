@@ -8,7 +8,7 @@ use super::*;
 impl TaskShard {
     pub(super) fn answer(
         &mut self,
-        store: &GroupStore,
+        store: &ShardStore,
         waiter: Waiter,
         outcome: Outcome,
     ) -> Result<(), Fault> {
@@ -38,7 +38,7 @@ impl TaskShard {
 
     /// Delivers leased tasks to their consumer. If there is not enough memory for all of them, the others go back
     /// to the queue. If the consumer is gone, all of them do.
-    fn hand_over(&mut self, store: &GroupStore, mut asked: Asked, leased: Leased) -> Result<(), Fault> {
+    fn hand_over(&mut self, store: &ShardStore, mut asked: Asked, leased: Leased) -> Result<(), Fault> {
         let Leased { until, mut picks, .. } = leased;
         let largest = picks.iter().map(|pick| pick.payload_bytes).max();
         let mut gone = true;
@@ -78,7 +78,7 @@ impl TaskShard {
     /// and what is free. If nothing else is being delivered, a single task can have any size.
     fn hold(
         &self,
-        store: &GroupStore,
+        store: &ShardStore,
         own: &Arc<Budget>,
         reserved: &mut Permit,
         until: Millis,

@@ -84,7 +84,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use z4_multiraft::{Admission, Fault, Refused};
-use z4_store::GroupStore;
+use z4_store::ShardStore;
 use z4_tasks::command::{Command, Settlement, Verdict};
 use z4_tasks::outcome::{Leased, Outcome, Pick};
 use z4_tasks::{EntryBuilder, Machine, encode};
@@ -177,7 +177,7 @@ impl TaskShard {
     /// If storage fails or the rows cannot be understood.
     pub fn open(
         shard: ShardId,
-        store: &GroupStore,
+        store: &ShardStore,
         metrics: Arc<TaskMetrics>,
         outbox: Arc<Budget>,
     ) -> Result<Self, Fault> {
@@ -200,7 +200,7 @@ impl TaskShard {
     }
 
     /// Reads the rows of a snapshot. Nobody waits for answers, because this replica is not the leader.
-    pub(crate) fn reload(&mut self, store: &GroupStore) -> Result<(), Fault> {
+    pub(crate) fn reload(&mut self, store: &ShardStore) -> Result<(), Fault> {
         self.machine = Machine::open(&RowsRef(store)).map_err(fault)?;
         Ok(())
     }
@@ -243,7 +243,7 @@ impl TaskShard {
         }
     }
 
-    pub(crate) fn entry(&mut self, store: &GroupStore, now: Time) -> Result<Option<Bytes>, Fault> {
+    pub(crate) fn entry(&mut self, store: &ShardStore, now: Time) -> Result<Option<Bytes>, Fault> {
         assert!(
             self.packed.is_empty(),
             "the driver tells the index of an entry before it asks for the next one"
@@ -280,7 +280,7 @@ impl TaskShard {
 
     pub(crate) fn apply(
         &mut self,
-        store: &mut GroupStore,
+        store: &mut ShardStore,
         entry: &Entry,
         leading: bool,
     ) -> Result<(), Fault> {
@@ -340,7 +340,7 @@ impl TaskShard {
         self.watchers.close_all(&Error::Stopping);
     }
 
-    pub(crate) fn deadline(&mut self, store: &GroupStore, now: Time) -> Result<Option<Millis>, Fault> {
+    pub(crate) fn deadline(&mut self, store: &ShardStore, now: Time) -> Result<Option<Millis>, Fault> {
         if !self.pending.is_empty() {
             return Ok(Some(Millis(0)));
         }

@@ -33,7 +33,7 @@ impl Deliver for Sink {
 /// A task shard for tests, with a log that is written at once.
 struct Rig {
     shard: TaskShard,
-    store: GroupStore,
+    store: ShardStore,
     outbox: Arc<Budget>,
     requests: Arc<Budget>,
     now: Millis,
@@ -47,7 +47,7 @@ impl Rig {
     fn new(outbox_bytes: usize) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let store = Store::open(Arc::new(RealDisk), Config::new(dir.path())).expect("opens");
-        let store = store.group(SHARD).expect("a new group");
+        let store = store.shard(SHARD).expect("a new group");
         let outbox = Budget::new(outbox_bytes);
         let shard = TaskShard::open(SHARD, &store, Arc::default(), Arc::clone(&outbox)).expect("opens");
         Self {

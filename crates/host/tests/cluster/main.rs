@@ -1,6 +1,7 @@
 //! Runs three hosts in one process, with real sockets and disks. They form a cluster, add a host, lose a host, and
 //! lose a disk.
 
+mod addresses;
 mod leaving;
 mod strangers;
 
@@ -101,14 +102,14 @@ impl Machines {
 
     /// Waits until each Raft group has exactly the voters that the registry wants, and `count` of them.
     async fn have_voters(&self, count: usize) {
-        until("every group has its voters", || async {
+        until("every shard has its voters", || async {
             let mut led = 0;
             for handle in self.running() {
                 let registry = handle.registry();
-                for group in handle.groups().await.ok()?.iter().filter(|group| group.leading) {
+                for status in handle.replicas().await.ok()?.iter().filter(|status| status.leading) {
                     let wanted: Vec<u64> =
-                        registry.shard(group.shard)?.voters().map(|replica| replica.id).collect();
-                    let members = &group.membership;
+                        registry.shard(status.shard)?.voters().map(|replica| replica.id).collect();
+                    let members = &status.membership;
                     let others = members.learners.len() + members.voters_outgoing.len();
                     if members.voters != wanted || wanted.len() != count || others > 0 {
                         return None;
@@ -232,9 +233,9 @@ async fn a_shard_that_is_created_later_runs_on_all_hosts_and_survives_a_restart(
             until("three voters have a leader", || async {
                 let mut leaders = 0;
                 for handle in &handles {
-                    let groups = handle.groups().await.ok()?;
-                    let group = groups.iter().find(|group| group.shard == shard)?;
-                    leaders += u32::from(group.leading && group.membership.voters.len() == 3);
+                    let replicas = handle.replicas().await.ok()?;
+                    let status = replicas.iter().find(|status| status.shard == shard)?;
+                    leaders += u32::from(status.leading && status.membership.voters.len() == 3);
                 }
                 (leaders == 1).then_some(())
             })
@@ -274,8 +275,8 @@ async fn three_hosts_form_a_cluster_and_continue_without_one_of_them() {
     machines.all[leader].start_again().await;
     let handle = machines.all[leader].handle();
     until("it follows and has caught up", || async {
-        let groups = handle.groups().await.ok()?;
-        let led = groups.iter().find(|group| group.shard == shard)?;
+        let replicas = handle.replicas().await.ok()?;
+        let led = replicas.iter().find(|status| status.shard == shard)?;
         (led.leader > 0 && !led.leading && led.applied.0 >= 3).then_some(())
     })
     .await;
@@ -499,8 +500,8 @@ async fn a_host_with_a_full_disk_does_not_lead_while_others_have_space() {
     })
     .await;
     until("the full host leads nothing", || async {
-        let groups = machines.all[1].handle().groups().await.ok()?;
-        groups.iter().all(|group| !group.leading && group.leader > 0).then_some(())
+        let replicas = machines.all[1].handle().replicas().await.ok()?;
+        replicas.iter().all(|status| !status.leading && status.leader > 0).then_some(())
     })
     .await;
     for name in ["p", "q", "r", "s"] {

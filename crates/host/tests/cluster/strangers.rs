@@ -49,11 +49,11 @@ fn heartbeat(shard: u32, to: u64) -> Vec<u8> {
 
 async fn terms_are_honest(machines: &Machines) {
     for handle in machines.running() {
-        for group in handle.groups().await.expect("it runs") {
+        for status in handle.replicas().await.expect("it runs") {
             assert!(
-                group.term.0 < HONEST_TERM_MAX,
+                status.term.0 < HONEST_TERM_MAX,
                 "an unknown host has set the term of shard {}",
-                group.shard
+                status.shard
             );
         }
     }

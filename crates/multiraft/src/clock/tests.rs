@@ -98,36 +98,36 @@ fn most_hosts_are_right_and_of_two_the_own_one_counts() {
 }
 
 #[test]
-fn a_group_counts_the_time_that_passes_whatever_the_wall_shows() {
-    let mut group = GroupClock::default();
+fn a_shard_counts_the_time_that_passes_whatever_the_wall_shows() {
+    let mut shard_clock = ShardClock::default();
     let second = 1_000_000_000;
     let last = Time::from(Millis(START));
-    group.applied(last, Millis(START), second);
-    let later = group.time(last, Millis(START + 1_000), 2 * second);
+    shard_clock.applied(last, Millis(START), second);
+    let later = shard_clock.time(last, Millis(START + 1_000), 2 * second);
     assert_eq!(later, Time::from(Millis(START + 1_000)));
     // The wall clock is set forward by an hour. Durations do not change, dates do.
-    let set = group.time(last, Millis(START + 2_000 + HOUR), 3 * second);
+    let set = shard_clock.time(last, Millis(START + 2_000 + HOUR), 3 * second);
     assert_eq!(set, Time { wall: Millis(START + 2_000 + HOUR), elapsed: Millis(START + 2_000) });
-    group.hold(set, 3 * second);
-    let later = group.time(set, Millis(START + 3_000 + HOUR), 4 * second);
+    shard_clock.hold(set, 3 * second);
+    let later = shard_clock.time(set, Millis(START + 3_000 + HOUR), 4 * second);
     assert_eq!(later.ahead_ms(), set.ahead_ms(), "a constant between steps");
     // Another host was the leader in between, and its entry is old by now. The elapsed time continues from where it
     // was.
-    group.applied(set, Millis(START + 60_000), 4 * second);
-    assert_eq!(group.time(set, Millis(START + 60_000), 4 * second).elapsed, Millis(START + 3_000));
+    shard_clock.applied(set, Millis(START + 60_000), 4 * second);
+    assert_eq!(shard_clock.time(set, Millis(START + 60_000), 4 * second).elapsed, Millis(START + 3_000));
 }
 
 #[test]
 fn after_a_restart_the_wall_tells_how_long_the_host_was_away() {
-    let mut group = GroupClock::default();
+    let mut shard_clock = ShardClock::default();
     let last = Time { wall: Millis(START + HOUR), elapsed: Millis(START) };
-    group.applied(last, Millis(START + 2 * HOUR), 5);
-    let time = group.time(last, Millis(START + 2 * HOUR), 5);
+    shard_clock.applied(last, Millis(START + 2 * HOUR), 5);
+    let time = shard_clock.time(last, Millis(START + 2 * HOUR), 5);
     assert_eq!(time, Time { wall: Millis(START + 2 * HOUR), elapsed: Millis(START + HOUR) });
     // The same if the base had everything, so that no entry was applied again.
-    assert_eq!(GroupClock::default().time(last, Millis(START + 2 * HOUR), 5), time);
+    assert_eq!(ShardClock::default().time(last, Millis(START + 2 * HOUR), 5), time);
     // The host has started with a clock in 1970. It cannot know how much time has passed.
-    let booted = group.time(last, Millis(60_000), 5);
+    let booted = shard_clock.time(last, Millis(60_000), 5);
     assert_eq!(booted, Time { wall: Millis(60_000), elapsed: Millis(START) });
 }
 

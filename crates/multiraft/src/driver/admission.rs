@@ -32,10 +32,10 @@ impl<M: StateMachine> Driver<M> {
     pub(super) fn tell_admission(&mut self) {
         let full = if self.checkpoint_failed.is_some() { Admission::FreeingOnly } else { Admission::All };
         let own = self.admission.max(full);
-        for (shard, group) in &mut self.groups {
+        for (shard, local) in &mut self.replicas {
             let admission = self.others_admission.get(shard).map_or(own, |others| own.max(*others));
-            if std::mem::replace(&mut group.admission, admission) != admission {
-                group.machine.admit(admission);
+            if std::mem::replace(&mut local.admission, admission) != admission {
+                local.machine.admit(admission);
                 // There may be requests that waited for disk space.
                 self.dirty.insert(*shard);
             }

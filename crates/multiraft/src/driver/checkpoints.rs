@@ -32,10 +32,10 @@ impl<M: StateMachine> Driver<M> {
         self.checkpoint_wanted = false;
         self.checkpointed_ns = mono;
         let mut frozen = Vec::new();
-        for group in self.groups.values_mut() {
+        for local in self.replicas.values_mut() {
             // Rows that are being replaced are not worth writing.
-            if !group.installing
-                && let Some(set) = group.store.freeze()
+            if !local.installing
+                && let Some(set) = local.store.freeze()
             {
                 frozen.push(set);
             }
@@ -71,32 +71,32 @@ impl<M: StateMachine> Driver<M> {
         self.checkpoint_failed = done.is_none().then_some(retry);
         self.tell_admission();
         // There may be writes that waited for memory.
-        self.dirty.extend(self.groups.keys());
+        self.dirty.extend(self.replicas.keys());
         let Some(done) = done else {
             for set in frozen {
                 // The replica may have been removed in the meantime.
-                if let Some(group) = self.groups.get_mut(&set.group()) {
-                    group.store.abandoned(set);
+                if let Some(local) = self.replicas.get_mut(&set.shard()) {
+                    local.store.abandoned(set);
                 }
             }
             return Ok(Vec::new());
         };
         self.pace.end(ended);
         // This includes shards without changes. If one kept reading the old state of the base, the file would grow.
-        for group in self.groups.values_mut() {
-            group.store.installed(done);
+        for local in self.replicas.values_mut() {
+            local.store.installed(done);
         }
         let mut released = Vec::new();
         for set in done.frozen() {
-            let (shard, meta) = (set.group(), set.meta());
+            let (shard, meta) = (set.shard(), set.meta());
             // The replica may have been removed, or may have received a newer snapshot.
-            if let Some(group) = self.groups.get_mut(&shard)
-                && !group.installing
-                && group.durable <= meta.applied
-                && meta.applied <= group.store.meta().applied
+            if let Some(local) = self.replicas.get_mut(&shard)
+                && !local.installing
+                && local.durable <= meta.applied
+                && meta.applied <= local.store.meta().applied
             {
-                group.durable = meta.applied;
-                group.consensus.compact(meta.applied, meta.term);
+                local.durable = meta.applied;
+                local.consensus.compact(meta.applied, meta.term);
                 released.push((shard, meta.applied));
             }
         }
@@ -130,7 +130,7 @@ impl<M: StateMachine> Driver<M> {
     /// Returns how many bytes of changes are only in memory, without those that a checkpoint is writing now.
     #[must_use]
     pub fn delta_bytes(&self) -> usize {
-        self.groups.values().map(|g| g.store.bytes()).sum()
+        self.replicas.values().map(|g| g.store.bytes()).sum()
     }
 
     /// Returns the bytes of all changes that are not in the database on disk yet.
@@ -141,6 +141,6 @@ impl<M: StateMachine> Driver<M> {
 
     /// Returns how many bytes the current checkpoint writes.
     fn frozen_bytes(&self) -> usize {
-        self.groups.values().map(|g| g.store.frozen_bytes()).sum()
+        self.replicas.values().map(|g| g.store.frozen_bytes()).sum()
     }
 }

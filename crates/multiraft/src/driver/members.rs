@@ -21,13 +21,13 @@ impl<M: StateMachine> Driver<M> {
 
     /// Returns the shards that have a replica here.
     pub fn shards(&self) -> impl Iterator<Item = ShardId> + '_ {
-        self.groups.keys().copied()
+        self.replicas.keys().copied()
     }
 
     /// Returns the members of a shard as the replica here knows them, or None if there is no replica.
     #[must_use]
     pub fn members(&self, shard: ShardId) -> Option<Members> {
-        self.groups.get(&shard).map(crate::replica::Replica::members)
+        self.replicas.get(&shard).map(crate::replica::Replica::members)
     }
 
     /// Proposes a change of the members of a shard.
@@ -35,8 +35,8 @@ impl<M: StateMachine> Driver<M> {
     /// # Errors
     /// `NotLeader`, `Transferring` or `Busy`: try again later. `Refused` if the change is not possible.
     pub fn change_members(&mut self, shard: ShardId, change: &Change) -> Result<(), Error> {
-        let group = self.groups.get_mut(&shard).ok_or(Error::NotLeader(shard))?;
-        group.consensus.propose_membership(change)?;
+        let local = self.replicas.get_mut(&shard).ok_or(Error::NotLeader(shard))?;
+        local.consensus.propose_membership(change)?;
         self.dirty.insert(shard);
         Ok(())
     }
@@ -46,8 +46,8 @@ impl<M: StateMachine> Driver<M> {
     /// # Errors
     /// `NotLeader`, or `Refused` with the reason.
     pub fn transfer_leader(&mut self, shard: ShardId, replica: u64) -> Result<(), Error> {
-        let group = self.groups.get_mut(&shard).ok_or(Error::NotLeader(shard))?;
-        group.consensus.transfer_leader(replica)?;
+        let local = self.replicas.get_mut(&shard).ok_or(Error::NotLeader(shard))?;
+        local.consensus.transfer_leader(replica)?;
         self.dirty.insert(shard);
         Ok(())
     }
@@ -56,10 +56,10 @@ impl<M: StateMachine> Driver<M> {
     /// shards are still led here although another host could lead them. Call this again until it returns zero.
     pub fn hand_over(&mut self) -> usize {
         let mut left = 0;
-        for (shard, group) in &mut self.groups {
-            let own = group.consensus.replica();
-            let voters = group.consensus.voters();
-            let furthest = group
+        for (shard, local) in &mut self.replicas {
+            let own = local.consensus.replica();
+            let voters = local.consensus.voters();
+            let furthest = local
                 .consensus
                 .progress()
                 .into_iter()
@@ -68,7 +68,7 @@ impl<M: StateMachine> Driver<M> {
             let Some(furthest) = furthest else { continue };
             left += 1;
             // This is refused only if the other replica is gone. The next call notices that.
-            if !group.consensus.is_transferring() && group.consensus.transfer_leader(furthest.replica).is_ok()
+            if !local.consensus.is_transferring() && local.consensus.transfer_leader(furthest.replica).is_ok()
             {
                 self.dirty.insert(*shard);
             }
@@ -79,8 +79,8 @@ impl<M: StateMachine> Driver<M> {
     /// Removes a replica from this host: first from the log, with the next batch, and then from the database. Its
     /// requests are refused.
     pub fn remove(&mut self, shard: ShardId) {
-        let Some(mut group) = self.groups.remove(&shard) else { return };
-        group.close();
+        let Some(mut local) = self.replicas.remove(&shard) else { return };
+        local.close();
         self.collected.records.retain(|record| record.shard != shard);
         self.collected_promises.retain(|promise| promise.shard != shard);
         self.dirty.remove(&shard);

@@ -156,10 +156,10 @@ impl<M: StateMachine> Driver<M> {
 
     /// Tells the driver that a frame for `host` was dropped. Leaders then find out again what its replicas have.
     pub fn unreachable(&mut self, host: &HostId) {
-        for (shard, group) in &mut self.groups {
-            if group.is_leading() {
+        for (shard, local) in &mut self.replicas {
+            if local.is_leading() {
                 for replica in self.post.replicas_on(*shard, host) {
-                    group.consensus.report_unreachable(replica);
+                    local.consensus.report_unreachable(replica);
                 }
             }
         }
@@ -179,10 +179,11 @@ impl<M: StateMachine> Driver<M> {
     fn hear(&mut self, from: &HostId, shard: ShardId, part: Part) -> Result<(), Fault> {
         // A message alone never creates a replica. Only the registry decides where replicas are.
         let to = part.to();
-        let Some(group) = self.groups.get_mut(&shard).filter(|group| group.consensus.replica() == to) else {
+        let Some(local) = self.replicas.get_mut(&shard).filter(|local| local.consensus.replica() == to)
+        else {
             return Ok(());
         };
-        if group.installing {
+        if local.installing {
             return Ok(());
         }
         // Only members can send messages, and only for themselves.
@@ -192,7 +193,7 @@ impl<M: StateMachine> Driver<M> {
         match part {
             // A snapshot must come as an offer. Without the rows, the engine must not see it.
             Part::Message(message) if message.snapshot().is_some() => {}
-            Part::Message(message) => group.step(message)?,
+            Part::Message(message) => local.step(message)?,
             Part::Offer { stream, message } => self.offered(shard, stream, message)?,
             Part::Want { from, stream, next, again, .. } => {
                 if let Some(sending) = self.peers.sending.get_mut(&(shard, from)) {
@@ -205,8 +206,8 @@ impl<M: StateMachine> Driver<M> {
                 }
             }
             Part::Digest { index, digest, .. } => {
-                if !group.is_leading() {
-                    group.compare(index, digest)?;
+                if !local.is_leading() {
+                    local.compare(index, digest)?;
                 }
             }
         }
@@ -220,15 +221,15 @@ impl<M: StateMachine> Driver<M> {
             self.post.put(shard, &Part::Message(message));
             return Ok(());
         }
-        let Some(group) = self.groups.get_mut(&shard) else { return Ok(()) };
+        let Some(local) = self.replicas.get_mut(&shard) else { return Ok(()) };
         let to = message.to();
         let others = self.peers.sending.keys().filter(|key| **key != (shard, to)).count();
         if others >= SENDING_MAX {
             // The engine asks again with the next heartbeat.
-            group.consensus.report_snapshot(to, false);
+            local.consensus.report_snapshot(to, false);
             return Ok(());
         }
-        let reader = SnapshotReader::new(group.store.view()?);
+        let reader = SnapshotReader::new(local.store.view()?);
         let meta = reader.meta();
         let membership = Membership::decode(&meta.conf).ok_or_else(|| Fault {
             kind: Kind::Corrupt,
@@ -243,11 +244,11 @@ impl<M: StateMachine> Driver<M> {
     }
 
     fn offered(&mut self, shard: ShardId, stream: u64, message: Message) -> Result<(), Fault> {
-        let Some(group) = self.groups.get_mut(&shard) else { return Ok(()) };
+        let Some(local) = self.replicas.get_mut(&shard) else { return Ok(()) };
         let mark = message.snapshot().expect("an offer has a mark");
-        if mark.index <= group.consensus.commit() {
+        if mark.index <= local.consensus.commit() {
             // There is nothing to install. The engine answers which entries it has.
-            return group.step(message);
+            return local.step(message);
         }
         if let Some(receiving) = self.peers.receiving.get_mut(&shard)
             && receiving.stream() == stream
@@ -339,14 +340,14 @@ impl<M: StateMachine> Driver<M> {
                 Ok(())
             }
             Received::Complete(offer, staged) => {
-                let Some(group) = self.groups.get_mut(&shard).filter(|group| !group.installing) else {
+                let Some(local) = self.replicas.get_mut(&shard).filter(|local| !local.installing) else {
                     self.peers.work.push(SnapshotWork::Discard(staged));
                     return Ok(());
                 };
-                group.step(offer)?;
+                local.step(offer)?;
                 self.dirty.insert(shard);
                 // The engine may have received newer entries from the log in the meantime.
-                if group.consensus.has_snapshot() {
+                if local.consensus.has_snapshot() {
                     let older = self.peers.staged.insert(shard, staged);
                     self.peers.work.extend(older.map(SnapshotWork::Discard));
                 } else {
@@ -358,13 +359,13 @@ impl<M: StateMachine> Driver<M> {
     }
 
     fn installed(&mut self, staged: &Staged) -> Result<(), Fault> {
-        let (shard, applied) = (staged.group(), staged.meta().applied);
+        let (shard, applied) = (staged.shard(), staged.meta().applied);
         // If the replica was removed in the meantime, its rows are about to be deleted.
         let Some((record, promise)) = self.peers.held.remove(&shard) else { return Ok(()) };
-        let Some(group) = self.groups.get_mut(&shard) else { return Ok(()) };
-        group.installed()?;
+        let Some(local) = self.replicas.get_mut(&shard) else { return Ok(()) };
+        local.installed()?;
         tracing::info!(%shard, index = %applied, rows = staged.rows(), "a snapshot was installed");
-        group.clock.applied(group.machine.time(), self.now, self.mono_ns);
+        local.clock.applied(local.machine.time(), self.now, self.mono_ns);
         self.peers.orders.push(LogOrder::Release(shard, applied));
         self.collected.records.push(record);
         self.collected_promises.push(promise);
@@ -374,8 +375,8 @@ impl<M: StateMachine> Driver<M> {
 
     fn give_up_sending(&mut self, shard: ShardId, to: u64) {
         self.peers.sending.remove(&(shard, to));
-        if let Some(group) = self.groups.get_mut(&shard) {
-            group.consensus.report_snapshot(to, false);
+        if let Some(local) = self.replicas.get_mut(&shard) {
+            local.consensus.report_snapshot(to, false);
             self.dirty.insert(shard);
         }
     }
@@ -387,11 +388,11 @@ impl<M: StateMachine> Driver<M> {
         let mut given_up = Vec::new();
         for ((shard, to), sending) in &mut self.peers.sending {
             let (goes_on, offer) = sending.tick();
-            let wanted = self.groups.get(shard).is_some_and(|group| {
+            let wanted = self.replicas.get(shard).is_some_and(|local| {
                 let waits = |peer: &z4_consensus::PeerProgress| {
                     peer.replica == *to && peer.state == Replication::Snapshot
                 };
-                group.consensus.progress().iter().any(waits)
+                local.consensus.progress().iter().any(waits)
             });
             if !goes_on || !wanted {
                 given_up.push((*shard, *to));

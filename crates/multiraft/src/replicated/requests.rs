@@ -20,7 +20,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Buf as _, Bytes};
-use z4_store::GroupStore;
+use z4_store::ShardStore;
 use z4_types::limits::REQUEST_WINDOW_MS;
 use z4_types::{Duration, Fault, Index, Millis, PlantedBug, RequestId};
 
@@ -59,7 +59,7 @@ pub(super) struct Requests {
 
 impl Requests {
     /// Reads the remembered request ids from the rows of the shard.
-    pub(super) fn load(store: &GroupStore) -> Result<Self, Fault> {
+    pub(super) fn load(store: &ShardStore) -> Result<Self, Fault> {
         let (mut requests, mut malformed) = (Self::default(), false);
         store.scan(&KEYS, &[KEYS[0], KEYS[1] + 1], &mut |key, row| {
             let index = key[KEYS.len()..].try_into().map(|index| Index(u64::from_be_bytes(index)));
@@ -79,7 +79,7 @@ impl Requests {
     /// Returns the answer to request `id`, if it is remembered.
     pub(super) fn find(
         &self,
-        store: &GroupStore,
+        store: &ShardStore,
         id: RequestId,
     ) -> Result<Option<Result<Answer, Unanswered>>, Fault> {
         let Some(index) = self.entries.get(&id) else { return Ok(None) };
@@ -112,7 +112,7 @@ impl Requests {
     /// Writes the row for the entry that was applied, and forgets ids that are old or too many.
     pub(super) fn end_entry(
         &mut self,
-        store: &mut GroupStore,
+        store: &mut ShardStore,
         index: Index,
         now: Millis,
     ) -> Result<(), Fault> {

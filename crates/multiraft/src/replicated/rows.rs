@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 
 use z4_machine::{Read, Store, Visit};
-use z4_store::{GroupStore, View};
+use z4_store::{ShardStore, View};
 use z4_types::Fault;
 
 /// The first byte of the keys of rows that do not belong to the state machine, such as those with request ids.
@@ -63,11 +63,11 @@ macro_rules! read {
     };
 }
 
-read!(&GroupStore);
-read!(&mut GroupStore);
+read!(&ShardStore);
+read!(&mut ShardStore);
 read!(&View);
 
-impl Store for MachineRows<&mut GroupStore> {
+impl Store for MachineRows<&mut ShardStore> {
     fn insert(&mut self, key: &[u8], value: &[u8]) {
         with_key(key, |key| self.0.insert(key, value));
     }

@@ -57,7 +57,7 @@ type Answers = Arc<Mutex<Vec<Result<Bytes, Unanswered>>>>;
 
 struct Shard {
     half: Replicated,
-    store: GroupStore,
+    store: ShardStore,
     last: Index,
     term: Term,
     now: Time,
@@ -69,7 +69,7 @@ impl Shard {
     fn new() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let store = z4_store::Store::open(Arc::new(RealDisk), z4_store::Config::new(dir.path()));
-        let mut store = store.expect("opens").group(ShardId(1)).expect("opens");
+        let mut store = store.expect("opens").shard(ShardId(1)).expect("opens");
         store.set_applied(Index(1), Term(1));
         let mut half = Replicated::open(Box::new(Sum), &store).expect("opens");
         half.lead();

@@ -120,7 +120,7 @@ impl SnapshotWork {
                 staged.discard();
                 Outcome::Nothing
             }
-            Self::Delete(shard) => match store.delete_group(shard) {
+            Self::Delete(shard) => match store.delete_shard(shard) {
                 Ok(()) => Outcome::Deleted(shard),
                 Err(error) if error.kind() == Kind::Overloaded => Outcome::NotDeleted(shard),
                 Err(error) => Outcome::Failed(error),
@@ -157,7 +157,7 @@ fn read(shard: ShardId, to: u64, mut reader: SnapshotReader, seek: Option<u32>, 
 }
 
 fn append(mut staging: Staging, chunks: &[Bytes]) -> Outcome {
-    let (shard, stream) = (staging.group(), staging.stream());
+    let (shard, stream) = (staging.shard(), staging.stream());
     for chunk in chunks {
         match staging.append(chunk) {
             Ok(()) => {}

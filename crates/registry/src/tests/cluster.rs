@@ -15,14 +15,14 @@ use crate::{Command, Members, Registry, Role, Shard, Step, departed, next_step};
 /// After this many rounds of steps, every Raft group must have the members that the registry wants.
 const ROUNDS_MAX: usize = 200;
 
-struct Group {
+struct Consensus {
     members: Members,
     leader: u64,
     up: BTreeSet<u64>,
     lost: BTreeSet<u64>,
 }
 
-impl Group {
+impl Consensus {
     /// Returns the Raft group of a new shard. Its members are the founders, or the only replica of a cluster with
     /// one host.
     fn of(shard: &Shard) -> Self {
@@ -103,13 +103,13 @@ impl Group {
 
 struct Cluster {
     registry: Registry,
-    groups: BTreeMap<u32, Group>,
+    shards: BTreeMap<u32, Consensus>,
 }
 
 impl Cluster {
     fn of(registry: Registry) -> Self {
-        let groups = registry.shards.iter().map(|shard| (shard.id.0, Group::of(shard))).collect();
-        Self { registry, groups }
+        let shards = registry.shards.iter().map(|shard| (shard.id.0, Consensus::of(shard))).collect();
+        Self { registry, shards }
     }
 
     fn apply(&mut self, command: &Command) {
@@ -120,11 +120,11 @@ impl Cluster {
             });
             let old: Vec<_> = old.collect();
             // A Raft group that has lost its quorum cannot be saved, and its registry could not be changed either.
-            if old.iter().all(|(shard, ids)| self.groups[shard].survives(ids)) {
+            if old.iter().all(|(shard, ids)| self.shards[shard].survives(ids)) {
                 let mut next = self.registry.clone();
                 if next.apply(command) == Ok(true) && next.next_replica > self.registry.next_replica {
                     old.iter().for_each(|(shard, ids)| {
-                        self.groups.get_mut(shard).expect("each shard has a Raft group").lose(ids);
+                        self.shards.get_mut(shard).expect("each shard has a Raft group").lose(ids);
                     });
                 }
                 self.registry = next;
@@ -133,18 +133,18 @@ impl Cluster {
             let _ = self.registry.apply(command);
         }
         for shard in &self.registry.shards {
-            self.groups.entry(shard.id.0).or_insert_with(|| Group::of(shard));
+            self.shards.entry(shard.id.0).or_insert_with(|| Consensus::of(shard));
         }
     }
 
     /// Takes the next step in the Raft group of `shard`. Its leader may know only an older registry, `known`.
     /// Returns whether anything changed.
     fn step(&mut self, shard: u32, known: &Registry) -> bool {
-        let Some(group) = self.groups.get_mut(&shard) else { return false };
+        let Some(consensus) = self.shards.get_mut(&shard) else { return false };
         // A host that does not know the shard yet has no replica of it.
         let Some(desired) = known.shards.get(shard as usize) else { return false };
-        let moved = group.step(desired);
-        let replicas = departed(desired, &group.members);
+        let moved = consensus.step(desired);
+        let replicas = departed(desired, &consensus.members);
         let report = Command::Left { shard: desired.id, replicas };
         self.registry.apply(&report).expect("a replica that has left can be reported") || moved
     }
@@ -152,8 +152,8 @@ impl Cluster {
     fn rest(&mut self) {
         for _ in 0..ROUNDS_MAX {
             let mut moved = false;
-            for shard in 0..u32::try_from(self.groups.len()).expect("few") {
-                self.groups.get_mut(&shard).expect("each shard has a Raft group").catch_up();
+            for shard in 0..u32::try_from(self.shards.len()).expect("few") {
+                self.shards.get_mut(&shard).expect("each shard has a Raft group").catch_up();
                 moved |= self.step(shard, &self.registry.clone());
             }
             if !moved {
@@ -165,7 +165,7 @@ impl Cluster {
 
     fn check_arrived(&self) {
         for shard in &self.registry.shards {
-            let members = &self.groups[&shard.id.0].members;
+            let members = &self.shards[&shard.id.0].members;
             let ids = |role| shard.with_role(role).map(|replica| replica.id).collect::<BTreeSet<u64>>();
             assert_eq!(members.voters, ids(Role::Voter), "voters of shard {}", shard.id);
             assert_eq!(members.learners, ids(Role::Learner), "learners of shard {}", shard.id);
@@ -216,8 +216,8 @@ proptest! {
                     cluster.step(shard, &known);
                 }
                 Act::CatchUp(shard) => {
-                    if let Some(group) = cluster.groups.get_mut(&shard) {
-                        group.catch_up();
+                    if let Some(consensus) = cluster.shards.get_mut(&shard) {
+                        consensus.catch_up();
                     }
                 }
                 Act::Rest => cluster.rest(),

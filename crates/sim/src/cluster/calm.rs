@@ -187,40 +187,41 @@ impl World {
                 ));
             }
         }
-        let groups: Vec<_> = self.nodes.iter_mut().filter(inside).map(|node| node.groups().0).collect();
+        let replicas: Vec<_> = self.nodes.iter_mut().filter(inside).map(|node| node.replicas().0).collect();
         for shard in &registry.shards {
-            let of_shard: Vec<_> = groups.iter().flatten().filter(|group| group.shard == shard.id).collect();
-            let ids: BTreeSet<u64> = of_shard.iter().map(|group| group.replica).collect();
+            let of_shard: Vec<_> =
+                replicas.iter().flatten().filter(|status| status.shard == shard.id).collect();
+            let ids: BTreeSet<u64> = of_shard.iter().map(|status| status.replica).collect();
             let wanted: BTreeSet<u64> = shard.replicas.iter().map(|replica| replica.id).collect();
             if ids != wanted || of_shard.len() != wanted.len() {
                 return Some(format!("shard {} has the replicas {ids:?} but must have {wanted:?}", shard.id));
             }
             let voters: BTreeSet<u64> = shard.voters().map(|replica| replica.id).collect();
-            let leaders = of_shard.iter().filter(|group| group.leading).count();
+            let leaders = of_shard.iter().filter(|status| status.leading).count();
             if leaders != 1 {
                 return Some(format!("shard {} has {leaders} leaders", shard.id));
             }
             let last = of_shard[0].last;
-            for group in &of_shard {
-                let actual: BTreeSet<u64> = group.membership.voters.iter().copied().collect();
-                if group.membership.is_joint() || actual != voters {
+            for status in &of_shard {
+                let actual: BTreeSet<u64> = status.membership.voters.iter().copied().collect();
+                if status.membership.is_joint() || actual != voters {
                     return Some(format!(
                         "shard {} has the members {:?} but must have the voters {voters:?}",
-                        shard.id, group.membership
+                        shard.id, status.membership
                     ));
                 }
-                if (group.applied, group.commit, group.last) != (last, last, last)
-                    || group.digest != of_shard[0].digest
+                if (status.applied, status.commit, status.last) != (last, last, last)
+                    || status.digest != of_shard[0].digest
                 {
                     return Some(format!(
                         "shard {}: replica {} has applied {}, committed {} of {}, digest {:016x}; the first one has {last}, \
                          {:016x}",
                         shard.id,
-                        group.replica,
-                        group.applied,
-                        group.commit,
-                        group.last,
-                        group.digest,
+                        status.replica,
+                        status.applied,
+                        status.commit,
+                        status.last,
+                        status.digest,
                         of_shard[0].digest
                     ));
                 }

@@ -20,7 +20,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use z4_consensus::Membership;
-use z4_multiraft::GroupStatus;
+use z4_multiraft::ReplicaStatus;
 use z4_types::{Index, ShardId, Term};
 use z4_wal::Record;
 
@@ -130,31 +130,31 @@ impl Consensus {
     ///
     /// # Errors
     /// A violation of C5; see the documentation of the module.
-    pub fn restarted(&mut self, disk: DiskId, groups: &[GroupStatus]) -> Checked {
-        for group in groups {
-            self.check_disk(disk, group.shard, group.replica)?;
-            let replica = self.replicas.entry((group.shard, group.replica)).or_default();
+    pub fn restarted(&mut self, disk: DiskId, replicas: &[ReplicaStatus]) -> Checked {
+        for status in replicas {
+            self.check_disk(disk, status.shard, status.replica)?;
+            let replica = self.replicas.entry((status.shard, status.replica)).or_default();
             ensure!(
-                group.term >= replica.promised,
+                status.term >= replica.promised,
                 "C5",
                 "shard {}, replica {}: term {} was durable, but it starts with term {}",
-                group.shard,
-                group.replica,
+                status.shard,
+                status.replica,
                 replica.promised,
-                group.term
+                status.term
             );
             ensure!(
-                group.applied >= replica.durable,
+                status.applied >= replica.durable,
                 "C5",
                 "shard {}, replica {}: entry {} was durable in the base, but it starts with entry {}",
-                group.shard,
-                group.replica,
+                status.shard,
+                status.replica,
                 replica.durable,
-                group.applied
+                status.applied
             );
             (replica.term, replica.commit, replica.applied) = (Term(0), Index(0), Index(0));
             replica.membership = None;
-            replica.recovered = group.last;
+            replica.recovered = status.last;
         }
         Ok(())
     }
@@ -174,38 +174,38 @@ impl Consensus {
     }
 
     /// Checks the rules of consensus for the replicas of a running host with `disk`. `terms` are the terms of their
-    /// last applied entries, in the same order as `groups`.
+    /// last applied entries, in the same order as `replicas`.
     ///
     /// # Errors
     /// The first violation.
     pub fn look(
         &mut self,
         disk: DiskId,
-        groups: &[GroupStatus],
+        replicas: &[ReplicaStatus],
         terms: &[Term],
         reached: &mut Reached,
     ) -> Checked {
-        for (group, applied_term) in groups.iter().zip(terms) {
-            self.check_disk(disk, group.shard, group.replica)?;
+        for (status, applied_term) in replicas.iter().zip(terms) {
+            self.check_disk(disk, status.shard, status.replica)?;
             // The first replica that is seen in a term has started it, because it has not sent any messages yet.
-            let newest = self.newest.entry(group.shard).or_default();
+            let newest = self.newest.entry(status.shard).or_default();
             ensure!(
-                group.term <= *newest || !self.outsiders.contains(&disk.0),
+                status.term <= *newest || !self.outsiders.contains(&disk.0),
                 "C10",
                 "shard {}: replica {} of host {}, which was removed, starts term {} after term {newest}",
-                group.shard,
-                group.replica,
+                status.shard,
+                status.replica,
                 disk.0,
-                group.term
+                status.term
             );
-            *newest = group.term.max(*newest);
-            self.look_at(group, *applied_term, reached)?;
+            *newest = status.term.max(*newest);
+            self.look_at(status, *applied_term, reached)?;
         }
         Ok(())
     }
 
-    fn look_at(&mut self, group: &GroupStatus, applied_term: Term, reached: &mut Reached) -> Checked {
-        let GroupStatus { shard, replica: id, term, commit, applied, durable, last, .. } = group;
+    fn look_at(&mut self, status: &ReplicaStatus, applied_term: Term, reached: &mut Reached) -> Checked {
+        let ReplicaStatus { shard, replica: id, term, commit, applied, durable, last, .. } = status;
         let (shard, id) = (*shard, *id);
         let own = self.replicas.entry((shard, id)).or_default();
         ensure!(
@@ -225,14 +225,14 @@ impl Consensus {
         let grown = *commit > own.commit;
         (own.term, own.commit, own.applied) = (*term, *commit, *applied);
         own.durable = own.durable.max(*durable);
-        if own.membership.as_ref() != Some(&group.membership) {
+        if own.membership.as_ref() != Some(&status.membership) {
             if own.membership.is_some() {
                 reached.reach("members changed");
             }
-            if group.membership.is_joint() {
+            if status.membership.is_joint() {
                 reached.reach("joint membership");
             }
-            own.membership = Some(group.membership.clone());
+            own.membership = Some(status.membership.clone());
             own.changed = *applied;
         }
         let changed = own.changed;
@@ -243,21 +243,21 @@ impl Consensus {
             "shard {shard}, entry {applied}: replica {id} applied it with term {applied_term}, but another one with term {before}"
         );
         // A replica that has heard of a newer term but has not acted on it yet is not the leader of that term.
-        if group.leading && group.leader == id {
+        if status.leading && status.leader == id {
             let first = self.leaders.len();
             let leader = *self.leaders.entry((shard, *term)).or_insert(id);
             ensure!(leader == id, "C1", "shard {shard}: term {term} has two leaders, {leader} and {id}");
             if self.leaders.len() > first {
-                self.check_complete(group)?;
+                self.check_complete(status)?;
                 if *term > Term(1) {
                     reached.reach("election");
                 }
             }
             if *applied > changed && applied_term == *term {
-                self.check_quorum(group)?;
+                self.check_quorum(status)?;
             }
             // A replica that has confirmed entries in this term has the term on disk.
-            for peer in group.progress.iter().filter(|peer| peer.matched > Index(0) && peer.replica != id) {
+            for peer in status.progress.iter().filter(|peer| peer.matched > Index(0) && peer.replica != id) {
                 let replica = self.replicas.entry((shard, peer.replica)).or_default();
                 replica.promised = replica.promised.max(*term);
             }
@@ -270,8 +270,8 @@ impl Consensus {
     }
 
     /// Checks that a new leader has all committed entries (C4).
-    fn check_complete(&self, group: &GroupStatus) -> Checked {
-        let GroupStatus { shard, term, last, .. } = group;
+    fn check_complete(&self, status: &ReplicaStatus) -> Checked {
+        let ReplicaStatus { shard, term, last, .. } = status;
         let earlier = self.committed.range((*shard, Term(0))..(*shard, *term));
         let most = earlier.map(|(_, index)| *index).max().unwrap_or_default();
         ensure!(
@@ -283,8 +283,8 @@ impl Consensus {
     }
 
     /// Checks that the last applied entry is on the disks of a majority (C6).
-    fn check_quorum(&self, group: &GroupStatus) -> Checked {
-        let GroupStatus { shard, applied, term, membership, .. } = group;
+    fn check_quorum(&self, status: &ReplicaStatus) -> Checked {
+        let ReplicaStatus { shard, applied, term, membership, .. } = status;
         for voters in [&membership.voters, &membership.voters_outgoing] {
             let has = |id: &&u64| {
                 self.replicas.get(&(*shard, **id)).is_some_and(|replica| {

@@ -120,7 +120,7 @@ impl World {
         if left > 0 && in_time {
             return Ok(());
         }
-        self.note(format_args!("host {at} stops; {left} groups could not be handed over"));
+        self.note(format_args!("host {at} stops; {left} shards could not be handed over"));
         let stopped = self.nodes[at].shell.as_mut().expect("looked at above").end();
         let clean = stopped.is_ok() && self.nodes[at].disk.is_up();
         self.after(at, stopped)?;
@@ -142,8 +142,8 @@ impl World {
     /// Returns the newest registry that any host has.
     pub(super) fn newest_registry(&mut self) -> Option<Arc<Registry>> {
         let applied = |node: &mut Node| {
-            let (groups, _) = node.groups();
-            groups.iter().find(|group| group.shard == ShardId(0)).map(|group| (group.applied, node.at))
+            let (replicas, _) = node.replicas();
+            replicas.iter().find(|status| status.shard == ShardId(0)).map(|status| (status.applied, node.at))
         };
         let (_, at) =
             self.nodes.iter_mut().filter_map(applied).max_by_key(|(index, at)| (*index, Reverse(*at)))?;

@@ -40,7 +40,7 @@ const ASK_AGAIN_NS: u64 = 300_000_000;
 const LOST_EVERY: u64 = 8;
 /// The shard of the registry.
 const REGISTRY: ShardId = ShardId(0);
-/// The shard with the host's own records (`docs/FORMATS.md`, "Local group").
+/// The shard with the host's own records (`docs/FORMATS.md`, "Local shard").
 const LOCAL: ShardId = ShardId(u32::MAX);
 const TOLD: &[u8] = b"registry";
 
@@ -303,14 +303,14 @@ fn write_directories(
 }
 
 fn write_record(store: &Store, registry: &Registry, replica: u64) -> Result<(), z4_store::Error> {
-    let mut group = store.group(REGISTRY)?;
-    group.set_conf(Membership::default().encode());
-    let mut local = store.group(LOCAL)?;
+    let mut shard_store = store.shard(REGISTRY)?;
+    shard_store.set_conf(Membership::default().encode());
+    let mut local = store.shard(LOCAL)?;
     // Version 1, the replica id, the state "added later, empty", no removed replica ids, and the shard's kind.
     let record = [&[1][..], &replica.to_le_bytes(), &[2], &0_u64.to_le_bytes(), b"registry"].concat();
     local.put(&REGISTRY.0.to_be_bytes(), &record);
     local.put(TOLD, &registry.encode());
-    let frozen: Vec<_> = group.freeze().into_iter().chain(local.freeze()).collect();
+    let frozen: Vec<_> = shard_store.freeze().into_iter().chain(local.freeze()).collect();
     store.checkpoint(&frozen).map(drop)
 }
 

@@ -49,8 +49,8 @@ impl World {
     fn is_registry_at_rest(&self) -> bool {
         let Some((leader, _)) = self.newest_leader(REGISTRY) else { return false };
         let shell = self.nodes[leader].shell.as_ref().expect("it leads");
-        let groups = shell.driver.status();
-        groups.iter().any(|group| group.shard == REGISTRY && group.applied == group.last)
+        let replicas = shell.driver.status();
+        replicas.iter().any(|status| status.shard == REGISTRY && status.applied == status.last)
     }
 
     fn shard_can_miss(&self, at: usize, shard: &Shard) -> bool {
@@ -80,9 +80,9 @@ impl World {
     pub(super) fn is_loss_unnoticed(&self) -> bool {
         let shells = self.nodes.iter().filter_map(|node| node.shell.as_ref());
         self.consensus.has_losses()
-            && shells.flat_map(|shell| shell.driver.status()).filter(|group| group.leading).any(|group| {
-                let is_lost = |id: u64| self.consensus.is_lost(group.shard, id) == Some(true);
-                group.progress.iter().any(|peer| peer.recent_active && is_lost(peer.replica))
+            && shells.flat_map(|shell| shell.driver.status()).filter(|status| status.leading).any(|status| {
+                let is_lost = |id: u64| self.consensus.is_lost(status.shard, id) == Some(true);
+                status.progress.iter().any(|peer| peer.recent_active && is_lost(peer.replica))
             })
     }
 }

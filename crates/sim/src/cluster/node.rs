@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use z4_env::{Clock, Disk, Rng, SeededRng};
 use z4_host::{Announcement, BootError, Config, Controller, Errand, Identity, Reply, boot, change_registry};
-use z4_multiraft::{Fault, GroupStatus, Input};
+use z4_multiraft::{Fault, Input, ReplicaStatus};
 use z4_registry::{Command, Registry};
 use z4_types::{HostId, Index, Kind, Millis, ShardId, Term};
 
@@ -176,7 +176,7 @@ impl Node {
             Some(Controller::new(self.announcement(&boot.identity), self.config.machines.clone()));
         self.controlled_ns = 0;
         self.commands.clear();
-        self.placed = boot.driver.status().iter().map(|group| (group.shard, group.applied)).collect();
+        self.placed = boot.driver.status().iter().map(|status| (status.shard, status.applied)).collect();
         let (disk, clock) = (&self.disk, &self.clock);
         let mut shell = Shell::around(boot, &swarm.sizes, &self.config, disk, clock, booted, latest);
         shell.connect(net.port_of(self.name.clone(), self.instance));
@@ -243,7 +243,7 @@ impl Node {
             if shell.snapshot_works() > 0 && self.rng.chance(runs.1, 100) {
                 ran = true;
                 let before: BTreeMap<ShardId, Index> =
-                    shell.driver.status().iter().map(|group| (group.shard, group.applied)).collect();
+                    shell.driver.status().iter().map(|status| (status.shard, status.applied)).collect();
                 if let Some(shard) = shell.snapshot_step()? {
                     reached.reach("snapshot installed");
                     if before.get(&shard).is_some_and(|applied| applied.0 > 0) {
@@ -311,12 +311,12 @@ impl Node {
     }
 
     /// Returns the status of the host's replicas, and the terms of the last entries that they have applied.
-    pub fn groups(&mut self) -> (Vec<GroupStatus>, Vec<Term>) {
+    pub fn replicas(&mut self) -> (Vec<ReplicaStatus>, Vec<Term>) {
         let Some(shell) = self.shell.as_mut() else { return Default::default() };
-        let groups = shell.driver.status();
-        let mut terms = Vec::with_capacity(groups.len());
+        let replicas = shell.driver.status();
+        let mut terms = Vec::with_capacity(replicas.len());
         shell.driver.for_each(|_, _, store| terms.push(store.meta().term));
-        (groups, terms)
+        (replicas, terms)
     }
 
     /// Returns the newest registry that the host knows.

@@ -9,7 +9,7 @@
 //! - Other faults, and clients: normal seeds have them.
 
 use z4_env::Rng;
-use z4_multiraft::GroupStatus;
+use z4_multiraft::ReplicaStatus;
 use z4_registry::Host;
 use z4_types::ShardId;
 
@@ -89,7 +89,7 @@ impl World {
                 let released = world.is_released(at);
                 let driver = &mut world.nodes[at].shell.as_mut().expect("it runs").driver;
                 released
-                    || driver.hand_over() == 0 && !driver.status().iter().any(GroupStatus::is_irreplaceable)
+                    || driver.hand_over() == 0 && !driver.status().iter().any(ReplicaStatus::is_irreplaceable)
             })?;
         }
         self.nodes[at].disk.crash();

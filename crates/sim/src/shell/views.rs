@@ -6,7 +6,7 @@ impl Shell {
     /// Returns whether the host leads all its shards and has applied all their entries.
     #[must_use]
     pub fn is_recovered(&self) -> bool {
-        self.driver.status().iter().all(|group| group.leading && group.applied == group.last)
+        self.driver.status().iter().all(|status| status.leading && status.applied == status.last)
     }
 
     /// Returns how far writing the oldest batch of log records has come, or `None` if there is no batch.

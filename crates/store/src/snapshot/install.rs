@@ -56,8 +56,8 @@ impl Store {
     /// and then removes the file with the snapshot. This takes long, and checkpoints have to wait meanwhile. It
     /// needs no more memory than redb's cache and one chunk.
     ///
-    /// If the shard has an open [`GroupStore`](crate::GroupStore), that one is outdated afterwards. Call
-    /// [`reset_to_base`](crate::GroupStore::reset_to_base) before you read or change anything through it. Changes of
+    /// If the shard has an open [`ShardStore`](crate::ShardStore), that one is outdated afterwards. Call
+    /// [`reset_to_base`](crate::ShardStore::reset_to_base) before you read or change anything through it. Changes of
     /// the shard that were frozen before are never written any more, even if their checkpoint has begun.
     ///
     /// # Errors
@@ -67,7 +67,7 @@ impl Store {
     ///   Free some space and call this again with the same `staged` before you do anything else with the shard.
     /// - `Corrupt` or `Internal` otherwise: the process should end.
     pub fn install(&self, staged: &Staged) -> Result<Meta, Error> {
-        let shard = staged.group();
+        let shard = staged.shard();
         self.write(|base| {
             let old = self.current().size_of(shard);
             let replaced = base.replace(shard, staged.meta(), old, |sink| {

@@ -99,7 +99,7 @@ impl Staging {
 
     /// Returns the shard that the snapshot is of.
     #[must_use]
-    pub fn group(&self) -> ShardId {
+    pub fn shard(&self) -> ShardId {
         self.stream.shard
     }
 
@@ -215,7 +215,7 @@ impl Staging {
 impl Staged {
     /// Returns the shard that the snapshot is of.
     #[must_use]
-    pub fn group(&self) -> ShardId {
+    pub fn shard(&self) -> ShardId {
         self.stream.shard
     }
 

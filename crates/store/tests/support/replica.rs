@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use z4_env::{Rng, SeededRng};
-use z4_store::{Config, Frozen, GroupStore, Meta, SnapshotReader, Staged, Store};
+use z4_store::{Config, Frozen, Meta, ShardStore, SnapshotReader, Staged, Store};
 use z4_types::{ShardId, Term};
 
 use super::{MemDisk, rows};
@@ -20,18 +20,18 @@ pub fn open(disk: &MemDisk) -> Store {
     Store::open(Arc::new(disk.clone()), Config { cache_bytes: 1 << 20, ..Config::new("/data") }).unwrap()
 }
 
-pub fn content(shard: &GroupStore) -> Map {
+pub fn content(shard: &ShardStore) -> Map {
     rows(|from, to, visit| shard.scan(from, to, visit)).unwrap()
 }
 
 pub fn state(store: &Store) -> State {
-    let shards = store.groups().unwrap();
-    shards.into_iter().map(|(id, meta)| (id, (meta, content(&store.group(id).unwrap())))).collect()
+    let shards = store.shards().unwrap();
+    shards.into_iter().map(|(id, meta)| (id, (meta, content(&store.shard(id).unwrap())))).collect()
 }
 
 /// The rows of a shard, and a plain map that must always contain the same.
 pub struct Replica {
-    pub store: GroupStore,
+    pub store: ShardStore,
     pub model: Map,
     /// Length of the longest value, bytes.
     pub longest: usize,
@@ -39,7 +39,7 @@ pub struct Replica {
 
 impl Replica {
     pub fn new(store: &Store, id: ShardId) -> Self {
-        let store = store.group(id).unwrap();
+        let store = store.shard(id).unwrap();
         let model = content(&store);
         Self { store, model, longest: LONG }
     }

@@ -154,10 +154,10 @@ fn what_is_left_of_a_torn_batch_never_counts_later() {
     wal.append(&batch).expect("the disk is healthy");
     disk.flip(&segment(wal.active.sequence), torn_at + 40, 1);
     let (mut wal, recovered) = open(&disk, 1 << 16).expect("torn");
-    assert_eq!(recovered.groups.len(), 1);
+    assert_eq!(recovered.shards.len(), 1);
     // This batch has the same number, and its record is as long as the destroyed one, so the old second record follows
     // it directly.
     commit(&mut wal, &entries(2, 1, 2, 100));
     let (_, recovered) = open(&disk, 1 << 16).expect("clean");
-    assert_eq!(recovered.groups.keys().map(|g| g.0).collect::<Vec<_>>(), [1, 2]);
+    assert_eq!(recovered.shards.keys().map(|g| g.0).collect::<Vec<_>>(), [1, 2]);
 }

@@ -214,7 +214,7 @@ impl Run {
         self.wal = wal;
         // The records of an empty shard may all have been recycled.
         let mut recovered = recovered;
-        recovered.groups.retain(|_, log| *log != crate::GroupLog::default());
+        recovered.shards.retain(|_, log| *log != crate::ShardLog::default());
         if let Some(after) = after {
             let kept = self.expected(&after) == recovered;
             self.reached[usize::from(kept)] += 1;
@@ -249,9 +249,9 @@ impl Run {
         for (shard, log) in model {
             let floor = self.floor(*shard);
             let entries = log.entries.iter().filter(|e| e.index > floor).cloned().collect();
-            let log = crate::GroupLog { hard_state: log.hard_state, entries };
-            if log != crate::GroupLog::default() {
-                recovered.groups.insert(*shard, log);
+            let log = crate::ShardLog { hard_state: log.hard_state, entries };
+            if log != crate::ShardLog::default() {
+                recovered.shards.insert(*shard, log);
             }
         }
         recovered
@@ -279,7 +279,7 @@ impl Run {
 /// Describes shards by their hard states, indexes and sizes, so that a person can see a difference.
 fn sketch(recovered: &Recovered) -> String {
     let mut text = String::new();
-    for (shard, log) in &recovered.groups {
+    for (shard, log) in &recovered.shards {
         let entries: Vec<_> = log.entries.iter().map(|e| (e.index.0, e.data.len())).collect();
         let HardState { term, vote, commit } = log.hard_state;
         text += &format!("{shard}: term {term} vote {vote} commit {commit} {entries:?}\n");

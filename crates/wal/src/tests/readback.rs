@@ -89,7 +89,7 @@ fn a_log_restarts_behind_a_snapshot_and_a_forgotten_shard_stays_forgotten() {
     wal.forget(ShardId(2));
     wal.seal().expect("the disk is healthy");
     let (_, recovered) = open_above(&disk, 8192, &BTreeMap::from([(ShardId(1), Index(90))])).expect("whole");
-    assert!(!recovered.groups.contains_key(&ShardId(2)));
+    assert!(!recovered.shards.contains_key(&ShardId(2)));
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn a_quiet_shard_is_copied_forward_and_does_not_pin_the_log() {
     assert!(wal.stats().copied_forward > 1, "more than once: {:?}", wal.stats());
     let (_, recovered) =
         open_above(&disk, 8192, &BTreeMap::from([(ShardId(1), Index(next - 1))])).expect("whole");
-    let quiet = &recovered.groups[&ShardId(7)];
+    let quiet = &recovered.shards[&ShardId(7)];
     assert_eq!(quiet.hard_state, state(4, 2, 1));
     assert_eq!(quiet.entries, (1..4).map(|i| entry(i, 1, &[i as u8; 100])).collect::<Vec<_>>());
 }

@@ -37,26 +37,26 @@ pub(super) fn of(door: &Door, snapshot: &Snapshot) -> v1::InfoResponse {
         draining: !host.is_active(),
         silent: silent.contains(&host.id),
     });
-    let shards = snapshot.groups.iter().map(|group| {
-        let leader = registry.host_of_replica(group.shard, group.leader);
-        let role = match &group.membership {
-            members if members.is_voter(group.replica) => v1::ReplicaRole::Voter,
-            members if members.is_learner(group.replica) => v1::ReplicaRole::Learner,
+    let shards = snapshot.replicas.iter().map(|status| {
+        let leader = registry.host_of_replica(status.shard, status.leader);
+        let role = match &status.membership {
+            members if members.is_voter(status.replica) => v1::ReplicaRole::Voter,
+            members if members.is_learner(status.replica) => v1::ReplicaRole::Learner,
             _ => v1::ReplicaRole::Unspecified,
         };
-        let digests = group
+        let digests = status
             .digests
             .iter()
             .map(|(index, digest)| v1::StateDigest { index: index.0, digest: format!("{digest:016x}") });
         v1::Shard {
-            id: group.shard.0,
+            id: status.shard.0,
             leader: leader.map(|host| host.id.to_string()).unwrap_or_default(),
-            term: group.term.0,
-            commit: group.commit.0,
-            applied: group.applied.0,
-            last_index: group.last.0,
-            digest: format!("{:016x}", group.digest),
-            replica: group.replica,
+            term: status.term.0,
+            commit: status.commit.0,
+            applied: status.applied.0,
+            last_index: status.last.0,
+            digest: format!("{:016x}", status.digest),
+            replica: status.replica,
             role: role.into(),
             digests: digests.collect(),
         }

@@ -1,11 +1,11 @@
 //! One replica of a shard: step, tick, propose, ready, persisted, applied.
 //!
-//! Writing to the disk does not stop anything. [`Group::ready`] hands out what must be written, together with a number,
-//! and the engine continues. [`Group::persisted`] with that number says that it is durable; only then does this replica
+//! Writing to the disk does not stop anything. [`Node::ready`] hands out what must be written, together with a number,
+//! and the engine continues. [`Node::persisted`] with that number says that it is durable; only then does this replica
 //! count its own vote or acknowledgement.
 //!
 //! The engine panics if it is used wrongly, or if a peer sends it something impossible. So this file refuses such
-//! messages first. It also prevents elections in two situations that the engine cannot handle (see [`Group::tick`]).
+//! messages first. It also prevents elections in two situations that the engine cannot handle (see [`Node::tick`]).
 //!
 //! # Invariants
 //! - The hard state and the entries of one [`Ready`] are written in one log record. Other users of raft-rs got this
@@ -57,17 +57,17 @@ const COMMITTED_BYTES_MAX: u64 = 16 << 20;
 const CACHE_BYTES_MAX: usize = if cfg!(test) { 1000 } else { 16 << 20 };
 
 /// One replica of a shard: decides by the Raft algorithm what to send, write and apply.
-pub struct Group {
+pub struct Node {
     id: ShardId,
     replica: u64,
     election_seed: u64,
     /// Number of elections that this replica has started since it was opened.
     elections: u64,
-    pub(crate) node: RawNode<LogTail>,
+    pub(crate) engine: RawNode<LogTail>,
     /// A hard state (term, vote and commit index) that is not written yet because only its commit index changed.
     /// It is written together with the next record.
     unwritten: Option<HardState>,
-    /// The index of the last log entry at the time of the last membership change. See [`Group::is_confirmed`].
+    /// The index of the last log entry at the time of the last membership change. See [`Node::is_confirmed`].
     confirms_after: u64,
     /// Term and vote in the last hard state that the driver was told to write.
     promised: (u64, u64),
@@ -77,14 +77,14 @@ pub struct Group {
     applied: Index,
 }
 
-impl Group {
+impl Node {
     /// Opens a replica with what was found on its disk. If it is the only voter, it starts an election at once.
     ///
     /// # Errors
     /// `Inconsistent` if the entries do not follow the applied index or the membership is impossible; `Engine` if
     /// raft-rs refuses the state.
     pub fn open(config: &Config, recovered: Recovered) -> Result<Self, Error> {
-        let id = config.group;
+        let id = config.shard;
         let (applied, _) = recovered.applied;
         let hard_state = check(id, &recovered)?;
         let promised = (hard_state.term, hard_state.vote);
@@ -116,13 +116,13 @@ impl Group {
             ..raft::Config::default()
         };
         let silent = slog::Logger::root(slog::Discard, slog::o!());
-        let node = RawNode::new(&settings, tail, &silent).map_err(|e| Error::Engine(id, e.to_string()))?;
-        let mut group = Self {
+        let engine = RawNode::new(&settings, tail, &silent).map_err(|e| Error::Engine(id, e.to_string()))?;
+        let mut node = Self {
             id,
             replica: config.replica,
             election_seed: config.election_seed ^ (u64::from(id.0) << 32),
             elections: 0,
-            node,
+            engine,
             unwritten: None,
             confirms_after: 0,
             promised,
@@ -130,11 +130,11 @@ impl Group {
             installing: VecDeque::new(),
             applied,
         };
-        if group.is_only_voter() {
+        if node.is_only_voter() {
             // Nobody else could win the election, so waiting for a timeout would only delay the start.
-            group.campaign();
+            node.campaign();
         }
-        Ok(group)
+        Ok(node)
     }
 
     /// Tells the replica that one tick (a short, fixed time) has passed.
@@ -147,27 +147,27 @@ impl Group {
         if self.must_not_campaign() {
             return;
         }
-        let raft = &mut self.node.raft;
+        let raft = &mut self.engine.raft;
         let timeout = election_timeout(self.election_seed, self.replica, raft.term, self.elections);
         raft.set_randomized_election_timeout(timeout);
         let campaigns =
             raft.state != StateRole::Leader && raft.promotable() && raft.election_elapsed + 1 >= timeout;
-        self.node.tick();
+        self.engine.tick();
         self.elections += u64::from(campaigns);
     }
 
     /// Starts an election now, after asking the others whether it could be won. Returns false if this replica is
     /// already the leader or may not start one.
     pub fn campaign(&mut self) -> bool {
-        if self.is_leader() || !self.node.raft.promotable() || self.must_not_campaign() {
+        if self.is_leader() || !self.engine.raft.promotable() || self.must_not_campaign() {
             return false;
         }
         self.elections += 1;
-        self.node.campaign().is_ok()
+        self.engine.campaign().is_ok()
     }
 
     /// Handles a message from another replica. Before you pass on a message with a snapshot, the snapshot's data
-    /// must have arrived, because the next [`Group::ready`] may ask you to install it.
+    /// must have arrived, because the next [`Node::ready`] may ask you to install it.
     ///
     /// # Errors
     /// - `NotMine` if it is for another replica: count it and drop it.
@@ -188,13 +188,13 @@ impl Group {
         {
             return Err(Error::Refused(self.id, "replicas do not send such messages"));
         }
-        if message.term > self.node.raft.term.saturating_add(TERM_JUMP_MAX) {
+        if message.term > self.engine.raft.term.saturating_add(TERM_JUMP_MAX) {
             return Err(Error::Refused(self.id, "the message has an impossibly high term"));
         }
-        let current = message.term == self.node.raft.term;
+        let current = message.term == self.engine.raft.term;
         let last = self.last().0;
         let lost = match kind {
-            MessageType::MsgHeartbeat if message.term >= self.node.raft.term => message.commit > last,
+            MessageType::MsgHeartbeat if message.term >= self.engine.raft.term => message.commit > last,
             MessageType::MsgAppendResponse if current && self.is_leader() => {
                 !message.reject && message.index > last
             }
@@ -212,14 +212,14 @@ impl Group {
         if kind == MessageType::MsgTimeoutNow && self.must_not_campaign() {
             return Ok(());
         }
-        match self.node.step(message) {
+        match self.engine.step(message) {
             // The message comes from a replica that was removed in the meantime.
             Ok(()) | Err(raft::Error::StepPeerNotFound) => Ok(()),
             Err(e) => Err(Error::Engine(self.id, e.to_string())),
         }
     }
 
-    /// Returns whether [`Group::propose`] would accept data now. Ask this before you prepare the data.
+    /// Returns whether [`Node::propose`] would accept data now. Ask this before you prepare the data.
     #[must_use]
     pub fn may_propose(&self) -> bool {
         self.check_may_propose().is_ok()
@@ -239,14 +239,14 @@ impl Group {
         message.set_from(self.replica);
         message.set_entries(vec![entry].into());
         // Calls `step` rather than `propose`, which would copy the bytes.
-        self.node.raft.step(message).map_err(|e| Error::Engine(self.id, e.to_string()))?;
+        self.engine.raft.step(message).map_err(|e| Error::Engine(self.id, e.to_string()))?;
         Ok((self.last(), self.term()))
     }
 
-    /// Proposes an empty entry, so that there is one after the last membership change: see [`Group::is_confirmed`].
+    /// Proposes an empty entry, so that there is one after the last membership change: see [`Node::is_confirmed`].
     ///
     /// # Errors
-    /// As [`Group::propose`].
+    /// As [`Node::propose`].
     pub fn propose_nothing(&mut self) -> Result<(), Error> {
         self.propose(Bytes::new()).map(drop)
     }
@@ -255,7 +255,7 @@ impl Group {
     /// entry is applied.
     ///
     /// # Errors
-    /// - `NotLeader` or `Transferring` as in [`Group::propose`].
+    /// - `NotLeader` or `Transferring` as in [`Node::propose`].
     /// - `Busy` while an earlier change may be under way.
     /// - `Refused` if a part of the change does not apply, or if it would remove the leader or the last voter.
     ///
@@ -270,7 +270,7 @@ impl Group {
         entry.set_entry_type(EntryType::EntryConfChangeV2);
         entry.set_data(change.encode());
         // This is what the engine does with a proposal, except that it would parse the data.
-        let raft = &mut self.node.raft;
+        let raft = &mut self.engine.raft;
         assert!(raft.append_entry(&mut [entry]), "the engine has no limit for uncommitted entries");
         raft.pending_conf_index = raft.raft_log.last_index();
         raft.bcast_append();
@@ -278,14 +278,14 @@ impl Group {
     }
 
     /// Applies a committed membership entry. Returns the new membership, which the caller stores in the shard's
-    /// state together with the entry's index. Call [`Group::applied`] next.
+    /// state together with the entry's index. Call [`Node::applied`] next.
     ///
     /// # Errors
     /// `Inconsistent` if the entry cannot be decoded; `Engine` if it was applied before or the engine gets another
     /// result.
     pub fn apply_membership(&mut self, entry: &Entry) -> Result<Membership, Error> {
         assert_eq!(entry.kind, EntryKind::Membership, "the other kind is the state machine's");
-        let mark = self.node.store().mark();
+        let mark = self.engine.store().mark();
         if entry.index <= mark.index {
             let what = format!("entry {} is applied again after {}", entry.index, mark.index);
             return Err(Error::Engine(self.id, what));
@@ -299,26 +299,26 @@ impl Group {
         })?;
         let (after, steps) = step.apply_to(&mark.membership);
         // The engine has already moved on to a snapshot that will be handed out next.
-        let overtaken = self.node.raft.snap().is_some();
+        let overtaken = self.engine.raft.snap().is_some();
         // Set the mark first: the engine may ask for a snapshot at once, for a member that has just joined.
         let mark = SnapshotMark { index: entry.index, term: entry.term, membership: after.clone() };
-        self.node.mut_store().set_mark(mark);
+        self.engine.mut_store().set_mark(mark);
         if overtaken {
             return Ok(after);
         }
         for step in steps {
-            self.node.apply_conf_change(&step).map_err(|e| Error::Engine(self.id, e.to_string()))?;
+            self.engine.apply_conf_change(&step).map_err(|e| Error::Engine(self.id, e.to_string()))?;
         }
         self.confirms_after = self.last().0;
-        let theirs = Membership::from_raft(&self.node.raft.prs().conf().to_conf_state());
+        let theirs = Membership::from_raft(&self.engine.raft.prs().conf().to_conf_state());
         if theirs != after {
             let what = format!("entry {} makes {after:?}, the engine says {theirs:?}", entry.index);
             return Err(Error::Engine(self.id, what));
         }
         if self.is_leader() && !after.is_voter(self.replica) {
             // The engine would continue to lead, and panic at the next commit.
-            let term = self.node.raft.term;
-            self.node.raft.become_follower(term, 0);
+            let term = self.engine.raft.term;
+            self.engine.raft.become_follower(term, 0);
         }
         Ok(after)
     }
@@ -337,10 +337,10 @@ impl Group {
         if !self.membership().voters.contains(&replica) {
             return Err(Error::Refused(self.id, "only a voter can become the leader"));
         }
-        if !self.node.raft.prs().get(replica).is_some_and(|p| p.recent_active) {
+        if !self.engine.raft.prs().get(replica).is_some_and(|p| p.recent_active) {
             return Err(Error::Refused(self.id, "that replica does not answer"));
         }
-        self.node.transfer_leader(replica);
+        self.engine.transfer_leader(replica);
         Ok(())
     }
 
@@ -352,40 +352,41 @@ impl Group {
     /// the leader *or leads in another term*, and needs a deadline for them anyway. If a message gets lost, the next
     /// heartbeat repeats it.
     pub fn read_index(&mut self, context: u64) -> bool {
-        if !self.is_leader() || !self.node.raft.commit_to_current_term() {
+        if !self.is_leader() || !self.engine.raft.commit_to_current_term() {
             return false;
         }
-        self.node.read_index(context.to_le_bytes().to_vec());
+        self.engine.read_index(context.to_le_bytes().to_vec());
         true
     }
 
     /// Reports whether the data of a snapshot was sent to `replica`. Until then, or until the replica answers with an
     /// index at least as high as the snapshot's, the leader sends it nothing else.
     pub fn report_snapshot(&mut self, replica: u64, ok: bool) {
-        self.node.report_snapshot(replica, if ok { SnapshotStatus::Finish } else { SnapshotStatus::Failure });
+        self.engine
+            .report_snapshot(replica, if ok { SnapshotStatus::Finish } else { SnapshotStatus::Failure });
     }
 
     /// Reports that messages to `replica` were lost. The leader then searches again for the last entry that both logs
     /// share.
     pub fn report_unreachable(&mut self, replica: u64) {
-        self.node.report_unreachable(replica);
+        self.engine.report_unreachable(replica);
     }
 
     /// Returns what the driver has to do next, or `None` if there is nothing.
     pub fn ready(&mut self) -> Option<Ready> {
         if PlantedBug::CommitOldTerm.is_on() && self.is_leader() {
-            let (index, _) = self.node.raft.mut_prs().maximal_committed_index();
-            self.node.raft.raft_log.commit_to(index);
+            let (index, _) = self.engine.raft.mut_prs().maximal_committed_index();
+            self.engine.raft.raft_log.commit_to(index);
         }
         let mut out = Ready::default();
-        if !self.node.has_ready() {
+        if !self.engine.has_ready() {
             if !self.outbox.has_released() {
                 return None;
             }
             self.outbox.route(&mut out, false, Vec::new(), Vec::new());
             return Some(out);
         }
-        let mut ready = self.node.ready();
+        let mut ready = self.engine.ready();
         let number = ready.number();
         out.reads = ready.take_read_states().iter().filter_map(read_state).collect();
         out.committed = ready.take_committed_entries().iter().map(from_raft).collect();
@@ -394,7 +395,7 @@ impl Group {
             let hs = hs.clone();
             promises = self.promised != (hs.term, hs.vote);
             self.promised = (hs.term, hs.vote);
-            self.node.mut_store().set_hard_state(&hs);
+            self.engine.mut_store().set_hard_state(&hs);
             self.unwritten = Some(HardState { term: Term(hs.term), vote: hs.vote, commit: Index(hs.commit) });
         }
         if ready.must_sync() {
@@ -403,58 +404,58 @@ impl Group {
             if !ready.snapshot().is_empty() {
                 let mark = SnapshotMark::from_raft(ready.snapshot());
                 self.installing.push_back((number, mark.index.0));
-                self.node.mut_store().install(mark.clone());
+                self.engine.mut_store().install(mark.clone());
                 out.snapshot = Some(mark);
             }
             out.entries = ready.entries().iter().map(from_raft).collect();
             let entries = ready.take_entries();
-            self.node.mut_store().append(&entries);
+            self.engine.mut_store().append(&entries);
         }
         self.outbox.route(&mut out, promises, ready.take_messages(), ready.take_persisted_messages());
-        self.node.advance_append_async(ready);
+        self.engine.advance_append_async(ready);
         if self.outbox.is_persisted() {
             // Nothing here needs the disk and no earlier write is pending, so the engine can forget this number at
             // once.
-            self.node.on_persist_ready(number);
+            self.engine.on_persist_ready(number);
         }
         Some(out)
     }
 
     /// Reports that the data of every [`Ready`] up to `number` is durable, including received snapshots. Call
-    /// [`Group::ready`] next: this may have committed entries or released messages.
+    /// [`Node::ready`] next: this may have committed entries or released messages.
     pub fn persisted(&mut self, number: u64) {
         self.outbox.persisted(number);
-        self.node.on_persist_ready(number);
+        self.engine.on_persist_ready(number);
         while self.installing.front().is_some_and(|(of, _)| *of <= number) {
             let (_, index) = self.installing.pop_front().expect("looked at above");
             self.applied = Index(index);
-            self.node.advance_apply_to(index);
+            self.engine.advance_apply_to(index);
         }
     }
 
     /// Reports that all entries up to `index` are applied. Entries that a snapshot covers are reported by
-    /// [`Group::persisted`].
+    /// [`Node::persisted`].
     pub fn applied(&mut self, index: Index) {
         assert!(index >= self.applied, "the applied index never goes back");
         self.applied = index;
-        self.node.mut_store().applied(index.0);
+        self.engine.mut_store().applied(index.0);
         let last = self.last();
-        self.node.advance_apply_to(index.0);
+        self.engine.advance_apply_to(index.0);
         if self.last() > last {
             // The engine has just appended the end of a joint change, and would send it only with the next heartbeat.
-            self.node.raft.bcast_append();
+            self.engine.raft.bcast_append();
         }
         // Keep some entries in memory for followers that are slightly behind. A shard with a single replica has none.
         let keep =
             if self.is_only_voter() && self.membership().learners.is_empty() { 0 } else { CACHE_BYTES_MAX };
-        self.node.mut_store().evict(index.0, keep);
+        self.engine.mut_store().evict(index.0, keep);
     }
 
     /// Allows the replica to forget log entries up to `through`, whose term is `term`. Their changes must be in
     /// the stored state on disk, and no follower should need them. If one does after all, it gets a snapshot.
     pub fn compact(&mut self, through: Index, term: Term) {
         assert!(through <= self.applied, "only applied entries are compacted");
-        self.node.mut_store().compact(through.0, term.0);
+        self.engine.mut_store().compact(through.0, term.0);
     }
 
     fn check_may_propose(&self) -> Result<(), Error> {
@@ -468,7 +469,7 @@ impl Group {
     }
 
     fn must_not_campaign(&self) -> bool {
-        let raft = &self.node.raft;
+        let raft = &self.engine.raft;
         if raft.state == StateRole::Leader {
             return false;
         }

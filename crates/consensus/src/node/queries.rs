@@ -3,33 +3,33 @@
 use raft::StateRole;
 use z4_types::{Index, Term};
 
-use super::Group;
+use super::Node;
 use crate::membership::Membership;
 use crate::progress::PeerProgress;
 
-impl Group {
+impl Node {
     /// Returns whether this replica is the leader.
     #[must_use]
     pub fn is_leader(&self) -> bool {
-        self.node.raft.state == StateRole::Leader
+        self.engine.raft.state == StateRole::Leader
     }
 
     /// Returns whether this replica is the only voter, so that it decides alone.
     #[must_use]
     pub fn is_only_voter(&self) -> bool {
-        self.node.raft.prs().is_singleton() && self.node.raft.promotable()
+        self.engine.raft.prs().is_singleton() && self.engine.raft.promotable()
     }
 
-    /// Returns whether a snapshot was received that [`Group::ready`] has not returned yet.
+    /// Returns whether a snapshot was received that [`Node::ready`] has not returned yet.
     #[must_use]
     pub fn has_snapshot(&self) -> bool {
-        self.node.raft.snap().is_some()
+        self.engine.raft.snap().is_some()
     }
 
     /// Returns whether a membership change is under way: it is proposed but not applied, or it is joint.
     #[must_use]
     pub fn is_changing(&self) -> bool {
-        self.node.raft.has_pending_conf() || self.membership().is_joint()
+        self.engine.raft.has_pending_conf() || self.membership().is_joint()
     }
 
     /// Returns whether an entry is committed that was proposed after this replica applied the last membership change.
@@ -42,7 +42,7 @@ impl Group {
         self.commit().0 > self.confirms_after
     }
 
-    /// Returns whether this leader should propose an empty entry for [`Group::is_confirmed`], because there is none
+    /// Returns whether this leader should propose an empty entry for [`Node::is_confirmed`], because there is none
     /// yet.
     #[must_use]
     pub fn wants_confirmation(&self) -> bool {
@@ -52,7 +52,7 @@ impl Group {
     /// Returns whether leadership is being handed over.
     #[must_use]
     pub fn is_transferring(&self) -> bool {
-        self.node.raft.lead_transferee.is_some()
+        self.engine.raft.lead_transferee.is_some()
     }
 
     /// Returns this replica's id.
@@ -64,7 +64,7 @@ impl Group {
     /// Returns the members as of the applied index.
     #[must_use]
     pub fn membership(&self) -> &Membership {
-        &self.node.store().mark().membership
+        &self.engine.store().mark().membership
     }
 
     /// Returns the ids of all replicas that vote, sorted. During a joint change this includes the old voters.
@@ -100,7 +100,7 @@ impl Group {
         let of = |(id, progress): (&u64, &raft::Progress)| {
             PeerProgress::new(*id, progress, learners.contains(id), *id == self.replica)
         };
-        let mut all: Vec<PeerProgress> = self.node.raft.prs().iter().map(of).collect();
+        let mut all: Vec<PeerProgress> = self.engine.raft.prs().iter().map(of).collect();
         all.sort_unstable_by_key(|p| p.replica);
         all
     }
@@ -108,37 +108,37 @@ impl Group {
     /// Returns the replica id of the leader, or 0 if it is not known.
     #[must_use]
     pub fn leader(&self) -> u64 {
-        self.node.raft.leader_id
+        self.engine.raft.leader_id
     }
 
     /// Returns the current term.
     #[must_use]
     pub fn term(&self) -> Term {
-        Term(self.node.raft.term)
+        Term(self.engine.raft.term)
     }
 
     /// Returns the replica that this one voted for in the current term, or 0 for none.
     #[must_use]
     pub fn vote(&self) -> u64 {
-        self.node.raft.vote
+        self.engine.raft.vote
     }
 
     /// Returns the commit index.
     #[must_use]
     pub fn commit(&self) -> Index {
-        Index(self.node.raft.raft_log.committed)
+        Index(self.engine.raft.raft_log.committed)
     }
 
     /// Returns the index of the oldest log entry that this replica can still send to others. Replicas that need
     /// older ones get a snapshot.
     #[must_use]
     pub fn first(&self) -> Index {
-        Index(self.node.store().first())
+        Index(self.engine.store().first())
     }
 
     /// Returns the index of the last entry in the log.
     #[must_use]
     pub fn last(&self) -> Index {
-        Index(self.node.raft.raft_log.last_index())
+        Index(self.engine.raft.raft_log.last_index())
     }
 }
