@@ -146,6 +146,11 @@ impl Clocks {
         self.peers.retain(|host, _| hosts.contains_key(host));
     }
 
+    /// Takes one reply, without waiting for the end of its [round](Self::round).
+    pub(crate) fn hear(&mut self, peer: &HostId, exchange: &Exchange) {
+        self.peers.entry(peer.clone()).or_default().take(exchange, exchange.at_ns);
+    }
+
     /// Takes the replies of all hosts that were asked for their clocks at the same time. The last one came at
     /// `now_ns`. Returns what should be written to the log.
     pub(crate) fn round(

@@ -4,7 +4,7 @@
 //! - Deciding which clocks are wrong: `crate::clocks`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use tokio::task::JoinSet;
@@ -12,7 +12,7 @@ use z4_types::{HostId, Millis};
 
 use super::{ASK, Cluster};
 use crate::ask::{Answer, Question};
-use crate::clocks::{Exchange, News, PeerClock};
+use crate::clocks::{Clocks, Exchange, News, PeerClock};
 
 /// The beginning of 2026, milliseconds. If a clock shows an earlier time, nobody has set it.
 const BUILT_AFTER: Millis = Millis(1_767_225_600_000);
@@ -70,10 +70,7 @@ impl Cluster {
             asked.spawn(async move { this.exchange(&host, &address).await.map(|exchange| (host, exchange)) });
         }
         // Hosts that do not answer are left out. The transport has logged a warning about them already.
-        let mut heard = Vec::new();
-        while let Some(answered) = asked.join_next().await {
-            heard.extend(answered.ok().flatten());
-        }
+        let heard = hear_all(&self.clocks, asked).await;
         let news = {
             let mut clocks = self.clocks.lock().unwrap_or_else(PoisonError::into_inner);
             clocks.keep(&peers);
@@ -100,6 +97,21 @@ impl Cluster {
             _ => None,
         }
     }
+}
+
+/// Returns all replies. Each one counts as soon as it arrives, because a new leader may be waiting for it.
+async fn hear_all(
+    clocks: &Mutex<Clocks>,
+    mut asked: JoinSet<Option<(HostId, Exchange)>>,
+) -> Vec<(HostId, Exchange)> {
+    let mut heard = Vec::new();
+    while let Some(answered) = asked.join_next().await {
+        if let Ok(Some((host, exchange))) = answered {
+            clocks.lock().unwrap_or_else(PoisonError::into_inner).hear(&host, &exchange);
+            heard.push((host, exchange));
+        }
+    }
+    heard
 }
 
 #[cfg(test)]

@@ -185,3 +185,17 @@ async fn a_host_without_others_compares_its_clock_with_nobody() {
     assert!(host.handle().warnings().is_empty());
     host.stop().expect("stops");
 }
+
+#[tokio::test]
+async fn a_silent_host_does_not_hold_back_the_clocks_of_the_others() {
+    let clocks = Mutex::new(Clocks::new(HostId("a".into())));
+    let exchange = Exchange { theirs: Millis(5), ours: Millis(5), at_ns: 0, took: Duration::ZERO };
+    let mut asked = JoinSet::new();
+    asked.spawn(std::future::pending());
+    asked.spawn(async move { Some((HostId("b".into()), exchange)) });
+    let is_known = async || clocks.lock().expect("no panic").walls(0) == [5_000_000];
+    tokio::select! {
+        _ = hear_all(&clocks, asked) => panic!("one host never answers"),
+        () = until("the clock of b is known", is_known) => {}
+    }
+}
