@@ -38,6 +38,8 @@ use crate::write::Write;
 const SWEPT_MIN: u64 = if cfg!(test) { 5 } else { 64 };
 /// If there were many changes since the last sweep, a sweep removes more: this many of each kind for each new one.
 const SWEPT_PER_CHANGE: u64 = 2;
+/// A sweep removes at most this many changes of each kind. The next sweeps make up for the rest.
+const SWEPT_MAX: u64 = if cfg!(test) { 200 } else { 16_384 };
 /// The time between two marks, which record when a revision was current. Because of this gap, history can be kept
 /// this much longer than configured.
 const MARKS_APART: Duration = Duration(10_000);
@@ -112,7 +114,7 @@ impl Write<'_> {
             let meta = &mut self.state.meta;
             meta.compact_to(Revision(meta.revision.0 - self.state.retention.revisions));
         }
-        let max = SWEPT_MIN.max(SWEPT_PER_CHANGE * self.state.meta.written);
+        let max = (SWEPT_PER_CHANGE * self.state.meta.written).clamp(SWEPT_MIN, SWEPT_MAX);
         let mut swept = self.sweep_changes(EXISTENCE, max)?.min(self.sweep_changes(UPDATE, max)?);
         let meta = self.state.meta;
         if meta.swept < swept && swept == meta.compacted && !self.sweep_compacted(max)? {
@@ -120,7 +122,7 @@ impl Write<'_> {
             swept = Revision(swept.0 - 1);
         }
         let meta = &mut self.state.meta;
-        (meta.swept, meta.written) = (swept, 0);
+        (meta.swept, meta.written) = (swept, meta.written.saturating_sub(SWEPT_MAX / SWEPT_PER_CHANGE));
         if swept < meta.compacted {
             self.rest();
         }
@@ -178,7 +180,11 @@ impl Write<'_> {
                 changes.push(Change::read(row, value)?);
                 Ok((changes.len() as u64) < max)
             })?;
-            changes.iter().for_each(|change| self.drop_replaced(change));
+            // A version that this revision has both made and deleted is still needed for its event.
+            changes
+                .iter()
+                .filter(|change| change.before < compacted)
+                .for_each(|change| self.drop_replaced(change));
             if let Some(last) = changes.last() {
                 self.rows.put(&[SWEEP, letter], &[&last.row_key()[..], &[0]].concat());
             }

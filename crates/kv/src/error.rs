@@ -49,10 +49,23 @@ pub enum Error {
     /// The question cannot be decoded. etcd has no such error.
     #[error("this host does not know the question: ask a host with a newer z4, or update this one")]
     UnknownQuestion,
+    /// The answer would be too large. Nothing was changed. etcd has no such error.
+    #[error(
+        "etcdserver: the answer would be larger than 15 MiB; read in pages, with a limit or a smaller one"
+    )]
+    AnswerTooLarge,
+    /// The command has made all its changes, but its answer would be too large. etcd has no such error.
+    #[error(
+        "etcdserver: the change was made, but its answer is larger than 15 MiB; do not repeat it, read the keys in pages"
+    )]
+    DoneWithoutAnswer,
+    /// The target or the result of a condition is unknown. etcd has no such error.
+    #[error("etcdserver: invalid compare target or result")]
+    InvalidCompare,
 }
 
 /// All errors. The position is the number of the error in an encoded answer.
-const NUMBERED: [Error; 13] = [
+const NUMBERED: [Error; 16] = [
     Error::EmptyKey,
     Error::KeyNotFound,
     Error::ValueProvided,
@@ -66,6 +79,9 @@ const NUMBERED: [Error; 13] = [
     Error::LeaseExists,
     Error::LeaseTooLong,
     Error::UnknownQuestion,
+    Error::AnswerTooLarge,
+    Error::DoneWithoutAnswer,
+    Error::InvalidCompare,
 ];
 
 impl Error {
@@ -80,12 +96,14 @@ impl Error {
             | Self::TooManyOperations
             | Self::DuplicateKey
             | Self::InvalidSort
+            | Self::InvalidCompare
+            | Self::AnswerTooLarge
             | Self::FutureRevision
             | Self::LeaseTooLong => Kind::Invalid,
             // The caller should read the current state and continue from there.
             Self::Compacted => Kind::Conflict,
             Self::LeaseNotFound => Kind::NotFound,
-            Self::LeaseExists => Kind::AlreadyExists,
+            Self::LeaseExists | Self::DoneWithoutAnswer => Kind::AlreadyExists,
             Self::UnknownQuestion => Kind::Unsupported,
         }
     }

@@ -20,6 +20,7 @@ use z4_types::Duration;
 
 use crate::Error;
 use crate::answer::{Answer, Body};
+use crate::budget::{Budget, PAIR_BYTES};
 use crate::machine::{State, read_lease};
 use crate::pair::LeaseId;
 use crate::request::{LEASE_SECONDS_MAX, LEASE_SECONDS_MIN};
@@ -152,8 +153,8 @@ pub(crate) fn look(
     now: Time,
     id: LeaseId,
     with_keys: bool,
-) -> Result<Answer, Fault> {
-    let mut keys = Vec::new();
+) -> Result<Result<Answer, Error>, Fault> {
+    let (mut keys, mut budget) = (Vec::new(), Budget::default());
     let (left_seconds, seconds) = match read_lease(rows, id)? {
         None => (-1, 0),
         Some((seconds, end)) => ((end.since(now.elapsed).0 / 1_000).cast_signed(), seconds),
@@ -162,10 +163,13 @@ pub(crate) fn look(
         let span = rows::attached_to(id);
         scan(rows, &span.from, &span.to, |row, _| {
             keys.push(Bytes::copy_from_slice(&row[span.from.len()..]));
-            Ok(true)
+            Ok(budget.spend(row.len() - span.from.len() + PAIR_BYTES))
         })?;
     }
-    Ok(Answer { revision: meta.revision, body: Body::LeaseState { id, left_seconds, seconds, keys } })
+    if budget.is_exceeded() {
+        return Ok(Err(Error::AnswerTooLarge));
+    }
+    Ok(Ok(Answer { revision: meta.revision, body: Body::LeaseState { id, left_seconds, seconds, keys } }))
 }
 
 /// Returns all leases.

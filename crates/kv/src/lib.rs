@@ -29,6 +29,7 @@
 //! | `range`, `past` | how ranges are read, now and at an old revision |
 //! | `counts` | how a page of a long list knows the length of the list |
 //! | `txn`, `check` | transactions, and which of them are refused |
+//! | `budget` | how large an answer can be |
 //! | `lease` | leases, and who ends them |
 //! | `compact` | how old revisions are removed |
 //! | `history`, `watch` | how watchers get every change |
@@ -44,6 +45,7 @@
 //! - Finding the leader, and reading from other hosts: `z4-host`.
 
 mod answer;
+mod budget;
 mod check;
 mod codec;
 mod compact;

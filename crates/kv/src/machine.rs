@@ -7,6 +7,7 @@ use z4_machine::{Alarm, Apply, At, Fault, Lead, LongQuery, Millis, Outcome, Read
 use z4_types::{Duration, PlantedBug};
 
 use crate::answer::{Answer, Body, Status};
+use crate::budget::Budget;
 use crate::codec::encode_answer;
 use crate::compact::first_mark;
 use crate::counts::Counts;
@@ -116,9 +117,9 @@ fn answer(rows: &dyn Read, meta: &Meta, now: Time, question: &Bytes) -> Result<B
         return Ok(encode_answer(&Err(Error::UnknownQuestion)));
     };
     let answer = match question {
-        Question::Range(range) => range::read(rows, meta, &range)?,
+        Question::Range(range) => range::read(rows, meta, &range, &mut Budget::default())?,
         Question::Txn(txn) => txn::read(rows, meta, &txn)?,
-        Question::Lease { id, with_keys } => Ok(lease::look(rows, meta, now, id.into(), with_keys)?),
+        Question::Lease { id, with_keys } => lease::look(rows, meta, now, id.into(), with_keys)?,
         Question::Leases => Ok(lease::all(rows, meta)?),
         Question::Status => Ok(status(meta)),
         Question::History { from, changes_max, ranges } => {
@@ -171,6 +172,8 @@ fn run(write: &mut Write<'_>, command: &Command) -> Result<Done, Fault> {
         }
     };
     let events = write.end_revision()?;
+    let too_large = if events.is_some() { Error::DoneWithoutAnswer } else { Error::AnswerTooLarge };
+    let body = if write.budget.is_exceeded() { Err(too_large) } else { body };
     let revision = write.revision();
     Ok((body.map(|body| Answer { revision, body }), events.into_iter().collect()))
 }

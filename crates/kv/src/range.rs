@@ -12,6 +12,7 @@ use z4_machine::{Fault, Read};
 
 use crate::Error;
 use crate::answer::{Answer, Body};
+use crate::budget::{ANSWER_BYTES_MAX, Budget, cost};
 use crate::counts;
 use crate::pair::{Pair, Revision};
 use crate::past::{self, VisitPair};
@@ -23,16 +24,28 @@ use crate::rows::{self, Change, EXISTENCE, Meta, Span, Version, scan};
 /// # Errors
 /// If storage fails or rows cannot be understood.
 pub fn range(rows: &dyn Read, request: &Range) -> Result<Result<Answer, Error>, Fault> {
-    read(rows, &Meta::read(rows)?, request)
+    read(rows, &Meta::read(rows)?, request, &mut Budget::default())
 }
 
-pub(crate) fn read(rows: &dyn Read, meta: &Meta, request: &Range) -> Result<Result<Answer, Error>, Fault> {
+pub(crate) fn read(
+    rows: &dyn Read,
+    meta: &Meta,
+    request: &Range,
+    budget: &mut Budget,
+) -> Result<Result<Answer, Error>, Fault> {
     if let Err(error) = request.range.check() {
         return Ok(Err(error));
     }
     Ok(match revision_of(meta, request.revision) {
         Err(error) => Err(error),
-        Ok(revision) => Ok(Answer { revision: meta.revision, body: find(rows, request, revision)? }),
+        Ok(revision) => {
+            let body = find(rows, request, revision, budget)?;
+            if budget.is_exceeded() {
+                Err(Error::AnswerTooLarge)
+            } else {
+                Ok(Answer { revision: meta.revision, body })
+            }
+        }
     })
 }
 
@@ -89,12 +102,18 @@ pub(crate) fn visit(
     }
 }
 
-fn find(rows: &dyn Read, request: &Range, revision: Option<Revision>) -> Result<Body, Fault> {
+/// Collects the answer. It is incomplete if `budget` is exceeded afterwards.
+fn find(
+    rows: &dyn Read,
+    request: &Range,
+    revision: Option<Revision>,
+    budget: &mut Budget,
+) -> Result<Body, Fault> {
     if request.count_only {
         let count = count(rows, &request.range, revision)?;
         return Ok(Body::Range { pairs: Vec::new(), more: false, count });
     }
-    let mut page = Page::new(request);
+    let mut page = Page::new(request, *budget);
     let (mut seen, mut last) = (0, Vec::new());
     visit(rows, &request.range, revision, &mut |key, version| {
         seen += 1;
@@ -115,6 +134,8 @@ fn find(rows: &dyn Read, request: &Range, revision: Option<Revision>) -> Result<
         seen += count(rows, &rest, revision)?;
     }
     let (mut pairs, more) = page.finish();
+    // Values that were read only for sorting count too, because they had to be in memory.
+    budget.spend(pairs.iter().map(cost).sum());
     if request.keys_only {
         pairs.iter_mut().for_each(|pair| pair.value.clear());
     }
@@ -168,15 +189,19 @@ struct Page<'r> {
     request: &'r Range,
     limit: usize,
     pairs: Vec<Pair>,
+    /// What `pairs` cost together.
+    bytes: usize,
+    /// The budget of the answer before this page.
+    budget: Budget,
     /// Whether there were more pairs than the limit.
     dropped: bool,
 }
 
 impl<'r> Page<'r> {
-    fn new(request: &'r Range) -> Self {
+    fn new(request: &'r Range, budget: Budget) -> Self {
         let limit = usize::try_from(request.limit).unwrap_or(0);
         let limit = if limit == 0 { usize::MAX } else { limit };
-        Self { request, limit, pairs: Vec::new(), dropped: false }
+        Self { request, limit, pairs: Vec::new(), bytes: 0, budget, dropped: false }
     }
 
     fn is_by_key(&self) -> bool {
@@ -184,15 +209,18 @@ impl<'r> Page<'r> {
     }
 
     /// Returns whether the scan can stop, because the page has one pair more than the limit and the pairs come in
-    /// the right order.
+    /// the right order, or because it is clear that the answer is too large.
     fn is_full(&self) -> bool {
-        self.is_by_key() && self.pairs.len() > self.limit
+        let are_final = self.is_by_key() || self.limit == usize::MAX;
+        are_final && (self.pairs.len() > self.limit || !self.budget.has_room_for(self.bytes))
     }
 
     fn add(&mut self, pair: Pair) {
+        self.bytes += cost(&pair);
         self.pairs.push(pair);
         // From time to time, the pairs are sorted and those over the limit are dropped. So memory stays limited.
-        if !self.is_by_key() && self.pairs.len() >= self.limit.saturating_mul(2).max(64) {
+        let are_many = self.pairs.len() >= self.limit.saturating_mul(2).max(64);
+        if !self.is_by_key() && (are_many || self.bytes > 2 * ANSWER_BYTES_MAX) {
             self.cut();
         }
     }
@@ -202,8 +230,15 @@ impl<'r> Page<'r> {
             let Range { target, order, .. } = *self.request;
             self.pairs.sort_by(|a, b| compare(a, b, target, order));
         }
-        self.dropped |= self.pairs.len() > self.limit;
-        self.pairs.truncate(self.limit);
+        // The first pair that does not fit stays. Unless better pairs push it over the limit, the answer is too large.
+        let mut kept = 0;
+        self.bytes = 0;
+        while kept < self.pairs.len().min(self.limit) && self.budget.has_room_for(self.bytes) {
+            self.bytes += cost(&self.pairs[kept]);
+            kept += 1;
+        }
+        self.dropped |= self.pairs.len() > kept;
+        self.pairs.truncate(kept);
     }
 
     /// Returns the pairs, and whether there were more.

@@ -126,7 +126,7 @@ pub(crate) struct Meta {
     pub(crate) compacted: Revision,
     /// All changes before this revision have been removed. Invariant: `swept <= compacted`.
     pub(crate) swept: Revision,
-    /// How many changes were written since the last sweep, which removes old rows, or since the compaction after it.
+    /// How many new changes the sweeps, which remove old rows, have not made up for. It only sets their pace.
     pub(crate) written: u64,
     /// The number of leases whose id was chosen by the store.
     pub(crate) granted: u64,

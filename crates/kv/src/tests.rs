@@ -3,6 +3,7 @@
 mod bytes;
 mod etcd;
 mod harness;
+mod limits;
 mod model;
 mod script;
 mod strict;

@@ -12,6 +12,7 @@ use z4_types::PlantedBug;
 
 use crate::Error;
 use crate::answer::{Answer, Body};
+use crate::budget::Budget;
 use crate::machine::read_lease;
 use crate::range::{self, visit};
 use crate::request::{Compare, Comparison, Expected, Operation, Put, Txn};
@@ -47,7 +48,7 @@ pub(crate) fn read(rows: &dyn Read, meta: &Meta, txn: &Txn) -> Result<Result<Ans
     if let Err(error) = check(rows, meta, &chosen)? {
         return Ok(Err(error));
     }
-    let body = read_chosen(rows, meta, &chosen)?;
+    let body = read_chosen(rows, meta, &chosen, &mut Budget::default())?;
     Ok(body.map(|body| Answer { revision: meta.revision, body }))
 }
 
@@ -163,11 +164,13 @@ fn run_chosen(write: &mut Write<'_>, chosen: &Chosen<'_>) -> Result<Result<Body,
                 Body::Deleted { count, previous }
             }
             // Without an answer, there is no need to read.
-            (Operation::Range(_), _) if !write.at.answered => continue,
+            (Operation::Range(_), _) if !write.is_answered() => continue,
             (Operation::Range(range), _) => {
                 let meta = Meta { revision: write.revision(), ..write.state.meta };
-                match range::read(write.rows, &meta, range)? {
+                match range::read(write.rows, &meta, range, &mut write.budget)? {
                     Ok(answer) => answer.body,
+                    // The other operations must still run.
+                    Err(Error::AnswerTooLarge) => continue,
                     Err(error) => return Ok(Err(error)),
                 }
             }
@@ -184,12 +187,17 @@ fn run_chosen(write: &mut Write<'_>, chosen: &Chosen<'_>) -> Result<Result<Body,
     Ok(Ok(Body::Txn { succeeded: chosen.succeeded, answers }))
 }
 
-fn read_chosen(rows: &dyn Read, meta: &Meta, chosen: &Chosen<'_>) -> Result<Result<Body, Error>, Fault> {
+fn read_chosen(
+    rows: &dyn Read,
+    meta: &Meta,
+    chosen: &Chosen<'_>,
+    budget: &mut Budget,
+) -> Result<Result<Body, Error>, Fault> {
     let mut answers = Vec::new();
     for (operation, nested) in &chosen.operations {
         let body = match (operation, nested) {
-            (Operation::Range(range), _) => range::read(rows, meta, range)?.map(|answer| answer.body),
-            (_, Some(nested)) => read_chosen(rows, meta, nested)?,
+            (Operation::Range(range), _) => range::read(rows, meta, range, budget)?.map(|answer| answer.body),
+            (_, Some(nested)) => read_chosen(rows, meta, nested, budget)?,
             _ => unreachable!("it only reads"),
         };
         match body {

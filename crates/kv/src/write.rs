@@ -12,6 +12,7 @@
 use bytes::Bytes;
 use z4_machine::{At, Fault, Store};
 
+use crate::budget::{Budget, cost};
 use crate::event::EventWriter;
 use crate::machine::State;
 use crate::pair::{LeaseId, Pair, Revision};
@@ -27,6 +28,8 @@ pub(crate) struct Write<'m> {
     pub(crate) rows: &'m mut dyn Store,
     pub(crate) state: &'m mut State,
     pub(crate) at: At,
+    /// How large the answer is so far.
+    pub(crate) budget: Budget,
     /// The events of the new revision so far. None if nothing has changed yet.
     events: Option<EventWriter>,
     /// How many operations of the command have run so far, not counting those that only read.
@@ -35,7 +38,12 @@ pub(crate) struct Write<'m> {
 
 impl<'m> Write<'m> {
     pub(crate) fn new(rows: &'m mut dyn Store, state: &'m mut State, at: At) -> Self {
-        Self { rows, state, at, events: None, operation: 0 }
+        Self { rows, state, at, budget: Budget::default(), events: None, operation: 0 }
+    }
+
+    /// Returns whether pairs are still collected for the answer.
+    pub(crate) fn is_answered(&self) -> bool {
+        self.at.answered && !self.budget.is_exceeded()
     }
 
     /// Returns the revision that a read at this point sees. This is the new revision as soon as the command has
@@ -81,7 +89,7 @@ impl<'m> Write<'m> {
         self.events
             .get_or_insert_with(|| EventWriter::new(revision))
             .put(&put.key, &version, &value, previous);
-        let previous = previous.filter(|_| put.previous && self.at.answered);
+        let previous = previous.filter(|_| put.previous && self.is_answered());
         let previous = previous.map(|(before, value)| pair(&put.key, before, Bytes::copy_from_slice(value)));
 
         let mut row = Vec::with_capacity(40 + if is_apart { 0 } else { value.len() });
@@ -102,7 +110,7 @@ impl<'m> Write<'m> {
             _ => self.state.counts.add(self.rows, &put.key)?,
         }
         self.operation += 1;
-        Ok(previous)
+        Ok(previous.filter(|pair| self.budget.spend(cost(pair))))
     }
 
     /// Deletes keys. Returns their number, and the pairs if they were requested.
@@ -116,7 +124,7 @@ impl<'m> Write<'m> {
                 Ok(keys.len() < BATCH_KEYS)
             })?;
             for key in &keys {
-                previous.extend(self.delete_key(key, delete.previous && self.at.answered)?);
+                previous.extend(self.delete_key(key, delete.previous && self.is_answered())?);
             }
             count += keys.len() as u64;
             match keys.last() {
@@ -172,7 +180,7 @@ impl<'m> Write<'m> {
         self.note(key, Some(&before), true);
         self.rows.insert(&rows::past(key, before.modified), &row);
         self.state.counts.remove(self.rows, key);
-        Ok(previous)
+        Ok(previous.filter(|pair| self.budget.spend(cost(pair))))
     }
 
     fn detach(&mut self, lease: LeaseId, key: &[u8]) {

@@ -1,0 +1,45 @@
+//! Limits the size of an answer.
+//!
+//! A small request can ask for gigabytes: all keys, or one large value thousands of times. In a transaction that also
+//! writes, every replica would build that answer, and again after each restart. So each request has a budget, and each
+//! pair in its answer uses some of it. When it is exceeded, a read ends with an error. A write stops collecting pairs,
+//! makes all of its changes, and then answers that it was done.
+//!
+//! # Invariants
+//! - The budget never decides which keys a command changes.
+//! # Not here
+//! - The history, which has to return whole revisions, and the list of lease ids.
+
+use crate::pair::Pair;
+
+/// The largest answer, bytes. A host can pass on 16 MiB from the leader, and headers need some room too.
+pub(crate) const ANSWER_BYTES_MAX: usize = 15 << 20;
+/// What a pair costs besides its key and value, bytes. Its numbers and lengths never take more in protobuf.
+pub(crate) const PAIR_BYTES: usize = 64;
+
+/// Counts the bytes of one answer.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct Budget {
+    spent: usize,
+}
+
+impl Budget {
+    /// Counts more bytes. Returns whether the answer still fits.
+    pub(crate) fn spend(&mut self, bytes: usize) -> bool {
+        self.spent += bytes;
+        !self.is_exceeded()
+    }
+
+    pub(crate) fn has_room_for(self, bytes: usize) -> bool {
+        self.spent + bytes <= ANSWER_BYTES_MAX
+    }
+
+    pub(crate) fn is_exceeded(self) -> bool {
+        !self.has_room_for(0)
+    }
+}
+
+/// Returns how many bytes a pair takes in an answer.
+pub(crate) fn cost(pair: &Pair) -> usize {
+    pair.key.len() + pair.value.len() + PAIR_BYTES
+}

@@ -1,0 +1,97 @@
+//! Answers that would be too large, and sweeps that would remove too much.
+
+use z4_machine::Store as _;
+
+use super::harness::Harness;
+use crate::budget::{ANSWER_BYTES_MAX, PAIR_BYTES};
+use crate::rows::META;
+use crate::{Body, Command, Delete, Error, KeyRange, Operation, Order, Put, Question, Range, Revision, Txn};
+
+/// Four pairs with such a value and a key of one byte fill an answer exactly.
+const QUARTER: usize = ANSWER_BYTES_MAX / 4 - PAIR_BYTES - 1;
+
+fn put(key: u8, bytes: usize) -> Put {
+    Put { key: vec![key].into(), value: vec![0; bytes].into(), ..Put::default() }
+}
+
+fn txn(then: Vec<Operation>) -> Txn {
+    Txn { then, ..Txn::default() }
+}
+
+fn all() -> Range {
+    Range { range: KeyRange::prefix(b""), ..Range::default() }
+}
+
+/// Returns a store with the keys 1, 2, and so on, whose values have these sizes.
+fn store(sizes: &[usize]) -> Harness {
+    let mut store = Harness::new(false);
+    for (key, bytes) in (1..).zip(sizes) {
+        store.run(&Command::Put(put(key, *bytes))).expect("is set");
+    }
+    store
+}
+
+fn keys(store: &Harness, range: Range) -> Result<Vec<u8>, Error> {
+    let Body::Range { pairs, .. } = store.ask(&Question::Range(range))?.body else { panic!("no range") };
+    Ok(pairs.iter().map(|pair| pair.key[0]).collect())
+}
+
+#[test]
+fn a_read_is_refused_only_if_its_own_page_is_too_large() {
+    let store = store(&[&[QUARTER; 10][..], &[0; 4]].concat());
+    let last = |limit| Range { limit, order: Order::Descending, ..all() };
+    assert_eq!(keys(&store, Range { limit: 4, ..all() }), Ok(vec![1, 2, 3, 4]));
+    assert_eq!(keys(&store, last(7)), Ok(vec![14, 13, 12, 11, 10, 9, 8]));
+    for range in [all(), Range { limit: 5, ..all() }, last(8), last(0)] {
+        assert_eq!(keys(&store, range), Err(Error::AnswerTooLarge));
+    }
+}
+
+#[test]
+fn the_reads_of_a_transaction_share_one_budget_and_all_its_writes_are_made() {
+    let mut store = store(&[QUARTER]);
+    let reads = vec![Operation::Txn(txn(vec![Operation::Range(all()); 2])); 3];
+    assert_eq!(store.ask(&Question::Txn(txn(reads.clone()))).err(), Some(Error::AnswerTooLarge));
+    assert_eq!(store.run(&Command::Txn(txn(reads.clone()))).err(), Some(Error::AnswerTooLarge));
+    let mixed = [vec![Operation::Put(put(2, 0))], reads, vec![Operation::Put(put(3, 0))]].concat();
+    assert_eq!(store.run(&Command::Txn(txn(mixed))).err(), Some(Error::DoneWithoutAnswer));
+    assert_eq!(keys(&store, all()), Ok(vec![1, 2, 3]));
+    assert_eq!(store.events.last().map(|events| events.revision), Some(Revision(3)));
+}
+
+#[test]
+fn a_write_whose_previous_pairs_are_too_large_is_done_and_says_so() {
+    let mut store = store(&[QUARTER; 6]);
+    let puts = (1..=6).map(|key| Operation::Put(Put { previous: true, keep_value: true, ..put(key, 0) }));
+    assert_eq!(store.run(&Command::Txn(txn(puts.collect()))).err(), Some(Error::DoneWithoutAnswer));
+    let delete = Command::Delete(Delete { range: all().range, previous: true });
+    assert_eq!(store.run(&delete).err(), Some(Error::DoneWithoutAnswer));
+    assert_eq!(keys(&store, all()), Ok(vec![]));
+}
+
+#[test]
+fn a_key_that_the_compacted_revision_has_set_and_deleted_can_still_be_watched() {
+    let mut store = store(&[]);
+    let delete = Operation::Delete(Delete { range: all().range, previous: false });
+    let both = [Operation::Put(put(1, 5_000)), delete].map(|each| Operation::Txn(txn(vec![each])));
+    store.run(&Command::Txn(txn(both.into()))).expect("is allowed");
+    store.run(&Command::Compact { revision: 2 }).expect("is compacted");
+    store.pass(1);
+    let history =
+        store.history(&Question::History { from: Revision(2), changes_max: 9, ranges: vec![all().range] });
+    let events =
+        history.events[0].events.iter().flatten().map(|event| (event.deleted, event.pair.value.len()));
+    assert_eq!(events.collect::<Vec<_>>(), [(false, 5_000), (true, 0)]);
+}
+
+#[test]
+fn a_sweep_stays_small_whatever_pace_the_meta_row_asks_for() {
+    let mut store = store(&[0; 250]);
+    store.run(&Command::Compact { revision: 251 }).expect("is compacted");
+    store.machine.state.meta.written = 1 << 40;
+    store.rows.put(META, &store.machine.state.meta.to_row());
+    for swept in [201, 251] {
+        store.run(&Command::Sweep).expect("sweeps");
+        assert_eq!(store.machine.state.meta.swept, Revision(swept));
+    }
+}
