@@ -14,6 +14,8 @@ use z4_types::Kind;
 const OUT_OF_RANGE: &str = "OUT_OF_RANGE";
 const FAILED_PRECONDITION: &str = "FAILED_PRECONDITION";
 const UNKNOWN: &str = "UNKNOWN";
+/// The reason of a read whose answer is too large. Its kind is not `Overloaded`, because repeating it cannot help.
+pub(crate) const TOO_LARGE: &str = "ANSWER_TOO_LARGE";
 /// The reason of failures whose text is already that of etcd. Their kind decides the gRPC code.
 const AS_IS: &str = "ETCD";
 
@@ -22,6 +24,7 @@ pub(crate) fn refused(error: Error) -> Failure {
     let reason = match error {
         Error::Compacted | Error::FutureRevision | Error::LeaseTooLong => OUT_OF_RANGE,
         Error::LeaseExists => FAILED_PRECONDITION,
+        Error::AnswerTooLarge => TOO_LARGE,
         _ => AS_IS,
     };
     Failure::new(error.kind(), reason, error.to_string())
@@ -53,6 +56,7 @@ pub(crate) fn status(failure: Failure) -> Status {
         AS_IS => (failure.code(), failure.message),
         OUT_OF_RANGE => (Code::OutOfRange, failure.message),
         FAILED_PRECONDITION => (Code::FailedPrecondition, failure.message),
+        TOO_LARGE => (Code::ResourceExhausted, failure.message),
         UNKNOWN => (Code::Unknown, failure.message),
         reason => {
             let (code, text) = match reason {

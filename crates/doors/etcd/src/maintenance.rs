@@ -120,6 +120,9 @@ pub(crate) async fn alarm(
     call: Call<'_>,
     request: pb::AlarmRequest,
 ) -> Result<pb::AlarmResponse, Failure> {
+    if request.action == pb::alarm_request::AlarmAction::Activate as i32 {
+        return Err(failures::failure(Kind::Unsupported, "z4 cannot raise an alarm on request"));
+    }
     let revision = store.status(call).await?.revision;
     let is_asked = request.action == pb::alarm_request::AlarmAction::Get as i32;
     let disks = store.door.handle().disks();

@@ -51,7 +51,7 @@ pub(crate) fn range(request: pb::RangeRequest) -> Result<Range, Error> {
 pub(crate) fn txn(request: pb::TxnRequest) -> Result<Txn, Error> {
     let operations = |branch: Vec<pb::RequestOp>| branch.into_iter().map(operation).collect::<Result<_, _>>();
     Ok(Txn {
-        compares: request.compare.into_iter().map(compare).collect(),
+        compares: request.compare.into_iter().map(compare).collect::<Result<_, _>>()?,
         then: operations(request.success)?,
         otherwise: operations(request.failure)?,
     })
@@ -69,7 +69,7 @@ fn operation(operation: pb::RequestOp) -> Result<Operation, Error> {
 
 /// Converts a comparison of a transaction. If its value has another type than its target needs, it counts as 0 or
 /// empty, as in etcd.
-fn compare(compare: pb::Compare) -> Compare {
+fn compare(compare: pb::Compare) -> Result<Compare, Error> {
     let expected = match (compare.target, compare.target_union) {
         (1, Some(TargetUnion::CreateRevision(number))) => Expected::Created(number),
         (1, _) => Expected::Created(0),
@@ -79,16 +79,18 @@ fn compare(compare: pb::Compare) -> Compare {
         (3, _) => Expected::Value([][..].into()),
         (4, Some(TargetUnion::Lease(number))) => Expected::Lease(number),
         (4, _) => Expected::Lease(0),
-        (_, Some(TargetUnion::Version(number))) => Expected::Version(number),
-        _ => Expected::Version(0),
+        (0, Some(TargetUnion::Version(number))) => Expected::Version(number),
+        (0, _) => Expected::Version(0),
+        _ => return Err(Error::InvalidCompare),
     };
     let result = match compare.result {
+        0 => Comparison::Equal,
         1 => Comparison::Greater,
         2 => Comparison::Less,
         3 => Comparison::NotEqual,
-        _ => Comparison::Equal,
+        _ => return Err(Error::InvalidCompare),
     };
-    Compare { range: KeyRange { key: compare.key, end: compare.range_end }, result, expected }
+    Ok(Compare { range: KeyRange { key: compare.key, end: compare.range_end }, result, expected })
 }
 
 pub(crate) fn watch(request: &pb::WatchCreateRequest) -> Watch {

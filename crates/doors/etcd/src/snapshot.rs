@@ -30,7 +30,7 @@ use z4_kv::{Answer, Body, KeyRange, Question, Range, Revision};
 use z4_proto::status::Failure;
 
 use crate::store::{Store, unexpected};
-use crate::{VERSION, answers, pb};
+use crate::{VERSION, answers, failures, pb};
 use bbolt::{Head, Writer};
 
 /// The size of the parts in which a snapshot file is sent, in bytes. etcd uses the same size.
@@ -132,12 +132,18 @@ async fn write(
     let (mut limit, mut number) = (PAGE_PAIRS_FIRST, 0_u64);
     while let Some(key) = next.take() {
         let question = Question::Range(Range {
-            range: KeyRange::new(key, &[0][..]),
+            range: KeyRange::new(key.clone(), &[0][..]),
             limit: i64::try_from(limit).expect("it is small"),
             revision: revision.0.cast_signed(),
             ..Range::default()
         });
-        let Answer { body, .. } = store.ask_here(Call::begin(&store.door, false), &question).await?;
+        let Answer { body, .. } = match store.ask_here(Call::begin(&store.door, false), &question).await {
+            Err(failure) if failure.reason == failures::TOO_LARGE && limit > 1 => {
+                (next, limit) = (Some(key), limit.div_ceil(8));
+                continue;
+            }
+            answer => answer?,
+        };
         let Body::Range { pairs, more, .. } = body else { return Err(unexpected(&body)) };
         let bytes: usize = pairs.iter().map(|pair| pair.key.len() + pair.value.len()).sum();
         if let Some(last) = pairs.last().filter(|_| more) {

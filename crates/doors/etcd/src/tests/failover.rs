@@ -1,10 +1,12 @@
 //! The leader of the store dies while clients use other hosts.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use prost::Message;
 
 use super::client::{Client, Talk};
-use super::hosts::{Cluster, until_async};
+use super::hosts::{Cluster, PATIENCE, until_async};
 use crate::pb;
 
 const PUTS: u64 = 200;
@@ -85,10 +87,22 @@ async fn a_watch_ends_instead_of_falling_silent_when_the_store_leaves_its_host()
     let client = Client::new(&leaving.address);
     let mut watcher = watch_from_the_start(&client).await;
     events(&mut watcher, put(&client, "key", 1).await).await;
+    let mut chatty = client.talk("Watch/Watch").await;
+    let progress = pb::watch_request::RequestUnion::ProgressRequest(pb::WatchProgressRequest::default());
+    let progress = Bytes::from(pb::WatchRequest { request_union: Some(progress) }.encode_to_vec());
+    let requests = chatty.requests.clone();
+    tokio::spawn(async move {
+        let mut ticks = tokio::time::interval(Duration::from_millis(200));
+        while requests.send(progress.clone()).is_ok() {
+            ticks.tick().await;
+        }
+    });
     let name = &leaving.host.handle().identity().host;
     let staying = cluster.members[leader].host.handle();
     until_async("the host is removed", async || staying.remove_peer(name).await.ok()).await;
     let end = watcher.next().await.expect_err("the stream ends");
     assert_eq!(end.code(), tonic::Code::Unavailable, "with this code, clients watch again: {end}");
+    let ended = tokio::time::timeout(PATIENCE, async { while chatty.next().await.is_ok() {} });
+    ended.await.expect("a stream also ends if its client keeps sending requests");
     cluster.stop();
 }

@@ -79,7 +79,7 @@ async fn nonsense_is_refused_as_etcd_refuses_it_and_harms_nobody() {
     let client = Client::new(&cluster.members[0].address);
     let schema = Schema::new(DESCRIPTORS);
     let put = json!({"request_put": {"key": "YQ=="}});
-    let compare = json!({"key": "YQ==", "target": 99, "result": 99, "value": "YQ=="});
+    let compare = |target, result| json!({"compare": [{"key": "YQ==", "target": target, "result": result}]});
     let many = vec![json!({"request_range": {"key": "YQ=="}}); 10_000];
     let (invalid, range) = (Code::InvalidArgument, Code::OutOfRange);
     let cases = [
@@ -101,7 +101,13 @@ async fn nonsense_is_refused_as_etcd_refuses_it_and_harms_nobody() {
         ("KV/Txn", json!({"success": many}), Some((invalid, "too many operations in txn request"))),
         ("KV/Txn", json!({"success": [put, put]}), Some((invalid, "duplicate key given in txn request"))),
         ("KV/Txn", json!({"success": [{}]}), Some((invalid, "key not found"))),
-        ("KV/Txn", json!({"compare": [compare]}), None),
+        ("KV/Txn", compare(99, 0), Some((invalid, "invalid compare target or result"))),
+        ("KV/Txn", compare(0, 99), Some((invalid, "invalid compare target or result"))),
+        (
+            "Maintenance/Alarm",
+            json!({"action": 1, "alarm": 1}),
+            Some((Code::Unimplemented, "z4 cannot raise an alarm on request")),
+        ),
         (
             "KV/Compact",
             json!({"revision": i64::MIN}),
@@ -142,5 +148,32 @@ async fn nonsense_is_refused_as_etcd_refuses_it_and_harms_nobody() {
     assert_eq!(refused.message(), "etcdserver: too many operations in txn request");
     let request = pb::RangeRequest { key: "a".into(), ..Default::default() };
     client.ask::<pb::RangeResponse>("KV/Range", &request).await.expect("the host goes on");
+    cluster.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_largest_answer_reaches_the_client_of_a_follower_and_a_larger_one_is_explained() {
+    let cluster = Cluster::start(3).await;
+    let client = Client::new(&cluster.members[(cluster.leader().await + 1) % 3].address);
+    for number in 0..11 {
+        let request = put(format!("k{number}"), vec![0; (15 << 20) / 10 - 100]);
+        client.ask::<pb::PutResponse>("KV/Put", &request).await.expect("is set");
+    }
+    let range =
+        |limit| pb::RangeRequest { key: "k".into(), range_end: "l".into(), limit, ..Default::default() };
+    assert_eq!(client.ask::<pb::RangeResponse>("KV/Range", &range(10)).await.expect("fits").kvs.len(), 10);
+    let refused =
+        client.ask::<pb::RangeResponse>("KV/Range", &range(0)).await.map(drop).expect_err("too large");
+    assert_eq!(refused.code(), Code::ResourceExhausted);
+    assert!(refused.message().contains("in pages"), "{refused}");
+    let mut snapshot = client.listen("Maintenance/Snapshot", &pb::SnapshotRequest::default()).await;
+    let first = pb::SnapshotResponse::decode(snapshot.next().await.expect("it reads smaller pages"));
+    assert!(first.expect("a response").remaining_bytes > 16 << 20);
+    drop(snapshot);
+    let delete = pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: true };
+    let done =
+        client.call("KV/DeleteRange", delete.encode_to_vec().into()).await.map(drop).expect_err("too large");
+    assert_eq!(done.code(), Code::AlreadyExists, "no client repeats a call after this code");
+    assert_eq!(client.ask::<pb::RangeResponse>("KV/Range", &range(0)).await.expect("fits").count, 0);
     cluster.stop();
 }

@@ -116,3 +116,18 @@ async fn only_serializable_reads_work_without_a_majority() {
         .expect("is read");
     cluster.stop();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repeated_transaction_whose_answer_was_not_kept_says_that_it_was_done() {
+    let cluster = Cluster::start(3).await;
+    let follower = &cluster.members[(cluster.leader().await + 1) % 3];
+    let mut client = KvClient::connect(format!("http://{}", follower.address)).await.expect("connects");
+    client.put(pb::PutRequest { value: vec![0; 2_000].into(), ..put("a") }).await.expect("is set");
+    for expected in [None, Some(Code::AlreadyExists)] {
+        let delete = pb::DeleteRangeRequest { key: "a".into(), prev_kv: true, ..Default::default() };
+        let mut request = Request::new(txn(Operation::RequestDeleteRange(delete)));
+        request.metadata_mut().insert(z4_proto::KV_REQUEST_ID, "a".repeat(32).parse().expect("ASCII"));
+        assert_eq!(client.txn(request).await.err().map(|status| status.code()), expected);
+    }
+    cluster.stop();
+}

@@ -324,12 +324,11 @@ impl Stream {
         Ok(())
     }
 
-    /// Returns when to check for due progress reports and for the leader.
+    /// Returns when to check for due progress reports, for the leader, and for this host's replica.
     fn next_look(&self) -> Instant {
         let reports = self.wishes.values().filter_map(|wishes| wishes.progress_at).min();
         let leader = self.needs_leader.then(|| self.looked + LOOK_EVERY);
-        let never = Instant::now() + PROGRESS_EVERY;
-        reports.into_iter().chain(leader).min().unwrap_or(never)
+        reports.into_iter().chain(leader).fold(self.looked + PROGRESS_EVERY, Instant::min)
     }
 
     async fn look(&mut self) -> Result<(), End> {
