@@ -38,6 +38,10 @@ pub(crate) const HOPS_MAX: u32 = 2;
 /// to a clock overflows.
 pub(crate) const SPAN_MAX: Duration = Duration::from_secs(24 * 3_600);
 
+/// How long a transaction of the key-value store may take. A busy store forgets a request id after 20 s, and would then
+/// run the transaction again. Hosts also repeat it until its deadline, so the deadline itself has to be earlier.
+const BRIEFLY: Duration = Duration::from_secs(15);
+
 /// After which failures a call is repeated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Again {
@@ -47,6 +51,8 @@ pub(crate) enum Again {
     /// The call is repeated after the same failures as with `Always`. This is for creates, whose request id makes
     /// sure that nothing is created twice.
     SameId,
+    /// Like `SameId`, but the call ends after [`BRIEFLY`] at the latest.
+    SameIdBriefly,
     /// The call is repeated only if the failure says that nothing was done. Otherwise the second answer could be
     /// wrong, such as "not found" after a cancel request whose first answer was lost.
     IfNotDone,
@@ -86,7 +92,8 @@ where
     Send: Fn(Channel, Request<Req>) -> Answer,
     Answer: Future<Output = Result<Response<Rep>, Status>>,
 {
-    let until = Instant::now() + rules.timeout;
+    let timeout = if again == Again::SameIdBriefly { rules.timeout.min(BRIEFLY) } else { rules.timeout };
+    let until = Instant::now() + timeout;
     let mut backoff = Backoff::default();
     let (mut refused, mut hops) = (0, 0);
     let mut doubt = None;
@@ -98,7 +105,7 @@ where
         let error = match timeout_at(until, send(channel, attempt)).await {
             Ok(Ok(response)) => return Ok(response.into_inner()),
             Ok(Err(status)) => named(status.into(), &address),
-            Err(_) => late(deadline(&address, rules.timeout, again), told.as_ref()),
+            Err(_) => late(deadline(&address, timeout, again), told.as_ref()),
         };
         let led = learn(endpoints, about, &address, &error);
         if !again.allows(&error) {

@@ -31,17 +31,19 @@ impl Client {
     /// Reads a key or a range of keys from the key-value store.
     ///
     /// # Errors
-    /// `Conflict` with reason `REVISION_COMPACTED` if the revision is not kept any more; any other kind.
+    /// `Conflict` with reason `REVISION_COMPACTED` if the revision is not kept any more; `Invalid` with reason
+    /// `BATCH_TOO_LARGE` if the answer would be larger than 15 MiB; any other kind.
     pub async fn kv_range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
         let send = |c, r| async move { kv(c).range(r).await.map_err(translated) };
         self.call(About::Nothing, Again::Always, request, send).await
     }
 
     /// Runs a transaction of the key-value store. Retries cannot run it twice. To set or delete a key, use a transaction
-    /// without conditions.
+    /// without conditions. The call takes at most 15 s, even if the client has a longer timeout.
     ///
     /// # Errors
     /// An error of any kind. A condition that does not hold is not an error: the answer says so.
+    /// `AlreadyExists` means that the transaction has run, but its answer was too large to be sent or kept.
     pub async fn kv_txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
         let id = request_id();
         let send = |c, mut r: Request<TxnRequest>| {
@@ -49,7 +51,7 @@ impl Client {
                 .insert(KV_REQUEST_ID, id.parse().expect("hexadecimal digits are valid metadata"));
             async move { kv(c).txn(r).await.map_err(translated) }
         };
-        self.call(About::Nothing, Again::SameId, request, send).await
+        self.call(About::Nothing, Again::SameIdBriefly, request, send).await
     }
 
     /// Adds a host like [`Client::add_peer`], but as a learner: it serves clients, and neither votes nor gets data
@@ -96,8 +98,26 @@ fn translated(status: Status) -> Status {
             reason::REVISION_COMPACTED,
             "this revision is not kept any more; read a newer one",
         ),
+        text if text.starts_with("the answer would be larger") => {
+            (Kind::Invalid, reason::BATCH_TOO_LARGE, text)
+        }
         text if status.code() == Code::InvalidArgument => (Kind::Invalid, reason::FIELD_INVALID, text),
         _ => return status,
     };
     Failure::new(kind, reason, text).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_transaction_is_not_repeated_after_the_store_may_have_forgotten_its_id() {
+        let client = Client::builder([crate::fake::dead_address().await]).timeout(Duration::from_secs(600));
+        let begin = tokio::time::Instant::now();
+        client.build().expect("address").kv_txn(TxnRequest::default()).await.expect_err("nobody is there");
+        assert!(begin.elapsed() < Duration::from_secs(20), "{:?}", begin.elapsed());
+    }
 }

@@ -6,6 +6,7 @@
 use std::io::Read;
 
 use serde_json::json;
+use z4_client::Kind;
 use z4_proto::etcd::compare::{CompareTarget, TargetUnion};
 use z4_proto::etcd::request_op::Request;
 use z4_proto::etcd::response_op::Response;
@@ -16,6 +17,7 @@ use z4_proto::etcd::{
 use crate::args::{KvRead, KvSet};
 use crate::failure::Failure;
 use crate::output;
+use crate::output::Mark;
 use crate::pairs::{self, REQUEST_BYTES_MAX};
 use crate::session::Session;
 
@@ -62,8 +64,23 @@ pub(super) async fn set(z4: &Session, set: KvSet) -> Result<(), Failure> {
 pub(super) async fn delete(z4: &Session, key: String) -> Result<(), Failure> {
     let delete = DeleteRangeRequest { key: key.clone().into(), prev_kv: true, ..Default::default() };
     let request = TxnRequest { success: only(Request::RequestDeleteRange(delete)), ..Default::default() };
-    let pair = pair_in(z4.client.kv_txn(request).await?);
-    print(z4, &pair.ok_or_else(|| missing(&key))?)
+    if let Some(pair) = deleted(&key, z4.client.kv_txn(request).await)? {
+        return print(z4, &pair);
+    }
+    output::talk_of(
+        "note",
+        Mark::Warn,
+        format_args!("deleted {key}, but the answer with its old value was lost"),
+    );
+    if z4.is_json() { output::json(&json!({ "key": key })) } else { Ok(()) }
+}
+
+/// Returns the pair that was deleted. None if an earlier attempt has deleted it, and it was too large to be remembered.
+fn deleted(key: &str, answer: Result<TxnResponse, z4_client::Error>) -> Result<Option<KeyValue>, Failure> {
+    match answer {
+        Err(error) if error.kind() == Kind::AlreadyExists => Ok(None),
+        answer => pair_in(answer?).map(Some).ok_or_else(|| missing(key)),
+    }
 }
 
 /// Returns the bytes that `text` stands for: those of a file (`@FILE`), of standard input (`-`), or its own.
@@ -123,4 +140,17 @@ fn print(z4: &Session, pair: &KeyValue) -> Result<(), Failure> {
         ("version", pair.version.to_string().into()),
         ("lease", pairs::lease(pair).into()),
     ])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_delete_that_was_done_succeeds_although_its_answer_is_lost() {
+        let failed = |kind| Err(z4_proto::status::Failure::new(kind, "ANY", "any").into());
+        assert!(matches!(deleted("a", failed(Kind::AlreadyExists)), Ok(None)));
+        assert!(deleted("a", failed(Kind::OutcomeUnknown)).is_err());
+        assert!(matches!(deleted("a", Ok(TxnResponse::default())), Err(Failure::NotFound(_))));
+    }
 }

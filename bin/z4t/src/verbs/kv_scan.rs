@@ -7,6 +7,7 @@
 use std::io::IsTerminal as _;
 
 use z4_proto::etcd::{KeyValue, RangeRequest};
+use z4_proto::reason;
 
 use crate::args::KvScan;
 use crate::failure::Failure;
@@ -41,7 +42,13 @@ pub(super) async fn run(z4: &Session, scan: KvScan) -> Result<(), Failure> {
     let (mut shown, mut page_keys) = (0, FIRST_PAGE_KEYS);
     while shown < limit {
         request.limit = page_keys.min(limit - shown).cast_signed();
-        let page = z4.client.kv_range(request.clone()).await?;
+        let page = match z4.client.kv_range(request.clone()).await {
+            Err(error) if error.reason() == reason::BATCH_TOO_LARGE && page_keys > 1 => {
+                page_keys = 1;
+                continue;
+            }
+            page => page?,
+        };
         let Some(last) = page.kvs.last() else { return Ok(()) };
         let lines: Vec<String> = page.kvs.iter().map(|pair| line(z4, pair, !scan.keys_only)).collect();
         output::lines(&lines.join("\n"))?;

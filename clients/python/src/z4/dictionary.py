@@ -30,7 +30,7 @@ from z4.errors import CheckFirst, Error, FixRequest
 
 PAGE_KEYS = 64
 """How many keys the first page has. Values can be large, so later pages depend on the size of the first."""
-PAGE_BYTES = 16 << 20
+PAGE_BYTES = 8 << 20
 TXN_KEYS_MAX = 100
 """A little less than the 128 that the server takes."""
 TXN_BYTES_MAX = 4 << 20
@@ -283,6 +283,16 @@ class DistributedDict(MutableMapping[str, Value]):
             assert self._copied is not None, "just loaded"
             return self._copied
 
+    def _page(self, request: wire.RangeRequest) -> wire.RangeResponse:
+        """Reads a page, with fewer keys than requested if their values are too large for one answer."""
+        while True:
+            try:
+                return self._range(request)
+            except Error as error:
+                if error.reason != "BATCH_TOO_LARGE" or request.limit == 1:
+                    raise
+                request.limit = max(1, request.limit // 8)
+
     def _load(self, keys_only: bool = False) -> Dict[str, bytes]:
         """Reads everything from the cluster, page by page, as it was when the first page was read."""
         while True:
@@ -290,7 +300,7 @@ class DistributedDict(MutableMapping[str, Value]):
             request = wire.RangeRequest(key=self._prefix, range_end=self._end, keys_only=keys_only, limit=PAGE_KEYS)
             try:
                 while True:
-                    page = self._range(request)
+                    page = self._page(request)
                     found.update((self._name(each.key), each.value) for each in page.kvs)
                     if not page.more:
                         return found

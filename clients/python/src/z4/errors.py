@@ -166,6 +166,8 @@ def from_rpc(error: grpc.RpcError, address: str) -> Error:
         return CheckFirst(f"{address} did not complete the call: {said}", "OUTCOME_UNKNOWN")
     if code is grpc.StatusCode.DEADLINE_EXCEEDED:
         return CheckFirst(f"{address} did not answer in time", "DEADLINE_EXCEEDED")
+    if said.startswith("etcdserver: the answer would be larger"):
+        return FixRequest(said, "BATCH_TOO_LARGE")
     return _kind(code.value[0], "")(said or f"{address} answered {code.name}")
 
 
