@@ -14,6 +14,7 @@ mod groups;
 mod leases;
 mod list;
 mod prompt;
+mod scan;
 mod schedules;
 
 pub use events::{EventFilter, EventPage, Events, Position, ResumeToken, Start, events};
@@ -23,6 +24,7 @@ pub use groups::{GroupCursor, GroupInfo, GroupPage};
 pub use leases::{Lease, leases};
 pub(crate) use list::in_line;
 pub use list::{ListFilter, Page, PageToken, list};
+pub use scan::{Details, Found, Place, Scan};
 pub use schedules::{schedule, schedule_history, schedules};
 
 use std::collections::BTreeMap;

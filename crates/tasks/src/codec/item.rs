@@ -139,9 +139,14 @@ impl<'a> Item<'a> {
 
     /// Returns the metadata of the task as a copy.
     pub(crate) fn metadata(&self) -> Vec<(String, String)> {
+        self.pairs().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    }
+
+    /// Returns the metadata without copying it.
+    pub(crate) fn pairs(&self) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
         let mut reader = Reader::new(self.metadata);
-        let mut text = || reader.long_text("metadata").expect("checked by read").to_owned();
-        (0..self.pairs).map(|_| (text(), text())).collect()
+        let mut text = move || reader.long_text("metadata").expect("checked by read");
+        (0..self.pairs).map(move |_| (text(), text()))
     }
 
     /// Returns when the task is first due, if it is created at `now`. A date after the year 9999 becomes the last

@@ -116,18 +116,56 @@ impl PageToken {
 }
 
 /// A row of an index, for listing tasks. A list of tasks is put together from several indexes.
-struct Row {
+pub(super) struct Row {
     /// The time by which the index of this row is sorted, and the id of the task.
-    at: (Millis, TaskId),
+    pub(super) at: (Millis, TaskId),
+    pub(super) state: TaskState,
+    /// When the task is tried next, if it is waiting.
+    pub(super) next_try: Millis,
     /// The length of the task's payload in bytes. Only known for tasks that have not changed since they were
     /// created.
-    payload_bytes: Option<u32>,
+    pub(super) payload_bytes: Option<u32>,
     /// False if the filter excludes the task, or if the task is found through another index.
     is_wanted: bool,
 }
 
+impl Row {
+    /// Returns the row of a wanted task, from an index that knows only one time.
+    pub(super) fn new(at: (Millis, TaskId), state: TaskState, payload_bytes: Option<u32>) -> Self {
+        Self { at, state, next_try: at.0, payload_bytes, is_wanted: true }
+    }
+}
+
+/// Puts a page together from the rows of several indexes.
+pub(super) trait Collector {
+    /// Adds a task that may belong on the page.
+    fn keep(&mut self, row: Row);
+
+    /// Returns whether neither a task at `at` nor any later one can be on the page.
+    fn is_full_before(&self, at: (Millis, TaskId)) -> bool;
+
+    /// Returns the place for the error of a row that could not be read.
+    fn malformed(&mut self) -> &mut Option<Malformed>;
+
+    /// Adds the task of an index row, unless the filter excludes it. Returns false if neither this row nor any
+    /// later one can be on the page.
+    #[inline]
+    fn offer_row(&mut self, row: Result<Row, Malformed>) -> bool {
+        match row {
+            Ok(row) if self.is_full_before(row.at) => return false,
+            Ok(row) if row.is_wanted => self.keep(row),
+            Ok(_) => {}
+            Err(error) => {
+                *self.malformed() = Some(error);
+                return false;
+            }
+        }
+        true
+    }
+}
+
 /// Collects tasks from several indexes, and keeps the first `limit` of them.
-pub(super) struct Top {
+struct Top {
     limit: usize,
     /// The first tasks found so far, by `deliver_at` and id. For tasks that have not changed since they were
     /// created, the value is the length of the payload in bytes.
@@ -140,36 +178,22 @@ impl Top {
     fn new(limit: usize) -> Self {
         Self { limit, kept: BTreeMap::new(), malformed: None }
     }
+}
 
-    /// Adds a task to the page, if it belongs to the first tasks. Returns false if neither this task nor any later
-    /// one can be on the page.
-    pub(super) fn offer(&mut self, at: (Millis, TaskId), payload_bytes: Option<u32>) -> bool {
-        if self.is_full_before(at) {
-            return false;
-        }
+impl Collector for Top {
+    fn keep(&mut self, row: Row) {
         if self.kept.len() == self.limit {
             self.kept.pop_last();
         }
-        self.kept.insert(at, payload_bytes);
-        true
+        self.kept.insert(row.at, row.payload_bytes);
     }
 
-    /// Returns whether the page is full, and all its tasks come before `at`.
-    pub(super) fn is_full_before(&self, at: (Millis, TaskId)) -> bool {
+    fn is_full_before(&self, at: (Millis, TaskId)) -> bool {
         self.kept.len() == self.limit && self.kept.last_key_value().is_none_or(|(last, _)| at > *last)
     }
 
-    /// Adds the task of an index row, unless the filter excludes it. Returns false if neither this row nor any
-    /// later one can be on the page.
-    fn offer_row(&mut self, row: Result<Row, Malformed>) -> bool {
-        match row {
-            Ok(Row { at, payload_bytes, is_wanted: true }) => self.offer(at, payload_bytes),
-            Ok(Row { at, .. }) => !self.is_full_before(at),
-            Err(error) => {
-                self.malformed = Some(error);
-                false
-            }
-        }
+    fn malformed(&mut self) -> &mut Option<Malformed> {
+        &mut self.malformed
     }
 }
 
@@ -225,14 +249,14 @@ pub(crate) fn in_line(
 }
 
 /// Collects from all indexes the tasks that can be on the page, from `start` to `end`.
-fn gather(
+pub(super) fn gather(
     store: &dyn Read,
     queue: u32,
     filter: &ListFilter,
     start: (Millis, TaskId),
     end: Millis,
     time: Time,
-    top: &mut Top,
+    top: &mut impl Collector,
 ) -> Result<(), Fault> {
     let tried = filter.tried_from.unwrap_or(Millis(0))..filter.tried_to.unwrap_or(Millis::NEVER);
     // The index by date comes first. The others also have rows of tasks that are in this one. Once the page is full, these
@@ -242,9 +266,12 @@ fn gather(
         let to = key::by_date(queue, state, end, TaskId(0));
         store.scan(&from, &to, &mut |key, value| {
             let read = || {
-                let is_wanted =
-                    state != TaskState::Waiting || tried.contains(&Dated::read(value)?.tried_at(time));
-                Ok(Row { at: key::read_by_date(key)?, payload_bytes: None, is_wanted })
+                let row = Row::new(key::read_by_date(key)?, state, None);
+                if state != TaskState::Waiting {
+                    return Ok(row);
+                }
+                let next_try = Dated::read(value)?.tried_at(time);
+                Ok(Row { next_try, is_wanted: tried.contains(&next_try), ..row })
             };
             top.offer_row(read())
         })?;
@@ -263,12 +290,12 @@ fn gather(
                 let id = key::read_id(key)?;
                 let (state, _) = State::read(id, value)?;
                 let at = (id.created_at(), id);
-                Ok(Row { at, payload_bytes: None, is_wanted: state.deliver_at == id.created_at() })
+                Ok(Row { is_wanted: state.deliver_at == at.0, ..Row::new(at, TaskState::Leased, None) })
             };
             top.offer_row(read())
         })?;
     }
-    top.malformed.take().map_or(Ok(()), |error| Err(error.into()))
+    top.malformed().take().map_or(Ok(()), |error| Err(error.into()))
 }
 
 /// Collects the waiting tasks of a queue whose `next_try` is between `start` and `end`. If `untouched` is set, only
@@ -279,28 +306,31 @@ fn gather_lines(
     start: (Millis, TaskId),
     end: Millis,
     untouched: bool,
-    top: &mut Top,
+    top: &mut impl Collector,
 ) -> Result<(), Fault> {
     let record = store
         .get(&key::queue(queue))?
         .ok_or_else(|| Fault::corrupt(format!("queue {queue} has no record")))?;
-    let offer = |top: &mut Top, at: Result<(Millis, TaskId), Malformed>, value: &[u8]| {
+    let mut offer = |at: Result<(Millis, TaskId), Malformed>, value: &[u8]| {
         let read = || {
             let row = Scheduled::read(value)?;
             let payload_bytes = Some(row.payload_bytes).filter(|_| !row.has_state);
-            Ok(Row { at: at?, payload_bytes, is_wanted: !untouched || !row.has_state })
+            Ok(Row {
+                is_wanted: !untouched || !row.has_state,
+                ..Row::new(at?, TaskState::Waiting, payload_bytes)
+            })
         };
         top.offer_row(read())
     };
     for (priority, _) in QueueRecord::read(&record)?.lines {
         let from = key::schedule(queue, priority, start.0, start.1);
         let to = key::schedule(queue, priority, end, TaskId(0));
-        store.scan(&from, &to, &mut |key, value| offer(top, key::read_schedule(key), value))?;
+        store.scan(&from, &to, &mut |key, value| offer(key::read_schedule(key), value))?;
     }
     let (from, to) = (key::timed(queue, start.0, start.1), key::timed(queue, end, TaskId(0)));
-    store.scan(&from, &to, &mut |key, value| offer(top, key::read_timed(key), value))?;
+    store.scan(&from, &to, &mut |key, value| offer(key::read_timed(key), value))?;
     prompt::visit(store, queue, start, end, untouched, top)?;
-    top.malformed.take().map_or(Ok(()), |error| Err(error.into()))
+    top.malformed().take().map_or(Ok(()), |error| Err(error.into()))
 }
 
 /// Creates a page from the collected tasks: reads them from storage until the page has enough bytes.

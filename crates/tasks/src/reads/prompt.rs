@@ -8,7 +8,7 @@
 
 use z4_types::{Duration, Millis, TaskId, TaskState};
 
-use super::list::{Top, read_states};
+use super::list::{Collector, Row, read_states};
 use crate::prompt::{BLOCK, block_of, is_prompt};
 use crate::rows::{State, key, read_body};
 use crate::{Fault, Read};
@@ -22,7 +22,7 @@ pub(super) fn visit(
     start: (Millis, TaskId),
     end: Millis,
     untouched: bool,
-    top: &mut Top,
+    top: &mut impl Collector,
 ) -> Result<(), Fault> {
     let [mut from, end] = made_between(queue, start, end);
     while let Some(block) = next_block(store, queue, block_of(from), end)? {
@@ -32,7 +32,7 @@ pub(super) fn visit(
         }
         let to = TaskId(block.0 + BLOCK);
         for (id, payload_bytes) in waiting(store, from, to.min(end), untouched)? {
-            if !top.offer((id.created_at(), id), Some(payload_bytes)) {
+            if !top.offer_row(Ok(Row::new((id.created_at(), id), TaskState::Waiting, Some(payload_bytes)))) {
                 return Ok(());
             }
         }

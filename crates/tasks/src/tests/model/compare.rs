@@ -9,7 +9,7 @@ use super::steps::queue;
 use super::{Model, State, Task};
 use crate::command::Command;
 use crate::tests::strict::StrictStore;
-use crate::{EntryBuilder, ListFilter, Machine, Owner, by_key, get, list};
+use crate::{EntryBuilder, Found, ListFilter, Machine, Owner, Place, Scan, TaskInfo, by_key, get, list};
 
 impl State {
     pub(super) fn name(self) -> TaskState {
@@ -61,6 +61,36 @@ fn compare_lists(
         prop_assert_eq!(listed, expected.map(|task| task.id).collect::<Vec<_>>(), "{:?}", filter);
     }
     Ok(())
+}
+
+/// Compares scans in both directions with the list of all tasks.
+fn compare_scans(all: &[TaskInfo], store: &StrictStore, queue: &QueueName) {
+    let Some(middle) = all.get(all.len() / 2) else { return };
+    let scan = Scan::of(store, queue).expect("reads").expect("the queue has tasks");
+    let ids = |found: Vec<Found>| found.into_iter().map(|task| task.id);
+    let (start, end) = (Place::at(Millis(0)), Place::at(Millis::NEVER));
+    let later = scan.first(Place::after(middle.deliver_at, middle.id)..end, 3).expect("reads");
+    assert!(ids(later).eq(all[all.len() / 2 + 1..].iter().take(3).map(|task| task.id)));
+    let earlier = scan.last(start..Place::before(middle.deliver_at, middle.id), 3).expect("reads");
+    assert!(ids(earlier).eq(all[..all.len() / 2].iter().rev().take(3).map(|task| task.id)));
+    let found = scan.first(start..end, 1_000).expect("reads");
+    assert_eq!(found.len(), all.len());
+    let read = scan.read(&found, |at, details| {
+        let (found, info) = (found[at], &all[at]);
+        assert_eq!(
+            (found.id, found.state, found.deliver_at, found.next_try()),
+            (info.id, info.state, info.deliver_at, info.next_try())
+        );
+        assert_eq!(
+            (details.priority, details.failures, details.max_attempts, details.payload),
+            (info.priority.0, info.failures, info.max_attempts, &info.payload[..])
+        );
+        assert_eq!(
+            (details.lease_until, details.ended_at),
+            (info.lease.as_ref().map(|lease| lease.until), info.ended_at)
+        );
+    });
+    assert_eq!(read, Ok(all.len().min(Scan::READ_TASKS_MAX)));
 }
 
 fn compare_due(
@@ -151,6 +181,7 @@ pub(super) fn compare(model: &Model, machine: &Machine, store: &StrictStore) -> 
         let page = list(store, &queue, all, None, 1_000).expect("reads");
         let listed: Vec<TaskId> = page.tasks.iter().map(|info| info.id).collect();
         prop_assert_eq!(listed, tasks.iter().map(|task| task.id).collect::<Vec<_>>());
+        compare_scans(&page.tasks, store, &queue);
         for (info, task) in page.tasks.iter().zip(&tasks) {
             prop_assert_eq!(info.state, task.state.name());
             let lease = info.lease.as_ref().map(|lease| (lease.until.0, lease.token.0));

@@ -1,0 +1,304 @@
+//! Reads very many tasks of a queue, and only as much of each as the reader needs. SQL uses this.
+//!
+//! A list creates a [`TaskInfo`](super::TaskInfo) for each task, with copies of all its texts. That is too slow for a
+//! million tasks that are only counted. So a scan has two steps. [`Scan::first`] and [`Scan::last`] read the indexes,
+//! which know the id, the state and the times of each task. If the reader needs more, [`Scan::read`] lends it the
+//! stored rows, without copying them.
+//!
+//! # Caveats
+//! - Rows can only be read forwards. The last tasks of a range are found by bisection, which costs about ten times as
+//!   much as finding the first ones.
+//! - New tasks that have a group and were due at once have no index, so their bodies are read: see `prompt`.
+
+use std::ops::Range;
+
+use z4_types::limits::MAX_ATTEMPTS_DEFAULT;
+use z4_types::{BucketId, Millis, QueueName, TaskId, TaskState, TaskStates, Time};
+
+use super::list::{Collector, ListFilter, Row, gather, read_states};
+use super::{TaskInfo, queue_number, some_time, time};
+use crate::codec::{Item, Malformed};
+use crate::rows::{State, Texts, key, read_body};
+use crate::{Fault, Read};
+
+/// A call of [`Scan::read`] ends once the payloads and results have this many bytes.
+const READ_BYTES_MAX: usize = 1 << 20;
+/// An id has this many bits for the time of creation, and as many for the counter.
+const PART_BITS: u32 = 48;
+/// One more than the largest rank of a task.
+const RANK_END: u128 = 1 << (2 * PART_BITS);
+
+/// A place in the order of a queue's tasks, which is by `deliver_at` and then by id.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Place {
+    deliver_at: Millis,
+    /// The id without the number of the queue. Invariant: less than `RANK_END`.
+    rank: u128,
+}
+
+impl Place {
+    /// Returns the place before all tasks with this `deliver_at`.
+    #[must_use]
+    pub fn at(deliver_at: Millis) -> Self {
+        Self::before(deliver_at.min(Millis(Millis::MAX_NAMEABLE.0 + 1)), TaskId(0))
+    }
+
+    /// Returns the place directly before a task.
+    #[must_use]
+    pub fn before(deliver_at: Millis, id: TaskId) -> Self {
+        Self { deliver_at, rank: u128::from(id.created_at().0) << PART_BITS | u128::from(id.counter()) }
+    }
+
+    /// Returns the place directly after a task.
+    #[must_use]
+    pub fn after(deliver_at: Millis, id: TaskId) -> Self {
+        Self { deliver_at, rank: (Self::before(deliver_at, id).rank + 1).min(RANK_END - 1) }
+    }
+
+    fn in_queue(self, queue: u32) -> (Millis, TaskId) {
+        let (created_at, counter) = ((self.rank >> PART_BITS) as u64, (self.rank % (1 << PART_BITS)) as u64);
+        (self.deliver_at, TaskId::new(Millis(created_at), queue, counter))
+    }
+
+    /// Returns a place strictly inside a range that has room for two tasks.
+    fn middle(Range { start, end }: &Range<Self>) -> Self {
+        match end.deliver_at.0 - start.deliver_at.0 {
+            0 => Self { rank: start.rank.midpoint(end.rank), ..*start },
+            1 if end.rank == 0 => Self { rank: start.rank.midpoint(RANK_END), ..*start },
+            span => Self { deliver_at: Millis(start.deliver_at.0 + span.div_ceil(2)), rank: 0 },
+        }
+    }
+}
+
+/// What the indexes know about a task.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Found {
+    /// The id of the task.
+    pub id: TaskId,
+    /// When the user wants the task to be delivered.
+    pub deliver_at: Millis,
+    /// The state of the task.
+    pub state: TaskState,
+    next_try: Millis,
+    /// The length of the payload, if the task is known to have no state row.
+    payload_bytes: Option<u32>,
+}
+
+impl Found {
+    /// Returns when the task is tried next, if it is waiting.
+    #[must_use]
+    pub fn next_try(&self) -> Option<Millis> {
+        (self.state == TaskState::Waiting).then_some(self.next_try)
+    }
+}
+
+impl From<&TaskInfo> for Found {
+    fn from(task: &TaskInfo) -> Self {
+        let next_try = task.next_try().unwrap_or(task.due);
+        Self { id: task.id, deliver_at: task.deliver_at, state: task.state, next_try, payload_bytes: None }
+    }
+}
+
+/// The rest of a task, borrowed from its stored rows. The fields mean the same as in [`TaskInfo`].
+#[allow(missing_docs, reason = "TaskInfo describes them")]
+pub struct Details<'a> {
+    pub priority: u8,
+    pub deliveries: u32,
+    pub failures: u32,
+    pub max_attempts: u32,
+    pub blockers: u32,
+    pub lease_until: Option<Millis>,
+    pub expires_at: Option<Millis>,
+    pub ended_at: Option<Millis>,
+    pub consumer: Option<&'a str>,
+    pub last_error: Option<&'a str>,
+    pub progress: Option<&'a str>,
+    pub key: Option<&'a str>,
+    pub group: Option<&'a str>,
+    pub result_bytes: Option<u32>,
+    pub payload: &'a [u8],
+    item: &'a Item<'a>,
+}
+
+impl<'a> Details<'a> {
+    fn new(item: &'a Item<'a>, state: &State, texts: Texts<'a>, time: Time) -> Self {
+        let is_leased = state.phase == TaskState::Leased;
+        let some_text = |text: &'a str| Some(text).filter(|text| !text.is_empty());
+        Self {
+            priority: state.priority,
+            deliveries: state.deliveries,
+            failures: state.failures,
+            max_attempts: state
+                .policy
+                .map(|policy| policy.0)
+                .or(item.max_attempts)
+                .unwrap_or(MAX_ATTEMPTS_DEFAULT),
+            blockers: state.blockers,
+            lease_until: is_leased.then(|| time.wall_at(state.at)),
+            expires_at: some_time(state.ttl_at),
+            ended_at: (state.phase == TaskState::Dead || state.phase.is_finished()).then_some(state.at),
+            consumer: is_leased.then_some(texts.consumer),
+            last_error: some_text(texts.last_error),
+            progress: some_text(texts.progress),
+            key: item.key.map(|key| key.name),
+            group: item.group,
+            result_bytes: state.result_bytes,
+            payload: item.payload,
+            item,
+        }
+    }
+
+    /// Returns the names and values of the metadata, sorted by name.
+    pub fn metadata(&self) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
+        self.item.pairs()
+    }
+}
+
+/// Reads the tasks of one queue, in all states.
+pub struct Scan<'a> {
+    store: &'a dyn Read,
+    queue: u32,
+    time: Time,
+}
+
+impl<'a> Scan<'a> {
+    /// One call of [`Scan::read`] reads at most this many tasks. Their metadata can then have 2 MiB.
+    pub const READ_TASKS_MAX: usize = 128;
+
+    /// Returns a scan of the queue, or `None` if it does not exist.
+    ///
+    /// # Errors
+    /// If storage fails.
+    pub fn of(store: &'a dyn Read, queue: &QueueName) -> Result<Option<Self>, Fault> {
+        let Some(number) = queue_number(store, queue)? else { return Ok(None) };
+        Ok(Some(Self { store, queue: number, time: time(store, BucketId::of(queue))? }))
+    }
+
+    /// Returns the first `limit` tasks of a range, in order.
+    ///
+    /// # Errors
+    /// If storage fails.
+    pub fn first(&self, range: Range<Place>, limit: usize) -> Result<Vec<Found>, Fault> {
+        if range.is_empty() || limit == 0 {
+            return Ok(Vec::new());
+        }
+        let end = range.end.in_queue(self.queue);
+        let mut first =
+            First { limit, end, kept: Vec::with_capacity(limit), sort_at: limit, malformed: None };
+        let until = Millis(end.0.0.saturating_add(u64::from(range.end.rank > 0)));
+        let all = ListFilter { states: TaskStates::ALL, ..ListFilter::OPEN };
+        gather(self.store, self.queue, &all, range.start.in_queue(self.queue), until, self.time, &mut first)?;
+        first.sort();
+        Ok(first.kept)
+    }
+
+    /// Returns the last `limit` tasks of a range, the very last one first.
+    ///
+    /// # Errors
+    /// If storage fails.
+    pub fn last(&self, mut range: Range<Place>, limit: usize) -> Result<Vec<Found>, Fault> {
+        let (mut last, mut from) = (Vec::new(), range.start);
+        loop {
+            let missing = limit - last.len();
+            let upper = self.first(from..range.end, missing + 1)?;
+            if upper.len() > missing {
+                range.start = Place::before(upper[0].deliver_at, upper[0].id);
+            } else {
+                last.extend(upper.into_iter().rev());
+                range.end = from;
+            }
+            if last.len() == limit || range.is_empty() {
+                return Ok(last);
+            }
+            // The range has more tasks than are missing, so it has at least two.
+            from = Place::middle(&range);
+        }
+    }
+
+    /// Calls `visit` with the position and the details of the first few of `tasks`, in any order. Returns how many
+    /// these were: at least one, and fewer if the tasks are large.
+    ///
+    /// # Errors
+    /// If storage fails.
+    pub fn read(&self, tasks: &[Found], mut visit: impl FnMut(usize, &Details<'_>)) -> Result<usize, Fault> {
+        let tasks = &tasks[..tasks.len().min(Self::READ_TASKS_MAX)];
+        let changed = tasks.iter().filter(|task| task.payload_bytes.is_none());
+        let states = read_states(self.store, changed.map(|task| task.id))?;
+        let (mut order, mut bytes) = (Vec::with_capacity(tasks.len()), 0);
+        for (position, task) in tasks.iter().enumerate() {
+            order.push((task.id, position));
+            bytes += match states.get(&task.id) {
+                Some(row) => {
+                    let (state, _) = State::read(task.id, row)?;
+                    state.payload_bytes + state.result_bytes.unwrap_or(0)
+                }
+                None => task.payload_bytes.unwrap_or(0),
+            } as usize;
+            if bytes >= READ_BYTES_MAX {
+                break;
+            }
+        }
+        order.sort_unstable();
+        let keys: Vec<[u8; 17]> = order.iter().map(|(id, _)| key::body(*id)).collect();
+        let keys: Vec<&[u8]> = keys.iter().map(<[u8; 17]>::as_slice).collect();
+        let mut show = |(id, position): (TaskId, usize), body: &[u8]| -> Result<(), Malformed> {
+            let item = read_body(body)?;
+            let (state, texts) = match states.get(&id) {
+                Some(row) => State::read(id, row)?,
+                None => (State::pristine(id, &item), Texts::default()),
+            };
+            visit(position, &Details::new(&item, &state, texts, self.time));
+            Ok(())
+        };
+        let (mut shown, mut malformed) = (0, None);
+        self.store.get_many(&keys, &mut |at, body| match show(order[at], body) {
+            Ok(()) => shown += 1,
+            Err(error) => malformed = Some(error),
+        })?;
+        match malformed {
+            Some(error) => Err(error.into()),
+            None if shown < order.len() => Err(Fault::corrupt("an index has a task that has no body row")),
+            None => Ok(shown),
+        }
+    }
+}
+
+/// Keeps the first `limit` tasks of several indexes. Each index is sorted, so sorting now and then costs little.
+struct First {
+    limit: usize,
+    /// Tasks from here on are not needed.
+    end: (Millis, TaskId),
+    kept: Vec<Found>,
+    /// The length at which `kept` is sorted and cut.
+    sort_at: usize,
+    malformed: Option<Malformed>,
+}
+
+impl First {
+    fn sort(&mut self) {
+        self.kept.sort_by_key(|task| (task.deliver_at, task.id));
+        self.kept.truncate(self.limit);
+        if let Some(last) = self.kept.get(self.limit - 1) {
+            (self.end, self.sort_at) = ((last.deliver_at, last.id), 2 * self.limit);
+        }
+    }
+}
+
+impl Collector for First {
+    #[inline]
+    fn keep(&mut self, Row { at: (deliver_at, id), state, next_try, payload_bytes, .. }: Row) {
+        self.kept.push(Found { id, deliver_at, state, next_try, payload_bytes });
+        if self.kept.len() == self.sort_at {
+            self.sort();
+        }
+    }
+
+    #[inline]
+    fn is_full_before(&self, at: (Millis, TaskId)) -> bool {
+        at >= self.end
+    }
+
+    fn malformed(&mut self) -> &mut Option<Malformed> {
+        &mut self.malformed
+    }
+}
