@@ -20,6 +20,7 @@ mod reads;
 mod schedules;
 mod stale;
 mod tasks;
+mod views;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -98,6 +99,8 @@ struct Shared {
     /// Number of open watchers.
     watchers: AtomicUsize,
     stopping: AtomicBool,
+    /// What the program around the host has found wrong. See [`Handle::add_warning`].
+    warnings: RwLock<Vec<String>>,
     machines: Arc<MachineCalls>,
     /// The part that connects this host to its cluster. None if the host has no port for other hosts.
     cluster: Option<Arc<Cluster>>,
@@ -154,6 +157,7 @@ impl Handle {
             next_watcher: AtomicU64::new(1),
             watchers: AtomicUsize::new(0),
             stopping: AtomicBool::new(false),
+            warnings: RwLock::default(),
             machines,
             cluster,
         };

@@ -58,6 +58,7 @@ pub use running::{Host, Network};
 pub use z4_machine::{Alarm, Apply, At, InMemory, Lead, Outcome, Value};
 pub use z4_multiraft::{Answer, Fault, Fullness, MachineRows, News};
 pub use z4_registry::{Host as Member, HostStatus};
+pub use z4_store::View;
 pub use z4_tasks::{DueCounts, Owner, QueueStats, Tally};
 
 pub use shard::{

@@ -1,6 +1,7 @@
 //! Calls about the cluster: who leads a shard, changes of the registry, the clocks of other hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::PoisonError;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -252,7 +253,13 @@ impl Handle {
         if let Some(cluster) = &self.shared.cluster {
             warnings.extend(cluster.clock_warnings().into_iter().chain(cluster.leaving_warnings()));
         }
+        warnings.extend_from_slice(&self.shared.warnings.read().unwrap_or_else(PoisonError::into_inner));
         warnings
+    }
+
+    /// Adds a warning that stays until the host stops, for example about a port that could not be opened.
+    pub fn add_warning(&self, warning: String) {
+        self.shared.warnings.write().unwrap_or_else(PoisonError::into_inner).push(warning);
     }
 
     /// Returns how full the disk of each host is. Hosts that do not answer are left out.
