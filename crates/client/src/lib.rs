@@ -62,6 +62,7 @@ mod pull;
 mod queues;
 mod random;
 mod schedules;
+mod sql;
 mod stored;
 mod task;
 

@@ -152,6 +152,8 @@ reasons! {
     TOO_MANY_HOSTS
     /// A limit was reached and nothing was done. Wait before you try again.
     OVERLOADED
+    /// A SQL statement has failed. The message says why.
+    SQL_ERROR
     /// The shard has too many queues. Existing ones still work.
     TOO_MANY_QUEUES
     /// The shard has too many groups with open tasks, or the queue has too many groups with settings.
