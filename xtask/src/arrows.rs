@@ -30,6 +30,7 @@ const ARROWS: &[(&str, Allowed)] = &[
     ("z4-tasks", Only(&["z4-types"])),
     ("z4-kv", Only(&["z4-types", "z4-machine"])),
     ("z4-filter", Only(&["z4-types"])),
+    ("z4-sql", Only(&[])),
     ("z4-machine", Only(&["z4-types"])),
     ("z4-registry", Only(&["z4-types"])),
     ("z4-cron", Only(&["z4-types"])),
@@ -58,6 +59,10 @@ const ARROWS: &[(&str, Allowed)] = &[
     ("z4-grpc", Only(&["z4-types", "z4-proto", "z4-host"])),
     ("z4-api", Only(&["z4-types", "z4-proto", "z4-grpc", "z4-host", "z4-tasks", "z4-filter"])),
     ("z4-etcd", Only(&["z4-types", "z4-proto", "z4-grpc", "z4-host", "z4-kv"])),
+    (
+        "z4-mysql",
+        Only(&["z4-types", "z4-env", "z4-proto", "z4-grpc", "z4-host", "z4-tasks", "z4-kv", "z4-sql"]),
+    ),
     ("z4-http", Only(&["z4-types", "z4-host"])),
     ("z4-sim", AnythingBut(&["z4", "z4t", "xtask"])),
     ("z4", AnythingBut(&["z4-sim", "z4t", "xtask"])),

@@ -1,0 +1,233 @@
+//! One client, from its login to its last command.
+//!
+//! Commands are answered one after the other. If a command fails, the client gets an error packet and can go on. If a
+//! login fails or packets can no longer be told apart, it gets the error and the connection is closed.
+//!
+//! While a statement runs on its thread, the connection passes its rows on and watches the socket. If the client
+//! leaves, the statement is stopped.
+
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use z4_sql::{Error, Outcome, Result, STATEMENT_BYTES_MAX, Session};
+
+use crate::memory::Memory;
+use crate::prepared::{Bound, Prepared};
+use crate::processes::Process;
+use crate::results::{Form, Results};
+use crate::statements::Statements;
+use crate::users::Users;
+use crate::wire::decode::{self, Command, Login};
+use crate::wire::encode::status;
+use crate::wire::socket::Socket;
+use crate::{errno, login};
+
+/// How long a login may take. It is MySQL's default.
+const LOGIN_MAX: Duration = Duration::from_secs(10);
+/// How long we try to tell a client why its connection ends.
+const GOODBYE_MAX: Duration = Duration::from_secs(1);
+
+/// Serves a client until its connection ends.
+pub(crate) async fn serve(
+    statements: Arc<Statements>,
+    users: Option<Arc<Users>>,
+    stream: TcpStream,
+    peer: SocketAddr,
+) {
+    let (statements, memory) = (&*statements, &statements.around.memory);
+    let mut socket = Socket::new(stream, memory.clone());
+    let talk = async {
+        let process = &statements.around.processes.add(peer.to_string())?;
+        let (session, prepared) = (statements.new_session(process, ""), Prepared::default());
+        let connection = Connection {
+            statements,
+            memory,
+            users: users.as_deref(),
+            process,
+            socket: &mut socket,
+            session,
+            prepared,
+        };
+        process.killed.unless(connection.talk()).await?
+    };
+    if let Err(error) = statements.shutdown.unless(talk).await.flatten() {
+        tracing::debug!(%peer, %error, "a SQL connection ends");
+        socket.say(|out| out.error(&error));
+        drop(timeout(GOODBYE_MAX, socket.flush()).await);
+    }
+}
+
+struct Connection<'a> {
+    statements: &'a Statements,
+    memory: &'a Memory,
+    users: Option<&'a Users>,
+    process: &'a Process,
+    socket: &'a mut Socket,
+    session: Session,
+    prepared: Prepared,
+}
+
+impl Connection<'_> {
+    async fn talk(mut self) -> Result<()> {
+        timeout(LOGIN_MAX, self.greet()).await.map_err(|_| errno::too_slow())??;
+        loop {
+            let (payload, _share) = self.socket.receive(STATEMENT_BYTES_MAX + 1).await?;
+            let answered = match decode::command(&payload).ok_or_else(errno::malformed)? {
+                Command::Quit => return Ok(()),
+                Command::ChangeUser(login) => {
+                    timeout(LOGIN_MAX, self.log_in(&login, None)).await.map_err(|_| errno::too_slow())??;
+                    Ok(())
+                }
+                command => self.answer(command).await,
+            };
+            match answered {
+                Ok(()) => {}
+                Err(error) if error == errno::disconnected() => return Err(error),
+                Err(error) => self.socket.say(|out| out.error(&error)),
+            }
+        }
+    }
+
+    async fn greet(&mut self) -> Result<()> {
+        let (challenge, answer) = login::greet(self.socket, self.process.id).await?;
+        let bad =
+            || Error::new(1043, "08S01", "Bad handshake: use MySQL's protocol 4.1 or later, without TLS");
+        self.log_in(&decode::login(&answer).ok_or_else(bad)?, Some(challenge)).await
+    }
+
+    async fn log_in(&mut self, login: &Login<'_>, challenge: Option<[u8; 20]>) -> Result<()> {
+        login::check(self.socket, self.users, login, challenge).await.inspect_err(|_| {
+            self.statements.refused_logins.fetch_add(1, Relaxed);
+        })?;
+        self.session = self.statements.new_session(self.process, login.user);
+        self.prepared.close_all();
+        if !login.database.is_empty() {
+            self.session.use_database(login.database)?;
+        }
+        self.ok();
+        Ok(())
+    }
+
+    async fn answer(&mut self, command: Command<'_>) -> Result<()> {
+        match command {
+            Command::Query(text) => self.run(Bound::plain(statement(text)?), Form::Text).await?,
+            Command::Prepare(text) => self.prepare(statement(text)?).await?,
+            Command::Execute { id, parameters } => {
+                let bound = self.prepared.bind(id, parameters, self.memory)?;
+                self.run(bound, Form::Binary).await?;
+            }
+            // These two have no answer.
+            Command::LongData { id, parameter, data } => {
+                self.prepared.add_piece(id, parameter, data, self.memory)
+            }
+            Command::Close(id) => self.prepared.close(id),
+            Command::ResetStatement(id) => self.prepared.forget_pieces(id).map(|()| self.ok())?,
+            Command::UseDatabase(name) => self.session.use_database(name).map(|()| self.ok())?,
+            Command::Kill(id) => self.statements.around.processes.kill(id, false).map(|()| self.ok())?,
+            Command::Ping => self.ok(),
+            Command::ResetConnection => {
+                self.session.reset();
+                self.prepared.close_all();
+                self.ok();
+            }
+            Command::ListFields { table } => {
+                let all =
+                    self.describe(format!("SELECT * FROM `{}`", table.replace('`', "``")).into()).await?;
+                self.socket.say(|out| out.fields(table, &all.columns, status(&self.session)));
+            }
+            Command::Statistics => {
+                let around = &self.statements.around;
+                let text = format!(
+                    "Uptime: {}  Threads: {}",
+                    around.door.uptime().as_secs(),
+                    around.processes.count()
+                );
+                self.socket.say(|out| out.parts(&[text.as_bytes()]));
+            }
+            // The only option allows several statements in one packet. Such a packet is refused when it comes.
+            Command::SetOption => self.socket.say(|out| out.eof(status(&self.session))),
+            Command::Unknown(code) => {
+                return Err(Error::new(
+                    1047,
+                    "08S01",
+                    format!("z4 does not support command {code} of MySQL's protocol"),
+                ));
+            }
+            Command::Quit | Command::ChangeUser(_) => {
+                unreachable!("`talk` handles what can end the connection")
+            }
+        }
+        Ok(())
+    }
+
+    fn ok(&mut self) {
+        self.process.rest(&self.session);
+        self.socket.say(|out| out.ok(status(&self.session)));
+    }
+
+    async fn run(&mut self, bound: Bound, form: Form) -> Result<()> {
+        let (mut results, mut parts) =
+            Results::new(form, status(&self.session), self.socket.next_packets(), self.memory.clone());
+        let text = Arc::clone(&bound.text);
+        let (outcome, rest) = {
+            let running = self.statements.run(
+                self.process,
+                &mut self.session,
+                &text,
+                move |engine, session, source| {
+                    let outcome = engine.run(session, &bound.text, &bound.values()?, source, &mut results)?;
+                    Ok((outcome, results))
+                },
+            );
+            let mut running = pin!(running);
+            loop {
+                tokio::select! {
+                    biased;
+                    done = &mut running => break done?.value,
+                    Some(part) = parts.recv(), if self.socket.is_flushed() => self.socket.queue(part),
+                    attended = self.socket.attend() => attended?,
+                }
+            }
+        };
+        self.statements.carry_out(&outcome)?;
+        if let Outcome::Rows(_) = outcome {
+            while let Ok(part) = parts.try_recv() {
+                self.socket.queue(part);
+            }
+            let mut rest = rest.rest();
+            rest.eof(status(&self.session));
+            return self.socket.send(rest);
+        }
+        self.ok();
+        Ok(())
+    }
+
+    async fn prepare(&mut self, text: Arc<str>) -> Result<()> {
+        let z4_sql::Prepared { parameters, columns } = self.describe(Arc::clone(&text)).await?;
+        let too_many = |_| Error::new(1390, "HY000", "Prepared statement contains too many placeholders");
+        let count = u16::try_from(parameters).map_err(too_many)?;
+        let id = self.prepared.add(text, parameters, self.memory)?;
+        let mut packets = self.socket.next_packets();
+        packets.prepared(id, count, &columns, status(&self.session));
+        self.socket.send(packets).inspect_err(|_| self.prepared.close(id))
+    }
+
+    async fn describe(&mut self, text: Arc<str>) -> Result<z4_sql::Prepared> {
+        let shown = Arc::clone(&text);
+        let described =
+            self.statements.run(self.process, &mut self.session, &shown, move |engine, session, _| {
+                engine.prepare(session, &text)
+            });
+        Ok(described.await?.value)
+    }
+}
+
+fn statement(bytes: &[u8]) -> Result<Arc<str>> {
+    let what = "the statement is not UTF-8: use the character set utf8mb4, and write bytes as X'00ff'";
+    std::str::from_utf8(bytes).map(Arc::from).map_err(|_| Error::new(1300, "HY000", what))
+}

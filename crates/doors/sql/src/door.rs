@@ -1,0 +1,121 @@
+//! Opens the door: its settings, its gRPC services, its MySQL port and its metrics.
+//!
+//! The gRPC services are always there, even on a host without a MySQL port, because other hosts read its shards
+//! through them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::TcpListener;
+use tonic::Status;
+use z4_grpc::{DoorConfig, Port};
+use z4_proto::v1::sql_server::SqlServer;
+
+use crate::connection;
+use crate::grpc::Queries;
+use crate::pb::views_server::ViewsServer;
+use crate::statements::Statements;
+use crate::users::Users;
+use crate::views::Views;
+
+/// The gRPC services are a part of z4's own API, so other hosts find them at its address.
+const DOOR: &str = "api";
+const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/views.bin"));
+/// The pause after `accept` has failed, usually because the process has too many open files.
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+
+/// The limits of statements.
+#[derive(Debug, Clone, Copy)]
+pub struct Config {
+    /// How many statements run at the same time. Others wait.
+    pub threads: usize,
+    /// How long a statement may take, including the wait for a thread and for the client.
+    pub time_limit: Duration,
+    /// The memory for sorting, grouping and joining, for all statements of the process together.
+    pub memory_bytes: u64,
+    /// How many rows a statement may read from tables.
+    pub rows_read_max: u64,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        let rows_read_max = z4_sql::Limits::default().rows_read_max;
+        Self { threads: 4, time_limit: Duration::from_secs(30), memory_bytes: 256 << 20, rows_read_max }
+    }
+}
+
+/// The open door. Clones are cheap.
+#[derive(Clone)]
+pub struct Sql {
+    statements: Arc<Statements>,
+    views: Views,
+}
+
+/// Adds the gRPC services for SQL to `port`. The MySQL port is opened by [`Sql::serve`].
+pub fn open(port: &mut Port, config: Config) -> Sql {
+    let door = port.open(DoorConfig {
+        name: DOOR,
+        descriptors: DESCRIPTORS,
+        creates: &[],
+        waits: &[],
+        failure: z4_grpc::failure,
+        status: Status::from,
+    });
+    // `z4.v1.Sql` is described together with the task API. A statement can take long, so it must not use the places
+    // that the port keeps for short calls.
+    let queries = port.open(DoorConfig {
+        name: DOOR,
+        descriptors: z4_proto::FILE_DESCRIPTOR_SET,
+        creates: &[],
+        waits: &["/z4.v1.Sql/Query"],
+        failure: z4_grpc::failure,
+        status: Status::from,
+    });
+    z4_sql::limit_memory(config.memory_bytes);
+    let limits = z4_sql::Limits { rows_read_max: config.rows_read_max, ..z4_sql::Limits::default() };
+    let statements = Arc::new(Statements::new(door.clone(), config.threads, config.time_limit, limits));
+    let views = Views::new(door, config.threads, config.time_limit);
+    port.add(ViewsServer::new(views.clone()));
+    port.add(SqlServer::new(Queries { door: queries, statements: Arc::clone(&statements) }));
+    Sql { statements, views }
+}
+
+impl Sql {
+    /// Serves MySQL clients until [`Sql::stop`]. Without `users`, any name and password is accepted.
+    pub async fn serve(self, listener: TcpListener, users: Option<Users>) {
+        let users = users.map(Arc::new);
+        while let Ok(accepted) = self.statements.shutdown.unless(listener.accept()).await {
+            match accepted {
+                Ok((stream, peer)) => {
+                    tokio::spawn(connection::serve(
+                        Arc::clone(&self.statements),
+                        users.clone(),
+                        stream,
+                        peer,
+                    ));
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept a SQL connection");
+                    tokio::time::sleep(ACCEPT_RETRY).await;
+                }
+            }
+        }
+    }
+
+    /// Ends all statements and connections, and closes the MySQL port.
+    pub fn stop(&self) {
+        self.statements.shutdown.stop(crate::errno::shutdown());
+    }
+
+    /// Returns the name, the description and the value of each metric.
+    #[must_use]
+    pub fn metrics(&self) -> Vec<(&'static str, &'static str, u64)> {
+        let mut metrics = self.statements.metrics();
+        metrics.push((
+            "z4_sql_lent_views",
+            "Views that statements on other hosts are reading.",
+            self.views.count() as u64,
+        ));
+        metrics
+    }
+}

@@ -1,0 +1,69 @@
+//! MySQL's error numbers for what goes wrong in this door, and their relation to z4's kinds of errors.
+//!
+//! Drivers and connection pools decide by the number whether to try again or to reconnect. Errors in a statement
+//! itself get their numbers in `z4-sql`.
+
+use z4_proto::reason;
+use z4_proto::status::Failure;
+use z4_sql::{Error, STATEMENT_BYTES_MAX};
+use z4_types::Kind;
+
+const LIMIT: u16 = 1041;
+const SHUTDOWN: u16 = 1053;
+const INTERNAL: u16 = 1105;
+const TRY_AGAIN: u16 = 1205;
+
+/// Converts the failure of a read.
+pub(crate) fn of_failure(failure: Failure) -> Error {
+    let (code, state) = match failure.kind {
+        Kind::Invalid => (1210, "HY000"),
+        Kind::Unsupported => (1235, "42000"),
+        Kind::Conflict => (1213, "40001"),
+        // A read whose answer was lost can simply be repeated.
+        Kind::Unavailable | Kind::OutcomeUnknown => (TRY_AGAIN, "HY000"),
+        Kind::Overloaded => (LIMIT, "HY000"),
+        // What does not exist gives no rows, so a read has no reason for the first two.
+        Kind::NotFound | Kind::AlreadyExists | Kind::Corrupt | Kind::Internal => (INTERNAL, "HY000"),
+    };
+    Error::new(code, state, failure.message)
+}
+
+/// Converts an error for gRPC. A statement that has reached a limit counts as invalid, so that clients do not repeat it.
+pub(crate) fn to_failure(error: Error) -> Failure {
+    let kind = match error.code {
+        TRY_AGAIN | SHUTDOWN => Kind::Unavailable,
+        INTERNAL => Kind::Internal,
+        _ => Kind::Invalid,
+    };
+    Failure::new(kind, reason::SQL_ERROR, format!("{} (MySQL error {})", error.message, error.code))
+}
+
+pub(crate) fn limit(what: impl Into<String>) -> Error {
+    Error::new(LIMIT, "HY000", what)
+}
+
+pub(crate) fn internal(what: impl std::fmt::Display) -> Error {
+    Error::new(INTERNAL, "HY000", format!("internal error, please report it: {what}"))
+}
+
+pub(crate) fn shutdown() -> Error {
+    Error::new(SHUTDOWN, "08S01", "this host is shutting down; connect to another one")
+}
+
+pub(crate) fn malformed() -> Error {
+    Error::new(1835, "HY000", "Malformed communication packet")
+}
+
+pub(crate) fn too_large() -> Error {
+    let what =
+        format!("Got a packet bigger than 'max_allowed_packet' bytes: send at most {STATEMENT_BYTES_MAX}");
+    Error::new(1153, "08S01", what)
+}
+
+pub(crate) fn disconnected() -> Error {
+    Error::new(1158, "08S01", "the connection is closed")
+}
+
+pub(crate) fn too_slow() -> Error {
+    Error::new(1159, "08S01", "the client has been silent for too long; connect again")
+}

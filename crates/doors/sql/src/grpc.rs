@@ -1,0 +1,100 @@
+//! The call `z4.v1.Sql/Query`, with which `z4t sql` runs a statement.
+//!
+//! Each call is like a short connection: it has a new session, shows up in the list of processes, and can be killed.
+//! The whole result is one message, so its size is limited.
+
+use std::sync::Arc;
+
+use tonic::{Request, Response, Status, async_trait};
+use z4_grpc::{Call, Door};
+use z4_proto::v1::query_response::{self, Cell, Kind, Row};
+use z4_proto::v1::{QueryRequest, QueryResponse, sql_server};
+use z4_sql::{Column, Result, Sink, Type, Value};
+
+use crate::errno;
+use crate::statements::Statements;
+
+/// The memory that a result may take. It is half of the largest message.
+const RESULT_BYTES_MAX: usize = 16 << 20;
+
+pub(crate) struct Queries {
+    pub(crate) door: Door,
+    pub(crate) statements: Arc<Statements>,
+}
+
+#[async_trait]
+impl sql_server::Sql for Queries {
+    async fn query(
+        &self,
+        request: Request<QueryRequest>,
+    ) -> std::result::Result<Response<QueryResponse>, Status> {
+        self.door
+            .unary(request, |call, request| async move {
+                self.run(call, request).await.map_err(errno::to_failure)
+            })
+            .await
+    }
+}
+
+impl Queries {
+    async fn run(&self, call: Call<'_>, request: QueryRequest) -> Result<QueryResponse> {
+        let process = self.statements.around.processes.add("gRPC".to_owned())?;
+        let mut session = self.statements.new_session(&process, "grpc");
+        let (stale, left_ms) = (u8::from(request.stale), call.deadline.left().as_millis().max(1));
+        let settings = format!("SET z4_stale = {stale}, max_execution_time = {left_ms}");
+        let mut response = QueryResponse::default();
+        for statement in [settings, request.statement] {
+            let text = statement.clone();
+            let running =
+                self.statements.run(&process, &mut session, &statement, move |engine, session, source| {
+                    let mut result = Collected::default();
+                    Ok((engine.run(session, &text, &[], source, &mut result)?, result.response))
+                });
+            let done = running.await?;
+            let (outcome, result) = done.value;
+            self.statements.carry_out(&outcome)?;
+            response = QueryResponse { freshness: done.freshness, ..result };
+        }
+        Ok(response)
+    }
+}
+
+#[derive(Default)]
+struct Collected {
+    response: QueryResponse,
+    types: Vec<Type>,
+    bytes: usize,
+}
+
+impl Sink for Collected {
+    fn columns(&mut self, columns: &[Column]) -> Result<()> {
+        for Column { name, ty } in columns {
+            let kind = match ty {
+                Type::Int | Type::Double | Type::Decimal(_) => Kind::Number,
+                Type::Json => Kind::Json,
+                Type::Blob => Kind::Bytes,
+                Type::Null | Type::Text | Type::Date | Type::DateTime(_) | Type::Time(_) => Kind::Text,
+            };
+            self.types.push(*ty);
+            self.response.columns.push(query_response::Column { name: name.clone(), kind: kind.into() });
+        }
+        Ok(())
+    }
+
+    fn row(&mut self, values: &[Value<'_>]) -> Result<()> {
+        let mut cells = Vec::with_capacity(values.len());
+        for (value, ty) in values.iter().zip(&self.types) {
+            let mut text = Vec::new();
+            value.write_text(*ty, &mut text);
+            self.bytes += text.len() + size_of::<Cell>();
+            if self.bytes > RESULT_BYTES_MAX {
+                return Err(errno::limit(
+                    "the result is too large for gRPC: add a LIMIT, or use the MySQL port",
+                ));
+            }
+            cells.push(Cell { value: (*value != Value::Null).then(|| text.into()) });
+        }
+        self.response.rows.push(Row { cells });
+        Ok(())
+    }
+}

@@ -1,0 +1,62 @@
+//! The SQL door: MySQL's protocol over the live data of a cluster, read-only.
+//!
+//! People already have tools that speak to MySQL: its prompt, Grafana, notebooks. This door lets them look at tasks.
+//! The crate `z4-sql` understands statements and computes results. Here is everything around it:
+//!
+//! ```text
+//! client ── connection ── statements ── z4_sql::Engine ── source ──┬── pages ── a view on this host
+//!           (tokio)       (a thread of its own for each)           └── gRPC ── views ── pages ── on the leader
+//! ```
+//!
+//! A *connection* is a tokio task with a little state, so idle ones cost almost nothing. For each statement it borrows
+//! one of a few threads, which have a lower priority than the rest of the host. When the statement first reads a shard,
+//! its *source* takes a view of that shard, on this host or on the leader, and keeps it to the end. Rows come from the
+//! view in *pages* that have only the columns that the statement uses. Results are sent while they are computed, and a
+//! client that reads slowly makes its statement wait.
+//!
+//! # What clients cannot do
+//! | a client that | gets | see |
+//! |---|---|---|
+//! | asks something endless, or does not read the result | an error at the time limit | `statements.rs` |
+//! | runs many statements at once | to wait for a thread; KILL has one of its own | `statements.rs` |
+//! | sends huge statements, or prepares very many | an error before the memory is taken | `memory.rs` |
+//! | stops in the middle of its login or of a packet | the end of its connection | `connection.rs`, `wire/socket.rs` |
+//! | opens thousands of connections | error 1040 | `processes.rs` |
+//!
+//! # Not here
+//! - The dialect, the functions and the columns of the tables: `z4-sql`.
+//! # Caveats
+//! - There is no TLS yet, no compression, and a packet has only one statement.
+//! - The users of this door do not protect the gRPC port, where the same data can be read.
+//!
+//! Sources: MySQL's "Client/Server Protocol"; ADR-0018.
+
+pub mod client;
+mod connection;
+mod door;
+mod errno;
+mod grpc;
+mod login;
+mod memory;
+mod pages;
+mod prepared;
+mod processes;
+mod results;
+mod source;
+mod statements;
+mod stop;
+#[cfg(test)]
+mod tests;
+mod threads;
+mod users;
+mod views;
+mod wire;
+
+pub use door::{Config, Sql, open};
+pub use users::Users;
+
+/// The calls between hosts, generated from `views.proto`.
+mod pb {
+    #![allow(clippy::all, missing_docs, unreachable_pub)]
+    tonic::include_proto!("z4sql");
+}

@@ -1,0 +1,171 @@
+//! Pages of the table `tasks`.
+//!
+//! What a page costs depends on its columns. The indexes know the id, the state and the dates, so counting tasks or
+//! grouping them by state reads nothing else. Any other column needs the task's stored rows, and even then the payload
+//! and the metadata are only copied if they are wanted. The result of a task is in yet another row.
+
+use z4_proto::v1::TaskState;
+use z4_sql::write_json_string;
+use z4_tasks::{Details, Fault, Found, Place, Scan, TaskInfo};
+use z4_types::{Millis, QueueName, TaskId};
+
+use super::cells::{Cell as _, NULL, PAGE_BYTES, size, text};
+use super::view::{ShardView, unknown};
+use crate::pb::{Page, Position, ReadRequest, Times};
+
+/// Each page searches about ten indexes for its start. With this many rows, that cost does not count.
+const ROWS_MAX: usize = 2_048;
+
+/// Where the values of a column come from.
+#[derive(Clone, Copy)]
+enum Origin {
+    Queue,
+    State,
+    Index(fn(&Found, &mut Page) -> i64),
+    Stored(fn(&Details<'_>, &mut Page) -> i64),
+    Result,
+}
+
+fn origin(column: &str) -> Result<Origin, Fault> {
+    use Origin::{Index, Stored};
+    Ok(match column {
+        "queue" | "namespace" => Origin::Queue,
+        "state" => Origin::State,
+        // SQLite asks for the id even if it only counts. So it becomes text only when it is really used.
+        "id" => Index(|task, page| task.id.0.to_le_bytes().as_slice().put(page)),
+        "deliver_at" => Index(|task, page| task.deliver_at.put(page)),
+        "created_at" => Index(|task, page| task.id.created_at().put(page)),
+        "next_try" => Index(|task, page| task.next_try().put(page)),
+        "priority" => Stored(|task, page| task.priority.put(page)),
+        "deliveries" => Stored(|task, page| task.deliveries.put(page)),
+        "failures" => Stored(|task, page| task.failures.put(page)),
+        "max_attempts" => Stored(|task, page| task.max_attempts.put(page)),
+        "lease_until" => Stored(|task, page| task.lease_until.put(page)),
+        "consumer" => Stored(|task, page| task.consumer.put(page)),
+        "last_error" => Stored(|task, page| task.last_error.put(page)),
+        "progress" => Stored(|task, page| task.progress.put(page)),
+        "task_key" => Stored(|task, page| task.key.put(page)),
+        "task_group" => Stored(|task, page| task.group.put(page)),
+        "metadata" => Stored(metadata),
+        "payload" => Stored(|task, page| task.payload.put(page)),
+        "blocked" => Stored(|task, page| task.blockers.put(page)),
+        "expire_at" => Stored(|task, page| task.expires_at.put(page)),
+        "ended_at" => Stored(|task, page| task.ended_at.put(page)),
+        "result" => Origin::Result,
+        _ => return Err(unknown()),
+    })
+}
+
+fn metadata(task: &Details<'_>, page: &mut Page) -> i64 {
+    text(page, |out| {
+        out.push('{');
+        for (at, (name, value)) in task.metadata().enumerate() {
+            if at > 0 {
+                out.push_str(", ");
+            }
+            write_json_string(name, out);
+            out.push_str(": ");
+            write_json_string(value, out);
+        }
+        out.push('}');
+    })
+}
+
+/// Returns the next page of the tasks between two times.
+pub(super) fn between(
+    view: &ShardView,
+    request: &ReadRequest,
+    queue: &QueueName,
+    times: &Times,
+) -> Result<Page, Fault> {
+    let rows = view.rows();
+    let Some(scan) = Scan::of(&rows, queue)? else { return Ok(Page::default()) };
+    let mut range = Place::at(Millis(times.from_ms))..Place::at(Millis(times.to_ms.saturating_add(1)));
+    if let Some(position) = &request.position {
+        let (deliver_at, id) = read_position(position).ok_or_else(unknown)?;
+        if times.descending {
+            range.end = range.end.min(Place::before(deliver_at, id));
+        } else {
+            range.start = range.start.max(Place::after(deliver_at, id));
+        }
+    }
+    let limit = (request.limit as usize).clamp(1, ROWS_MAX);
+    let tasks = if times.descending { scan.last(range, limit)? } else { scan.first(range, limit)? };
+    let mut page = fill(view, request, &scan, queue, &tasks)?;
+    let shown = &tasks[..page.rows as usize];
+    if tasks.len() == limit || shown.len() < tasks.len() {
+        page.next = shown.last().map(position);
+    }
+    Ok(page)
+}
+
+/// Returns the page for a task that was looked up.
+pub(super) fn one(view: &ShardView, request: &ReadRequest, task: Option<TaskInfo>) -> Result<Page, Fault> {
+    let rows = view.rows();
+    let Some(task) = task else { return Ok(Page::default()) };
+    let scan = Scan::of(&rows, &task.queue)?.ok_or_else(|| Fault::corrupt("a task has no queue"))?;
+    fill(view, request, &scan, &task.queue, &[Found::from(&task)])
+}
+
+/// Returns a page with as many of the tasks as fit.
+fn fill(
+    view: &ShardView,
+    request: &ReadRequest,
+    scan: &Scan<'_>,
+    queue: &QueueName,
+    tasks: &[Found],
+) -> Result<Page, Fault> {
+    let origins = request.columns.iter().map(|column| origin(column)).collect::<Result<Vec<_>, _>>()?;
+    let (mut page, width) = (Page::default(), origins.len());
+    let mut cells = vec![NULL; tasks.len() * width];
+    let needs_rows = origins.iter().any(|origin| matches!(origin, Origin::Stored(_) | Origin::Result));
+    let mut count = if needs_rows { 0 } else { tasks.len() };
+    while count < tasks.len() && size(&page) < PAGE_BYTES {
+        let mut results = Vec::new();
+        let read = scan.read(&tasks[count..], |at, task| {
+            for (cell, origin) in ((count + at) * width..).zip(&origins) {
+                match origin {
+                    Origin::Stored(put) => cells[cell] = put(task, &mut page),
+                    Origin::Result if task.result_bytes.is_some() => {
+                        results.push((cell, tasks[count + at].id))
+                    }
+                    _ => {}
+                }
+            }
+        })?;
+        for (cell, id) in results {
+            cells[cell] = z4_tasks::result(&view.rows(), id)?.as_deref().put(&mut page);
+        }
+        count += read;
+        // The tasks are large, so reading them takes long even if little of them is kept.
+        if read < Scan::READ_TASKS_MAX {
+            break;
+        }
+    }
+    cells.truncate(count * width);
+    page.blobs.reserve(count * size_of::<TaskId>());
+    let queue = queue.as_str().put(&mut page);
+    for (column, origin) in origins.iter().enumerate() {
+        for (cell, task) in cells.iter_mut().skip(column).step_by(width).zip(tasks) {
+            *cell = match origin {
+                Origin::Queue => queue,
+                Origin::State => {
+                    TaskState::of(task.state, task.next_try(), view.freshness.now).name().put(&mut page)
+                }
+                Origin::Index(put) => put(task, &mut page),
+                Origin::Stored(_) | Origin::Result => break,
+            };
+        }
+    }
+    Ok(Page { rows: count as u32, cells, ..page })
+}
+
+fn position(last: &Found) -> Position {
+    let within = [&last.deliver_at.0.to_le_bytes()[..], &last.id.0.to_le_bytes()].concat();
+    Position { within, ..Position::default() }
+}
+
+fn read_position(position: &Position) -> Option<(Millis, TaskId)> {
+    let (deliver_at, id) = position.within.split_first_chunk()?;
+    Some((Millis(u64::from_le_bytes(*deliver_at)), TaskId(u128::from_le_bytes(id.try_into().ok()?))))
+}

@@ -1,0 +1,212 @@
+//! The rows of one statement: finds the shards that a scan needs, and reads them page by page.
+//!
+//! The first page of a scan is small, because the statement may want only a few rows. Each further page is twice as
+//! large, up to a limit. Tables about the cluster itself need no shard: they come from this host's registry.
+//!
+//! # Caveats
+//! - Different shards are read at different moments.
+
+mod cluster;
+mod shards;
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Instant;
+
+use z4_host::Route;
+use z4_sql::{Bounds, Order, Result, Rows, Scan, Source, Table, Type, Value};
+use z4_types::{QueueName, ShardId, TaskId};
+
+use crate::errno;
+use crate::memory::Share;
+use crate::pages::{self, Builder};
+use crate::pb::read_request::Rows as Which;
+use crate::pb::{Keys, Page, ReadRequest, Times};
+use crate::stop::Stop;
+use shards::Shards;
+pub(crate) use shards::Surroundings;
+
+/// The name of the shard that holds the key-value store.
+const KV: &str = "kv";
+/// The size of a scan's first page, if the statement has no smaller LIMIT.
+const FIRST_ROWS: u64 = 256;
+
+/// The cluster as one statement sees it.
+pub(crate) struct Cluster {
+    shards: Rc<Shards>,
+    now_micros: i64,
+}
+
+impl Cluster {
+    pub(crate) fn new(around: Arc<Surroundings>, stop: Arc<Stop>, stale: bool, until: Instant) -> Self {
+        let now_micros = around.door.handle().wall().0 as i64 * 1_000;
+        Self { shards: Rc::new(Shards::new(around, stop, stale, until)), now_micros }
+    }
+
+    /// Returns where and when the shards were read.
+    pub(crate) fn freshness(&self) -> String {
+        self.shards.freshness()
+    }
+
+    /// Returns the shards that can have rows for a scan.
+    fn shards_of(&self, scan: &Scan) -> Result<Vec<ShardId>> {
+        if matches!(scan.table, Table::Hosts | Table::Shards | Table::Replicas | Table::Processlist) {
+            return Ok(Vec::new());
+        }
+        let door = &self.shards.around.door;
+        if !door.is_joined() {
+            return Err(errno::of_failure(door.failure(&z4_host::Error::NotJoined)));
+        }
+        let registry = door.handle().registry();
+        let shard = match &scan.bounds {
+            Bounds::All => return Ok(registry.task_shards().map(|shard| shard.id).collect()),
+            Bounds::Queue(queue) | Bounds::Times { queue, .. } | Bounds::TaskKey { queue, .. } => {
+                QueueName::new(queue).ok().map(|queue| registry.shard_of(&queue))
+            }
+            Bounds::Id(text) => {
+                // An id in capitals can be parsed, but in SQL it is not equal to ours.
+                let id = text.parse::<TaskId>().ok().filter(|id| id.to_string() == *text);
+                id.and_then(|id| door.handle().task_shard(id).ok())
+            }
+            Bounds::Keys { .. } => registry.shard_named(KV).map(|shard| shard.id),
+        };
+        Ok(shard.into_iter().collect())
+    }
+}
+
+impl Source for Cluster {
+    fn open(&self, scan: &Scan) -> Result<Box<dyn Rows>> {
+        let (request, around) = (request(scan), &self.shards.around);
+        let mut page = Builder::new(&request.columns);
+        match scan.table {
+            Table::Hosts => cluster::hosts(&around.door, &mut page),
+            Table::Shards => cluster::shards(&around.door, &mut page),
+            Table::Replicas => cluster::replicas(&around.door, &mut page),
+            Table::Processlist => around.processes.list(&mut page),
+            _ => {}
+        }
+        let page = page.finish(None);
+        let place = |name: &str| request.columns.iter().position(|wanted| wanted == name);
+        let columns = scan.table.columns().iter().map(|(name, ty)| Some((place(name)?, *ty))).collect();
+        let (shards, mut unread) = (Rc::clone(&self.shards), self.shards_of(scan)?);
+        unread.reverse();
+        let id_column = scan.table.column("id").filter(|_| scan.table == Table::Tasks);
+        Ok(Box::new(Cursor {
+            shards,
+            unread,
+            request,
+            columns,
+            page,
+            _share: Share::default(),
+            passed: 0,
+            id_column,
+            id: String::new(),
+        }))
+    }
+
+    fn shards(&self, scan: &Scan) -> String {
+        let door = &self.shards.around.door;
+        let (registry, own) = (door.handle().registry(), &door.handle().identity().host);
+        let place = |shard: &ShardId| match door.route(*shard) {
+            _ if self.shards.stale && registry.replica_on(*shard, own).is_some() => {
+                format!("shard {shard} on {own}")
+            }
+            _ if self.shards.stale => format!("shard {shard} on any host"),
+            Route::Here => format!("shard {shard} on {own}"),
+            Route::There { host, .. } => format!("shard {shard} on {host}"),
+            Route::Nowhere => format!("shard {shard} without a leader"),
+        };
+        let places: Vec<String> = self.shards_of(scan).unwrap_or_default().iter().map(place).collect();
+        if places.is_empty() { "none".to_owned() } else { places.join(", ") }
+    }
+
+    fn check(&self) -> Result<()> {
+        self.shards.stop.check()
+    }
+
+    fn now_micros(&self) -> i64 {
+        self.now_micros
+    }
+}
+
+/// Returns the request for the first page of a scan.
+fn request(scan: &Scan) -> ReadRequest {
+    let descending = scan.order == Some(Order::Descending);
+    let (queue, rows) = match scan.bounds.clone() {
+        Bounds::All => (None, None),
+        Bounds::Queue(queue) => (Some(queue), None),
+        Bounds::Times { queue, from_ms, to_ms } => {
+            (Some(queue), Some(Which::Times(Times { from_ms, to_ms, descending })))
+        }
+        Bounds::Id(id) => (None, Some(Which::TaskId(id))),
+        Bounds::TaskKey { queue, key } => (Some(queue), Some(Which::TaskKey(key))),
+        Bounds::Keys { from, to } => (None, Some(Which::Keys(Keys { from, to }))),
+    };
+    let wanted = scan.table.columns().iter().enumerate().filter(|(at, _)| scan.wants(*at));
+    ReadRequest {
+        table: scan.table.name().to_owned(),
+        columns: wanted.map(|(_, (name, _))| (*name).to_owned()).collect(),
+        queue,
+        rows,
+        limit: scan.limit.unwrap_or(FIRST_ROWS).min(FIRST_ROWS) as u32,
+        ..ReadRequest::default()
+    }
+}
+
+/// A running scan.
+struct Cursor {
+    shards: Rc<Shards>,
+    /// The shards that have more pages. The last one is read next.
+    unread: Vec<ShardId>,
+    /// The request for the next page.
+    request: ReadRequest,
+    /// For each column of the table that the scan wants: its place in a row of the page, and its type.
+    columns: Vec<Option<(usize, Type)>>,
+    page: Page,
+    _share: Share,
+    /// How many rows of the page the cursor has reached, including the current one.
+    passed: u32,
+    /// Which column is `tasks.id`, and room for its text.
+    id_column: Option<usize>,
+    id: String,
+}
+
+impl Cursor {
+    #[cold]
+    fn turn_page(&mut self, shard: ShardId) -> Result<()> {
+        self.page = Page::default();
+        self.page = self.shards.read(shard, &self.request)?;
+        self._share = self.shards.around.memory.take(pages::size(&self.page))?;
+        self.passed = 0;
+        self.request.limit = self.page.rows.saturating_mul(2);
+        self.request.position = self.page.next.take();
+        if self.request.position.is_none() {
+            self.unread.pop();
+        }
+        Ok(())
+    }
+}
+
+impl Rows for Cursor {
+    fn advance(&mut self) -> Result<bool> {
+        while self.passed >= self.page.rows {
+            let Some(shard) = self.unread.last() else { return Ok(false) };
+            self.turn_page(*shard)?;
+        }
+        self.passed += 1;
+        Ok(true)
+    }
+
+    fn value(&mut self, column: usize) -> Result<Value<'_>> {
+        let row = (self.passed as usize).saturating_sub(1) * self.request.columns.len();
+        let value = match self.columns[column] {
+            Some((place, _)) if self.id_column == Some(column) => {
+                pages::task_id(&self.page, row + place, &mut self.id)
+            }
+            Some((place, ty)) => pages::value(&self.page, row + place, ty),
+            None => None,
+        };
+        value
+            .ok_or_else(|| errno::internal(format!("a page of {} lacks column {column}", self.request.table)))
+    }
+}

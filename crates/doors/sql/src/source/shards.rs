@@ -1,0 +1,149 @@
+//! The views of one statement, on this host and on others.
+//!
+//! A shard's view is taken when the statement first needs it. Until then we can wait for an election. Afterwards all
+//! pages must come from that view, so if its host dies, the statement fails. A mere change of leader does no harm.
+//!
+//! # Invariants
+//! - A statement has at most one view of each shard, and gives all of them back when it ends.
+//! - Every wait also ends when the statement is told to stop.
+
+use std::cell::RefCell;
+use std::collections::btree_map::{BTreeMap, Entry};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Instant;
+
+use z4_grpc::{Call, Door, Pauses};
+use z4_proto::reason;
+use z4_proto::status::Failure;
+use z4_types::{HostId, Kind, Millis, ShardId};
+
+use crate::errno;
+use crate::memory::Memory;
+use crate::pages::{self, ShardView};
+use crate::pb::{CloseRequest, Closed, OpenRequest, Opened, Page, ReadRequest};
+use crate::processes::Processes;
+use crate::stop::Stop;
+
+/// The parts of the host that statements use.
+pub(crate) struct Surroundings {
+    pub(crate) door: Door,
+    pub(crate) runtime: tokio::runtime::Handle,
+    pub(crate) processes: Processes,
+    pub(crate) memory: Memory,
+    pub(crate) rows_read: AtomicU64,
+}
+
+pub(super) struct Shards {
+    pub(super) around: Arc<Surroundings>,
+    pub(super) stop: Arc<Stop>,
+    pub(super) stale: bool,
+    /// When the statement's time is over.
+    until: Instant,
+    views: RefCell<BTreeMap<ShardId, Held>>,
+}
+
+struct Held {
+    opened: Opened,
+    /// The view itself, if it is on this host.
+    here: Option<ShardView>,
+}
+
+impl Shards {
+    pub(super) fn new(around: Arc<Surroundings>, stop: Arc<Stop>, stale: bool, until: Instant) -> Self {
+        Self { around, stop, stale, until, views: RefCell::default() }
+    }
+
+    pub(super) fn read(&self, shard: ShardId, request: &ReadRequest) -> z4_sql::Result<Page> {
+        self.stop.check()?;
+        let mut views = self.views.borrow_mut();
+        let held = match views.entry(shard) {
+            Entry::Occupied(held) => held.into_mut(),
+            Entry::Vacant(place) => place.insert(self.wait(self.open(shard))?),
+        };
+        let page = match &held.here {
+            Some(view) => pages::read(view, request).map_err(errno::of_failure)?,
+            None => self.wait(self.read_there(shard, &held.opened, request))?,
+        };
+        self.around.rows_read.fetch_add(page.rows.into(), Relaxed);
+        Ok(page)
+    }
+
+    pub(super) fn freshness(&self) -> String {
+        let describe = |(shard, held): (&ShardId, &Held)| {
+            let Opened { host, applied, time_ms, .. } = &held.opened;
+            let time = if *time_ms == 0 { "none".to_owned() } else { Millis(*time_ms).rfc3339() };
+            format!("shard {shard}: host {host}, index {applied}, time {time}")
+        };
+        self.views.borrow().iter().map(describe).collect::<Vec<_>>().join("; ")
+    }
+
+    fn wait<T>(&self, call: impl Future<Output = Result<T, Failure>>) -> z4_sql::Result<T> {
+        self.around.runtime.block_on(self.stop.unless(call))?.map_err(errno::of_failure)
+    }
+
+    async fn open(&self, shard: ShardId) -> Result<Held, Failure> {
+        let (call, left) =
+            (Call::begin(&self.around.door, false), self.until.saturating_duration_since(Instant::now()));
+        // We give up a little before the time limit, because our error says more.
+        let call = call.until(call.deadline.sooner(left.mul_f32(0.9)));
+        let request = OpenRequest { shard: shard.0, stale: self.stale, keep_ms: left.as_millis() as u64 + 1 };
+        let here = &RefCell::new(None);
+        let take = |request| async move {
+            let view = ShardView::take(call, request).await?;
+            Ok(here.borrow_mut().insert(view).describe())
+        };
+        if self.stale {
+            return Ok(Held { opened: call.serve_stale(shard, request, take).await?, here: here.take() });
+        }
+        let mut pauses = Pauses::default();
+        loop {
+            match call.serve(shard, request, take).await {
+                Ok(opened) => return Ok(Held { opened, here: here.take() }),
+                // This host has just lost the leadership.
+                Err(failure) if [reason::NOT_LEADER, reason::NO_LEADER].contains(&&*failure.reason) => {
+                    pauses.wait(call, failure).await.map_err(suggest_stale)?;
+                }
+                Err(failure) => return Err(suggest_stale(failure)),
+            }
+        }
+    }
+
+    async fn read_there(
+        &self,
+        shard: ShardId,
+        opened: &Opened,
+        request: &ReadRequest,
+    ) -> Result<Page, Failure> {
+        let (host, request) =
+            (HostId(opened.host.clone()), ReadRequest { view: opened.view.clone(), ..request.clone() });
+        let page = Call::begin(&self.around.door, false).ask((&host, &opened.address), &request).await;
+        page.map_err(|failure| {
+            let message = format!(
+                "cannot go on reading shard {shard} on host {host} ({}); run the statement again",
+                failure.message
+            );
+            Failure { message, ..failure }
+        })
+    }
+}
+
+fn suggest_stale(mut failure: Failure) -> Failure {
+    if matches!(failure.kind, Kind::Unavailable | Kind::OutcomeUnknown) {
+        failure.message += ". To read what this host has, SET z4_stale = 1";
+    }
+    failure
+}
+
+impl Drop for Shards {
+    fn drop(&mut self) {
+        for held in self.views.take().into_values().filter(|held| held.here.is_none()) {
+            let (door, Opened { view, host, address, .. }) = (self.around.door.clone(), held.opened);
+            self.around.runtime.spawn(async move {
+                // If this fails, the view expires.
+                let call = Call::begin(&door, false);
+                drop(call.ask::<_, Closed>((&HostId(host), &address), &CloseRequest { view }).await);
+            });
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! Runs statements on threads of their own, and ends them in time.
+//!
+//! A thread has one engine, and gets a copy of the session with each statement. If the statement is killed or its time
+//! is over, the client gets the error at once and keeps its old session. The thread sees the signal a moment later,
+//! and gives back its views.
+//!
+//! If endless statements occupy all threads, somebody must still be able to log in, find them and kill them. So the
+//! few statements that this takes have another thread.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use z4_grpc::Door;
+use z4_sql::{Engine, Error, Limits, Outcome, Result, Session, Source};
+
+use crate::memory::Memory;
+use crate::processes::{Process, Processes};
+use crate::source::{Cluster, Surroundings};
+use crate::stop::Stop;
+use crate::threads::Threads;
+
+/// What all statements of a host share.
+pub(crate) struct Statements {
+    pub(crate) around: Arc<Surroundings>,
+    pub(crate) shutdown: Stop,
+    pub(crate) refused_logins: AtomicU64,
+    time_limit: Duration,
+    limits: Limits,
+    threads: Threads<Option<Engine>>,
+    control: Threads<Option<Engine>>,
+    ended: AtomicU64,
+    failed: AtomicU64,
+    timed_out: AtomicU64,
+    micros: AtomicU64,
+}
+
+/// A statement that has succeeded.
+pub(crate) struct Done<T> {
+    pub(crate) value: T,
+    /// Where and when its shards were read. Empty if it read none.
+    pub(crate) freshness: String,
+}
+
+impl Statements {
+    pub(crate) fn new(door: Door, threads: usize, time_limit: Duration, limits: Limits) -> Self {
+        let (runtime, processes) = (tokio::runtime::Handle::current(), Processes::default());
+        let around =
+            Surroundings { door, runtime, processes, memory: Memory::new(), rows_read: AtomicU64::new(0) };
+        Self {
+            around: Arc::new(around),
+            shutdown: Stop::default(),
+            refused_logins: AtomicU64::new(0),
+            time_limit,
+            limits,
+            threads: Threads::new("z4-sql", threads),
+            control: Threads::new("z4-sql-control", 1),
+            ended: AtomicU64::new(0),
+            failed: AtomicU64::new(0),
+            timed_out: AtomicU64::new(0),
+            micros: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn new_session(&self, process: &Process, user: &str) -> Session {
+        Session::new(process.id.into(), user, &self.around.door.handle().identity().host.0)
+    }
+
+    /// Lets `work` run or prepare `statement` on a thread.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        process: &Process,
+        session: &mut Session,
+        statement: &str,
+        work: impl FnOnce(&mut Engine, &mut Session, Rc<dyn Source>) -> Result<T> + Send + 'static,
+    ) -> Result<Done<T>> {
+        let (began, stop) = (Instant::now(), process.begin(statement));
+        let limit =
+            session.time_limit_ms().map_or(self.time_limit, Duration::from_millis).min(self.time_limit);
+        let (around, limits, signal, mut copy) =
+            (Arc::clone(&self.around), self.limits, Arc::clone(&stop), session.clone());
+        let job = move |engine: &mut Option<Engine>| {
+            let engine = match engine {
+                Some(engine) => engine,
+                None => engine.insert(Engine::new(limits)?),
+            };
+            let source = Rc::new(Cluster::new(around, signal, copy.stale(), began + limit));
+            let value = work(engine, &mut copy, source.clone())?;
+            Ok((copy, Done { value, freshness: source.freshness() }))
+        };
+        let threads = if is_control(statement) { &self.control } else { &self.threads };
+        let result = tokio::select! {
+            biased;
+            why = self.shutdown.stopped() => Err(why),
+            why = stop.stopped() => Err(why),
+            () = tokio::time::sleep(limit) => {
+                self.timed_out.fetch_add(1, Relaxed);
+                Err(Error::timed_out(limit.as_millis() as u64))
+            }
+            result = threads.run(job) => result.flatten(),
+        };
+        let result = result.map(|(changed, done)| {
+            *session = changed;
+            if !done.freshness.is_empty() {
+                session.set_freshness(done.freshness.clone());
+            }
+            done
+        });
+        process.rest(session);
+        self.ended.fetch_add(1, Relaxed);
+        self.micros.fetch_add(began.elapsed().as_micros() as u64, Relaxed);
+        if let Err(error) = &result {
+            self.failed.fetch_add(1, Relaxed);
+            tracing::debug!(connection = process.id, error.code, %error, statement, "a SQL statement has failed");
+        }
+        result
+    }
+
+    /// Does what the engine has left to us.
+    pub(crate) fn carry_out(&self, outcome: &Outcome) -> Result<()> {
+        match *outcome {
+            Outcome::Kill { connection, query_only } => self.around.processes.kill(connection, query_only),
+            Outcome::Rows(_) | Outcome::Done => Ok(()),
+        }
+    }
+
+    pub(crate) fn metrics(&self) -> Vec<(&'static str, &'static str, u64)> {
+        let around = &self.around;
+        vec![
+            ("z4_sql_connections", "Open SQL connections.", around.processes.count() as u64),
+            ("z4_sql_busy_threads", "Threads that are running a statement.", self.threads.busy() as u64),
+            (
+                "z4_sql_buffer_bytes",
+                "Memory of packets, pages and prepared statements.",
+                around.memory.used() as u64,
+            ),
+            ("z4_sql_statements_total", "Statements that were answered.", self.ended.load(Relaxed)),
+            (
+                "z4_sql_errors_total",
+                "Statements that were answered with an error.",
+                self.failed.load(Relaxed),
+            ),
+            (
+                "z4_sql_timeouts_total",
+                "Statements that reached the time limit.",
+                self.timed_out.load(Relaxed),
+            ),
+            (
+                "z4_sql_statement_microseconds_total",
+                "The time that statements took.",
+                self.micros.load(Relaxed),
+            ),
+            (
+                "z4_sql_rows_read_total",
+                "Rows that statements read from shards.",
+                around.rows_read.load(Relaxed),
+            ),
+            ("z4_sql_refused_logins_total", "Logins that failed.", self.refused_logins.load(Relaxed)),
+        ]
+    }
+}
+
+/// Returns whether this is one of the statements that it takes to connect and to use KILL. Without a table, a subquery
+/// or a function, they cannot take long.
+fn is_control(statement: &str) -> bool {
+    const BEGINNINGS: [&str; 5] = ["kill ", "show processlist", "show full processlist", "set ", "select @@"];
+    if statement.len() > 200 || statement.contains('(') {
+        return false;
+    }
+    let text = statement.trim_start().to_ascii_lowercase();
+    BEGINNINGS.iter().any(|beginning| text.starts_with(beginning)) && !text.contains("from")
+}

@@ -1,0 +1,8 @@
+//! Tests through the door, with real hosts on loopback. What statements mean is tested in `z4-sql`.
+
+mod cluster;
+mod fuzz;
+mod hosts;
+mod limits;
+mod sessions;
+mod tables;

@@ -1,0 +1,249 @@
+//! Dates and times: the Gregorian calendar in UTC, and MySQL's ways to write it.
+//!
+//! Inside the engine a time is a number of microseconds since 1970, so SQLite compares and sorts times as integers.
+//!
+//! # Caveats
+//! - MySQL reads almost anything as a date, such as `22@4@16` or `2022-00-00`. We read the usual forms and refuse
+//!   the others, because guessing differently from MySQL would give a wrong answer.
+
+use crate::error::{Error, Result, refuse};
+
+pub(crate) const SECOND: i64 = 1_000_000;
+pub(crate) const MINUTE: i64 = 60 * SECOND;
+pub(crate) const HOUR: i64 = 60 * MINUTE;
+pub(crate) const DAY: i64 = 24 * HOUR;
+
+/// The days from 0001-01-01 to 1970-01-01.
+const EPOCH_DAYS: i64 = 719_162;
+
+/// A time as a calendar and a clock show it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Civil {
+    /// 1 to 9999.
+    pub year: i64,
+    /// 1 to 12.
+    pub month: i64,
+    /// 1 to 31.
+    pub day: i64,
+    /// 0 to 23.
+    pub hour: i64,
+    /// 0 to 59.
+    pub minute: i64,
+    /// 0 to 59.
+    pub second: i64,
+    /// 0 to 999,999.
+    pub micro: i64,
+}
+
+impl Civil {
+    /// Returns the time that is this many microseconds after the start of 1970.
+    pub fn from_micros(micros: i64) -> Self {
+        let (days, time) = (micros.div_euclid(DAY), micros.rem_euclid(DAY));
+        // 400 years have 146,097 days. The estimate is never too small.
+        let mut year = ((days + EPOCH_DAYS) * 400).div_euclid(146_097) + 2;
+        while new_year(year) > days {
+            year -= 1;
+        }
+        let (mut month, mut day) = (1, days - new_year(year) + 1);
+        while day > month_days(year, month) {
+            day -= month_days(year, month);
+            month += 1;
+        }
+        Self { year, month, day, ..Self::clock(time) }
+    }
+
+    /// Returns the parts of a duration that is not negative. Its hours may exceed 23.
+    pub(crate) fn clock(time: i64) -> Self {
+        Self {
+            hour: time / HOUR,
+            minute: time / MINUTE % 60,
+            second: time / SECOND % 60,
+            micro: time % SECOND,
+            ..Self::default()
+        }
+    }
+
+    /// Returns the microseconds since 1970, or `None` if there is no such time.
+    pub fn to_micros(self) -> Option<i64> {
+        let Self { year, month, day, hour, minute, second, micro } = self;
+        let date = (1..=9999).contains(&year)
+            && (1..=12).contains(&month)
+            && (1..=month_days(year, month)).contains(&day);
+        let time = [(hour, 24), (minute, 60), (second, 60), (micro, SECOND)];
+        (date && time.iter().all(|(part, end)| (0..*end).contains(part))).then(|| {
+            (new_year(year) + self.day_of_year() - 1) * DAY
+                + hour * HOUR
+                + minute * MINUTE
+                + second * SECOND
+                + micro
+        })
+    }
+
+    pub(crate) fn day_of_year(self) -> i64 {
+        (1..self.month).map(|month| month_days(self.year, month)).sum::<i64>() + self.day
+    }
+
+    pub(crate) fn write_date(self, out: &mut Vec<u8>) {
+        write_digits(self.year, 4, out);
+        for part in [self.month, self.day] {
+            out.push(b'-');
+            write_digits(part, 2, out);
+        }
+    }
+
+    pub(crate) fn write(self, digits: u8, out: &mut Vec<u8>) {
+        self.write_date(out);
+        out.push(b' ');
+        self.write_clock(digits, out);
+    }
+
+    fn write_clock(self, digits: u8, out: &mut Vec<u8>) {
+        write_digits(self.hour, 2, out);
+        for part in [self.minute, self.second] {
+            out.push(b':');
+            write_digits(part, 2, out);
+        }
+        if digits > 0 {
+            out.push(b'.');
+            write_digits(self.micro / resolution(digits), digits.into(), out);
+        }
+    }
+}
+
+/// Appends a number that is not negative, with zeros in front up to `width`.
+pub(crate) fn write_digits(mut number: i64, width: usize, out: &mut Vec<u8>) {
+    let start = out.len();
+    while number > 0 || out.len() < start + width {
+        out.push(b'0' + number.rem_euclid(10) as u8);
+        number /= 10;
+    }
+    out[start..].reverse();
+}
+
+pub(crate) fn write_time(micros: i64, digits: u8, out: &mut Vec<u8>) {
+    if micros < 0 {
+        out.push(b'-');
+    }
+    Civil::clock(micros.saturating_abs()).write_clock(digits, out);
+}
+
+/// Returns the microseconds that the last of so many digits of a second stands for.
+pub(crate) fn resolution(digits: u8) -> i64 {
+    10_i64.pow(6 - u32::from(digits.min(6)))
+}
+
+/// Returns the first of January, in days since 1970.
+pub(crate) fn new_year(year: i64) -> i64 {
+    let past = year - 1;
+    past * 365 + past.div_euclid(4) - past.div_euclid(100) + past.div_euclid(400) - EPOCH_DAYS
+}
+
+pub(crate) fn month_days(year: i64, month: i64) -> i64 {
+    match month {
+        2 => new_year(year + 1) - new_year(year) - 337,
+        4 | 6 | 9 | 11 => 30,
+        _ => 31,
+    }
+}
+
+/// Returns 0 for a Monday and 6 for a Sunday.
+pub(crate) fn weekday(days: i64) -> i64 {
+    (days + 3).rem_euclid(7)
+}
+
+/// Returns the day on which week 1 of a year starts, in one of the eight modes of `WEEK()`.
+pub(crate) fn first_week(year: i64, mode: i64) -> i64 {
+    let starts_on_monday = mode & 1 == 1;
+    let four_days_suffice = starts_on_monday != (mode & 4 == 4);
+    let first = new_year(year);
+    let into_week = weekday(first + i64::from(!starts_on_monday));
+    if into_week == 0 || four_days_suffice && into_week <= 3 {
+        first - into_week
+    } else {
+        first - into_week + 7
+    }
+}
+
+/// Returns the year and the number of the week. In modes with bit 2, a week at the turn of the year is not split.
+pub(crate) fn week(micros: i64, mode: i64) -> (i64, i64) {
+    let (days, mut year) = (micros.div_euclid(DAY), Civil::from_micros(micros).year);
+    if mode & 2 == 2 {
+        year += i64::from(days >= first_week(year + 1, mode)) - i64::from(days < first_week(year, mode));
+    }
+    (year, (days - first_week(year, mode)).div_euclid(7) + 1)
+}
+
+/// Reads a date with or without a time. Returns `None` where MySQL also sees no date.
+pub(crate) fn parse(text: &str) -> Result<Option<i64>> {
+    if !text.contains(|c: char| c.is_ascii_digit()) {
+        return Ok(None);
+    }
+    match parse_civil(text.trim_matches(' ')) {
+        Some(civil) if civil.year > 0 && civil.month > 0 && civil.day > 0 => Ok(civil.to_micros()),
+        _ => refuse(format!("the date '{text}': write it as '2022-04-16 06:00:00', in UTC")),
+    }
+}
+
+fn parse_civil(text: &str) -> Option<Civil> {
+    if matches!(text.len(), 8 | 14) && text.bytes().all(|byte| byte.is_ascii_digit()) {
+        let part = |at: usize| text.get(at..at + 2).and_then(|part| part.parse().ok()).unwrap_or(0);
+        let (year, month, day) = (part(0) * 100 + part(2), part(4), part(6));
+        return Some(Civil { year, month, day, hour: part(8), minute: part(10), second: part(12), micro: 0 });
+    }
+    let (date, time) = text.split_once([' ', 'T']).unwrap_or((text, "0"));
+    let time = time.strip_suffix('Z').or(time.strip_suffix("+00:00")).unwrap_or(time);
+    let mut parts = date.splitn(3, ['-', '/']);
+    let year = digits(parts.next().filter(|year| year.len() == 4)?, 4)?;
+    Some(Civil {
+        year,
+        month: digits(parts.next()?, 2)?,
+        day: digits(parts.next()?, 2)?,
+        ..parse_clock(time)?
+    })
+}
+
+fn parse_clock(text: &str) -> Option<Civil> {
+    let mut parts = text.splitn(3, ':');
+    let (hour, minute) = (digits(parts.next()?, 3)?, digits(parts.next().unwrap_or("0"), 2)?);
+    let rest = parts.next().unwrap_or("0");
+    let (second, fraction) = rest.split_once('.').unwrap_or((rest, "0"));
+    let micro = digits(fraction, 9)? * SECOND / 10_i64.pow(fraction.len() as u32);
+    Some(Civil { hour, minute, second: digits(second, 2)?, micro, ..Civil::default() })
+}
+
+/// Reads a duration such as `-12:30:00`.
+pub(crate) fn parse_duration(text: &str) -> Option<i64> {
+    let (sign, rest) = text.strip_prefix('-').map_or((1, text), |rest| (-1, rest));
+    let Civil { hour, minute, second, micro, .. } = parse_clock(rest)?;
+    (rest.contains(':') && hour < 839 && minute < 60 && second < 60)
+        .then_some(sign * (hour * HOUR + minute * MINUTE + second * SECOND + micro))
+}
+
+/// Reads a duration, or the time of day of a date with a time.
+pub(crate) fn parse_time(text: &str) -> Result<i64> {
+    let of_day = || Some(parse_civil(text).filter(|_| text.contains(':'))?.to_micros()?.rem_euclid(DAY));
+    parse_duration(text)
+        .or_else(of_day)
+        .ok_or_else(|| Error::unsupported(format!("the time '{text}': write it as '06:30:00'")))
+}
+
+/// Returns how far a time zone is ahead of UTC.
+pub(crate) fn zone_offset(zone: &str) -> Result<i64> {
+    if ["SYSTEM", "UTC", "GMT", "Etc/UTC"].iter().any(|name| name.eq_ignore_ascii_case(zone)) {
+        return Ok(0);
+    }
+    match parse_duration(zone.strip_prefix('+').unwrap_or(zone)) {
+        Some(offset)
+            if zone.starts_with(['+', '-'])
+                && zone.len() <= 6
+                && (1 - 13 * HOUR..=13 * HOUR).contains(&offset) =>
+        {
+            Ok(offset)
+        }
+        _ => refuse(format!("the time zone '{zone}': use an offset such as '+02:00'")),
+    }
+}
+
+fn digits(text: &str, length_max: usize) -> Option<i64> {
+    (text.len() <= length_max && text.bytes().all(|byte| byte.is_ascii_digit())).then(|| text.parse().ok())?
+}

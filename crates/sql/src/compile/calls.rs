@@ -1,0 +1,253 @@
+//! Compiles calls of functions.
+//!
+//! Most functions have fixed types and are simply looked up. This file has the others: those that accept NULL, those
+//! whose type depends on their arguments, and those that tell about the session.
+
+use sqlparser::ast::{DuplicateTreatment, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments};
+
+use super::aggregates::Call;
+use super::arithmetic::{arithmetic, round, unary};
+use super::conditions::{comparable, condition, no_json};
+use super::query::position;
+use super::scope::{Compiler, split_name};
+use super::typed::{Typed, call, list, one_of, type_name, unknown_function};
+use crate::error::{Result, refuse};
+use crate::functions::{Cell, FUNCTIONS};
+use crate::session::SERVER_VERSION;
+use crate::value::Type;
+
+fn usual_name(name: &str) -> &str {
+    match name {
+        "character_length" => "char_length",
+        "dayofmonth" => "day",
+        "lcase" => "lower",
+        "mid" => "substring",
+        "octet_length" => "length",
+        "pow" => "power",
+        "ucase" => "upper",
+        other => other,
+    }
+}
+
+impl Compiler<'_> {
+    pub(super) fn function(&mut self, function: &Function) -> Result<Typed> {
+        let Function {
+            name,
+            uses_odbc_syntax: _,
+            parameters: FunctionArguments::None,
+            args,
+            within_group,
+            filter: None,
+            null_treatment: None,
+            over,
+        } = function
+        else {
+            return refuse(function);
+        };
+        let name = match split_name(name)? {
+            (None, name) if !name.starts_with('_') && within_group.is_empty() => name.to_lowercase(),
+            _ => return refuse(function),
+        };
+        let mut call = Call {
+            name: usual_name(&name),
+            arguments: Vec::new(),
+            distinct: false,
+            clauses: &[],
+            over: over.as_ref(),
+        };
+        match args {
+            FunctionArguments::None => {}
+            FunctionArguments::Subquery(_) => return refuse(function),
+            FunctionArguments::List(list) => {
+                call.distinct = list.duplicate_treatment == Some(DuplicateTreatment::Distinct);
+                call.clauses = &list.clauses;
+                for argument in &list.args {
+                    match argument {
+                        FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => call.arguments.push(expr),
+                        FunctionArg::Unnamed(FunctionArgExpr::Wildcard)
+                            if name == "count" && list.args.len() == 1 => {}
+                        _ => return refuse(function),
+                    }
+                }
+            }
+        }
+        if call.is_aggregate() {
+            self.aggregate(&call)
+        } else if call.distinct || !call.clauses.is_empty() {
+            refuse(function)
+        } else {
+            self.plain_call(call.name, &call.arguments)
+        }
+    }
+
+    pub(super) fn plain_call(&mut self, name: &str, arguments: &[&Expr]) -> Result<Typed> {
+        match (name, arguments) {
+            ("date_add", [time, interval @ Expr::Interval(_)]) | ("adddate", [time, interval]) => {
+                self.add_interval(time, interval, 1)
+            }
+            ("date_sub", [time, interval @ Expr::Interval(_)]) | ("subdate", [time, interval]) => {
+                self.add_interval(time, interval, -1)
+            }
+            ("timestampadd", [Expr::Identifier(unit), amount, time]) => {
+                self.timestamp_add(&unit.value, amount, time)
+            }
+            ("timestampdiff", [Expr::Identifier(unit), from, to]) => {
+                self.timestamp_diff(&unit.value, from, to)
+            }
+            ("json_array", _) => Ok(enclose(
+                '[',
+                &arguments.iter().map(|item| self.json_item(item)).collect::<Result<Vec<_>>>()?,
+                ']',
+            )),
+            ("json_object", _) => Ok(enclose(
+                '{',
+                &arguments.chunks(2).map(|pair| self.json_member(pair)).collect::<Result<Vec<_>>>()?,
+                '}',
+            )),
+            _ => {
+                let arguments = self.raws(arguments.iter().copied())?;
+                self.scalar(name, arguments)
+            }
+        }
+    }
+
+    pub(super) fn scalar(&self, name: &str, mut arguments: Vec<Typed>) -> Result<Typed> {
+        if let Some(time) = self.time_function(name, &arguments)? {
+            return Ok(time);
+        }
+        let session = self.context.session;
+        let binary = arguments.iter().any(|argument| argument.ty == Type::Blob);
+        match (name, arguments.len()) {
+            ("version", 0) => Ok(Typed::text(SERVER_VERSION)),
+            ("database" | "schema", 0) => Ok(Typed::text(session.database())),
+            ("user" | "current_user" | "session_user" | "system_user", 0) => {
+                Ok(Typed::text(&format!("{}@%", session.user())))
+            }
+            ("connection_id", 0) => Ok(Typed::int(session.connection() as i64)),
+            ("last_insert_id", 0) => Ok(Typed::int(0)),
+            ("pi", 0) => Ok(Typed::constant(Cell::Real(std::f64::consts::PI), Type::Double)),
+            ("if", 3) => {
+                let test = arguments.remove(0).truth()?;
+                one_of(arguments, |values| {
+                    format!("(CASE WHEN {test} THEN {} ELSE {} END)", values[0].sql, values[1].sql)
+                })
+            }
+            ("ifnull", 2) | ("coalesce", 1..) => {
+                one_of(arguments, |values| format!("coalesce({}, NULL)", list(values)))
+            }
+            ("isnull", 1) => Ok(condition(format!("{} IS NULL", arguments[0].sql))),
+            ("nullif", 2) => {
+                let value = arguments.remove(0);
+                let (left, right) = comparable(value.clone(), arguments, "NULLIF")?;
+                Ok(Typed::new(
+                    format!("(CASE WHEN {} = {} THEN NULL ELSE {} END)", left.sql, right[0].sql, value.sql),
+                    value.ty,
+                ))
+            }
+            ("field", 2..) => {
+                same_kind(name, &arguments)?;
+                let (value, choices) = comparable(arguments.remove(0), arguments, "FIELD")?;
+                let branches: Vec<_> = choices
+                    .iter()
+                    .zip(1..)
+                    .map(|(choice, at)| format!("WHEN {} THEN {at}", choice.sql))
+                    .collect();
+                Ok(Typed::new(format!("(CASE {} {} ELSE 0 END)", value.sql, branches.join(" ")), Type::Int))
+            }
+            ("greatest" | "least", 2..) => {
+                same_kind(name, &arguments)?;
+                one_of(arguments, |values| {
+                    format!("{}({})", if name == "least" { "min" } else { "max" }, list(values))
+                })
+            }
+            ("mod", 2) => arithmetic(arguments.remove(0), "mod", arguments.remove(0)),
+            ("abs" | "ceiling", 1) => unary(name, arguments.remove(0)),
+            ("round", 1) => round(name, arguments.remove(0), 0),
+            ("round" | "truncate", 2) => round(
+                name,
+                arguments.remove(0),
+                self.known_int(&arguments[0], -17..=17, "a number of places")?,
+            ),
+            ("hex", 1) => match arguments[0].ty {
+                Type::Int => call("_hex_int", arguments),
+                Type::Double | Type::Decimal(_) => refuse("HEX of a fraction: use CAST(… AS SIGNED)"),
+                _ => call("_hex", arguments),
+            },
+            ("concat_ws", 2..) => {
+                let texts = arguments
+                    .into_iter()
+                    .map(|argument| argument.to(Type::Text))
+                    .collect::<Result<Vec<_>>>()?;
+                Typed::new(format!("concat_ws({})", list(&texts)), Type::Text).to(if binary {
+                    Type::Blob
+                } else {
+                    Type::Text
+                })
+            }
+            ("json_unquote", 1) => arguments.remove(0).unquoted(),
+            ("json_quote", 1) if !matches!(arguments[0].ty, Type::Text | Type::Null) => {
+                refuse("JSON_QUOTE of anything but text")
+            }
+            // These two find the same places in text and in its bytes.
+            ("replace" | "substring_index", _) if binary => call(name, arguments)?.to(Type::Blob),
+            _ if binary => binary_call(name, arguments),
+            _ => call(name, arguments),
+        }
+    }
+
+    /// Returns an expression for the JSON text of a value.
+    fn json_item(&mut self, expr: &Expr) -> Result<String> {
+        let value = self.expr(expr)?;
+        // MySQL writes the value of a condition as true or false, but to us it is an integer like any other.
+        let counted = matches!(expr, Expr::Function(function) if function.name.to_string().eq_ignore_ascii_case("count"));
+        let number = counted
+            || value.origin.is_some()
+            || position(expr).is_some()
+            || matches!(expr, Expr::Cast { .. });
+        let text = match value.ty {
+            Type::Int if !number => return refuse(format!("{expr} as a JSON value: use CAST(… AS SIGNED)")),
+            Type::Blob => return refuse("bytes as a JSON value: use CAST(… AS CHAR)"),
+            Type::Int | Type::Double | Type::Decimal(_) | Type::Json => value.to(Type::Text)?,
+            _ => call("json_quote", [value])?,
+        };
+        Ok(format!("coalesce({}, 'null')", text.sql))
+    }
+
+    fn json_member(&mut self, pair: &[&Expr]) -> Result<String> {
+        match (self.expr(pair[0])?, pair.get(1)) {
+            (key, Some(value)) if key.constant_text().is_some() => {
+                Ok(format!("{} || ': ' || {}", call("json_quote", [key])?.sql, self.json_item(value)?))
+            }
+            _ => refuse("JSON_OBJECT with anything but pairs of a constant name and a value"),
+        }
+    }
+}
+
+fn enclose(open: char, parts: &[String], close: char) -> Typed {
+    let inside = if parts.is_empty() { "''".to_owned() } else { parts.join(" || ', ' || ") };
+    Typed::new(format!("('{open}' || {inside} || '{close}')"), Type::Json)
+}
+
+/// MySQL and MariaDB have different rules for mixed arguments of these functions.
+fn same_kind(name: &str, arguments: &[Typed]) -> Result<()> {
+    let name = name.to_uppercase();
+    arguments.iter().try_for_each(|argument| no_json(argument, &name))?;
+    let mut kinds =
+        arguments.iter().filter(|argument| argument.ty != Type::Null).map(|argument| type_name(argument.ty));
+    let first = kinds.next().unwrap_or_default();
+    kinds
+        .find(|kind| *kind != first)
+        .map_or(Ok(()), |other| refuse(format!("{name} of {first} and {other}: use CAST")))
+}
+
+/// Calls a function of which an argument is bytes. A function of text would count characters where MySQL counts bytes.
+fn binary_call(name: &str, arguments: Vec<Typed>) -> Result<Typed> {
+    let twin = format!("_{name}_bytes");
+    match FUNCTIONS.get(twin.as_str()).or(FUNCTIONS.get(name)) {
+        Some(function) if function.takes[0] == Type::Text => {
+            refuse(format!("{} of bytes: use CAST(… AS CHAR)", name.to_uppercase()))
+        }
+        Some(function) => call(function.name, arguments),
+        None => Err(unknown_function(name, arguments.len())),
+    }
+}

@@ -1,0 +1,201 @@
+//! Compiles comparisons, IN, BETWEEN and LIKE.
+//!
+//! MySQL compares values of different types by converting them: text beside a number is a number, and text beside a
+//! date is a date. We write those conversions out. A column that already has the right type stays bare, so SQLite can
+//! offer the condition to the scan as a bound.
+
+use sqlparser::ast::{BinaryOperator, Expr, InTarget, Query};
+
+use super::query::{Block, bare};
+use super::scope::{Compiler, Condition};
+use super::typed::{Origin, Typed, call, list};
+use crate::error::{Error, Result, refuse};
+use crate::functions::{Cell, like_prefix};
+use crate::number::SCALE;
+use crate::value::Type;
+
+/// Returns a condition, whose value is 1, 0 or NULL.
+pub(super) fn condition(sql: String) -> Typed {
+    Typed::new(format!("({sql})"), Type::Int)
+}
+
+pub(super) fn compare(left: Typed, operator: &str, right: Typed) -> Result<Typed> {
+    let ty = compared_as(&left, &right)?;
+    Ok(condition(format!("{} {operator} {}", operand(left, ty)?.sql, operand(right, ty)?.sql)))
+}
+
+/// Returns the type in which MySQL compares two values.
+fn compared_as(left: &Typed, right: &Typed) -> Result<Type> {
+    use Type::{Blob, Date, DateTime, Decimal, Double, Int, Json, Null, Text, Time};
+    // As doubles, two large integers could be equal although they differ.
+    let integer = |value: &Typed| value.constant_text().is_some_and(|text| text.parse::<i64>().is_ok());
+    Ok(match (left.ty, right.ty) {
+        (Json, Json | Blob) | (Blob, Json) => {
+            return refuse("comparing JSON with JSON or with bytes: use ->> or JSON_CONTAINS()");
+        }
+        (Date | DateTime(_), _) | (_, Date | DateTime(_)) => DateTime(6),
+        (Time(_), _) | (_, Time(_)) => Time(6),
+        (Int | Null, Int | Null) => Int,
+        (Int, Text) | (Text, Int) if integer(left) || integer(right) => Int,
+        (Int | Decimal(_) | Null, Int | Decimal(_) | Null) => Decimal(SCALE),
+        (Text | Json | Null, Text | Json | Null) => Text,
+        (Text | Blob | Null, Text | Blob | Null) => Blob,
+        _ => Double,
+    })
+}
+
+fn operand(value: Typed, ty: Type) -> Result<Typed> {
+    match (value.ty, ty) {
+        (Type::Json, Type::Text) => value.unquoted(),
+        // A mistyped date should be an error, not an empty result.
+        (Type::Text | Type::Int, Type::DateTime(_)) => call("_require_datetime", [value]),
+        (Type::Decimal(_), Type::Decimal(_)) => value.settled()?.to(ty),
+        _ => value.to(ty),
+    }
+}
+
+/// Only the plain comparisons look inside a JSON string. Elsewhere MySQL would compare with the quotes, which nobody means.
+pub(super) fn no_json(value: &Typed, place: &str) -> Result<()> {
+    if value.ty == Type::Json {
+        refuse(format!("JSON in {place}: use ->> or JSON_UNQUOTE()"))
+    } else {
+        Ok(())
+    }
+}
+
+/// Converts a value and all that it is compared with to one type.
+pub(super) fn comparable(value: Typed, others: Vec<Typed>, place: &str) -> Result<(Typed, Vec<Typed>)> {
+    use Type::{Decimal, Double, Int};
+    let mut common = None;
+    for each in others.iter().chain([&value]) {
+        no_json(each, place)?;
+        if matches!(each.ty, Decimal(scale) if each.kept > scale) {
+            return refuse(format!(
+                "a quotient in {place}, where MySQL compares digits that it does not show: use ROUND()"
+            ));
+        }
+    }
+    for other in others.iter().filter(|other| other.ty != Type::Null) {
+        let ty = compared_as(&value, other)?;
+        common = Some(match (common.unwrap_or(ty), ty) {
+            (before, _) if before == ty => ty,
+            (Int | Decimal(_), Int | Decimal(_)) => Decimal(SCALE),
+            (Int | Decimal(_) | Double, Int | Decimal(_) | Double) => Double,
+            _ => return refuse(format!("values of different types in {place}: use CAST")),
+        });
+    }
+    let ty = common.unwrap_or(value.ty);
+    Ok((operand(value, ty)?, others.into_iter().map(|other| operand(other, ty)).collect::<Result<_>>()?))
+}
+
+impl Compiler<'_> {
+    /// Compiles the condition of WHERE or ON.
+    pub(super) fn filter(&mut self, filter: &Expr) -> Result<String> {
+        let sql = self.raw(filter)?.truth()?;
+        if self.context.explain {
+            self.note_conditions(filter);
+        }
+        Ok(sql)
+    }
+
+    fn note_conditions(&mut self, filter: &Expr) {
+        match bare(filter) {
+            Expr::BinaryOp { left, op: BinaryOperator::And, right } => {
+                self.note_conditions(left);
+                self.note_conditions(right);
+            }
+            one => {
+                self.conditions.push(Condition { text: one.to_string(), bounds: self.possible_bounds(one) })
+            }
+        }
+    }
+
+    fn possible_bounds(&self, filter: &Expr) -> Vec<Vec<Origin>> {
+        use BinaryOperator::{And, Eq, Gt, GtEq, Lt, LtEq, Or};
+        let (sides, range) = match bare(filter) {
+            Expr::BinaryOp { left, op: And | Or, right } => {
+                return [self.possible_bounds(left), self.possible_bounds(right)].concat();
+            }
+            Expr::BinaryOp { left, op: op @ (Eq | Lt | LtEq | Gt | GtEq), right } => {
+                (vec![left, right], *op != Eq)
+            }
+            Expr::In { expr, negated: false, .. } => (vec![expr], false),
+            Expr::Between { expr, negated: false, .. } => (vec![expr], true),
+            _ => (Vec::new(), false),
+        };
+        let columns = sides.into_iter().filter_map(|side| self.name(bare(side)).ok());
+        // Scans take ranges of times and of keys, but not of names.
+        vec![
+            columns
+                .filter(|column| !range || column.ty != Type::Text)
+                .filter_map(|column| column.origin)
+                .collect(),
+        ]
+    }
+
+    /// Compiles what stands before IN, BETWEEN, LIKE or REGEXP.
+    pub(super) fn subject(&mut self, expr: &Expr) -> Result<Typed> {
+        match expr {
+            Expr::In { .. } | Expr::Between { .. } | Expr::Like { .. } | Expr::RLike { .. } => {
+                refuse("a chain of IN, BETWEEN, LIKE or REGEXP: add parentheses")
+            }
+            _ => self.raw(expr),
+        }
+    }
+
+    pub(super) fn between(&mut self, value: &Expr, low: &Expr, high: &Expr) -> Result<Typed> {
+        let (value, ends) =
+            comparable(self.subject(value)?, vec![self.raw(low)?, self.raw(high)?], "BETWEEN")?;
+        Ok(condition(format!("{} BETWEEN {} AND {}", value.sql, ends[0].sql, ends[1].sql)))
+    }
+
+    pub(super) fn is_in(&mut self, value: &Expr, target: &InTarget) -> Result<Typed> {
+        let value = self.subject(value)?;
+        let (value, set) = match target {
+            InTarget::List(items) => {
+                let (value, items) = comparable(value, self.raws(items)?, "IN")?;
+                (value, list(&items))
+            }
+            InTarget::Subquery(query) => {
+                let mut block = self.one_column(query)?;
+                let (value, mut items) = comparable(value, vec![block.items[0].value.clone()], "IN")?;
+                block.items[0].value = items.remove(0);
+                (value, block.sql())
+            }
+            _ => return refuse("IN without a list or a subquery"),
+        };
+        Ok(condition(format!("{} IN ({set})", value.sql)))
+    }
+
+    pub(super) fn one_column(&mut self, query: &Query) -> Result<Block> {
+        let block = self.query(query)?;
+        if block.items.len() != 1 {
+            return Err(Error::new(1241, "21000", "Operand should contain 1 column(s)"));
+        }
+        self.wrap(&block.sql(), &block.items)
+    }
+
+    pub(super) fn like(&mut self, value: &Expr, pattern: &Expr, escape: Option<&Expr>) -> Result<Typed> {
+        let escape = escape.map_or(Ok(Typed::text("\\")), |escape| self.expr(escape))?;
+        let escape = match escape.constant_text().map(str::as_bytes) {
+            Some(&[byte]) if byte != b'%' && byte != b'_' => byte,
+            _ => return refuse("this ESCAPE: use one ASCII character other than % and _"),
+        };
+        let (value, pattern) = (self.subject(value)?, self.expr(pattern)?);
+        if value.ty != Type::Blob && pattern.ty != Type::Blob {
+            return call("_like", [value, pattern, Typed::int(escape)]);
+        }
+        let (value, pattern) = (value.to(Type::Blob)?, pattern.to(Type::Blob)?);
+        let from = if let Some(Cell::Blob(pattern)) = &pattern.constant {
+            like_prefix(pattern, escape)
+        } else {
+            Vec::new()
+        };
+        let like = call("_like_bytes", [value.clone(), pattern, Typed::int(escape)])?;
+        // The range says nothing new, but a scan of keys can use it.
+        let Some(last) = from.iter().rposition(|byte| *byte < u8::MAX) else { return Ok(like) };
+        let to = [&from[..last], &[from[last] + 1]].concat();
+        let [from, to] = [from, to].map(|key| Typed::constant(Cell::Blob(key), Type::Blob).sql);
+        Ok(condition(format!("{0} >= {from} AND {0} < {to} AND {1}", value.sql, like.sql)))
+    }
+}

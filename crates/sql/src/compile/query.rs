@@ -1,0 +1,484 @@
+//! Compiles queries: WITH, SELECT, UNION, GROUP BY, HAVING, ORDER BY and LIMIT.
+//!
+//! A compiled query keeps its select list apart from the rest until it is printed. So whoever uses it, a UNION for
+//! example, can still convert its columns to other types.
+
+use sqlparser::ast::{
+    Cte, Distinct, Expr, GroupByExpr, LimitClause, OrderBy, OrderByExpr, OrderByKind, OrderBySort, Query,
+    Select, SelectFlavor, SelectItem, SelectItemQualifiedWildcardKind, SetExpr, SetOperator, SetQuantifier,
+    TableAlias, Value,
+};
+
+use super::scope::{
+    CommonTable, Compiler, Condition, Context, Field, Fields, Scope, find, refuse_any, split_name,
+};
+use super::typed::{Typed, common_type};
+use crate::dialect::Tokens;
+use crate::error::{Error, Result, refuse};
+use crate::value::{Column, Type};
+
+/// How many columns a SELECT may have.
+const COLUMNS_MAX: usize = 1000;
+/// MySQL cuts the names of result columns to so many characters.
+const LABEL_MAX: usize = 255;
+
+pub(crate) struct Compiled {
+    pub(crate) sql: String,
+    pub(crate) columns: Vec<Column>,
+    /// Whether the query has a LIMIT of its own.
+    pub(crate) limited: bool,
+    pub(crate) conditions: Vec<Condition>,
+}
+
+/// Compiles the query that starts at a token.
+pub(crate) fn compile(tokens: &Tokens, start: usize, context: Context<'_>) -> Result<Compiled> {
+    let query = tokens.query(start)?;
+    let mut compiler = Compiler::new(context, tokens);
+    let block = compiler.query(&query)?;
+    let columns = block.items.iter().map(Field::column).collect();
+    Ok(Compiled {
+        sql: block.sql(),
+        columns,
+        limited: query.limit_clause.is_some(),
+        conditions: compiler.conditions,
+    })
+}
+
+/// A compiled query: what comes before the select list, the list, and what follows it.
+pub(super) struct Block {
+    head: String,
+    pub(super) items: Vec<Field>,
+    tail: String,
+}
+
+impl Block {
+    pub(super) fn sql(&self) -> String {
+        let items: Vec<_> =
+            self.items.iter().enumerate().map(|(at, item)| format!("{} AS c{at}", item.value.sql)).collect();
+        format!("{} {}{}", self.head, items.join(", "), self.tail)
+    }
+
+    fn convert(&mut self, types: &[Type]) -> Result<()> {
+        for (item, ty) in self.items.iter_mut().zip(types) {
+            item.value = Typed { origin: None, ..item.value.clone().to(*ty)? };
+        }
+        Ok(())
+    }
+
+    fn common_types(&self, other: &Self) -> Result<Vec<Type>> {
+        if self.items.len() != other.items.len() {
+            return Err(Error::new(
+                1222,
+                "21000",
+                "The used SELECT statements have a different number of columns",
+            ));
+        }
+        self.items
+            .iter()
+            .zip(&other.items)
+            .map(|(left, right)| common_type(left.value.ty, right.value.ty))
+            .collect()
+    }
+}
+
+/// Returns the columns of a query as they are seen from outside, where it is the table with this number.
+pub(super) fn seen_as(number: usize, table: &str, items: &[Field]) -> Vec<Field> {
+    let field = |(at, item): (usize, &Field)| Field {
+        table: table.to_owned(),
+        name: item.name.clone(),
+        value: Typed { origin: item.value.origin, ..Typed::new(format!("t{number}.c{at}"), item.value.ty) },
+    };
+    items.iter().enumerate().map(field).collect()
+}
+
+/// Every column carries a copy of these names, so they must be short.
+pub(super) fn check_alias(alias: &TableAlias) -> Result<()> {
+    let mut names = alias.columns.iter().map(|column| &column.name).chain([&alias.name]);
+    if names.any(|name| name.value.len() > LABEL_MAX) {
+        return Err(Error::limit(format!("an alias may have at most {LABEL_MAX} bytes")));
+    }
+    Ok(())
+}
+
+/// Applies the column names of `alias (a, b)`.
+pub(super) fn rename(mut items: Vec<Field>, alias: &TableAlias) -> Result<Vec<Field>> {
+    check_alias(alias)?;
+    if ![0, items.len()].contains(&alias.columns.len()) {
+        return Err(Error::new(
+            1353,
+            "HY000",
+            format!("{} names another number of columns than it has", alias.name),
+        ));
+    }
+    for (item, column) in items.iter_mut().zip(&alias.columns) {
+        item.name.clone_from(&column.name.value);
+    }
+    Ok(items)
+}
+
+impl Compiler<'_> {
+    pub(super) fn query(&mut self, query: &Query) -> Result<Block> {
+        let Query {
+            with,
+            body,
+            order_by,
+            limit_clause,
+            fetch,
+            locks,
+            for_clause,
+            settings,
+            format_clause,
+            pipe_operators,
+        } = query;
+        refuse_any(&[
+            (fetch.is_some(), "FETCH: use LIMIT"),
+            (!locks.is_empty(), "FOR UPDATE and FOR SHARE: SQL only reads"),
+            (
+                for_clause.is_some()
+                    || settings.is_some()
+                    || format_clause.is_some()
+                    || !pipe_operators.is_empty(),
+                "FOR, SETTINGS, FORMAT and |>",
+            ),
+        ])?;
+        let order = match order_by {
+            None => &[][..],
+            Some(OrderBy { kind: OrderByKind::Expressions(keys), interpolate: None }) => keys,
+            Some(other) => return refuse(other),
+        };
+        let known = self.common_tables.len();
+        let tables = with.iter().flat_map(|with| with.cte_tables.iter().map(|table| (table, with.recursive)));
+        let tables = tables
+            .map(|(table, recursive)| self.common_table(table, recursive))
+            .collect::<Result<Vec<_>>>()?;
+        let mut block = self.body(body, order)?;
+        self.common_tables.truncate(known);
+        if !tables.is_empty() {
+            block.head = format!("WITH {} {}", tables.join(", "), block.head);
+        }
+        if let Some(limit) = limit_clause {
+            block.tail += &self.limit(limit)?;
+        }
+        self.spend(block.head.len() + block.tail.len())?;
+        Ok(block)
+    }
+
+    /// Returns a plain SELECT of all columns of a query.
+    pub(super) fn wrap(&mut self, sql: &str, items: &[Field]) -> Result<Block> {
+        self.spend(sql.len())?;
+        let number = self.next_table();
+        Ok(Block {
+            head: "SELECT".to_owned(),
+            items: seen_as(number, "", items),
+            tail: format!(" FROM ({sql}) AS t{number}"),
+        })
+    }
+
+    fn common_table(&mut self, table: &Cte, recursive: bool) -> Result<String> {
+        let (name, number) = (table.alias.name.value.clone(), self.next_table());
+        if let (true, Query { with: None, order_by: None, limit_clause: None, fetch: None, body, .. }) =
+            (recursive, &*table.query)
+            && let SetExpr::SetOperation { left, op: op @ SetOperator::Union, set_quantifier, right } =
+                &**body
+        {
+            let mut first = self.body(left, &[])?;
+            self.common_tables.push(CommonTable {
+                name,
+                number,
+                fields: rename(first.items.clone(), &table.alias)?,
+                used: false,
+            });
+            let mut next = self.body(right, &[])?;
+            let types = first.common_types(&next)?;
+            let own = self.common_tables.last_mut().expect("it was just added");
+            if own.used && first.items.iter().zip(&types).any(|(item, ty)| item.value.ty != *ty) {
+                return refuse(
+                    "a recursive WITH whose two parts have different types: use CAST in the first",
+                );
+            }
+            first.convert(&types)?;
+            next.convert(&types)?;
+            own.fields = rename(first.items.clone(), &table.alias)?;
+            return Ok(format!(
+                "w{number} AS ({} {} {})",
+                first.sql(),
+                set_operator(op, set_quantifier)?,
+                next.sql()
+            ));
+        }
+        let block = self.query(&table.query)?;
+        let sql = format!("w{number} AS ({})", block.sql());
+        self.common_tables.push(CommonTable {
+            name,
+            number,
+            fields: rename(block.items, &table.alias)?,
+            used: false,
+        });
+        Ok(sql)
+    }
+
+    fn body(&mut self, body: &SetExpr, order: &[OrderByExpr]) -> Result<Block> {
+        let mut block = match body {
+            SetExpr::Select(select) => return self.select(select, order),
+            SetExpr::Query(query) => {
+                let inner = self.query(query)?;
+                self.wrap(&inner.sql(), &inner.items)?
+            }
+            SetExpr::SetOperation { left, op, set_quantifier, right } => {
+                let chained = matches!(**left, SetExpr::SetOperation { .. });
+                let (mut left, mut right) = (self.body(left, &[])?, self.body(right, &[])?);
+                let types = left.common_types(&right)?;
+                // MySQL converts all parts at once. In two steps, 1 could become 1.0 and then '1.0'.
+                let twice = |(item, ty): (&Field, &Type)| {
+                    matches!(
+                        (item.value.ty, ty),
+                        (
+                            Type::Decimal(_) | Type::Double | Type::DateTime(_) | Type::Time(_),
+                            Type::Text | Type::Blob
+                        )
+                    )
+                };
+                if chained && left.items.iter().zip(&types).any(twice) {
+                    return refuse("a UNION whose column turns into text after its second part: use CAST");
+                }
+                left.convert(&types)?;
+                right.convert(&types)?;
+                self.wrap(
+                    &format!("{} {} {}", left.sql(), set_operator(op, set_quantifier)?, right.sql()),
+                    &left.items,
+                )?
+            }
+            other => return refuse(other),
+        };
+        self.scopes.push(Scope { items: block.items.clone(), ..Scope::default() });
+        block.tail += &self.order_by(order, Self::sort_key)?;
+        self.scopes.pop();
+        Ok(block)
+    }
+
+    fn select(&mut self, select: &Select, order: &[OrderByExpr]) -> Result<Block> {
+        let group_by = check_clauses(select)?;
+        let (mut tail, fields) = self.tables(&select.from)?;
+        self.scopes.push(Scope { fields, windows: select.named_window.clone(), ..Scope::default() });
+        let mut filters =
+            Vec::from_iter(select.selection.as_ref().map(|filter| self.filter(filter)).transpose()?);
+        self.scope().items = self.items(select)?;
+        let keys = group_by.iter().map(|key| Ok(self.group_key(key)?.key())).collect::<Result<Vec<_>>>()?;
+        let mut grouping =
+            if keys.is_empty() { String::new() } else { format!(" GROUP BY {}", keys.join(", ")) };
+        if let Some(having) = &select.having {
+            self.scope().having = Some(keys);
+            let having = self.raw(having)?.truth()?;
+            self.scope().having = None;
+            // Without groups, MySQL's HAVING is a WHERE that can use aliases.
+            if self.scope().aggregated || !group_by.is_empty() {
+                grouping += &format!(" HAVING {having}");
+            } else {
+                filters.push(having);
+            }
+        }
+        if !filters.is_empty() {
+            tail += &format!(" WHERE {}", filters.join(" AND "));
+        }
+        tail += &(grouping + &self.order_by(order, Self::sort_key)?);
+        let head = if select.distinct == Some(Distinct::Distinct) { "SELECT DISTINCT" } else { "SELECT" };
+        Ok(Block {
+            head: head.to_owned(),
+            items: self.scopes.pop().expect("it was pushed above").items,
+            tail,
+        })
+    }
+
+    fn items(&mut self, select: &Select) -> Result<Vec<Field>> {
+        let mut items = Vec::new();
+        for (item, text) in select.projection.iter().zip(self.tokens.labels(select)) {
+            let named = |name: &str, value| Field {
+                table: String::new(),
+                name: name.chars().take(LABEL_MAX).collect(),
+                value,
+            };
+            match item {
+                SelectItem::UnnamedExpr(expr) => {
+                    items.push(named(own_name(expr).unwrap_or(text), self.expr(expr)?))
+                }
+                SelectItem::ExprWithAlias { expr, alias } => {
+                    items.push(named(&alias.value, self.expr(expr)?))
+                }
+                wildcard => items.extend(expand(wildcard, &self.scope().fields)?),
+            }
+            if items.len() > COLUMNS_MAX {
+                return Err(Error::limit(format!("a SELECT may have at most {COLUMNS_MAX} columns")));
+            }
+        }
+        Ok(items)
+    }
+
+    fn group_key(&mut self, key: &Expr) -> Result<Typed> {
+        let Some(position) = position(key) else { return self.expr(key) };
+        let item = self
+            .scope()
+            .items
+            .get(position.wrapping_sub(1))
+            .ok_or_else(|| Error::no_column(position))?
+            .value
+            .clone();
+        self.spend(item.sql.len())?;
+        Ok(item)
+    }
+
+    /// Unlike in GROUP BY, an alias comes before a column of the same name.
+    fn sort_key(&mut self, key: &Expr) -> Result<Typed> {
+        if let Expr::Identifier(name) = bare(key)
+            && let Some(item) = find(self.scope().items.iter(), &name.value)?.cloned()
+        {
+            self.spend(item.sql.len())?;
+            return Ok(item);
+        }
+        self.group_key(key)
+    }
+
+    /// Returns an ORDER BY clause, or nothing if there are no keys.
+    pub(super) fn order_by(
+        &mut self,
+        keys: &[OrderByExpr],
+        mut compile: impl FnMut(&mut Self, &Expr) -> Result<Typed>,
+    ) -> Result<String> {
+        let mut sql = String::new();
+        for key in keys {
+            let direction = match (&key.options.sort, key.options.nulls_first, &key.with_fill) {
+                (None | Some(OrderBySort::Asc), None, None) => "",
+                (Some(OrderBySort::Desc), None, None) => " DESC",
+                _ => return refuse(format!("ORDER BY {key}")),
+            };
+            sql += if sql.is_empty() { " ORDER BY " } else { ", " };
+            sql += &(compile(self, &key.expr)?.key() + direction);
+        }
+        Ok(sql)
+    }
+
+    fn limit(&mut self, clause: &LimitClause) -> Result<String> {
+        let (limit, offset) = match clause {
+            LimitClause::OffsetCommaLimit { offset, limit } => (limit, Some(offset)),
+            LimitClause::LimitOffset { limit: Some(limit), offset, limit_by } if limit_by.is_empty() => {
+                (limit, offset.as_ref().map(|offset| &offset.value))
+            }
+            other => return refuse(other),
+        };
+        let mut count = |expr| match position(expr) {
+            // MySQL's manual recommends 18446744073709551615 for "all the rest".
+            Some(count) => Ok(count.min(1 << 60) as i64),
+            None => self.expr(expr).and_then(|count| self.known_int(&count, 0..=i64::MAX, "a LIMIT")),
+        };
+        Ok(match offset {
+            Some(offset) => format!(" LIMIT {} OFFSET {}", count(limit)?, count(offset)?),
+            None => format!(" LIMIT {}", count(limit)?),
+        })
+    }
+}
+
+/// Refuses the clauses that we do not compile, and returns the keys of GROUP BY. The pattern names every field, so a
+/// clause that sqlparser learns later cannot be ignored by accident.
+fn check_clauses(select: &Select) -> Result<&[Expr]> {
+    let Select {
+        select_token: _,
+        optimizer_hints: _,
+        distinct,
+        select_modifiers,
+        top,
+        top_before_distinct: _,
+        projection: _,
+        exclude,
+        into,
+        from: _,
+        lateral_views,
+        prewhere,
+        selection: _,
+        connect_by,
+        group_by,
+        cluster_by,
+        distribute_by,
+        sort_by,
+        having: _,
+        named_window: _,
+        qualify,
+        window_before_qualify: _,
+        value_table_mode,
+        flavor,
+    } = select;
+    refuse_any(&[
+        (matches!(distinct, Some(Distinct::On(_))), "DISTINCT ON"),
+        (
+            select_modifiers.as_ref().is_some_and(|all| all.sql_calc_found_rows),
+            "SQL_CALC_FOUND_ROWS: use COUNT(*)",
+        ),
+        (top.is_some(), "TOP: use LIMIT"),
+        (into.is_some(), "SELECT INTO"),
+        (qualify.is_some() || prewhere.is_some() || exclude.is_some(), "QUALIFY, PREWHERE and EXCLUDE"),
+        (lateral_views.len() + connect_by.len() > 0, "LATERAL VIEW and CONNECT BY"),
+        (cluster_by.len() + distribute_by.len() + sort_by.len() > 0, "CLUSTER BY, DISTRIBUTE BY and SORT BY"),
+        (value_table_mode.is_some() || *flavor != SelectFlavor::Standard, "this form of SELECT"),
+    ])?;
+    match group_by {
+        GroupByExpr::Expressions(keys, modifiers) if modifiers.is_empty() => Ok(keys),
+        other => refuse(other),
+    }
+}
+
+fn set_operator(operator: &SetOperator, quantifier: &SetQuantifier) -> Result<String> {
+    match (operator, quantifier) {
+        (SetOperator::Union, SetQuantifier::All) => Ok("UNION ALL".to_owned()),
+        (
+            SetOperator::Union | SetOperator::Except | SetOperator::Intersect,
+            SetQuantifier::None | SetQuantifier::Distinct,
+        ) => Ok(operator.to_string()),
+        _ => refuse(format!("{operator} {quantifier}")),
+    }
+}
+
+fn expand(wildcard: &SelectItem, fields: &Fields) -> Result<Vec<Field>> {
+    let found: Vec<_> = match wildcard {
+        SelectItem::Wildcard(_) => fields.visible().cloned().collect(),
+        SelectItem::QualifiedWildcard(SelectItemQualifiedWildcardKind::ObjectName(table), _) => {
+            fields.of(split_name(table)?.1).cloned().collect()
+        }
+        other => return refuse(other),
+    };
+    if found.is_empty() {
+        Err(Error::new(1051, "42S02", format!("There is no table for {wildcard}")))
+    } else {
+        Ok(found)
+    }
+}
+
+/// Returns the name that a column or a string gives to its result column.
+fn own_name(expr: &Expr) -> Option<&str> {
+    match bare(expr) {
+        Expr::Identifier(name) => Some(&name.value),
+        Expr::CompoundIdentifier(parts) if !parts[0].value.starts_with('@') => Some(&parts.last()?.value),
+        Expr::Value(literal) => match &literal.value {
+            Value::SingleQuotedString(text) | Value::DoubleQuotedString(text) => Some(text.trim_start()),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+/// Returns an expression without the parentheses around it.
+pub(super) fn bare(expr: &Expr) -> &Expr {
+    if let Expr::Nested(inner) = expr { bare(inner) } else { expr }
+}
+
+/// Returns the number, if the expression is just one.
+pub(super) fn position(expr: &Expr) -> Option<usize> {
+    match bare(expr) {
+        Expr::UnaryOp { op: sqlparser::ast::UnaryOperator::Plus, expr } => position(expr),
+        Expr::Value(literal) => {
+            if let Value::Number(digits, _) = &literal.value {
+                digits.parse().ok()
+            } else {
+                None
+            }
+        }
+        _ => None,
+    }
+}

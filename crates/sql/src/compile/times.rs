@@ -1,0 +1,217 @@
+//! Compiles the functions of dates whose type depends on their arguments.
+//!
+//! A DATE plus a day is a DATE, but plus an hour it is a DATETIME. And a result shows as many digits of a second as its
+//! arguments do. For a text we know those digits only if it is a constant, so other texts need a CAST.
+
+use sqlparser::ast::{DateTimeField, Expr, Interval};
+
+use super::arithmetic::{arithmetic, is_exact};
+use super::scope::Compiler;
+use super::typed::{Typed, call, scale};
+use crate::calendar::{DAY, HOUR, MINUTE, SECOND, parse_duration, resolution};
+use crate::error::{Result, refuse};
+use crate::functions::Cell;
+use crate::value::Type::{self, Date, DateTime, Decimal, Int, Null, Text, Time};
+
+#[derive(Clone, Copy)]
+enum Unit {
+    Micros(i64),
+    Months(i64),
+}
+
+fn unit(name: &str) -> Result<Unit> {
+    Ok(match name.to_uppercase().trim_start_matches("SQL_TSI_") {
+        "MICROSECOND" => Unit::Micros(1),
+        "SECOND" => Unit::Micros(SECOND),
+        "MINUTE" => Unit::Micros(MINUTE),
+        "HOUR" => Unit::Micros(HOUR),
+        "DAY" => Unit::Micros(DAY),
+        "WEEK" => Unit::Micros(7 * DAY),
+        "MONTH" => Unit::Months(1),
+        "QUARTER" => Unit::Months(3),
+        "YEAR" => Unit::Months(12),
+        other => return refuse(format!("the unit {other}")),
+    })
+}
+
+fn fraction_digits(text: &str) -> u8 {
+    text.split_once('.')
+        .map_or(0, |(_, fraction)| fraction.bytes().take(6).take_while(u8::is_ascii_digit).count() as u8)
+}
+
+/// Returns the value as a DATE or a DATETIME.
+pub(super) fn as_moment(value: Typed) -> Result<Typed> {
+    let ty = match (value.ty, &value.constant) {
+        (Date | DateTime(_), _) => return Ok(value),
+        (Int, Some(_)) => return as_moment(value.to(Text)?),
+        (Null, _) | (_, Some(Cell::Null)) => DateTime(0),
+        (Text, Some(Cell::Text(text))) if text.trim().len() <= 10 && !text.trim().contains([' ', 'T']) => {
+            Date
+        }
+        (Text, Some(Cell::Text(text))) => DateTime(fraction_digits(text)),
+        _ => return refuse("computing with a date that has another type: use CAST(… AS DATETIME)"),
+    };
+    Ok(value.to(DateTime(6))?.with_type(ty))
+}
+
+pub(super) fn as_time(value: Typed) -> Result<Typed> {
+    let digits = match (value.ty, value.constant_text()) {
+        (Text, Some(text)) => fraction_digits(text),
+        (Text, None) => return refuse("computing with a time that is text: use CAST(… AS TIME)"),
+        (ty, _) => scale(ty),
+    };
+    value.to(Time(digits))
+}
+
+/// Returns a number of seconds as microseconds, and the digits of a second that it has.
+fn to_micros(seconds: Typed) -> Result<(Typed, u8)> {
+    let digits = if is_exact(seconds.ty) { scale(seconds.ty).min(6) } else { 6 };
+    let micros = call("_seconds_to_micros", [seconds])?.with_type(Time(6));
+    Ok((call("_cut_time", [micros, Typed::int(digits)])?.with_type(Int), digits))
+}
+
+fn to_seconds(micros: Typed, digits: u8) -> Result<Typed> {
+    match digits {
+        0 => arithmetic(micros, "div", Typed::int(SECOND)),
+        _ => Ok(call("_micros_to_seconds", [micros])?.with_type(Decimal(digits))),
+    }
+}
+
+fn duration(micros: Typed, digits: u8) -> Result<Typed> {
+    Ok(call("_time_range", [micros, Typed::int(digits)])?.with_type(Time(digits)))
+}
+
+fn shift(time: Typed, amount: Typed, unit: Unit, sign: i64) -> Result<Typed> {
+    let time = as_moment(time)?;
+    let whole = matches!(amount.ty, Int | Null | Decimal(0))
+        || amount.constant_text().is_some_and(|text| text.parse::<i64>().is_ok());
+    let at_least = |digits| DateTime(scale(time.ty).max(digits));
+    let (function, amount, size, ty) = match unit {
+        Unit::Micros(SECOND) if !whole || amount.ty == Text => {
+            let (micros, digits) = to_micros(amount)?;
+            ("_add_micros", micros, 1, at_least(digits))
+        }
+        _ if !whole => {
+            return refuse("an INTERVAL that is not an integer: use a smaller unit, or CAST(… AS SIGNED)");
+        }
+        Unit::Months(size) => ("_add_months", amount, size, time.ty),
+        Unit::Micros(size @ DAY..) => ("_add_micros", amount, size, time.ty),
+        Unit::Micros(size) => ("_add_micros", amount, size, at_least(if size == 1 { 6 } else { 0 })),
+    };
+    Ok(call(function, [time, amount, Typed::int(size * sign)])?.with_type(ty))
+}
+
+fn time_difference(left: Typed, right: Typed) -> Result<Typed> {
+    let read = |value: Typed| {
+        let is_time = matches!(value.ty, Time(_)) || value.constant_text().and_then(parse_duration).is_some();
+        if is_time { as_time(value) } else { as_moment(value) }
+    };
+    let (left, right) = (read(left)?, read(right)?);
+    match (left.ty, right.ty) {
+        (Time(first), Time(second)) | (DateTime(first), DateTime(second)) => {
+            duration(arithmetic(left.with_type(Int), "subtract", right.with_type(Int))?, first.max(second))
+        }
+        _ => refuse("TIMEDIFF of anything but two DATETIMEs or two TIMEs"),
+    }
+}
+
+/// Returns the type that STR_TO_DATE gives with a format.
+fn parsed_type(format: &Typed) -> Type {
+    match format.constant_text().filter(|format| !format.contains("%f")) {
+        Some(format) if ["%H", "%k", "%i", "%s", "%S", "%T"].iter().any(|part| format.contains(part)) => {
+            DateTime(0)
+        }
+        Some(_) => Date,
+        None => DateTime(6),
+    }
+}
+
+impl Compiler<'_> {
+    /// Adds an INTERVAL, or a plain number of days.
+    pub(super) fn add_interval(&mut self, time: &Expr, interval: &Expr, sign: i64) -> Result<Typed> {
+        let (amount, unit) = match interval {
+            Expr::Interval(Interval {
+                value,
+                leading_field: Some(field),
+                leading_precision: None,
+                last_field: None,
+                fractional_seconds_precision: None,
+            }) => (&**value, unit(&field.to_string())?),
+            days => (days, Unit::Micros(DAY)),
+        };
+        shift(self.raw(time)?, self.raw(amount)?, unit, sign)
+    }
+
+    pub(super) fn timestamp_add(&mut self, name: &str, amount: &Expr, time: &Expr) -> Result<Typed> {
+        shift(self.raw(time)?, self.raw(amount)?, unit(name)?, 1)
+    }
+
+    pub(super) fn timestamp_diff(&mut self, name: &str, from: &Expr, to: &Expr) -> Result<Typed> {
+        let (function, size) = match unit(name)? {
+            Unit::Micros(size) => ("_micros_between", size),
+            Unit::Months(size) => ("_months_between", size),
+        };
+        call(function, [self.raw(from)?, self.raw(to)?, Typed::int(size)])
+    }
+
+    pub(super) fn extract(&mut self, field: &DateTimeField, time: &Expr) -> Result<Typed> {
+        let name = field.to_string().to_lowercase();
+        unit(&name)?;
+        match self.raw(time)? {
+            Typed { ty: Int, .. } => refuse("EXTRACT from a number: use CAST(… AS DATETIME)"),
+            time => call(&name, [as_moment(time)?]),
+        }
+    }
+
+    /// Compiles a call if it is one of the functions of this file.
+    pub(super) fn time_function(&self, name: &str, arguments: &[Typed]) -> Result<Option<Typed>> {
+        let now = || -> Result<Typed> {
+            let digits =
+                arguments.first().map_or(Ok(0), |digits| self.known_int(digits, 0..=6, "a precision"))? as u8;
+            let micros = self.context.now_micros;
+            Ok(Typed::int(micros - micros % resolution(digits)).with_type(DateTime(digits)))
+        };
+        let at = |at: usize| arguments[at].clone();
+        Ok(Some(match (name, arguments.len()) {
+            ("now" | "current_timestamp" | "localtime" | "localtimestamp" | "utc_timestamp", 0 | 1) => now()?,
+            ("curdate" | "current_date" | "utc_date", 0) => call("date", [now()?])?,
+            ("curtime" | "current_time" | "utc_time", 0 | 1) => as_time(now()?)?,
+            ("unix_timestamp", 0) => Typed::int(self.context.now_micros / SECOND),
+            ("unix_timestamp", 1) => {
+                let time = as_moment(at(0))?;
+                let digits = scale(time.ty);
+                to_seconds(call("_unix_range", [time.with_type(Int)])?, digits)?
+            }
+            ("from_unixtime", count @ (1 | 2)) => {
+                let (micros, digits) = match arguments[0].constant_text().map(str::parse::<i64>) {
+                    Some(Ok(seconds)) => to_micros(Typed::int(seconds))?,
+                    _ if matches!(arguments[0].ty, Text | Type::Json) => {
+                        return refuse("FROM_UNIXTIME of text: use CAST(… AS SIGNED)");
+                    }
+                    _ => to_micros(at(0))?,
+                };
+                let time = call("_unix_range", [micros])?.with_type(DateTime(digits));
+                if count == 1 { time } else { call("date_format", [time, at(1)])? }
+            }
+            ("timestamp", 1) | ("convert_tz", 3) => {
+                let time = as_moment(at(0))?;
+                let ty = DateTime(scale(time.ty));
+                if name == "timestamp" { time } else { call("_convert_tz", [time, at(1), at(2)])? }
+                    .with_type(ty)
+            }
+            ("week" | "yearweek", 2) => {
+                call(name, [at(0), Typed::int(self.known_int(&arguments[1], 0..=7, "a mode")?)])?
+            }
+            ("time", 1) => as_time(at(0))?,
+            ("time_to_sec", 1) => {
+                let time = as_time(at(0))?;
+                let digits = scale(time.ty);
+                to_seconds(time.with_type(Int), digits)?
+            }
+            ("sec_to_time", 1) => to_micros(at(0)).and_then(|(micros, digits)| duration(micros, digits))?,
+            ("timediff", 2) => time_difference(at(0), at(1))?,
+            ("str_to_date", 2) => call("_str_to_date", arguments)?.with_type(parsed_type(&arguments[1])),
+            _ => return Ok(None),
+        }))
+    }
+}

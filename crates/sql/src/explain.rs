@@ -1,0 +1,109 @@
+//! EXPLAIN: which shards a query reads, within which bounds, and what happens to the rows afterwards.
+//!
+//! Bounds are only known while a query runs: they may come from a subquery, or from a join with `queues`. So we do run
+//! it, but `tasks` and `kv` only note their scans and return no rows. SQLite's own plan adds the scans that such a run
+//! never reaches, and the sorting.
+
+use std::collections::BTreeSet;
+
+use rusqlite::Connection;
+
+use crate::compile::Compiled;
+use crate::error::Result;
+use crate::running;
+use crate::source::{Bounds, Order, Scan};
+use crate::sqlite::{Plan, READS, Reads};
+use crate::value::{Column, Type, Value};
+
+/// One row of the answer.
+type Step = [String; 4];
+
+pub(crate) fn columns() -> Vec<Column> {
+    ["step", "table", "shards", "detail"].map(|name| Column { name: name.to_owned(), ty: Type::Text }).into()
+}
+
+pub(crate) fn explain(connection: &Connection, query: &Compiled, rows_max: u64) -> Result<Vec<Step>> {
+    // Planning is deterministic, so the plans have the same indexes both times.
+    Reads::start(rows_max, true);
+    let mut outline = connection.prepare(&format!("EXPLAIN QUERY PLAN {}", query.sql))?;
+    let lines = outline.query_map([], |row| row.get(3))?.collect::<rusqlite::Result<Vec<String>>>()?;
+    Reads::start(rows_max, true);
+    let mut statement = connection.prepare(&query.sql)?;
+    let mut rows = statement.raw_query();
+    while rows.next()?.is_some() {}
+    let reads = READS.take();
+
+    let (mut steps, mut bounded) = (Vec::new(), BTreeSet::new());
+    for (table, index) in lines.iter().filter_map(|line| scanned(line)) {
+        let plan = &reads.plans[index];
+        plan.check()?;
+        bounded.extend(plan.bounded_columns().into_iter().map(|column| (table, column)));
+        let scans = reads.explained.iter().flatten().filter(|(of, _)| *of == index);
+        let mut found: Vec<_> =
+            scans.map(|(_, scan)| (running::source().shards(scan), describe(scan))).collect();
+        found.dedup();
+        if found.is_empty() {
+            found.push((String::new(), unreached(plan)));
+        }
+        steps.extend(
+            found
+                .into_iter()
+                .map(|(shards, detail)| ["scan".to_owned(), plan.table.name().to_owned(), shards, detail]),
+        );
+    }
+    let step = |name: &str, detail: &str| [name, "", "", detail].map(str::to_owned);
+    for condition in &query.conditions {
+        if !condition.bounds.iter().all(|columns| columns.iter().any(|column| bounded.contains(column))) {
+            steps.push(step("filter", &condition.text));
+        }
+    }
+    steps.extend(
+        lines
+            .iter()
+            .filter_map(|line| line.strip_prefix("USE TEMP B-TREE FOR "))
+            .map(|what| step("sort", what)),
+    );
+    Ok(steps)
+}
+
+/// Reads the number of the table and the index of its plan from a line like `SCAN t1 VIRTUAL TABLE INDEX 3:`.
+fn scanned(line: &str) -> Option<(usize, usize)> {
+    let (table, plan) = line.split_once(" VIRTUAL TABLE INDEX ")?;
+    Some((table.split(' ').nth(1)?.strip_prefix('t')?.parse().ok()?, plan.split(':').next()?.parse().ok()?))
+}
+
+fn unreached(plan: &Plan) -> String {
+    let names: Vec<_> =
+        plan.bounded_columns().into_iter().map(|column| plan.table.columns()[column].0).collect();
+    if names.is_empty() {
+        "all rows".to_owned()
+    } else {
+        format!("by {}, as the query runs", names.join(" and "))
+    }
+}
+
+fn describe(scan: &Scan) -> String {
+    let time = |ms: u64| {
+        let mut text = Vec::new();
+        Value::DateTime(ms as i64 * 1000).write_text(Type::DateTime(3), &mut text);
+        String::from_utf8_lossy(&text).into_owned()
+    };
+    let bounds = match &scan.bounds {
+        Bounds::All => "all rows".to_owned(),
+        Bounds::Queue(queue) => format!("queue '{queue}'"),
+        Bounds::Times { queue, from_ms, to_ms } => {
+            format!("queue '{queue}', deliver_at from {} to {}", time(*from_ms), time(*to_ms))
+        }
+        Bounds::Id(id) => format!("id '{id}'"),
+        Bounds::TaskKey { queue, key } => format!("queue '{queue}', task_key '{key}'"),
+        Bounds::Keys { from, to } => {
+            format!("keys from '{}' to before '{}'", from.escape_ascii(), to.escape_ascii())
+        }
+    };
+    let order = match scan.order {
+        Some(Order::Ascending) => ", ascending",
+        Some(Order::Descending) => ", descending",
+        None => "",
+    };
+    bounds + order + &scan.limit.map(|limit| format!(", at most {limit} rows")).unwrap_or_default()
+}

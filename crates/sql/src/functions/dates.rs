@@ -1,0 +1,132 @@
+//! Functions that take dates apart and compute with them.
+//!
+//! All of them work on microseconds. How many digits of a second a result shows depends on the types of the arguments,
+//! which is the compiler's business. A result after the year 9999 is NULL, as in MySQL.
+
+use super::call::{Arguments, Cell, DATETIME, DECIMAL, Function, IntoCell, TIME, function, typed_value};
+use crate::calendar::{
+    self, Civil, DAY, HOUR, SECOND, month_days, new_year, resolution, week, weekday, zone_offset,
+};
+use crate::error::{Error, Result, refuse};
+use crate::number::Decimal;
+use crate::value::Type::{self, Date, Int, Text};
+
+/// What `TO_DAYS` gives for 1970-01-01.
+const EPOCH_TO_DAYS: i64 = 719_528;
+/// Where MySQL's Unix times end: in January of the year 3001.
+const UNIX_END: i64 = 32_536_771_200 * SECOND;
+
+pub(super) const ALL: &[Function] = &[
+    function("year", &[DATETIME], Int, |a| civil(a).year.cell()),
+    function("quarter", &[DATETIME], Int, |a| ((civil(a).month + 2) / 3).cell()),
+    function("month", &[DATETIME], Int, |a| civil(a).month.cell()),
+    function("day", &[DATETIME], Int, |a| civil(a).day.cell()),
+    function("dayofyear", &[DATETIME], Int, |a| civil(a).day_of_year().cell()),
+    function("dayofweek", &[DATETIME], Int, |a| (weekday(days(a, 0) + 1) + 1).cell()),
+    function("weekday", &[DATETIME], Int, |a| weekday(days(a, 0)).cell()),
+    function("week", &[DATETIME, Int], Int, |a| week(a.int(0), a.int_or(1, 0)).1.cell()).optional(),
+    function("weekofyear", &[DATETIME], Int, |a| week(a.int(0), 3).1.cell()),
+    function("yearweek", &[DATETIME, Int], Int, |a| {
+        let (year, week) = week(a.int(0), a.int_or(1, 0) | 2);
+        (year * 100 + week).cell()
+    })
+    .optional(),
+    function("hour", &[TIME], Int, |a| clock(a).hour.cell()),
+    function("minute", &[TIME], Int, |a| clock(a).minute.cell()),
+    function("second", &[TIME], Int, |a| clock(a).second.cell()),
+    function("microsecond", &[TIME], Int, |a| clock(a).micro.cell()),
+    function("date", &[DATETIME], Date, |a| (days(a, 0) * DAY).cell()),
+    function("last_day", &[DATETIME], Date, |a| {
+        let Civil { year, month, day, .. } = civil(a);
+        ((days(a, 0) - day + month_days(year, month)) * DAY).cell()
+    }),
+    function("makedate", &[Int, Int], Date, |a| match (a.int(0), a.int(1)) {
+        (0..100, _) => refuse("years with two digits"),
+        (year @ 100..10_000, day @ 1..) => {
+            moment((i128::from(new_year(year) - 1) + i128::from(day)) * i128::from(DAY))
+        }
+        _ => Ok(Cell::Null),
+    }),
+    function("to_days", &[DATETIME], Int, |a| (days(a, 0) + EPOCH_TO_DAYS).cell()),
+    function("datediff", &[DATETIME, DATETIME], Int, |a| (days(a, 0) - days(a, 1)).cell()),
+    function("_add_micros", &[DATETIME, Int, Int], DATETIME, |a| {
+        moment(i128::from(a.int(0)) + i128::from(a.int(1)) * i128::from(a.int(2)))
+    }),
+    function("_add_months", &[DATETIME, Int, Int], DATETIME, add_months),
+    function("_micros_between", &[DATETIME, DATETIME, Int], Int, |a| {
+        ((a.int(1) - a.int(0)) / a.int(2)).cell()
+    }),
+    function("_months_between", &[DATETIME, DATETIME, Int], Int, |a| {
+        (months_between(a.int(0), a.int(1)) / a.int(2)).cell()
+    }),
+    function("_convert_tz", &[DATETIME, Text, Text], DATETIME, |a| {
+        let (utc, ahead) = (a.int(0) - zone_offset(a.text(1))?, zone_offset(a.text(2))?);
+        if (0..UNIX_END).contains(&utc) { utc + ahead } else { a.int(0) }.cell()
+    }),
+    function("_unix_range", &[Int], Int, |a| (0..UNIX_END).contains(&a.int(0)).then(|| a.int(0)).cell()),
+    function("_time_range", &[Int, Int], TIME, |a| {
+        let longest = 839 * HOUR - resolution(a.int(1) as u8);
+        a.int(0).clamp(-longest, longest).cell()
+    }),
+    function("_micros_to_seconds", &[Int], DECIMAL, |a| Decimal::new(a.int(0).into(), 6).cell()),
+    function("_seconds_to_micros", &[DECIMAL], Int, |a| a.decimal(0).digits(6).cell()),
+    function("_cut_datetime", &[DATETIME, Int], DATETIME, |a| {
+        (a.int(0) - a.int(0).rem_euclid(resolution(a.int(1) as u8))).cell()
+    }),
+    function("_cut_time", &[TIME, Int], TIME, |a| (a.int(0) - a.int(0) % resolution(a.int(1) as u8)).cell()),
+    function("_time_of_day", &[DATETIME], TIME, |a| a.int(0).rem_euclid(DAY).cell()),
+    function("_text_to_time", &[Text], TIME, |a| calendar::parse_time(a.text(0)).cell()),
+    function("_text_to_datetime", &[Text], DATETIME, |a| calendar::parse(a.text(0)).cell()),
+    function("_require_datetime", &[Text], DATETIME, |a| {
+        let wrong = || Error::new(1525, "HY000", format!("Incorrect DATETIME value: '{:.100}'", a.text(0)));
+        calendar::parse(a.text(0))?.ok_or_else(wrong).cell()
+    }),
+    function("_date_to_text", &[DATETIME], Text, |a| show(a, Date)),
+    function("_datetime_to_text", &[DATETIME, Int], Text, |a| show(a, Type::DateTime(a.int(1) as u8))),
+    function("_time_to_text", &[TIME, Int], Text, |a| show(a, Type::Time(a.int(1) as u8))),
+];
+
+fn civil(a: Arguments<'_>) -> Civil {
+    Civil::from_micros(a.int(0))
+}
+
+fn clock(a: Arguments<'_>) -> Civil {
+    Civil::clock(a.int(0).abs())
+}
+
+fn days(a: Arguments<'_>, at: usize) -> i64 {
+    a.int(at).div_euclid(DAY)
+}
+
+fn moment(micros: i128) -> Result<Cell> {
+    if micros < i128::from(new_year(1) * DAY) {
+        return refuse("dates before the year 1");
+    }
+    (micros < i128::from(new_year(10_000) * DAY)).then_some(micros).cell()
+}
+
+/// A day that the new month does not have becomes its last day.
+fn add_months(a: Arguments<'_>) -> Result<Cell> {
+    let old = civil(a);
+    let months = old.year * 12 + old.month - 1 + a.int(1).clamp(-1_000_000, 1_000_000) * a.int(2);
+    let (year, month) = (months / 12, months % 12 + 1);
+    if year < 1 {
+        return refuse("dates before the year 1");
+    }
+    Civil { year, month, day: old.day.min(month_days(year, month)), ..old }.to_micros().cell()
+}
+
+fn months_between(from: i64, to: i64) -> i64 {
+    if to < from {
+        return -months_between(to, from);
+    }
+    let (first, last) = (Civil::from_micros(from), Civil::from_micros(to));
+    let incomplete = (last.day, to.rem_euclid(DAY)) < (first.day, from.rem_euclid(DAY));
+    (last.year - first.year) * 12 + last.month - first.month - i64::from(incomplete)
+}
+
+fn show(a: Arguments<'_>, ty: Type) -> Result<Cell> {
+    let mut text = Vec::new();
+    typed_value(a.0[0], ty)?.write_text(ty, &mut text);
+    String::from_utf8_lossy(&text).cell()
+}

@@ -1,0 +1,50 @@
+//! Answers MySQL's SELECT, SHOW and SET statements over tables that somebody else provides.
+//!
+//! SQLite does the joining, grouping and sorting. But the same text means different things to SQLite and to MySQL:
+//! `7 / 2` is 3 for one and 3.5 for the other, and `'10' = 10` is false for one and true for the other. Patching the
+//! differences that we know of would leave those that we do not know of. So no text of a client ever reaches SQLite.
+//! We parse the statement, find the type of every expression, and write a new statement in which every conversion is
+//! spelled out and every scalar function is our own. A form for which we have no rule is refused by name.
+//!
+//! ```text
+//! text ─> dialect ─> statement ─> compile ─> sqlite ─> Sink
+//!                     │   └ show    │          ├ functions
+//!                   session       catalog      └ plan, cursor ─> Source
+//! ```
+//!
+//! # Invariants
+//! - An answer equals MariaDB's, apart from the differences listed in docs/guide/sql-dialect.md. The tests compare
+//!   the two on a corpus of statements.
+//! - `tasks` and `kv` are never read without bounds.
+//! # Not here
+//! - The wire protocol, threads, clocks and shards. The SQL door has them, and passes a [`Source`] in.
+
+mod calendar;
+mod catalog;
+mod compile;
+mod dialect;
+mod engine;
+mod error;
+mod explain;
+mod functions;
+mod json;
+mod number;
+mod running;
+mod session;
+mod show;
+mod source;
+mod sqlite;
+mod statement;
+mod tables;
+mod value;
+
+pub use calendar::Civil;
+pub use dialect::STATEMENT_BYTES_MAX;
+pub use engine::{Engine, Limits, Outcome, Prepared, STACK_BYTES};
+pub use error::{Error, Result};
+pub use json::write_json_string;
+pub use session::{SERVER_VERSION, Session};
+pub use source::{Bounds, Order, Rows, Scan, Sink, Source};
+pub use sqlite::limit_memory;
+pub use tables::Table;
+pub use value::{Column, Type, Value};

@@ -1,0 +1,189 @@
+//! Reads the scans of one plan as one sequence of rows.
+//!
+//! `queue IN ('a', 'b')` gives a scan for each queue. Without an order we open them one after the other, so a LIMIT may
+//! spare us the later ones. With ORDER BY deliver_at we open all of them and always take the earliest row.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BinaryHeap};
+
+use rusqlite::types::ValueRef;
+
+use super::plan::{Plan, queue_column};
+use crate::error::{Error, Result};
+use crate::running;
+use crate::source::{Bounds, Order, Rows, Scan};
+use crate::tables::Table;
+use crate::value::{Type, Value};
+
+/// How many scans one merge may have open. Each holds a page of rows.
+const MERGED_MAX: usize = 256;
+/// How many scans EXPLAIN lists.
+const EXPLAINED_MAX: usize = 1000;
+
+thread_local! {
+    /// What the statement on this thread reads.
+    pub(crate) static READS: RefCell<Reads> = RefCell::default();
+    /// How many more rows it may read. This changes with every row, so it is kept apart.
+    static ROWS_LEFT: Cell<u64> = const { Cell::new(0) };
+}
+
+#[derive(Default)]
+pub(crate) struct Reads {
+    /// All plans that SQLite considered. It names the chosen ones by their index.
+    pub(crate) plans: Vec<Plan>,
+    /// For EXPLAIN: the scans that were asked for, each with the index of its plan.
+    pub(crate) explained: Option<Vec<(usize, Scan)>>,
+    /// A number for each queue, from which row ids are made.
+    queues: BTreeMap<String, i64>,
+}
+
+impl Reads {
+    /// Starts a statement. If it is only explained, `tasks` and `kv` are not read and seem empty.
+    pub(crate) fn start(rows_max: u64, explain: bool) {
+        ROWS_LEFT.set(rows_max);
+        READS.set(Self { explained: explain.then(Vec::new), ..Self::default() });
+    }
+}
+
+struct Open {
+    scan: Scan,
+    rows: Box<dyn Rows>,
+    position: i64,
+}
+
+impl Open {
+    fn new(scan: Scan) -> Result<Self> {
+        running::check()?;
+        Ok(Self { rows: running::source().open(&scan)?, scan, position: 0 })
+    }
+
+    fn advance(&mut self) -> Result<bool> {
+        if !self.rows.advance()? {
+            return Ok(false);
+        }
+        let spent = || Error::limit("the query reads too many rows: narrow its range, or join on id");
+        ROWS_LEFT.set(ROWS_LEFT.get().checked_sub(1).ok_or_else(spent)?);
+        self.position += 1;
+        Ok(true)
+    }
+}
+
+fn queue(scan: &Scan) -> Option<&str> {
+    match &scan.bounds {
+        Bounds::Queue(queue) | Bounds::Times { queue, .. } | Bounds::TaskKey { queue, .. } => Some(queue),
+        _ => None,
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Cursor {
+    columns: &'static [(&'static str, Type)],
+    queue_column: Option<usize>,
+    waiting: std::vec::IntoIter<Scan>,
+    open: Vec<Open>,
+    /// Which of the open scans has the current row. `None` at the end.
+    current: Option<usize>,
+    /// The column by which scans are merged, if they are.
+    merged_by: Option<usize>,
+    /// The other scans of a merge that have a row. The one whose row comes first is on top.
+    next: BinaryHeap<(i64, usize)>,
+}
+
+impl Cursor {
+    /// Returns a cursor on the first row of the scans of the plan with this index.
+    pub(super) fn new(index: usize, plan: &Plan, mut scans: Vec<Scan>) -> Result<Self> {
+        READS.with_borrow_mut(|reads| {
+            let Some(explained) = &mut reads.explained else { return };
+            let room = EXPLAINED_MAX - explained.len();
+            explained.extend(scans.iter().take(room).map(|scan| (index, scan.clone())));
+            scans.retain(|scan| !matches!(scan.table, Table::Tasks | Table::Kv));
+        });
+        let mut cursor =
+            Self { columns: plan.table.columns(), queue_column: queue_column(plan.table), ..Self::default() };
+        cursor.merged_by =
+            plan.table.column("deliver_at").filter(|_| plan.order.is_some() && scans.len() > 1);
+        match cursor.merged_by {
+            Some(_) if scans.len() > MERGED_MAX => {
+                return Err(Error::limit(format!(
+                    "at most {MERGED_MAX} queues can be merged by deliver_at: use ORDER BY deliver_at, id, which sorts"
+                )));
+            }
+            Some(column) => {
+                for (at, scan) in scans.into_iter().enumerate() {
+                    cursor.open.push(Open::new(scan)?);
+                    cursor.line_up(at, column)?;
+                }
+            }
+            None => cursor.waiting = scans.into_iter(),
+        }
+        cursor.advance()?;
+        Ok(cursor)
+    }
+
+    pub(super) fn advance(&mut self) -> Result<()> {
+        let current = self.current.take();
+        if let Some(column) = self.merged_by {
+            if let Some(at) = current {
+                self.line_up(at, column)?;
+            }
+            self.current = self.next.pop().map(|(_, at)| at);
+            return Ok(());
+        }
+        while !self.open.first_mut().map_or(Ok(false), Open::advance)? {
+            self.open.clear();
+            let Some(scan) = self.waiting.next() else { return Ok(()) };
+            self.open.push(Open::new(scan)?);
+        }
+        self.current = Some(0);
+        Ok(())
+    }
+
+    /// Moves one scan of a merge to its next row.
+    fn line_up(&mut self, at: usize, column: usize) -> Result<()> {
+        let open = &mut self.open[at];
+        if open.advance()? {
+            let Value::DateTime(time) = open.rows.value(column)? else {
+                return Err(Error::internal("a task has no deliver_at"));
+            };
+            self.next.push((if open.scan.order == Some(Order::Descending) { time } else { -time }, at));
+        }
+        Ok(())
+    }
+
+    pub(super) fn ended(&self) -> bool {
+        self.current.is_none()
+    }
+
+    pub(super) fn value(&mut self, column: usize) -> Result<ValueRef<'_>> {
+        let open = &mut self.open[self.current.expect("SQLite reads no row after the last")];
+        if Some(column) == self.queue_column
+            && let Some(queue) = queue(&open.scan)
+        {
+            return Ok(ValueRef::Text(queue.as_bytes()));
+        }
+        // A value of another type would silently compare as unequal to everything.
+        Ok(match (open.rows.value(column)?, self.columns[column]) {
+            (Value::Null, _) => ValueRef::Null,
+            (Value::Int(int), (_, Type::Int)) | (Value::DateTime(int), (_, Type::DateTime(_))) => {
+                ValueRef::Integer(int)
+            }
+            (Value::Double(double), (_, Type::Double)) => ValueRef::Real(double),
+            (Value::Text(text), (_, Type::Text | Type::Json)) => ValueRef::Text(text.as_bytes()),
+            (Value::Blob(bytes), (_, Type::Blob)) => ValueRef::Blob(bytes),
+            (_, (name, ty)) => {
+                return Err(Error::internal(format!("a value of the column {name} is not of type {ty:?}")));
+            }
+        })
+    }
+
+    /// Returns a number for the current row. SQLite may run each side of an OR as a scan of its own, and recognises the
+    /// rows that it has already seen by this number. So it must be the same in each scan of the same queue.
+    pub(super) fn row_id(&self) -> i64 {
+        let open = &self.open[self.current.expect("SQLite reads no row after the last")];
+        READS.with_borrow_mut(|reads| {
+            let unused = reads.queues.len() as i64;
+            *reads.queues.entry(queue(&open.scan).unwrap_or("").to_owned()).or_insert(unused) << 32
+                | open.position
+        })
+    }
+}

@@ -1,0 +1,94 @@
+# Statements that fail, each with a part of its error.
+
+# MySQL answers these, and we do not.
+SELECT state, COUNT(*) $ALL GROUP BY state WITH ROLLUP -- WITH ROLLUP
+SELECT SQL_CALC_FOUND_ROWS name FROM queues -- SQL_CALC_FOUND_ROWS
+SELECT name FROM queues FOR UPDATE -- FOR UPDATE
+SELECT name INTO @a FROM queues -- INTO
+SELECT 1 FROM queues NATURAL JOIN `groups` -- NATURAL JOIN
+SELECT 1 FROM queues, LATERAL (SELECT shard) s -- LATERAL
+SELECT * FROM JSON_TABLE('[]', '$[*]' COLUMNS (a INT PATH '$')) j -- JSON_TABLE
+SELECT 1 EXCEPT ALL SELECT 2 -- EXCEPT ALL
+SELECT 1 > ALL (SELECT shard FROM queues) -- ALL
+SELECT (1, 2) = (1, 2) -- (1, 2)
+SELECT @a := 1 -- :=
+SELECT ~1 -- ~
+SELECT CAST(metadata->'$.n' AS SIGNED) $MAIL -- JSON as a number
+SELECT 1 UNION SELECT 2.5 UNION SELECT 'x' -- UNION
+SELECT b'1' -- literal
+SELECT 0x41 + 1 -- bytes as a number
+SELECT CAST(-1 AS UNSIGNED) -- UNSIGNED
+SELECT CAST(1 AS FLOAT) -- CAST AS FLOAT
+SELECT 99999999999999999999 * 10 -- DECIMAL
+SELECT RAND() -- RAND
+SELECT SLEEP(1) -- SLEEP
+SELECT MD5('a') -- MD5
+SELECT STDDEV(shard) FROM queues -- STDDEV
+SELECT JSON_SET('{}', '$.a', 1) -- JSON_SET
+SELECT JSON_EXTRACT('{}', '$**.a') -- JSON path
+SELECT JSON_EXTRACT('{}', '$.a', '$.b') -- JSON_EXTRACT with 3
+SELECT JSON_ARRAY(1 = 1) -- JSON value
+SELECT id $MAIL AND metadata->'$.n' IN ('0', '18') -- JSON in IN
+SELECT id $MAIL AND metadata->'$.n' = metadata->'$.m' -- JSON with JSON
+SELECT deliver_at - created_at $MAIL -- TIMESTAMPDIFF
+SELECT AVG(deliver_at) $MAIL -- a date as a number
+SELECT NOW() + INTERVAL '1:30' HOUR_MINUTE -- INTERVAL
+SELECT NOW() + INTERVAL 1.5 DAY -- INTERVAL
+SELECT DATE('22-4-16') -- the date '22-4-16'
+SELECT id $MAIL AND deliver_at > '2022-04-16T00:00:00+02:00' -- in UTC
+SELECT id $MAIL AND deliver_at > 'yesterday' -- 1525
+SELECT CONVERT_TZ(NOW(), 'UTC', 'Europe/Berlin') -- Europe/Berlin
+SELECT STR_TO_DATE('2022', '%Y') -- complete date
+SELECT 'a' = 'A' COLLATE utf8mb4_general_ci -- utf8mb4_general_ci
+SELECT CONVERT('a' USING latin1) -- latin1
+SELECT UPPER(payload) $MAIL -- UPPER of bytes
+SELECT CAST(x'ff' AS CHAR) -- UTF-8
+SELECT 'aa' REGEXP '(a)\\1' -- REGEXP
+SELECT 'é' REGEXP '\\w' -- REGEXP
+SELECT GREATEST(10, '9') -- GREATEST
+SELECT consumer IN (1, 'a') $MAIL -- different types
+SELECT ROUND(1.5, priority) $MAIL -- number of places
+SELECT GROUP_CONCAT(id LIMIT 1) $MAIL -- LIMIT 1
+SELECT SUM(priority * 0.1e0) OVER (ORDER BY id ROWS 1 PRECEDING) $MAIL -- moving window
+SELECT COUNT(*) OVER (ORDER BY deliver_at RANGE INTERVAL 1 DAY PRECEDING) $MAIL -- RANGE
+WITH RECURSIVE r(n) AS (SELECT 1 UNION SELECT n / 2 FROM r) SELECT * FROM r -- different types
+SELECT 1; SELECT 2 -- several statements
+SET NAMES latin1 -- latin1
+SET sql_mode = 'NO_BACKSLASH_ESCAPES' -- NO_BACKSLASH_ESCAPES
+SET GLOBAL wait_timeout = 1 -- SET GLOBAL
+EXPLAIN FORMAT=JSON SELECT 1 -- EXPLAIN FORMAT
+SHOW BINARY LOGS -- SHOW BINARY LOGS
+CALL p() -- CALL
+DELETE FROM tasks -- 1290
+CREATE TABLE t (a INT) -- 1290
+WITH a AS (SELECT 1) DELETE FROM tasks -- DELETE
+
+# These fail in MySQL too.
+SELECT 9223372036854775807 + shard FROM queues -- 1690
+SELECT 1e308 * 10 -- 1690
+SELECT (SELECT name FROM queues) -- 1242
+SELECT 1 IN (SELECT 1, 2) -- 1241
+SELECT 1 UNION SELECT 1, 2 -- 1222
+SELECT nothing FROM queues -- 1054
+SELECT shard s FROM queues WHERE s = 1 -- 1054
+SELECT name FROM queues ORDER BY 2 -- 1054
+SELECT name FROM queues, `groups` -- 1052
+SELECT 1 FROM queues, queues -- 1066
+SELECT 1 FROM queues WHERE COUNT(*) > 1 -- aggregate
+SELECT @@nothing -- 1193
+SELECT JSON_CONTAINS(metadata, 'Ann') $MAIL -- 3141
+SELECT RANK() OVER w FROM queues WINDOW w AS (ORDER BY RANK() OVER w) -- 3579
+SET z4_stale = 5 -- 1231
+SET version = 'x' -- 1238
+USE nothing -- 1049
+DESCRIBE z4.nothing -- 1146
+SELECT 'open -- 1064
+
+# Nothing of SQLite can be reached.
+SELECT * FROM sqlite_schema -- 1146
+SELECT * FROM pragma_table_info('x') -- 1235
+SELECT load_extension('x') -- LOAD_EXTENSION
+SELECT _add_int(1, 2) -- 1235
+SELECT rowid FROM queues -- 1054
+PRAGMA temp_store -- 1064
+ATTACH 'x' AS y -- 1064

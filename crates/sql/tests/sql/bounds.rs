@@ -1,0 +1,148 @@
+//! Which conditions reach the scans, and what happens without them.
+
+use z4_sql::{Bounds, Order, Scan, Table, Value};
+
+use crate::fixture::{Client, START_MS};
+
+const DAY_MS: u64 = 86_400_000;
+
+fn scans(sql: &str) -> Vec<Scan> {
+    let mut client = Client::new();
+    client.rows(sql);
+    client.source.scans.take().into_iter().filter(|scan| scan.table != Table::Queues).collect()
+}
+
+fn bounds(sql: &str) -> Vec<Bounds> {
+    scans(sql).into_iter().map(|scan| scan.bounds).collect()
+}
+
+fn times(queue: &str, from_ms: u64, to_ms: u64) -> Bounds {
+    Bounds::Times {
+        queue: queue.to_owned(),
+        from_ms: START_MS as u64 + from_ms,
+        to_ms: START_MS as u64 + to_ms,
+    }
+}
+
+#[test]
+fn the_range_reaches_the_scan_to_the_millisecond() {
+    for (range, from_ms, to_ms) in [
+        ("BETWEEN '2022-04-16' AND '2022-04-17'", 0, DAY_MS),
+        ("> '2022-04-16' AND deliver_at < 20220417", 1, DAY_MS - 1),
+        (">= '2022-04-16 00:00:00.0005' AND '2022-04-16 00:00:00.0025' >= deliver_at", 1, 2),
+        ("= FROM_UNIXTIME(1650067201)", 1000, 1000),
+        (">= CURDATE() AND deliver_at <= CURDATE() + INTERVAL 1 DAY AND $APRIL", 0, DAY_MS),
+    ] {
+        let sql = format!("SELECT id FROM tasks WHERE namespace = 'mail' AND deliver_at {range}");
+        assert_eq!(bounds(&sql), [times("mail", from_ms, to_ms)], "{range}");
+    }
+    assert_eq!(bounds("SELECT id $MAIL AND deliver_at > '2023-01-01'"), []);
+}
+
+#[test]
+fn a_queue_may_come_from_in_or_a_join_or_a_parameter() {
+    for from in [
+        "tasks WHERE queue IN ('sms', 'mail', 'sms', NULL)",
+        "tasks WHERE (queue = 'mail' OR namespace = 'sms')",
+        "tasks WHERE queue IN (SELECT name FROM queues WHERE waiting > 0)",
+        "tasks t JOIN queues q ON t.queue = q.name WHERE q.waiting > 0",
+        "(SELECT * FROM tasks) t WHERE queue IN ('mail', 'sms')",
+    ] {
+        let mut found = bounds(&format!("SELECT id FROM {from} AND deliver_at = '2022-04-16'"));
+        found.sort_by_key(|bounds| format!("{bounds:?}"));
+        assert_eq!(found, [times("mail", 0, 0), times("sms", 0, 0)], "{from}");
+    }
+    let mut client = Client::new();
+    let parameters = [Value::Text("sms"), Value::DateTime(START_MS * 1000), Value::Text("2022-04-17")];
+    client.run("SELECT id FROM tasks WHERE queue = ? AND deliver_at BETWEEN ? AND ?", &parameters).unwrap();
+    assert_eq!(client.source.scans.take()[0].bounds, times("sms", 0, DAY_MS));
+}
+
+#[test]
+fn order_and_limit_reach_the_scan_only_where_that_is_right() {
+    for (rest, order, limit) in [
+        ("ORDER BY deliver_at LIMIT 3", Some(Order::Ascending), Some(3)),
+        ("ORDER BY deliver_at DESC LIMIT 2, 3", Some(Order::Descending), Some(5)),
+        ("AND priority > 1 ORDER BY deliver_at LIMIT 3", Some(Order::Ascending), None),
+        ("AND metadata->>'$.n' = '0' LIMIT 3", None, None),
+        ("ORDER BY priority LIMIT 3", None, None),
+    ] {
+        for from in ["$MAIL", "$ALL"] {
+            let scan = &scans(&format!("SELECT id {from} {rest}"))[0];
+            assert_eq!((scan.order, scan.limit), (order, limit), "{from} {rest}");
+        }
+    }
+}
+
+#[test]
+fn large_columns_are_read_only_when_asked_for() {
+    let wanted =
+        |sql| ["metadata", "payload"].map(|name| scans(sql)[0].wants(Table::Tasks.column(name).unwrap()));
+    assert_eq!(wanted("SELECT COUNT(*) FROM (SELECT * $MAIL) t"), [false, false]);
+    assert_eq!(wanted("SELECT id $MAIL AND metadata->>'$.n' = 1"), [true, false]);
+    assert_eq!(wanted("SELECT * $MAIL"), [true, true]);
+}
+
+#[test]
+fn an_id_or_a_key_is_a_point_read() {
+    assert_eq!(bounds("SELECT * FROM tasks WHERE id = 't03'"), [Bounds::Id("t03".to_owned())]);
+    let by_key = Bounds::TaskKey { queue: "mail".to_owned(), key: "k2".to_owned() };
+    assert_eq!(bounds("SELECT * FROM tasks WHERE queue = 'mail' AND task_key = 'k2'"), [by_key]);
+}
+
+#[test]
+fn a_key_with_a_range_also_finds_its_earlier_holders() {
+    assert!(matches!(bounds("SELECT * $MAIL AND task_key = 'k2'")[..], [Bounds::Times { .. }]));
+}
+
+#[test]
+fn a_key_a_prefix_or_a_range_bounds_kv() {
+    for (filter, from, to) in
+        [("= 'a'", "a", "a\0"), ("LIKE 'a/%'", "a/", "a0"), ("> 'a' AND `key` < 'b'", "a\0", "b")]
+    {
+        assert_eq!(
+            bounds(&format!("SELECT * FROM kv WHERE `key` {filter}")),
+            [Bounds::Keys { from: from.into(), to: to.into() }]
+        );
+    }
+}
+
+#[test]
+fn without_bounds_nothing_is_read_and_the_error_says_what_to_add() {
+    let mut client = Client::new();
+    for (from, missing) in [
+        ("tasks WHERE JSON_EXTRACT(metadata, '$.user_id') = 'x'", "the queue and a range of deliver_at"),
+        (
+            "tasks WHERE namespace = 'mail' AND JSON_EXTRACT(metadata, '$.user_id') = 'x'",
+            "a range of deliver_at",
+        ),
+        ("tasks WHERE queue = 'mail' AND DATE(deliver_at) = '2022-04-16'", "a range of deliver_at"),
+        ("tasks WHERE queue = 'mail' AND deliver_at > NOW()", "an upper bound"),
+        ("tasks WHERE queue LIKE 'm%' AND $APRIL", "the queue"),
+        ("kv WHERE `key` LIKE '%a'", "a condition on `key`"),
+    ] {
+        for verb in ["SELECT", "EXPLAIN SELECT"] {
+            let error = client.error(&format!("{verb} * FROM {from}"));
+            assert!(error.message.contains(&format!("add {missing}, for example")), "{from}: {error}");
+            assert_eq!((error.code, client.source.scans.take()), (1235, vec![]));
+        }
+    }
+}
+
+#[test]
+fn explain_shows_shards_bounds_and_filters_without_reading_tasks() {
+    let mut client = Client::new();
+    let range = "deliver_at from 2022-04-01 00:00:00.000 to 2022-05-01 00:00:00.000";
+    assert_eq!(
+        client.rows("EXPLAIN SELECT id $MAIL AND priority > 1 ORDER BY state"),
+        [&format!("scan|tasks|shard 1|queue 'mail', {range}"), "filter|||priority > 1", "sort|||ORDER BY"]
+    );
+    assert_eq!(client.source.scans.take(), []);
+    let merged = ["Mail", "mail", "sms"]
+        .map(|queue| format!("scan|tasks|shard 1|queue '{queue}', {range}, descending, at most 5 rows"));
+    assert_eq!(client.rows("EXPLAIN SELECT id $ALL ORDER BY deliver_at DESC LIMIT 5"), merged);
+    assert_eq!(
+        client.rows("EXPLAIN SELECT 1 FROM tasks a JOIN tasks b ON b.id = a.consumer WHERE a.id = 't01'"),
+        ["scan|tasks|shard 1|id 't01'", "scan|tasks||by id, as the query runs"]
+    );
+}

@@ -1,0 +1,176 @@
+//! Compares our answers with MariaDB's: the names of the columns, and every cell as text. Doubles count as numbers.
+//!
+//! The statements are in `tests/corpus`, and MariaDB's answers are recorded beside them. `make sql_corpus` asks a running
+//! MariaDB instead, records its answers anew, and also compares tens of thousands of generated statements.
+
+use std::collections::BTreeMap;
+
+use z4_sql::Type;
+
+use crate::fixture::{Answer, Client, expand, lines};
+use crate::mariadb;
+
+/// Read when the test runs, so that a new statement needs no compiler.
+fn corpus(name: &str) -> String {
+    std::fs::read_to_string(path(name)).unwrap()
+}
+
+fn path(name: &str) -> String {
+    format!("{}/tests/corpus/{name}", env!("CARGO_MANIFEST_DIR"))
+}
+
+/// Returns the statements of a file in which each has a remark.
+fn remarked(file: &str) -> impl Iterator<Item = (&str, &str)> {
+    lines(file).map(|line| line.split_once(" -- ").expect("the line has a remark"))
+}
+
+fn same_rows(sql: &str, ours: &Answer, theirs: &str) -> bool {
+    let ordered = sql
+        .rsplit_once("ORDER BY")
+        .is_some_and(|(_, rest)| rest.matches('(').count() == rest.matches(')').count());
+    let cell = |(at, cell): (usize, &String)| match (
+        ours.columns.get(at).map(|column| column.ty),
+        cell.parse::<f64>(),
+    ) {
+        (Some(Type::Double), Ok(number)) => format!("{:.13e}", number + 0.0),
+        (Some(Type::Decimal(_)), Ok(0.0)) => cell.replace('-', ""),
+        _ => cell.clone(),
+    };
+    let normal = |rows: &[Vec<String>]| {
+        let mut rows: Vec<Vec<_>> =
+            rows.iter().map(|row| row.iter().enumerate().map(cell).collect()).collect();
+        if !ordered {
+            rows.sort();
+        }
+        rows
+    };
+    let rows: Vec<_> =
+        theirs.lines().skip(1).map(|row| row.split('\t').map(str::to_owned).collect()).collect();
+    !theirs.is_empty() && normal(&ours.rows) == normal(&rows)
+}
+
+fn same_names(ours: &Answer, theirs: &str) -> bool {
+    let names = theirs.lines().next().unwrap_or_default().split('\t');
+    ours.columns.iter().zip(names).all(|(column, name)| column.name == name || column.name.contains("->"))
+}
+
+fn compare(recorded: &str) {
+    let answers: BTreeMap<_, _> = recorded.split(">>> ").filter_map(|entry| entry.split_once('\n')).collect();
+    let theirs =
+        |sql: &str| *answers.get(sql).unwrap_or_else(|| panic!("run `make sql_corpus` to record {sql}"));
+    let (mut client, mut wrong) = (Client::new(), Vec::new());
+    let equal = corpus("equal.sql");
+    assert!(lines(&equal).count() >= 400);
+    for sql in lines(&equal) {
+        match client.run(sql, &[]) {
+            Ok((_, ours)) if !same_rows(sql, &ours, theirs(sql)) => {
+                wrong.push(format!("{sql}\n  z4: {:?}\n  MariaDB: {:?}", ours.rows, theirs(sql)))
+            }
+            Ok((_, ours)) if !same_names(&ours, theirs(sql)) => {
+                wrong.push(format!("{sql}\n  names: {:?}", theirs(sql).lines().next()))
+            }
+            Ok(_) => {}
+            Err(error) => wrong.push(format!("{sql}\n  z4: {error}")),
+        }
+    }
+    for (sql, remark) in remarked(&corpus("different.sql")) {
+        let (_, ours) = client.run(sql, &[]).unwrap_or_else(|error| panic!("{sql}: {error}"));
+        if same_rows(sql, &ours, theirs(sql)) || !remark.starts_with(&format!("{}: ", ours.rows[0][0])) {
+            wrong.push(format!("{sql}\n  does not differ as listed: {:?}", ours.rows));
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn answers_equal_the_recorded_answers_of_mariadb() {
+    compare(&corpus("answers.txt"));
+}
+
+#[test]
+fn what_is_not_answered_is_refused_by_name() {
+    let (mut client, mut wrong) = (Client::new(), Vec::new());
+    for (sql, name) in remarked(&corpus("refused.sql")) {
+        match client.run(sql, &[]) {
+            Err(error) if format!("{} {error}", error.code).contains(name) => {}
+            other => wrong.push(format!("{sql}: {other:?}")),
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn what_grafana_metabase_and_dbeaver_send_is_answered() {
+    let (mut client, mut wrong) = (Client::new(), Vec::new());
+    for (sql, expected) in remarked(&corpus("tools.sql")) {
+        let rows = client.run(sql, &[]).map(|(_, answer)| answer.rows);
+        if !rows.as_ref().is_ok_and(|rows| {
+            rows.iter().any(|row| row.join("|").contains(expected))
+                || rows.is_empty() && expected == "nothing"
+        }) {
+            wrong.push(format!("{sql}: {rows:?}"));
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+#[ignore = "needs a running MariaDB: make sql_corpus"]
+fn answers_equal_those_of_a_live_mariadb() {
+    let (equal, different) = (corpus("equal.sql"), corpus("different.sql"));
+    let statements: Vec<_> = lines(&equal).chain(remarked(&different).map(|line| line.0)).collect();
+    let answers = statements.iter().zip(mariadb::ask("corpus", &statements));
+    let recorded: String = answers.map(|(sql, answer)| format!(">>> {sql}\n{answer}")).collect();
+    std::fs::write(path("answers.txt"), &recorded).unwrap();
+    compare(&recorded);
+}
+
+#[test]
+#[ignore = "needs a running MariaDB: make sql_corpus"]
+fn every_form_with_every_type_is_refused_or_equals_a_live_mariadb() {
+    combine("forms", "values", |form| format!("SELECT {form} AS v FROM tasks WHERE id = 't05'"));
+}
+
+#[test]
+#[ignore = "needs a running MariaDB: make sql_corpus"]
+fn every_query_with_every_condition_is_refused_or_equals_a_live_mariadb() {
+    combine("queries", "conditions", expand);
+}
+
+/// Compares each line of one file with each line of another in place of its `$A` and its `$B`.
+fn combine(name: &str, fillings: &str, statement: fn(&str) -> String) {
+    let [forms, values] = [name, fillings].map(|name| corpus(&format!("{name}.txt")));
+    let fill = |form: String, hole| {
+        if form.contains(hole) {
+            lines(&values).map(|value| form.replace(hole, value)).collect()
+        } else {
+            vec![form]
+        }
+    };
+    let all: Vec<_> = lines(&forms)
+        .flat_map(|form| fill(statement(form), "$A"))
+        .flat_map(|form| fill(form, "$B"))
+        .collect();
+    let mut client = Client::new();
+    let answered = all.iter().filter_map(|sql| {
+        let (_, answer) =
+            client.run(sql, &[]).inspect_err(|error| assert_ne!(error.code, 1105, "{sql}: {error}")).ok()?;
+        Some((sql.as_str(), answer))
+    });
+    let (statements, ours): (Vec<_>, Vec<_>) = answered.unzip();
+    let (mut wrong, mut failed) = (Vec::new(), 0);
+    for ((sql, ours), theirs) in statements.iter().zip(ours).zip(mariadb::ask(name, &statements)) {
+        if theirs.is_empty() || theirs == "v\n" {
+            failed += 1;
+        } else if !same_rows(sql, &ours, &theirs) {
+            wrong.push(format!("{sql}: z4 {:?}, MariaDB {theirs:?}", ours.rows));
+        }
+    }
+    assert!(statements.len() - failed > all.len() / 2, "most statements are compared");
+    println!(
+        "{name}: {} statements, {} answered, of which MariaDB refuses {failed}",
+        all.len(),
+        statements.len()
+    );
+    assert!(wrong.is_empty(), "{} differ:\n{}", wrong.len(), wrong.join("\n"));
+}

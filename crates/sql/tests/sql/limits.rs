@@ -1,0 +1,138 @@
+//! Hostile and careless statements end with an error, and the engine goes on working.
+
+use z4_sql::{Limits, STACK_BYTES, limit_memory};
+
+use crate::fixture::{Client, lines};
+
+const ENDLESS: &str = "WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM r)";
+
+#[test]
+fn huge_deep_and_exploding_statements_are_refused() {
+    let test = || {
+        let nested = |open: &str, close: &str, times| {
+            format!("SELECT {}shard{} FROM queues", open.repeat(times), close.repeat(times))
+        };
+        let mut client = Client::new();
+        for sql in [
+            nested("(", ")", 10_000),
+            nested("(", ")", 1000),
+            nested("(SELECT ", ")", 1000),
+            nested("- ", "", 4000),
+            nested("", " + 1", 4900),
+            nested("", " + 1", 4900).replace(" FROM", " DIV 1 FROM"),
+            nested("NULLIF(", ", 1)", 40),
+            nested("", ", 1", 5000),
+            nested("1 UNION SELECT ", "", 2400),
+            format!("SELECT '{}'", "x".repeat(2 << 20)),
+            "SELECT REPEAT('x', 900000000)".to_owned(),
+            "SELECT REPLACE(REPEAT('x', 100000), 'x', REPEAT('y', 100000))".to_owned(),
+            nested("", " DIV 1", 4900),
+            format!("SELECT 1 FROM queues {}", "q".repeat(100_000)),
+        ] {
+            let error = client.error(&sql);
+            assert_eq!(error.code, 1041, "{sql:.60}: {error}");
+        }
+        assert_eq!(client.error(&format!("SELECT (1, 1{})", " + 1".repeat(4900))).code, 1235);
+        // A parser that tries several readings of each level would never finish these.
+        for open in [
+            "(",
+            "CAST(",
+            "CASE ",
+            "POSITION(",
+            "INTERVAL ",
+            "1 IN (",
+            "1 IN ((SELECT ",
+            "(SELECT 1 FROM (",
+            "TRIM(",
+            "DATE(",
+            "a.b(",
+            "a[",
+        ] {
+            for start in ["SELECT", "SELECT 1 FROM"] {
+                client.error(&format!("{start} {} 1 1", open.repeat(28)));
+            }
+        }
+        assert_eq!(client.rows(&nested("", " + 1", 300)).len(), 4);
+    };
+    std::thread::Builder::new().stack_size(STACK_BYTES).spawn(test).unwrap().join().unwrap();
+}
+
+#[test]
+fn a_kill_ends_endless_queries_and_slow_functions() {
+    let mut client = Client::new();
+    for sql in [
+        &format!("{ENDLESS} SELECT COUNT(*) FROM r"),
+        "SELECT REPEAT('a', 1000000) LIKE CONCAT('%', REPEAT('a', 500000), 'b')",
+        "SELECT JSON_CONTAINS(CONCAT('[', REPEAT('0,', 50000), '1]'), CONCAT('[', REPEAT('1,', 50000), '1]'))",
+    ] {
+        client.source.checks_left.set(Some(100));
+        assert_eq!(client.error(sql).code, 1317, "{sql}");
+        client.source.checks_left.set(None);
+        assert_eq!(client.rows("SELECT 1"), ["1"]);
+    }
+}
+
+#[test]
+fn rows_read_and_rows_returned_have_limits() {
+    let mut client = Client::with(Limits { rows_read_max: 100, rows_returned_max: 8 });
+    assert!(
+        client
+            .error("SELECT COUNT(*) FROM (SELECT id $ALL) a, (SELECT id $ALL) b")
+            .message
+            .contains("reads too many rows")
+    );
+    assert!(client.error("SELECT id $ALL").message.contains("more than 8 rows"));
+    assert_eq!(client.rows("SELECT id $MAIL").len(), 8);
+}
+
+#[test]
+fn a_sort_may_use_memory_up_to_the_limit() {
+    // The limit holds for the whole process, so the test runs itself again in a process of its own.
+    if std::env::var_os("Z4_TEST_ALONE").is_none() {
+        let mut again = std::process::Command::new(std::env::current_exe().unwrap());
+        assert!(
+            again
+                .arg(std::thread::current().name().unwrap())
+                .env("Z4_TEST_ALONE", "1")
+                .status()
+                .unwrap()
+                .success()
+        );
+        return;
+    }
+    limit_memory(64 << 20);
+    let mut client = Client::new();
+    let wide = "CONCAT(n, SPACE(10000)) AS wide";
+    for query in [
+        format!("SELECT {wide} FROM r ORDER BY 1"),
+        format!("SELECT COUNT(DISTINCT wide) FROM (SELECT {wide} FROM r) t"),
+    ] {
+        let error = client.error(&format!("{ENDLESS} {query}"));
+        assert!(error.message.contains("more memory"), "{error}");
+    }
+    let ten_megabytes =
+        format!("{ENDLESS} SELECT COUNT(*) FROM (SELECT {wide} FROM r LIMIT 1000) t GROUP BY wide");
+    assert_eq!(client.rows(&ten_megabytes), ["1"; 1000]);
+}
+
+#[test]
+fn a_panic_of_the_source_fails_only_its_statement() {
+    let mut client = Client::new();
+    assert_eq!(client.error("SELECT * FROM tasks WHERE id = 'panic'").code, 1105);
+    assert_eq!(client.rows("SELECT id FROM tasks WHERE id = 't01'"), ["t01"]);
+}
+
+#[test]
+fn a_statement_with_a_word_missing_never_causes_an_internal_error() {
+    let mut client = Client::new();
+    for sql in lines(include_str!("../corpus/tools.sql")).chain(lines(include_str!("../corpus/refused.sql")))
+    {
+        let words: Vec<_> = sql.split(' ').collect();
+        for gap in 0..words.len().min(12) {
+            for broken in [words[..gap].join(" "), [&words[..gap], &words[gap + 1..]].concat().join(" ")] {
+                client.source.checks_left.set(Some(1000));
+                assert_ne!(client.run(&broken, &[]).err().map(|error| error.code), Some(1105), "{broken}");
+            }
+        }
+    }
+}

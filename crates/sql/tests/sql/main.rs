@@ -1,0 +1,8 @@
+//! Tests of the SQL engine through its public interface, over a few rows in memory.
+
+mod bounds;
+mod differential;
+mod fixture;
+mod limits;
+mod mariadb;
+mod sessions;
