@@ -2,7 +2,7 @@
 # images.
 COMPOSE := $(shell docker compose version >/dev/null 2>&1 && echo docker compose || echo docker-compose)
 
-.PHONY: image compose_up compose_down
+.PHONY: sql_corpus image compose_up compose_down
 
 ## Builds the programs of this checkout, and the image z4:local with them.
 image:
@@ -10,7 +10,7 @@ image:
 	deploy/rootfs.sh
 	docker build -t z4:local deploy
 
-## Starts three hosts, peer1 to peer3, with gRPC on ports 6355, 6455 and 6555.
+## Starts three hosts, peer1 to peer3, with gRPC on ports 6355, 6455 and 6555, and SQL on 3306, 3307 and 3308.
 ## peer1 forms a cluster; the others wait until they are added.
 compose_up: image
 	$(COMPOSE) up -d
@@ -18,3 +18,8 @@ compose_up: image
 ## Removes the hosts and their data. To keep the data, use `docker-compose stop` and `docker-compose start`.
 compose_down:
 	$(COMPOSE) down -v
+
+## Compares the answers of SQL with those of a running MariaDB, and records them for the tests.
+Z4_MARIADB ?= mariadb -u root
+sql_corpus:
+	Z4_MARIADB='$(Z4_MARIADB)' cargo test -p z4-sql -- --ignored --nocapture live_mariadb

@@ -14,21 +14,21 @@ services:
       Z4_PEER_ID: peer1
       Z4_PEER_ADVERTISE_ADDR: peer1:6356
       Z4_BOOTSTRAP_CLUSTER: "true"
-    ports: ["127.0.0.1:6355:6355", "127.0.0.1:2112:2112"]
+    ports: ["127.0.0.1:6355:6355", "127.0.0.1:2112:2112", "127.0.0.1:3306:3306"]
     volumes: ["peer1:/data"]
   peer2:
     <<: *host
     environment:
       Z4_PEER_ID: peer2
       Z4_PEER_ADVERTISE_ADDR: peer2:6356
-    ports: ["127.0.0.1:6455:6355", "127.0.0.1:2113:2112"]
+    ports: ["127.0.0.1:6455:6355", "127.0.0.1:2113:2112", "127.0.0.1:3307:3306"]
     volumes: ["peer2:/data"]
   peer3:
     <<: *host
     environment:
       Z4_PEER_ID: peer3
       Z4_PEER_ADVERTISE_ADDR: peer3:6356
-    ports: ["127.0.0.1:6555:6355", "127.0.0.1:2114:2112"]
+    ports: ["127.0.0.1:6555:6355", "127.0.0.1:2114:2112", "127.0.0.1:3308:3306"]
     volumes: ["peer3:/data"]
 
 volumes:

@@ -9,7 +9,7 @@ ENV Z4_DB_DATA_DIR=/data/db \
     Z4_PEER_DATA_DIR=/data/peer \
     Z4_BIND_ADDR=0.0.0.0
 VOLUME /data
-EXPOSE 6355 6356 2112
+EXPOSE 6355 6356 2112 3306
 HEALTHCHECK --interval=5s --timeout=3s --start-period=10s CMD ["/z4t", "-t", "127.0.0.1:6355", "ping"]
 ENTRYPOINT ["/z4"]
 CMD ["server"]

@@ -9,9 +9,6 @@
 //! then.
 //!
 //! Exit codes: 0 stopped by a signal, 1 could not start, 2 wrong configuration, 3 stopped because of an error.
-//!
-//! # Caveats
-//! - The SQL port can be configured, but nothing listens on it yet.
 
 mod limits;
 mod logs;

@@ -103,7 +103,7 @@ pub(crate) const KEYS: &[Key] = &[
     Key {
         name: "sql_port",
         default: || Some("3306".into()),
-        help: "Port for the MySQL protocol, which this version does not support yet",
+        help: "Port for MySQL clients; 0 chooses a free one. If it is not set and 3306 is taken, the host starts without it",
         value_name: "PORT",
         ..required(Kind::Port)
     },
@@ -170,6 +170,40 @@ pub(crate) const KEYS: &[Key] = &[
         help: "How many old revisions the key-value store keeps; 0 for no limit. Use the same value on all hosts",
         value_name: "COUNT",
         ..required(Kind::Count { least: 0, most: 1_000_000_000_000 })
+    },
+    Key {
+        name: "sql_users",
+        help: "File with the users of the SQL port, as `z4t sql-password` prints them. If not set, anybody can log in",
+        value_name: "FILE",
+        ..required(Kind::Path)
+    },
+    Key {
+        name: "sql_threads",
+        default: || Some(z4_mysql::Config::default().threads.to_string()),
+        help: "How many SQL statements run at the same time; others wait",
+        value_name: "COUNT",
+        ..required(Kind::Count { least: 1, most: 256 })
+    },
+    Key {
+        name: "sql_seconds",
+        default: || Some(z4_mysql::Config::default().time_limit.as_secs().to_string()),
+        help: "How long a SQL statement may take. Use the same value on all hosts",
+        value_name: "SECONDS",
+        ..required(Kind::Count { least: 1, most: 3_600 })
+    },
+    Key {
+        name: "sql_rows",
+        default: || Some(z4_mysql::Config::default().rows_read_max.to_string()),
+        help: "How many rows a SQL statement may read",
+        value_name: "COUNT",
+        ..required(Kind::Count { least: 1_000, most: 1_000_000_000_000 })
+    },
+    Key {
+        name: "sql_memory_bytes",
+        default: || Some(bytes_text(z4_mysql::Config::default().memory_bytes)),
+        help: "Memory for sorting and grouping, for all SQL statements together",
+        value_name: "BYTES",
+        ..required(Kind::Bytes { least: 16 << 20 })
     },
     Key {
         name: "log_mode",

@@ -29,6 +29,14 @@ pub(crate) struct Settings {
     pub(crate) metrics_port: u16,
     /// Port for other hosts.
     pub(crate) peer_port: u16,
+    /// Port for MySQL clients.
+    pub(crate) sql_port: u16,
+    /// Whether somebody has chosen that port. If not, the host can do without it.
+    pub(crate) needs_sql_port: bool,
+    /// The file with the users of that port.
+    pub(crate) sql_users: Option<PathBuf>,
+    /// The limits of SQL statements.
+    pub(crate) sql: z4_mysql::Config,
     /// Whether the address that other hosts should use was not configured, so that we have to find it ourselves.
     advertise_open: bool,
     /// Whether to log readable text at debug level, instead of JSON at info level.
@@ -89,6 +97,15 @@ impl Settings {
             service_port: read.port("service_port")?,
             metrics_port: read.port("metrics_port")?,
             peer_port: read.port("peer_port")?,
+            sql_port: read.port("sql_port")?,
+            needs_sql_port: !resolved.is_default("sql_port"),
+            sql_users: read.optional("sql_users").map(PathBuf::from),
+            sql: z4_mysql::Config {
+                threads: read.size("sql_threads")?,
+                time_limit: std::time::Duration::from_secs(read.number("sql_seconds")?),
+                memory_bytes: read.number("sql_memory_bytes")?,
+                rows_read_max: read.number("sql_rows")?,
+            },
             advertise_open,
             debug: read.bool("debug_logging_enabled")?,
             worker_threads: read.size("worker_threads")?,
@@ -113,6 +130,7 @@ impl Settings {
             ("service_port", self.service_port),
             ("metrics_port", self.metrics_port),
             ("peer_port", self.peer_port),
+            ("sql_port", if self.needs_sql_port { self.sql_port } else { 0 }),
         ];
         for (at, (name, port)) in ports.iter().enumerate() {
             if let Some((other, _)) = ports[at + 1..].iter().find(|(_, other)| other == port && *port != 0) {

@@ -2,6 +2,7 @@
 
 use std::io::{ErrorKind, Write as _};
 use std::net::SocketAddr;
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use tokio::time::timeout;
 use z4_grpc::Port;
 use z4_host::{Host, Network};
 use z4_multiraft::Fault;
+use z4_mysql::Users;
 use z4_types::Kind;
 
 use crate::config::Settings;
@@ -48,10 +50,16 @@ async fn live(mut settings: Settings, print_ports: bool) -> Result<ExitCode> {
     let service = bind(&settings, settings.service_port, "service_port").await?;
     let metrics = bind(&settings, settings.metrics_port, "metrics_port").await?;
     let peers = bind(&settings, settings.peer_port, "peer_port").await?;
+    let users = settings.sql_users.as_deref().map(read_users).transpose()?;
+    let mysql = match bind(&settings, settings.sql_port, "sql_port").await {
+        Err(error) if settings.needs_sql_port => return Err(error),
+        mysql => mysql,
+    };
+    let sql_address = mysql.as_ref().ok().map(TcpListener::local_addr).transpose()?;
     let (service_address, metrics_address) = (service.local_addr()?, metrics.local_addr()?);
     let peer_address = peers.local_addr()?;
     if print_ports {
-        say_ports(service_address, metrics_address, peer_address)?;
+        say_ports(service_address, metrics_address, peer_address, sql_address)?;
     }
     settings.reached_at(service_address.port(), peer_address.port());
     let (ended, mut fault) = oneshot::channel();
@@ -68,7 +76,20 @@ async fn live(mut settings: Settings, print_ports: bool) -> Result<ExitCode> {
     z4_api::open(&mut port);
     let store = z4_etcd::open(&mut port);
     tokio::spawn(store.clone().retain(settings.retention));
-    let more: z4_http::MoreMetrics = Arc::new(move || Box::pin(store.clone().metrics()));
+    let sql = z4_mysql::open(&mut port, settings.sql);
+    match mysql {
+        Ok(listener) => drop(tokio::spawn(sql.clone().serve(listener, users))),
+        Err(error) => {
+            let warning = format!("host {} has no SQL port: {error}", settings.host.host);
+            tracing::warn!("{warning}");
+            host.handle().add_warning(warning);
+        }
+    }
+    let measured = sql.clone();
+    let more: z4_http::MoreMetrics = Arc::new(move || {
+        let (store, sql) = (store.clone(), measured.metrics());
+        Box::pin(async move { [store.metrics().await, sql].concat() })
+    });
     port.add_routes(z4_http::metrics_route(host.handle().clone(), Arc::clone(&more)));
     let api = tokio::spawn(port.serve(service));
     let http = tokio::spawn(z4_http::serve(host.handle().clone(), more, metrics, stopping));
@@ -80,6 +101,7 @@ async fn live(mut settings: Settings, print_ports: bool) -> Result<ExitCode> {
         service = %service_address,
         metrics = %metrics_address,
         peers = %peer_address,
+        sql = sql_address.map(tracing::field::display),
         "z4 is listening"
     );
     tokio::select! {
@@ -91,7 +113,8 @@ async fn live(mut settings: Settings, print_ports: bool) -> Result<ExitCode> {
         tracing::warn!(signal = name, "stopping at once; the next start replays the log");
         std::process::exit(CUT);
     });
-    // The doors are still open, so that calls are forwarded to the new leaders.
+    sql.stop();
+    // The other doors are still open, so that calls are forwarded to the new leaders.
     let leader = Arc::clone(&host);
     let handed = tokio::task::spawn_blocking(move || leader.hand_over(HAND_OVER_MAX));
     tokio::select! {
@@ -165,11 +188,23 @@ async fn bind(settings: &Settings, port: u16, key: &str) -> Result<TcpListener> 
     })
 }
 
-fn say_ports(service: SocketAddr, metrics: SocketAddr, peers: SocketAddr) -> Result<()> {
+fn read_users(file: &Path) -> Result<Users> {
+    let users =
+        std::fs::read_to_string(file).map_err(|error| error.to_string()).and_then(|text| Users::parse(&text));
+    users.map_err(|why| anyhow!("cannot use {}, the file in Z4_SQL_USERS: {why}", file.display()))
+}
+
+fn say_ports(
+    service: SocketAddr,
+    metrics: SocketAddr,
+    peers: SocketAddr,
+    sql: Option<SocketAddr>,
+) -> Result<()> {
     let line = serde_json::json!({
         "service_port": service.port(),
         "metrics_port": metrics.port(),
         "peer_port": peers.port(),
+        "sql_port": sql.map(|address| address.port()),
     });
     let mut out = std::io::stdout().lock();
     writeln!(out, "{line}").and_then(|()| out.flush()).context("cannot print the ports")

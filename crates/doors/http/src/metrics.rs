@@ -22,7 +22,8 @@ const CLOCK_OFFSET: &str = "z4_host_clock_offset_seconds";
 const COUNTER: &str = "counter";
 const GAUGE: &str = "gauge";
 
-/// Gauges without labels: the name, the description and the value of each.
+/// Metrics without labels: the name, the description and the value of each. They are gauges, unless the name ends with
+/// `_total`.
 pub type Gauges = Vec<(&'static str, &'static str, u64)>;
 
 /// Returns the page with all metrics.
@@ -35,7 +36,7 @@ pub(crate) fn metrics(handle: &Handle, snapshot: &Snapshot, more: Gauges) -> Str
     calls(&mut page, handle);
     host(&mut page, handle);
     for (name, help, value) in more {
-        page.single(name, GAUGE, help, value);
+        page.single(name, if name.ends_with("_total") { COUNTER } else { GAUGE }, help, value);
     }
     page.finish()
 }
