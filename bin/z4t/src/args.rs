@@ -124,6 +124,26 @@ Example:
     #[command(flatten)]
     Key(KeyVerb),
 
+    /// Ask about tasks, queues and keys in MySQL's dialect; -o csv also works here
+    #[command(after_help = "\
+Examples:
+  z4t sql 'SHOW TABLES'
+  z4t sql 'SELECT name, waiting, dead FROM queues' -o csv")]
+    Sql {
+        /// One statement that only reads
+        statement: String,
+        /// Read what this host has, without asking the leaders; works without a majority
+        #[arg(long)]
+        stale: bool,
+    },
+
+    /// Read a password from standard input, and print a line for the file in Z4_SQL_USERS
+    #[command(after_help = "Example:\n  z4t sql-password grafana < password.txt")]
+    SqlPassword {
+        /// The name of the user
+        name: String,
+    },
+
     /// Look at the hosts of the cluster; add, drain and remove them
     #[command(subcommand, visible_alias = "hosts", aliases = ["node", "nodes", "peers", "members"])]
     #[command(after_help = "Example:\n  z4t host list")]

@@ -33,6 +33,8 @@ pub(crate) enum Format {
     Wide,
     /// One JSON object per line
     Json,
+    /// Comma-separated values; only for `z4t sql`
+    Csv,
 }
 
 /// Prints a message on stderr. It may have several lines, like an error in a filter. Errors are ignored: there is no

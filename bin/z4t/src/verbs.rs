@@ -46,6 +46,8 @@ mod schedule_set;
 mod shard_list;
 mod shard_transfer_leader;
 mod shard_verify;
+mod sql;
+mod sql_password;
 mod status;
 mod task_cancel;
 mod task_explain;
@@ -72,9 +74,14 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
     if let Verb::Completions { shell } = verb {
         return completions::run(shell);
     }
+    if cli.all.output == Some(Format::Csv) && !matches!(verb, Verb::Sql { .. }) {
+        return Err(Failure::Usage("only `z4t sql` prints CSV; use -o json".to_owned()));
+    }
     let z4 = Session::new(&cli.all)?;
     match verb {
         Verb::Status => status::run(&z4).await,
+        Verb::Sql { statement, stale } => sql::run(&z4, &statement, stale).await,
+        Verb::SqlPassword { name } => sql_password::run(&name),
         Verb::Info => info::run(&z4).await,
         Verb::Ping => ping::run(&z4).await,
         Verb::Health => health::run(&z4).await,

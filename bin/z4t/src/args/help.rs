@@ -42,6 +42,10 @@ Key-value store (get, set, delete and scan also work without kv)
   kv scan [PREFIX]              list keys with their values
   kv watch | txn                follow changes; change several keys at once
 
+SQL
+  sql STATEMENT                 ask about tasks, queues and keys; also -o csv
+  sql-password NAME             print a line for the file of SQL users
+
 Cluster
   host list | add | remove      the hosts (also: add-peer, remove-peer)
   host drain | undrain HOST     move all data off a host; let it hold data again

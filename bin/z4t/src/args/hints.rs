@@ -21,7 +21,7 @@ const COMMANDS: [(&str, &str); 11] = [
     ("server", "the server is another program: z4 server"),
     ("demo", "z4 demo"),
     ("bench", "z4 bench"),
-    ("sql", "z4 does not support SQL yet; to find tasks: z4t task list QUEUE --filter FILTER"),
+    ("query", "z4t sql STATEMENT, or z4t task list QUEUE --filter FILTER"),
 ];
 
 /// Options that users may try but that do not exist, and which option to use instead.
