@@ -25,6 +25,7 @@ mod overload;
 mod paced;
 mod report;
 mod schedule;
+mod sql;
 mod sustained;
 mod sync;
 mod target;
@@ -97,6 +98,8 @@ pub(crate) enum What {
     KvWatchers,
     /// How much longer puts take while ten thousand leases end in the same second
     KvLeases,
+    /// How long SQL statements over a million tasks take, and how much longer pushes take meanwhile
+    Sql,
 }
 
 impl What {
@@ -110,7 +113,7 @@ impl What {
 
     /// Returns whether the benchmark takes so long that it is run only once, even if `--runs` asks for more.
     fn is_long(self) -> bool {
-        matches!(self, Self::Large | Self::Sustained | Self::Overload | Self::KvLarge)
+        matches!(self, Self::Large | Self::Sustained | Self::Overload | Self::KvLarge | Self::Sql)
     }
 }
 
@@ -135,6 +138,7 @@ pub(crate) enum Output {
   z4 bench sustained --tasks 1000000         one million tasks instead of five
   z4 bench groups neighbour                  what groups cost, and what they gain
   z4 bench kv --hosts 3 --etcd /usr/bin/etcd the key-value store, and etcd with the same load
+  z4 bench sql --mariadb /usr/sbin/mariadbd  SQL, and MariaDB with the same tasks
   z4 bench overload --memory 512M            limit the server's memory (needs root)
 
 Exit code: 0 success, 1 a run failed or a promise was broken (a task was early, missing or miscounted), 130 interrupted.")]
@@ -168,7 +172,7 @@ pub(crate) struct Arguments {
     /// kv-pages 3, kv-watchers 5. The others have no fixed duration. Example: --seconds 30
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: Option<u64>,
-    /// Number of tasks. Default: push, consume and neighbour 1,000,000, delayed 100,000, sustained 5,000,000, large
+    /// Number of tasks. Default: push, consume, neighbour and sql 1,000,000, delayed 100,000, sustained 5,000,000, large
     /// 10,000,000, bulk 50,000. Example: --tasks 200000
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1_000..=1_000_000_000))]
     tasks: Option<u64>,
@@ -180,6 +184,9 @@ pub(crate) struct Arguments {
     /// /usr/bin/etcd
     #[arg(long, value_name = "PROGRAM", conflicts_with_all = ["target", "memory"])]
     etcd: Option<PathBuf>,
+    /// For sql: also measure this MariaDB server, with the same tasks. Example: --mariadb /usr/sbin/mariadbd
+    #[arg(long, value_name = "PROGRAM", conflicts_with = "target")]
+    mariadb: Option<PathBuf>,
     /// For e2e: how many tasks to push per second. Example: --rate 10000
     #[arg(long, value_name = "COUNT", default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     rate: u64,
@@ -219,6 +226,7 @@ pub(crate) struct Plan {
     tasks: Option<u64>,
     keys: Option<u64>,
     etcd: Option<PathBuf>,
+    mariadb: Option<PathBuf>,
     rate: u64,
     payload: usize,
     batch: u32,
@@ -238,6 +246,7 @@ impl Plan {
             tasks: arguments.tasks,
             keys: arguments.keys,
             etcd: arguments.etcd.clone(),
+            mariadb: arguments.mariadb.clone(),
             rate: arguments.rate,
             payload: count(arguments.payload),
             batch: arguments.batch,
@@ -313,8 +322,10 @@ async fn measure(arguments: &Arguments) -> Result<Document> {
         Target::open(&source, None, None).await?;
     }
     let mut ceilings = Vec::new();
-    // The key-value store is compared with etcd instead.
-    if arguments.what.is_empty() || !arguments.what.iter().all(|what| What::KV.contains(what)) {
+    // The key-value store is compared with etcd instead, and SQL with MariaDB.
+    if arguments.what.is_empty()
+        || !arguments.what.iter().all(|what| What::KV.contains(what) || *what == What::Sql)
+    {
         eprintln!("ceilings …");
         ceilings = figures(&ceilings::run(&plan, &dir).await.context("ceilings")?, &[]);
     }
@@ -373,7 +384,7 @@ async fn take_turns(
 /// that `push` has created.
 fn wanted(named: &[What]) -> Vec<What> {
     let long = [What::Groups, What::Neighbour, What::Large, What::Bulk, What::Sustained, What::Overload];
-    let all = [&What::STANDARD[..], &long, &What::KV].concat();
+    let all = [&What::STANDARD[..], &long, &What::KV, &[What::Sql]].concat();
     let mut wanted = match named {
         [] => What::STANDARD.to_vec(),
         named if named.contains(&What::All) => all,
@@ -411,6 +422,7 @@ async fn one(
         What::Kv | What::KvPages | What::KvLarge | What::KvCompaction | What::KvWatchers | What::KvLeases => {
             kv::run(what, plan, source, memory, program).await
         }
+        What::Sql => sql::run(plan, &mut target.await?).await,
         What::Overload => overload::run(plan, &mut target.await?).await,
     }
 }

@@ -41,6 +41,8 @@ pub(crate) struct Ports {
     pub(crate) peer: u16,
     /// The HTTP port for `/metrics` and health checks.
     pub(crate) metrics: u16,
+    /// The port for MySQL clients. It is chosen anew at each start.
+    pub(crate) sql: u16,
 }
 
 /// The settings with which a server process is started.
@@ -151,6 +153,11 @@ impl Child {
     /// Returns the address for gRPC clients, `host:port`.
     pub(crate) fn address(&self) -> String {
         format!("127.0.0.1:{}", self.start.ports.service)
+    }
+
+    /// Returns the address for MySQL clients.
+    pub(crate) fn sql_address(&self) -> String {
+        format!("127.0.0.1:{}", self.start.ports.sql)
     }
 
     /// Returns the settings with which the server can be started again, with the same data and ports.
@@ -312,6 +319,7 @@ fn read_ports(line: &Value) -> Option<Ports> {
         service: port("service_port")?,
         peer: port("peer_port").unwrap_or_default(),
         metrics: port("metrics_port").unwrap_or_default(),
+        sql: port("sql_port").unwrap_or_default(),
     })
 }
 
@@ -322,7 +330,7 @@ mod tests {
     #[test]
     fn the_ports_are_read_from_the_line_that_has_them() {
         let line = serde_json::json!({"service_port": 4711, "peer_port": 12, "metrics_port": 13});
-        assert_eq!(read_ports(&line), Some(Ports { service: 4711, peer: 12, metrics: 13 }));
+        assert_eq!(read_ports(&line), Some(Ports { service: 4711, peer: 12, metrics: 13, sql: 0 }));
         assert_eq!(read_ports(&serde_json::json!({"level": "info"})), None);
     }
 

@@ -1,0 +1,215 @@
+//! SQL over a million tasks, beside MariaDB with the same rows, and what long statements do to pushes.
+//!
+//! Both servers run at the same time and take turns statement by statement, through the same client. Each answer is
+//! checked. Then tasks are pushed at a fixed rate, in turns alone and while one client scans all tasks again and again.
+//!
+//! # Caveats
+//! - The tasks are created in the order of their dates. If the dates were shuffled, z4 would read the bodies of a range
+//!   from all over its file, which is several times slower.
+
+mod mariadb;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use tokio::task::spawn_blocking;
+use z4_client::{Millis, NewTask};
+use z4_mysql::client::Client;
+
+use super::Plan;
+use super::link::{Link, PUSH, now_ns};
+use super::report::{Micros, Sample, micros, record};
+use super::schedule::Schedule;
+use super::target::Target;
+use super::wire::{self, PushAnswer};
+use mariadb::MariaDb;
+
+const TASKS_DEFAULT: u64 = 1_000_000;
+/// The date of the first task, in seconds since 1970: 2022-04-16. Each further task is one second later.
+const FIRST_DATE: u64 = 1_650_067_200;
+/// How many tasks the short statement looks at.
+const SHORT_TASKS: u64 = 1_000;
+/// Pushes are 20 tasks each, a thousand times a second.
+const PUSH_TASKS: u64 = 20;
+const PUSHES_PER_SECOND: u64 = 1_000;
+/// Pushes alone and beside scans take this many turns, so that both get their share of checkpoints.
+const PUSH_TURNS: u64 = 4;
+const TURN_SECONDS_DEFAULT: u64 = 2;
+
+/// The tasks that both servers have.
+#[derive(Clone)]
+struct Tasks {
+    queue: String,
+    count: u64,
+}
+
+pub(crate) async fn run(plan: &Plan, target: &mut Target) -> Result<Vec<Sample>> {
+    let address =
+        target.child().context("this benchmark starts its own server; leave out --target")?.sql_address();
+    let tasks = Tasks { queue: target.queue("sql").await?, count: plan.tasks.unwrap_or(TASKS_DEFAULT) };
+    let client = target.client()?;
+    for first in (0..tasks.count).step_by(plan.batch as usize) {
+        let batch = (first..tasks.count).take(plan.batch as usize).map(|n| task(n, plan));
+        client
+            .create_batch(&tasks.queue, batch.collect())
+            .await?
+            .into_iter()
+            .try_for_each(|id| id.map(drop))?;
+    }
+    let mut mariadb = None;
+    if let (Some(program), Some(folder)) = (&plan.mariadb, target.folder()) {
+        let server = MariaDb::start(program, &folder.join("mariadb")).await?;
+        server.fill(&tasks.queue, tasks.count, FIRST_DATE, plan.payload).await?;
+        mariadb = Some(server);
+    }
+    target.until_quiet().await;
+    eprintln!("the tasks are written; measuring …");
+    let servers: Vec<String> =
+        [address.clone()].into_iter().chain(mariadb.as_ref().map(MariaDb::address)).collect();
+    let asked = tasks.clone();
+    let mut samples = spawn_blocking(move || statements(&servers, &asked)).await??;
+    drop(mariadb);
+    samples.extend(pushes_and_scans(plan, target, &address, &tasks).await?);
+    Ok(samples)
+}
+
+fn task(n: u64, plan: &Plan) -> NewTask {
+    NewTask::new(plan.value())
+        .deliver_at(Millis((FIRST_DATE + n) * 1_000))
+        .metadata("campaign", "spring-welcome")
+        .metadata("tenant", format!("tenant-{}", n % 100))
+        .metadata("user_id", format!("user{n}@example.com"))
+}
+
+impl Tasks {
+    fn range(&self, first: u64, count: u64) -> String {
+        let date = |n: u64| Millis((FIRST_DATE + n) * 1_000).rfc3339().replace('T', " ").replace('Z', "");
+        let (queue, from, to) = (&self.queue, date(first), date(first + count - 1));
+        format!("FROM z4.tasks WHERE namespace = '{queue}' AND deliver_at BETWEEN '{from}' AND '{to}'")
+    }
+
+    /// Looks for one user among `count` tasks.
+    fn search(&self, client: &mut Client, columns: &str, first: u64, count: u64) -> Result<()> {
+        let (range, user) = (self.range(first, count), format!("user{}@example.com", first + count / 2));
+        let rows = client
+            .query(&format!("SELECT {columns} {range} AND JSON_EXTRACT(metadata, '$.user_id') = '{user}'"))?;
+        ensure!(
+            rows.len() == 1 && rows[0].iter().any(|value| value.contains(&user)),
+            "{user} was not found once"
+        );
+        Ok(())
+    }
+
+    fn scan(&self, client: &mut Client) -> Result<()> {
+        self.search(client, "id, metadata", 0, self.count)
+    }
+}
+
+fn connect(address: &str) -> Result<Client> {
+    Ok(Client::connect(address, "root", "")?)
+}
+
+fn statements(servers: &[String], tasks: &Tasks) -> Result<Vec<Sample>> {
+    let samples = [
+        compare("search in 1,000 tasks", servers, 1_000, |client, _, turn| {
+            // Another range each time, so that this does not only measure caches.
+            tasks.search(client, "*", turn * 7_919 % (tasks.count - SHORT_TASKS + 1), SHORT_TASKS)
+        })?,
+        compare("search in all tasks", servers, 5, |client, _, _| tasks.scan(client))?,
+        compare("count all tasks", servers, 5, |client, _, _| {
+            let rows = client.query(&format!("SELECT COUNT(*) {}", tasks.range(0, tasks.count)))?;
+            ensure!(rows == [[tasks.count.to_string()]], "the count is {rows:?}");
+            Ok(())
+        })?,
+        compare("connect and SELECT 1", servers, 500, |_, address, _| {
+            ensure!(connect(address)?.query("SELECT 1")? == [["1"]], "the answer is not 1");
+            Ok(())
+        })?,
+    ];
+    Ok(samples.concat())
+}
+
+/// Measures `ask` on z4, and on MariaDB if that is the second server.
+fn compare(
+    name: &str,
+    servers: &[String],
+    turns: u64,
+    ask: impl Fn(&mut Client, &str, u64) -> Result<()>,
+) -> Result<Vec<Sample>> {
+    let mut clients = servers.iter().map(|address| connect(address)).collect::<Result<Vec<_>>>()?;
+    let mut times = vec![micros(); servers.len()];
+    for turn in 0..turns {
+        for (at, address) in servers.iter().enumerate() {
+            let began = Instant::now();
+            ask(&mut clients[at], address, turn).with_context(|| format!("{name} at {address}"))?;
+            record(&mut times[at], began.elapsed());
+        }
+    }
+    let sample = |server: &str, times: &Micros| {
+        Sample::new(format!("{server}: {name}"), 1e6 / times.mean(), "queries/s")
+            .latency("statement to last row", times)
+    };
+    let ours = sample("sql", &times[0]);
+    Ok(match times.get(1) {
+        Some(theirs) => {
+            vec![ours.detail("p50_of_mariadb", ratio(&times[0], theirs, 0.5)), sample("mariadb", theirs)]
+        }
+        None => vec![ours],
+    })
+}
+
+fn ratio(times: &Micros, other: &Micros, quantile: f64) -> f64 {
+    times.value_at_quantile(quantile) as f64 / other.value_at_quantile(quantile) as f64
+}
+
+async fn pushes_and_scans(plan: &Plan, target: &Target, address: &str, tasks: &Tasks) -> Result<[Sample; 2]> {
+    let (mut alone, mut beside, mut scans) = (micros(), micros(), 0);
+    for _ in 0..PUSH_TURNS {
+        pushes(plan, target, &tasks.queue, &mut alone).await?;
+        let is_over = Arc::new(AtomicBool::new(false));
+        let (mut client, scanned, must_end) = (connect(address)?, tasks.clone(), Arc::clone(&is_over));
+        let scanning = spawn_blocking(move || {
+            let mut scans = 0;
+            while !must_end.load(Relaxed) {
+                scanned.scan(&mut client)?;
+                scans += 1;
+            }
+            anyhow::Ok(scans)
+        });
+        let pushed = pushes(plan, target, &tasks.queue, &mut beside).await;
+        is_over.store(true, Relaxed);
+        pushed?;
+        scans += scanning.await??;
+    }
+    let sample = |name: &str, times| {
+        Sample::new(name, (PUSH_TASKS * PUSHES_PER_SECOND) as f64, "tasks/s")
+            .latency("intended send to OK, open loop", times)
+    };
+    let scanned = sample("sql: pushes beside scans", &beside).detail("scans", f64::from(scans));
+    Ok([sample("sql: pushes alone", &alone), scanned.detail("p99_of_alone", ratio(&beside, &alone, 0.99))])
+}
+
+/// Pushes into the queue that is scanned. These tasks are due now, so they are outside the range of the scans.
+async fn pushes(plan: &Plan, target: &Target, queue: &str, times: &mut Micros) -> Result<()> {
+    let total = PUSHES_PER_SECOND * plan.seconds.unwrap_or(TURN_SECONDS_DEFAULT);
+    let mut link = Link::<PushAnswer>::open(target.channels(1).await?.remove(0), PUSH, total as usize);
+    let mut tasks = Vec::new();
+    (0..PUSH_TASKS).for_each(|_| wire::put_task(&mut tasks, &mut Vec::new(), &plan.value(), None));
+    let (sender, body) = (link.sender(), wire::push_body(queue, &tasks));
+    let schedule = Schedule::new(now_ns() + 50_000_000, PUSHES_PER_SECOND);
+    let pacer = spawn_blocking(move || {
+        (0..total).try_for_each(|n| {
+            std::thread::sleep(Duration::from_nanos(schedule.at(n).saturating_sub(now_ns())));
+            let frame = wire::push_frame(n + 1, &z4_client::request_id(), &[], &body);
+            sender.try_send(frame).map_err(|_| anyhow!("the stream of pushes has ended"))
+        })
+    });
+    for _ in 0..total {
+        let answer = link.must_come().await.context("push stream")?;
+        ensure!(u64::from(answer.created) == PUSH_TASKS, "a push was refused: {:?}", answer.failure);
+        record(times, Duration::from_nanos(now_ns().saturating_sub(schedule.at(answer.seq - 1))));
+    }
+    pacer.await?
+}
