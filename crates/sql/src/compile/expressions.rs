@@ -5,7 +5,7 @@ use sqlparser::ast::{
     UnaryOperator, Value,
 };
 
-use super::arithmetic::{arithmetic, unary};
+use super::arithmetic::{arithmetic, is_exact, unary};
 use super::conditions::{comparable, compare, condition, no_json};
 use super::scope::Compiler;
 use super::times::{as_moment, as_time};
@@ -174,6 +174,11 @@ impl Compiler<'_> {
             (time, Op::Plus, interval @ Expr::Interval(_))
             | (interval @ Expr::Interval(_), Op::Plus, time) => return self.add_interval(time, interval, 1),
             (time, Op::Minus, interval @ Expr::Interval(_)) => return self.add_interval(time, interval, -1),
+            // SQLAlchemy makes a double of JSON by adding a zero with more digits than our decimals have.
+            (_, Op::Plus, Expr::Value(zero)) if zero.to_string() == "0.0000000000000000000000" => {
+                let left = self.raw(left)?;
+                return if is_exact(left.ty) { Err(too_long()) } else { left.to(Type::Double) };
+            }
             _ => {}
         }
         let (left, right) = (self.raw(left)?, self.raw(right)?);
@@ -216,7 +221,12 @@ impl Compiler<'_> {
         let tests = self.raws(branches.iter().map(|branch| &branch.condition))?;
         let (operand, tests): (_, Vec<_>) = match operand {
             Some(operand) => {
-                let (operand, tests) = comparable(self.raw(operand)?, tests, "CASE")?;
+                let mut operand = self.raw(operand)?;
+                // SQLAlchemy asks for JSON's null in this way. Here the text with its quotes is what is meant.
+                if operand.ty == Type::Json && tests.iter().all(|test| test.constant_text() == Some("null")) {
+                    operand = operand.to(Type::Text)?;
+                }
+                let (operand, tests) = comparable(operand, tests, "CASE")?;
                 (operand.sql, tests.into_iter().map(|test| test.sql).collect())
             }
             None => (String::new(), tests.into_iter().map(Typed::truth).collect::<Result<_>>()?),

@@ -129,7 +129,7 @@ impl Typed {
                 ));
             }
             (Text | Blob, Json) => "_to_json",
-            (Json, Double | Decimal(_)) => return call("_json_to_number", [self])?.to(ty),
+            (Json, Int | Double | Decimal(_)) => return call("_json_to_number", [self])?.to(ty),
             (Blob, Text) => "_blob_to_text",
             (Date, Text) => "_date_to_text",
             (DateTime(digits), Text) => return call("_datetime_to_text", [self, Self::int(digits)]),

@@ -13,3 +13,5 @@ SELECT COUNT(*) FROM QUEUES -- 4: names of tables ignore case, as in MariaDB on 
 SELECT LAG(1, 1, 5) OVER (ORDER BY name) FROM queues ORDER BY name -- 5: MySQL 8 has this form, and MariaDB does not.
 SELECT CAST('[1,2]' AS JSON) -- [1, 2]: the same reason.
 SELECT LOWER('ẞ') -- ß: we know all letters of Unicode. MariaDB has older tables.
+SELECT CAST(metadata->'$.n' AS SIGNED) AS v FROM tasks WHERE id = 't05' -- 45: MySQL reads the number in a JSON string, and SQLAlchemy relies on it. MariaDB gives 0.
+SELECT CAST(metadata->'$.n' AS UNSIGNED) AS v FROM tasks WHERE id = 't05' -- 45: the same reason.

@@ -524,3 +524,8 @@ SELECT UPPER('ǆµÿıſдω'), LOWER('İΣДǄ')
 SELECT JSON_EXTRACT('{"a":1,"a":2}', '$.a'), JSON_EXTRACT('{"a":1.50,"b":1E2}', '$.*'), JSON_EXTRACT('[{"a":1}]', '$.a')
 SELECT JSON_EXTRACT('{"a-b":1}', '$.a-b'), JSON_EXTRACT('[[1,2],[3]]', '$[*][*]'), JSON_EXTRACT('{"a":1}', '$[0].a')
 SELECT name, id FROM queues LEFT JOIN tasks ON queue = name AND $APRIL AND FALSE
+
+# How SQLAlchemy reads a member of a JSON column
+SELECT CASE JSON_EXTRACT(metadata, '$."n"') WHEN 'null' THEN NULL ELSE JSON_UNQUOTE(JSON_EXTRACT(metadata, '$."n"')) END $MAIL
+SELECT CASE JSON_EXTRACT(metadata, '$."n"') WHEN 'null' THEN NULL ELSE JSON_EXTRACT(metadata, '$."n"')+0.0000000000000000000000 END $MAIL
+SELECT CASE JSON_EXTRACT('[null]', '$[0]') WHEN 'null' THEN 1 END, CASE JSON_EXTRACT('["null"]', '$[0]') WHEN 'null' THEN 1 END

@@ -13,7 +13,6 @@ SELECT 1 > ALL (SELECT shard FROM queues) -- ALL
 SELECT (1, 2) = (1, 2) -- (1, 2)
 SELECT @a := 1 -- :=
 SELECT ~1 -- ~
-SELECT CAST(metadata->'$.n' AS SIGNED) $MAIL -- JSON as a number
 SELECT 1 UNION SELECT 2.5 UNION SELECT 'x' -- UNION
 SELECT b'1' -- literal
 SELECT 0x41 + 1 -- bytes as a number
