@@ -1,0 +1,158 @@
+"""Uses the SQL port with unchanged clients. It starts its own server, once with a file of users and once without.
+
+    apt-get install mariadb-client libmariadb-java default-jdk-headless
+    pip install -r xtask/sql-clients/requirements.txt
+    python3 xtask/sql-clients/check.py target/release [CLIENT ...]
+"""
+
+# The C extension brings a newer OpenSSL than Debian 12 has, so it must be loaded before anything loads the older one.
+import _mysql_connector  # noqa: F401
+
+import datetime
+import decimal
+import json
+import os
+import pathlib
+import subprocess
+import sys
+import tempfile
+import traceback
+
+HERE = pathlib.Path(__file__).parent
+PROGRAMS = pathlib.Path(sys.argv[1]).resolve()
+LOGIN = {"host": "127.0.0.1", "user": "ann", "password": "secret", "database": "z4"}
+DAY = datetime.datetime(2022, 4, 16)
+BOUNDED = (
+    "SELECT deliver_at, priority, payload, metadata, consumer, 7 / 2 AS half FROM tasks"
+    " WHERE queue = %s AND deliver_at BETWEEN %s AND %s LIMIT %s"
+)
+BOUNDS = ("welcome_emails", DAY, datetime.date(2022, 4, 17), 5)
+
+
+def run(*command, **options):
+    return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True, **options).stdout
+
+
+def start(folder, **settings):
+    settings = {"PEER_ID": "one", "BOOTSTRAP_CLUSTER": "true", "SERVICE_PORT": 0, "PEER_PORT": 0, "METRICS_PORT": 0, **settings}
+    variables = {f"Z4_{name}": str(value) for name, value in settings.items()}
+    with open(f"{folder}/log", "w") as log:
+        command = [PROGRAMS / "z4", "server", "--print-ports"]
+        return subprocess.Popen(command, cwd=folder, env=variables, stdout=subprocess.PIPE, stderr=log)
+
+
+def check_task(cursor):
+    cursor.execute(BOUNDED, BOUNDS)
+    [(deliver_at, priority, payload, metadata, consumer, half)] = cursor.fetchall()
+    assert (deliver_at, priority, consumer) == (DAY.replace(hour=8, microsecond=250_000), 7, None)
+    assert (bytes(payload), half) == (b"\xff\x00hi", decimal.Decimal("3.5"))
+    assert json.loads(metadata) == {"user_id": "newuser@example.com"}
+
+
+def is_denied(port):
+    command = ["mariadb", "--no-defaults", "-h127.0.0.1", f"-P{port}", "-uann", "-pwrong", "-e", "SELECT 1"]
+    return "ERROR 1045" in subprocess.run(command, capture_output=True, text=True).stderr
+
+
+def prompt(port):
+    login = ["--no-defaults", "-h127.0.0.1", f"-P{port}", "-uann", "-psecret"]
+    queue, user = "namespace = 'welcome_emails'", "JSON_EXTRACT(metadata, '$.user_id') = 'newuser@example.com'"
+    for day in [DAY.date(), datetime.datetime.now(datetime.timezone.utc).date()]:
+        dates = f"deliver_at BETWEEN '{day}' AND '{day + datetime.timedelta(days=1)}'"
+        statement = f"SELECT * FROM tasks WHERE {queue} AND {dates} AND {user};"
+        [row] = run("mariadb", *login, "-N", "--binary-as-hex", "z4", "-e", statement).splitlines()
+        assert str(day) in row and "0xFF006869" in row, row
+    for condition in [f"{queue} AND {user}", user]:
+        command = ["mariadb", *login, "z4", "-e", f"SELECT * FROM tasks WHERE {condition};"]
+        said = subprocess.run(command, capture_output=True, text=True).stderr
+        assert "ERROR 1235" in said and "deliver_at" in said, said
+    for method in ["mysql_native_password", "caching_sha2_password"]:
+        assert "tasks" in run("mariadb", *login, f"--default-auth={method}", "-e", r"USE z4; SHOW TABLES; \s")
+    assert "('welcome_emails'," in run("mariadb-dump", *login, "z4", "queues")
+    assert "deliver_at" in run("mariadb-show", *login, "z4", "tasks")
+    assert "ann" in run("mariadb-admin", *login, "ping", "processlist")
+
+
+def pymysql(port):
+    from pymysql import connect
+
+    with connect(port=port, **LOGIN) as connection:
+        check_task(connection.cursor())
+        connection.select_db("information_schema")
+        connection.commit()
+
+
+def connector(port, use_pure=True):
+    from mysql.connector import connect
+
+    for method in ["caching_sha2_password", "mysql_native_password"]:
+        with connect(port=port, use_pure=use_pure, auth_plugin=method, **LOGIN) as connection:
+            assert type(connection).__name__.startswith("CMySQL") != use_pure
+            check_task(connection.cursor())
+            check_task(connection.cursor(prepared=True))
+            connection.reset_session()
+            connection.cmd_change_user("ann", "secret", "z4")
+            check_task(connection.cursor())
+
+
+def connector_c(port):
+    connector(port, use_pure=False)
+
+
+def sqlalchemy(port):
+    import pandas
+    from sqlalchemy import JSON, MetaData, create_engine, inspect, select
+
+    for driver in ["pymysql", "mysqlconnector"]:
+        engine, schema = create_engine(f"mysql+{driver}://ann:secret@127.0.0.1:{port}/z4"), MetaData()
+        schema.reflect(engine)
+        tasks = schema.tables["tasks"]
+        assert len(schema.tables) == 10 and isinstance(tasks.c.metadata.type, JSON)
+        assert not inspect(engine).has_table("nothing")
+        user = tasks.c.metadata["user_id"].as_string() == "newuser@example.com"
+        query = select(tasks).where(tasks.c.queue == BOUNDS[0], tasks.c.deliver_at.between(*BOUNDS[1:3]), user)
+        frame = pandas.read_sql(query, engine)
+        assert list(frame.priority) == [7] and list(frame.deliver_at.dt.hour) == [8]
+        for query in ["queues", "SELECT * FROM queues"]:
+            assert list(pandas.read_sql(query, engine).waiting) == [2]
+
+
+def java(port):
+    run("java", "-cp", "/usr/share/java/mariadb-java-client.jar", HERE / "Check.java", str(port))
+
+
+def rust(port):
+    target = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", HERE / "../../target")) / "sql-clients"
+    run("cargo", "run", "--quiet", "--manifest-path", HERE / "rust/Cargo.toml", "--target-dir", target, str(port))
+
+
+def check(**settings):
+    clients = {client.__name__: client for client in [prompt, pymysql, connector, connector_c, sqlalchemy, java, rust]}
+    failed = []
+    with tempfile.TemporaryDirectory() as folder:
+        pathlib.Path(folder, "users").write_text(run(PROGRAMS / "z4t", "sql-password", "ann", input="secret"))
+        pathlib.Path(folder, "payload").write_bytes(b"\xff\x00hi")
+        server = start(folder, SQL_PORT=0, **settings)
+        try:
+            ports = json.loads(server.stdout.readline())
+            push = [PROGRAMS / "z4t", "-t", f"127.0.0.1:{ports['service_port']}", "--timeout", "60s", "task", "push"]
+            task = ["welcome_emails", f"@{folder}/payload", "--priority", "7", "--meta", "user_id=newuser@example.com"]
+            run(*push, *task)
+            run(*push, *task, "--deliver-at", "2022-04-16T08:00:00.250Z")
+            assert is_denied(ports["sql_port"]) == ("SQL_USERS" in settings)
+            for name in sys.argv[2:] or clients:
+                try:
+                    clients[name](ports["sql_port"])
+                    print(f"{name}: passed", flush=True)
+                except Exception:
+                    traceback.print_exc(limit=3, chain=False)
+                    failed.append(name)
+        finally:
+            server.kill()
+            server.wait()
+    return failed
+
+
+if __name__ == "__main__":
+    failed = check(SQL_USERS="users") + check()
+    sys.exit(f"failed: {', '.join(failed)}" if failed else 0)
