@@ -99,3 +99,9 @@ fn every_day_of_four_centuries_survives_the_calendar() {
         assert_eq!(Civil::from_micros(micros).to_micros(), Some(micros));
     }
 }
+
+#[test]
+fn a_sorted_table_of_information_schema_has_all_its_rows() {
+    let sorted = Client::new().rows("SELECT schema_name FROM information_schema.schemata ORDER BY 1");
+    assert_eq!(sorted, ["information_schema", "z4"]);
+}
