@@ -15,6 +15,11 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 
+/// A request is allocated on one thread and freed on another. The allocator of glibc is slow at that, and keeps the
+/// memory of a burst for ever.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 /// A distributed database for tasks: stored on a majority of disks before you hear OK, delivered on time.
 #[derive(Debug, Parser)]
 #[command(name = "z4", version, arg_required_else_help = true, max_term_width = 110)]
