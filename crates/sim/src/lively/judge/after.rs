@@ -252,6 +252,20 @@ impl Judge {
         self.behind(id).into_iter().for_each(|other| self.doubt(other));
     }
 
+    /// Notes that all tasks are uncertain that wait for an uncertain one, also through others. An `Advance` may have
+    /// told them of its end, and the next command of the same entry can show that.
+    pub(super) fn spread_doubts(&mut self) {
+        let mut next: Vec<TaskId> = self.doubted.iter().copied().collect();
+        while let Some(id) = next.pop() {
+            for other in self.behind(id) {
+                if !self.doubted.contains(&other) {
+                    self.doubt(other);
+                    next.push(other);
+                }
+            }
+        }
+    }
+
     /// Reads from the rows which tasks a blocked task waits for.
     pub(super) fn adopt_waits(&mut self, machine: &Machine, rows: &dyn Read, id: TaskId) {
         // We ask as if it were 1970. Otherwise an expired TTL would be given as the reason.

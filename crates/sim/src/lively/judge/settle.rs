@@ -337,5 +337,6 @@ impl Judge {
         } else {
             self.notify_all(reached);
         }
+        self.spread_doubts();
     }
 }
