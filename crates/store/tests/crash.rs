@@ -289,3 +289,24 @@ fn the_container_and_a_row_have_their_golden_bytes() {
     let row = b"\x01\x02\x03\x04keygolden value";
     assert!(bytes.windows(row.len()).any(|at| at == row), "the row lies as it is, key and value unchanged");
 }
+
+#[test]
+fn two_crashes_in_a_row_cannot_tear_both_copies_of_the_header() {
+    const FIRST: std::ops::Range<usize> = 4096..4096 + 328;
+    const SECOND: usize = 4096 + 2048;
+    let disk = MemDisk::default();
+    let expected = filled(&disk);
+    disk.flip(BASE.as_ref(), SECOND);
+    let before = disk.read(BASE.as_ref());
+    // The second crash comes when the restarted store writes the first copy for the first time.
+    let mut attempts = (0..100).map(|calls| {
+        let restarted = disk.fork();
+        restarted.die_after(calls);
+        drop(open(&restarted));
+        restarted.read(BASE.as_ref())
+    });
+    let mut torn = attempts.find(|bytes| bytes[FIRST] != before[FIRST]).expect("opening writes the header");
+    torn[FIRST.start] ^= 1;
+    disk.replace(BASE.as_ref(), &torn);
+    assert_eq!(read_all(&disk).unwrap(), expected);
+}

@@ -11,6 +11,7 @@
 //! equals it.
 //!
 //! # Invariants
+//! - While one copy of the header is written, the other one is whole and durable, also after a restart.
 //! - After a sync, the file contains the checksum of every block written before that sync.
 //! - Checksums of committed blocks do not change until redb frees the blocks. So a crash while their checksum block is
 //!   written again cannot harm them, wherever it is torn.
@@ -190,6 +191,7 @@ impl Container {
         if logical_blocks(this.file_bytes()? / BLOCK_BYTES) < 2 {
             return Err(this.0.health.corrupt("the file is cut short".into()));
         }
+        this.0.secure_second_copy()?;
         Ok(this)
     }
 
@@ -268,12 +270,29 @@ impl Inner {
         Ok(())
     }
 
+    /// Returns the copy of the header that begins at `offset`, or `None` if it does not match its checksum.
+    fn read_copy(&self, offset: u64) -> io::Result<Option<[u8; CHECKED]>> {
+        let mut bytes = [0; CHECKED];
+        self.file.read_exact_at(&mut bytes, offset)?;
+        let (header, check) = bytes.split_at(HEADER);
+        Ok((xxh3_64(header).to_le_bytes() == check).then_some(bytes))
+    }
+
+    /// Writes the second copy of the header again if the last process may have ended while it wrote that copy. Then
+    /// the copy is either torn, or it equals the first one but may exist only in the page cache.
+    fn secure_second_copy(&self) -> Result<(), Error> {
+        let io = |error| self.health.io(&error);
+        let Some(first) = self.read_copy(COPIES[0]).map_err(io)? else { return Ok(()) };
+        if self.read_copy(COPIES[1]).map_err(io)?.is_none_or(|second| second == first) {
+            self.file.write_all_at(&first, COPIES[1]).map_err(io)?;
+            self.file.sync_data().map_err(|error| self.health.sync(&error))?;
+        }
+        Ok(())
+    }
+
     fn read_header(&self, out: &mut [u8]) -> io::Result<()> {
         for copy in COPIES {
-            let mut bytes = [0; CHECKED];
-            self.file.read_exact_at(&mut bytes, copy)?;
-            let (header, check) = bytes.split_at(HEADER);
-            if xxh3_64(header).to_le_bytes() == check {
+            if let Some(header) = self.read_copy(copy)? {
                 out.copy_from_slice(&header[..out.len()]);
                 return Ok(());
             }
