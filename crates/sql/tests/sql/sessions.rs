@@ -105,3 +105,18 @@ fn a_sorted_table_of_information_schema_has_all_its_rows() {
     let sorted = Client::new().rows("SELECT schema_name FROM information_schema.schemata ORDER BY 1");
     assert_eq!(sorted, ["information_schema", "z4"]);
 }
+
+#[test]
+fn sorting_a_table_of_information_schema_keeps_its_rows() {
+    let mut client = Client::new();
+    let databases = client.rows("SELECT schema_name FROM information_schema.schemata ORDER BY 1");
+    assert_eq!(databases, ["information_schema", "z4"]);
+    for table in client.rows("SHOW TABLES FROM information_schema") {
+        let [plain, sorted] = ["", "ORDER BY 1"].map(|order| {
+            let mut rows = client.rows(&format!("SELECT * FROM information_schema.{table} {order}"));
+            rows.sort();
+            rows
+        });
+        assert_eq!(plain, sorted, "{table}");
+    }
+}
