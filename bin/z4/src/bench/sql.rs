@@ -1,11 +1,11 @@
 //! SQL over a million tasks, beside MariaDB with the same rows, and what long statements do to pushes.
 //!
-//! Both servers run at the same time and take turns statement by statement, through the same client. Each answer is
+//! Both servers run at the same time and take five turns each, through the same client. Each answer is
 //! checked. Then tasks are pushed at a fixed rate, in turns alone and while one client scans all tasks again and again.
 //!
 //! # Caveats
 //! - The tasks are created in the order of their dates. If the dates were shuffled, z4 would read the bodies of a range
-//!   from all over its file, which is several times slower.
+//!   from all over its file, which is slower.
 
 mod mariadb;
 
@@ -31,6 +31,8 @@ const TASKS_DEFAULT: u64 = 1_000_000;
 const FIRST_DATE: u64 = 1_650_067_200;
 /// How many tasks the short statement looks at.
 const SHORT_TASKS: u64 = 1_000;
+/// How many turns each server gets. If they took turns after each statement, neither would have the CPU's caches.
+const TURNS: u64 = 5;
 /// Pushes are 20 tasks each, a thousand times a second.
 const PUSH_TASKS: u64 = 20;
 const PUSHES_PER_SECOND: u64 = 1_000;
@@ -113,9 +115,12 @@ fn connect(address: &str) -> Result<Client> {
 
 fn statements(servers: &[String], tasks: &Tasks) -> Result<Vec<Sample>> {
     let samples = [
-        compare("search in 1,000 tasks", servers, 1_000, |client, _, turn| {
+        compare("search in 1,000 tasks", servers, 500, |client, _, number| {
             // Another range each time, so that this does not only measure caches.
-            tasks.search(client, "*", turn * 7_919 % (tasks.count - SHORT_TASKS + 1), SHORT_TASKS)
+            tasks.search(client, "*", number * 7_919 % (tasks.count - SHORT_TASKS + 1), SHORT_TASKS)
+        })?,
+        compare("search the same 1,000", servers, 500, |client, _, _| {
+            tasks.search(client, "*", 0, SHORT_TASKS)
         })?,
         compare("search in all tasks", servers, 5, |client, _, _| tasks.scan(client))?,
         compare("count all tasks", servers, 5, |client, _, _| {
@@ -135,16 +140,18 @@ fn statements(servers: &[String], tasks: &Tasks) -> Result<Vec<Sample>> {
 fn compare(
     name: &str,
     servers: &[String],
-    turns: u64,
+    count: u64,
     ask: impl Fn(&mut Client, &str, u64) -> Result<()>,
 ) -> Result<Vec<Sample>> {
     let mut clients = servers.iter().map(|address| connect(address)).collect::<Result<Vec<_>>>()?;
     let mut times = vec![micros(); servers.len()];
-    for turn in 0..turns {
+    for turn in 0..TURNS {
         for (at, address) in servers.iter().enumerate() {
-            let began = Instant::now();
-            ask(&mut clients[at], address, turn).with_context(|| format!("{name} at {address}"))?;
-            record(&mut times[at], began.elapsed());
+            for number in turn * count / TURNS..(turn + 1) * count / TURNS {
+                let began = Instant::now();
+                ask(&mut clients[at], address, number).with_context(|| format!("{name} at {address}"))?;
+                record(&mut times[at], began.elapsed());
+            }
         }
     }
     let sample = |server: &str, times: &Micros| {
