@@ -82,12 +82,12 @@ impl Engine {
         Ok(Self { connection: sqlite::open()?, limits })
     }
 
-    /// Checks a statement without running it.
+    /// Checks a statement without running it. Constants are computed, so the source is asked whether to go on.
     ///
     /// # Errors
     /// If it is malformed, names something that does not exist, or is refused.
-    pub fn prepare(&mut self, session: &Session, sql: &str) -> Result<Prepared> {
-        running::without_panic(|| {
+    pub fn prepare(&mut self, session: &Session, sql: &str, source: Rc<dyn Source>) -> Result<Prepared> {
+        running::with(source, || {
             let tokens = Tokens::new(sql, session)?;
             let context = Context { session, parameters: None, now_micros: 0, explain: false };
             let columns = match classify(&tokens, session)? {

@@ -45,7 +45,7 @@ pub(crate) fn callback<T>(work: impl FnOnce() -> Result<T>) -> rusqlite::Result<
 }
 
 #[inline]
-pub(crate) fn without_panic<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
+fn without_panic<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(Error::internal("the query panicked")))
 }
 

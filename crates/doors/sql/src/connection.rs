@@ -220,8 +220,8 @@ impl Connection<'_> {
     async fn describe(&mut self, text: Arc<str>) -> Result<z4_sql::Prepared> {
         let shown = Arc::clone(&text);
         let described =
-            self.statements.run(self.process, &mut self.session, &shown, move |engine, session, _| {
-                engine.prepare(session, &text)
+            self.statements.run(self.process, &mut self.session, &shown, move |engine, session, source| {
+                engine.prepare(session, &text, source)
             });
         Ok(described.await?.value)
     }

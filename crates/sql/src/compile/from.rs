@@ -155,7 +155,7 @@ impl Compiler<'_> {
         Ok(Relation::new(&sql, number, columns.iter().enumerate().map(field).collect()))
     }
 
-    /// Writes the rows of a table of `information_schema` into the query.
+    /// Writes the rows of a table of `information_schema` into the query. Its names compare without case, as in MySQL.
     fn listing(&self, listing: &Listing, columns: &[(&str, Type)]) -> Result<String> {
         let mut rows = (listing.rows)(self.context.session);
         let count = rows.len();
@@ -170,7 +170,8 @@ impl Compiler<'_> {
             };
             values.push(columns.iter().map(cell).collect::<Result<Vec<_>>>()?.join(", "));
         }
-        let names: Vec<_> = (0..columns.len()).map(|at| format!("column{} AS c{at}", at + 1)).collect();
+        let names: Vec<_> =
+            (0..columns.len()).map(|at| format!("column{} COLLATE NOCASE AS c{at}", at + 1)).collect();
         Ok(format!("(SELECT {} FROM (VALUES ({})) LIMIT {count})", names.join(", "), values.join("), (")))
     }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 
 use rusqlite::types::ValueRef;
 
-use super::plan::{Plan, queue_column};
+use super::plan::{NAME_BYTES_MAX, Plan, queue_column};
 use crate::error::{Error, Result};
 use crate::running;
 use crate::source::{Bounds, Order, Rows, Scan};
@@ -68,6 +68,13 @@ impl Open {
     }
 }
 
+/// Returns a copy for EXPLAIN, which shows only the start of long keys.
+fn abridged(scan: &Scan) -> Scan {
+    let Bounds::Keys { from, to } = &scan.bounds else { return scan.clone() };
+    let [from, to] = [from, to].map(|key| key[..key.len().min(NAME_BYTES_MAX)].to_vec());
+    Scan { bounds: Bounds::Keys { from, to }, ..*scan }
+}
+
 fn queue(scan: &Scan) -> Option<&str> {
     match &scan.bounds {
         Bounds::Queue(queue) | Bounds::Times { queue, .. } | Bounds::TaskKey { queue, .. } => Some(queue),
@@ -95,7 +102,7 @@ impl Cursor {
         READS.with_borrow_mut(|reads| {
             let Some(explained) = &mut reads.explained else { return };
             let room = EXPLAINED_MAX - explained.len();
-            explained.extend(scans.iter().take(room).map(|scan| (index, scan.clone())));
+            explained.extend(scans.iter().take(room).map(|scan| (index, abridged(scan))));
             scans.retain(|scan| !matches!(scan.table, Table::Tasks | Table::Kv));
         });
         let mut cursor =

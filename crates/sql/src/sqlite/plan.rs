@@ -18,6 +18,8 @@ use crate::error::{Error, Result};
 use crate::source::{Bounds, Order, Scan};
 use crate::tables::Table;
 
+/// No queue, id or task key is longer. A longer one matches nothing, and is not copied into scans.
+pub(super) const NAME_BYTES_MAX: usize = 255;
 /// The bytes of all queue names in one IN, counting some overhead for each.
 const QUEUE_NAMES_BYTES_MAX: usize = 16 << 20;
 
@@ -89,9 +91,9 @@ impl Plan {
         let rows = if let Some(id) = first(Id) {
             plan.terms = vec![id];
             1.0
-        } else if let (Some(queue), Some(key), Some(_)) = (queue, first(TaskKey), missing) {
+        } else if let (Some(queue), Some(key), true) = (queue, first(TaskKey), range.is_empty()) {
             // This finds only the task that holds the key now. A range also finds those that held it before, so a
-            // plan with a range must always win.
+            // plan with a range must always win, and half a range is an error.
             plan.terms = vec![queue, key];
             1e16
         } else if missing.is_some() {
@@ -156,6 +158,7 @@ impl Plan {
             match (term.role, value) {
                 (Queues, _) => queues = Some(queue_list(values, at)?),
                 (_, ValueRef::Null) => return Ok(Vec::new()),
+                (_, ValueRef::Text(name)) if name.len() > NAME_BYTES_MAX => return Ok(Vec::new()),
                 (Queue, _) => queues = Some(BTreeSet::from([values.get(at)?])),
                 (Id, _) => id = Some(values.get(at)?),
                 (TaskKey, _) => key = Some(values.get::<String>(at)?),
@@ -245,7 +248,9 @@ fn order(table: Table, column: usize, info: &IndexInfo) -> Option<Order> {
 fn queue_list(values: &Filters<'_>, at: usize) -> Result<BTreeSet<String>> {
     let (mut list, mut queues, mut bytes) = (values.in_values(at)?, BTreeSet::new(), 0);
     while let Some(value) = list.next()? {
-        if let ValueRef::Text(name) = value.into() {
+        if let ValueRef::Text(name) = value.into()
+            && name.len() <= NAME_BYTES_MAX
+        {
             bytes += name.len() + size_of::<Scan>();
             if bytes > QUEUE_NAMES_BYTES_MAX {
                 return Err(Error::limit("the list of queues is too long: name fewer queues"));

@@ -15,3 +15,4 @@ SELECT CAST('[1,2]' AS JSON) -- [1, 2]: the same reason.
 SELECT LOWER('ẞ') -- ß: we know all letters of Unicode. MariaDB has older tables.
 SELECT CAST(metadata->'$.n' AS SIGNED) AS v FROM tasks WHERE id = 't05' -- 45: MySQL reads the number in a JSON string, and SQLAlchemy relies on it. MariaDB gives 0.
 SELECT CAST(metadata->'$.n' AS UNSIGNED) AS v FROM tasks WHERE id = 't05' -- 45: the same reason.
+SELECT schema_name LIKE 'INF%' FROM information_schema.schemata WHERE schema_name = 'information_schema' -- 0: our LIKE knows only one collation.

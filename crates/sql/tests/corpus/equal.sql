@@ -529,3 +529,7 @@ SELECT name, id FROM queues LEFT JOIN tasks ON queue = name AND $APRIL AND FALSE
 SELECT CASE JSON_EXTRACT(metadata, '$."n"') WHEN 'null' THEN NULL ELSE JSON_UNQUOTE(JSON_EXTRACT(metadata, '$."n"')) END $MAIL
 SELECT CASE JSON_EXTRACT(metadata, '$."n"') WHEN 'null' THEN NULL ELSE JSON_EXTRACT(metadata, '$."n"')+0.0000000000000000000000 END $MAIL
 SELECT CASE JSON_EXTRACT('[null]', '$[0]') WHEN 'null' THEN 1 END, CASE JSON_EXTRACT('["null"]', '$[0]') WHEN 'null' THEN 1 END
+
+# Names in information_schema ignore case
+SELECT COUNT(*) FROM information_schema.schemata WHERE 'INFORMATION_SCHEMA' = schema_name
+SELECT COUNT(*) FROM information_schema.schemata WHERE schema_name LIKE 'inf%schema' AND schema_name NOT IN ('INFORMATION_SCHEMA', 'x')

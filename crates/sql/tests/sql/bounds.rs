@@ -118,6 +118,7 @@ fn without_bounds_nothing_is_read_and_the_error_says_what_to_add() {
         ),
         ("tasks WHERE queue = 'mail' AND DATE(deliver_at) = '2022-04-16'", "a range of deliver_at"),
         ("tasks WHERE queue = 'mail' AND deliver_at > NOW()", "an upper bound"),
+        ("tasks WHERE queue = 'mail' AND task_key = 'k2' AND deliver_at > NOW()", "an upper bound"),
         ("tasks WHERE queue LIKE 'm%' AND $APRIL", "the queue"),
         ("kv WHERE `key` LIKE '%a'", "a condition on `key`"),
     ] {

@@ -136,3 +136,25 @@ fn a_statement_with_a_word_missing_never_causes_an_internal_error() {
         }
     }
 }
+
+#[test]
+fn a_kill_ends_the_preparing_of_a_statement() {
+    let Client { mut engine, session, source } = Client::new();
+    source.checks_left.set(Some(20));
+    let sql = format!("SELECT 1{}", ", SPACE(8000000)".repeat(100));
+    assert_eq!(engine.prepare(&session, &sql, source).unwrap_err().code, 1317);
+}
+
+#[test]
+fn huge_bounds_are_not_copied() {
+    let mut client = Client::new();
+    for filter in [
+        "id = SPACE(256)",
+        "queue IN ('a', 'b') AND task_key = SPACE(256)",
+        "queue IN (SPACE(256), SPACE(257)) AND $APRIL",
+    ] {
+        client.rows(&format!("SELECT id FROM tasks WHERE {filter}"));
+        assert_eq!(client.source.scans.take(), [], "{filter}");
+    }
+    assert!(client.rows("EXPLAIN SELECT * FROM kv WHERE `key` = SPACE(100000)")[0].len() < 1000);
+}

@@ -69,7 +69,7 @@ fn types_are_known_before_a_row_is_read() {
     let mut client = Client::new();
     let sql = "SELECT COUNT(*), AVG(priority), consumer + 1, MAX(deliver_at), DATE(created_at), metadata->'$.a', \
                metadata->>'$.a', payload FROM tasks WHERE queue = ? AND deliver_at > NOW() - INTERVAL ? DAY LIMIT ?";
-    let prepared = client.engine.prepare(&client.session, sql).unwrap();
+    let prepared = client.engine.prepare(&client.session, sql, client.source.clone()).unwrap();
     assert_eq!(prepared.parameters, 3);
     let types: Vec<_> = prepared.columns.iter().map(|column| column.ty).collect();
     assert_eq!(types, [Int, Decimal(4), Double, DateTime(3), Date, Json, Text, Blob]);
