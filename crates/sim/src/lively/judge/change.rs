@@ -160,6 +160,12 @@ impl Judge {
         answer: &Result<Updated, Refusal>,
         reached: &mut Reached,
     ) -> Checked {
+        // The group goes on even if the judge is not sure of the task's state.
+        if let Ok(updated) = answer
+            && let Some(group) = self.tasks.get(&updated.id).and_then(|task| task.group.clone())
+        {
+            self.queue_of(updated.id).rests.remove(&group);
+        }
         let Some(id) = self.condition(target, answer, reached)? else { return Ok(()) };
         if !self.is_changeable(id, answer, reached)? {
             return Ok(());
@@ -171,9 +177,6 @@ impl Judge {
         );
         let Ok(updated) = answer else { return Ok(()) };
         let may_go = self.tasks[&id].may_go().max(self.tasks[&id].due);
-        if let Some(group) = self.tasks[&id].group.clone() {
-            self.queue_of(id).rests.remove(&group);
-        }
         if may_go > self.now {
             reached.reach("task run now");
             self.expect_event(id, EventKind::Updated);
