@@ -92,6 +92,7 @@ mod deadline;
 mod door;
 mod failures;
 mod forward;
+mod handlers;
 mod health;
 mod messages;
 mod meter;

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use axum::Router;
 use axum::http::StatusCode;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
@@ -29,6 +29,7 @@ use crate::calls::{Calls, Serve, Served};
 use crate::connections::{CONNECTIONS_MAX, Connections};
 use crate::door::{Door, DoorConfig, Shared, stopping};
 use crate::forward::Peers;
+use crate::handlers::Handlers;
 use crate::health::Health;
 use crate::plain::Plain;
 use crate::schema::Schema;
@@ -220,7 +221,7 @@ async fn serve(socket: Socket, calls: Arc<Calls>, stop: impl Future<Output = ()>
         let (calls, link) = (Arc::clone(&calls), link.clone());
         async move { Ok::<_, std::convert::Infallible>(calls.answer(link, request).await) }
     });
-    let builder = protocols();
+    let builder = protocols(socket.handlers().clone());
     let mut connection = pin!(builder.serve_connection(TokioIo::new(socket), service));
     let ended = tokio::select! {
         ended = connection.as_mut() => ended,
@@ -235,8 +236,8 @@ async fn serve(socket: Socket, calls: Arc<Calls>, stop: impl Future<Output = ()>
 }
 
 /// Returns the settings of HTTP/2 and HTTP/1.
-fn protocols() -> Builder<TokioExecutor> {
-    let mut builder = Builder::new(TokioExecutor::new());
+fn protocols(handlers: Handlers) -> Builder<Handlers> {
+    let mut builder = Builder::new(handlers);
     builder
         .http2()
         .timer(TokioTimer::new())

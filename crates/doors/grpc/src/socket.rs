@@ -12,6 +12,7 @@ use tokio::task::yield_now;
 use z4_proto::gather::Gather;
 
 use crate::connections::{Connections, Link};
+use crate::handlers::Handlers;
 use crate::turns::Turns;
 
 /// An accepted connection. When it is dropped, another one can take its place.
@@ -19,6 +20,7 @@ pub(crate) struct Socket {
     stream: Gather<TcpStream>,
     link: Link,
     turns: Turns,
+    handlers: Handlers,
     /// Ends when the handlers of earlier requests have run.
     pause: Option<oneshot::Receiver<()>>,
     /// Ends when this connection has to be closed.
@@ -33,11 +35,22 @@ impl Socket {
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "cannot set TCP_NODELAY");
         }
-        Some(Self { stream: Gather::new(stream), link, turns: Turns::default(), pause: None, end })
+        Some(Self {
+            stream: Gather::new(stream),
+            link,
+            turns: Turns::default(),
+            handlers: Handlers::default(),
+            pause: None,
+            end,
+        })
     }
 
     pub(crate) fn link(&self) -> &Link {
         &self.link
+    }
+
+    pub(crate) fn handlers(&self) -> &Handlers {
+        &self.handlers
     }
 
     /// Returns `poll`. But if that is pending and the connection has to be closed, returns an error.
@@ -65,9 +78,11 @@ impl AsyncRead for Socket {
             // The HTTP/2 library may ask again at once, so it is not enough to wake our own task.
             let (over, pause) = oneshot::channel();
             self.pause = Some(pause);
+            let handlers = self.handlers.clone();
             tokio::spawn(async move {
-                // Goes on after the tasks that are waiting now. Those are the handlers.
+                // Goes on after the tasks that are waiting now. Those are usually all of the handlers.
                 yield_now().await;
+                handlers.caught_up().await;
                 drop::<oneshot::Sender<()>>(over);
             });
         }
