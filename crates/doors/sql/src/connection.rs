@@ -43,7 +43,8 @@ pub(crate) async fn serve(
     let mut socket = Socket::new(stream, memory.clone());
     let talk = async {
         let process = &statements.around.processes.add(peer.to_string())?;
-        let (session, prepared) = (statements.new_session(process, ""), Prepared::default());
+        let (session, prepared) =
+            (statements.new_session(process, ""), Prepared::new(statements.around.prepared.clone()));
         let connection = Connection {
             statements,
             memory,
@@ -122,9 +123,7 @@ impl Connection<'_> {
                 self.run(bound, Form::Binary).await?;
             }
             // These two have no answer.
-            Command::LongData { id, parameter, data } => {
-                self.prepared.add_piece(id, parameter, data, self.memory)
-            }
+            Command::LongData { id, parameter, data } => self.prepared.add_piece(id, parameter, data),
             Command::Close(id) => self.prepared.close(id),
             Command::ResetStatement(id) => self.prepared.forget_pieces(id).map(|()| self.ok())?,
             Command::UseDatabase(name) => self.session.use_database(name).map(|()| self.ok())?,
@@ -211,7 +210,7 @@ impl Connection<'_> {
         let z4_sql::Prepared { parameters, columns } = self.describe(Arc::clone(&text)).await?;
         let too_many = |_| Error::new(1390, "HY000", "Prepared statement contains too many placeholders");
         let count = u16::try_from(parameters).map_err(too_many)?;
-        let id = self.prepared.add(text, parameters, self.memory)?;
+        let id = self.prepared.add(text, parameters)?;
         let mut packets = self.socket.next_packets();
         packets.prepared(id, count, &columns, status(&self.session));
         self.socket.send(packets).inspect_err(|_| self.prepared.close(id))

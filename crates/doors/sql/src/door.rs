@@ -48,7 +48,7 @@ impl Default for Config {
 #[derive(Clone)]
 pub struct Sql {
     statements: Arc<Statements>,
-    views: Views,
+    pub(crate) views: Views,
 }
 
 /// Adds the gRPC services for SQL to `port`. The MySQL port is opened by [`Sql::serve`].

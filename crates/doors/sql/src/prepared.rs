@@ -14,11 +14,14 @@ use crate::wire::decode::{self, Parameter};
 
 /// The caches of drivers hold a few hundred statements.
 const STATEMENTS_MAX: usize = 1_024;
+/// What the statements of one connection may take of the host's budget.
+const BYTES_MAX: usize = 4 << 20;
 /// The memory that is counted for a statement or a piece of a parameter, besides its bytes.
 const OVERHEAD_BYTES: usize = 256;
 
-#[derive(Default)]
 pub(crate) struct Prepared {
+    /// The budgets of this connection and of the host.
+    budgets: [Memory; 2],
     last_id: u32,
     statements: BTreeMap<u32, Statement>,
 }
@@ -28,7 +31,7 @@ struct Statement {
     parameters: usize,
     types: Vec<u8>,
     long: LongData,
-    _share: Share,
+    _shares: [Share; 2],
 }
 
 /// Parameters that were sent in pieces, before the statement runs.
@@ -49,32 +52,37 @@ pub(crate) struct Bound {
 }
 
 impl Prepared {
+    pub(crate) fn new(of_host: Memory) -> Self {
+        Self { budgets: [Memory::new(BYTES_MAX), of_host], last_id: 0, statements: BTreeMap::new() }
+    }
+
     /// Keeps a statement, and returns its id.
-    pub(crate) fn add(&mut self, text: Arc<str>, parameters: usize, memory: &Memory) -> Result<u32> {
+    pub(crate) fn add(&mut self, text: Arc<str>, parameters: usize) -> Result<u32> {
         if self.statements.len() >= STATEMENTS_MAX || self.last_id == u32::MAX {
             let what = format!(
                 "a connection can have {STATEMENTS_MAX} prepared statements; close some, or connect again"
             );
             return Err(Error::new(1461, "42000", what));
         }
-        let _share = memory.take(text.len() + 2 * parameters + OVERHEAD_BYTES)?;
+        let _shares = self.take(text.len() + 2 * parameters + OVERHEAD_BYTES)?;
         self.last_id += 1;
         self.statements.insert(
             self.last_id,
-            Statement { text, parameters, types: Vec::new(), long: LongData::default(), _share },
+            Statement { text, parameters, types: Vec::new(), long: LongData::default(), _shares },
         );
         Ok(self.last_id)
     }
 
-    pub(crate) fn add_piece(&mut self, id: u32, parameter: usize, data: &[u8], memory: &Memory) {
+    pub(crate) fn add_piece(&mut self, id: u32, parameter: usize, data: &[u8]) {
+        let shares = self.take(data.len() + OVERHEAD_BYTES);
         let Ok(Statement { long, parameters, .. }) = self.get(id) else { return };
         long.bytes += data.len() + OVERHEAD_BYTES;
-        match memory.take(data.len() + OVERHEAD_BYTES) {
+        match shares {
             _ if parameter >= *parameters => long.error = Some(errno::malformed()),
             _ if long.bytes > STATEMENT_BYTES_MAX => long.error = Some(errno::too_large()),
             Err(error) => long.error = Some(error),
-            Ok(share) => {
-                long.shares.push(share);
+            Ok(shares) => {
+                long.shares.extend(shares);
                 long.values.entry(parameter).or_default().extend_from_slice(data);
             }
         }
@@ -107,6 +115,10 @@ impl Prepared {
 
     pub(crate) fn close_all(&mut self) {
         self.statements.clear();
+    }
+
+    fn take(&self, bytes: usize) -> Result<[Share; 2]> {
+        Ok([self.budgets[0].take(bytes)?, self.budgets[1].take(bytes)?])
     }
 
     fn get(&mut self, id: u32) -> Result<&mut Statement> {

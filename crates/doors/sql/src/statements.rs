@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use z4_grpc::Door;
 use z4_sql::{Engine, Error, Limits, Outcome, Result, Session, Source};
 
-use crate::memory::Memory;
+use crate::memory::{BUFFER_BYTES, Memory, PREPARED_BYTES};
 use crate::processes::{Process, Processes};
 use crate::source::{Cluster, Surroundings};
 use crate::stop::Stop;
@@ -46,8 +46,14 @@ pub(crate) struct Done<T> {
 impl Statements {
     pub(crate) fn new(door: Door, threads: usize, time_limit: Duration, limits: Limits) -> Self {
         let (runtime, processes) = (tokio::runtime::Handle::current(), Processes::default());
-        let around =
-            Surroundings { door, runtime, processes, memory: Memory::new(), rows_read: AtomicU64::new(0) };
+        let around = Surroundings {
+            door,
+            runtime,
+            processes,
+            memory: Memory::new(BUFFER_BYTES),
+            prepared: Memory::new(PREPARED_BYTES),
+            rows_read: AtomicU64::new(0),
+        };
         Self {
             around: Arc::new(around),
             shutdown: Stop::default(),
@@ -133,7 +139,7 @@ impl Statements {
             (
                 "z4_sql_buffer_bytes",
                 "Memory of packets, pages and prepared statements.",
-                around.memory.used() as u64,
+                (around.memory.used() + around.prepared.used()) as u64,
             ),
             ("z4_sql_statements_total", "Statements that were answered.", self.ended.load(Relaxed)),
             (

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::task::AbortHandle;
+use tokio::time::timeout;
 use tonic::{Request, Response, Status, async_trait};
 use z4_grpc::{Call, Door};
 use z4_proto::reason;
@@ -21,9 +22,18 @@ use crate::threads::Threads;
 
 /// A statement needs one view for each shard, and a cluster can have a thousand shards. Views share their memory.
 const VIEWS_MAX: usize = 4_096;
+/// The first page is asked for at once. If it is not, the statement has ended before it learned the id of its view.
+const UNREAD_MAX: Duration = Duration::from_secs(3);
 
-/// The views by their ids, each with the task that makes it expire.
-type Lent = HashMap<Vec<u8>, (Arc<ShardView>, AbortHandle)>;
+/// The views by their ids.
+type Lent = HashMap<Vec<u8>, Loan>;
+
+struct Loan {
+    view: Arc<ShardView>,
+    was_read: bool,
+    /// The task that makes the view expire.
+    expiry: AbortHandle,
+}
 
 #[derive(Clone)]
 pub(crate) struct Views {
@@ -48,7 +58,7 @@ impl Views {
     }
 
     async fn lend(&self, call: Call<'_>, request: OpenRequest) -> Result<Opened, Failure> {
-        let view = ShardView::take(call, request).await?;
+        let view = ShardView::take(call, request, Arc::default()).await?;
         let id = call.handle().request_id().0.to_be_bytes().to_vec();
         let opened = Opened { view: id.clone(), address: self.door.address(), ..view.describe() };
         let mut lent = self.lock();
@@ -58,23 +68,34 @@ impl Views {
         }
         let (views, keep) = (self.clone(), Duration::from_millis(request.keep_ms).min(self.keep_max));
         let expiry = tokio::spawn(async move {
-            drop(tokio::time::timeout(keep, views.door.stopping()).await);
+            drop(timeout(keep.min(UNREAD_MAX), views.door.stopping()).await);
+            let was_read = views.lock().get(&id).is_some_and(|loan| loan.was_read);
+            if was_read {
+                drop(timeout(keep.saturating_sub(UNREAD_MAX), views.door.stopping()).await);
+            }
             views.take_back(&id);
         });
-        lent.insert(opened.view.clone(), (Arc::new(view), expiry.abort_handle()));
+        lent.insert(
+            opened.view.clone(),
+            Loan { view: Arc::new(view), was_read: false, expiry: expiry.abort_handle() },
+        );
         Ok(opened)
     }
 
     async fn page(&self, request: ReadRequest) -> Result<Page, Failure> {
-        let view = self.lock().get(&request.view).map(|(view, _)| Arc::clone(view));
+        let view = self.lock().get_mut(&request.view).map(|loan| {
+            loan.was_read = true;
+            Arc::clone(&loan.view)
+        });
         let gone = "the view has expired, or the host was restarted";
         let view = view.ok_or_else(|| Failure::new(Kind::Unavailable, reason::SQL_ERROR, gone))?;
         self.threads.run(move |()| pages::read(&view, &request)).await.map_err(crate::errno::to_failure)?
     }
 
     fn take_back(&self, id: &[u8]) {
-        if let Some((view, expiry)) = self.lock().remove(id) {
+        if let Some(Loan { view, expiry, .. }) = self.lock().remove(id) {
             expiry.abort();
+            view.stop.stop(z4_sql::Error::interrupted());
             // The view may be the last owner of a working set, and freeing one takes many milliseconds.
             tokio::task::spawn_blocking(move || drop(view));
         }

@@ -1,5 +1,7 @@
 //! The view of a shard on this host, with everything that reading a page needs to know about it.
 
+use std::sync::Arc;
+
 use z4_grpc::Call;
 use z4_host::{Freshness, Handle, RowsRef, View, ViewRows};
 use z4_proto::status::Failure;
@@ -7,24 +9,27 @@ use z4_tasks::{Fault, Machine};
 use z4_types::{Kind, ShardId};
 
 use crate::pb::{OpenRequest, Opened};
+use crate::stop::Stop;
 
 pub(crate) struct ShardView {
     pub(super) shard: ShardId,
     pub(super) freshness: Freshness,
     pub(super) view: View,
+    /// Says that nobody waits for pages any more.
+    pub(crate) stop: Arc<Stop>,
     handle: Handle,
     runtime: tokio::runtime::Handle,
 }
 
 impl ShardView {
-    pub(crate) async fn take(call: Call<'_>, request: OpenRequest) -> Result<Self, Failure> {
+    pub(crate) async fn take(call: Call<'_>, request: OpenRequest, stop: Arc<Stop>) -> Result<Self, Failure> {
         let (handle, shard) = (call.handle().clone(), ShardId(request.shard));
         let (freshness, view) = if request.stale {
             call.read(handle.take_stale_view(shard)).await?
         } else {
             call.read(handle.take_view(shard)).await?
         };
-        Ok(Self { shard, freshness, view, handle, runtime: tokio::runtime::Handle::current() })
+        Ok(Self { shard, freshness, view, stop, handle, runtime: tokio::runtime::Handle::current() })
     }
 
     pub(crate) fn describe(&self) -> Opened {
@@ -41,7 +46,8 @@ impl ShardView {
         &self,
         look: impl FnOnce(&Machine, &RowsRef<'_>) -> Result<T, Fault> + Send + 'static,
     ) -> Result<T, Fault> {
-        let seen = self.runtime.block_on(self.handle.look_at_tasks(self.shard, look));
+        let seen = self.runtime.block_on(self.stop.unless(self.handle.look_at_tasks(self.shard, look)));
+        let seen = seen.map_err(|why| Fault { kind: Kind::Unavailable, what: why.message })?;
         seen.map_err(|error| Fault { kind: error.kind(), what: error.to_string() })
     }
 }

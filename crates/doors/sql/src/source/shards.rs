@@ -31,6 +31,7 @@ pub(crate) struct Surroundings {
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) processes: Processes,
     pub(crate) memory: Memory,
+    pub(crate) prepared: Memory,
     pub(crate) rows_read: AtomicU64,
 }
 
@@ -90,7 +91,7 @@ impl Shards {
         let request = OpenRequest { shard: shard.0, stale: self.stale, keep_ms: left.as_millis() as u64 + 1 };
         let here = &RefCell::new(None);
         let take = |request| async move {
-            let view = ShardView::take(call, request).await?;
+            let view = ShardView::take(call, request, Arc::clone(&self.stop)).await?;
             Ok(here.borrow_mut().insert(view).describe())
         };
         if self.stale {

@@ -7,6 +7,7 @@ use super::hosts::{ENDLESS, MAIL, Member, ask, begin, code, dated, one, patient,
 use super::sessions::prepare;
 use crate::Config;
 use crate::client::Client;
+use crate::pb::{OpenRequest, views_server::Views as _};
 use crate::processes::{CONNECTIONS_MAX, Processes};
 
 fn busy(host: &Member) -> Client {
@@ -88,6 +89,32 @@ fn prepared_statements_are_limited_and_go_with_their_connection() {
     assert!(host.metric("buffer_bytes") > 0);
     drop(client);
     comes_to_rest(&host);
+}
+
+#[test]
+fn clients_that_hoard_prepared_statements_do_not_stop_reads() {
+    let host = one();
+    host.push("mail", [dated(0).payload(vec![b'x'; 1_000_000])]);
+    let hoard = |_| {
+        let mut client = host.client();
+        for _ in 0..15 {
+            let id = prepare(&mut client, "SELECT ?").expect("prepares");
+            client.command(&[&[0x18], &id, &[0, 0], &vec![0; 1_000_000]]).expect("sends");
+        }
+        client
+    };
+    let _first = hoard(0);
+    assert_eq!(host.metric("buffer_bytes") / 1_000_000, 4, "one connection gets only a part");
+    let _others: Vec<Client> = (1..10).map(hoard).collect();
+    assert_eq!(ask(&mut host.client(), &format!("SELECT LENGTH(payload) {MAIL}")), "1000000");
+}
+
+#[test]
+fn a_view_that_is_never_read_expires_long_before_its_statement_would() {
+    let host = one();
+    let request = OpenRequest { shard: 1, stale: true, keep_ms: u64::MAX };
+    host.call(host.sql.views.open(tonic::Request::new(request)));
+    until("the view has expired", || host.metric("lent_views") == 0);
 }
 
 #[test]
