@@ -24,13 +24,13 @@ pub enum Error {
         /// What is wrong with the data.
         why: String,
     },
-    /// A newer program wrote this log.
+    /// Another version of z4 wrote this log.
     #[error(
-        "{} has log format {found}, this program reads up to {supported}: start the newer z4 that wrote it",
+        "{} has log format {found}, but this program reads format {supported}: start the version of z4 that wrote it",
         file.display()
     )]
     Version {
-        /// The file with the newer format.
+        /// The file with the other format.
         file: PathBuf,
         /// The format version of the file.
         found: u32,

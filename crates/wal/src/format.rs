@@ -6,19 +6,20 @@
 //!
 //! # Invariants
 //! - A record is valid only in the segment and at the offset it was written for. A recycled file contains old records,
-//!   and their checksums were made with another segment number. A CRC always notices a difference of less than 2^32
-//!   there, so old records are never taken for new ones, not even by chance.
+//!   and their checksums were made with another segment number. Their batch numbers are lower as well, so old
+//!   records are never taken for new ones, not even by chance.
 //!
 //! `docs/FORMATS.md`, "WAL segment and record", draws the layout.
 
 use std::ops::ControlFlow;
 
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use z4_types::{Entry, HardState, Index, ShardId, Term};
 
 use crate::body::{self, u32_at, u64_at};
 
-/// The format version that this program writes, and the newest one that it can read.
-pub(crate) const VERSION: u32 = 1;
+/// The format version that this program writes and reads. Version 1 had another checksum, and was never released.
+pub(crate) const VERSION: u32 = 2;
 /// The offset of the first record in a log file, in bytes. The header of the file has the first page for itself.
 pub(crate) const SEGMENT_HEADER: usize = 4096;
 /// Length of a record's header in bytes. This is also the size of the smallest record.
@@ -248,8 +249,8 @@ pub(crate) fn stamp(records: &mut [u8], sequence: u64, offset: u64, batch: u64) 
         let length = u32_at(records, at) as usize;
         let record = &mut records[at..at + length];
         record[8..16].copy_from_slice(&batch.to_le_bytes());
-        let crc = checksum(record, sequence, offset + at as u64);
-        record[4..8].copy_from_slice(&crc.to_le_bytes());
+        let sum = checksum(record, sequence, offset + at as u64);
+        record[4..8].copy_from_slice(&sum.to_le_bytes());
         at += length;
     }
 }
@@ -276,10 +277,42 @@ pub(crate) fn search<'a>(
     }
 }
 
+/// Returns the checksum of a record at its position in the log.
+///
+/// It must not be the CRC that entries use. An entry without data ends with its own CRC, and all such byte strings have
+/// the same CRC. So a torn record would be valid with an old entry of a recycled file in the place of the new one.
 fn checksum(record: &[u8], sequence: u64, offset: u64) -> u32 {
     let mut place = [0; 20];
     place[0..8].copy_from_slice(&sequence.to_le_bytes());
     place[8..16].copy_from_slice(&offset.to_le_bytes());
     place[16..20].copy_from_slice(&record[0..4]);
-    crc32c::crc32c_append(crc32c::crc32c(&place), &record[8..])
+    xxh3_64_with_seed(&record[8..], xxh3_64(&place)) as u32
+}
+
+#[cfg(test)]
+mod tests {
+    use z4_types::EntryKind;
+
+    use super::*;
+
+    /// Returns the record that a new leader writes: one entry without data.
+    fn election(number: u64) -> Vec<u8> {
+        let entry =
+            Entry { index: Index(number), term: Term(number), kind: EntryKind::Normal, data: [][..].into() };
+        let mut bytes = Vec::new();
+        let mut encoder = Encoder::new(&mut bytes);
+        encoder.log(ShardId(2), None, None, &[entry]);
+        encoder.finish();
+        stamp(&mut bytes, number, 0, number);
+        bytes
+    }
+
+    #[test]
+    fn a_record_that_was_torn_over_an_old_one_is_invalid() {
+        let (old, new) = (election(3), election(7));
+        for written in 0..=new.len() {
+            let torn = [&new[..written], &old[written..]].concat();
+            assert_eq!(View::parse(&torn, 0, 7, true).is_ok(), torn == new, "after {written} bytes");
+        }
+    }
 }

@@ -103,16 +103,18 @@ fn a_segment_named_but_never_used_is_no_damage() {
 }
 
 #[test]
-fn a_newer_format_is_refused_as_such() {
+fn an_older_or_newer_format_is_refused_as_such() {
     let disk = TestDisk::default();
     drop(open(&disk, 8192).expect("a new log"));
     let mut bytes = disk.bytes(&segment(1));
-    bytes[8] = 2;
-    let crc = crc32c::crc32c(&bytes[..4092]);
-    bytes[4092..4096].copy_from_slice(&crc.to_le_bytes());
-    disk.put(&segment(1), &bytes);
-    let error = open(&disk, 8192).map(|_| ()).expect_err("version 2 is from the future");
-    assert_eq!(error.kind(), Kind::Unsupported, "{error}");
+    for version in [1, 3] {
+        bytes[8] = version;
+        let crc = crc32c::crc32c(&bytes[..4092]);
+        bytes[4092..4096].copy_from_slice(&crc.to_le_bytes());
+        disk.put(&segment(1), &bytes);
+        let error = open(&disk, 8192).map(|_| ()).expect_err("only version 2 is read");
+        assert_eq!(error.kind(), Kind::Unsupported, "{error}");
+    }
 }
 
 #[test]

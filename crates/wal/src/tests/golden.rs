@@ -9,9 +9,9 @@ use super::*;
 use crate::body;
 
 // Computed from FORMATS.md by a separate program.
-const HEADER: [&str; 4] = ["5a3457414c0d0a00", "0100000000000000", "0100000000000000", "0100000000000000"];
+const HEADER: [&str; 4] = ["5a3457414c0d0a00", "0200000000000000", "0100000000000000", "0100000000000000"];
 const RECORD: &[&str] = &[
-    "800000003b72e162", // length, checksum
+    "800000001d17ff91", // length, checksum
     "0100000000000000", // batch
     "05000000010f0000", // shard, kind, flags
     "0300000000000000", // hard state: term
@@ -28,8 +28,8 @@ const RECORD: &[&str] = &[
     "0002000000010000",
     "008faee468636300", // "cc", padding
 ];
-const FORGET: [&str; 3] = ["1800000017c90be4", "0200000000000000", "0500000002000000"];
-const SEAL: [&str; 3] = ["1800000024133cf3", "0200000000000000", "0000000003010000"];
+const FORGET: [&str; 3] = ["18000000e0e99517", "0200000000000000", "0500000002000000"];
+const SEAL: [&str; 3] = ["180000008c4f22f5", "0200000000000000", "0000000003010000"];
 
 fn hex(bytes: &[u8]) -> Vec<String> {
     bytes.chunks(8).map(|c| c.iter().map(|b| format!("{b:02x}")).collect()).collect()
@@ -54,7 +54,7 @@ fn a_segment_header_and_a_record_have_the_bytes_formats_md_draws() {
     let bytes = disk.bytes(Path::new("/data/wal/0000000000000001.wal"));
     assert_eq!(hex(&bytes[..32]), HEADER);
     assert!(bytes[32..4092].iter().all(|b| *b == 0), "the rest of the header is reserved");
-    assert_eq!(hex(&bytes[4092..4096]), ["5497c2fc"]);
+    assert_eq!(hex(&bytes[4092..4096]), ["40cc7469"]);
     assert_eq!(hex(&bytes[4096..]), [RECORD, &FORGET[..], &SEAL[..]].concat());
 }
 
