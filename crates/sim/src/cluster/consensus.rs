@@ -39,6 +39,8 @@ struct Replica {
     recovered: Index,
     /// The highest term that the replica's log has on disk.
     promised: Term,
+    /// The term with which the replica was last started. It may have become durable only in that start.
+    started: Term,
     /// The term of the replica when it was last inspected. This and the next three fields are reset when the replica
     /// is started.
     term: Term,
@@ -154,7 +156,7 @@ impl Consensus {
             );
             (replica.term, replica.commit, replica.applied) = (Term(0), Index(0), Index(0));
             replica.membership = None;
-            replica.recovered = status.last;
+            (replica.recovered, replica.started) = (status.last, status.term);
         }
         Ok(())
     }
@@ -259,6 +261,13 @@ impl Consensus {
             // A replica that has confirmed entries in this term has the term on disk.
             for peer in status.progress.iter().filter(|peer| peer.matched > Index(0) && peer.replica != id) {
                 let replica = self.replicas.entry((shard, peer.replica)).or_default();
+                ensure!(
+                    replica.promised.max(replica.started) >= *term,
+                    "C5",
+                    "shard {shard}: replica {} has confirmed entries in term {term}, but has only term {} on disk",
+                    peer.replica,
+                    replica.promised
+                );
                 replica.promised = replica.promised.max(*term);
             }
         }
