@@ -130,7 +130,7 @@ impl Controller {
         self.unfit = hosts;
     }
 
-    /// Sets the hosts whose disks are full. They keep their leaderships, but get none just to spread the leaders.
+    /// Sets the hosts whose disks are full. They go on leading their shards, but balancing gives them no more.
     pub fn set_full_hosts(&mut self, hosts: BTreeSet<HostId>) {
         self.full = hosts;
     }

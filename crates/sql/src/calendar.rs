@@ -173,7 +173,7 @@ pub(crate) fn week(micros: i64, mode: i64) -> (i64, i64) {
     (year, (days - first_week(year, mode)).div_euclid(7) + 1)
 }
 
-/// Reads a date with or without a time. Returns `None` where MySQL also sees no date.
+/// Reads a date with or without a time. Returns `None` if MySQL would not accept it either.
 pub(crate) fn parse(text: &str) -> Result<Option<i64>> {
     if !text.contains(|c: char| c.is_ascii_digit()) {
         return Ok(None);
