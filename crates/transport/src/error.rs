@@ -60,6 +60,9 @@ pub enum Error {
         "the other side accepted no handshake within {0} ms; check that the address is the peer port of a z4 host"
     )]
     Deadline(u64),
+    /// The request was not sent, because there was no connection.
+    #[error("{0}")]
+    Unsent(String),
     /// The request was sent, but no answer came.
     #[error("the question was sent but not answered ({0}), so it may or may not have had an effect")]
     Unanswered(String),
@@ -96,6 +99,7 @@ impl Error {
             | Self::Silent(_)
             | Self::Socket(_)
             | Self::Deadline(_)
+            | Self::Unsent(_)
             | Self::Moved => Kind::Unavailable,
         }
     }

@@ -122,7 +122,7 @@ fn judge(own: &Identity, hello: &Hello) -> Result<(), Refusal> {
             format!("expected host {expected}, found host {}; check the addresses", own.host),
         ));
     }
-    if let Purpose::Lane(_) = hello.purpose {
+    if let Purpose::Lane(_) | Purpose::Calls = hello.purpose {
         same_cluster(own, &hello.identity)?;
         if hello.identity.host == own.host {
             return Err(Refusal::new(

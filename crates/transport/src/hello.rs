@@ -46,6 +46,8 @@ pub enum Purpose {
     Lane(Lane),
     /// A single request and its answer. Such connections are also allowed for hosts that are not members yet.
     Ask,
+    /// Many requests and their answers, until one side closes the connection. Only for members.
+    Calls,
 }
 
 /// Identifies a host. In a handshake, each host sends its identity to the other.
@@ -281,11 +283,12 @@ impl Purpose {
             Self::Lane(Lane::Urgent) => 1,
             Self::Lane(Lane::Bulk) => 2,
             Self::Ask => 3,
+            Self::Calls => 4,
         }
     }
 
     fn from_code(code: u8) -> Option<Self> {
-        let all = [Self::Lane(Lane::Urgent), Self::Lane(Lane::Bulk), Self::Ask];
+        let all = [Self::Lane(Lane::Urgent), Self::Lane(Lane::Bulk), Self::Ask, Self::Calls];
         all.into_iter().find(|purpose| purpose.code() == code)
     }
 }

@@ -20,6 +20,9 @@
 //! **Back-pressure.** The handler may hold only a limited number of bytes per lane; this limit is the lane's [`Room`].
 //! When it is used up, we stop reading. TCP then slows the sender, its queue fills up, and `send` returns false there.
 //!
+//! **Questions.** Besides messages there are questions with answers: [`ask()`] for a single one, and
+//! [`Transport::call`] for many over a connection that stays open.
+//!
 //! # Invariants
 //! - Memory is limited: by the queue and one batch for each outgoing lane, by the room for each incoming lane, and to a
 //!   few kilobytes for each handshake.
@@ -36,6 +39,7 @@
 mod ask;
 mod backoff;
 mod batch;
+mod calls;
 mod config;
 mod dial;
 mod error;

@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 use z4_env::LogLimiter;
 
 use crate::ask;
+use crate::calls;
 use crate::error::Error;
 use crate::foreign::Foreign;
 use crate::greet;
@@ -99,6 +100,11 @@ async fn serve(shared: &Shared, stream: Stream, hello: Hello, mut stop: watch::R
     match hello.purpose {
         // A lane is ended through `inbound` when the transport stops, because it has to say goodbye.
         Purpose::Lane(lane) => inbound::serve(shared, stream, hello.identity, lane).await,
+        Purpose::Calls => tokio::select! {
+            biased;
+            () = stopped(&mut stop) => {}
+            () = calls::serve(&shared.config, &*shared.handler, stream, hello.identity) => {}
+        },
         Purpose::Ask => tokio::select! {
             biased;
             () = stopped(&mut stop) => {}

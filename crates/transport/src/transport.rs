@@ -13,6 +13,7 @@ use z4_env::{Frame, Net};
 use z4_types::HostId;
 
 use crate::ask::{self, Answer, Asks};
+use crate::calls::{self, Calls};
 use crate::config::Config;
 use crate::dial::{self, Control, Outgoing};
 use crate::error::Error;
@@ -51,6 +52,7 @@ struct Peers(RwLock<BTreeMap<HostId, Peer>>);
 pub struct Transport {
     shared: Arc<Shared>,
     peers: Arc<Peers>,
+    calls: Calls,
     stop: watch::Sender<bool>,
     runtime: Handle,
     /// `None` once the transport is stopping.
@@ -84,7 +86,15 @@ impl Transport {
         let runtime = Handle::current();
         runtime.spawn(listen::run(Arc::clone(&shared), listener, stop.subscribe(), alive.clone()));
         let peers = Arc::default();
-        Ok(Self { shared, peers, stop, runtime, alive: Mutex::new(Some(alive)), ended })
+        Ok(Self {
+            shared,
+            peers,
+            calls: Calls::default(),
+            stop,
+            runtime,
+            alive: Mutex::new(Some(alive)),
+            ended,
+        })
     }
 
     /// Sets the hosts to which we send, each with its address (host:port). We connect to new hosts, and reconnect
@@ -116,6 +126,7 @@ impl Transport {
             }
             self.shared.handler.admit(identity, Purpose::Lane(lane)).err()
         });
+        self.calls.retain(|host| addresses.contains_key(host));
         self.shared.inbound.forget(|host| !addresses.contains_key(host));
     }
 
@@ -164,6 +175,20 @@ impl Transport {
         ask::ask(&self.shared.config, address, expects, question, deadline).await
     }
 
+    /// Sends a request to the member `host` at `address`, and returns its answer. All calls to a host share one
+    /// connection, which the first of them opens. The other host has [`crate::Timing::answer`] for each.
+    ///
+    /// # Errors
+    /// With [`Error::Unanswered`], the other host may have carried out the request. With any other error it has not.
+    pub fn call(
+        &self,
+        host: &HostId,
+        address: &str,
+        question: Bytes,
+    ) -> impl Future<Output = Result<Bytes, Error>> + use<> {
+        calls::call(self.calls.queue(&self.shared.config, &self.runtime, host, address), question)
+    }
+
     /// Returns the current state of all connections.
     #[must_use]
     pub fn status(&self) -> Status {
@@ -196,6 +221,7 @@ impl Transport {
     fn stop(&self) {
         self.alive.lock().unwrap_or_else(PoisonError::into_inner).take();
         self.stop.send_replace(true);
+        self.calls.retain(|_| false);
         self.shared.inbound.close();
         let peers = std::mem::take(&mut *self.peers.0.write().unwrap_or_else(PoisonError::into_inner));
         peers.into_values().for_each(|peer| peer.close());

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use z4_transport::{Error, Reason, Refusal, ask};
 use z4_types::{ClusterId, Kind};
 
-use crate::common::{PATIENCE, config, host, start, until};
+use crate::common::{PATIENCE, config, host, start, start_at, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_without_a_cluster_asks_and_learns_who_answers() {
@@ -46,4 +46,22 @@ async fn a_question_that_cannot_be_answered_says_why_and_whether_it_was_sent() {
     b.transport.shutdown().await;
     let error = a.transport.ask(&address, None, "who".into(), PATIENCE).await.expect_err("nobody there");
     assert_eq!(error.kind(), Kind::Unavailable);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn calls_overtake_a_slow_one_and_learn_whether_they_were_sent() {
+    let (a, b) = (start("a").await, start("b").await);
+    let (name, address) = (host("b"), b.address.clone());
+    let call = |question: &'static str| a.transport.call(&name, &address, question.into());
+    let others = async {
+        let (long, one, two) = tokio::join!(call("long"), call("one"), call("two"));
+        assert_eq!(long.expect("b answers").len(), 3 << 20);
+        assert_eq!([one.expect("b answers"), two.expect("b answers")], ["a: one", "a: two"]);
+        b.transport.shutdown().await;
+    };
+    let (slow, ()) = tokio::join!(call("never"), others);
+    assert_eq!(slow.expect_err("b has stopped").kind(), Kind::OutcomeUnknown);
+    assert_eq!(call("one").await.expect_err("nobody there").kind(), Kind::Unavailable);
+    let _b = start_at(config("b"), &address).await;
+    assert_eq!(call("back").await.expect("connects again"), "a: back");
 }
