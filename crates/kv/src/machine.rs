@@ -64,6 +64,11 @@ impl State {
 }
 
 impl Apply for Machine {
+    fn keeps_history(&self) -> bool {
+        // Watchers that are behind read the old revisions.
+        false
+    }
+
     fn apply(&mut self, rows: &mut dyn Store, at: &At, command: &Bytes) -> Result<Outcome, Fault> {
         let command = Command::decode(command)?;
         let (answer, events) = match command.check() {

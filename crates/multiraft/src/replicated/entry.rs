@@ -12,6 +12,8 @@ const VERSION: u8 = 1;
 const HEAD_BYTES: usize = 17;
 /// A flag: the command has a request id.
 const REQUEST: u8 = 1;
+/// A flag: the command is a list of commands.
+const BATCH: u8 = 2;
 
 /// Collects commands for one entry.
 pub(super) struct EntryBuilder(Vec<u8>);
@@ -25,15 +27,16 @@ impl EntryBuilder {
         Self(out)
     }
 
-    pub(super) fn push(&mut self, request: Option<RequestId>, command: &[u8]) {
+    pub(super) fn push(&mut self, request: Option<RequestId>, is_batch: bool, command: &[u8]) {
         let length = u32::try_from(command.len()).expect("a command is far below 4 GiB");
         self.0.extend_from_slice(&length.to_le_bytes());
+        let flags = if is_batch { BATCH } else { 0 };
         match request {
             Some(request) => {
-                self.0.push(REQUEST);
+                self.0.push(flags | REQUEST);
                 self.0.extend_from_slice(&request.0.to_le_bytes());
             }
-            None => self.0.push(0),
+            None => self.0.push(flags),
         }
         self.0.extend_from_slice(command);
     }
@@ -52,7 +55,18 @@ impl EntryBuilder {
     }
 }
 
-/// Iterates over the commands of an entry, each with its request id.
+/// A command in an entry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Logged {
+    /// The request id of the proposal.
+    pub request: Option<RequestId>,
+    /// Whether `command` is a list of commands. See [`unpack`](super::unpack).
+    pub is_batch: bool,
+    /// The command.
+    pub command: Bytes,
+}
+
+/// Iterates over the commands of an entry.
 #[derive(Debug, Clone)]
 pub struct Commands {
     /// When the entry was proposed.
@@ -77,19 +91,21 @@ impl Commands {
         Ok(Self { time, rest })
     }
 
-    fn command(&mut self) -> Option<(Option<RequestId>, Bytes)> {
+    fn command(&mut self) -> Option<Logged> {
         let length = self.rest.try_get_u32_le().ok()? as usize;
-        let request = match self.rest.try_get_u8().ok()? {
+        let flags = self.rest.try_get_u8().ok()?;
+        let request = match flags & !BATCH {
             0 => None,
             REQUEST => Some(RequestId(self.rest.try_get_u128_le().ok()?)),
             _ => return None,
         };
-        (length <= self.rest.len()).then(|| (request, self.rest.split_to(length)))
+        let command = (length <= self.rest.len()).then(|| self.rest.split_to(length))?;
+        Some(Logged { request, is_batch: flags & BATCH != 0, command })
     }
 }
 
 impl Iterator for Commands {
-    type Item = Result<(Option<RequestId>, Bytes), Fault>;
+    type Item = Result<Logged, Fault>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.rest.is_empty() {
@@ -115,8 +131,8 @@ mod tests {
     fn an_entry_has_its_golden_bytes_and_reads_back() {
         let time = Time::new(Millis(0x0102), -1);
         let mut entry = EntryBuilder::new(time);
-        entry.push(None, b"ab");
-        entry.push(Some(RequestId(3)), b"");
+        entry.push(None, false, b"ab");
+        entry.push(Some(RequestId(3)), true, b"");
         let entry = entry.finish();
         #[rustfmt::skip]
         let golden = [
@@ -124,20 +140,22 @@ mod tests {
             2, 1, 0, 0, 0, 0, 0, 0,
             255, 255, 255, 255, 255, 255, 255, 255,
             2, 0, 0, 0, 0, b'a', b'b',
-            0, 0, 0, 0, 1, 3, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0,
+            0, 0, 0, 0, 3, 3, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0,
         ];
         assert_eq!(entry[..], golden);
         let commands = Commands::read(&entry).expect("reads");
         assert_eq!(commands.time, time);
         let commands: Result<Vec<_>, _> = commands.collect();
-        assert_eq!(commands, Ok(vec![(None, "ab".into()), (Some(RequestId(3)), Bytes::new())]));
+        let single = Logged { request: None, is_batch: false, command: "ab".into() };
+        let batch = Logged { request: Some(RequestId(3)), is_batch: true, command: Bytes::new() };
+        assert_eq!(commands, Ok(vec![single, batch]));
     }
 
     #[test]
     fn whatever_the_bytes_reading_ends() {
         let mut entry = EntryBuilder::new(Time::default());
-        entry.push(Some(RequestId(7)), b"command");
-        entry.push(None, b"x");
+        entry.push(Some(RequestId(7)), false, b"command");
+        entry.push(None, false, b"x");
         let entry = entry.finish();
         for cut in 0..entry.len() {
             let commands = Commands::read(&entry.slice(..cut));

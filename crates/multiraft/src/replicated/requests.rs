@@ -13,6 +13,8 @@
 //! rows:    entry 811: id 7 -> "12", id 9 -> "15"    entry 812: id 4 -> "16"    …        the oldest are forgotten first
 //! memory:  id 4 -> 812, id 7 -> 811, id 9 -> 811
 //! ```
+//! The window has room for about 50,000 new ids a second. A batch has a single id, however many commands it contains.
+//!
 //! # Invariants
 //! - An id is remembered for at least [`KEPT_MIN`] of elapsed time. If too many arrive, new ones are refused instead.
 //! - The index has exactly the ids in the rows. Each id is in one row.
@@ -38,6 +40,8 @@ const IDS_MAX: usize = if cfg!(test) { 1_000 } else { 1 << 20 };
 const BYTES_MAX: usize = 256 << 20;
 /// The longest answer that is remembered for a request id, bytes.
 const ANSWER_BYTES_MAX: usize = 1 << 10;
+/// The longest list of answers that is remembered for the request id of a batch, bytes.
+const BATCH_ANSWER_BYTES_MAX: usize = 1 << 20;
 /// Written instead of the length of an answer that was too long to be kept.
 const NOT_KEPT: u32 = u32::MAX;
 /// No request id is forgotten before this age. `z4-host` repeats a proposal for less than this time.
@@ -95,12 +99,12 @@ impl Requests {
     }
 
     /// Remembers the answer to a request in the entry that is being applied.
-    pub(super) fn remember(&mut self, id: RequestId, index: Index, now: Millis, answer: &[u8]) {
+    pub(super) fn remember(&mut self, id: RequestId, index: Index, now: Millis, answer: &[u8], is_batch: bool) {
         if self.open.is_empty() {
             self.open.extend_from_slice(&now.0.to_le_bytes());
         }
         self.open.extend_from_slice(&id.0.to_le_bytes());
-        if answer.len() > ANSWER_BYTES_MAX {
+        if answer.len() > if is_batch { BATCH_ANSWER_BYTES_MAX } else { ANSWER_BYTES_MAX } {
             self.open.extend_from_slice(&NOT_KEPT.to_le_bytes());
         } else {
             self.open.extend_from_slice(&(answer.len() as u32).to_le_bytes());
@@ -140,9 +144,9 @@ impl Requests {
         Ok(())
     }
 
-    /// Returns whether there is no room for another id, because even the oldest one is too young to be forgotten.
-    pub(super) fn is_crowded(&self, now: Millis) -> bool {
-        self.is_full() && self.rows.front().is_some_and(|(_, at, _)| now.since(*at) < KEPT_MIN)
+    /// Returns until when there is no room for another id, because even the oldest one is too young to be forgotten.
+    pub(super) fn crowded_until(&self) -> Millis {
+        self.rows.front().filter(|_| self.is_full()).map_or(Millis(0), |(_, at, _)| *at + KEPT_MIN)
     }
 
     fn is_full(&self) -> bool {

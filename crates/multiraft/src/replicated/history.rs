@@ -1,0 +1,106 @@
+//! The latest events of a shard, kept in rows, so that a watcher can continue on any replica.
+//!
+//! The [`Feed`](super::Feed) has the events that this process has applied. That is not enough for a watcher that must
+//! see every change: after a restart the feed is empty, and a replica that was moved starts from a snapshot and has
+//! never applied the old entries. So the events are also written to rows. Rows are the same on all replicas, survive
+//! restarts, and are part of snapshots.
+//!
+//! ```text
+//! deleted │ entry 811: a, b │ entry 814: c │ entry 815: d, e │       one row for each entry that has events
+//!         ▲ floor
+//! ```
+//! # Invariants
+//! - The rows have all events after the floor, and take at most [`KEPT_BYTES_MAX`].
+
+use bytes::{Buf as _, Bytes};
+use z4_store::ShardStore;
+use z4_types::{Fault, Index};
+
+use super::batch::{pack, unpack};
+use super::feed::News;
+use super::rows::SHARED;
+
+/// The prefix of the keys of all rows with events.
+const KEYS: [u8; 2] = [SHARED, b'e'];
+/// The first key after all rows with events.
+const END: [u8; 2] = [SHARED, b'e' + 1];
+/// The key of the row with the floor and the size of the history.
+const EXTENT: [u8; 2] = [SHARED, b'h'];
+/// How many bytes of events a shard keeps. This decides which rows exist, so it is part of the data format.
+const KEPT_BYTES_MAX: u64 = if cfg!(test) { 16 << 10 } else { 16 << 20 };
+/// A full history is cut to this size, so that most entries do not have to look for old rows.
+const TRIMMED_BYTES: u64 = KEPT_BYTES_MAX - KEPT_BYTES_MAX / 256;
+/// The bytes that are counted for a row besides its events.
+const ROW_OVERHEAD: u64 = 32;
+/// A read ends after the row that brings it to this many bytes, because commands wait for it.
+const PAGE_BYTES: u64 = KEPT_BYTES_MAX / 128;
+
+/// Adds the events of an entry, and deletes the oldest ones if there are too many.
+pub(super) fn append(store: &mut ShardStore, index: Index, events: &[Bytes]) -> Result<(), Fault> {
+    if events.is_empty() {
+        return Ok(());
+    }
+    let (mut floor, mut bytes) = extent(store)?;
+    let row = pack(events);
+    store.insert(&key(index), &row);
+    bytes += weight(&row);
+    if bytes > KEPT_BYTES_MAX {
+        let mut old = Vec::new();
+        store.scan(&key(floor), &END, &mut |key, row| {
+            old.push(index_of(key));
+            bytes = bytes.saturating_sub(weight(row));
+            bytes > TRIMMED_BYTES
+        })?;
+        for index in old {
+            floor = index.ok_or_else(malformed)?;
+            store.delete(&key(floor));
+        }
+    }
+    store.put(&EXTENT, [floor.0.to_le_bytes(), bytes.to_le_bytes()].as_flattened());
+    Ok(())
+}
+
+/// Returns the events of some entries that follow `after`, oldest first. If the next ones are no longer kept, returns
+/// only [`News::Missed`] with the last entry whose events were deleted.
+pub(super) fn read(store: &ShardStore, after: Index) -> Result<Vec<News>, Fault> {
+    let (floor, _) = extent(store)?;
+    if after < floor {
+        return Ok(vec![News::Missed(floor)]);
+    }
+    let (mut page, mut bytes) = (Vec::new(), 0);
+    store.scan(&key(Index(after.0.saturating_add(1))), &END, &mut |key, row| {
+        let read = index_of(key).zip(unpack(Bytes::copy_from_slice(row)));
+        page.push(read.map(|(index, events)| News::Events { index, events: events.into() }));
+        bytes += weight(row);
+        bytes < PAGE_BYTES
+    })?;
+    page.into_iter().collect::<Option<_>>().ok_or_else(malformed)
+}
+
+/// Returns the floor, and the size of all rows after it.
+fn extent(store: &ShardStore) -> Result<(Index, u64), Fault> {
+    match store.get(&EXTENT)?.as_deref() {
+        None => Ok((Index(0), 0)),
+        Some(mut row) if row.len() == 16 => Ok((Index(row.get_u64_le()), row.get_u64_le())),
+        Some(_) => Err(malformed()),
+    }
+}
+
+fn weight(row: &[u8]) -> u64 {
+    row.len() as u64 + ROW_OVERHEAD
+}
+
+fn key(index: Index) -> [u8; 10] {
+    let mut key = [0; 10];
+    key[..2].copy_from_slice(&KEYS);
+    key[2..].copy_from_slice(&index.0.to_be_bytes());
+    key
+}
+
+fn index_of(key: &[u8]) -> Option<Index> {
+    Some(Index(u64::from_be_bytes(key.get(KEYS.len()..)?.try_into().ok()?)))
+}
+
+fn malformed() -> Fault {
+    Fault::corrupt("a row with events of a shard cannot be read")
+}
