@@ -2,59 +2,75 @@
 //!
 //! `cargo run -p z4-host --example counter -- NUMBER DIR 127.0.0.1:7000 127.0.0.1:7001 127.0.0.1:7002`
 //!
-//! Then type `1 50` to add 50 with the request id 1. The answer is the sum. Stop the leader with `kill -9`, and go
-//! on at another host. If you send a request id again, nothing is added.
+//! Type `add 50 7` to add 50 with the request id 7; the same id adds nothing a second time. `history` prints every sum
+//! so far, and `ready` waits until all replicas are in place. Kill a host, delete its folder, and go on at another.
 
 use std::{error::Error, path::Path, time::Duration};
 
-use bytes::Bytes;
-use tokio::{net::TcpListener, runtime::Handle};
-use z4_host::{Apply, At, Config, Fault, Host, Machines, Network, Outcome, Request};
-use z4_machine::{Read, Store, Time};
-use z4_types::{HostId, RequestId};
+use z4_host::{
+    Config, Context, Fault, Host, Index, Json, Machines, Placement, RequestId, Table, Typed, TypedShard,
+};
 
 struct Counter;
 
-impl Apply for Counter {
-    fn apply(&mut self, rows: &mut dyn Store, _: &At, command: &Bytes) -> Result<Outcome, Fault> {
-        let number = std::str::from_utf8(command).ok().and_then(|text| text.parse::<u64>().ok());
-        let sum = sum(rows)?.wrapping_add(number.unwrap_or(0));
-        rows.put(b"sum", &sum.to_le_bytes());
-        Ok(sum.to_string().into())
+impl Typed for Counter {
+    type Command = u64;
+    type Answer = u64;
+    type Query = ();
+    type Reply = u64;
+    type Event = u64;
+
+    fn apply(&self, context: &mut Context<'_, u64>, number: u64) -> Result<u64, Fault> {
+        let sum = number.saturating_add(context.get("sum")?.unwrap_or(0));
+        context.put("sum", &sum)?;
+        context.emit(sum);
+        Ok(sum)
     }
 
-    fn query(&self, rows: &dyn Read, _: Time, _: &Bytes) -> Result<Bytes, Fault> {
-        Ok(sum(rows)?.to_string().into())
+    fn query(&self, table: &Table<'_>, (): ()) -> Result<u64, Fault> {
+        Ok(table.get("sum")?.unwrap_or(0))
     }
-}
-
-fn sum(rows: &dyn Read) -> Result<u64, Fault> {
-    Ok(rows.get(b"sum")?.map_or(0, |row| u64::from_le_bytes((*row).try_into().expect("eight bytes"))))
 }
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let [own, dir, addresses @ ..] = &args[..] else { return Err("see the top of this file".into()) };
-    let mut config = Config::single(own, &Path::new(dir).join(own));
-    config.bootstrap = false;
-    config.initial_peers = (0..).map(|n: u8| HostId(n.to_string())).zip(addresses.iter().cloned()).collect();
-    config.advertise.clone_from(&addresses[own.parse::<usize>()?]);
-    config.machines = Machines::new().with("counter", |_shard| Counter);
-    let network =
-        Network { runtime: Handle::current(), listener: TcpListener::bind(&config.advertise).await? };
-    let host = Host::start_with(&config, network, |_| {})?;
-    while !host.wait_until_serving(Duration::from_secs(60)) {}
-    let shard = host.handle().registry().shard_named("counter").ok_or("the cluster has no counter")?.id;
+    let address = addresses.get(own.parse::<usize>()?).ok_or("no address has this number")?;
+    let config = Config::new(own, Path::new(dir).join(own), address)
+        .with_peers((0..).map(|number: u32| number.to_string()).zip(addresses))
+        .with_machines(Machines::new().with("counter", |_shard| Json(Counter)));
+    let host = Host::start(config).await?;
+    let counter = host.create_shard("counter", "counter", Placement::new().voters(3)).await?.typed();
     for line in std::io::stdin().lines() {
-        let line = line?;
-        let (id, number) = line.split_once(' ').ok_or("type a request id and a number")?;
-        let request = Request::from(number.to_owned()).with_id(RequestId(id.parse()?));
-        let leads = if host.handle().leads(shard) { " leader" } else { "" };
-        match host.handle().propose(shard, request).await {
-            Ok(sum) => println!("{}{leads}", sum.bytes.escape_ascii()),
-            Err(error) => println!("{error}"),
-        }
+        println!(
+            "{}",
+            answer(&host, &counter, &line?).await.unwrap_or_else(|error| format!("error: {error}"))
+        );
     }
-    Ok(host.stop()?)
+    Ok(host.shutdown().await?)
+}
+
+async fn answer(host: &Host, counter: &TypedShard<Counter>, line: &str) -> Result<String, Box<dyn Error>> {
+    match line.split(' ').collect::<Vec<_>>()[..] {
+        ["add", number, id] => {
+            let sum = counter.with_id(RequestId(id.parse()?)).propose(&number.parse()?).await?;
+            Ok(sum.value.to_string())
+        }
+        ["history"] => {
+            let (newest, mut watch, mut sums) =
+                (counter.query(&()).await?.value, counter.watch(Index(0)), vec![0]);
+            while sums.last() < Some(&newest) {
+                sums.extend(watch.next().await?.items);
+            }
+            Ok(format!("{sums:?}"))
+        }
+        ["ready"] => {
+            for shard in host.newest_registry().await?.shards.iter() {
+                host.wait_until_settled(shard.id, Duration::from_secs(60)).await?;
+            }
+            Ok(format!("host {} leads", counter.leader().await?))
+        }
+        _ => Err("type `add NUMBER ID`, `history` or `ready`".into()),
+    }
 }

@@ -28,7 +28,7 @@ fn main() {
     let mut config = Config::single("bench", std::path::Path::new(&dir));
     config.log_mode =
         if args.next().as_deref() == Some("inline") { LogMode::Inline } else { LogMode::Thread };
-    let host = Host::start(&config, |_| {}).expect("the host starts");
+    let host = Host::start_alone(&config, |_| {}).expect("the host starts");
     assert!(host.wait_until_serving(std::time::Duration::from_secs(10)), "the host leads its shards");
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)

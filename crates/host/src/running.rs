@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 use z4_env::{Clock, Disk, Net, RealClock, RealDisk, entropy};
 use z4_multiraft::{Disks, Driver, Fault, Input, NoNet, ReplicaStatus, Runner, RunnerConfig};
 use z4_registry::Command;
@@ -35,7 +36,7 @@ pub struct Network {
     pub listener: TcpListener,
 }
 
-/// A running host on the real disk and clock. Stop it with [`Host::stop`].
+/// A running host on the real disk and clock. Start it with [`Host::start`], and stop it with [`Host::shutdown`].
 pub struct Host {
     handle: Handle,
     runner: Arc<Runner<HostMachine>>,
@@ -43,6 +44,8 @@ pub struct Host {
     /// The part that connects this host to its cluster, and the handle that ends its background task. None if the
     /// host has no port for other hosts.
     cluster: Option<(Arc<Cluster>, tokio::task::AbortHandle)>,
+    /// Why the host has ended by itself, once it has.
+    fault: watch::Receiver<Option<Fault>>,
     /// Locks of the data directories. Dropped last, when no thread uses the directories any more.
     _locks: Vec<Box<dyn z4_env::DirLock>>,
 }
@@ -53,7 +56,7 @@ impl Host {
     ///
     /// # Errors
     /// See [`BootError`].
-    pub fn start(
+    pub fn start_alone(
         config: &Config,
         ended: impl FnOnce(&Result<(), Fault>) + Send + 'static,
     ) -> Result<Self, BootError> {
@@ -75,7 +78,7 @@ impl Host {
         Self::run(config, Some(network), Arc::new(RealClock::new()), ended)
     }
 
-    /// Does the work of [`Host::start`] and [`Host::start_with`]. Tests pass a clock that is wrong.
+    /// Does the work of [`Host::start_alone`] and [`Host::start_with`]. Tests pass a clock that is wrong.
     pub(crate) fn run(
         config: &Config,
         network: Option<Network>,
@@ -134,6 +137,11 @@ impl Host {
             reserve: config.sizes.reserve,
             net,
         };
+        let (failed, fault) = watch::channel(None);
+        let ended = move |result: &Result<(), Fault>| {
+            failed.send_replace(result.clone().err());
+            ended(result);
+        };
         let runner = Runner::start(boot.driver, boot.wal, Arc::clone(&clock), runner_config, ended)
             .map_err(|error| BootError::Io { path: "threads".into(), error })?;
         let runner = Arc::new(runner);
@@ -165,7 +173,7 @@ impl Host {
             machines,
             cluster.as_ref().map(|(cluster, _)| Arc::clone(cluster)),
         );
-        Ok(Self { handle, runner, clock, cluster, _locks: boot.locks })
+        Ok(Self { handle, runner, clock, cluster, fault, _locks: boot.locks })
     }
 
     /// Returns the interface through which the APIs use this host.
@@ -174,13 +182,23 @@ impl Host {
         &self.handle
     }
 
+    /// Waits until the host ends by itself, for example because its disk has failed, and returns the reason. The
+    /// program should then exit. A state machine that fails stops only its replica, and not the host.
+    pub async fn failed(&self) -> Fault {
+        let fault = self.fault.clone().wait_for(Option::is_some).await.ok().and_then(|fault| fault.clone());
+        match fault {
+            Some(fault) => fault,
+            None => std::future::pending().await,
+        }
+    }
+
     /// Waits until this host can answer calls: it belongs to a cluster, every shard here has a leader, and the shards
     /// that it leads have applied all entries of the log. Returns false if this takes longer than `patience`.
     #[must_use]
     pub fn wait_until_serving(&self, patience: Duration) -> bool {
         let is_serving = |driver: &mut Driver<HostMachine>| {
             let replicas = driver.status();
-            replicas.iter().all(|g| if g.leading { g.applied == g.last } else { g.leader > 0 })
+            replicas.iter().all(|g| if g.leading { g.applied == g.last } else { g.leader > 0 || g.stopped })
                 && !replicas.is_empty()
         };
         self.wait_until(patience, is_serving)

@@ -1,75 +1,142 @@
-//! Runs `examples/counter.rs` as three processes, and kills the leader while it is busy.
+//! Runs `examples/counter.rs` as three processes, and kills, wipes and restarts each of them while all are busy.
+//!
+//! Every request adds 1. So if each takes effect exactly once, their answers are the numbers from 1 to their count.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, Command, Stdio};
-use std::sync::mpsc::{Receiver, channel};
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
-/// The test fails after this time. An election can take long on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
-/// How many requests are sent to each host.
-const REQUESTS: u64 = 60;
+use tempfile::TempDir;
 
-struct Counter {
-    process: Child,
-    input: ChildStdin,
-    answers: Receiver<String>,
+/// The test fails if no host answers for this long. An election can take long on a busy machine.
+const PATIENCE: Duration = Duration::from_secs(120);
+/// How many requests wait at each host.
+const WINDOW: usize = 8;
+/// The test fails after this many requests, or this many errors.
+const REQUESTS_MAX: u64 = 300_000;
+const ERRORS_MAX: usize = 30;
+
+struct Process {
+    child: Child,
+    /// For each line that was not answered yet: the request id, if it adds.
+    waiting: VecDeque<Option<u64>>,
 }
 
-impl Counter {
-    fn start(own: usize, dir: &Path, addresses: &[String]) -> Self {
-        let mut process = Command::new(example())
-            .arg(own.to_string())
-            .arg(dir)
-            .args(addresses)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("the example is built: cargo build -p z4-host --example counter");
-        let input = process.stdin.take().expect("piped");
-        let output = BufReader::new(process.stdout.take().expect("piped"));
-        let (sender, answers) = channel();
-        std::thread::spawn(move || {
-            output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
-        });
-        Self { process, input, answers }
-    }
+struct Cluster {
+    hosts: [Option<Process>; 3],
+    addresses: [String; 3],
+    /// The lines that the hosts print, and None when one has ended.
+    printed: Receiver<(usize, Option<String>)>,
+    sender: Sender<(usize, Option<String>)>,
+    is_loaded: bool,
+    requests: u64,
+    /// Requests whose host has died or failed. They are sent again, with the same id.
+    lost: Vec<u64>,
+    errors: Vec<String>,
+    sums: BTreeMap<u64, u64>,
+    dir: TempDir,
+}
 
-    fn send(&mut self, id: u64) {
-        writeln!(self.input, "{id} {}", amount(id)).expect("it runs");
-    }
-
-    /// Reads an answer: the sum after the request, or None if it has failed, and whether this host leads the shard.
-    fn receive(&self) -> (Option<u64>, bool) {
-        let line = self.answers.recv_timeout(PATIENCE).expect("every request is answered");
-        let (sum, leads) = line.strip_suffix(" leader").map_or((&*line, false), |sum| (sum, true));
-        (sum.parse().ok(), leads)
-    }
-
-    /// Sends a request until it is answered.
-    fn add(&mut self, id: u64) -> u64 {
-        loop {
-            self.send(id);
-            if let (Some(sum), _) = self.receive() {
-                return sum;
-            }
+impl Cluster {
+    fn new() -> Self {
+        let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
+        let (sender, printed) = channel();
+        Self {
+            hosts: [None, None, None],
+            addresses: listeners.map(|listener| listener.local_addr().expect("bound").to_string()),
+            printed,
+            sender,
+            is_loaded: true,
+            requests: 0,
+            lost: Vec::new(),
+            errors: Vec::new(),
+            sums: BTreeMap::new(),
+            dir: tempfile::tempdir().expect("a directory"),
         }
     }
-}
 
-impl Drop for Counter {
-    fn drop(&mut self) {
-        drop(self.process.kill());
-        drop(self.process.wait());
+    fn start(&mut self, own: usize) {
+        let mut command = Command::new(example());
+        command.arg(own.to_string()).arg(self.dir.path()).args(&self.addresses);
+        let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        let mut child = child.expect("the example is built: cargo build -p z4-host --example counter");
+        let (output, sender) = (BufReader::new(child.stdout.take().expect("piped")), self.sender.clone());
+        let lines = output.lines().map_while(Result::ok).map(Some).chain([None]);
+        std::thread::spawn(move || lines.into_iter().try_for_each(|line| sender.send((own, line))));
+        self.hosts[own] = Some(Process { child, waiting: VecDeque::new() });
+    }
+
+    /// Ends a host with kill -9, or by closing its input. Then lets the others answer a hundred requests.
+    fn end(&mut self, own: usize, kill: bool) {
+        let child = &mut self.hosts[own].as_mut().expect("it runs").child;
+        if kill {
+            child.kill().expect("it was running");
+        }
+        child.stdin = None;
+        while self.hosts[own].is_some() {
+            self.step();
+        }
+        let goal = self.sums.len() + 100;
+        while self.sums.len() < goal {
+            self.step();
+        }
+    }
+
+    /// Returns the answer of a host to `line`. The load goes on meanwhile.
+    fn ask(&mut self, own: usize, line: &str) -> String {
+        self.hosts[own].as_mut().expect("it runs").send(line, None);
+        let answer = std::iter::repeat_with(|| self.step()).flatten().next().expect("it has no end");
+        assert!(!answer.starts_with("error"), "{line} at host {own}: {answer}");
+        answer
+    }
+
+    /// Gives each host enough requests, and reads one line. Returns it if it is the answer to [`Cluster::ask`].
+    fn step(&mut self) -> Option<String> {
+        assert!(self.requests < REQUESTS_MAX && self.errors.len() < ERRORS_MAX, "{:?}", self.errors);
+        for host in self.hosts.iter_mut().flatten().filter(|host| host.child.stdin.is_some()) {
+            while host.waiting.len() < WINDOW && (self.is_loaded || !self.lost.is_empty()) {
+                self.requests += u64::from(self.lost.is_empty());
+                let id = self.lost.pop().unwrap_or(self.requests);
+                host.send(&format!("add 1 {id}"), Some(id));
+            }
+        }
+        let (own, line) = self.printed.recv_timeout(PATIENCE).expect("a host answers");
+        let host = self.hosts[own].as_mut().expect("it has not ended");
+        let Some(line) = line else {
+            assert!(host.child.stdin.is_none(), "host {own} has ended by itself");
+            assert!(host.child.wait().expect("it has ended").code().is_none_or(|code| code == 0));
+            self.lost.extend(host.waiting.iter().flatten());
+            self.hosts[own] = None;
+            return None;
+        };
+        match (host.waiting.pop_front().expect("it was asked"), line.parse()) {
+            (None, _) => return Some(line),
+            (Some(id), Ok(sum)) => assert_eq!(self.sums.insert(id, sum), None),
+            (Some(id), Err(_)) => {
+                self.lost.push(id);
+                self.errors.push(line);
+            }
+        }
+        None
     }
 }
 
-/// The number that a request adds.
-fn amount(id: u64) -> u64 {
-    1 + id % 10
+impl Process {
+    fn send(&mut self, line: &str, id: Option<u64>) {
+        writeln!(self.child.stdin.as_mut().expect("open"), "{line}").expect("it runs");
+        self.waiting.push_back(id);
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        drop(self.child.kill());
+        drop(self.child.wait());
+    }
 }
 
 /// Returns the path of the example program. Cargo puts examples next to the directory with the tests.
@@ -80,40 +147,36 @@ fn example() -> PathBuf {
 }
 
 #[test]
-fn every_request_is_counted_once_although_the_leader_is_killed() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
-    let addresses = listeners.map(|listener| listener.local_addr().expect("bound").to_string());
-    let mut hosts: Vec<_> = (0..3).map(|own| Counter::start(own, dir.path(), &addresses)).collect();
+fn every_request_counts_once_through_crashes_lost_disks_and_a_rolling_restart() {
+    let mut cluster = Cluster::new();
+    (0..3).for_each(|own| cluster.start(own));
+    (0..3).for_each(|own| drop(cluster.ask(own, "ready")));
+    for fault in ["kill -9", "wipe", "restart"] {
+        for own in 0..3 {
+            cluster.end(own, fault != "restart");
+            if fault == "wipe" {
+                std::fs::remove_dir_all(cluster.dir.path().join(own.to_string())).expect("it has data");
+            }
+            cluster.start(own);
+            let leader = cluster.ask(own, "ready");
+            println!("after {fault} of host {own}: {leader}, {} requests are answered", cluster.sums.len());
+        }
+    }
+    cluster.is_loaded = false;
+    while (cluster.sums.len() as u64) < cluster.requests {
+        cluster.step();
+    }
+    println!("{} requests, errors: {:?}", cluster.requests, cluster.errors);
 
-    // All requests are waiting at their hosts when the leader is killed.
-    for id in 0..3 * REQUESTS {
-        hosts[(id % 3) as usize].send(id);
+    let mut sums: Vec<u64> = cluster.sums.values().copied().chain([0]).collect();
+    sums.sort_unstable();
+    assert!(sums.iter().copied().eq(0..=cluster.requests), "each request was counted once");
+    // None of the first disks is left, and yet every host knows the first request and all events.
+    for own in 0..3 {
+        assert_eq!(cluster.ask(own, "add 1 1"), cluster.sums[&1].to_string());
+        assert!(
+            cluster.ask(own, "history") == format!("{sums:?}"),
+            "host {own} has each event once, in order"
+        );
     }
-    let mut sums = BTreeMap::new();
-    let mut leader = None;
-    for id in 0..30 {
-        let (sum, leads) = hosts[(id % 3) as usize].receive();
-        sums.extend(sum.map(|sum| (id, sum)));
-        leader = if leads { Some((id % 3) as usize) } else { leader };
-    }
-    let killed = leader.expect("one of the three hosts leads");
-    hosts[killed].process.kill().expect("it was running");
-    for id in (30..3 * REQUESTS).filter(|id| (id % 3) as usize != killed) {
-        sums.extend(hosts[(id % 3) as usize].receive().0.map(|sum| (id, sum)));
-    }
-
-    // Another host gets all requests once more: those that were answered, those that were lost with the leader,
-    // and those that never arrived.
-    let other = (killed + 1) % 3;
-    for id in 0..3 * REQUESTS {
-        let sum = hosts[other].add(id);
-        assert_eq!(*sums.entry(id).or_insert(sum), sum, "request {id} has one answer");
-    }
-    let total: u64 = (0..3 * REQUESTS).map(amount).sum();
-    assert_eq!(sums.values().max(), Some(&total), "each number was added once");
-
-    // The killed host starts again, catches up, and knows all requests too.
-    hosts[killed] = Counter::start(killed, dir.path(), &addresses);
-    assert_eq!(hosts[killed].add(0), sums[&0]);
 }

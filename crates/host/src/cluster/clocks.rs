@@ -88,9 +88,11 @@ impl Cluster {
 
     async fn exchange(&self, host: &HostId, address: &str) -> Option<Exchange> {
         let question = Bytes::from(Question::Clock.encode());
-        let answer = self.transport().ok()?.ask(address, Some(host), question, ASK).await.ok()?;
+        let answer = self.transport().ok()?.ask(address, Some(host), question, ASK).await.ok();
         // The clocks are read first, because any delay before that would look like a difference between the clocks.
         let (ours, at_ns) = (self.clock.wall(), self.clock.monotonic_ns());
+        self.routes().measured(host, answer.as_ref().map(|answer| answer.took));
+        let answer = answer?;
         match Answer::decode(&answer.body) {
             Ok(Answer::Clock(theirs)) => Some(Exchange { theirs, ours, at_ns, took: answer.took }),
             // A version that does not know this question.

@@ -3,11 +3,10 @@
 //!
 //! # Not here
 //! - Calls about tasks. The gRPC door passes those on to the door of the leader, over connections that it keeps open.
-//! # Caveats
-//! - Each call opens a connection of its own. Programs with many calls should make them on the host that leads the
-//!   shard.
+//! - The calls of a [`crate::Shard`], which can also go to other replicas: `handle/routing.rs`.
 
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use z4_multiraft::Answer;
@@ -18,6 +17,7 @@ use crate::ask::{self, Question};
 use crate::budget::Permit;
 use crate::error::Error;
 use crate::machine_calls::{ANSWER, Attempts, Request};
+use crate::routes::Routes;
 
 impl Cluster {
     /// Proposes to a shard, whichever host leads it. Repeats the proposal for some seconds until there is an answer.
@@ -77,18 +77,43 @@ impl Cluster {
         self.runner.leaders().of(shard).is_some_and(|leader| leader.here)
     }
 
+    /// Asks a member of the cluster, over the connection that all such calls to it share.
+    ///
+    /// # Errors
+    /// `Unknown` if the host may have received the question, and `Peer` or `Stopping` if it has not.
+    pub(crate) async fn call(
+        &self,
+        host: &HostId,
+        address: &str,
+        question: &Question,
+        patience: Duration,
+    ) -> Result<ask::Answer, Error> {
+        let answer = self.transport()?.call(host, address, question.encode().into());
+        match tokio::time::timeout(patience, answer).await {
+            Ok(Ok(answer)) => ask::Answer::decode(&answer).map_err(|_| Error::unreadable()),
+            Ok(Err(error)) if error.kind() != Kind::OutcomeUnknown => {
+                Err(Error::Peer(error.kind(), error.to_string()))
+            }
+            _ => Err(Error::Unknown),
+        }
+    }
+
+    /// Returns what this host knows about the way to replicas.
+    pub(crate) fn routes(&self) -> MutexGuard<'_, Routes> {
+        self.routes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     async fn ask_leader(&self, shard: ShardId, question: &Question) -> Result<Answer, Error> {
         let Some((host, address)) = self.leader_of(shard) else { return Err(Error::NotLeader(shard)) };
-        match self.ask(&address, Some(&host), question, ANSWER).await {
-            Ok((_, ask::Answer::Answered(answer))) => Ok(answer),
-            Ok((_, ask::Answer::Refused(refusal))) => Err(Error::Registry(refusal)),
+        match self.call(&host, &address, question, ANSWER).await {
+            Ok(ask::Answer::Answered(answer)) => Ok(answer),
+            Ok(ask::Answer::Refused(refusal)) => Err(Error::Registry(refusal)),
             // It does not lead the shard any more, or it is stopping. Nothing was proposed.
-            Ok((_, ask::Answer::Elsewhere(_) | ask::Answer::Failed(Kind::Unavailable, _))) => {
+            Ok(ask::Answer::Elsewhere(_) | ask::Answer::Failed(Kind::Unavailable, _)) => {
                 Err(Error::NotLeader(shard))
             }
-            Ok((_, ask::Answer::Failed(kind, text))) => Err(Error::Peer(kind, text)),
+            Ok(ask::Answer::Failed(kind, text)) => Err(Error::Peer(kind, text)),
             Ok(_) => Err(Error::Unknown),
-            Err(Error::Peer(Kind::OutcomeUnknown, _)) => Err(Error::Unknown),
             // The question did not reach the host. It may have just died.
             Err(Error::Peer(Kind::Unavailable | Kind::Overloaded, _)) => Err(Error::NotLeader(shard)),
             Err(error) => Err(error),

@@ -1,0 +1,243 @@
+//! A shard as its callers see it: propose commands, ask questions, watch for events.
+//!
+//! Every method turns into a [`Call`], and `handle/routing.rs` finds a replica that answers it. So the methods work in
+//! the same way on every host of the cluster, with or without a replica.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use bytes::Bytes;
+use z4_multiraft::{Answer, Mode, pack, unpack};
+use z4_registry::{Placement, Registry};
+use z4_types::{HostId, Index, RequestId, ShardId, ShardKind};
+
+use super::watch::ShardWatch;
+use crate::error::Error;
+use crate::handle::Handle;
+use crate::machine_calls::Request;
+use crate::shard_call::Call;
+
+/// The largest command, question or batch, bytes.
+const CALL_BYTES_MAX: usize = 4 << 20;
+
+/// A shard that runs a state machine of your program. Get it from [`Handle::create_shard`] or [`Handle::shard`]. Clones
+/// are cheap, and stay valid while replicas move and leaders change.
+///
+/// # Errors
+/// A call is tried again for ten seconds, so an election is a delay and not an error. [`Error::kind`] says what to do
+/// if it fails all the same:
+/// - `Unavailable`, `Overloaded`: nothing was done. Try again later.
+/// - `OutcomeUnknown`: the command may have been applied. Repeat it with the same request id.
+/// - `AlreadyExists`: the command was applied, but its first answer was lost, and was too long to be kept (over 1 KiB,
+///   or 1 MiB for a batch).
+/// - `Invalid`: the call has more than 4 MiB. `NotFound`: the shard was deleted.
+#[derive(Clone)]
+pub struct Shard {
+    handle: Handle,
+    id: ShardId,
+    /// The last entry that [`Shard::wait_for`] has waited for. Stale queries show at least this entry.
+    waited_for: Arc<AtomicU64>,
+}
+
+/// Commands that are proposed together. They are applied in order with no other command in between, and share one
+/// request id. Any list of byte strings converts into a batch.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Batch(pub(super) Request);
+
+/// The answers to a batch of commands or questions.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Answers {
+    /// The entry that contained the commands, or the last entry that was applied when the questions were answered.
+    pub index: Index,
+    /// One answer for each command or question, in the same order.
+    pub items: Vec<Bytes>,
+}
+
+impl Handle {
+    /// Creates a shard that runs the state machine `kind`, and returns it. If the shard exists with the same kind and
+    /// placement, nothing changes. So every host can call this at every start. It can be used at once: the first
+    /// call waits for its leader.
+    ///
+    /// # Errors
+    /// `Registry` if the name is taken by a shard with another kind or placement, or if no host can run the shard.
+    /// Otherwise as [`Handle::change`].
+    pub async fn create_shard(&self, kind: &str, name: &str, placement: Placement) -> Result<Shard, Error> {
+        refuse_built_in(kind)?;
+        // If the registry has no leader, a host that restarts still gets the shards that it knows.
+        let registry = self.registry();
+        let same =
+            registry.shard_named(name).filter(|old| old.kind.as_str() == kind && old.placement == placement);
+        match (self.add_shard(kind, name, placement).await, same) {
+            (Err(Error::NotLeader(_) | Error::Unknown), Some(same)) => Ok(Shard::new(self, same.id)),
+            (added, _) => Ok(Shard::new(self, added?)),
+        }
+    }
+
+    /// Returns the shard with this name, even if it was created on another host a moment ago.
+    ///
+    /// # Errors
+    /// `NoShardNamed`. `BadCall` if the shard holds tasks or the registry.
+    pub async fn shard(&self, name: &str) -> Result<Shard, Error> {
+        let find = |registry: Arc<Registry>| registry.shard_named(name).map(|shard| (shard.id, shard.kind));
+        let (id, kind) = match find(self.registry()) {
+            Some(found) => found,
+            None => {
+                find(self.newest_registry().await?).ok_or_else(|| Error::NoShardNamed(name.to_owned()))?
+            }
+        };
+        refuse_built_in(kind.as_str())?;
+        Ok(Shard::new(self, id))
+    }
+}
+
+impl Shard {
+    fn new(handle: &Handle, id: ShardId) -> Self {
+        Self { handle: handle.clone(), id, waited_for: Arc::default() }
+    }
+
+    /// Returns the id of the shard, which the registry and calls such as [`Handle::move_replica`] use.
+    #[must_use]
+    pub fn id(&self) -> ShardId {
+        self.id
+    }
+
+    /// Runs a command, and returns the answer of the state machine. The command is then on the disks of a majority. It
+    /// takes effect once, even if the leader dies during the call. Dropping the future does not cancel it.
+    pub async fn propose(&self, request: impl Into<Request>) -> Result<Answer, Error> {
+        self.send(Mode::default(), request.into()).await
+    }
+
+    /// Runs many commands for about the price of one, and returns their answers.
+    pub async fn propose_batch(&self, batch: impl Into<Batch>) -> Result<Answers, Error> {
+        Answers::read(self.send(Mode { batch: true, at_commit: false }, batch.into().0).await?)
+    }
+
+    /// Puts a command on the disks of a majority, and returns its index without waiting for the state machine. The
+    /// command will be applied, and every later [`Shard::query`] includes it.
+    pub async fn commit(&self, request: impl Into<Request>) -> Result<Index, Error> {
+        Ok(self.send(Mode { batch: false, at_commit: true }, request.into()).await?.index)
+    }
+
+    /// Does the same as [`Shard::commit`] for many commands.
+    pub async fn commit_batch(&self, batch: impl Into<Batch>) -> Result<Index, Error> {
+        Ok(self.send(Mode { batch: true, at_commit: true }, batch.into().0).await?.index)
+    }
+
+    /// Asks the state machine on the leader. The read is linearizable: the answer includes every command that was
+    /// confirmed to anybody before this call.
+    pub async fn query(&self, question: impl AsRef<[u8]>) -> Result<Answer, Error> {
+        self.query_batch([question]).await?.into_only()
+    }
+
+    /// Does the same as [`Shard::query`] for many questions. All answers show the same state.
+    pub async fn query_batch(
+        &self,
+        questions: impl IntoIterator<Item: AsRef<[u8]>>,
+    ) -> Result<Answers, Error> {
+        self.ask(None, pack(questions)).await
+    }
+
+    /// Asks the nearest healthy replica. This works without a leader, but the answer can be old, even older than the
+    /// one before. Its index says how old, and [`Shard::wait_for`] sets a limit.
+    pub async fn query_stale(&self, question: impl AsRef<[u8]>) -> Result<Answer, Error> {
+        self.query_stale_batch([question]).await?.into_only()
+    }
+
+    /// Does the same as [`Shard::query_stale`] for many questions. All answers show the same state.
+    pub async fn query_stale_batch(
+        &self,
+        questions: impl IntoIterator<Item: AsRef<[u8]>>,
+    ) -> Result<Answers, Error> {
+        self.ask(Some(Index(self.waited_for.load(Relaxed))), pack(questions)).await
+    }
+
+    /// Waits until a replica has applied the entry `index`; it is the nearest one, unless that lags behind. From then
+    /// on, all stale queries through this value and its clones include that entry.
+    pub async fn wait_for(&self, index: Index) -> Result<(), Error> {
+        self.ask(Some(index), Bytes::new()).await?;
+        self.waited_for.fetch_max(index.0, Relaxed);
+        Ok(())
+    }
+
+    /// Returns the host that leads the shard, as a majority has just confirmed. Waits for an election to end.
+    pub async fn leader(&self) -> Result<HostId, Error> {
+        Ok(self.handle.call(self.id, Call::Query { stale: None, questions: Bytes::new() }).await?.1)
+    }
+
+    /// Watches the events of all entries that follow `after`. Pass the index of a query to get every change since its
+    /// answer, the index of the last events that you have handled to continue, or `Index(0)` to begin with the first.
+    #[must_use]
+    pub fn watch(&self, after: Index) -> ShardWatch {
+        self.watch_as(after, |event| Ok(event.clone()))
+    }
+
+    pub(super) fn watch_as<E>(&self, after: Index, decode: fn(&Bytes) -> Result<E, Error>) -> ShardWatch<E> {
+        ShardWatch::new(self.handle.clone(), self.id, after, decode)
+    }
+
+    async fn send(&self, mode: Mode, Request { command, grows, id }: Request) -> Result<Answer, Error> {
+        let id = id.unwrap_or_else(|| self.handle.request_id());
+        self.call(Call::Propose { mode, grows, id, command }).await
+    }
+
+    async fn ask(&self, stale: Option<Index>, questions: Bytes) -> Result<Answers, Error> {
+        Answers::read(self.call(Call::Query { stale, questions }).await?)
+    }
+
+    async fn call(&self, call: Call) -> Result<Answer, Error> {
+        let bytes = call.payload().len();
+        if bytes > CALL_BYTES_MAX {
+            return Err(Error::BadCall(format!(
+                "the call has {bytes} bytes, but at most {CALL_BYTES_MAX} are allowed; split it into smaller ones"
+            )));
+        }
+        Ok(self.handle.call(self.id, call).await?.0)
+    }
+}
+
+impl fmt::Debug for Shard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Shard").field(&self.id.0).finish()
+    }
+}
+
+impl Batch {
+    /// Sets the request id of the whole batch. See [`Request::with_id`].
+    #[must_use]
+    pub fn with_id(self, id: RequestId) -> Self {
+        Self(self.0.with_id(id))
+    }
+
+    /// Marks the batch as one that takes no disk space for good. See [`Request::freeing`].
+    #[must_use]
+    pub fn freeing(self) -> Self {
+        Self(self.0.freeing())
+    }
+}
+
+impl<C: IntoIterator<Item: AsRef<[u8]>>> From<C> for Batch {
+    fn from(commands: C) -> Self {
+        Self(pack(commands).into())
+    }
+}
+
+impl Answers {
+    fn read(Answer { index, bytes }: Answer) -> Result<Self, Error> {
+        let reused = || Error::BadCall("this request id was used for a single command; use a new one".into());
+        Ok(Self { index, items: unpack(bytes).ok_or_else(reused)? })
+    }
+
+    fn into_only(mut self) -> Result<Answer, Error> {
+        Ok(Answer { index: self.index, bytes: self.items.pop().ok_or_else(Error::unreadable)? })
+    }
+}
+
+fn refuse_built_in(kind: &str) -> Result<(), Error> {
+    if [ShardKind::REGISTRY, ShardKind::TASKS].iter().any(|own| own.as_str() == kind) {
+        return Err(Error::BadCall(format!(
+            "shards of the kind {kind} take no commands from programs; use the methods of Handle for them"
+        )));
+    }
+    Ok(())
+}

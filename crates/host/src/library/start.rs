@@ -1,0 +1,130 @@
+//! Starts and stops a host from async code, in a few lines.
+//!
+//! # Not here
+//! - The steps one by one, for a server that must answer health checks before it has joined: `running.rs`.
+
+use std::ops::Deref;
+use std::path::Path;
+use std::time::Duration;
+
+use tokio::net::TcpListener;
+use tokio::task::spawn_blocking;
+use z4_types::{Fault, HostId, Kind};
+
+use crate::config::Config;
+use crate::error::BootError;
+use crate::handle::Handle;
+use crate::machines::Machines;
+use crate::running::{Host, Network};
+
+/// How often a new host checks whether it has joined its cluster.
+const LOOK_AGAIN: Duration = Duration::from_millis(10);
+/// How long a host that stops tries to hand over its leaderships.
+const HAND_OVER_MAX: Duration = Duration::from_secs(3);
+
+impl Config {
+    /// Returns the configuration of the host named `host`. It keeps all its data below `dir`, and other hosts reach it
+    /// at `address` (host:port). Without [`Config::with_peers`] or [`Config::with_join`] it forms a cluster alone.
+    #[must_use]
+    pub fn new(host: &str, dir: impl AsRef<Path>, address: &str) -> Self {
+        Self { advertise: address.to_owned(), ..Self::single(host, dir.as_ref()) }
+    }
+
+    /// Names the hosts that form the cluster together, including this one, each with its address. Give all of them the
+    /// same list, at every start. A host that has lost its disk uses the list to join again.
+    #[must_use]
+    pub fn with_peers(
+        mut self,
+        peers: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>,
+    ) -> Self {
+        self.initial_peers = peers.into_iter().map(|(host, at)| (HostId(host.into()), at.into())).collect();
+        self.bootstrap = false;
+        self
+    }
+
+    /// Lets the host join a running cluster through one of the members at these addresses.
+    #[must_use]
+    pub fn with_join(mut self, members: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.join = members.into_iter().map(Into::into).collect();
+        self.bootstrap = false;
+        self
+    }
+
+    /// Sets the first tags of the host, such as `("zone", "a")`. Placements refer to them.
+    #[must_use]
+    pub fn with_tags(
+        mut self,
+        tags: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>,
+    ) -> Self {
+        self.tags = tags.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
+        self
+    }
+
+    /// Sets the state machines that the host can run.
+    #[must_use]
+    pub fn with_machines(mut self, machines: Machines) -> Self {
+        self.machines = machines;
+        self
+    }
+}
+
+impl Host {
+    /// Starts a host that listens at its address, and returns when it belongs to its cluster. A host that has joined
+    /// before returns at once. A new one waits for its peers as long as it takes, and logs what it waits for; drop the
+    /// future to give up.
+    ///
+    /// # Errors
+    /// See [`BootError`].
+    pub async fn start(config: Config) -> Result<Self, BootError> {
+        match TcpListener::bind(&config.advertise).await {
+            Ok(listener) => Self::start_on(config, listener).await,
+            Err(error) => Err(BootError::Listen { address: config.advertise, error }),
+        }
+    }
+
+    /// Does the same as [`Host::start`] with a port that is open already. Use it if the host listens at another address
+    /// than the one that others connect to, as in a container.
+    ///
+    /// # Errors
+    /// See [`BootError`].
+    pub async fn start_on(mut config: Config, listener: TcpListener) -> Result<Self, BootError> {
+        if let (Some(name), Ok(bound)) = (config.advertise.strip_suffix(":0"), listener.local_addr()) {
+            config.advertise = format!("{name}:{}", bound.port());
+        }
+        let network = Network { runtime: tokio::runtime::Handle::current(), listener };
+        let host =
+            spawn_blocking(move || Self::start_with(&config, network, |_| {})).await.map_err(panicked)??;
+        while !host.is_joined() && !host.is_removed() {
+            tokio::select! {
+                fault = host.failed() => return Err(fault.into()),
+                () = tokio::time::sleep(LOOK_AGAIN) => {}
+            }
+        }
+        Ok(host)
+    }
+
+    /// Hands over the leadership of all shards, so that nobody has to wait for an election, and stops the host.
+    ///
+    /// # Errors
+    /// If the host has ended by itself before, returns the reason.
+    pub async fn shutdown(self) -> Result<(), Fault> {
+        let stop = move || {
+            self.hand_over(HAND_OVER_MAX);
+            self.stop()
+        };
+        spawn_blocking(stop).await.map_err(panicked)?
+    }
+}
+
+/// A host has all methods of its handle. Clone the handle to use them in other tasks.
+impl Deref for Host {
+    type Target = Handle;
+
+    fn deref(&self) -> &Handle {
+        self.handle()
+    }
+}
+
+fn panicked(error: tokio::task::JoinError) -> Fault {
+    Fault { kind: Kind::Internal, what: format!("the host could not be started or stopped: {error}") }
+}

@@ -1,0 +1,186 @@
+//! State machines whose commands, answers, events and rows are Rust types instead of bytes.
+//!
+//! The encoding is JSON. A binary format would be faster, but commands stay in the log and rows on disk while the program
+//! changes, and JSON still reads after a field was added or the variants of an enum were reordered. A machine that needs
+//! the speed implements [`Apply`] with an encoding of its own.
+//!
+//! # Invariants
+//! - A command or question that cannot be decoded changes nothing and stops nothing. Its caller gets the reason.
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use z4_machine::{Alarm, Apply, At, Lead, Outcome, Read, Store};
+use z4_types::{Fault, Kind, Millis, Time};
+
+/// A state machine with serde types. Give it to a host as [`Json`], and call it through
+/// [`Shard::typed`](crate::Shard::typed). The documentation of the crate has an example.
+///
+/// The rules of [`Apply`] hold here too. In particular, equal values must have equal JSON on every replica: use
+/// `BTreeMap` instead of `HashMap`. And send a new kind of command only when all hosts run a build that knows it.
+pub trait Typed: Send + 'static {
+    /// What callers propose.
+    type Command: Serialize + DeserializeOwned;
+    /// What a command returns. Use a `Result` if commands can be refused.
+    type Answer: Serialize + DeserializeOwned;
+    /// What callers ask.
+    type Query: Serialize + DeserializeOwned;
+    /// What a query returns.
+    type Reply: Serialize + DeserializeOwned;
+    /// What watchers receive. Use `()` if there are no events.
+    type Event: Serialize + DeserializeOwned;
+
+    /// Runs a command. See [`Apply::apply`].
+    ///
+    /// # Errors
+    /// Only pass on the faults of `context`. A fault stops the replica.
+    fn apply(
+        &self,
+        context: &mut Context<'_, Self::Event>,
+        command: Self::Command,
+    ) -> Result<Self::Answer, Fault>;
+
+    /// Answers a query. See [`Apply::query`].
+    ///
+    /// # Errors
+    /// Only pass on the faults of `table`.
+    fn query(&self, table: &Table<'_>, query: Self::Query) -> Result<Self::Reply, Fault>;
+
+    /// Returns the next command that the machine itself wants to run, and its elapsed time. See [`Apply::alarm`].
+    ///
+    /// # Errors
+    /// Only pass on the faults of `table`.
+    fn alarm(&self, _table: &Table<'_>, _lead: &Lead) -> Result<Option<(Millis, Self::Command)>, Fault> {
+        Ok(None)
+    }
+
+    /// Returns whether `command` can take disk space for good. If so, it is refused while the disk is full.
+    fn grows(_command: &Self::Command) -> bool {
+        true
+    }
+}
+
+/// Turns a [`Typed`] machine into one that a host can run: `Machines::new().with("locks", |_| Json(Locks))`.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Json<M>(pub M);
+
+/// Reads the rows of a [`Typed`] machine. Its methods fail if storage fails or a row has another type.
+pub struct Table<'a> {
+    rows: &'a dyn Read,
+    /// The current time of the shard.
+    pub now: Time,
+}
+
+/// What a command of a [`Typed`] machine works with: the rows, its place in the log, and its events.
+pub struct Context<'a, E> {
+    rows: &'a mut dyn Store,
+    /// The index and the time of the command. Use this time and never a clock.
+    pub at: At,
+    /// The events of the command so far.
+    pub events: Vec<E>,
+}
+
+impl<'a> Table<'a> {
+    /// Returns a table over `rows`, for example over a [`MemoryStore`](crate::MemoryStore) in a test.
+    pub fn new(rows: &'a dyn Read, now: Time) -> Self {
+        Self { rows, now }
+    }
+
+    /// Returns the value of `key`.
+    pub fn get<V: DeserializeOwned>(&self, key: impl AsRef<[u8]>) -> Result<Option<V>, Fault> {
+        self.rows.get(key.as_ref())?.map(|row| decode_row(key.as_ref(), &row)).transpose()
+    }
+
+    /// Returns the first `limit` rows with `from <= key < to`, in the order of their keys.
+    pub fn range<V: DeserializeOwned>(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<(Vec<u8>, V)>, Fault> {
+        let mut found = Vec::new();
+        self.rows.scan(from, to, &mut |key, row| {
+            found.push(decode_row(key, row).map(|value| (key.to_vec(), value)));
+            found.len() < limit
+        })?;
+        found.into_iter().take(limit).collect()
+    }
+}
+
+impl<'a, E> Context<'a, E> {
+    /// Returns a context over `rows`, for example over a [`MemoryStore`](crate::MemoryStore) in a test.
+    pub fn new(rows: &'a mut dyn Store, at: At) -> Self {
+        Self { rows, at, events: Vec::new() }
+    }
+
+    /// Returns the rows for reading, with all changes so far.
+    #[must_use]
+    pub fn table(&self) -> Table<'_> {
+        Table::new(&*self.rows, self.at.time)
+    }
+
+    /// Returns the value of `key`. See [`Table::get`].
+    pub fn get<V: DeserializeOwned>(&self, key: impl AsRef<[u8]>) -> Result<Option<V>, Fault> {
+        self.table().get(key)
+    }
+
+    /// Adds or replaces a row. Fails if `value` cannot be written as JSON.
+    pub fn put(&mut self, key: impl AsRef<[u8]>, value: &impl Serialize) -> Result<(), Fault> {
+        self.rows.put(key.as_ref(), &encode(value)?);
+        Ok(())
+    }
+
+    /// Removes a row if it exists.
+    pub fn delete(&mut self, key: impl AsRef<[u8]>) {
+        self.rows.delete(key.as_ref());
+    }
+
+    /// Sends an event to the watchers of the shard.
+    pub fn emit(&mut self, event: E) {
+        self.events.push(event);
+    }
+}
+
+impl<M: Typed> Apply for Json<M> {
+    fn apply(&mut self, rows: &mut dyn Store, at: &At, command: &Bytes) -> Result<Outcome, Fault> {
+        let mut context = Context::new(rows, *at);
+        let answer = answer(command, |command| self.0.apply(&mut context, command))?;
+        Ok(Outcome { answer, events: context.events.iter().map(encode).collect::<Result<_, _>>()? })
+    }
+
+    fn query(&self, rows: &dyn Read, now: Time, question: &Bytes) -> Result<Bytes, Fault> {
+        answer(question, |query| self.0.query(&Table::new(rows, now), query))
+    }
+
+    fn alarm(&self, rows: &dyn Read, lead: &Lead) -> Result<Option<Alarm>, Fault> {
+        let Some((at, command)) = self.0.alarm(&Table::new(rows, lead.now), lead)? else { return Ok(None) };
+        Ok(Some(Alarm { at, command: encode(&command)?, grows: M::grows(&command) }))
+    }
+}
+
+/// Returns `{"Ok": answer}`, or `{"Err": reason}` if `input` cannot be decoded.
+fn answer<I: DeserializeOwned, A: Serialize>(
+    input: &[u8],
+    run: impl FnOnce(I) -> Result<A, Fault>,
+) -> Result<Bytes, Fault> {
+    encode(&match serde_json::from_slice(input) {
+        Ok(input) => Ok(run(input)?),
+        // The text of the error lists the variants that this build knows. Answers are stored with their request ids,
+        // so they must be equal on old and new builds.
+        Err(_) => Err("it is not JSON of the type that the state machine expects"),
+    })
+}
+
+fn encode(value: &impl Serialize) -> Result<Bytes, Fault> {
+    serde_json::to_vec(value).map(Bytes::from).map_err(|error| Fault {
+        kind: Kind::Internal,
+        what: format!("a value of a state machine cannot be written as JSON: {error}"),
+    })
+}
+
+fn decode_row<V: DeserializeOwned>(key: &[u8], row: &[u8]) -> Result<V, Fault> {
+    serde_json::from_slice(row).map_err(|error| {
+        let (key, expected) = (key.escape_ascii(), std::any::type_name::<V>());
+        Fault::corrupt(format!("the row \"{key}\" cannot be read as {expected}: {error}"))
+    })
+}

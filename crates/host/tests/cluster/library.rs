@@ -1,0 +1,230 @@
+//! The library as a program uses it: nothing here is imported from another crate of z4.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tempfile::TempDir;
+use tokio::sync::RwLock;
+use tokio::time::timeout;
+use z4_host::{
+    Apply, At, Batch, Bytes, Config, Context, Error, Fault, Host, HostId, Index, Json, Kind, Lead, Machines,
+    Millis, Outcome, Placement, Read, RequestId, Shard, ShardId, ShardWatch, Store, Table, Time, Typed,
+};
+
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// Counts its commands. The answer and the event are the new count; a long command is its own event.
+struct Count {
+    /// The name of the host, which is the answer to the question "where".
+    host: &'static str,
+    /// Commands wait while a test holds this.
+    gate: Arc<RwLock<()>>,
+}
+
+impl Apply for Count {
+    fn apply(&mut self, rows: &mut dyn Store, _: &At, command: &Bytes) -> Result<Outcome, Fault> {
+        drop(self.gate.blocking_read());
+        let count = Bytes::from((rows.get(b"count")?.map_or(0, |row| number(&row)) + 1).to_string());
+        rows.put(b"count", &count);
+        Ok(Outcome::from(count.clone()).with_event(if command.len() > 100 { command.clone() } else { count }))
+    }
+
+    fn query(&self, rows: &dyn Read, _: Time, question: &Bytes) -> Result<Bytes, Fault> {
+        let count = rows.get(b"count")?.unwrap_or_default().into_owned();
+        Ok(if question == "where" { self.host.into() } else { count.into() })
+    }
+}
+
+/// Keeps words. By itself, it deletes the word "old" and reports that as an event.
+struct Words;
+
+impl Typed for Words {
+    type Command = (String, bool);
+    type Answer = ();
+    type Query = usize;
+    type Reply = Vec<String>;
+    type Event = String;
+
+    fn apply(&self, context: &mut Context<'_, String>, (word, keep): (String, bool)) -> Result<(), Fault> {
+        if keep {
+            return context.put(&word, &word);
+        }
+        context.delete(&word);
+        context.emit(word);
+        Ok(())
+    }
+
+    fn query(&self, table: &Table<'_>, limit: usize) -> Result<Vec<String>, Fault> {
+        Ok(table.range(b"", None, limit)?.into_iter().map(|(_, word)| word).collect())
+    }
+
+    fn alarm(&self, table: &Table<'_>, lead: &Lead) -> Result<Option<(Millis, (String, bool))>, Fault> {
+        Ok(table.get("old")?.map(|word| (lead.since, (word, false))))
+    }
+}
+
+struct Cluster {
+    hosts: Vec<Host>,
+    gate: Arc<RwLock<()>>,
+    dir: TempDir,
+}
+
+impl Cluster {
+    /// Starts the first host alone, and lets the others join it.
+    async fn start(names: &[&'static str]) -> Self {
+        let _ = tracing_subscriber::fmt().with_test_writer().try_init();
+        let mut cluster =
+            Self { hosts: Vec::new(), gate: Arc::default(), dir: TempDir::new().expect("a directory") };
+        for name in names {
+            cluster.add(name).await;
+        }
+        cluster
+    }
+
+    async fn add(&mut self, host: &'static str) {
+        let gate = Arc::clone(&self.gate);
+        let machines = Machines::new().with("count", move |_| Count { host, gate: Arc::clone(&gate) });
+        let mut config = Config::new(host, self.dir.path().join(host), "127.0.0.1:0")
+            .with_machines(machines.with("words", |_| Json(Words)));
+        (config.task_shards, config.sizes.segment_bytes) = (1, 4 << 20);
+        if let Some(first) = self.hosts.first() {
+            config = config.with_join(first.registry().members().map(|member| &member.address));
+        }
+        let host = timeout(PATIENCE, Host::start(config)).await.expect("joins").expect("starts");
+        host.wait_until_settled(ShardId(0), PATIENCE).await.expect("the registry is in place");
+        self.hosts.push(host);
+    }
+
+    /// Creates a shard with replicas on these hosts, and returns it as the last host sees it.
+    async fn count_on(&self, hosts: &[&str]) -> Shard {
+        let placement =
+            hosts.iter().fold(Placement::new().voters(hosts.len() as u32), |all, host| all.pin(*host));
+        let created = self.hosts[0].create_shard("count", "count", placement).await.expect("creates");
+        self.hosts[0].wait_until_settled(created.id(), PATIENCE).await.expect("is placed");
+        self.hosts.last().expect("a host").shard("count").await.expect("exists")
+    }
+
+    /// Stops a host without a hand-over.
+    fn stop(&mut self, name: &[u8]) {
+        self.hosts.retain(|host| host.identity().host.0.as_bytes() != name);
+    }
+}
+
+fn number(bytes: &[u8]) -> u64 {
+    std::str::from_utf8(bytes).expect("text").parse().expect("a number")
+}
+
+async fn next(watch: &mut ShardWatch) -> Vec<u64> {
+    let events = timeout(PATIENCE, watch.next()).await.expect("events arrive").expect("watches");
+    events.items.iter().map(|event| number(event)).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_host_without_a_replica_writes_reads_and_watches_while_others_fail() {
+    let mut cluster = Cluster::start(&["a", "b", "c", "d"]).await;
+    let shard = cluster.count_on(&["a", "b", "c"]).await;
+    let mut watch = shard.watch(Index(0));
+    let batch = Batch::from(vec!["add"; 500]).with_id(RequestId(1));
+    let first = shard.propose_batch(batch.clone()).await.expect("proposes");
+    assert!(first.items.iter().map(|answer| number(answer)).eq(1..=500));
+    assert!(next(&mut watch).await.into_iter().eq(1..=500));
+    let leader = shard.leader().await.expect("has a leader");
+    assert_eq!(shard.query_batch(["", "where"]).await.expect("answers").items, ["500", &leader.0]);
+
+    cluster.stop(leader.0.as_bytes());
+    assert_eq!(shard.propose_batch(batch).await, Ok(first), "the next leader knows the request");
+    let (events, index) = tokio::join!(next(&mut watch), shard.commit("add"));
+    assert_eq!(events, [501]);
+    let index = index.expect("commits");
+    for host in &cluster.hosts[..2] {
+        super::until("the replica has the entry", || async {
+            host.query_stale(shard.id(), "", index).await.ok()
+        })
+        .await;
+        let here = host.shard("count").await.expect("exists").query_stale("where").await;
+        assert_eq!(here.expect("answers").bytes, host.identity().host.0, "no replica is nearer than its own");
+    }
+
+    shard.wait_for(index).await.expect("is applied");
+    cluster.stop(&shard.query_stale("where").await.expect("answers").bytes);
+    assert_eq!(shard.query_stale("").await.expect("the last replica answers").bytes, "501");
+    let error = shard.query("").await.expect_err("there is no majority");
+    assert!(matches!(error, Error::ShardUnavailable { .. }), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watcher_continues_after_the_only_replica_has_moved() {
+    let cluster = Cluster::start(&["a", "b", "c"]).await;
+    let (shard, host) = (cluster.count_on(&["a"]).await, &cluster.hosts[2]);
+    let mut watch = shard.watch(Index(0));
+    shard.propose("add").await.expect("proposes");
+    assert_eq!(next(&mut watch).await, [1]);
+    shard.propose("add").await.expect("proposes");
+    host.move_replica(shard.id(), &HostId("a".into()), &HostId("b".into())).await.expect("moves");
+    host.wait_until_settled(shard.id(), PATIENCE).await.expect("has moved");
+    assert_eq!(shard.query("where").await.expect("answers").bytes, "b");
+    shard.propose("add").await.expect("proposes");
+    assert_eq!([next(&mut watch).await, next(&mut watch).await], [[2], [3]]);
+
+    host.delete_shard(shard.id()).await.expect("deletes");
+    assert_eq!(watch.next().await, Err(Error::NoSuchShard(shard.id())));
+    assert_eq!(shard.propose("add").await, Err(Error::NoSuchShard(shard.id())));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watcher_beyond_the_history_is_told_so_and_the_rest_survives_a_restart() {
+    let mut cluster = Cluster::start(&["a"]).await;
+    let (shard, mut indexes) = (cluster.count_on(&["a"]).await, Vec::new());
+    for _ in 0..20 {
+        indexes.push(shard.propose(vec![7; 1_000_000]).await.expect("proposes").index);
+    }
+    cluster.hosts.remove(0).shutdown().await.expect("stops");
+    assert_eq!(shard.query("").await, Err(Error::Stopping));
+    drop(shard);
+    cluster.add("a").await;
+    let shard = cluster.hosts[0].shard("count").await.expect("exists");
+    let gone = Error::EventsGone { shard: shard.id(), up_to: indexes[3] };
+    assert_eq!(shard.watch(indexes[2]).next().await.err(), Some(gone));
+    let mut watch = shard.watch(indexes[3]);
+    for index in &indexes[4..] {
+        assert_eq!(watch.next().await.expect("is kept").index, *index);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commit_answers_while_the_machine_is_busy() {
+    let cluster = Cluster::start(&["a"]).await;
+    let shard = cluster.count_on(&["a"]).await;
+    shard.propose("add").await.expect("proposes");
+    let closed = cluster.gate.write().await;
+    let first = shard.commit("add").await.expect("commits");
+    let second =
+        shard.commit_batch(["add", "add"]).await.expect("commits behind an entry that is not applied");
+    assert!(first < second);
+    let (answer, ()) = tokio::join!(shard.query(""), async { drop(closed) });
+    assert_eq!(answer.expect("answers").bytes, "4");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_typed_machine_works_and_bad_calls_harm_nothing() {
+    let cluster = Cluster::start(&["a"]).await;
+    let host = &cluster.hosts[0];
+    assert_eq!(host.shard("words").await.err(), Some(Error::NoShardNamed("words".into())));
+    let create = |kind, name| host.create_shard(kind, name, Placement::new());
+    let bytes = create("words", "words").await.expect("creates");
+    assert_eq!(create("words", "words").await.expect("exists").id(), bytes.id());
+    assert!(matches!(create("count", "words").await, Err(Error::Registry(_))), "the name is taken");
+    assert!(matches!(create("wrods", "other").await, Err(Error::Registry(_))), "no host has this kind");
+    assert!(matches!(host.shard(&host.registry().shards[ShardId(0)].name).await, Err(Error::BadCall(_))));
+    assert_eq!(bytes.propose(vec![0; 5 << 20]).await.expect_err("too large").kind(), Kind::Invalid);
+    assert!(bytes.propose("no JSON").await.expect("is answered").bytes.starts_with(b"{\"Err\""));
+    let other = create("count", "count").await.expect("creates").typed::<Words>();
+    assert!(matches!(other.query(&1).await, Err(Error::BadCall(_))), "it has other types");
+
+    let words = bytes.typed::<Words>();
+    let added =
+        words.propose_batch(&["two", "old", "one"].map(|word| (word.into(), true))).await.expect("proposes");
+    assert_eq!(words.watch(added.index).next().await.expect("the alarm rings").items, ["old"]);
+    let lists = words.query_batch(&[0, 1, 9]).await.expect("answers").value;
+    assert_eq!(lists, [vec![], vec!["one"], vec!["one", "two"]]);
+}
