@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use z4_types::{BucketId, ShardKind};
+use z4_types::{BucketId, ShardId, ShardKind};
 
 use crate::limits::{FORMER_INSTANCES_MAX, HOSTS_MAX, INVITATIONS_MAX, REPLICATION_MAX};
 use crate::registry::Registry;
-use crate::shard::{Replica, Role, Shard};
+use crate::shard::{Replica, Shard};
 
 impl Registry {
     /// Checks the invariants of the registry.
@@ -14,6 +14,14 @@ impl Registry {
     /// # Errors
     /// Describes the first invariant that does not hold.
     pub fn check(&self) -> Result<(), String> {
+        self.check_some(self.shards.iter())
+    }
+
+    /// Like [`Registry::check`], but looks only at these shards.
+    pub(crate) fn check_some<'a>(&self, shards: impl Iterator<Item = &'a Shard>) -> Result<(), String> {
+        if self.shard(ShardId(0)).is_none() {
+            return Err("there is no shard 0".into());
+        }
         if self.replication == 0 || self.replication > REPLICATION_MAX {
             return Err(format!("replication is {}", self.replication));
         }
@@ -26,17 +34,20 @@ impl Registry {
         if let Some(bucket) = BucketId::all().find(|bucket| !holds_tasks(*bucket)) {
             return Err(format!("no task shard holds bucket {bucket}"));
         }
-        let mut names = BTreeSet::new();
-        if let Some(shard) = self.shards.iter().find(|shard| !names.insert(&shard.name)) {
-            return Err(format!("two shards are named {:?}", shard.name));
+        let moving = self.buckets.current.iter().flat_map(|current| [current.from, current.to]);
+        if !self.buckets.places.iter().map(|place| place.wanted).chain(moving).all(|id| self.has_task_shard(id)) {
+            return Err("buckets move to or from a shard that is not a task shard".into());
         }
-        let mut ids = Vec::new();
-        for (at, shard) in self.shards.iter().enumerate() {
-            if shard.id.0 as usize != at {
-                return Err(format!("shard {} is at position {at} of the list", shard.id));
+        let (mut names, mut ids) = (BTreeSet::new(), Vec::new());
+        for shard in shards {
+            if !names.insert(&shard.name) {
+                return Err(format!("two shards are named {:?}", shard.name));
             }
-            if (at == 0) != (shard.kind == ShardKind::REGISTRY) {
-                return Err(format!("shard {at} is of kind {}", shard.kind));
+            if shard.id.0 >= self.next_shard {
+                return Err(format!("the id of {shard} has not been handed out"));
+            }
+            if shard.is_registry() != (shard.kind == ShardKind::REGISTRY) {
+                return Err(format!("{shard} is of kind {}", shard.kind));
             }
             self.check_shard(shard)?;
             ids.extend(shard.replicas.iter().map(|replica| replica.id));
@@ -94,30 +105,15 @@ impl Registry {
             return Err(format!("the replicas of shard {id} are not in order"));
         }
         let voters = shard.voters().count();
-        let voters_max = self.active_hosts().count().min(self.replication as usize);
-        if voters == 0 || voters > voters_max {
-            return Err(format!("shard {id} has {voters} voters, but at most {voters_max} are allowed"));
-        }
-        if id.0 == 0 && voters != voters_max {
-            return Err(format!("the registry has {voters} voters instead of {voters_max}"));
+        if voters == 0 || voters > REPLICATION_MAX as usize {
+            return Err(format!("shard {id} has {voters} voters"));
         }
         for (n, replica) in shard.replicas.iter().enumerate() {
             if shard.replicas[..n].iter().any(|other| other.host == replica.host) {
                 return Err(format!("shard {id} has two replicas on host {}", replica.host));
             }
-            let Some(host) = self.host(&replica.host) else {
+            if self.host(&replica.host).is_none() {
                 return Err(format!("shard {id} has a replica on the unknown host {}", replica.host));
-            };
-            let fits = match replica.role {
-                Role::Voter => host.is_active(),
-                Role::Learner => id.0 == 0 && (host.is_member() || self.holds_data(&host.id)),
-                Role::Leaving => true,
-            };
-            if !fits {
-                return Err(format!(
-                    "shard {id} should have a {} on the {} host {}",
-                    replica.role, host.status, host.id
-                ));
             }
         }
         let mut members = self.members();

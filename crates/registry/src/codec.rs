@@ -2,14 +2,19 @@
 //!
 //! Each value has exactly one encoding. Any other bytes are refused.
 
+mod buckets;
 mod command;
 mod registry;
+mod shard;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use z4_types::{HostId, ShardKind};
 
-const VERSION: u8 = 1;
+use crate::host::Liveness;
+
+/// Versions 1 and 2 had no placements, and were never released.
+const VERSION: u8 = 3;
 
 /// An error: these bytes are not a registry, or not a command, in a format that this version knows.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -71,6 +76,21 @@ impl Output {
         self.0[at..at + 4].copy_from_slice(&Self::counted(count));
     }
 
+    fn option<T>(&mut self, value: Option<T>, item: impl FnOnce(&mut Self, T)) {
+        self.u8(u8::from(value.is_some()));
+        if let Some(value) = value {
+            item(self, value);
+        }
+    }
+
+    fn liveness(&mut self, liveness: Liveness) {
+        self.u8(match liveness {
+            Liveness::Up => 1,
+            Liveness::Missing => 2,
+            Liveness::Lost => 3,
+        });
+    }
+
     fn count(&mut self, count: usize) {
         self.0.extend_from_slice(&Self::counted(count));
     }
@@ -86,6 +106,9 @@ impl<'a> Input<'a> {
     fn versioned(bytes: &'a [u8]) -> Result<Self, Malformed> {
         match bytes.split_first() {
             Some((&VERSION, rest)) => Ok(Self(rest)),
+            Some((1 | 2, _)) => Err(Malformed(
+                "written by an older version whose data cannot be upgraded; use that version, or start with empty directories",
+            )),
             Some(_) => Err(Malformed("written by a newer version")),
             None => Err(Malformed("no bytes")),
         }
@@ -146,9 +169,39 @@ impl<'a> Input<'a> {
     }
 
     fn tags(&mut self) -> Result<BTreeMap<String, String>, Malformed> {
-        let pairs = self.list(|input| Ok((input.text()?, input.text()?)))?;
+        self.map(|input| Ok((input.text()?, input.text()?)))
+    }
+
+    fn liveness(&mut self) -> Result<Liveness, Malformed> {
+        match self.u8()? {
+            1 => Ok(Liveness::Up),
+            2 => Ok(Liveness::Missing),
+            3 => Ok(Liveness::Lost),
+            _ => Err(Malformed("unknown liveness of a host")),
+        }
+    }
+
+    fn option<T>(
+        &mut self,
+        item: impl FnOnce(&mut Self) -> Result<T, Malformed>,
+    ) -> Result<Option<T>, Malformed> {
+        self.flag()?.then(|| item(self)).transpose()
+    }
+
+    fn set<T: Ord>(
+        &mut self,
+        mut item: impl FnMut(&mut Self) -> Result<T, Malformed>,
+    ) -> Result<BTreeSet<T>, Malformed> {
+        Ok(self.map(|input| Ok((item(input)?, ())))?.into_keys().collect())
+    }
+
+    fn map<K: Ord, V>(
+        &mut self,
+        pair: impl FnMut(&mut Self) -> Result<(K, V), Malformed>,
+    ) -> Result<BTreeMap<K, V>, Malformed> {
+        let pairs = self.list(pair)?;
         if pairs.windows(2).any(|pair| pair[0].0 >= pair[1].0) {
-            return Err(Malformed("tags are not in order"));
+            return Err(Malformed("keys are not in order"));
         }
         Ok(pairs.into_iter().collect())
     }

@@ -3,18 +3,26 @@
 //! A command contains everything that it needs, so applying it uses no clock and no random numbers. What a command
 //! does is explained in its own file in `commands/`. This file only calls them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use z4_types::{HostId, ShardId, ShardKind};
 
+use crate::host::Liveness;
+use crate::placement::{Placement, Tags};
+use crate::plan::VoterMove;
+use crate::buckets::BucketCommand;
 use crate::refusal::Refusal;
 use crate::registry::Registry;
+use crate::role::Role;
+use crate::shard::Stop;
 
 pub(crate) mod check;
 
 /// A change of the registry, which goes through the log of shard 0.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
+    /// Splits a task shard, or records how far a move of buckets has come.
+    Buckets(BucketCommand),
     /// Changes the addresses of a member.
     SetAddress {
         /// The member whose address changes.
@@ -35,8 +43,10 @@ pub enum Command {
         address: String,
         /// The addresses of the host's client APIs as host:port, by the name of the API.
         doors: BTreeMap<String, String>,
-        /// Tags that the operator gave to this host. They replace the earlier ones.
-        tags: BTreeMap<String, String>,
+        /// The tags in the host's configuration. They count until an operator uses [`Command::TagHost`].
+        tags: Tags,
+        /// The kinds of shards that the host can run, besides the registry and tasks.
+        kinds: BTreeSet<ShardKind>,
     },
     /// A new host joins the cluster, or a removed host comes back with an empty data directory.
     AddHost {
@@ -96,13 +106,15 @@ pub enum Command {
         kind: ShardKind,
         /// The name of the new shard. It must be unique in the cluster.
         name: String,
+        /// Where its replicas should be.
+        placement: Placement,
     },
     /// Allows a host to join the cluster when it starts. Only its address is known yet.
     Invite {
         /// The address of the host's peer port, as host:port.
         address: String,
-        /// Whether the host gets no replicas when it has joined, until [`Command::UndrainHost`] allows them.
-        draining: bool,
+        /// Whether the host joins as a learner, until [`Command::UndrainHost`] promotes it.
+        learner: bool,
     },
     /// Withdraws an invitation. Does nothing if there is no such invitation.
     Withdraw {
@@ -117,6 +129,102 @@ pub enum Command {
         /// The ids of the replicas that have left.
         replicas: Vec<u64>,
     },
+    /// Gives a shard a new placement, and forgets the changes that were made to single replicas.
+    UpdateShard {
+        /// The id of the shard.
+        shard: ShardId,
+        /// Where its replicas should be from now on.
+        placement: Placement,
+    },
+    /// Deletes a shard and its data. Deleting it again changes nothing.
+    DeleteShard {
+        /// The id of the shard.
+        shard: ShardId,
+    },
+    /// Moves a replica to another host, and pins it there.
+    MoveReplica {
+        /// The id of the shard.
+        shard: ShardId,
+        /// The host that has the replica.
+        from: HostId,
+        /// The host that gets it.
+        to: HostId,
+    },
+    /// Gives a shard one more replica, pinned to a host.
+    CreateReplica {
+        /// The id of the shard.
+        shard: ShardId,
+        /// The host that gets the replica.
+        host: HostId,
+        /// Whether the replica is a learner instead of a voter.
+        learner: bool,
+    },
+    /// Takes one replica from a shard. It is not replaced.
+    DeleteReplica {
+        /// The id of the shard.
+        shard: ShardId,
+        /// The host that has the replica.
+        host: HostId,
+    },
+    /// Turns a learner into an additional voter.
+    PromoteReplica {
+        /// The id of the shard.
+        shard: ShardId,
+        /// The host that has the replica.
+        host: HostId,
+    },
+    /// Turns a voter into a learner. The shard has one voter less.
+    DemoteReplica {
+        /// The id of the shard.
+        shard: ShardId,
+        /// The host that has the replica.
+        host: HostId,
+    },
+    /// Changes the tags of a member.
+    TagHost {
+        /// The member whose tags change.
+        host: HostId,
+        /// Tags to add or to replace.
+        set: Tags,
+        /// The keys of tags to remove.
+        remove: Vec<String>,
+    },
+    /// Sets how long a host can be missing before its replicas are created again elsewhere.
+    SetGrace {
+        /// The grace, at most [`crate::GRACE_MS_MAX`].
+        grace_ms: u64,
+    },
+    /// The leader of the registry reports hosts that are missing, lost or back.
+    SetLiveness {
+        /// The hosts whose liveness has changed.
+        hosts: Vec<(HostId, Liveness)>,
+    },
+    /// The leader of a shard reports the real members of its Raft group. See [`crate::observed`].
+    Observed {
+        /// The id of the shard.
+        shard: ShardId,
+        /// The ids and roles of the members that have the data.
+        members: Vec<(u64, Role)>,
+    },
+    /// A host reports that one of its replicas has stopped, or runs again.
+    SetStopped {
+        /// The id of the shard.
+        shard: ShardId,
+        /// The id of the replica.
+        replica: u64,
+        /// Where and why it has stopped. None if it runs again.
+        stop: Option<Stop>,
+    },
+    /// A host reports how busy the shards are that it leads.
+    SetLoads {
+        /// The shards whose [loads](crate::Shard::load) have changed.
+        loads: Vec<(ShardId, u32)>,
+    },
+    /// Moves one voter to make the hosts more even. Does nothing if that is no longer the best move.
+    Level {
+        /// What [`Registry::next_levelling`] has returned.
+        step: VoterMove,
+    },
 }
 
 impl Command {
@@ -125,8 +233,8 @@ impl Command {
     pub(crate) fn run(&self, registry: &mut Registry) -> Result<(), Refusal> {
         match self {
             Self::SetAddress { host, address, doors } => registry.set_address(host, address, doors),
-            Self::Announce { host, instance, address, doors, tags } => {
-                registry.announce(host, *instance, address, doors, tags)
+            Self::Announce { host, instance, address, doors, tags, kinds } => {
+                registry.announce(host, *instance, address, doors, tags, kinds)
             }
             Self::AddHost { host, address, instance } => registry.add_host(host, address, *instance),
             Self::RemoveHost { host } => registry.remove_host(host),
@@ -136,8 +244,35 @@ impl Command {
             Self::UndrainHost { host } => registry.undrain_host(host),
             Self::SetPolicy { pattern, settings } => registry.set_policy(pattern, settings),
             Self::DeletePolicy { pattern } => registry.delete_policy(pattern),
-            Self::CreateShard { kind, name } => registry.create_shard(*kind, name),
-            Self::Invite { address, draining } => registry.invite(address, *draining),
+            Self::CreateShard { kind, name, placement } => registry.create_shard(*kind, name, placement),
+            Self::UpdateShard { shard, placement } => registry.update_shard(*shard, placement),
+            Self::Buckets(command) => registry.change_buckets(command),
+            Self::DeleteShard { shard } => registry.delete_shard(*shard),
+            Self::MoveReplica { shard, from, to } => registry.move_replica(*shard, from, to),
+            Self::CreateReplica { shard, host, learner } => registry.create_replica(*shard, host, *learner),
+            Self::DeleteReplica { shard, host } => registry.delete_replica(*shard, host),
+            Self::PromoteReplica { shard, host } => registry.change_role(*shard, host, Role::Voter),
+            Self::DemoteReplica { shard, host } => registry.change_role(*shard, host, Role::Learner),
+            Self::TagHost { host, set, remove } => registry.tag_host(host, set, remove),
+            Self::SetGrace { grace_ms } => registry.set_grace(*grace_ms),
+            Self::SetLiveness { hosts } => registry.set_liveness(hosts),
+            Self::Observed { shard, members } => {
+                registry.observed(*shard, members);
+                Ok(())
+            }
+            Self::SetStopped { shard, replica, stop } => {
+                registry.set_stopped(*shard, *replica, stop.as_ref());
+                Ok(())
+            }
+            Self::SetLoads { loads } => {
+                registry.set_loads(loads);
+                Ok(())
+            }
+            Self::Level { step } => {
+                registry.level(step);
+                Ok(())
+            }
+            Self::Invite { address, learner } => registry.invite(address, *learner),
             Self::Withdraw { address } => {
                 registry.withdraw(address);
                 Ok(())

@@ -2,23 +2,33 @@
 
 mod add_host;
 mod announce;
+mod buckets;
 mod create_shard;
 mod delete_policy;
+mod delete_shard;
 mod drain_host;
 mod invite;
 mod left;
+mod liveness;
 mod remove_host;
 mod replace_host;
+mod replicas;
+mod reports;
 mod set_address;
 mod set_policy;
 mod set_replication;
+mod tag_host;
 mod undrain_host;
+mod update_shard;
 
-use z4_types::HostId;
+use z4_types::{HostId, ShardId};
 
 use crate::host::Host;
+use crate::plan::choice::Choice;
 use crate::refusal::Refusal;
 use crate::registry::Registry;
+use crate::role::Role;
+use crate::shard::Shard;
 
 impl Registry {
     /// Returns a member of the cluster, to change it.
@@ -36,6 +46,26 @@ impl Registry {
             Some(other) => Err(Refusal::AddressInUse { address: address.to_owned(), host: other.id.clone() }),
             None => Ok(()),
         }
+    }
+
+    fn require_shard(&self, shard: ShardId) -> Result<&Shard, Refusal> {
+        self.shard(shard).ok_or(Refusal::NoShard(shard))
+    }
+
+    /// Returns an error if a shard has no host left for its voters, now that `host` is no longer active.
+    fn require_other_places(&self, host: &HostId) -> Result<(), Refusal> {
+        for shard in self.shards.iter().filter(|shard| shard.voters().any(|voter| voter.host == *host)) {
+            let choice = Choice::new(self, shard);
+            if !choice.voters().is_empty() {
+                continue;
+            }
+            if shard.with_role(Role::Leaving).next().is_some() {
+                return Err(Refusal::StillMoving(shard.id));
+            }
+            let why = format!("without host {host}, {}", choice.lack_of_voters().unwrap_or_default());
+            return Err(Refusal::Unplaceable { name: shard.name.clone(), why });
+        }
+        Ok(())
     }
 
     /// Returns an error if `host` is the only active host.

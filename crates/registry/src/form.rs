@@ -9,11 +9,11 @@ use z4_types::{BUCKETS, ClusterId, HostId, ShardId, ShardKind};
 use crate::buckets::Buckets;
 use crate::command::check;
 use crate::host::Host;
-use crate::limits::{HOSTS_MAX, REPLICATION_DEFAULT, SHARDS_MAX};
-use crate::plan;
+use crate::limits::{GRACE_MS_DEFAULT, HOSTS_MAX, REPLICATION_DEFAULT, SHARDS_MAX};
 use crate::refusal::Refusal;
 use crate::registry::{Policies, Registry};
 use crate::shard::Shard;
+use crate::shards::Shards;
 
 /// The two constants of the hash function FNV-1a with 128 bits: the offset basis and the prime.
 const FNV_BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
@@ -112,7 +112,11 @@ impl Registry {
             name: String::new(),
             replication: REPLICATION_DEFAULT,
             hosts: Vec::new(),
-            shards: Vec::new(),
+            shards: Shards::default(),
+            next_shard: 0,
+            grace_ms: GRACE_MS_DEFAULT,
+            backlog: false,
+            sequence: 0,
             buckets: Buckets::default(),
             next_replica: 1,
             policies: Policies::default(),
@@ -126,8 +130,14 @@ impl Registry {
         !self.shards.is_empty()
     }
 
-    fn new(cluster: ClusterId, name: &str, hosts: Vec<Host>, layout: &Layout) -> Result<Self, Refusal> {
+    fn new(cluster: ClusterId, name: &str, mut hosts: Vec<Host>, layout: &Layout) -> Result<Self, Refusal> {
         let shards = layout.shards()?;
+        // The hosts have the same layout, or they would not get the same cluster id. So they can all run its shards.
+        for host in &mut hosts {
+            host.kinds.extend(
+                layout.further.iter().map(|(kind, _)| *kind).filter(|kind| *kind != ShardKind::TASKS),
+            );
+        }
         let hold_tasks: Vec<ShardId> =
             shards.iter().filter(|shard| shard.kind == ShardKind::TASKS).map(|shard| shard.id).collect();
         let mut registry = Self {
@@ -137,12 +147,11 @@ impl Registry {
             hosts,
             // `further` may contain task shards. They get their share of the buckets too.
             buckets: Buckets::spread(&hold_tasks),
-            shards,
-            next_replica: 1,
-            policies: Policies::default(),
-            invited: Vec::new(),
+            next_shard: shards.len() as u32,
+            shards: shards.into_iter().collect(),
+            ..Self::unknown()
         };
-        plan::place(&mut registry);
+        registry.plan(&Self::unknown());
         debug_assert_eq!(registry.check(), Ok(()));
         Ok(registry)
     }

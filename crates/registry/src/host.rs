@@ -5,12 +5,13 @@
 //! id* when it is created. The registry records the first instance id that is announced for a host, and refuses all
 //! others. Neither an old disk that somebody finds again nor an empty one can be mistaken for the right one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use z4_types::HostId;
+use z4_types::{HostId, ShardKind};
 
 use crate::limits::FORMER_INSTANCES_MAX;
+use crate::placement::Tags;
 
 /// A server of the cluster, or what is remembered of a removed one.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,7 +24,15 @@ pub struct Host {
     /// to them, and other hosts forward calls to them. Empty until the host has announced itself.
     pub doors: BTreeMap<String, String>,
     /// Tags that the operator gave to the host, such as its zone.
-    pub tags: BTreeMap<String, String>,
+    pub tags: Tags,
+    /// Whether an operator has changed the tags with a command. Then those that the host announces are ignored.
+    pub tagged_by_operator: bool,
+    /// The kinds of shards that the host's program can run, besides the registry and tasks.
+    pub kinds: BTreeSet<ShardKind>,
+    /// Whether the host has announced itself. Until then its tags and kinds are not known for sure.
+    pub announced: bool,
+    /// Whether the host answers the leader of the registry.
+    pub liveness: Liveness,
     /// The instance id of the host's data directory. 0 until the host has announced itself.
     pub instance: u64,
     /// Whether the host can have replicas, or was removed.
@@ -42,9 +51,23 @@ pub enum HostStatus {
     /// A member whose replicas are being moved away. It keeps a non-voting replica of the registry, because it needs
     /// the registry to route calls.
     Draining,
+    /// A member that has joined as a learner, in etcd's sense, and has not been promoted yet. It has non-voting replicas
+    /// of the registry and of the key-value store, and no others.
+    Learner,
     /// The host is no longer a member. The registry keeps its name for ever, so that the host is told that it was
     /// removed.
     Removed,
+}
+
+/// Whether a host answers the leader of the registry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Liveness {
+    /// The host answers.
+    Up,
+    /// The host has been silent for ten seconds. It keeps its replicas, but gets no new ones.
+    Missing,
+    /// The host has been missing for longer than the grace. Its replicas are created again on other hosts.
+    Lost,
 }
 
 impl Host {
@@ -56,6 +79,10 @@ impl Host {
             address: address.into(),
             doors: BTreeMap::new(),
             tags: BTreeMap::new(),
+            tagged_by_operator: false,
+            kinds: BTreeSet::new(),
+            announced: false,
+            liveness: Liveness::Up,
             instance: 0,
             status: HostStatus::Active,
             former: Vec::new(),
@@ -68,7 +95,24 @@ impl Host {
         self.doors.get(name).map(String::as_str)
     }
 
-    /// Returns whether the host belongs to the cluster. Active and draining hosts do.
+    /// Returns whether the host is neither missing nor lost.
+    #[must_use]
+    pub fn is_up(&self) -> bool {
+        self.liveness == Liveness::Up
+    }
+
+    /// Returns whether the host's program can run shards of this kind.
+    #[must_use]
+    pub fn runs(&self, kind: ShardKind) -> bool {
+        kind == ShardKind::REGISTRY || kind == ShardKind::TASKS || self.kinds.contains(&kind)
+    }
+
+    /// Returns whether the host has all of these tags.
+    pub(crate) fn has(&self, tags: &Tags) -> bool {
+        tags.iter().all(|(key, value)| self.tags.get(key) == Some(value))
+    }
+
+    /// Returns whether the host belongs to the cluster, which it does until it is removed.
     #[must_use]
     pub fn is_member(&self) -> bool {
         self.status != HostStatus::Removed
@@ -105,7 +149,18 @@ impl fmt::Display for HostStatus {
         f.write_str(match self {
             Self::Active => "active",
             Self::Draining => "draining",
+            Self::Learner => "learner",
             Self::Removed => "removed",
+        })
+    }
+}
+
+impl fmt::Display for Liveness {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Up => "up",
+            Self::Missing => "missing",
+            Self::Lost => "lost",
         })
     }
 }

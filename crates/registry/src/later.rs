@@ -26,8 +26,10 @@ impl Registry {
             && self.name == earlier.name
             && self.next_replica >= earlier.next_replica
             && self.policies.version >= earlier.policies.version
-            && self.shards.len() >= earlier.shards.len()
-            && self.shards.iter().zip(&earlier.shards).all(|(now, then)| {
+            && self.next_shard >= earlier.next_shard
+            && self.sequence >= earlier.sequence
+            && self.shards.iter().filter(|now| now.id.0 < earlier.next_shard).all(|now| {
+                let Some(then) = earlier.shard(now.id) else { return false };
                 (now.kind, &now.name) == (then.kind, &then.name)
                     && (now.epoch > then.epoch || now.epoch == then.epoch && now.replicas == then.replicas)
             })

@@ -1,6 +1,6 @@
 //! The registry: which hosts and shards the cluster has, and which hosts should have a replica of each shard.
 //!
-//! The registry is the data of shard 0. It is one small value, stored in a single row. Every change is a
+//! The registry is the data of shard 0. Every change is a
 //! [`Command`] that goes through the log of shard 0. Each host has its own copy and uses it to find the shard and
 //! the leader for a request.
 //!
@@ -22,6 +22,10 @@
 //!                                     └──── Command::Left <──── departed ──────┘
 //! ```
 //!
+//! Each shard has a [`Placement`] that tells the plan which hosts it may choose. Hosts also report what really is:
+//! which members a Raft group has ([`observed`]), which hosts are silent ([`Liveness`]), which replicas have stopped
+//! ([`Stop`]), and how busy the shards are. Whatever changes is described by a numbered [`Change`].
+//!
 //! # Shards and queues
 //! Each shard has a name and a kind. The kind says which state machine it runs. Every queue belongs to one of
 //! 1,024 buckets by the hash of its name, and the registry knows which task shard holds each bucket ([`Buckets`]).
@@ -32,10 +36,12 @@
 //!   debug builds.
 //! # Not here
 //! - Creating and deleting replicas on a host: the controller in `z4-host` does that.
-//! - Not offered yet: zones, learners for reading, new replicas after a host has been down for long, and moving
-//!   buckets.
+//! - Clocks. The controller measures how long a host has been silent.
+//!
+//! Sources: ADR-0019.
 
 mod buckets;
+mod changes;
 mod check;
 mod codec;
 mod command;
@@ -44,25 +50,34 @@ mod form;
 mod host;
 mod later;
 mod limits;
+mod placement;
 mod plan;
 mod refusal;
 mod registry;
+mod role;
 mod routing;
 mod shard;
+mod shards;
 mod steps;
 #[cfg(test)]
 mod tests;
 
-pub use buckets::Buckets;
+pub use buckets::{BucketCommand, BucketProgress, Buckets, Move};
+pub use changes::Change;
 pub use codec::Malformed;
 pub use command::Command;
 pub use form::Layout;
-pub use host::{Host, HostStatus};
+pub use host::{Host, HostStatus, Liveness};
 pub use limits::{
-    DOORS_MAX, FORMER_INSTANCES_MAX, HOSTS_MAX, INVITATIONS_MAX, POLICIES_BYTES_MAX, POLICY_BYTES_MAX,
-    REPLICATION_DEFAULT, REPLICATION_MAX, SHARDS_MAX, TAGS_MAX, TEXT_BYTES_MAX,
+    DOORS_MAX, FORMER_INSTANCES_MAX, GRACE_MS_DEFAULT, GRACE_MS_MAX, HOSTS_MAX, INVITATIONS_MAX, KINDS_MAX,
+    LEVELLING_MOVES_MAX, MOVES_MAX, PLACEMENT_BYTES_MAX, POLICIES_BYTES_MAX, POLICY_BYTES_MAX,
+    REPLICATION_DEFAULT, REPLICATION_MAX, SHARDS_MAX, STOP_TEXT_BYTES_MAX, TAGS_MAX, TEXT_BYTES_MAX,
 };
+pub use placement::{Learners, Placement, Tags, parse_tags};
+pub use plan::VoterMove;
 pub use refusal::Refusal;
 pub use registry::{Invitation, Policies, Registry};
-pub use shard::{Replica, Role, Shard};
-pub use steps::{Members, Step, departed, next_step};
+pub use role::Role;
+pub use shard::{Replica, Shard, Stop};
+pub use shards::{Shards, Usage};
+pub use steps::{Members, Step, departed, next_step, observed};

@@ -1,4 +1,4 @@
-//! Limits of the registry. It is kept small, because every change writes the whole value again.
+//! Limits of the registry. Every host keeps all of it in memory.
 
 /// How many hosts the registry can have, including removed ones, which it remembers. The limit keeps placement fast,
 /// which looks at each host for each shard.
@@ -6,7 +6,7 @@ pub const HOSTS_MAX: usize = 256;
 /// How many invitations there can be for hosts that have not started yet.
 pub const INVITATIONS_MAX: usize = 16;
 /// How many shards a cluster can have.
-pub const SHARDS_MAX: usize = 4_096;
+pub const SHARDS_MAX: usize = 16_384;
 /// The highest number of voters per shard. Seven voters can lose three. More of them would only make writes slower.
 pub const REPLICATION_MAX: u32 = 7;
 /// The default number of voters per shard. Three voters can lose one.
@@ -25,3 +25,23 @@ pub const FORMER_INSTANCES_MAX: usize = 64;
 pub const POLICY_BYTES_MAX: usize = 16 << 10;
 /// The largest size of all policies together, in bytes. They are sent to every task shard in one log entry.
 pub const POLICIES_BYTES_MAX: usize = 1 << 20;
+/// How many shards can copy their data to new replicas at the same time. A small shard moves in under a second, so
+/// this replaces about a thousand replicas a minute.
+pub const MOVES_MAX: usize = 16;
+/// Levelling begins a move only while fewer shards than this are copying data, which leaves room for repairs.
+pub const LEVELLING_MOVES_MAX: usize = 4;
+/// How long a host can be missing by default before its replicas are replaced. Five minutes are enough for a reboot.
+pub const GRACE_MS_DEFAULT: u64 = 5 * 60 * 1000;
+/// The longest grace: a year, which is as good as never.
+pub const GRACE_MS_MAX: u64 = 365 * 24 * 3600 * 1000;
+/// How many kinds of shards a host can announce.
+pub const KINDS_MAX: usize = 256;
+/// The longest placement, in bytes of its text. Every shard has one.
+pub const PLACEMENT_BYTES_MAX: usize = 1 << 10;
+/// How much is kept of the text that says why a replica has stopped, bytes. The host's log has all of it.
+pub const STOP_TEXT_BYTES_MAX: usize = 512;
+
+/// Returns as much of the beginning of `text` as fits into `bytes`.
+pub(crate) fn shorten(text: &str, bytes: usize) -> &str {
+    (0..=bytes.min(text.len())).rev().find_map(|end| text.get(..end)).unwrap_or_default()
+}

@@ -65,13 +65,68 @@ pub enum Refusal {
     /// The cluster has as many shards as it can have.
     #[error("the cluster has {0} shards and cannot have more")]
     TooManyShards(usize),
-    /// A shard of another kind has this name.
-    #[error("there is already a shard named {name:?}, of kind {kind}; choose another name")]
+    /// A shard with another kind or placement has this name.
+    #[error(
+        "there is already a shard named {name:?}, with {existing}, but {requested} were requested; choose another name, or \
+         change the placement with `z4t shard update`"
+    )]
     ShardExists {
         /// The name of the shard.
         name: String,
-        /// The kind of the existing shard.
+        /// The kind and the placement of the existing shard, in words.
+        existing: String,
+        /// The kind and the placement in the command, in words.
+        requested: String,
+    },
+    /// There is no shard with this id.
+    #[error("there is no shard {0} in this cluster; `z4t shard list` shows the shards")]
+    NoShard(ShardId),
+    /// No host can run shards of this kind.
+    #[error(
+        "no host has a state machine of the kind {kind}; choose one of: {known}; or start hosts that have it"
+    )]
+    UnknownKind {
+        /// The kind in the command.
         kind: ShardKind,
+        /// The kinds that hosts have, separated by commas.
+        known: String,
+    },
+    /// No host fits the placement, or the chosen host does not.
+    #[error("the placement of shard {name:?} cannot be met: {why}. Change the placement or the hosts")]
+    Unplaceable {
+        /// The name of the shard.
+        name: String,
+        /// What is wrong with each host.
+        why: String,
+    },
+    /// A host cannot have two replicas of one shard.
+    #[error(
+        "host {host} already has a replica of shard {shard}; choose another host, or promote or demote that replica"
+    )]
+    ReplicaExists {
+        /// The host that has the replica.
+        host: HostId,
+        /// The shard of the replica.
+        shard: ShardId,
+    },
+    /// The host has no replica of the shard, or only one that is leaving.
+    #[error("host {host} has no replica of shard {shard}; `z4t replica list` shows where they are")]
+    NoReplica {
+        /// The host in the command.
+        host: HostId,
+        /// The shard in the command.
+        shard: ShardId,
+    },
+    /// As many shards as allowed are copying data already.
+    #[error("too many replicas are moving at the moment; try again when some have arrived")]
+    TooManyMoves,
+    /// A reader of the feed asks for changes that are no longer kept.
+    #[error(
+        "changes before number {oldest} are no longer kept; read the current state and follow from there"
+    )]
+    ChangesGone {
+        /// The number of the oldest change that is kept.
+        oldest: u64,
     },
     /// There is no policy for this pattern.
     #[error("there is no policy for the pattern {0:?}; list the policies to see their patterns")]
@@ -100,6 +155,13 @@ impl Refusal {
             Self::TooManyHosts(_) => "TOO_MANY_HOSTS",
             Self::TooManyShards(_) => "TOO_MANY_SHARDS",
             Self::ShardExists { .. } => "SHARD_EXISTS",
+            Self::NoShard(_) => "SHARD_NOT_FOUND",
+            Self::UnknownKind { .. } => "UNKNOWN_KIND",
+            Self::Unplaceable { .. } => "UNPLACEABLE",
+            Self::ReplicaExists { .. } => "REPLICA_EXISTS",
+            Self::NoReplica { .. } => "REPLICA_NOT_FOUND",
+            Self::TooManyMoves => "TOO_MANY_MOVES",
+            Self::ChangesGone { .. } => "CHANGES_GONE",
             Self::NoPolicy(_) => "POLICY_NOT_FOUND",
             Self::TooManyPolicies(_) => "TOO_MANY_POLICIES",
         }
@@ -118,10 +180,16 @@ impl Refusal {
             | Self::OnlyReplica { .. }
             | Self::TooManyHosts(_)
             | Self::TooManyShards(_)
-            | Self::TooManyPolicies(_) => Kind::Invalid,
-            Self::ShardExists { .. } => Kind::AlreadyExists,
-            Self::NotFound(_) | Self::NoPolicy(_) => Kind::NotFound,
-            Self::StillMoving(_) => Kind::Unavailable,
+            | Self::TooManyPolicies(_)
+            | Self::UnknownKind { .. }
+            | Self::Unplaceable { .. } => Kind::Invalid,
+            Self::ShardExists { .. } | Self::ReplicaExists { .. } => Kind::AlreadyExists,
+            Self::NotFound(_)
+            | Self::NoPolicy(_)
+            | Self::NoShard(_)
+            | Self::NoReplica { .. }
+            | Self::ChangesGone { .. } => Kind::NotFound,
+            Self::StillMoving(_) | Self::TooManyMoves => Kind::Unavailable,
         }
     }
 }

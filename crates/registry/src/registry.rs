@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use z4_types::{ClusterId, ShardId};
+use z4_types::{ClusterId, Millis, ShardId};
 
 use crate::buckets::Buckets;
 use crate::command::Command;
 use crate::host::Host;
-use crate::plan;
 use crate::refusal::Refusal;
 use crate::shard::Shard;
+use crate::shards::Shards;
 
 /// The hosts, the shards and the settings of a cluster, and where its replicas should be.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,14 +18,22 @@ pub struct Registry {
     pub cluster: ClusterId,
     /// The name that the operator gave to the cluster.
     pub name: String,
-    /// How many voters each shard should have. If there are fewer active hosts than that, each shard has one voter
+    /// How many voters a shard has by default. If there are fewer active hosts than that, each shard has one voter
     /// per active host. Invariant: 1 to [`crate::REPLICATION_MAX`].
     pub replication: u32,
     /// All hosts in the order of their ids, including removed ones. Invariant: at least one is active.
     pub hosts: Vec<Host>,
-    /// All shards in the order of their ids. Invariant: `shards[i].id == i`. Only the first one is of kind
-    /// registry, and at least one other holds tasks.
-    pub shards: Vec<Shard>,
+    /// All shards in the order of their ids. Invariant: only shard 0 is of kind registry, and at least one other
+    /// holds tasks.
+    pub shards: Shards,
+    /// The id that the next shard gets. Invariant: it is larger than every id that was ever used.
+    pub next_shard: u32,
+    /// How long a host can be missing before its replicas are created again elsewhere.
+    pub grace_ms: u64,
+    /// Whether some shards may be waiting for their turn to move.
+    pub backlog: bool,
+    /// The number of the last [`Change`](crate::Change), or 0 if there has been none.
+    pub sequence: u64,
     /// Which shard holds each bucket of queues. Invariant: all these shards are task shards.
     pub buckets: Buckets,
     /// The id that the next replica gets. Invariant: it is larger than every id that was ever used.
@@ -41,9 +49,8 @@ pub struct Registry {
 pub struct Invitation {
     /// The address of the invited host's port for other hosts, as host:port.
     pub address: String,
-    /// Whether the host gets no replicas after joining, until an operator allows it: it joins as
-    /// [`HostStatus::Draining`](crate::HostStatus).
-    pub draining: bool,
+    /// Whether the host joins as a [learner](crate::HostStatus::Learner).
+    pub learner: bool,
 }
 
 /// Default settings of queues, by name pattern. Every task shard gets a copy.
@@ -64,23 +71,23 @@ impl Registry {
     /// # Errors
     /// A [`Refusal`] if the command is not possible. Then it has changed nothing, on any replica.
     pub fn apply(&mut self, command: &Command) -> Result<bool, Refusal> {
-        // We work on a copy, because a command may turn out to be impossible only after its replicas were placed.
+        // We work on a copy, because a command may turn out to be impossible halfway.
         let mut next = self.clone();
         command.run(&mut next)?;
-        plan::place(&mut next);
-        if let Some(shard) = next.shards.iter().find(|shard| shard.voters().next().is_none()) {
-            return Err(Refusal::StillMoving(shard.id));
-        }
         if next == *self {
             return Ok(false);
         }
-        for (shard, old) in next.shards.iter_mut().zip(&self.shards) {
-            shard.epoch += u64::from(shard.replicas != old.replicas);
+        next.plan(self);
+        let changed = next.shards.changed_since(&self.shards);
+        for old in changed.iter().filter_map(|id| self.shard(*id)) {
+            next.shards.update(old.id, |new| new.epoch += u64::from(new.replicas != old.replicas));
         }
-        for new in &mut next.shards[self.shards.len()..] {
-            new.founders = new.voters().map(|replica| replica.id).collect();
-        }
-        debug_assert_eq!(next.check(), Ok(()), "after {command:?}");
+        next.sequence += next.changes_since(self, Millis(0)).len() as u64;
+        debug_assert_eq!(
+            next.check_some(changed.iter().filter_map(|id| next.shard(*id))),
+            Ok(()),
+            "after {command:?}"
+        );
         *self = next;
         Ok(true)
     }
@@ -95,6 +102,6 @@ impl Registry {
     /// Returns the shard with this id. None if the cluster does not have it.
     #[must_use]
     pub fn shard(&self, shard: ShardId) -> Option<&Shard> {
-        self.shards.get(shard.0 as usize)
+        self.shards.get(shard)
     }
 }

@@ -81,19 +81,21 @@ impl Registry {
     /// Returns whether `host` still has any replica, including those that are leaving.
     #[must_use]
     pub fn holds_replicas(&self, host: &HostId) -> bool {
-        self.shards.iter().any(|shard| shard.on(host).is_some())
+        self.shards_on(host) > 0
     }
 
     /// Returns how many shards have a replica on `host`, including replicas that are leaving. When this reaches 0
     /// for a removed host, the host can be shut down.
     #[must_use]
     pub fn shards_on(&self, host: &HostId) -> usize {
-        self.shards.iter().filter(|shard| shard.on(host).is_some()).count()
+        let usage = self.shards.usage(host);
+        usage.replicas + usage.leaving + usize::from(self.replica_on(ShardId(0), host).is_some())
     }
 
     /// Returns whether `host` still has a replica of any shard but the registry, including those that are leaving.
     pub(crate) fn holds_data(&self, host: &HostId) -> bool {
-        self.shards.iter().any(|shard| shard.kind != ShardKind::REGISTRY && shard.on(host).is_some())
+        let usage = self.shards.usage(host);
+        usage.replicas + usage.leaving > 0
     }
 
     /// Returns the command that brings `host` into the cluster with an empty data directory, whose id is `instance`.

@@ -2,7 +2,11 @@
 
 use std::fmt;
 
-use z4_types::{HostId, ShardId, ShardKind};
+use z4_types::{HostId, Index, ShardId, ShardKind};
+
+use crate::limits::{STOP_TEXT_BYTES_MAX, shorten};
+use crate::placement::Placement;
+use crate::role::Role;
 
 /// The copy of a shard on one host.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -14,20 +18,21 @@ pub struct Replica {
     pub host: HostId,
     /// Whether the replica should be a voter or a learner, or should leave.
     pub role: Role,
+    /// The role that the replica really has, as its leader last reported. None until it has caught up for the first time.
+    pub observed: Option<Role>,
+    /// The name under which [`Placement::learners`] lists this replica. Empty for all other replicas.
+    pub group: String,
+    /// Why the replica's state machine has stopped, if it has.
+    pub stopped: Option<Stop>,
 }
 
-/// The role that a replica should have in its Raft group. The leader changes the shard's members step by step until
-/// they match.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Role {
-    /// The replica votes in elections, and its copy counts when entries are committed.
-    Voter,
-    /// The replica receives the log, but does not vote.
-    Learner,
-    /// The replica should leave its Raft group. It stays listed until the leader reports that it has left
-    /// ([`crate::Command::Left`]). Until then the Raft group needs its address, and its host gets no other replica
-    /// of the same shard. A replica that has begun to leave never gets another role.
-    Leaving,
+/// Why a replica no longer applies entries: its state machine has panicked, or its state differs from the others'.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Stop {
+    /// The entry at which the replica stopped.
+    pub index: Index,
+    /// What has happened.
+    pub text: String,
 }
 
 /// A shard: a part of the data, with a Raft group of its own.
@@ -46,11 +51,31 @@ pub struct Shard {
     /// all later replicas join it. Empty for the shards that the cluster began with, whose replicas are created
     /// together with the data directories.
     pub founders: Vec<u64>,
+    /// The placement that the shard was created with, or last updated to.
+    pub placement: Placement,
+    /// The placement with the changes that operators have made to single replicas since then. None if there are none.
+    pub adjusted: Option<Placement>,
+    /// How busy the shard is: how fast its log grows, KiB/s. It is 0 for a shard that is nearly idle.
+    pub load: u32,
     /// The replicas, in the order of their ids. Invariant: at most one per host, and at least one voter.
     pub replicas: Vec<Replica>,
 }
 
+impl Stop {
+    /// Returns a stop whose text is cut to one short line. The message of a panic can be anything.
+    #[must_use]
+    pub fn new(index: Index, text: &str) -> Self {
+        Self { index, text: shorten(text, STOP_TEXT_BYTES_MAX).replace(char::is_control, " ") }
+    }
+}
+
 impl Replica {
+    /// Returns a replica that has not joined its Raft group yet.
+    #[must_use]
+    pub fn new(id: u64, host: HostId, role: Role) -> Self {
+        Self { id, host, role, observed: None, group: String::new(), stopped: None }
+    }
+
     /// Returns whether the replica should stay in its Raft group, as a voter or a learner.
     #[must_use]
     pub fn is_wanted(&self) -> bool {
@@ -61,7 +86,63 @@ impl Replica {
 impl Shard {
     /// Returns a shard without replicas.
     pub(crate) fn new(id: ShardId, kind: ShardKind, name: impl Into<String>) -> Self {
-        Self { id, kind, name: name.into(), epoch: 1, founders: Vec::new(), replicas: Vec::new() }
+        Self {
+            id,
+            kind,
+            name: name.into(),
+            epoch: 1,
+            founders: Vec::new(),
+            placement: Placement::new(),
+            adjusted: None,
+            load: 0,
+            replicas: Vec::new(),
+        }
+    }
+
+    /// Returns the placement that is in force.
+    #[must_use]
+    pub fn rules(&self) -> &Placement {
+        self.adjusted.as_ref().unwrap_or(&self.placement)
+    }
+
+    /// Returns whether every replica really has the role that it should have, and none is leaving.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        self.replicas.iter().all(|replica| replica.observed == Some(replica.role))
+    }
+
+    /// Returns the entry at which all voters have stopped, if it is the same for all. Then the cause is that entry or
+    /// the program, and not a host.
+    #[must_use]
+    pub fn failed_at(&self) -> Option<Index> {
+        let voters = self.replicas.iter().filter(|replica| replica.observed == Some(Role::Voter));
+        let mut indexes = voters.map(|replica| replica.stopped.as_ref().map(|stop| stop.index));
+        indexes.next()?.filter(|first| indexes.all(|index| index == Some(*first)))
+    }
+
+    pub(crate) fn is_registry(&self) -> bool {
+        self.id.0 == 0
+    }
+
+    /// Returns whether this is the shard of the key-value store that clients of etcd use.
+    pub(crate) fn is_kv(&self) -> bool {
+        self.kind.as_str() == "kv" && self.name == "kv"
+    }
+
+    /// Records the members that the Raft group of a new shard begins with. In a cluster that `is_running` these are
+    /// the voters, and in a new cluster all replicas.
+    pub(crate) fn start(&mut self, is_running: bool) {
+        for replica in self.replicas.iter_mut().filter(|replica| !is_running || replica.role == Role::Voter) {
+            replica.observed = Some(replica.role);
+            self.founders.extend(is_running.then_some(replica.id));
+        }
+    }
+
+    pub(crate) fn set_role(&mut self, host: &HostId, role: Role) {
+        if let Some(replica) = self.replicas.iter_mut().find(|replica| replica.host == *host) {
+            replica.role = role;
+            replica.group.clear();
+        }
     }
 
     /// Returns the replicas with this role, in the order of their ids.
@@ -81,12 +162,8 @@ impl Shard {
     }
 }
 
-impl fmt::Display for Role {
+impl fmt::Display for Shard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Voter => "voter",
-            Self::Learner => "learner",
-            Self::Leaving => "leaving",
-        })
+        write!(f, "shard {} ({})", self.id, self.name)
     }
 }

@@ -22,7 +22,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::shard::{Role, Shard};
+use crate::role::Role;
+use crate::shard::{Replica, Shard};
 
 /// The current members of a Raft group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -136,4 +137,20 @@ pub fn departed(desired: &Shard, actual: &Members) -> Vec<u64> {
     }
     let is_member = |id: &u64| actual.voters.contains(id) || actual.learners.contains(id);
     desired.with_role(Role::Leaving).map(|replica| replica.id).filter(|id| !is_member(id)).collect()
+}
+
+/// Returns the members that the leader reports with [`crate::Command::Observed`], or None if the registry knows them
+/// already. A new learner is left out until it has caught up, so that its copy counts as unfinished.
+#[must_use]
+pub fn observed(desired: &Shard, actual: &Members, caught_up: &BTreeSet<u64>) -> Option<Vec<(u64, Role)>> {
+    let role = |replica: &Replica| {
+        if actual.voters.contains(&replica.id) {
+            return Some(Role::Voter);
+        }
+        let has_data = replica.observed.is_some() || caught_up.contains(&replica.id);
+        (has_data && actual.learners.contains(&replica.id)).then_some(Role::Learner)
+    };
+    let is_news = !actual.joint && desired.replicas.iter().any(|replica| replica.observed != role(replica));
+    is_news
+        .then(|| desired.replicas.iter().filter_map(|replica| Some((replica.id, role(replica)?))).collect())
 }

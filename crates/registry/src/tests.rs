@@ -1,21 +1,25 @@
 //! Tests of the registry: golden scripts, properties of the plan, a model of Raft groups, and the encoding.
 
+mod buckets;
 mod bytes;
 mod cluster;
 mod forming;
 mod later;
+mod operating;
 mod placement;
 mod script;
 
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
-use z4_types::{HostId, ShardKind};
+use z4_types::{HostId, Index, ShardId, ShardKind};
 
-use crate::{Command, Host, Layout, Registry};
+use crate::{Command, Host, Layout, Liveness, Placement, Registry, Role, Stop, VoterMove, parse_tags};
 
 /// How many hosts there are in random commands.
 const HOSTS: u8 = 6;
+/// The kind of the shards that these tests add.
+const LOCKS: ShardKind = ShardKind::literal("locks");
 
 fn host(n: u8) -> HostId {
     HostId(format!("peer{n}"))
@@ -43,7 +47,8 @@ fn command() -> impl Strategy<Value = Command> {
             instance,
             address,
             doors: BTreeMap::from([("api".into(), "door:6355".into())]),
-            tags: [("zone".to_owned(), "a".to_owned())].into(),
+            tags: [("disk".to_owned(), "ssd".to_owned())].into(),
+            kinds: [LOCKS].into(),
         }),
         6 => (placed(), proptest::option::of(instance()))
             .prop_map(|((host, address), instance)| Command::AddHost { host, address, instance }),
@@ -56,18 +61,84 @@ fn command() -> impl Strategy<Value = Command> {
         2 => (pattern(), proptest::collection::vec(any::<u8>(), 0..4))
             .prop_map(|(pattern, settings)| Command::SetPolicy { pattern, settings }),
         1 => pattern().prop_map(|pattern| Command::DeletePolicy { pattern }),
-        1 => shard().prop_map(|(kind, name)| Command::CreateShard { kind, name }),
-        2 => (at(), any::<bool>()).prop_map(|(address, draining)| Command::Invite { address, draining }),
+        1 => shard().prop_map(|(kind, name)| Command::CreateShard { kind, name, placement: Placement::new() }),
+        2 => (at(), any::<bool>()).prop_map(|(address, learner)| Command::Invite { address, learner }),
         1 => at().prop_map(|address| Command::Withdraw { address }),
         1 => (0..7u32, proptest::collection::vec(0..40u64, 0..4))
             .prop_map(|(shard, replicas)| Command::Left { shard: z4_types::ShardId(shard), replicas }),
     ]
 }
 
+/// Like [`command`], but also with placements, changes of single replicas, and failures.
+fn any_command() -> impl Strategy<Value = Command> {
+    let (id, shard) = (|| (0..HOSTS).prop_map(host), || (0..6u32).prop_map(ShardId));
+    let liveness = proptest::sample::select(vec![Liveness::Up, Liveness::Missing, Liveness::Lost]);
+    let of_replica =
+        (0..6, shard(), id(), id(), any::<bool>()).prop_map(|(verb, shard, host, to, learner)| match verb {
+            0 => Command::CreateReplica { shard, host, learner },
+            1 => Command::DeleteReplica { shard, host },
+            2 => Command::PromoteReplica { shard, host },
+            3 => Command::DemoteReplica { shard, host },
+            4 => Command::MoveReplica { shard, from: host, to },
+            _ => Command::Level { step: VoterMove { shard, from: host, to } },
+        });
+    let others = (0..5, shard(), 0..30u32).prop_map(|(verb, shard, n)| match verb {
+        0 => Command::DeleteShard { shard },
+        1 => Command::SetGrace { grace_ms: n.into() },
+        2 => Command::SetLoads { loads: vec![(shard, 100 * n)] },
+        3 => Command::Observed { shard, members: vec![(n.into(), Role::Voter)] },
+        _ => Command::SetStopped { shard, replica: n.into(), stop: Some(Stop::new(Index(7), "panic")) },
+    });
+    prop_oneof![
+        6 => command(),
+        6 => of_replica,
+        2 => others,
+        4 => (shard(), placement()).prop_map(|(shard, placement)| Command::UpdateShard { shard, placement }),
+        1 => placement().prop_map(|placement| Command::CreateShard { kind: LOCKS, name: "new".into(), placement }),
+        2 => (id(), 0..3u8).prop_map(|(host, zone)| {
+            Command::TagHost { host, set: [("zone".into(), zone.to_string())].into(), remove: vec!["disk".into()] }
+        }),
+        4 => proptest::collection::vec((id(), liveness), 1..4).prop_map(|hosts| Command::SetLiveness { hosts }),
+    ]
+}
+
+fn placement() -> impl Strategy<Value = Placement> {
+    let add = |placement: Placement, (rule, n): (u8, u8)| {
+        let zone = (n % 3).to_string();
+        match rule {
+            0 => placement.voters(n.into()),
+            1 => placement.spread("zone"),
+            2 => placement.require("zone", zone),
+            3 => placement.forbid("zone", zone),
+            4 => placement.learners("near", 1, &[("zone", &zone)]),
+            5 => placement.learners("any", n.into(), &[]),
+            6 => placement.cover(&[("zone", &zone)]),
+            7 => placement.pin(host(n).0),
+            8 => placement.pin_learner(host(n).0),
+            _ => placement.avoid(host(n).0),
+        }
+    };
+    proptest::collection::vec((0..10u8, 0..HOSTS), 0..5)
+        .prop_map(move |rules| rules.into_iter().fold(Placement::new(), add))
+}
+
+/// Returns the announcement of a member that has these tags and can run [`LOCKS`].
+fn announce(registry: &Registry, host: &HostId, tags: &str) -> Command {
+    let known = registry.host(host).expect("a member");
+    Command::Announce {
+        host: host.clone(),
+        instance: if known.instance == 0 { 100 + known.former.len() as u64 } else { known.instance },
+        address: known.address.clone(),
+        doors: known.doors.clone(),
+        tags: parse_tags(tags).expect("tags"),
+        kinds: [LOCKS].into(),
+    }
+}
+
 /// Returns random kinds and names for new shards. There are few different ones, so some are created twice. One in
 /// six is a registry, which is invalid.
 fn shard() -> impl Strategy<Value = (ShardKind, String)> {
-    let kinds = [ShardKind::TASKS, ShardKind::literal("kv"), ShardKind::REGISTRY];
+    let kinds = [ShardKind::TASKS, LOCKS, ShardKind::REGISTRY];
     (prop_oneof![3 => Just(0), 2 => Just(1), 1 => Just(2)], 0..2u8)
         .prop_map(move |(kind, n): (usize, u8)| (kinds[kind], format!("more-{n}")))
 }
@@ -76,24 +147,24 @@ fn pattern() -> impl Strategy<Value = String> {
     prop_oneof![4 => (0..3u8).prop_map(|n| format!("queue{n}/*")), 1 => Just(String::new())]
 }
 
-/// Returns the commands with which the leaders of all Raft groups report that every replica that should leave has
-/// left.
-fn everything_left(registry: &Registry) -> Vec<Command> {
-    let leaving = |shard: &crate::Shard| {
-        shard.with_role(crate::Role::Leaving).map(|replica| replica.id).collect::<Vec<_>>()
-    };
-    let reports = registry.shards.iter().map(|shard| (shard.id, leaving(shard)));
+/// Returns the commands with which the leaders report that their Raft groups have the wanted members.
+fn reports(registry: &Registry) -> Vec<Command> {
+    let mut reports = Vec::new();
+    for shard in registry.shards.unsettled() {
+        let members =
+            shard.replicas.iter().filter(|each| each.is_wanted()).map(|each| (each.id, each.role)).collect();
+        reports.push(Command::Observed { shard: shard.id, members });
+        let replicas: Vec<u64> = shard.with_role(Role::Leaving).map(|replica| replica.id).collect();
+        reports.extend((!replicas.is_empty()).then_some(Command::Left { shard: shard.id, replicas }));
+    }
     reports
-        .filter(|(_, replicas)| !replicas.is_empty())
-        .map(|(shard, replicas)| Command::Left { shard, replicas })
-        .collect()
 }
 
 /// Reports that leaving replicas have left, until none is leaving any more. One round is not enough: when a replica
 /// has left, the plan may move another one to its host.
 fn settle(registry: &mut Registry) {
-    for _ in 0..20 {
-        let reports = everything_left(registry);
+    for _ in 0..100 {
+        let reports = reports(registry);
         if reports.is_empty() {
             return;
         }

@@ -4,6 +4,7 @@ use z4_types::ShardId;
 
 use super::{Input, Malformed, Output};
 use crate::command::Command;
+use crate::plan::VoterMove;
 
 const SET_ADDRESS: u8 = 1;
 const ANNOUNCE: u8 = 2;
@@ -19,6 +20,21 @@ const DELETE_POLICY: u8 = 11;
 const CREATE_SHARD: u8 = 12;
 const INVITE: u8 = 13;
 const WITHDRAW: u8 = 14;
+const UPDATE_SHARD: u8 = 15;
+const DELETE_SHARD: u8 = 16;
+const MOVE_REPLICA: u8 = 17;
+const CREATE_REPLICA: u8 = 18;
+const DELETE_REPLICA: u8 = 19;
+const PROMOTE_REPLICA: u8 = 20;
+const DEMOTE_REPLICA: u8 = 21;
+const TAG_HOST: u8 = 22;
+const SET_GRACE: u8 = 23;
+const SET_LIVENESS: u8 = 24;
+const OBSERVED: u8 = 25;
+const SET_STOPPED: u8 = 26;
+const SET_LOADS: u8 = 27;
+const LEVEL: u8 = 28;
+const BUCKETS: u8 = 40;
 
 impl Command {
     /// Returns the command as bytes, for one entry in the log of shard 0.
@@ -32,13 +48,14 @@ impl Command {
                 out.text(address);
                 out.tags(doors);
             }
-            Self::Announce { host, instance, address, doors, tags } => {
+            Self::Announce { host, instance, address, doors, tags, kinds } => {
                 out.u8(ANNOUNCE);
                 out.text(&host.0);
                 out.u64(*instance);
                 out.text(address);
                 out.tags(doors);
                 out.tags(tags);
+                out.list(kinds, |out, kind| out.text(kind.as_str()));
             }
             Self::AddHost { host, address, instance } => {
                 out.u8(ADD_HOST);
@@ -82,19 +99,101 @@ impl Command {
                 out.u8(DELETE_POLICY);
                 out.text(pattern);
             }
-            Self::CreateShard { kind, name } => {
+            Self::CreateShard { kind, name, placement } => {
                 out.u8(CREATE_SHARD);
                 out.text(kind.as_str());
                 out.text(name);
+                out.placement(placement);
             }
-            Self::Invite { address, draining } => {
+            Self::Invite { address, learner } => {
                 out.u8(INVITE);
                 out.text(address);
-                out.u8(u8::from(*draining));
+                out.u8(u8::from(*learner));
             }
             Self::Withdraw { address } => {
                 out.u8(WITHDRAW);
                 out.text(address);
+            }
+            Self::UpdateShard { shard, placement } => {
+                out.u8(UPDATE_SHARD);
+                out.u32(shard.0);
+                out.placement(placement);
+            }
+Self::Buckets(command) => { out.u8(BUCKETS); out.bucket_command(command); }
+            Self::DeleteShard { shard } => {
+                out.u8(DELETE_SHARD);
+                out.u32(shard.0);
+            }
+            Self::MoveReplica { shard, from, to } => {
+                out.u8(MOVE_REPLICA);
+                out.u32(shard.0);
+                out.text(&from.0);
+                out.text(&to.0);
+            }
+            Self::CreateReplica { shard, host, learner } => {
+                out.u8(CREATE_REPLICA);
+                out.u32(shard.0);
+                out.text(&host.0);
+                out.u8(u8::from(*learner));
+            }
+            Self::DeleteReplica { shard, host } => {
+                out.u8(DELETE_REPLICA);
+                out.u32(shard.0);
+                out.text(&host.0);
+            }
+            Self::PromoteReplica { shard, host } => {
+                out.u8(PROMOTE_REPLICA);
+                out.u32(shard.0);
+                out.text(&host.0);
+            }
+            Self::DemoteReplica { shard, host } => {
+                out.u8(DEMOTE_REPLICA);
+                out.u32(shard.0);
+                out.text(&host.0);
+            }
+            Self::TagHost { host, set, remove } => {
+                out.u8(TAG_HOST);
+                out.text(&host.0);
+                out.tags(set);
+                out.list(remove, |out, key| out.text(key));
+            }
+            Self::SetGrace { grace_ms } => {
+                out.u8(SET_GRACE);
+                out.u64(*grace_ms);
+            }
+            Self::SetLiveness { hosts } => {
+                out.u8(SET_LIVENESS);
+                out.list(hosts, |out, (host, liveness)| {
+                    out.text(&host.0);
+                    out.liveness(*liveness);
+                });
+            }
+            Self::Observed { shard, members } => {
+                out.u8(OBSERVED);
+                out.u32(shard.0);
+                out.list(members, |out, (replica, role)| {
+                    out.u64(*replica);
+                    out.role(*role);
+                });
+            }
+            Self::SetStopped { shard, replica, stop } => {
+                out.u8(SET_STOPPED);
+                out.u32(shard.0);
+                out.u64(*replica);
+                out.option(stop.as_ref(), Output::stop);
+            }
+            Self::SetLoads { loads } => {
+                out.u8(SET_LOADS);
+                out.list(loads, |out, (shard, load)| {
+                    out.u32(shard.0);
+                    out.u32(*load);
+                });
+            }
+            Self::Level { step } => {
+                out.u8(LEVEL);
+                out.u32(step.shard.0);
+                out.text(&step.from.0);
+                out.text(&step.to.0);
             }
         }
         out.0
@@ -116,6 +215,7 @@ impl Command {
                 address: input.text()?,
                 doors: input.tags()?,
                 tags: input.tags()?,
+                kinds: input.set(Input::kind)?,
             },
             ADD_HOST => {
                 let (host, address) = (input.host()?, input.text()?);
@@ -136,9 +236,43 @@ impl Command {
             LEFT => Self::Left { shard: ShardId(input.u32()?), replicas: input.list(Input::u64)? },
             SET_POLICY => Self::SetPolicy { pattern: input.text()?, settings: input.bytes()? },
             DELETE_POLICY => Self::DeletePolicy { pattern: input.text()? },
-            CREATE_SHARD => Self::CreateShard { kind: input.kind()?, name: input.text()? },
-            INVITE => Self::Invite { address: input.text()?, draining: input.flag()? },
+            CREATE_SHARD => {
+                Self::CreateShard { kind: input.kind()?, name: input.text()?, placement: input.placement()? }
+            }
+            INVITE => Self::Invite { address: input.text()?, learner: input.flag()? },
             WITHDRAW => Self::Withdraw { address: input.text()? },
+            UPDATE_SHARD => Self::UpdateShard { shard: input.shard_id()?, placement: input.placement()? },
+BUCKETS => Self::Buckets(input.bucket_command()?),
+            DELETE_SHARD => Self::DeleteShard { shard: input.shard_id()? },
+            MOVE_REPLICA => {
+                Self::MoveReplica { shard: input.shard_id()?, from: input.host()?, to: input.host()? }
+            }
+            CREATE_REPLICA => {
+                Self::CreateReplica { shard: input.shard_id()?, host: input.host()?, learner: input.flag()? }
+            }
+            DELETE_REPLICA => Self::DeleteReplica { shard: input.shard_id()?, host: input.host()? },
+            PROMOTE_REPLICA => Self::PromoteReplica { shard: input.shard_id()?, host: input.host()? },
+            DEMOTE_REPLICA => Self::DemoteReplica { shard: input.shard_id()?, host: input.host()? },
+            TAG_HOST => {
+                Self::TagHost { host: input.host()?, set: input.tags()?, remove: input.list(Input::text)? }
+            }
+            SET_GRACE => Self::SetGrace { grace_ms: input.u64()? },
+            SET_LIVENESS => {
+                Self::SetLiveness { hosts: input.list(|input| Ok((input.host()?, input.liveness()?)))? }
+            }
+            OBSERVED => Self::Observed {
+                shard: input.shard_id()?,
+                members: input.list(|input| Ok((input.u64()?, input.role()?)))?,
+            },
+            SET_STOPPED => Self::SetStopped {
+                shard: input.shard_id()?,
+                replica: input.u64()?,
+                stop: input.option(Input::stop)?,
+            },
+            SET_LOADS => Self::SetLoads { loads: input.list(|input| Ok((input.shard_id()?, input.u32()?)))? },
+            LEVEL => Self::Level {
+                step: VoterMove { shard: input.shard_id()?, from: input.host()?, to: input.host()? },
+            },
             _ => return Err(Malformed("this command is unknown; install a newer version of z4")),
         };
         input.end()?;

@@ -1,10 +1,10 @@
 //! Checks the values in commands. The registry keeps them for ever and prints them, so they must be short and readable.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use z4_types::{HostId, ShardKind};
 
-use crate::limits::{DOORS_MAX, POLICY_BYTES_MAX, REPLICATION_MAX, TAGS_MAX, TEXT_BYTES_MAX};
+use crate::limits::{DOORS_MAX, KINDS_MAX, POLICY_BYTES_MAX, REPLICATION_MAX, TAGS_MAX, TEXT_BYTES_MAX};
 use crate::refusal::Refusal;
 
 /// Checks that a host's id can be written into the `HOST` file as it is.
@@ -56,7 +56,25 @@ pub(crate) fn tags(tags: &BTreeMap<String, String>) -> Result<(), Refusal> {
     if tags.len() > TAGS_MAX {
         return Err(invalid(format!("a host can have {TAGS_MAX} tags, but this one has {}", tags.len())));
     }
-    tags.iter().try_for_each(|(key, value)| text("a tag", key).and(text("a tag", value)))
+    tags.iter()
+        .try_for_each(|(key, value)| word("the key of a tag", key).and(word("the value of a tag", value)))
+}
+
+/// Checks the number of kinds that a host announces.
+pub(crate) fn kinds(kinds: &BTreeSet<ShardKind>) -> Result<(), Refusal> {
+    if kinds.len() > KINDS_MAX {
+        return Err(invalid(format!("a host can run {KINDS_MAX} kinds of shards, not {}", kinds.len())));
+    }
+    Ok(())
+}
+
+/// Checks a text that is written as a part of `key=value,key=value`.
+pub(crate) fn word(what: &str, word: &str) -> Result<(), Refusal> {
+    text(what, word)?;
+    if word.is_empty() || word.contains(['=', ',']) {
+        return Err(invalid(format!("{what} cannot be empty or contain '=' or ',': {word:?}")));
+    }
+    Ok(())
 }
 
 /// Checks the instance id of a data directory. Zero stands for "not known yet", so no directory has it.

@@ -1,7 +1,7 @@
 //! The command AddHost: a host joins the cluster. Either an operator adds it, or the host asks by itself and names
 //! the instance id of its data directory.
 //!
-//! A host that was invited uses up its invitation. The invitation can say that the host gets no replicas yet.
+//! A host that was invited uses up its invitation. The invitation can say that the host joins as a learner.
 //!
 //! A host that asks may have lost the answer, so it can ask again, and that changes nothing. A removed host can
 //! come back under its old name with an empty directory, but only after its former replicas have left their
@@ -26,14 +26,14 @@ impl Registry {
         check::address(address)?;
         instance.map_or(Ok(()), check::instance)?;
         let invited = self.invited.iter().find(|invited| invited.address == address);
-        let draining = invited.is_some_and(|invited| invited.draining);
+        let learner = invited.is_some_and(|invited| invited.learner);
         self.withdraw(address);
         match self.hosts.binary_search_by(|each| each.id.cmp(host)) {
             Ok(at) if self.hosts[at].is_member() => self.ask_again(at, instance),
             Ok(at) => {
                 self.require_free(address, host)?;
                 self.come_back(at, address, instance)?;
-                self.hosts[at].status = first_status(draining);
+                self.hosts[at].status = first_status(learner);
                 Ok(())
             }
             Err(at) => {
@@ -43,7 +43,7 @@ impl Registry {
                 }
                 let mut new = Host::new(host.clone(), address);
                 new.instance = instance.unwrap_or(0);
-                new.status = first_status(draining);
+                new.status = first_status(learner);
                 self.hosts.insert(at, new);
                 Ok(())
             }
@@ -77,6 +77,6 @@ impl Registry {
     }
 }
 
-fn first_status(draining: bool) -> HostStatus {
-    if draining { HostStatus::Draining } else { HostStatus::Active }
+fn first_status(learner: bool) -> HostStatus {
+    if learner { HostStatus::Learner } else { HostStatus::Active }
 }

@@ -1,12 +1,13 @@
-//! The command Announce: a host has started, and tells the instance id of its data directory and its addresses.
+//! The command Announce: a host has started, and tells the instance id of its data directory, its addresses,
+//! its tags and the kinds of shards that it can run.
 //!
 //! The first directory that is announced for a host is recorded. Another directory is refused until the host has
 //! been replaced (ReplaceHost). An empty disk has forgotten what the old one promised to others, so it must not
 //! answer for it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use z4_types::HostId;
+use z4_types::{HostId, ShardKind};
 
 use crate::command::check;
 use crate::refusal::Refusal;
@@ -20,11 +21,13 @@ impl Registry {
         address: &str,
         doors: &BTreeMap<String, String>,
         tags: &BTreeMap<String, String>,
+        kinds: &BTreeSet<ShardKind>,
     ) -> Result<(), Refusal> {
         check::instance(instance)?;
         check::address(address)?;
         check::doors(doors)?;
         check::tags(tags)?;
+        check::kinds(kinds)?;
         // This includes a removed host whose replicas are still leaving: others must know its current address.
         self.admit(host, instance)?;
         self.require_free(address, host)?;
@@ -34,7 +37,11 @@ impl Registry {
         known.instance = instance;
         known.address = address.into();
         known.doors.clone_from(doors);
-        known.tags.clone_from(tags);
+        known.kinds.clone_from(kinds);
+        known.announced = true;
+        if !known.tagged_by_operator {
+            known.tags.clone_from(tags);
+        }
         Ok(())
     }
 }

@@ -4,29 +4,62 @@
 //! of members, just as the hosts that form a cluster do. Replicas that are placed later join the running Raft group.
 //!
 //! The command can be repeated: a caller whose answer was lost sends it again and nothing changes. If the name
-//! belongs to a shard of another kind, the command is refused.
+//! belongs to a shard with another kind or placement, the command is refused.
 
 use z4_types::{ShardId, ShardKind};
 
 use crate::command::check;
 use crate::limits::SHARDS_MAX;
+use crate::placement::Placement;
 use crate::refusal::Refusal;
 use crate::registry::Registry;
 use crate::shard::Shard;
 
 impl Registry {
-    pub(crate) fn create_shard(&mut self, kind: ShardKind, name: &str) -> Result<(), Refusal> {
+    /// Creates a shard. A new task shard also gets its share of the buckets.
+    pub(crate) fn create_shard(&mut self, kind: ShardKind, name: &str, placement: &Placement) -> Result<(), Refusal> {
+        let new = ShardId(self.next_shard);
+        self.create_empty_shard(kind, name, placement)?;
+        if self.has_task_shard(new) {
+            self.buckets.level_onto(new);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn create_empty_shard(
+        &mut self,
+        kind: ShardKind,
+        name: &str,
+        placement: &Placement,
+    ) -> Result<(), Refusal> {
         check::shard(kind, name)?;
-        match self.shard_named(name) {
-            Some(known) if known.kind == kind => return Ok(()),
-            Some(known) => return Err(Refusal::ShardExists { name: name.into(), kind: known.kind }),
-            None => {}
+        placement.check()?;
+        if let Some(known) = self.shard_named(name) {
+if self.buckets.is_retiring(known.id) { return Err(Refusal::Invalid(format!("{known} is being deleted; wait for that, or choose another name"))); }
+            if (known.kind, &known.placement) == (kind, placement) {
+                return Ok(());
+            }
+            let describe = |kind, placement| format!("kind {kind} and placement \"{placement}\"");
+            let (existing, requested) = (describe(known.kind, &known.placement), describe(kind, placement));
+            return Err(Refusal::ShardExists { name: name.into(), existing, requested });
         }
-        if self.shards.len() == SHARDS_MAX {
-            return Err(Refusal::TooManyShards(SHARDS_MAX));
+        // Hosts use the largest id for their local records.
+        if self.shards.len() == SHARDS_MAX || self.next_shard == u32::MAX {
+            return Err(Refusal::TooManyShards(self.shards.len()));
         }
-        let id = ShardId(u32::try_from(self.shards.len()).expect("at most SHARDS_MAX shards"));
-        self.shards.push(Shard::new(id, kind, name));
+        if !self.members().any(|host| host.runs(kind)) {
+            let mut known: Vec<&str> =
+                self.members().flat_map(|host| &host.kinds).map(ShardKind::as_str).collect();
+            known.push("tasks");
+            known.sort_unstable();
+            known.dedup();
+            return Err(Refusal::UnknownKind { kind, known: known.join(", ") });
+        }
+        let shard =
+            Shard { placement: placement.clone(), ..Shard::new(ShardId(self.next_shard), kind, name) };
+        self.require_placeable(&shard)?;
+        self.next_shard += 1;
+        self.shards.insert(shard);
         Ok(())
     }
 }

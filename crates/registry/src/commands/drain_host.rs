@@ -12,6 +12,6 @@ impl Registry {
         self.member_mut(host)?;
         self.require_another_active(host)?;
         self.member_mut(host)?.status = HostStatus::Draining;
-        Ok(())
+        self.require_other_places(host)
     }
 }

@@ -8,20 +8,20 @@ use crate::refusal::Refusal;
 use crate::registry::{Invitation, Registry};
 
 impl Registry {
-    pub(crate) fn invite(&mut self, address: &str, draining: bool) -> Result<(), Refusal> {
+    pub(crate) fn invite(&mut self, address: &str, learner: bool) -> Result<(), Refusal> {
         check::address(address)?;
         if let Some(host) = self.members().find(|host| host.address == address) {
             return Err(Refusal::AddressInUse { address: address.to_owned(), host: host.id.clone() });
         }
         match self.invited.binary_search_by(|invited| (*invited.address).cmp(address)) {
-            Ok(at) => self.invited[at].draining = draining,
+            Ok(at) => self.invited[at].learner = learner,
             Err(_) if self.invited.len() == INVITATIONS_MAX => {
                 let what = format!(
                     "{INVITATIONS_MAX} hosts are invited and have not started yet; start or withdraw some"
                 );
                 return Err(Refusal::Invalid(what));
             }
-            Err(at) => self.invited.insert(at, Invitation { address: address.to_owned(), draining }),
+            Err(at) => self.invited.insert(at, Invitation { address: address.to_owned(), learner }),
         }
         Ok(())
     }

@@ -8,9 +8,10 @@ use crate::registry::Registry;
 
 impl Registry {
     pub(crate) fn left(&mut self, shard: ShardId, replicas: &[u64]) -> Result<(), Refusal> {
-        let Some(shard) = self.shards.get_mut(shard.0 as usize) else {
-            return Err(Refusal::Invalid(format!("there is no shard {shard} in this cluster")));
-        };
+        if self.is_deleted(shard) {
+            return Ok(());
+        }
+        let shard = self.require_shard(shard)?;
         if let Some(wanted) =
             shard.replicas.iter().find(|each| each.is_wanted() && replicas.contains(&each.id))
         {
@@ -21,7 +22,7 @@ impl Registry {
             )));
         }
         // Several leaders may report the same replicas. Those that are not listed were deleted before.
-        shard.replicas.retain(|each| !replicas.contains(&each.id));
+        self.shards.update(shard.id, |shard| shard.replicas.retain(|each| !replicas.contains(&each.id)));
         Ok(())
     }
 }

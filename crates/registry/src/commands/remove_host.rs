@@ -1,4 +1,4 @@
-//! The command RemoveHost: a host leaves the cluster for good. New replicas are placed on other hosts at once. The
+//! The command RemoveHost: a host leaves the cluster for good. New replicas are placed on other hosts. The
 //! old ones leave when the new ones have caught up.
 //!
 //! Removing a removed host changes nothing, so the caller can repeat the command if the answer was lost.
@@ -21,6 +21,6 @@ impl Registry {
         self.member_mut(host)?;
         self.require_another_active(host)?;
         self.member_mut(host)?.status = HostStatus::Removed;
-        Ok(())
+        self.require_other_places(host)
     }
 }

@@ -21,7 +21,8 @@ use z4_types::HostId;
 use crate::command::check;
 use crate::refusal::Refusal;
 use crate::registry::Registry;
-use crate::shard::{Replica, Role};
+use crate::role::Role;
+use crate::shard::Replica;
 
 impl Registry {
     pub(crate) fn replace_host(
@@ -81,13 +82,15 @@ impl Registry {
     }
 
     fn renew_replicas(&mut self, host: &HostId) {
-        for at in 0..self.shards.len() {
-            let Some(old) = self.shards[at].on(host).cloned() else { continue };
-            self.shards[at].replicas.retain(|replica| replica.id != old.id);
+        for shard in &self.shards.clone() {
+            let Some(old) = shard.on(host) else { continue };
+            let mut shard = shard.clone();
+            shard.replicas.retain(|replica| replica.id != old.id);
             if old.is_wanted() {
-                let new = Replica { id: self.draw_replica(), ..old };
-                self.shards[at].replicas.push(new);
+                let new = Replica::new(self.draw_replica(), host.clone(), old.role);
+                shard.replicas.push(Replica { group: old.group.clone(), ..new });
             }
+            self.shards.insert(shard);
         }
     }
 }

@@ -2,12 +2,12 @@
 
 use proptest::prelude::*;
 
-use super::{command, registry};
+use super::{any_command, registry};
 use crate::{Command, Registry};
 
 proptest! {
     #[test]
-    fn commands_can_be_decoded_and_shorter_or_longer_bytes_are_refused(command in command()) {
+    fn commands_can_be_decoded_and_shorter_or_longer_bytes_are_refused(command in any_command()) {
         let mut bytes = command.encode();
         prop_assert_eq!(Command::decode(&bytes), Ok(command));
         for cut in 0..bytes.len() {
@@ -19,7 +19,7 @@ proptest! {
 
     #[test]
     fn registries_can_be_decoded_and_shorter_or_longer_bytes_are_refused(
-        commands in proptest::collection::vec(command(), 0..20),
+        commands in proptest::collection::vec(any_command(), 0..20),
     ) {
         let mut registry = registry(3);
         for command in &commands {
@@ -36,7 +36,7 @@ proptest! {
 
     #[test]
     fn each_value_has_only_one_encoding(
-        commands in proptest::collection::vec(command(), 0..10),
+        commands in proptest::collection::vec(any_command(), 0..10),
         at in any::<prop::sample::Index>(),
         to in any::<u8>(),
     ) {
@@ -64,7 +64,7 @@ proptest! {
 
     #[test]
     fn no_bytes_make_the_decoder_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-        let versioned: Vec<u8> = [1].iter().chain(&bytes).copied().collect();
+        let versioned: Vec<u8> = [3].iter().chain(&bytes).copied().collect();
         for bytes in [&bytes, &versioned] {
             let _ = Command::decode(bytes);
             let _ = Registry::decode(bytes);

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::{command, registry};
-use crate::{Command, Members, Registry, Role, Shard, Step, departed, next_step};
+use crate::{Command, Members, Registry, Role, Shard, Step, departed, next_step, observed};
 
 /// After this many rounds of steps, every Raft group must have the members that the registry wants.
 const ROUNDS_MAX: usize = 200;
@@ -142,8 +142,12 @@ impl Cluster {
     fn step(&mut self, shard: u32, known: &Registry) -> bool {
         let Some(consensus) = self.shards.get_mut(&shard) else { return false };
         // A host that does not know the shard yet has no replica of it.
-        let Some(desired) = known.shards.get(shard as usize) else { return false };
-        let moved = consensus.step(desired);
+        let Some(desired) = known.shard(z4_types::ShardId(shard)) else { return false };
+        let mut moved = consensus.step(desired);
+        if let Some(members) = observed(desired, &consensus.members, &consensus.up) {
+            moved |=
+                self.registry.apply(&Command::Observed { shard: desired.id, members }).expect("a report");
+        }
         let replicas = departed(desired, &consensus.members);
         let report = Command::Left { shard: desired.id, replicas };
         self.registry.apply(&report).expect("a replica that has left can be reported") || moved
@@ -165,6 +169,7 @@ impl Cluster {
 
     fn check_arrived(&self) {
         for shard in &self.registry.shards {
+            assert!(self.registry.is_placed(shard), "{shard:?}");
             let members = &self.shards[&shard.id.0].members;
             let ids = |role| shard.with_role(role).map(|replica| replica.id).collect::<BTreeSet<u64>>();
             assert_eq!(members.voters, ids(Role::Voter), "voters of shard {}", shard.id);
@@ -230,11 +235,7 @@ proptest! {
 fn shard(voters: &[u64], learners: &[u64], leaving: &[u64]) -> Shard {
     let mut replicas = Vec::new();
     for (ids, role) in [(voters, Role::Voter), (learners, Role::Learner), (leaving, Role::Leaving)] {
-        replicas.extend(ids.iter().map(|id| crate::Replica {
-            id: *id,
-            host: z4_types::HostId(format!("peer{id}")),
-            role,
-        }));
+        replicas.extend(ids.iter().map(|id| crate::Replica::new(*id, super::host(*id as u8), role)));
     }
     replicas.sort_by_key(|replica| replica.id);
     Shard { replicas, ..Shard::new(z4_types::ShardId(1), z4_types::ShardKind::TASKS, "tasks-1") }

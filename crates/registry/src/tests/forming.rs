@@ -39,10 +39,10 @@ fn hosts_that_form_together_compute_the_same_registry_in_any_order() {
 #[test]
 fn shard_zero_is_on_every_host_and_task_shards_are_spread() {
     let registry = form(5, 5);
-    assert_eq!(registry.shards[0].voters().count(), 3);
-    assert_eq!(registry.shards[0].with_role(Role::Learner).count(), 2);
+    assert_eq!(registry.shards[ShardId(0)].voters().count(), 3);
+    assert_eq!(registry.shards[ShardId(0)].with_role(Role::Learner).count(), 2);
     for n in 1..=5 {
-        let held = registry.shards[1..].iter().filter(|shard| shard.on(&host(n)).is_some()).count();
+        let held = registry.shards.iter().skip(1).filter(|shard| shard.on(&host(n)).is_some()).count();
         assert_eq!(held, 3, "15 voters on 5 hosts");
     }
 }
@@ -111,7 +111,11 @@ fn a_new_cluster_can_have_other_shards_that_have_no_queues() {
 fn a_new_shard_moves_no_queue() {
     let mut registry = form(3, 4);
     let before = registry.buckets.clone();
-    let create = crate::Command::CreateShard { kind: ShardKind::TASKS, name: "more".into() };
+    let create = crate::Command::CreateShard {
+        kind: ShardKind::TASKS,
+        name: "more".into(),
+        placement: crate::Placement::new(),
+    };
     assert_eq!(registry.apply(&create), Ok(true));
     assert_eq!(registry.buckets, before);
     let new = registry.shard_named("more").expect("was created");
@@ -179,6 +183,7 @@ fn only_the_recorded_instance_of_a_host_is_admitted() {
         address: address(1),
         doors: BTreeMap::new(),
         tags: [].into(),
+        kinds: [].into(),
     };
     assert_eq!(registry.apply(&announce), Ok(true));
     assert_eq!(admit(&registry, 1, 71), Ok(()));

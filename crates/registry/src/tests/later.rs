@@ -2,14 +2,14 @@
 
 use proptest::prelude::*;
 
-use super::{address, command, host, registry};
+use super::{address, any_command, host, registry};
 use crate::Command;
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn a_registry_continues_all_its_earlier_states(commands in proptest::collection::vec(command(), 0..40)) {
+    fn a_registry_continues_all_its_earlier_states(commands in proptest::collection::vec(any_command(), 0..40)) {
         let mut registry = registry(3);
         let mut past = vec![registry.clone()];
         for command in &commands {

@@ -5,21 +5,32 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use z4_types::{HostId, ShardId};
 
-use super::{address, command, host, registry, settle};
+use super::{address, announce, command, host, registry, settle};
 use crate::{Command, Registry, Role};
 
 /// Returns how many voters of task shards each active host has.
 fn loads(registry: &Registry) -> BTreeMap<HostId, usize> {
     let mut loads: BTreeMap<HostId, usize> =
         registry.active_hosts().map(|host| (host.id.clone(), 0)).collect();
-    for replica in registry.shards[1..].iter().flat_map(crate::Shard::voters) {
+    for replica in registry.shards.iter().skip(1).flat_map(crate::Shard::voters) {
         *loads.get_mut(&replica.host).expect("voters are on active hosts") += 1;
     }
     loads
 }
 
-fn add(n: u8) -> Command {
-    Command::AddHost { host: host(n), address: address(n), instance: None }
+/// Lets all members announce themselves, and all moves finish.
+fn rest(registry: &mut Registry) {
+    for member in registry.clone().members() {
+        registry.apply(&announce(registry, &member.id, "")).expect("a member");
+    }
+    settle(registry);
+}
+
+fn add(registry: &mut Registry, n: u8) {
+    registry
+        .apply(&Command::AddHost { host: host(n), address: address(n), instance: None })
+        .expect("a new host");
+    rest(registry);
 }
 
 /// Returns the registry of a cluster that has grown to this many hosts, in which no replica is leaving.
@@ -27,8 +38,7 @@ fn grown(hosts: u8, task_shards: u32, replication: u32) -> Registry {
     let mut registry = registry(task_shards);
     registry.apply(&Command::SetReplication { replication }).expect("within its range");
     for n in 1..hosts {
-        registry.apply(&add(n)).expect("a new host");
-        settle(&mut registry);
+        add(&mut registry, n);
     }
     registry
 }
@@ -39,7 +49,7 @@ fn wanted(registry: &Registry) -> Vec<(ShardId, u64, HostId)> {
         let id = shard.id;
         shard.voters().map(|each| (id, each.id, each.host.clone())).collect::<Vec<_>>()
     };
-    registry.shards[1..].iter().flat_map(of).collect()
+    registry.shards.iter().skip(1).flat_map(of).collect()
 }
 
 proptest! {
@@ -52,7 +62,7 @@ proptest! {
     ) {
         let mut registry = registry(task_shards);
         let mut born: BTreeMap<u64, (ShardId, HostId)> = BTreeMap::new();
-        for (command, rest) in &commands {
+        for (command, pause) in &commands {
             let before = registry.clone();
             let outcome = registry.apply(command);
             prop_assert_eq!(registry.check(), Ok(()), "after {:?}", command);
@@ -73,8 +83,8 @@ proptest! {
             let again = registry.apply(command);
             prop_assert!(again != Ok(true), "{:?} twice", command);
             prop_assert_eq!(&registry, &once);
-            if *rest {
-                settle(&mut registry);
+            if *pause {
+                rest(&mut registry);
                 let loads = loads(&registry);
                 let spread = loads.values().max().zip(loads.values().min()).map(|(max, min)| max - min);
                 prop_assert!(spread.is_some_and(|spread| spread <= 1), "{:?}", loads);
@@ -92,7 +102,7 @@ proptest! {
     ) {
         let before = grown(hosts, task_shards, replication);
         let mut after = before.clone();
-        after.apply(&add(hosts)).expect("a new host");
+        add(&mut after, hosts);
         let kept = wanted(&before).iter().filter(|each| wanted(&after).contains(each)).count();
         let moved = wanted(&before).len() - kept;
         if u32::from(hosts) < replication {
@@ -127,8 +137,10 @@ fn can_be_even(registry: &Registry, kept: &[(ShardId, u64, HostId)]) -> bool {
     let hosts: Vec<HostId> = registry.active_hosts().map(|host| host.id.clone()).collect();
     let voters = hosts.len().min(registry.replication as usize);
     let load = |host: &HostId| kept.iter().filter(|(.., on)| on == host).count();
-    let short = registry.shards[1..]
+    let short = registry
+        .shards
         .iter()
+        .skip(1)
         .find(|shard| kept.iter().filter(|(id, ..)| *id == shard.id).count() < voters);
     let Some(shard) = short else {
         let loads = || hosts.iter().map(load);
@@ -146,18 +158,18 @@ fn a_shard_has_two_voters_on_two_hosts_and_three_on_three() {
     for (hosts, voters) in [(1, 1), (2, 2), (3, 3), (4, 3)] {
         let registry = grown(hosts, 4, 3);
         assert!(registry.shards.iter().all(|shard| shard.voters().count() == voters), "{registry:?}");
-        assert_eq!(registry.shards[0].replicas.len(), usize::from(hosts));
+        assert_eq!(registry.shards[ShardId(0)].replicas.len(), usize::from(hosts));
     }
 }
 
 #[test]
 fn a_drained_voter_of_the_registry_becomes_a_learner_with_the_same_id() {
     let mut registry = grown(4, 2, 3);
-    let before = registry.shards[0].clone();
+    let before = registry.shards[ShardId(0)].clone();
     registry.apply(&Command::DrainHost { host: host(0) }).expect("others are active");
     let roles = |shard: &crate::Shard| shard.replicas.iter().map(|each| each.role).collect::<Vec<_>>();
     assert_eq!(roles(&before), [Role::Voter, Role::Voter, Role::Voter, Role::Learner]);
-    assert_eq!(roles(&registry.shards[0]), [Role::Learner, Role::Voter, Role::Voter, Role::Voter]);
+    assert_eq!(roles(&registry.shards[ShardId(0)]), [Role::Learner, Role::Voter, Role::Voter, Role::Voter]);
     let ids = |shard: &crate::Shard| shard.replicas.iter().map(|each| each.id).collect::<Vec<_>>();
-    assert_eq!(ids(&before), ids(&registry.shards[0]));
+    assert_eq!(ids(&before), ids(&registry.shards[ShardId(0)]));
 }

@@ -6,12 +6,19 @@
 //! ```text
 //! form HOST@ADDRESS… shards=N [replication=N] [further=KIND:NAME,KIND:NAME]
 //! add HOST ADDRESS [instance=N]       remove HOST       replace HOST ADDRESS instance=N
-//! announce HOST ADDRESS instance=N [doors=NAME:ADDRESS] [tags=k:v,k:v]
+//! announce HOST ADDRESS instance=N [doors=NAME:ADDRESS] [tags=k:v,k:v] [kind=KIND]
 //! address HOST ADDRESS [doors=NAME:ADDRESS]
 //! drain HOST       undrain HOST       replication N
-//! shard KIND NAME
+//! shard KIND NAME [RULES]             update SHARD [RULES]       delete SHARD
+//! RULES: voters=N spread=KEY require=k:v forbid=k:v learners=NAME:N on=k:v cover=k:v pin=HOST
+//! move SHARD FROM TO                  replica create|learner|delete|promote|demote SHARD HOST
+//! tag HOST [KEY…] [tags=k:v]          missing|lost|back HOST…
+//! stop SHARD HOST [entry=N]           load SHARD N               level: the next levelling move
+//! start HOST:ZONE…: the hosts join if necessary, and announce their zones and the kind `locks`
+//! rest: all moves finish              where: the hosts of all replicas, and the warnings
+//! changes: what the last command has added to the feed
 //! policy PATTERN SETTINGS             unpolicy PATTERN
-//! invite ADDRESS [draining]           withdraw ADDRESS
+//! invite ADDRESS [learner]           withdraw ADDRESS
 //! left SHARD REPLICA…                  settle: every Raft group reports the replicas that have left
 //! admit HOST instance=N                show
 //! ```
@@ -19,10 +26,10 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use z4_types::{ClusterId, HostId, ShardId, ShardKind};
+use z4_types::{ClusterId, HostId, Index, Millis, ShardId, ShardKind};
 
-use super::everything_left;
-use crate::{Command, Host, Layout, Registry, Role};
+use super::{announce, reports, settle};
+use crate::{Command, Host, Layout, Liveness, Placement, Registry, Role, Stop};
 
 #[test]
 fn golden_scripts_print_the_expected_output() {
@@ -80,6 +87,38 @@ impl<'l> Line<'l> {
         HostId(self.about[0].into())
     }
 
+    fn host_at(&self, at: usize) -> HostId {
+        HostId(self.about[at].into())
+    }
+
+    fn shard_at(&self, at: usize) -> ShardId {
+        ShardId(self.about[at].parse().expect("a shard"))
+    }
+
+    fn placement(&self) -> Placement {
+        let placement = Placement {
+            voters: self.number("voters").map(|voters| voters as u32),
+            spread: self.values.get("spread").map(|key| (*key).into()),
+            required: self.texts("require"),
+            forbidden: self.texts("forbid").into_iter().collect(),
+            cover: self.values.contains_key("cover").then(|| self.texts("cover")),
+            pinned: self
+                .values
+                .get("pin")
+                .map(|host| (HostId((*host).into()), Role::Voter))
+                .into_iter()
+                .collect(),
+            ..Placement::new()
+        };
+        let tags: Vec<_> = self.pairs("on").collect();
+        self.pairs("learners")
+            .fold(placement, |all, (name, count)| all.learners(name, count.parse().expect("a number"), &tags))
+    }
+
+    fn liveness(&self, liveness: Liveness) -> Command {
+        Command::SetLiveness { hosts: (0..self.about.len()).map(|at| (self.host_at(at), liveness)).collect() }
+    }
+
     fn address(&self) -> String {
         self.about[1].into()
     }
@@ -108,6 +147,8 @@ impl<'l> Line<'l> {
 #[derive(Default)]
 struct Runner {
     registry: Option<Registry>,
+    /// The registry before the last command.
+    before: Option<Registry>,
     /// How many shards the cluster had when it was formed. Their names are not printed, since they never change.
     first: usize,
     out: String,
@@ -130,14 +171,69 @@ impl Runner {
         self.registry.as_ref().expect("a script forms its cluster first")
     }
 
+    fn registry_mut(&mut self) -> &mut Registry {
+        self.registry.as_mut().expect("a script forms its cluster first")
+    }
+
+    fn start(&mut self, host_and_zone: &str) {
+        let (name, zone) = host_and_zone.split_once(':').expect("HOST:ZONE");
+        let (host, registry) = (HostId(name.into()), self.registry_mut());
+        if registry.host(&host).is_none() {
+            let add = Command::AddHost { host: host.clone(), address: format!("{name}:1"), instance: None };
+            registry.apply(&add).expect("a new host");
+        }
+        registry.apply(&announce(registry, &host, &format!("zone={zone}"))).expect("a member");
+    }
+
+    /// Prints the hosts of each shard. Learners are in parentheses, and a minus marks a replica that leaves.
+    fn show_places(&mut self) {
+        let registry = self.registry().clone();
+        let shards = registry.shards.iter().map(|shard| {
+            let replicas = registry.hosts.iter().filter_map(|host| shard.on(&host.id));
+            let places = replicas.filter_map(|replica| match replica.role {
+                Role::Voter => Some(format!(" {}", replica.host)),
+                Role::Learner if shard.is_registry() => None,
+                Role::Learner => Some(format!(" ({})", replica.host)),
+                Role::Leaving => Some(format!(" -{}", replica.host)),
+            });
+            format!("{}:{}", shard.id, places.collect::<String>())
+        });
+        self.say(shards.collect::<Vec<_>>().join(" | "));
+        registry.warnings().iter().for_each(|warning| self.say(format!("  {warning}")));
+    }
+
     fn line(&mut self, line: &Line<'_>) {
         match line.verb {
             "form" => self.form(line),
             "show" => self.show(),
             "settle" => {
-                for report in everything_left(self.registry()) {
-                    self.apply(&report);
+                for report in reports(self.registry()) {
+                    if matches!(report, Command::Left { .. }) {
+                        self.apply(&report);
+                    } else {
+                        self.registry_mut().apply(&report).expect("a report");
+                    }
                 }
+            }
+            "rest" => settle(self.registry_mut()),
+            "start" => line.about.iter().for_each(|host| self.start(host)),
+            "where" => self.show_places(),
+            "changes" => {
+                for change in
+                    self.registry().changes_since(self.before.as_ref().expect("a command"), Millis(0))
+                {
+                    self.say(format!("{} {}: {}", change.sequence, change.kind, change.text));
+                }
+            }
+            "level" => match self.registry().next_levelling() {
+                Some(step) => self.apply(&Command::Level { step }),
+                None => self.say("the hosts are even"),
+            },
+            "stop" => {
+                let shard = line.shard_at(0);
+                let replica = self.registry().replica_on(shard, &line.host_at(1)).expect("a replica").id;
+                let stop = line.number("entry").map(|entry| Stop::new(Index(entry), "division\nby zero"));
+                self.apply(&Command::SetStopped { shard, replica, stop });
             }
             "admit" => {
                 let instance = line.number("instance").expect("instance=");
@@ -170,6 +266,7 @@ impl Runner {
 
     fn apply(&mut self, command: &Command) {
         let mut registry = self.registry().clone();
+        self.before = Some(registry.clone());
         let command = Command::decode(&command.encode()).expect("survives its bytes");
         match registry.apply(&command) {
             Ok(true) => self.say("ok"),
@@ -216,11 +313,7 @@ impl Runner {
             self.say(text);
         }
         for invited in &registry.invited {
-            self.say(format!(
-                "invited {}{}",
-                invited.address,
-                if invited.draining { " draining" } else { "" }
-            ));
+            self.say(format!("invited {}{}", invited.address, if invited.learner { " learner" } else { "" }));
         }
         for (pattern, settings) in &registry.policies.list {
             let settings = String::from_utf8_lossy(settings);
@@ -252,15 +345,42 @@ fn command(line: &Line<'_>) -> Command {
             address: line.address(),
             doors: line.doors(),
             tags: line.tags(),
+            kinds: line.values.get("kind").map(|kind| kind_of(kind)).into_iter().collect(),
         },
         "address" => Command::SetAddress { host: host(), address: line.address(), doors: line.doors() },
-        "shard" => Command::CreateShard { kind: kind_of(line.about[0]), name: line.about[1].into() },
+        "shard" => Command::CreateShard {
+            kind: kind_of(line.about[0]),
+            name: line.about[1].into(),
+            placement: line.placement(),
+        },
+        "update" => Command::UpdateShard { shard: line.shard_at(0), placement: line.placement() },
+        "delete" => Command::DeleteShard { shard: line.shard_at(0) },
+        "move" => {
+            Command::MoveReplica { shard: line.shard_at(0), from: line.host_at(1), to: line.host_at(2) }
+        }
+        "replica" => match (line.about[0], line.shard_at(1), line.host_at(2)) {
+            ("delete", shard, host) => Command::DeleteReplica { shard, host },
+            ("promote", shard, host) => Command::PromoteReplica { shard, host },
+            ("demote", shard, host) => Command::DemoteReplica { shard, host },
+            (verb, shard, host) => Command::CreateReplica { shard, host, learner: verb == "learner" },
+        },
+        "tag" => Command::TagHost {
+            host: host(),
+            set: line.tags(),
+            remove: line.about[1..].iter().map(|key| (*key).into()).collect(),
+        },
+        "missing" => line.liveness(Liveness::Missing),
+        "lost" => line.liveness(Liveness::Lost),
+        "back" => line.liveness(Liveness::Up),
+        "load" => {
+            Command::SetLoads { loads: vec![(line.shard_at(0), line.about[1].parse().expect("a load"))] }
+        }
         "drain" => Command::DrainHost { host: host() },
         "undrain" => Command::UndrainHost { host: host() },
         "replication" => Command::SetReplication { replication: line.about[0].parse().expect("a number") },
         "invite" => Command::Invite {
             address: line.about[0].to_owned(),
-            draining: line.about.get(1) == Some(&"draining"),
+            learner: line.about.get(1) == Some(&"learner"),
         },
         "withdraw" => Command::Withdraw { address: line.about[0].to_owned() },
         "left" => {

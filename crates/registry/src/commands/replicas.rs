@@ -1,0 +1,155 @@
+//! The commands with which an operator creates, deletes, promotes, demotes or moves a single replica.
+//!
+//! If they changed only the replica, the plan would undo that at once. So they also change the rules: the host that
+//! gets a replica is pinned, the host that loses one is avoided, and the number of voters follows.
+//!
+//! These rules are kept apart from the placement that the shard was created with ([`Shard::adjusted`]). A program
+//! creates its shards at every start, and must not get a conflict because an operator has moved a replica.
+
+use z4_types::{HostId, ShardId};
+
+use crate::limits::{MOVES_MAX, REPLICATION_MAX};
+use crate::placement::Placement;
+use crate::plan::choice::Choice;
+use crate::refusal::Refusal;
+use crate::registry::Registry;
+use crate::role::Role;
+use crate::shard::{Replica, Shard};
+
+impl Registry {
+    pub(crate) fn create_replica(
+        &mut self,
+        id: ShardId,
+        host: &HostId,
+        learner: bool,
+    ) -> Result<(), Refusal> {
+        let mut shard = self.require_shard(id)?.clone();
+        let role = if learner { Role::Learner } else { Role::Voter };
+        self.add_replica(&mut shard, host, role, String::new())?;
+        self.adjust(shard, Some(host))
+    }
+
+    pub(crate) fn delete_replica(&mut self, id: ShardId, host: &HostId) -> Result<(), Refusal> {
+        let (mut shard, old) = self.require_replica(id, host)?;
+        if shard.is_registry() {
+            let text = "every host needs its replica of the registry; demote it, or remove the host";
+            return Err(Refusal::Invalid(text.into()));
+        }
+        release(&mut shard, host);
+        adjusted(&mut shard).learners.retain(|name, learners| {
+            learners.count -= u32::from(*name == old.group);
+            learners.count > 0
+        });
+        self.adjust(shard, None)
+    }
+
+    /// Promotes or demotes a replica.
+    pub(crate) fn change_role(&mut self, id: ShardId, host: &HostId, role: Role) -> Result<(), Refusal> {
+        let (mut shard, old) = self.require_replica(id, host)?;
+        if old.role == role {
+            return Ok(());
+        }
+        shard.set_role(host, role);
+        pin(&mut shard, host, role);
+        self.adjust(shard, (role == Role::Voter).then_some(host))
+    }
+
+    pub(crate) fn move_replica(&mut self, id: ShardId, from: &HostId, to: &HostId) -> Result<(), Refusal> {
+        let (mut shard, old) = self.require_replica(id, from)?;
+        let is_learner = |replica: &Replica| replica.role == Role::Learner;
+        if shard.is_registry() && old.role == Role::Voter && shard.on(to).is_some_and(is_learner) {
+            // Both hosts keep their replicas of the registry. Only the vote moves.
+            shard.set_role(to, Role::Voter);
+            pin(&mut shard, to, Role::Voter);
+        } else {
+            self.add_replica(&mut shard, to, old.role, old.group)?;
+        }
+        release(&mut shard, from);
+        self.adjust(shard, Some(to))
+    }
+
+    /// Returns copies of a shard and of its voter or learner on `host`.
+    fn require_replica(&self, id: ShardId, host: &HostId) -> Result<(Shard, Replica), Refusal> {
+        let shard = self.require_shard(id)?;
+        self.host(host).ok_or_else(|| Refusal::NotFound(host.clone()))?;
+        match shard.on(host) {
+            Some(replica) if replica.is_wanted() => Ok((shard.clone(), replica.clone())),
+            _ => Err(Refusal::NoReplica { host: host.clone(), shard: id }),
+        }
+    }
+
+    fn add_replica(
+        &mut self,
+        shard: &mut Shard,
+        host: &HostId,
+        role: Role,
+        group: String,
+    ) -> Result<(), Refusal> {
+        self.member_mut(host)?;
+        match shard.on(host) {
+            Some(known) if known.is_wanted() => {
+                return Err(Refusal::ReplicaExists { host: host.clone(), shard: shard.id });
+            }
+            Some(_) => return Err(Refusal::StillMoving(shard.id)),
+            None if self.moves() >= MOVES_MAX && !self.is_copying(shard) => {
+                return Err(Refusal::TooManyMoves);
+            }
+            None => {}
+        }
+        shard.replicas.push(Replica { group, ..Replica::new(self.draw_replica(), host.clone(), role) });
+        pin(shard, host, role);
+        Ok(())
+    }
+
+    /// Stores the changed `shard`, if that is safe. `gains` is the host that gets a replica or a vote.
+    fn adjust(&mut self, mut shard: Shard, gains: Option<&HostId>) -> Result<(), Refusal> {
+        let (old, voters) = (&self.shards[shard.id], shard.voters().count());
+        let refuse = |why: String| Err(Refusal::Invalid(format!("{old} {why}")));
+        if voters == 0 {
+            return refuse(
+                "would have no voter left; first create another replica, or delete the shard".into(),
+            );
+        }
+        if voters > REPLICATION_MAX as usize {
+            return refuse(format!("can have at most {REPLICATION_MAX} voters; use a learner"));
+        }
+        if voters != old.voters().count() {
+            adjusted(&mut shard).voters = Some(voters as u32);
+        }
+        // The pin of a host that is lost or drained must not push out this change when the host comes back.
+        let voting: Vec<HostId> = shard.voters().map(|replica| replica.host.clone()).collect();
+        adjusted(&mut shard).pinned.retain(|host, role| *role != Role::Voter || voting.contains(host));
+        if let Some((host, replica)) = gains.and_then(|host| self.host(host).zip(shard.on(host))) {
+            let choice = Choice::new(self, &shard);
+            let crowding = choice
+                .crowding(host, &choice.voters_besides(&host.id))
+                .filter(|_| replica.role == Role::Voter);
+            if let Some(obstacle) = choice.obstacle(host, replica.role).or(crowding) {
+                let why = format!("{} {obstacle}", host.id);
+                return Err(Refusal::Unplaceable { name: shard.name.clone(), why });
+            }
+        }
+        if !self.has_majority(old) || !self.most_work(shard.voters()) {
+            return refuse(
+                "would have no working majority; first bring back its missing or stopped voters".into(),
+            );
+        }
+        self.shards.insert(shard);
+        Ok(())
+    }
+}
+
+fn adjusted(shard: &mut Shard) -> &mut Placement {
+    shard.adjusted.get_or_insert_with(|| shard.placement.clone())
+}
+
+fn pin(shard: &mut Shard, host: &HostId, role: Role) {
+    adjusted(shard).avoided.remove(host);
+    adjusted(shard).pinned.insert(host.clone(), role);
+}
+
+fn release(shard: &mut Shard, host: &HostId) {
+    shard.set_role(host, if shard.is_registry() { Role::Learner } else { Role::Leaving });
+    adjusted(shard).pinned.remove(host);
+    adjusted(shard).avoided.insert(host.clone());
+}

@@ -1,0 +1,299 @@
+//! Chooses the hosts for the replicas of one shard.
+//!
+//! Voters are chosen one after the other, each time the best host that is left ([`Rank`]). Hosts that have a voter
+//! now take part like all others, but win when nothing more important speaks against them. So one rule adds missing
+//! voters, removes surplus ones, replaces lost ones and spreads them over zones, and moves no data without a reason.
+//!
+//! A voter on a lost host, or on one that no longer fits the placement, is kept if no other host can take it. It may
+//! come back, and a misplaced copy is better than none. Only an operator makes a shard smaller: by asking for fewer
+//! voters, or by draining or removing a host.
+//!
+//! Learners are chosen afterwards, among the hosts without a voter.
+//!
+//! # The registry
+//! Every member has a replica of the registry, because it needs it to route calls. Its voters are chosen as above, and
+//! all other members have learners. A removed host keeps its learner until its replicas of all other shards have left.
+//! It may have been offline during its removal, and start again as the leader of such a shard. Then it must learn
+//! that it has to hand over.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use z4_types::{HostId, ShardKind};
+
+use crate::host::{Host, HostStatus, Liveness};
+use crate::placement::{Learners, Placement};
+use crate::registry::Registry;
+use crate::role::Role;
+use crate::shard::Shard;
+
+/// The replicas that a shard should have, by host: the role, and the name under which the placement lists a learner.
+pub(crate) type Target = BTreeMap<HostId, (Role, String)>;
+
+/// One shard, and everything that its choice of hosts depends on.
+pub(crate) struct Choice<'a> {
+    pub(super) registry: &'a Registry,
+    pub(super) shard: &'a Shard,
+    pub(super) rules: &'a Placement,
+}
+
+/// Why a host cannot get a replica. It is displayed as the rest of a sentence that begins with the host.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Obstacle<'a> {
+    Status(HostStatus),
+    Away(Liveness),
+    NotAnnounced,
+    LacksKind(ShardKind),
+    LacksTag(&'a str, &'a str),
+    ForbiddenTag(&'a str, &'a str),
+    NoZone(&'a str),
+    ZoneIsFull(&'a str, &'a str),
+    PinnedLearner,
+    StillLeaving,
+    Stopped,
+}
+
+/// How good a host is for the next voter. Smaller is better, and earlier fields matter more.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    tier: Tier,
+    /// How many of the voters chosen so far are in the same zone.
+    neighbours: usize,
+    is_new: bool,
+    is_down: bool,
+    /// Whether the placement wants learners on hosts like this one.
+    is_for_learners: bool,
+    lacks_data: bool,
+    /// The number of replicas on the host. For the registry it is the id of the replica, so that the oldest wins.
+    fullness: u64,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Tier {
+    Pinned,
+    Fit,
+    /// The host is avoided, or its tags are not known yet. It can fill a gap, but no working voter moves to it.
+    LastResort,
+    /// The host has a voter that should move if it can.
+    Misplaced,
+    Lost,
+}
+
+impl<'a> Choice<'a> {
+    pub(crate) fn new(registry: &'a Registry, shard: &'a Shard) -> Self {
+        Self { registry, shard, rules: shard.rules() }
+    }
+
+    /// Returns the replicas that the shard should have. None if it has them already.
+    pub(super) fn target(&self) -> Option<Target> {
+        let mut voters: Vec<&HostId> = self.voters().into_iter().map(|host| &host.id).collect();
+        if voters.is_empty() {
+            voters.extend(self.shard.voters().map(|replica| &replica.host));
+        }
+        let mut target: Target =
+            voters.into_iter().map(|host| (host.clone(), (Role::Voter, String::new()))).collect();
+        for (name, learners) in &self.rules.learners {
+            for host in self.learners(name, learners, &target) {
+                target.insert(host.id.clone(), (Role::Learner, name.clone()));
+            }
+        }
+        for host in self.registry.hosts.iter().filter(|host| self.needs_replica(host)) {
+            target.entry(host.id.clone()).or_insert((Role::Learner, String::new()));
+        }
+        let wanted = || self.shard.replicas.iter().filter(|replica| replica.is_wanted());
+        let is_reached = wanted().count() == target.len()
+            && wanted().all(|each| {
+                target.get(&each.host).is_some_and(|to| (to.0, &to.1) == (each.role, &each.group))
+            });
+        (!is_reached).then_some(target)
+    }
+
+    /// Returns the hosts that should have a voter.
+    pub(crate) fn voters(&self) -> Vec<&'a Host> {
+        let mut chosen: Vec<&Host> = Vec::new();
+        while chosen.len() < self.voters_wanted() {
+            let free =
+                self.registry.active_hosts().filter(|host| chosen.iter().all(|other| other.id != host.id));
+            let ranked = free.filter_map(|host| Some((self.rank(host, &chosen)?, host)));
+            let Some((_, best)) = ranked.min_by(|a, b| a.0.cmp(&b.0)) else { break };
+            chosen.push(best);
+        }
+        chosen
+    }
+
+    pub(super) fn voters_wanted(&self) -> usize {
+        let default = || self.shard.placement.pinned_voters().max(self.registry.replication as usize);
+        self.rules.voters.map_or_else(default, |voters| voters as usize)
+    }
+
+    /// Returns how good `host` is for a voter besides those in `chosen`. None if it cannot have one.
+    fn rank(&self, host: &'a Host, chosen: &[&Host]) -> Option<Rank> {
+        let replica = self.shard.on(&host.id);
+        let is_new = replica.is_none_or(|replica| replica.role != Role::Voter);
+        let fits = self.misfit(host, Role::Voter).or_else(|| self.crowding(host, chosen)).is_none();
+        if is_new && (!fits || self.unavailable(host).is_some()) {
+            return None;
+        }
+        let tier = if host.liveness == Liveness::Lost {
+            Tier::Lost
+        } else if !fits {
+            Tier::Misplaced
+        } else if self.rules.pinned.contains_key(&host.id) {
+            Tier::Pinned
+        } else if is_new && !self.welcomes(host) {
+            Tier::LastResort
+        } else {
+            Tier::Fit
+        };
+        Some(Rank {
+            tier,
+            neighbours: self.neighbours(host, chosen),
+            is_new,
+            is_down: !host.is_up() || replica.is_some_and(|replica| replica.stopped.is_some()),
+            is_for_learners: self.is_for_learners(host),
+            lacks_data: replica.is_none_or(|replica| replica.observed.is_none()),
+            fullness: if self.shard.is_registry() {
+                replica.map_or(u64::MAX, |replica| replica.id)
+            } else {
+                self.registry.shards.usage(&host.id).replicas as u64
+            },
+        })
+    }
+
+    /// Returns the hosts for the learners that the placement lists under `name`, among those that are not in `taken`.
+    fn learners(&self, name: &str, learners: &Learners, taken: &Target) -> Vec<&'a Host> {
+        let rank = |host: &'a Host| {
+            let listed = self.shard.on(&host.id).map_or("", |replica| &replica.group);
+            let is_pinned = self.rules.pinned.contains_key(&host.id);
+            let is_free = !is_pinned && !self.rules.learners.contains_key(listed) && self.welcomes(host);
+            let stays = listed == name;
+            let possible = if stays {
+                is_pinned || host.has(&learners.tags)
+            } else {
+                is_free && host.has(&learners.tags) && self.unavailable(host).is_none()
+            };
+            let fullness = self.registry.shards.usage(&host.id).replicas;
+            (possible && !taken.contains_key(&host.id) && self.misfit(host, Role::Learner).is_none())
+                .then_some(((host.liveness == Liveness::Lost, !stays, !is_pinned, fullness), host))
+        };
+        let mut hosts: Vec<_> = self.registry.active_hosts().filter_map(rank).collect();
+        hosts.sort_by_key(|(rank, _)| *rank);
+        hosts.into_iter().take(learners.count as usize).map(|(_, host)| host).collect()
+    }
+
+    /// Returns whether this very host should have a replica, so that no other host could take its place.
+    fn needs_replica(&self, host: &'a Host) -> bool {
+        let has_one = self.shard.on(&host.id).is_some_and(|replica| replica.is_wanted());
+        if self.shard.is_registry() {
+            return host.is_member() || has_one && self.registry.holds_data(&host.id);
+        }
+        let is_asked = match host.status {
+            HostStatus::Active => {
+                self.rules.pinned.get(&host.id) == Some(&Role::Learner) || self.covers(host)
+            }
+            HostStatus::Learner => self.shard.is_kv(),
+            HostStatus::Draining | HostStatus::Removed => false,
+        };
+        let can_begin = host.is_up() && self.shard.on(&host.id).is_none();
+        is_asked && (has_one || can_begin) && self.misfit(host, Role::Learner).is_none()
+    }
+
+    pub(super) fn covers(&self, host: &Host) -> bool {
+        self.rules.cover.as_ref().is_some_and(|tags| host.has(tags)) && self.welcomes(host)
+    }
+
+    /// Returns whether `host` may get a replica that the shard could do without.
+    pub(super) fn welcomes(&self, host: &Host) -> bool {
+        host.announced && !self.rules.avoided.contains(&host.id)
+    }
+
+    pub(super) fn is_for_learners(&self, host: &Host) -> bool {
+        self.rules.learners.values().any(|learners| !learners.tags.is_empty() && host.has(&learners.tags))
+    }
+
+    /// Returns why `host` cannot get a new replica with this role, wherever the other replicas are.
+    pub(crate) fn obstacle(&self, host: &'a Host, role: Role) -> Option<Obstacle<'a>> {
+        self.unavailable(host).or_else(|| self.misfit(host, role))
+    }
+
+    /// Returns why `host` cannot get a new replica at the moment, whatever the placement says.
+    fn unavailable(&self, host: &Host) -> Option<Obstacle<'a>> {
+        match self.shard.on(&host.id) {
+            _ if !host.is_active() => Some(Obstacle::Status(host.status)),
+            _ if !host.is_up() => Some(Obstacle::Away(host.liveness)),
+            Some(replica) if !replica.is_wanted() => Some(Obstacle::StillLeaving),
+            Some(replica) if replica.stopped.is_some() => Some(Obstacle::Stopped),
+            _ => None,
+        }
+    }
+
+    /// Returns why a replica with this role does not belong on `host`.
+    pub(crate) fn misfit(&self, host: &Host, role: Role) -> Option<Obstacle<'a>> {
+        let rules = self.rules;
+        let has = |key: &String, value: &String| host.tags.get(key) == Some(value);
+        if !host.runs(self.shard.kind) {
+            return Some(if host.announced {
+                Obstacle::LacksKind(self.shard.kind)
+            } else {
+                Obstacle::NotAnnounced
+            });
+        }
+        if !host.announced && !rules.forbidden.is_empty() {
+            return Some(Obstacle::NotAnnounced);
+        }
+        if let Some((key, value)) = rules.forbidden.iter().find(|(key, value)| has(key, value)) {
+            return Some(Obstacle::ForbiddenTag(key, value));
+        }
+        if role != Role::Voter {
+            return None;
+        }
+        if let Some((key, value)) = rules.required.iter().find(|(key, value)| !has(key, value)) {
+            return Some(Obstacle::LacksTag(key, value));
+        }
+        if rules.pinned.get(&host.id) == Some(&Role::Learner) {
+            return Some(Obstacle::PinnedLearner);
+        }
+        rules.spread.as_deref().filter(|key| !host.tags.contains_key(*key)).map(Obstacle::NoZone)
+    }
+
+    /// Returns an obstacle if the spread is strict, and a voter on `host` would give its zone a majority.
+    pub(crate) fn crowding(&self, host: &'a Host, others: &[&Host]) -> Option<Obstacle<'a>> {
+        let (key, value) = host.tags.get_key_value(self.rules.spread.as_ref()?)?;
+        let per_zone_max = (self.voters_wanted() / 2).max(1);
+        (self.neighbours(host, others) >= per_zone_max).then_some(Obstacle::ZoneIsFull(key, value))
+    }
+
+    /// Returns how many of `others` are in the same zone as `host`. A host without the tag is a zone of its own.
+    pub(super) fn neighbours(&self, host: &Host, others: &[&Host]) -> usize {
+        let key = self.rules.spread_key();
+        let Some(zone) = host.tags.get(key) else { return 0 };
+        others.iter().filter(|other| other.tags.get(key) == Some(zone)).count()
+    }
+
+    /// Returns the hosts of the wanted voters, without `host`.
+    pub(crate) fn voters_besides(&self, host: &HostId) -> Vec<&'a Host> {
+        let others = self.shard.voters().filter(|replica| replica.host != *host);
+        others.filter_map(|replica| self.registry.host(&replica.host)).collect()
+    }
+}
+
+impl fmt::Display for Obstacle<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Status(HostStatus::Learner) => f.write_str("has not been promoted yet"),
+            Self::Status(status) => write!(f, "is {status}"),
+            Self::Away(liveness) => write!(f, "is {liveness}"),
+            Self::NotAnnounced => f.write_str("has not started yet"),
+            Self::LacksKind(kind) => write!(f, "has no state machine of the kind {kind}"),
+            Self::LacksTag(key, value) => write!(f, "lacks the required tag {key}={value}"),
+            Self::ForbiddenTag(key, value) => write!(f, "has the forbidden tag {key}={value}"),
+            Self::NoZone(key) => write!(f, "has no tag {key} to spread over"),
+            Self::ZoneIsFull(key, value) => {
+                write!(f, "is in {key}={value}, which has its share of the voters")
+            }
+            Self::PinnedLearner => f.write_str("is pinned as a learner"),
+            Self::StillLeaving => f.write_str("still has an earlier replica, which is leaving"),
+            Self::Stopped => f.write_str("has a replica that has stopped"),
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! Says in words what is wrong with a shard or with the cluster, and why the plan cannot repair it.
+//!
+//! The texts are computed when somebody asks, from the same rules that choose the hosts. So they are never out of date.
+
+use std::collections::BTreeSet;
+
+use super::choice::{Choice, Obstacle};
+use crate::host::{Host, Liveness};
+use crate::registry::Registry;
+use crate::role::Role;
+use crate::shard::Shard;
+
+/// How many hosts one sentence lists, and how many shards the warnings list. The rest is only counted.
+const LISTED_MAX: usize = 8;
+
+impl Registry {
+    /// Returns what keeps `shard` from having the working replicas that its placement asks for, one sentence each.
+    /// A move that is under way, or waits for its turn, is not a problem.
+    #[must_use]
+    pub fn problems(&self, shard: &Shard) -> Vec<String> {
+        let mut problems = stops(shard);
+        if !self.has_majority(shard) && shard.failed_at().is_none() {
+            problems.push("most voters are missing or stopped; no replica moves until they are back".into());
+        }
+        let choice = Choice::new(self, shard);
+        problems.extend(choice.lack_of_voters());
+        if choice.target().is_none() {
+            problems.extend(choice.lack_of_learners());
+            problems.extend(choice.unserved_hosts());
+        }
+        problems
+    }
+
+    /// Returns what an operator should know about hosts and shards, one sentence each.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if self.is_majority_missing() {
+            warnings.push("most hosts are missing; no replica moves until they are back or removed".into());
+        }
+        let kinds: BTreeSet<_> = self.shards.iter().map(|shard| shard.kind).collect();
+        for host in self.members() {
+            warnings.extend((!host.is_up()).then(|| self.liveness_text(host)));
+            for kind in kinds.iter().filter(|kind| host.announced && !host.runs(**kind)) {
+                let lack = Obstacle::LacksKind(*kind);
+                warnings.push(format!("host {} {lack}, so it gets no replicas of such shards", host.id));
+            }
+        }
+        let all = self.shards.iter().map(|shard| (shard, self.problems(shard)));
+        let mut troubled = all.filter(|(_, problems)| !problems.is_empty());
+        for (shard, problems) in troubled.by_ref().take(LISTED_MAX) {
+            warnings.extend(problems.iter().map(|problem| format!("{shard}: {problem}")));
+        }
+        let more = troubled.count();
+        warnings
+            .extend((more > 0).then(|| format!("{more} more shards have problems; see `z4t shard list`")));
+        warnings
+    }
+
+    pub(crate) fn liveness_text(&self, host: &Host) -> String {
+        let (id, grace) = (&host.id, self.grace_ms.div_ceil(1000));
+        match host.liveness {
+            Liveness::Up => format!("host {id} is back"),
+            Liveness::Missing => {
+                format!("host {id} is missing; its replicas are replaced after a grace of {grace} s")
+            }
+            Liveness::Lost => format!(
+                "host {id} is lost: it has been missing for longer than the grace; start it or remove it"
+            ),
+        }
+    }
+}
+
+fn stops(shard: &Shard) -> Vec<String> {
+    let mut stopped = shard.replicas.iter().filter_map(|each| Some((&each.host, each.stopped.as_ref()?)));
+    if let Some(index) = shard.failed_at() {
+        let text = stopped.find(|(_, stop)| stop.index == index).map_or("", |(_, stop)| &stop.text);
+        return vec![format!(
+            "all replicas failed at entry {index}: {text}; start a corrected program, which continues from there"
+        )];
+    }
+    stopped
+        .map(|(host, stop)| format!("the replica on {host} stopped at entry {}: {}", stop.index, stop.text))
+        .collect()
+}
+
+impl<'a> Choice<'a> {
+    /// Returns the hosts that should have a voter, without those that only keep one because nobody else can take it.
+    pub(crate) fn fit_voters(&self) -> Vec<&'a Host> {
+        let mut fit = Vec::new();
+        for host in self.voters() {
+            let obstacle = self.misfit(host, Role::Voter).or_else(|| self.crowding(host, &fit));
+            if host.liveness != Liveness::Lost && obstacle.is_none() {
+                fit.push(host);
+            }
+        }
+        fit
+    }
+
+    /// Returns why there are not enough hosts for the voters. None if there are enough.
+    pub(crate) fn lack_of_voters(&self) -> Option<String> {
+        // The default adapts to a small cluster. A number that somebody has asked for does not.
+        let hosts =
+            if self.rules.voters.is_some() { usize::MAX } else { self.registry.active_hosts().count() };
+        let (wanted, fit) = (self.voters_wanted().min(hosts), self.fit_voters());
+        (fit.len() < wanted).then(|| {
+            let others = self.registry.members().filter(|host| fit.iter().all(|each| each.id != host.id));
+            let why = reasons(others.filter_map(|host| {
+                let obstacle = self.obstacle(host, Role::Voter).or_else(|| self.crowding(host, &fit))?;
+                Some(format!("{} {obstacle}", host.id))
+            }));
+            format!("{} of {wanted} voters can be placed: {why}", fit.len())
+        })
+    }
+
+    fn lack_of_learners(&self) -> impl Iterator<Item = String> {
+        self.rules.learners.iter().filter_map(|(name, learners)| {
+            let (placed, others): (Vec<&Host>, Vec<&Host>) = self.registry.members().partition(|host| {
+                host.liveness != Liveness::Lost
+                    && self.shard.on(&host.id).is_some_and(|each| each.group == *name)
+            });
+            let why = others.into_iter().map(|host| {
+                let lacking = learners.tags.iter().find(|(key, value)| host.tags.get(*key) != Some(value));
+                let lacking = lacking.map(|(key, value)| Obstacle::LacksTag(key, value));
+                match lacking.or_else(|| self.obstacle(host, Role::Learner)) {
+                    Some(obstacle) => format!("{} {obstacle}", host.id),
+                    None if self.shard.on(&host.id).is_some() => format!("{} has a replica already", host.id),
+                    None if host.announced => format!("{} is avoided", host.id),
+                    None => format!("{} {}", host.id, Obstacle::NotAnnounced),
+                }
+            });
+            let (placed, wanted) = (placed.len(), learners.count as usize);
+            (placed < wanted)
+                .then(|| format!("{placed} of {wanted} learners {name:?} can be placed: {}", reasons(why)))
+        })
+    }
+
+    /// Returns why hosts that are pinned or covered have no replica.
+    fn unserved_hosts(&self) -> impl Iterator<Item = String> {
+        self.registry.active_hosts().filter(|host| self.shard.on(&host.id).is_none()).filter_map(|host| {
+            let pinned = self.rules.pinned.get(&host.id).copied();
+            let role = pinned.or_else(|| self.covers(host).then_some(Role::Learner))?;
+            let obstacle =
+                self.obstacle(host, role).or_else(|| self.crowding(host, &self.voters_besides(&host.id)))?;
+            // A forbidden tag is the way to leave a host out of the cover.
+            (pinned.is_some() || !matches!(obstacle, Obstacle::ForbiddenTag(..)))
+                .then(|| format!("{} should have a {role}, but it {obstacle}", host.id))
+        })
+    }
+}
+
+fn reasons(mut all: impl Iterator<Item = String>) -> String {
+    let listed = all.by_ref().take(LISTED_MAX).collect::<Vec<_>>().join("; ");
+    match all.count() {
+        0 if listed.is_empty() => "the cluster has no more hosts".into(),
+        0 => listed,
+        more => format!("{listed}; and {more} more hosts"),
+    }
+}

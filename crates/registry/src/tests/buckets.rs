@@ -1,0 +1,75 @@
+//! Which buckets move when task shards are added, split and deleted.
+
+use z4_types::{ShardId, ShardKind};
+
+use super::registry;
+use crate::{BucketCommand, Command, Move, Placement, Registry};
+
+/// Applies a command twice, through its bytes. The second time must change nothing.
+fn apply(registry: &mut Registry, command: &Command) {
+    let command = Command::decode(&command.encode()).expect("decodes");
+    registry.apply(&command).expect("is accepted");
+    assert_eq!(registry.apply(&command), Ok(false), "{command:?}");
+    assert_eq!(Registry::decode(&registry.encode()).as_ref(), Ok(&*registry));
+}
+
+fn split(shard: u32, name: &str) -> Command {
+    Command::Buckets(BucketCommand::Split { shard: ShardId(shard), name: name.into() })
+}
+
+fn begin(order: Move) -> Command {
+    Command::Buckets(BucketCommand::Begin(Box::new(order)))
+}
+
+/// Carries out all moves. Returns how many buckets have moved, and how many each task shard holds afterwards.
+fn settle(registry: &mut Registry) -> (usize, Vec<usize>) {
+    let mut moved = 0;
+    while let Some(order) = registry.buckets.current_move().copied().or(registry.buckets.next_move()) {
+        apply(registry, &begin(order));
+        apply(registry, &Command::Buckets(BucketCommand::Switch(order.number)));
+        assert!(!registry.buckets.progress(order.from).is_done(), "the old rows are still there");
+        apply(registry, &Command::Buckets(BucketCommand::Finish(order.number)));
+        assert_eq!(registry.apply(&begin(order)), Ok(false), "a late command does nothing");
+        moved += order.buckets.iter().count();
+    }
+    (moved, registry.task_shards().map(|shard| registry.buckets.progress(shard.id).held).collect())
+}
+
+#[test]
+fn no_more_buckets_move_than_necessary() {
+    let registry = &mut registry(3);
+    apply(registry, &Command::CreateShard { kind: ShardKind::TASKS, name: "more".into(), placement: Placement::new() });
+    assert_eq!(settle(registry), (256, vec![256; 4]));
+    apply(registry, &split(1, "half"));
+    assert_eq!(settle(registry), (128, vec![128, 256, 256, 256, 128]));
+    apply(registry, &Command::DeleteShard { shard: ShardId(2) });
+    assert!(registry.has_task_shard(ShardId(2)), "its buckets have to leave first");
+    assert_eq!(settle(registry), (256, vec![256; 4]));
+}
+
+#[test]
+fn deleting_the_target_of_a_split_takes_back_only_what_has_begun_to_move() {
+    let registry = &mut registry(1);
+    apply(registry, &split(1, "half"));
+    let next = registry.buckets.next_move().expect("half of the buckets");
+    apply(registry, &begin(Move { buckets: next.buckets.iter().take(3).collect(), ..next }));
+    apply(registry, &Command::DeleteShard { shard: next.to });
+    assert_eq!(settle(registry), (6, vec![1_024]));
+}
+
+#[test]
+fn impossible_splits_and_deletes_say_why() {
+    let registry = &mut registry(2);
+    apply(registry, &Command::DeleteShard { shard: ShardId(2) });
+    let again = Command::CreateShard { kind: ShardKind::TASKS, name: "tasks-2".into(), placement: Placement::new() };
+    for (command, why) in [
+        (split(0, "new"), "only shards of kind tasks"),
+        (split(1, "tasks-2"), "choose another"),
+        (split(2, "new"), "being deleted"),
+        (again, "being deleted"),
+        (Command::DeleteShard { shard: ShardId(1) }, "no other task shard"),
+    ] {
+        let refusal = registry.apply(&command).expect_err("is refused").to_string();
+        assert!(refusal.contains(why), "{refusal}");
+    }
+}
