@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use z4_multiraft::{LogMode, Reserve, Settings};
-use z4_registry::{Layout, REPLICATION_DEFAULT, Registry};
+use z4_registry::{Layout, REPLICATION_DEFAULT, Registry, Tags};
 use z4_types::HostId;
 use z4_types::limits::{INBOX_BYTES_MAX, OUTBOX_BYTES_MAX, TASK_SHARDS_DEFAULT};
 
@@ -23,6 +23,8 @@ pub struct Config {
     /// The addresses of this host's APIs as host:port, by the name of the API. Clients and other hosts use them. Can
     /// be empty.
     pub doors: BTreeMap<String, String>,
+    /// The tags of this host, such as `zone=a`, which placements refer to. They count until an operator tags the host.
+    pub tags: Tags,
     /// Whether to form a new cluster of one host if the directories are empty.
     pub bootstrap: bool,
     /// The hosts that form a new cluster together, including this one, with their peer addresses. Empty: do not
@@ -39,8 +41,7 @@ pub struct Config {
     /// How many voters each shard of a new cluster gets. If there are fewer hosts, each shard gets one voter on
     /// each host.
     pub replication: u32,
-    /// The state machines that this program can run besides tasks. A new cluster gets a shard for each of them,
-    /// named after its kind. So all hosts that form a cluster need the same state machines.
+    /// The state machines that this program can run besides tasks.
     pub machines: Machines,
     /// Which thread writes the log.
     pub log_mode: LogMode,
@@ -115,6 +116,7 @@ impl Config {
             cluster_name: "z4".into(),
             advertise: "127.0.0.1:6356".into(),
             doors: BTreeMap::new(),
+            tags: Tags::new(),
             bootstrap: true,
             initial_peers: Vec::new(),
             join: Vec::new(),
@@ -150,7 +152,7 @@ impl Config {
 
     /// Returns which shards a new cluster gets.
     pub(crate) fn layout(&self) -> Layout {
-        let further = self.machines.kinds().map(|kind| (kind, kind.to_string())).collect();
+        let further = self.machines.first_shards().map(|kind| (kind, kind.to_string())).collect();
         Layout { task_shards: self.task_shards, replication: self.replication, further }
     }
 }

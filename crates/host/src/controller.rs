@@ -13,6 +13,8 @@
 //! a shard that we lead has removed a replica            ──> Command(Left) ──> the registry deletes it from its list
 //! ```
 //!
+//! It also reports silent hosts, stopped replicas and the loads of shards (`controller/reports.rs`).
+//!
 //! # Spreading the leaders
 //! Any voter can win an election, so after some restarts one host might lead most shards. To avoid that, each shard has
 //! a preferred leader ([`home`]), and these are spread evenly over the hosts. If another replica leads, it hands over
@@ -27,12 +29,16 @@
 //! - Deciding which replicas should exist: `z4-registry`. Running errands: `cluster.rs`, and the simulator for its
 //!   hosts.
 
+mod liveness;
+mod loads;
+mod reports;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use z4_consensus::{Change, Error};
 use z4_multiraft::{Driver, Members};
-use z4_registry::{Command, Registry, Step, departed, next_step};
-use z4_types::{HostId, ShardId};
+use z4_registry::{Command, Registry, Step, Stop, Tags, departed, next_step, observed};
+use z4_types::{HostId, Index, ShardId, Term};
 
 use crate::machine::HostMachine;
 use crate::machines::Machines;
@@ -46,6 +52,8 @@ const CAUGHT_UP_ENTRIES: u64 = 64;
 /// leader. That takes five seconds. By then a host that has come back has caught up, and a host that keeps
 /// restarting does not cause a hand-over each time.
 const HOME_PASSES: u32 = 50;
+/// A hibernating shard that has the right members is looked at only once in this many passes.
+const RESTING_PASSES: u32 = 10;
 
 /// What this host tells the registry about itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,6 +67,8 @@ pub struct Announcement {
     /// The addresses of the host's APIs as host:port, by the name of the API. Empty if other hosts cannot reach
     /// them.
     pub doors: BTreeMap<String, String>,
+    /// The tags in the host's configuration.
+    pub tags: Tags,
 }
 
 /// Work that the controller leaves to its caller, because it needs the disk or another host.
@@ -92,6 +102,20 @@ pub trait Replicas {
     fn transfer_leader(&mut self, shard: ShardId, to: u64) -> Result<(), Error>;
     /// Returns whether the data of a removed replica is still being deleted.
     fn is_removing(&self, shard: ShardId) -> bool;
+    /// Returns whether the replica of a shard hibernates, so that nothing about it changes.
+    fn is_hibernating(&self, _shard: ShardId) -> bool {
+        false
+    }
+    /// Lets the replica of a shard start an election now.
+    fn campaign(&mut self, _shard: ShardId) {}
+    /// Returns the monotonic time.
+    fn now_ns(&self) -> u64;
+    /// Returns for each replica its shard, how many bytes of log it has committed since it started, and whether it leads.
+    fn log_bytes(&self) -> Vec<(ShardId, u64, bool)>;
+    /// Returns the replicas whose state machines have stopped.
+    fn stopped(&self) -> BTreeMap<ShardId, Stop>;
+    /// Returns whether the replica of a shard has applied this entry.
+    fn has_applied(&self, shard: ShardId, index: Index) -> bool;
 }
 
 /// Compares the registry with what this host runs. See the documentation of the module.
@@ -108,6 +132,9 @@ pub struct Controller {
     unfit: BTreeSet<HostId>,
     /// Hosts whose disks are full, even if no other host has much more room.
     full: BTreeSet<HostId>,
+    reporter: reports::Reporter,
+    /// Counts the passes, and begins again after [`RESTING_PASSES`].
+    turn: u32,
 }
 
 impl Controller {
@@ -121,6 +148,8 @@ impl Controller {
             quiet: BTreeMap::new(),
             unfit: BTreeSet::new(),
             full: BTreeSet::new(),
+            reporter: reports::Reporter::default(),
+            turn: 0,
         }
     }
 
@@ -148,7 +177,19 @@ impl Controller {
             return errands;
         }
         errands.extend(self.announce(registry));
+        for errand in self.reporter.pass(replicas, registry, records) {
+            if let Errand::Remove(shard, _) = &errand {
+                self.routes.remove(shard);
+                self.quiet.remove(shard);
+            }
+            errands.push(errand);
+        }
+        self.turn = (self.turn + 1) % RESTING_PASSES;
         for shard in &registry.shards {
+            let rests = replicas.is_hibernating(shard.id) && shard.is_settled();
+            if rests && shard.id.0 % RESTING_PASSES != self.turn {
+                continue;
+            }
             let record = records.get(&shard.id);
             let living = record.map_or(0, |record| record.replica);
             let removed = record.map_or(0, |record| record.removed);
@@ -168,17 +209,25 @@ impl Controller {
             // The record exists, but the replica may not run yet.
             let Some(members) = replicas.members(shard.id) else { continue };
             self.route(replicas, shard);
+            // A new shard has no leader to wait for. So its preferred leader does not wait for a timeout.
+            if members.term == Term(1) && home(shard, &self.unfit) == Some(members.replica) {
+                replicas.campaign(shard.id);
+            }
             let quiet = self.quiet.entry(shard.id).or_default();
+            *quiet = quiet.saturating_add(if rests { RESTING_PASSES - 1 } else { 0 });
             errands.extend(lead(replicas, shard, &members, quiet, &self.unfit, &self.full));
         }
         errands
     }
 
-    /// Returns a command that updates the registry, if that has an old address or an old data directory of this host.
+    /// Returns a command that updates the registry, if that is out of date about this host.
     fn announce(&self, registry: &Registry) -> Option<Errand> {
         let own = &self.own;
         let known = registry.host(&own.host)?;
-        let same = (known.instance, &known.address, &known.doors) == (own.instance, &own.address, &own.doors);
+        let same = (known.instance, &known.address, &known.doors) == (own.instance, &own.address, &own.doors)
+            && known.announced
+            && (known.tagged_by_operator || known.tags == own.tags)
+            && known.kinds.iter().copied().eq(self.machines.kinds());
         if same || registry.admit(&own.host, own.instance).is_err() {
             return None;
         }
@@ -187,7 +236,8 @@ impl Controller {
             instance: own.instance,
             address: own.address.clone(),
             doors: own.doors.clone(),
-            tags: known.tags.clone(),
+            tags: own.tags.clone(),
+            kinds: self.machines.kinds().collect(),
         }))
     }
 
@@ -226,7 +276,9 @@ fn lead(
         .filter(|peer| peer.matched.0 + CAUGHT_UP_ENTRIES >= members.commit.0)
         .map(|peer| peer.replica)
         .collect();
-    let done = match next_step(shard, &actual, &caught_up, members.replica) {
+    let step = next_step(shard, &actual, &caught_up, members.replica);
+    let is_at_rest = matches!(step, Step::Wait | Step::Nothing);
+    let done = match step {
         Step::Wait => Ok(()),
         Step::Nothing => {
             let can_lead = |id: &u64| *id != members.replica && caught_up.contains(id);
@@ -257,6 +309,10 @@ fn lead(
     };
     if let Err(error) = done {
         tracing::debug!(shard = %shard.id, %error, "the members of the shard could not be changed; this is tried again");
+    }
+    // The new members are reported before those that have left, so that the registry always knows who votes.
+    if let Some(members) = observed(shard, &actual, &caught_up) {
+        return is_at_rest.then_some(Errand::Command(Command::Observed { shard: shard.id, members }));
     }
     let left = departed(shard, &actual);
     (!left.is_empty()).then_some(Errand::Command(Command::Left { shard: shard.id, replicas: left }))
@@ -297,6 +353,30 @@ impl Replicas for Driver<HostMachine> {
 
     fn is_removing(&self, shard: ShardId) -> bool {
         self.is_removing(shard)
+    }
+
+    fn is_hibernating(&self, shard: ShardId) -> bool {
+        self.is_hibernating(shard)
+    }
+
+    fn campaign(&mut self, shard: ShardId) {
+        self.campaign(shard);
+    }
+
+    fn now_ns(&self) -> u64 {
+        self.now_ns()
+    }
+
+    fn log_bytes(&self) -> Vec<(ShardId, u64, bool)> {
+        self.log_bytes()
+    }
+
+    fn stopped(&self) -> BTreeMap<ShardId, Stop> {
+        self.stopped().map(|(shard, index, text)| (shard, Stop::new(index, &text))).collect()
+    }
+
+    fn has_applied(&self, shard: ShardId, index: Index) -> bool {
+        self.has_passed(shard, index)
     }
 }
 

@@ -64,9 +64,9 @@ pub(crate) struct NewReplica {
 
 /// The state that a new replica begins with.
 pub(crate) enum FirstState {
-    /// The replica is one of the first voters. It needs the members of its Raft group, and for shard 0 the row with the
+    /// The replica is one of the first voters. It needs the members of its Raft group, and for shard 0 the rows of the
     /// registry.
-    Formed(Membership, Option<Vec<u8>>),
+    Formed(Membership, Option<Vec<(Vec<u8>, Vec<u8>)>>),
     /// The replica is empty, and gets its state from a snapshot.
     Joined,
 }
@@ -114,10 +114,10 @@ pub(crate) fn add(
         assert!(replica > removed, "replica {replica} of shard {shard} was removed from this host before");
         let mut shard_store = store.shard(shard)?;
         let origin = match first_state {
-            FirstState::Formed(membership, row) => {
+            FirstState::Formed(membership, rows) => {
                 shard_store.set_conf(membership.encode());
-                if let Some(row) = row {
-                    shard_store.insert(&machine_key(crate::registry_shard::ROW), &row);
+                for (key, value) in rows.into_iter().flatten() {
+                    shard_store.insert(&machine_key(&key), &value);
                 }
                 // The first entry counts as applied. So a replica that joins later is told that the log begins
                 // after it, and gets a snapshot.
@@ -151,8 +151,8 @@ pub(crate) fn first_replicas(registry: &Registry, host: &HostId) -> Vec<NewRepli
             learners: shard.with_role(Role::Learner).map(|each| each.id).collect(),
             ..Membership::of(shard.voters().map(|each| each.id).collect())
         };
-        let row = (shard.kind == ShardKind::REGISTRY).then(|| registry.encode());
-        let first_state = FirstState::Formed(membership, row);
+        let rows = (shard.kind == ShardKind::REGISTRY).then(|| crate::registry_shard::first_rows(registry));
+        let first_state = FirstState::Formed(membership, rows);
         Some(NewReplica { shard: shard.id, kind: shard.kind, replica, first_state })
     };
     registry.shards.iter().filter_map(replica).collect()
@@ -170,24 +170,28 @@ pub(crate) fn new_replica(registry: &Registry, shard: ShardId, replica: u64) -> 
     Some(NewReplica { shard: shard.id, kind: shard.kind, replica, first_state })
 }
 
-/// Notes that the replica of `shard` was removed. When this call returns, the note is on disk. Then the caller
-/// must delete the data of the replica. If the host stops before that, it deletes the data when it starts again.
+/// Notes that the replicas of `shards` were removed. When this call returns, the note is on disk. Then the caller
+/// must delete their data. If the host stops before that, it deletes the data when it starts again.
 ///
 /// # Errors
 /// As [`Store::checkpoint`]; nothing has changed then.
 pub(crate) fn remove(
     store: &Store,
     records: &mut ReplicaRecords,
-    shard: ShardId,
+    shards: &[ShardId],
 ) -> Result<(), z4_store::Error> {
-    let Some(record) = records.get(&shard).copied().filter(|record| record.replica > 0) else {
-        return Ok(());
-    };
-    let record = ReplicaRecord { replica: 0, removed: record.replica, ..record };
     let mut local = store.shard(LOCAL)?;
-    local.put(&shard.0.to_be_bytes(), &encode(record));
-    store.checkpoint(&local.freeze().into_iter().collect::<Vec<_>>())?;
-    records.insert(shard, record);
+    let mut removed = ReplicaRecords::new();
+    for shard in shards {
+        let Some(record) = records.get(shard).filter(|record| record.replica > 0) else { continue };
+        let record = ReplicaRecord { replica: 0, removed: record.replica, ..*record };
+        local.put(&shard.0.to_be_bytes(), &encode(record));
+        removed.insert(*shard, record);
+    }
+    if let Some(frozen) = local.freeze() {
+        store.checkpoint(&[frozen])?;
+    }
+    records.extend(removed);
     Ok(())
 }
 
@@ -259,7 +263,7 @@ mod tests {
         };
         let new_replicas = vec![replica(1, 7, formed), replica(2, 9, FirstState::Joined)];
         add(&store, &mut records, new_replicas, None).expect("is written");
-        remove(&store, &mut records, ShardId(2)).expect("is written");
+        remove(&store, &mut records, &[ShardId(2)]).expect("is written");
         drop(store);
         let store = open();
         let (found, told) = read(&store).expect("reads");

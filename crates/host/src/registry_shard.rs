@@ -1,15 +1,18 @@
-//! The state machine of shard 0. It keeps the registry as a single value in one row. Every host has a replica, and
-//! uses it to find shards.
+//! The state machine of shard 0. Every host has a replica, and uses it to find shards.
 //!
-//! A replica that has just joined has no row yet. Until its first snapshot arrives, the host uses the registry that
+//! The registry is in memory, and its rows are only read at the start. Each shard has a row of its own, so a command
+//! writes only the shards that it has changed. The feed of changes is rows too. So it is part of every snapshot, and
+//! a reader can continue on any host, even on one that has just joined.
+//!
+//! A replica that has just joined has no rows yet. Until its first snapshot arrives, the host uses the registry that
 //! it was sent when it was admitted.
 
 use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
 use z4_machine::{Apply, At, Outcome, Read, Store};
-use z4_multiraft::{Fault, Proposal};
-use z4_registry::{Command, Registry};
+use z4_multiraft::{Fault, Mode, Proposal};
+use z4_registry::{Change, Command, Refusal, Registry, Shard};
 use z4_types::{Kind, ShardId, Time};
 
 use crate::ask::Answer;
@@ -18,8 +21,17 @@ use crate::machine::HostWrite;
 use crate::machine_calls::Request;
 use crate::shard::Reply;
 
-/// The key of the row that stores the whole registry. The shard has no other rows.
-pub(crate) const ROW: &[u8] = b"registry";
+/// The key of the row that stores everything but the shards and the changes.
+const MAIN_ROW: &[u8] = b"registry";
+/// The first bytes of the keys of shards and of changes.
+const SHARD_ROWS: u8 = b's';
+const CHANGE_ROWS: u8 = b'c';
+/// How many changes are kept. That is about 8 MiB, and enough for moving ten thousand replicas.
+const CHANGES_KEPT: u64 = 1 << 16;
+/// How many changes one answer can have. They are read on the driver's thread.
+const CHANGES_PAGE: u64 = 256;
+/// The first byte of an answer with changes. A refusal begins with its version, which is not 0.
+const CHANGES_FOLLOW: u8 = 0;
 /// The shard of the registry.
 pub(crate) const SHARD: ShardId = ShardId(0);
 
@@ -29,6 +41,42 @@ const SHORT_POLICY_BYTES: usize = 1 << 10;
 
 /// The newest registry that a host knows. It is always replaced as a whole.
 pub type Published = Arc<RwLock<Arc<Registry>>>;
+
+/// A question to the state machine of the registry.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Query {
+    /// Asks for the whole registry.
+    Whole,
+    /// Asks for the number of the last change.
+    Sequence,
+    /// Asks for a page of the feed.
+    Changes { after: u64, limit: u64 },
+}
+
+impl Query {
+    pub(crate) fn encode(self) -> Vec<u8> {
+        match self {
+            Self::Whole => Vec::new(),
+            Self::Sequence => vec![1],
+            Self::Changes { after, limit } => [&[2][..], &after.to_le_bytes(), &limit.to_le_bytes()].concat(),
+        }
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        match bytes {
+            [] => Some(Self::Whole),
+            [1] => Some(Self::Sequence),
+            [2, rest @ ..] => {
+                let (after, limit) = rest.split_first_chunk()?;
+                Some(Self::Changes {
+                    after: u64::from_le_bytes(*after),
+                    limit: u64::from_le_bytes(limit.try_into().ok()?),
+                })
+            }
+            _ => None,
+        }
+    }
+}
 
 /// The state machine of the registry. See the documentation of the module.
 pub(crate) struct RegistryMachine {
@@ -42,6 +90,50 @@ impl RegistryMachine {
         Self { registry: Registry::unknown(), published: Arc::clone(published) }
     }
 
+    /// Writes the rows that differ from `before`, and adds the differences to the feed.
+    fn write(&self, rows: &mut dyn Store, before: &Registry, at: &At) {
+        rows.put(MAIN_ROW, &self.registry.encode_without_shards());
+        for id in self.registry.shards.changed_since(&before.shards) {
+            match self.registry.shard(id) {
+                Some(shard) => rows.put(&shard_key(id), &shard.encode()),
+                None => rows.delete(&shard_key(id)),
+            }
+        }
+        for change in self.registry.changes_since(before, at.time.wall) {
+            if at.answered && change.shard.is_none() {
+                tracing::info!(change = change.sequence, "{}", change.text);
+            }
+            rows.insert(&change_key(change.sequence), &change.encode());
+            if change.sequence > CHANGES_KEPT {
+                rows.delete(&change_key(change.sequence - CHANGES_KEPT));
+            }
+        }
+    }
+
+    fn changes(&self, rows: &dyn Read, after: u64, limit: u64) -> Result<Vec<u8>, Fault> {
+        let newest = self.registry.sequence;
+        let oldest = newest.saturating_sub(CHANGES_KEPT) + 1;
+        if after > newest {
+            let text = format!(
+                "there is no change {after}: the newest one is {newest}. Is the number from another cluster?"
+            );
+            return Ok(Answer::Refused(Refusal::Invalid(text)).encode());
+        }
+        if after > 0 && after + 1 < oldest {
+            return Ok(Answer::Refused(Refusal::ChangesGone { oldest }).encode());
+        }
+        let (first, mut page) = (oldest.max(after + 1), vec![CHANGES_FOLLOW]);
+        rows.scan(
+            &change_key(first),
+            Some(&change_key(first + limit.min(CHANGES_PAGE))),
+            &mut |_, change| {
+                page.extend_from_slice(change);
+                true
+            },
+        )?;
+        Ok(page)
+    }
+
     fn publish(&self) {
         *self.published.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(self.registry.clone());
     }
@@ -53,10 +145,11 @@ impl Apply for RegistryMachine {
         // may be skipped.
         let command = Command::decode(command)
             .map_err(|error| Fault::corrupt(format!("shard 0, entry {}: {error}", at.index)))?;
+        let before = self.registry.clone();
         let changed = self.registry.apply(&command);
         match &changed {
             Ok(true) => {
-                rows.put(ROW, &self.registry.encode());
+                self.write(rows, &before, at);
                 self.publish();
             }
             Ok(false) => {}
@@ -65,19 +158,46 @@ impl Apply for RegistryMachine {
         Ok(changed.map_or_else(Answer::Refused, |_| Answer::Done).encode().into())
     }
 
-    fn query(&self, _: &dyn Read, _: Time, _: &Bytes) -> Result<Bytes, Fault> {
-        Ok(self.registry.encode().into())
+    fn query(&self, rows: &dyn Read, _: Time, question: &Bytes) -> Result<Bytes, Fault> {
+        Ok(Bytes::from(match Query::decode(question) {
+            Some(Query::Whole) => self.registry.encode(),
+            Some(Query::Sequence) => self.registry.sequence.to_le_bytes().to_vec(),
+            Some(Query::Changes { after, limit }) => self.changes(rows, after, limit)?,
+            None => {
+                Answer::Refused(Refusal::Invalid("the registry does not know this question".into())).encode()
+            }
+        }))
     }
 
     fn reload(&mut self, rows: &dyn Read) -> Result<(), Fault> {
-        let row = rows.get(ROW)?.ok_or_else(|| Fault::corrupt("shard 0 has no registry row"))?;
-        let registry = Registry::decode(&row).map_err(|error| Fault::corrupt(error.to_string()))?;
+        let row = rows.get(MAIN_ROW)?.ok_or_else(|| Fault::corrupt("shard 0 has no registry row"))?;
+        let mut registry = Registry::decode(&row).map_err(|error| Fault::corrupt(error.to_string()))?;
+        let mut read = Ok(());
+        rows.scan(&[SHARD_ROWS], Some(&[SHARD_ROWS + 1]), &mut |_, row| {
+            read = Shard::decode(row).map(|shard| registry.shards.insert(shard));
+            read.is_ok()
+        })?;
+        read.map_err(|error| Fault::corrupt(error.to_string()))?;
         let checked = registry.check();
         checked.map_err(|why| Fault::corrupt(format!("the registry breaks its own rules: {why}")))?;
         self.registry = registry;
         self.publish();
         Ok(())
     }
+}
+
+/// Returns the keys and values of the rows that shard 0 of a new cluster begins with.
+pub(crate) fn first_rows(registry: &Registry) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let shards = registry.shards.iter().map(|shard| (shard_key(shard.id), shard.encode()));
+    shards.chain([(MAIN_ROW.to_vec(), registry.encode_without_shards())]).collect()
+}
+
+fn shard_key(shard: ShardId) -> Vec<u8> {
+    [&[SHARD_ROWS][..], &shard.0.to_be_bytes()].concat()
+}
+
+fn change_key(sequence: u64) -> Vec<u8> {
+    [&[CHANGE_ROWS][..], &sequence.to_be_bytes()].concat()
 }
 
 /// Returns the request for a change of the registry. Changes of members must also work while the disk is full.
@@ -95,8 +215,30 @@ pub(crate) fn read_answer(answer: &[u8]) -> Result<(), Error> {
     match Answer::decode(answer) {
         Ok(Answer::Done) => Ok(()),
         Ok(Answer::Refused(refusal)) => Err(refusal.into()),
-        _ => Err(Error::Peer(Kind::Unsupported, "the registry's answer is one of a newer version".into())),
+        _ => Err(unreadable()),
     }
+}
+
+/// Reads the answer to [`Query::Whole`].
+pub(crate) fn read_registry(answer: &[u8]) -> Result<Registry, Error> {
+    Registry::decode(answer).map_err(|_| unreadable())
+}
+
+/// Reads the answer to [`Query::Sequence`].
+pub(crate) fn read_sequence(answer: &[u8]) -> Result<u64, Error> {
+    answer.try_into().map(u64::from_le_bytes).map_err(|_| unreadable())
+}
+
+/// Reads the answer to [`Query::Changes`].
+pub(crate) fn read_changes(answer: &[u8]) -> Result<Vec<Change>, Error> {
+    match answer {
+        [CHANGES_FOLLOW, changes @ ..] => Change::decode_all(changes).map_err(|_| unreadable()),
+        refusal => read_answer(refusal).and_then(|()| Err(unreadable())),
+    }
+}
+
+fn unreadable() -> Error {
+    Error::Peer(Kind::Unsupported, "the registry's answer is one of a newer version".into())
 }
 
 /// Returns the write for a change of the registry. For programs that run a driver themselves, such as the simulator.
@@ -109,5 +251,8 @@ pub fn change_registry(command: &Command, reply: Reply<()>) -> HostWrite {
             Err(why) => Err(Error::from_unanswered(why, SHARD)),
         });
     });
-    HostWrite::Other(Proposal { command, grows, request: id, reply })
+    HostWrite::Other(Proposal { command, grows, request: id, mode: Mode::default(), reply })
 }
+
+#[cfg(test)]
+mod tests;

@@ -39,7 +39,14 @@ fn answers() -> Vec<Answer> {
         Refusal::NoPolicy("acme/*".into()),
         Refusal::TooManyPolicies(1_000),
         Refusal::TooManyShards(4_096),
-        Refusal::ShardExists { name: "carts".into(), kind: z4_types::ShardKind::literal("kv") },
+        Refusal::ShardExists { name: "carts".into(), existing: "this".into(), requested: "that".into() },
+        Refusal::NoShard(ShardId(9)),
+        Refusal::Unplaceable { name: "carts".into(), why: "no host".into() },
+        Refusal::ReplicaExists { host: HostId("a".into()), shard: ShardId(9) },
+        Refusal::NoReplica { host: HostId("a".into()), shard: ShardId(9) },
+        Refusal::TooManyMoves,
+        Refusal::ChangesGone { oldest: 7 },
+        Refusal::UnknownKind { known: "tasks".into(), kind: z4_types::ShardKind::literal("kv") },
     ];
     let mut answers: Vec<Answer> = refusals.into_iter().map(Answer::Refused).collect();
     answers.extend(KINDS.map(|kind| Answer::Failed(kind, "what".into())));
@@ -52,6 +59,7 @@ fn answers() -> Vec<Answer> {
         Answer::Unknown,
         Answer::Leaders(vec![(shard, 12), (ShardId(4), 0)]),
         Answer::Clock(Millis(u64::MAX)),
+        Answer::Disk(HostDisk { fullness: Fullness::Full, left: 7 }, vec![(shard, 12)]),
         Answer::Answered(z4_multiraft::Answer { index: Index(8), bytes: "five".into() }),
     ]);
     answers

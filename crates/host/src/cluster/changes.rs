@@ -1,11 +1,14 @@
 //! Changes the registry from any host. The change is passed on to the leader of shard 0.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 use z4_registry::{Command, Registry};
 use z4_transport::Identity;
-use z4_types::{HostId, Kind};
+use z4_types::{HostId, Kind, ShardKind};
 
 use super::{ASK, Cluster};
 use crate::ask::{Answer, Greeting, Question};
@@ -19,8 +22,44 @@ const LOOK_AGAIN: Duration = Duration::from_millis(50);
 /// that, the call returns anyway.
 const SEEN_NS: u64 = 3_000_000_000;
 const SEEN_PAUSE: Duration = Duration::from_millis(10);
+/// How many commands of the controller are sent at once. That is enough for all shards that can move at a time.
+const COMMANDS_MAX: usize = 32;
 
 impl Cluster {
+    /// Returns whether this program can run shards of `kind`.
+    pub(crate) fn runs(&self, kind: ShardKind) -> bool {
+        self.config.machines.has(kind)
+    }
+
+    /// Sends the controller's commands to the registry, unless those of an earlier pass are still on their way. If a
+    /// command is not sent or fails, the controller returns it again in a later pass.
+    pub(super) fn send_commands(self: &Arc<Self>, commands: Vec<Command>) {
+        if commands.is_empty() || self.commanding.swap(true, Relaxed) {
+            return;
+        }
+        let sends =
+            commands.into_iter().take(COMMANDS_MAX).map(|command| Arc::clone(self).send_command(command));
+        let (mut sends, this) = (sends.collect::<JoinSet<()>>(), Arc::clone(self));
+        tokio::spawn(async move {
+            while sends.join_next().await.is_some() {}
+            this.commanding.store(false, Relaxed);
+        });
+    }
+
+    async fn send_command(self: Arc<Self>, command: Command) {
+        let sent = match command {
+            // If this host no longer leads, it may be the one that was cut off.
+            Command::SetLiveness { .. } => self.change_here(&command).await,
+            _ => self.change(command.clone()).await,
+        };
+        if let Err(error) = sent {
+            tracing::debug!(?command, %error, "the registry could not be changed; this is tried again");
+            if matches!(command, Command::Announce { .. }) {
+                self.offer_to_all(&command).await;
+            }
+        }
+    }
+
     /// Changes the registry, whichever host leads it. Works like [`Cluster::propose`].
     ///
     /// # Errors

@@ -1,7 +1,9 @@
 //! Tests of the controller with Raft groups that follow a script: replicas are added, removed and moved.
 
+mod reports;
+
 use z4_consensus::{Membership, PeerProgress, Replication};
-use z4_registry::{Host, Layout};
+use z4_registry::{Host, Layout, Role};
 use z4_types::{ClusterId, Index, ShardKind, Term};
 
 use super::*;
@@ -15,6 +17,11 @@ struct Script {
     changes: Vec<(ShardId, Change)>,
     transfers: Vec<(ShardId, u64)>,
     removing: BTreeSet<ShardId>,
+    now_ms: u64,
+    kib_per_second: u64,
+    log_bytes: Vec<(ShardId, u64, bool)>,
+    stopped: BTreeMap<ShardId, Stop>,
+    applied: u64,
 }
 
 impl Replicas for Script {
@@ -39,6 +46,22 @@ impl Replicas for Script {
     fn is_removing(&self, shard: ShardId) -> bool {
         self.removing.contains(&shard)
     }
+
+    fn now_ns(&self) -> u64 {
+        self.now_ms * 1_000_000
+    }
+
+    fn log_bytes(&self) -> Vec<(ShardId, u64, bool)> {
+        self.log_bytes.clone()
+    }
+
+    fn stopped(&self) -> BTreeMap<ShardId, Stop> {
+        self.stopped.clone()
+    }
+
+    fn has_applied(&self, _: ShardId, index: Index) -> bool {
+        self.applied >= index.0
+    }
 }
 
 fn api(address: &str) -> BTreeMap<String, String> {
@@ -59,7 +82,8 @@ fn registry() -> Registry {
         instance: 5,
         address: "a:1".into(),
         doors: api("a:2"),
-        tags: BTreeMap::new(),
+        tags: Tags::new(),
+        kinds: BTreeSet::new(),
     };
     assert_eq!(registry.apply(&announce), Ok(true));
     registry
@@ -69,12 +93,19 @@ fn with_b() -> Registry {
     let mut registry = registry();
     let add = Command::AddHost { host: host("b"), address: "b:1".into(), instance: Some(6) };
     assert_eq!(registry.apply(&add), Ok(true));
+    registry.hosts[1].announced = true;
+    for shard in [ShardId(0), ShardId(1)] {
+        registry.shards.update(shard, |shard| shard.replicas[1].observed = Some(Role::Voter));
+    }
     registry
 }
 
 fn controller(name: &str, instance: u64) -> Controller {
     let (address, doors) = (format!("{name}:1"), api(&format!("{name}:2")));
-    Controller::new(Announcement { host: host(name), instance, address, doors }, Machines::new())
+    Controller::new(
+        Announcement { host: host(name), instance, address, doors, tags: Tags::new() },
+        Machines::new(),
+    )
 }
 
 fn record(replica: u64, removed: u64) -> ReplicaRecord {
@@ -152,7 +183,7 @@ fn a_new_host_creates_its_replicas_once_and_its_leader_adds_and_promotes_them() 
         "removed replicas are not created again"
     );
     let mut unknown = registry.clone();
-    unknown.shards[1].kind = ShardKind::literal("newer");
+    unknown.shards.update(ShardId(1), |shard| shard.kind = ShardKind::literal("newer"));
     assert_eq!(
         newcomer.pass(&mut replicas, &unknown, &ReplicaRecords::new()),
         wanted[..1],
@@ -205,6 +236,9 @@ fn a_removed_host_hands_over_its_shards_and_deletes_its_replicas() {
     assert_eq!(next.pass(&mut replicas, &registry, &records), []);
     assert_eq!(replicas.changes.pop().map(|(_, change)| change.remove), Some(vec![2]));
     replicas.members.insert(ShardId(1), leading(b1, Membership::single(b1), 9, &[(b1, 9)]));
+    let observed = Command::Observed { shard: ShardId(1), members: vec![(b1, Role::Voter)] };
+    assert_eq!(next.pass(&mut replicas, &registry, &records), [Errand::Command(observed.clone())]);
+    assert_eq!(registry.apply(&observed), Ok(true));
     let left = Command::Left { shard: ShardId(1), replicas: vec![2] };
     assert_eq!(next.pass(&mut replicas, &registry, &records), [Errand::Command(left.clone())]);
     assert_eq!(registry.apply(&left), Ok(true));

@@ -137,14 +137,14 @@ impl Handle {
         self.cluster()?.add_peer(host, address, patience).await
     }
 
-    /// Lets the host at `address` (host:port for other hosts) join when it starts, under whatever name it has. `draining`: it
-    /// gets no replicas until [`Handle::undrain`].
+    /// Lets the host at `address` (host:port for other hosts) join when it starts, under whatever name it has. A `learner`
+    /// gets only non-voting replicas of the registry and the key-value store, until [`Handle::undrain`] promotes it.
     ///
     /// # Errors
     /// `NoPeerPort`; otherwise as [`Handle::change`]. `Registry` if a member has this address.
-    pub async fn invite(&self, address: &str, draining: bool) -> Result<(), Error> {
+    pub async fn invite(&self, address: &str, learner: bool) -> Result<(), Error> {
         self.refuse_if_idle()?;
-        let command = Command::Invite { address: address.to_owned(), draining };
+        let command = Command::Invite { address: address.to_owned(), learner };
         let is_known = |address: &str, registry: &Registry| {
             registry.invited.iter().any(|invited| invited.address == address)
                 || registry.members().any(|host| host.address == address)
@@ -253,6 +253,13 @@ impl Handle {
         if let Some(cluster) = &self.shared.cluster {
             warnings.extend(cluster.clock_warnings().into_iter().chain(cluster.leaving_warnings()));
         }
+        warnings.extend(self.registry().warnings());
+        let (registry, host) = (self.registry(), &self.identity().host);
+        let slow = self.shared.runner.metrics().slow_machines.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        warnings.extend(slow.into_iter().filter_map(|(shard, seconds)| {
+            let name = &registry.shard(shard)?.name;
+            Some(format!("shard {shard} ({name}): the state machine on host {host} is slow, and {seconds} s behind"))
+        }));
         warnings.extend_from_slice(&self.shared.warnings.read().unwrap_or_else(PoisonError::into_inner));
         warnings
     }
@@ -297,7 +304,7 @@ mod tests {
     #[tokio::test]
     async fn a_change_is_answered_when_it_is_applied_or_refused() {
         let dir = tempfile::tempdir().expect("a directory");
-        let host = Host::start(&Config::single("one", dir.path()), |_| {}).expect("starts");
+        let host = Host::start_alone(&Config::single("one", dir.path()), |_| {}).expect("starts");
         assert!(host.wait_until_serving(Duration::from_secs(60)), "leads its shards");
         let handle = host.handle();
         handle.change(Command::SetReplication { replication: 5 }).await.expect("is applied");

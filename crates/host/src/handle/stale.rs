@@ -19,13 +19,13 @@ use z4_multiraft::{Applied, Driver, StateMachine as _};
 use z4_registry::{Registry, Replica};
 use z4_store::View;
 use z4_tasks::{Fault, ListFilter, Page, TaskInfo};
-use z4_types::{HostId, Index, Millis, ShardId, TaskId};
+use z4_types::{BucketId, HostId, Index, Millis, ShardId, TaskId};
 
 use super::Handle;
 use super::reads::{ListRequest, Test, page, storage};
 use crate::error::Error;
 use crate::machine::HostMachine;
-use crate::rows::RowsRef;
+use crate::rows::{RowsRef, ViewRows};
 use crate::shard::{Reply, reply};
 
 /// Which state of the shard a stale read has returned, and how old it is.
@@ -50,12 +50,13 @@ impl Handle {
         &self,
         id: TaskId,
     ) -> Result<(Freshness, Option<(TaskInfo, Option<Bytes>)>), Error> {
-        let shard = self.task_shard(id)?;
+        let (shard, has_bucket) = self.stale_route(id.bucket())?;
         let permit = self.permit(0)?;
         let (reply, answer) = reply(Some);
         self.shared.runner.look(move |driver| {
             let found = applied(driver, shard, Index(0)).and_then(|(freshness, shown)| {
                 let rows = RowsRef(shown.store);
+                has_bucket(&rows)?;
                 let Some(info) = z4_tasks::get(&rows, id).map_err(storage)? else {
                     return Ok((freshness, None));
                 };
@@ -81,12 +82,35 @@ impl Handle {
         at_least: Index,
         wanted_at: impl Fn(Millis) -> (ListFilter, Option<Test>) + Send + Sync + 'static,
     ) -> Result<(Freshness, Option<Page>), Error> {
-        let shard = self.shard_of(&request.queue);
+        let (shard, has_bucket) = self.stale_route(BucketId::of(&request.queue))?;
         let read = move |freshness: Freshness, view: &View| {
+            if let Err(error) = has_bucket(&ViewRows(view)) {
+                return Ok(Err(error));
+            }
             let (filter, test) = wanted_at(freshness.now);
-            page(view, &ListRequest { filter, test, ..request.clone() })
+            page(view, &ListRequest { filter, test, ..request.clone() }).map(Ok)
         };
-        self.view_stale(shard, at_least, read).await
+        let (freshness, page) = self.view_stale(shard, at_least, read).await?;
+        Ok((freshness, page?))
+    }
+
+    /// Returns the shard of a bucket, and a function that checks whether the rows of a replica have the bucket. The
+    /// replica may be older than the move that has brought it, or newer than the one that takes it away.
+    fn stale_route(
+        &self,
+        bucket: BucketId,
+    ) -> Result<(ShardId, impl Fn(&dyn z4_tasks::Read) -> Result<(), Error> + use<>), Error> {
+        let registry = self.registry();
+        let (shard, since) =
+            (registry.buckets.holder(bucket).ok_or(Error::NotJoined)?, registry.buckets.since(bucket));
+        Ok((shard, move |rows: &dyn z4_tasks::Read| {
+            let moves = z4_tasks::move_state(rows).map_err(storage)?;
+            if moves.closed.contains(bucket) || moves.epoch() < since {
+                Err(Error::NoReplica(shard))
+            } else {
+                Ok(())
+            }
+        }))
     }
 
     /// Reads a frozen view of the replica on this host, on another thread.
@@ -139,6 +163,9 @@ pub(crate) fn applied(
     shard: ShardId,
     at_least: Index,
 ) -> Result<(Freshness, Applied<'_, HostMachine>), Error> {
+    if driver.is_stopped(shard) {
+        return Err(Error::ReplicaStopped(shard));
+    }
     let shown = driver.applied(shard).ok_or(Error::NoReplica(shard))?;
     let applied = shown.store.meta().applied;
     if applied < at_least {
@@ -162,7 +189,7 @@ mod tests {
     #[tokio::test]
     async fn a_stale_read_says_which_state_it_shows() {
         let dir = tempfile::tempdir().expect("a directory");
-        let host = Host::start(&Config::single("one", dir.path()), |_| {}).expect("starts");
+        let host = Host::start_alone(&Config::single("one", dir.path()), |_| {}).expect("starts");
         assert!(host.wait_until_serving(std::time::Duration::from_secs(60)), "leads its shards");
         let handle = host.handle();
         let queue = QueueName::new("mail").expect("valid");
@@ -220,16 +247,16 @@ mod tests {
             Registry::form(ClusterId(1), "z4", host("a"), &z4_registry::Layout::of_tasks(1)).expect("forms");
         registry.hosts.extend(["b", "c", "d", "e"].map(host));
         registry.hosts[4].doors.clear();
-        let replica = |(id, name, role): (u64, &str, Role)| Replica { id, host: HostId(name.into()), role };
-        registry.shards[1].replicas = [
+        let replica = |(id, name, role): (u64, &str, Role)| Replica::new(id, HostId(name.into()), role);
+        let replicas = [
             (1, "a", Role::Leaving),
             (2, "b", Role::Voter),
             (3, "c", Role::Learner),
             (4, "d", Role::Voter),
             (5, "e", Role::Voter),
         ]
-        .map(replica)
-        .to_vec();
+        .map(replica);
+        registry.shards.update(ShardId(1), |shard| shard.replicas = replicas.to_vec());
         let check = |own: &str, expected: &[&str]| {
             let found = holders(&registry, ShardId(1), &HostId(own.into()), "api");
             let names: Vec<&str> = found.iter().map(|(host, _)| &*host.0).collect();

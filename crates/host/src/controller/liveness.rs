@@ -1,0 +1,66 @@
+//! Finds out which hosts are missing, lost or back.
+//!
+//! Every host has a replica of the registry, so the leader of shard 0 exchanges heartbeats with all of them anyway.
+//! A host whose replica has not answered for ten seconds is *missing*. If it stays missing for the grace, it is
+//! *lost*, and the plan replaces its replicas. One answer makes it *up* again.
+//!
+//! Only the leader reports, and a leader has a majority. So a host that is cut off cannot declare the others missing.
+//! But all hosts count the grace, so that it does not begin again with every new leader.
+//!
+//! The grace does not run while the registry has no leader, and begins again when a missing majority has come back.
+//! After a large outage hosts return one by one, and the last ones should not find their replicas gone.
+
+use std::collections::BTreeMap;
+
+use z4_multiraft::Members;
+use z4_registry::{Command, Liveness, Registry};
+use z4_types::{HostId, ShardId};
+
+/// After this much silence a host is missing. A restart or an election takes less.
+const MISSING_MS: u64 = 10_000;
+/// How long a new leader listens for a host before it calls it lost. Its registry may be a moment behind.
+const CONFIRM_MS: u64 = 2_000;
+
+/// The failure detector. See the documentation of the module.
+#[derive(Default)]
+pub(super) struct Detector(BTreeMap<HostId, Timers>);
+
+#[derive(Default)]
+struct Timers {
+    /// For how long the host has not answered this leader.
+    silent_ms: u64,
+    /// How much of its grace the host has used.
+    missing_ms: u64,
+}
+
+impl Detector {
+    /// Lets time pass, and returns what to tell the registry. `members` are those of shard 0.
+    pub(super) fn pass(&mut self, registry: &Registry, members: &Members, passed_ms: u64) -> Option<Command> {
+        let is_outage = registry.is_majority_missing();
+        let replicas = registry.replicas_of(ShardId(0));
+        self.0.retain(|host, _| replicas.iter().any(|replica| replica.host == *host));
+        let mut hosts = Vec::new();
+        for replica in replicas {
+            let Some(host) = registry.host(&replica.host) else { continue };
+            let timers = self.0.entry(host.id.clone()).or_default();
+            let answers =
+                members.progress.iter().any(|peer| peer.replica == replica.id && peer.recent_active);
+            timers.silent_ms = if answers || !members.leading { 0 } else { timers.silent_ms + passed_ms };
+            if host.is_up() || is_outage {
+                timers.missing_ms = 0;
+            } else if members.leader != 0 {
+                timers.missing_ms += passed_ms;
+            }
+            let is_overdue =
+                !is_outage && timers.missing_ms >= registry.grace_ms && timers.silent_ms >= CONFIRM_MS;
+            let next = match host.liveness {
+                Liveness::Missing | Liveness::Lost if answers => Liveness::Up,
+                Liveness::Up if timers.silent_ms >= MISSING_MS => Liveness::Missing,
+                Liveness::Missing if is_overdue => Liveness::Lost,
+                _ => continue,
+            };
+            hosts.push((host.id.clone(), next));
+        }
+        (members.leading && !hosts.is_empty()).then_some(Command::SetLiveness { hosts })
+    }
+}

@@ -1,0 +1,184 @@
+//! The calls of an operator: create, change and delete shards and replicas, tag hosts, set the grace.
+//!
+//! They work on any host and for any host. Each one changes what *should* be, and returns when [`Handle::registry`]
+//! shows that. The data moves afterwards. [`Handle::wait_until_settled`] waits until it has arrived.
+//!
+//! ```no_run
+//! # use z4_types::{HostId, ShardId};
+//! # async fn move_it(handle: z4_host::Handle, shard: ShardId, a: HostId, d: HostId) -> Result<(), z4_host::Error> {
+//! handle.move_replica(shard, &a, &d).await?;
+//! handle.wait_until_settled(shard, std::time::Duration::from_secs(60)).await?;
+//! # Ok(()) }
+//! ```
+//! # Not here
+//! - Adding, draining and removing hosts: `cluster.rs` and `draining.rs`. The rules: `z4-registry`.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+use z4_registry::{Command, Placement, Refusal, Registry, Tags};
+use z4_types::{HostId, Kind, ShardId, ShardKind};
+
+use super::Handle;
+use crate::error::Error;
+
+/// How often a call that waits looks at this host's registry.
+const LOOK_AGAIN: Duration = Duration::from_millis(20);
+/// How long a new shard waits for hosts that have not told their tags and kinds yet. In a new cluster that takes an
+/// election. A host that does not start at all is missing after ten seconds, which ends the wait too.
+const ANNOUNCE_WAIT: Duration = Duration::from_secs(5);
+
+impl Handle {
+    /// Adds a shard to the registry and returns its id. If it exists with the same kind and placement, nothing changes.
+    /// A placement that can be met only in part is accepted, and [`Registry::problems`] says what is lacking.
+    ///
+    /// # Errors
+    /// `Registry` if no host has the kind or fits the placement, or if the name belongs to a different shard.
+    /// Otherwise as [`Handle::change`].
+    pub async fn add_shard(&self, kind: &str, name: &str, placement: Placement) -> Result<ShardId, Error> {
+        let kind = ShardKind::new(kind).map_err(|error| Refusal::Invalid(error.to_string()))?;
+        // This host may have been restarted with a new state machine a moment ago.
+        let (own, is_ours) = (&self.identity().host, self.cluster()?.runs(kind));
+        let is_known = |registry: &Registry| {
+            registry.members().all(|host| host.announced || !host.is_up())
+                && registry.host(own).is_none_or(|host| !is_ours || host.runs(kind))
+        };
+        self.wait_for_registry(ANNOUNCE_WAIT, is_known).await?;
+        self.change(Command::CreateShard { kind, name: name.into(), placement }).await?;
+        let id = self.newest_registry().await?.shard_named(name).map(|shard| shard.id);
+        id.ok_or_else(|| {
+            Error::Peer(Kind::Conflict, format!("shard {name:?} was deleted right after it was created"))
+        })
+    }
+
+    /// Gives a shard a new placement. This also releases the replicas that were created or moved by hand.
+    ///
+    /// # Errors
+    /// `Registry` if no host fits the placement. Otherwise as [`Handle::change`].
+    pub async fn update_shard(&self, shard: ShardId, placement: Placement) -> Result<(), Error> {
+        self.operate(Command::UpdateShard { shard, placement }).await
+    }
+
+    /// Deletes a shard. Its replicas stop and their data is deleted, on a host that is down when it comes back.
+    ///
+    /// # Errors
+    /// `Registry` if the cluster needs the shard. Otherwise as [`Handle::change`].
+    pub async fn delete_shard(&self, shard: ShardId) -> Result<(), Error> {
+        self.operate(Command::DeleteShard { shard }).await
+    }
+
+    /// Moves a replica to another host. Levelling does not move it again.
+    ///
+    /// # Errors
+    /// `Registry` if `from` has no replica or `to` cannot take it. Otherwise as [`Handle::change`].
+    pub async fn move_replica(&self, shard: ShardId, from: &HostId, to: &HostId) -> Result<(), Error> {
+        self.operate(Command::MoveReplica { shard, from: from.clone(), to: to.clone() }).await
+    }
+
+    /// Gives a shard one more voter or learner, on `host`.
+    ///
+    /// # Errors
+    /// `Registry` if the host has a replica already or cannot take one. Otherwise as [`Handle::change`].
+    pub async fn create_replica(&self, shard: ShardId, host: &HostId, learner: bool) -> Result<(), Error> {
+        self.operate(Command::CreateReplica { shard, host: host.clone(), learner }).await
+    }
+
+    /// Deletes the replica on `host`. It is not replaced, so the shard has one replica less.
+    ///
+    /// # Errors
+    /// `Registry` if the shard would have no working majority. Otherwise as [`Handle::change`].
+    pub async fn delete_replica(&self, shard: ShardId, host: &HostId) -> Result<(), Error> {
+        self.operate(Command::DeleteReplica { shard, host: host.clone() }).await
+    }
+
+    /// Turns the learner on `host` into an additional voter.
+    ///
+    /// # Errors
+    /// `Registry` if the host has no replica or cannot have a voter. Otherwise as [`Handle::change`].
+    pub async fn promote_replica(&self, shard: ShardId, host: &HostId) -> Result<(), Error> {
+        self.operate(Command::PromoteReplica { shard, host: host.clone() }).await
+    }
+
+    /// Turns the voter on `host` into a learner. The shard has one voter less.
+    ///
+    /// # Errors
+    /// `Registry` if the shard would have no working majority. Otherwise as [`Handle::change`].
+    pub async fn demote_replica(&self, shard: ShardId, host: &HostId) -> Result<(), Error> {
+        self.operate(Command::DemoteReplica { shard, host: host.clone() }).await
+    }
+
+    /// Sets and removes tags of a host. From then on, the tags in its configuration are ignored.
+    ///
+    /// # Errors
+    /// `Registry` if there is no such host or a tag is malformed. Otherwise as [`Handle::change`].
+    pub async fn tag_host(&self, host: &HostId, set: Tags, remove: Vec<String>) -> Result<(), Error> {
+        self.operate(Command::TagHost { host: host.clone(), set, remove }).await
+    }
+
+    /// Sets how long a host can be missing before its replicas are created again elsewhere. The default is 5 minutes.
+    ///
+    /// # Errors
+    /// `Registry` if the grace is longer than a year. Otherwise as [`Handle::change`].
+    pub async fn set_grace(&self, grace: Duration) -> Result<(), Error> {
+        self.operate(Command::SetGrace { grace_ms: u64::try_from(grace.as_millis()).unwrap_or(u64::MAX) })
+            .await
+    }
+
+    /// Waits until the Raft group of `shard` really has the members that the registry wants, and they have its data.
+    ///
+    /// # Errors
+    /// `NoSuchShard`; `Stopping`; `Peer` with what is still missing when `patience` has passed. The move goes on then.
+    pub async fn wait_until_settled(&self, shard: ShardId, patience: Duration) -> Result<(), Error> {
+        self.newest_registry().await?;
+        let is_over =
+            |registry: &Registry| registry.shard(shard).is_none_or(|shard| registry.is_placed(shard));
+        let is_over = self.wait_for_registry(patience, is_over).await?;
+        let registry = self.registry();
+        let shard = registry.shard(shard).ok_or(Error::NoSuchShard(shard))?;
+        if is_over {
+            return Ok(());
+        }
+        let moving = shard.replicas.iter().filter(|replica| replica.observed != Some(replica.role));
+        let mut parts = vec![format!("{shard} has not settled after {patience:?}")];
+        parts.extend(
+            moving.map(|replica| format!("the {} replica on {} is not done", replica.role, replica.host)),
+        );
+        parts.extend(registry.problems(shard));
+        Err(Error::Peer(Kind::Unavailable, parts.join("; ")))
+    }
+
+    /// Makes the voter on host `to` the leader of `shard`, and waits until it leads. Unlike
+    /// [`Handle::transfer_leader`], this works on any host. The balancing of leaders may move the leadership on later.
+    ///
+    /// # Errors
+    /// `NoSuchShard`; `NoPeerPort`; `Registry` if `to` has no voter; `Peer` if it does not take over within ten seconds.
+    pub async fn move_leader(&self, shard: ShardId, to: &HostId) -> Result<(), Error> {
+        self.refuse_if_idle()?;
+        self.cluster()?.move_leader(shard, to).await
+    }
+
+    async fn operate(&self, command: Command) -> Result<(), Error> {
+        // Without a port for other hosts there is no controller that would do what the registry says.
+        self.cluster()?;
+        self.change(command).await?;
+        // The change is made. If this host is cut off right now, its registry shows it later.
+        drop(self.newest_registry().await);
+        Ok(())
+    }
+
+    /// Waits until `holds` is true for this host's registry. Returns false if `patience` passes first.
+    async fn wait_for_registry(
+        &self,
+        patience: Duration,
+        holds: impl Fn(&Registry) -> bool + Sync,
+    ) -> Result<bool, Error> {
+        let waiting = async {
+            while !holds(&self.registry()) {
+                self.refuse_if_idle()?;
+                sleep(LOOK_AGAIN).await;
+            }
+            Ok(true)
+        };
+        timeout(patience, waiting).await.unwrap_or(Ok(false))
+    }
+}
