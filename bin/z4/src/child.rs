@@ -57,6 +57,8 @@ pub(crate) struct Start {
     /// The hosts that form the cluster, passed as `Z4_INITIAL_PEERS`. If it is `None`, the server creates a
     /// cluster of its own.
     pub(crate) initial_peers: Option<String>,
+    /// The zone of the host, passed in `Z4_HOST_TAGS`.
+    pub(crate) zone: Option<&'static str>,
     /// The folder of a control group for the process.
     pub(crate) cgroup: Option<PathBuf>,
     /// Another build of z4 to start instead of this one.
@@ -67,7 +69,7 @@ impl Start {
     /// Returns the settings for a cluster of one host, with ports chosen by the kernel.
     pub(crate) fn lone(dir: &Path) -> Self {
         let (dir, ports) = (dir.to_owned(), Ports::default());
-        Self { dir, id: "z4".into(), ports, initial_peers: None, cgroup: None, program: None }
+        Self { dir, id: "z4".into(), ports, initial_peers: None, zone: None, cgroup: None, program: None }
     }
 }
 
@@ -118,6 +120,7 @@ impl Child {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(stderr);
+        command.envs(start.zone.map(|zone| ("Z4_HOST_TAGS", format!("zone={zone}"))));
         if ports.peer != 0 {
             command.env("Z4_PEER_ADVERTISE_ADDR", format!("127.0.0.1:{}", ports.peer));
         }

@@ -47,6 +47,24 @@ impl Cluster {
         cgroup: Option<&Path>,
         program: Option<&Path>,
     ) -> Result<Self> {
+        Self::launch(Self::settings(dir, count, cgroup, program)?).await
+    }
+
+    /// Starts one host for each item of `zones`, which is its zone.
+    ///
+    /// # Errors
+    /// As [`Cluster::start`].
+    pub(crate) async fn in_zones(dir: &Path, zones: &[&'static str], program: Option<&Path>) -> Result<Self> {
+        let starts = Self::settings(dir, zones.len(), None, program)?.into_iter().zip(zones);
+        Self::launch(starts.map(|(start, zone)| Start { zone: Some(zone), ..start }).collect()).await
+    }
+
+    fn settings(
+        dir: &Path,
+        count: usize,
+        cgroup: Option<&Path>,
+        program: Option<&Path>,
+    ) -> Result<Vec<Start>> {
         let (cgroup, program) = (cgroup.map(Path::to_owned), program.map(Path::to_owned));
         let starts = if count == 1 {
             vec![Start { cgroup, program, ..Start::lone(dir) }]
@@ -65,11 +83,16 @@ impl Cluster {
                 id: id(at),
                 ports: Ports { peer: *port, ..Ports::default() },
                 initial_peers: Some(peers.clone()),
+                zone: None,
                 cgroup: cgroup.clone(),
                 program: program.clone(),
             };
             ports.iter().enumerate().map(start).collect()
         };
+        Ok(starts)
+    }
+
+    async fn launch(starts: Vec<Start>) -> Result<Self> {
         let mut cluster = Self { hosts: Vec::new() };
         for start in starts {
             let child = Child::start(start).await?;

@@ -12,6 +12,7 @@ mod help;
 mod hints;
 mod host;
 mod kv;
+mod placement;
 mod push;
 mod queue;
 mod schedule;
@@ -32,6 +33,7 @@ use crate::time::parse_span;
 pub(crate) use consume::Consume;
 pub(crate) use host::{HostAdd, HostDrain, HostRemove, HostVerb};
 pub(crate) use kv::{KeyVerb, KvRead, KvScan, KvSet, KvVerb, KvWatch};
+pub(crate) use placement::{PlacementFlags, Rule};
 pub(crate) use push::Push;
 pub(crate) use queue::{
     GroupSet, GroupVerb, PolicyVerb, Purge, PurgeOf, QueueEvents, QueuePause, QueueSet, QueueTop, QueueVerb,
@@ -39,7 +41,7 @@ pub(crate) use queue::{
 };
 pub(crate) use schedule::{Named, OverlapFlag, ScheduleFlags, ScheduleSet, ScheduleVerb};
 pub(crate) use settings::SettingFlags;
-pub(crate) use shard::ShardVerb;
+pub(crate) use shard::{ClusterEvents, Listed, ReplicaVerb, ShardVerb, Wait};
 pub(crate) use task::{
     List, NamedTask, NamedTasks, QueueRedrive, Redrive, State, Tail, TaskVerb, Update, Which,
 };
@@ -144,14 +146,27 @@ Examples:
         name: String,
     },
 
-    /// Look at the hosts of the cluster; add, drain and remove them
+    /// Look at the hosts of the cluster; add, tag, drain and remove them
     #[command(subcommand, visible_alias = "hosts", aliases = ["node", "nodes", "peers", "members"])]
     #[command(after_help = "Example:\n  z4t host list")]
     Host(HostVerb),
 
-    /// Look at shards (the parts of the data): which hosts have a copy, which one leads, and whether the copies agree
-    #[command(subcommand, visible_aliases = ["shards", "replica"], after_help = "Example:\n  z4t shard list")]
+    /// Look at shards (the parts of the data); create, place, move, split and delete them
+    #[command(subcommand, visible_alias = "shards", after_help = "Example:\n  z4t shard list")]
     Shard(ShardVerb),
+
+    /// Look at replicas (the copies of a shard), and change single ones
+    #[command(subcommand, visible_alias = "replicas", after_help = "Example:\n  z4t replica list")]
+    Replica(ReplicaVerb),
+
+    /// Show what has happened to hosts, shards and replicas
+    #[command(after_help = "\
+Examples:
+  z4t events --cluster
+  z4t events --cluster --after 0 -o json
+
+For what has happened to tasks, see `z4t queue events`.")]
+    Events(ClusterEvents),
 
     /// Show a host, its cluster and its shards as JSON; `z4t status` is easier to read
     #[command(after_help = "Example:\n  z4t -t localhost:6355 info")]

@@ -225,6 +225,8 @@ mod tests {
         names("-q ", "QUEUE", None);
         names("-q shop/reports schedule get ", "SCHEDULE", Some("shop/reports"));
         names("host remove ", "HOST", None);
+        names("shard show ", "SHARD", None);
+        names("replica create --shard kv --host ", "HOST", None);
         names("schedule get shop/reports ", "SCHEDULE", Some("shop/reports"));
         names("queue group get shop/mail ", "GROUP", Some("shop/mail"));
         names("task explain ", "ID", None);

@@ -17,6 +17,7 @@ mod pairs;
 mod schedules;
 mod session;
 mod settings;
+mod shards;
 mod time;
 mod verbs;
 

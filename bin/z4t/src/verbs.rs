@@ -1,6 +1,7 @@
 //! The commands, one file each. This module only selects the right one.
 
 mod add_peer;
+mod cluster_events;
 mod completions;
 mod consume;
 mod diagnostic;
@@ -9,6 +10,7 @@ mod follow;
 mod health;
 mod host_drain;
 mod host_list;
+mod host_tag;
 mod info;
 mod kv_key;
 mod kv_scan;
@@ -34,6 +36,7 @@ mod queue_set;
 mod queue_stats;
 mod queue_top;
 mod remove_peer;
+mod replica;
 mod schedule_create;
 mod schedule_delete;
 mod schedule_get;
@@ -43,7 +46,9 @@ mod schedule_next;
 mod schedule_pause;
 mod schedule_run;
 mod schedule_set;
+mod shard_change;
 mod shard_list;
+mod shard_show;
 mod shard_transfer_leader;
 mod shard_verify;
 mod sql;
@@ -94,11 +99,11 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
         Verb::Host(HostVerb::Drain(drain)) => host_drain::drain(&z4, drain).await,
         Verb::Host(HostVerb::Undrain { host }) => host_drain::undrain(&z4, &host).await,
         Verb::Host(HostVerb::List) => host_list::run(&z4).await,
-        Verb::Shard(ShardVerb::List) => shard_list::run(&z4).await,
-        Verb::Shard(ShardVerb::Verify { shards }) => shard_verify::run(&z4, &shards).await,
-        Verb::Shard(ShardVerb::TransferLeader { shard, to }) => {
-            shard_transfer_leader::run(&z4, shard, &to).await
-        }
+        Verb::Host(HostVerb::Tag { host, set, remove }) => host_tag::tag(&z4, &host, set, remove).await,
+        Verb::Host(HostVerb::Grace { grace }) => host_tag::grace(&z4, grace).await,
+        Verb::Shard(verb) => shard(&z4, verb).await,
+        Verb::Replica(verb) => replica::run(&z4, verb).await,
+        Verb::Events(events) => cluster_events::run(&z4, events).await,
         Verb::Consume(consume) => {
             json_only(&z4)?;
             consume::run(&z4, consume).await
@@ -168,6 +173,26 @@ async fn schedule(z4: &Session, verb: ScheduleVerb) -> Result<(), Failure> {
             schedule_next::preview(z4, &cron, &time_zone, count).await
         }
         ScheduleVerb::History { named, limit } => schedule_history::run(z4, &named, limit).await,
+    }
+}
+
+async fn shard(z4: &Session, verb: ShardVerb) -> Result<(), Failure> {
+    match verb {
+        ShardVerb::List { kind, which } => shard_list::shards(z4, kind, which).await,
+        ShardVerb::Show { shard, wait } => shard_show::run(z4, &shard, wait).await,
+        ShardVerb::Create { name, kind, wait, placement } => {
+            shard_change::create(z4, &kind, &name, *placement, wait).await
+        }
+        ShardVerb::Update { shard, reset, wait, placement } => {
+            shard_change::update(z4, &shard, &reset, *placement, wait).await
+        }
+        ShardVerb::Move { shard, from, to, wait } => {
+            shard_change::move_replica(z4, &shard, &from, &to, wait).await
+        }
+        ShardVerb::Split { shard, name, wait } => shard_change::split(z4, &shard, name, wait).await,
+        ShardVerb::Delete { shard, yes, wait } => shard_change::delete(z4, &shard, yes, wait).await,
+        ShardVerb::TransferLeader { shard, to } => shard_transfer_leader::run(z4, &shard, &to).await,
+        ShardVerb::Verify { shards } => shard_verify::run(z4, &shards).await,
     }
 }
 

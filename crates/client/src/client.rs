@@ -296,7 +296,7 @@ impl Client {
         tokio::spawn(async move {
             let rules = Rules { timeout: LOOK_TIMEOUT, fail_fast: true };
             let send = |c, r| async move { admin(c).info(r).await };
-            let request = v1::InfoRequest {};
+            let request = v1::InfoRequest { without_shards: true };
             match call(client.endpoints(), rules, About::Nothing, Again::IfNotDone, request, send).await {
                 Ok(info) => client.endpoints().learn(services(&info)),
                 // This does not matter: the next call will find out whether the cluster can be reached.
@@ -483,7 +483,8 @@ impl Client {
     /// # Errors
     /// An error of any kind.
     pub async fn list_queues(&self, page_size: u32, page_token: &str) -> Result<Page<Queue>, Error> {
-        let request = v1::ListQueuesRequest { page_size, page_token: page_token.into(), shards: Vec::new() };
+        let request =
+            v1::ListQueuesRequest { page_size, page_token: page_token.into(), ..Default::default() };
         let send = |c, r| async move { tasks(c).list_queues(r).await };
         let reply = self.call(About::Nothing, Again::Always, request, send).await?;
         let items = reply.queues.into_iter().map(Queue::from_pb).collect::<Result<_, _>>()?;
@@ -510,7 +511,7 @@ impl Client {
     /// An error of any kind.
     pub async fn info(&self) -> Result<Info, Error> {
         let send = |c, r| async move { admin(c).info(r).await };
-        self.call(About::Nothing, Again::Always, v1::InfoRequest {}, send).await
+        self.call(About::Nothing, Again::Always, v1::InfoRequest::default(), send).await
     }
 
     /// Checks that a host answers.

@@ -54,8 +54,8 @@ impl Client {
         self.call(About::Nothing, Again::SameIdBriefly, request, send).await
     }
 
-    /// Adds a host like [`Client::add_peer`], but as a learner: it serves clients, and neither votes nor gets data
-    /// until it is promoted.
+    /// Adds a host like [`Client::add_peer`], but as a learner: it serves clients and gets a copy of the key-value
+    /// store, but no vote and no other data until it is promoted.
     ///
     /// # Errors
     /// As [`Client::add_peer`]; `Conflict` if a member has this address.

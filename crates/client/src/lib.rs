@@ -45,6 +45,7 @@ mod backoff;
 mod call;
 mod changes;
 mod client;
+mod cluster_changes;
 mod consumer;
 mod duplex;
 mod endpoints;
@@ -62,12 +63,14 @@ mod pull;
 mod queues;
 mod random;
 mod schedules;
+mod shards;
 mod sql;
 mod stored;
 mod task;
 
 pub use changes::{Matched, Selection, TaskPatch, Updated};
 pub use client::{Client, ClientBuilder, Health, Lease, ListTasks, Page, Ping};
+pub use cluster_changes::ClusterWatch;
 pub use consumer::{Consumer, ConsumerBuilder, Counts, Done, HandlerError};
 pub use error::Error;
 pub use events::{Event, EventBatch, EventStream, EventsFrom, WatchEvents};
@@ -86,6 +89,7 @@ pub use z4_proto::v1::{
     Breaker, ExplainQueueResponse, Explanation, Group, GroupSettings, Obstacle, Pause, Policy, PurgeState,
     QueueConfig, QueueSettings, QueueStats, QueueStatus,
 };
+pub use z4_proto::v1::{ClusterChange, ClusterChanges, Placement, placement};
 pub use z4_proto::v1::{EventType, TaskState};
 pub use z4_proto::v1::{
     InfoResponse as Info, Member, ReplicaDigest, ReplicaPlacement, ReplicaRole, Shard, ShardPlacement,

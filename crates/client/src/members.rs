@@ -9,9 +9,18 @@ use crate::call::Again;
 use crate::client::admin;
 use crate::endpoints::About;
 use crate::task::pb_duration;
-use crate::{Client, Error, ShardPlacement, ShardVerdict};
+use crate::{Client, Error, Info, ShardPlacement, ShardVerdict};
 
 impl Client {
+    /// Returns the same as [`Client::info`] without the shards, of which there may be thousands.
+    ///
+    /// # Errors
+    /// An error of any kind.
+    pub async fn cluster_info(&self) -> Result<Info, Error> {
+        let send = |c, r| async move { admin(c).info(r).await };
+        self.call(About::Nothing, Again::Always, v1::InfoRequest { without_shards: true }, send).await
+    }
+
     /// Adds a host to the cluster. The host must be running and waiting to be added. `id` is its name, and
     /// `address` its address for other hosts. The cluster then moves replicas to it by itself.
     ///

@@ -24,6 +24,13 @@ const FRESH_NS: u64 = 30_000_000_000;
 /// is enough for a while, not only for seconds.
 const CLEARLY_BYTES: u64 = 64 << 20;
 
+/// How many hanging state machines a host tells the others about.
+pub(crate) const HANGING_MAX: usize = 100;
+
+/// The shards whose state machines hang on one host, each with the seconds it has waited. Hosts send this together with the state
+/// of their disks.
+pub(crate) type Hanging = Vec<(ShardId, u64)>;
+
 /// How full the disk of a host is, as the host itself says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HostDisk {
@@ -47,6 +54,8 @@ pub(crate) struct Disks {
     hosts: BTreeMap<HostId, (HostDisk, u64)>,
     /// Since when each host has been asked, in monotonic time, nanoseconds.
     asked: BTreeMap<HostId, u64>,
+    /// What hangs on each host, including this one, according to its last answer.
+    pub(crate) hanging: BTreeMap<HostId, Hanging>,
 }
 
 impl Disks {
@@ -97,6 +106,9 @@ pub(crate) fn for_most(
     registry: &Registry,
     disks: &BTreeMap<HostId, HostDisk>,
 ) -> BTreeMap<ShardId, Admission> {
+    if disks.values().all(|disk| disk.fullness.admission() == Admission::All) {
+        return BTreeMap::new();
+    }
     let of = |host: &HostId| disks.get(host).map_or(Admission::All, |disk| disk.fullness.admission());
     let shards = registry.shards.iter().filter_map(|shard| {
         let mut voters: Vec<Admission> = shard.voters().map(|voter| of(&voter.host)).collect();

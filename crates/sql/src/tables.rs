@@ -239,11 +239,23 @@ const HOSTS: &[(&str, Type)] = &[
     ("service_address", Text),
     ("reachable", Int),
     ("disk_left_bytes", Int),
+    ("liveness", Text),
+    ("tags", Text),
 ];
 
-const SHARDS: &[(&str, Type)] = &[("id", Int), ("kind", Text), ("name", Text), ("leader", Text)];
+const SHARDS: &[(&str, Type)] = &[
+    ("id", Int),
+    ("kind", Text),
+    ("name", Text),
+    ("leader", Text),
+    ("state", Text),
+    ("placement", Text),
+    ("problems", Text),
+    ("buckets", Int),
+];
 
-const REPLICAS: &[(&str, Type)] = &[("id", Int), ("shard", Int), ("host", Text), ("role", Text)];
+const REPLICAS: &[(&str, Type)] =
+    &[("id", Int), ("shard", Int), ("host", Text), ("role", Text), ("state", Text), ("problem", Text)];
 
 const KV: &[(&str, Type)] = &[
     ("key", Blob),

@@ -37,7 +37,7 @@ const BEFORE: [(&str, &str); 10] = [
     ("queue delete", "z4t queue set shop/bills --ttl 1d --create"),
 ];
 /// Commands of `z4t` whose examples need a second host, or another shell than `sh`.
-const ELSEWHERE: [&str; 9] = [
+const ELSEWHERE: [&str; 14] = [
     "host add",
     "host remove",
     "host drain",
@@ -45,6 +45,11 @@ const ELSEWHERE: [&str; 9] = [
     "add-peer",
     "remove-peer",
     "shard transfer-leader",
+    "shard move",
+    "replica create",
+    "replica delete",
+    "replica promote",
+    "replica demote",
     "completions",
     "info",
 ];

@@ -137,6 +137,13 @@ pub(crate) const KEYS: &[Key] = &[
         ..required(Kind::Addresses)
     },
     Key {
+        name: "host_tags",
+        help: "key=value,…: the first tags of this host, such as zone=west. The voters of each shard are spread over \
+               the zones. To change tags later, use `z4t host tag`",
+        value_name: "TAGS",
+        ..required(Kind::Tags)
+    },
+    Key {
         name: "debug_logging_enabled",
         default: || Some("false".into()),
         help: "Log readable text at debug level instead of JSON lines at info level. Logs go to stderr",

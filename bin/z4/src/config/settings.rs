@@ -67,6 +67,8 @@ impl Settings {
         host.join = read
             .optional("join")
             .map_or_else(Vec::new, |list| addresses(&list).into_iter().map(str::to_owned).collect());
+        host.tags =
+            read.optional("host_tags").and_then(|tags| z4_host::parse_tags(&tags).ok()).unwrap_or_default();
         if let Some(address) = read.optional("service_advertise_addr") {
             host.doors.extend(DOORS.map(|door| (door.to_owned(), address.clone())));
         }
@@ -80,7 +82,9 @@ impl Settings {
         host.peer_dir = PathBuf::from(read.text("peer_data_dir")?);
         host.task_shards = u32::try_from(read.number("task_shards")?).unwrap_or(u32::MAX);
         host.replication = u32::try_from(read.number("replication")?).unwrap_or(u32::MAX);
-        host.machines = Machines::new().with(z4_etcd::STORE, |_| z4_kv::Machine::new());
+        host.machines = Machines::new()
+            .with_inline(z4_etcd::STORE, |_| z4_kv::Machine::new())
+            .with_first_shard(z4_etcd::STORE);
         host.log_mode = match read.text("log_mode")? {
             mode if mode == log_mode_name(LogMode::Inline) => LogMode::Inline,
             _ => LogMode::Thread,

@@ -28,6 +28,8 @@ pub(crate) enum Kind {
     Addresses,
     /// A list of hosts with their names: id=host:port,…
     Peers,
+    /// A list of tags: key=value,…
+    Tags,
     Count {
         least: u64,
         most: u64,
@@ -86,6 +88,9 @@ pub(crate) fn parse(kind: Kind, raw: &Raw) -> Result<Value, String> {
             Some(bytes) if bytes >= least => Ok(Value::Number(bytes)),
             _ => wrong(&format!("a size such as 64MiB, at least {}", bytes_text(least))),
         },
+        (Kind::Tags, Raw::Text(text)) => {
+            z4_host::parse_tags(text).map(|_| Value::Text(text.clone())).map_err(|why| why.to_string())
+        }
         (_, Raw::Text(text)) => parse_text(kind, text).map_or_else(wrong, |()| Ok(Value::Text(text.clone()))),
         _ => wrong("text; write it in quotes"),
     }

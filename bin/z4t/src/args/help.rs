@@ -49,8 +49,15 @@ SQL
 Cluster
   host list | add | remove      the hosts (also: add-peer, remove-peer)
   host drain | undrain HOST     move all data off a host; let it hold data again
-  shard list | verify           show the leaders; compare all copies
+  host tag | grace              set zones; how long to wait for a missing host
+  shard list | show | verify    show leaders and problems; compare all copies
+  shard create | split | delete add a shard; divide a task shard; delete one
+  shard update | move SHARD     set the rules for its copies; move one copy
   shard transfer-leader         make another host the leader
+  replica list                  show each copy of each shard
+  replica create | delete       add a copy on a host; remove one
+  replica promote | demote      let a copy vote; make it a read replica
+  events --cluster              show what happened to hosts and shards
   info | diagnostic             details of a host, as JSON
   ping | health | version       does the host answer? is it ready? its version
   completions SHELL             let the tab key complete commands and names

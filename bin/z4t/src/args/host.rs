@@ -1,12 +1,43 @@
 //! The arguments of `host …`, and of `add-peer` and `remove-peer`, which are older names for two of its verbs.
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
+
+use super::parse_pair;
+use crate::time::parse_span;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum HostVerb {
     /// List the hosts with their addresses and numbers of shards, and show which ones do not respond
     #[command(visible_alias = "ls", after_help = "Example:\n  z4t host list")]
     List,
+
+    /// Show or change the tags of a host. Replicas then move if their placement asks for it
+    #[command(aliases = ["tags", "label"], after_help = "\
+Examples:
+  z4t host tag peer1 zone=west disk=ssd
+  z4t host tag peer1 --remove disk
+
+Z4_HOST_TAGS only sets the first tags of a host; after that, this command decides.")]
+    Tag {
+        /// Name of the host
+        host: String,
+        /// Tags to add or change
+        #[arg(value_parser = parse_pair, value_delimiter = ',', value_name = "TAG=VALUE")]
+        set: Vec<(String, String)>,
+        /// Tags to remove
+        #[arg(long, value_delimiter = ',', value_name = "TAG")]
+        remove: Vec<String>,
+    },
+
+    /// Show or set how long a host may be missing before its replicas are created again on other hosts
+    #[command(after_help = "Examples:\n  z4t host grace\n  z4t host grace 15m")]
+    Grace {
+        /// The new grace period, for all hosts
+        #[arg(value_parser = parse_span, value_name = "DURATION")]
+        grace: Option<Duration>,
+    },
 
     /// Add a host to the cluster
     #[command(after_help = "\
@@ -35,7 +66,7 @@ Drain a host before a long repair, and run `z4t host undrain` afterwards. You do
 its work over to the others.")]
     Drain(HostDrain),
 
-    /// Let a drained host hold data again
+    /// Let a drained host hold data again, or promote a host that was added with --learner
     #[command(alias = "uncordon", after_help = "Example:\n  z4t host undrain peer2")]
     Undrain {
         /// Name of the drained host
@@ -74,7 +105,7 @@ pub(crate) struct HostAdd {
     #[arg(short, long, value_name = "HOST:PORT", conflicts_with = "address", hide = true)]
     pub(crate) peer: Option<String>,
 
-    /// Let the host serve clients, but give it no vote and no data until `z4t host undrain`
+    /// Give the host a copy of the key-value store, but no vote and no other data until `z4t host undrain`
     #[arg(long)]
     pub(crate) learner: bool,
 }

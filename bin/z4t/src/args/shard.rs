@@ -1,34 +1,220 @@
-//! The arguments of `shard …`.
+//! The arguments of `shard …`, `replica …` and `events --cluster`.
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
+
+use super::placement::{PlacementFlags, Rule};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ShardVerb {
-    /// List the shards: which host leads each of them, and which hosts have a copy
-    #[command(visible_alias = "ls", after_help = "Example:\n  z4t shard list")]
-    List,
+    /// List the shards: which host leads each of them, which hosts have a copy, and whether something is wrong
+    #[command(visible_alias = "ls", after_help = "Examples:\n  z4t shard list\n  z4t shard list --problems")]
+    List {
+        /// Show only shards of this kind
+        #[arg(long, value_name = "KIND")]
+        kind: Option<String>,
+        #[command(flatten)]
+        which: Listed,
+    },
 
-    /// Check that all copies of the shards hold the same data
+    /// Create a shard. Repeating the same command changes nothing
     #[command(after_help = "\
 Examples:
-  z4t shard verify
-  z4t shard verify 1 2
+  z4t shard create extra --kind tasks
+  z4t shard create big --kind tasks --voters 5 --forbid disk=hdd
 
-Exit code 1 if copies differ, 6 if some could not be compared.")]
-    Verify {
-        /// Check only the shards with these numbers
-        #[arg(value_name = "SHARD")]
-        shards: Vec<u32>,
+A new task shard takes over its share of the queues, while they stay in use.")]
+    Create {
+        /// Name of the new shard
+        name: String,
+        /// The state machine that it runs: tasks, or a kind that your own program has
+        #[arg(long, value_name = "KIND")]
+        kind: String,
+        #[command(flatten)]
+        wait: Wait,
+        #[command(flatten)]
+        placement: Box<PlacementFlags>,
+    },
+
+    /// Show a shard with its placement, its replicas and its problems
+    #[command(visible_alias = "get", alias = "describe", after_help = "Example:\n  z4t shard show kv")]
+    Show {
+        /// Name or number of the shard
+        shard: String,
+        /// First wait until its data has stopped moving
+        #[arg(long)]
+        wait: bool,
+    },
+
+    /// Change where the replicas of a shard belong. Rules that you do not name stay
+    #[command(
+        visible_alias = "set",
+        after_help = "\
+Examples:
+  z4t shard update kv --cover all
+  z4t shard update kv --reset cover,pin"
+    )]
+    Update {
+        /// Name or number of the shard
+        shard: String,
+        /// First remove these rules, separated by commas
+        #[arg(long, value_enum, value_delimiter = ',', value_name = "RULE")]
+        reset: Vec<Rule>,
+        #[command(flatten)]
+        wait: Wait,
+        #[command(flatten)]
+        placement: Box<PlacementFlags>,
+    },
+
+    /// Move a replica to another host. The shard stays in use
+    #[command(after_help = "Example:\n  z4t shard move kv --from peer1 --to peer4")]
+    Move {
+        /// Name or number of the shard
+        shard: String,
+        /// The host that has the replica now
+        #[arg(long, value_name = "HOST")]
+        from: String,
+        /// The host that should have it
+        #[arg(long, value_name = "HOST")]
+        to: String,
+        #[command(flatten)]
+        wait: Wait,
+    },
+
+    /// Move about half of the queues of a task shard to a new shard. They stay in use
+    #[command(after_help = "Example:\n  z4t shard split 1")]
+    Split {
+        /// Name or number of the task shard
+        shard: String,
+        /// Name of the new shard. With it, repeating the command changes nothing [default: tasks-N]
+        #[arg(long, alias = "into")]
+        name: Option<String>,
+        #[command(flatten)]
+        wait: Wait,
     },
 
     /// Make another host the leader of a shard. That host must have a copy of the shard
     #[command(after_help = "Example:\n  z4t shard transfer-leader 1 peer2")]
     TransferLeader {
-        /// Number of the shard
-        #[arg(value_name = "SHARD")]
-        shard: u32,
+        /// Name or number of the shard
+        shard: String,
         /// Name of the host that should lead the shard
         #[arg(value_name = "HOST")]
         to: String,
     },
+
+    /// Check that all copies of the shards hold the same data
+    #[command(after_help = "\
+Examples:
+  z4t shard verify
+  z4t shard verify 1 kv
+
+Exit code 1 if copies differ, 6 if some could not be compared.")]
+    Verify {
+        /// Check only the shards with these names or numbers
+        #[arg(value_name = "SHARD")]
+        shards: Vec<String>,
+    },
+
+    /// Delete a shard and its data for good. A task shard first gives its queues to the others
+    #[command(visible_alias = "rm", after_help = "Example:\n  z4t shard delete extra --yes")]
+    Delete {
+        /// Name or number of the shard
+        shard: String,
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+        #[command(flatten)]
+        wait: Wait,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ReplicaVerb {
+    /// List the replicas with their roles and states
+    #[command(visible_alias = "ls", after_help = "Example:\n  z4t replica list --host peer1")]
+    List {
+        /// Show only the replicas of this shard
+        #[arg(long)]
+        shard: Option<String>,
+        #[command(flatten)]
+        which: Listed,
+    },
+
+    /// Give a shard one more replica, on this host
+    #[command(visible_alias = "add")]
+    #[command(after_help = "Example:\n  z4t replica create --shard kv --host peer4 --learner")]
+    Create {
+        #[command(flatten)]
+        replica: NamedReplica,
+        /// Create a read replica, which gets the data but does not vote
+        #[arg(long)]
+        learner: bool,
+    },
+
+    /// Remove a replica. To replace it with one on another host, use `shard move`
+    #[command(visible_alias = "rm", alias = "remove")]
+    #[command(after_help = "Example:\n  z4t replica delete --shard kv --host peer4")]
+    Delete(NamedReplica),
+
+    /// Make a learner a voter
+    #[command(after_help = "Example:\n  z4t replica promote --shard kv --host peer4")]
+    Promote(NamedReplica),
+
+    /// Make a voter a learner
+    #[command(after_help = "Example:\n  z4t replica demote --shard kv --host peer4")]
+    Demote(NamedReplica),
+}
+
+/// The replica that a command changes.
+#[derive(Debug, Args)]
+pub(crate) struct NamedReplica {
+    /// Name or number of the shard
+    #[arg(long)]
+    pub(crate) shard: String,
+    /// Name of the replica's host
+    #[arg(long)]
+    pub(crate) host: String,
+    #[command(flatten)]
+    pub(crate) wait: Wait,
+}
+
+/// Which shards or replicas a list shows.
+#[derive(Debug, Args)]
+pub(crate) struct Listed {
+    /// Show only those on this host
+    #[arg(long)]
+    pub(crate) host: Option<String>,
+    /// Show only those whose state is not ok
+    #[arg(long)]
+    pub(crate) problems: bool,
+    /// Show at most N; 0 shows all [default: 100, or all if the output is JSON and not a terminal]
+    #[arg(long, value_name = "N")]
+    pub(crate) limit: Option<u64>,
+}
+
+/// Whether a command waits until the data has moved.
+#[derive(Debug, Clone, Copy, Args)]
+pub(crate) struct Wait {
+    /// Return at once, while the data is still being moved
+    #[arg(long)]
+    pub(crate) no_wait: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ClusterEvents {
+    /// Show the changes of hosts, shards and replicas
+    #[arg(long)]
+    pub(crate) cluster: bool,
+    /// Only accepted so that the error can name the right command.
+    #[arg(hide = true, conflicts_with = "cluster")]
+    pub(crate) queue: Option<String>,
+    /// Begin after the change with this number; 0 is the oldest that is kept [default: show the latest]
+    #[arg(long, alias = "from", value_name = "N")]
+    pub(crate) after: Option<u64>,
+    /// Keep running and show new changes. If the host fails, continue on another one
+    #[arg(short, long, alias = "watch")]
+    pub(crate) follow: bool,
+    /// Show at most N past changes; 0 shows all [default: 100, or all if the output is JSON and not a terminal]
+    #[arg(long, value_name = "N")]
+    pub(crate) limit: Option<u64>,
 }

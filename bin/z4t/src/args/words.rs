@@ -26,7 +26,7 @@ use super::parse_id;
 
 /// Commands that people shorten, such as `cancel` for `task cancel`. Each entry has the short form, the command
 /// that it means if a task's ID follows, and the command that it means otherwise.
-const WITHOUT_NOUN: [(&str, &str, &str); 20] = [
+const WITHOUT_NOUN: [(&str, &str, &str); 19] = [
     ("push", "task push", "task push"),
     ("run", "task run", "task run"),
     ("cancel", "task cancel", "task cancel"),
@@ -46,7 +46,6 @@ const WITHOUT_NOUN: [(&str, &str, &str); 20] = [
     ("drain", "host drain", "host drain"),
     ("undrain", "host undrain", "host undrain"),
     ("uncordon", "host undrain", "host undrain"),
-    ("replicas", "shard list", "shard list"),
 ];
 
 /// An option that users may write anywhere on the command line, and that names the queue, the ID or the host of a

@@ -5,7 +5,7 @@
 use std::io::{IsTerminal as _, Write as _, stderr};
 use std::time::{Duration, Instant};
 
-use super::{count, talk};
+use super::{columns, count, cut, harmless, talk};
 
 /// How long the work must take before the progress bar appears.
 const QUIET: Duration = Duration::from_millis(300);
@@ -50,6 +50,23 @@ impl Progress {
             (self.next, self.is_drawn) = (now + BAR_EVERY, true);
         } else {
             talk(format_args!("{} {} tasks so far", self.word, count(done)));
+            self.next = now + LINE_EVERY;
+        }
+    }
+
+    /// Shows the current step of work that is not counted in tasks. `share` is as for [`Progress::at`].
+    pub(crate) fn step(&mut self, step: &str, share: Option<f64>) {
+        let now = Instant::now();
+        if now < self.next {
+            return;
+        }
+        if self.has_bar {
+            // A line that wraps could not be cleared.
+            let width = columns().unwrap_or(80).saturating_sub(1);
+            let _ = write!(stderr(), "{CLEAR}{}", cut(&(bar(share) + &harmless(step)), width));
+            (self.next, self.is_drawn) = (now + BAR_EVERY, true);
+        } else {
+            talk(format_args!("{step}"));
             self.next = now + LINE_EVERY;
         }
     }

@@ -43,8 +43,8 @@ pub(super) async fn drain(z4: &Session, drain: HostDrain) -> Result<(), Failure>
 
 /// Asks the user, unless the host is drained already or the server will refuse anyway.
 async fn ask(z4: &Session, host: &str) -> Result<(), Failure> {
-    let (info, shards) = tokio::try_join!(z4.client.info(), z4.client.list_shards())?;
-    let active: Vec<_> = info.members.iter().filter(|member| !member.draining).collect();
+    let (info, shards) = tokio::try_join!(z4.client.cluster_info(), z4.client.list_shards())?;
+    let active: Vec<_> = info.members.iter().filter(|member| !member.draining && !member.learner).collect();
     if active.len() < 2 || active.iter().all(|member| member.id != host) {
         return Ok(());
     }

@@ -1,14 +1,15 @@
 //! `host list`: the hosts of the cluster, how much each of them does, and which of them are silent.
 
 use serde_json::json;
+use z4_client::Member;
 
-use super::info::role;
 use crate::failure::Failure;
 use crate::output::{self, Column, Table, Text};
 use crate::session::Session;
+use crate::shards::{role, tags};
 
 pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
-    let (info, shards) = tokio::try_join!(z4.client.info(), z4.client.list_shards())?;
+    let (info, shards) = tokio::try_join!(z4.client.cluster_info(), z4.client.list_shards())?;
     let columns = [
         Column::name("HOST"),
         Column::word("ADDRESS"),
@@ -17,6 +18,8 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
         Column::number("COPIES").always(),
         Column::word("REGISTRY").only_wide(),
         Column::word("STATUS"),
+        Column::text("TAGS", 12),
+        Column::word("KINDS").only_wide(),
     ];
     let mut table = Table::new(z4.format, columns);
     for host in &info.members {
@@ -28,13 +31,16 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
             output::json(&json!({
                 "id": host.id, "service_address": host.service_address, "address": host.address,
                 "role": role(host.role()), "leader": host.leader, "draining": host.draining, "silent": host.silent,
-                "shards_led": leads, "replicas": copies,
+                "shards_led": leads, "replicas": copies, "liveness": host.liveness, "learner": host.learner,
+                "tags": host.tags, "kinds": host.kinds,
             }))?;
             continue;
         }
         let status = match host {
             _ if host.silent && host.draining && copies <= 1 => Text::warn("drained, silent"),
+            _ if host.liveness != "up" => Text::bad(&host.liveness),
             _ if host.silent => Text::bad("silent"),
+            _ if host.learner => Text::warn("learner"),
             // Every member keeps a copy of the registry.
             _ if host.draining => Text::warn(if copies > 1 { "draining" } else { "drained" }),
             _ => Text::good("ok"),
@@ -49,7 +55,16 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
             copies.into(),
             registry.into(),
             status,
+            tags(&host.tags).into(),
+            host.kinds.join(",").into(),
         ]);
     }
     table.print()
+}
+
+/// Returns the member with this name.
+pub(super) async fn member(z4: &Session, host: &str) -> Result<Member, Failure> {
+    let found = z4.client.cluster_info().await?.members.into_iter().find(|member| member.id == host);
+    found
+        .ok_or_else(|| Failure::NotFound(format!("there is no host {host}; `z4t host list` shows the hosts")))
 }

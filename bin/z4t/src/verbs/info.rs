@@ -4,11 +4,12 @@
 use std::time::Duration;
 
 use serde::Serialize;
-use z4_client::{Info, ReplicaRole};
+use z4_client::Info;
 
 use crate::failure::Failure;
 use crate::output::{self, Column, Table, Text};
 use crate::session::Session;
+use crate::shards::role;
 use crate::time::format_span;
 
 #[derive(Serialize)]
@@ -137,14 +138,4 @@ fn print_table(z4: &Session, info: &Info, uptime: Duration) -> Result<(), Failur
         ]);
     }
     shards.print()
-}
-
-/// Returns the word that is printed for the role of a replica.
-pub(super) fn role(role: ReplicaRole) -> &'static str {
-    match role {
-        ReplicaRole::Unspecified => "none",
-        ReplicaRole::Voter => "voter",
-        ReplicaRole::Learner => "learner",
-        ReplicaRole::Leaving => "leaving",
-    }
 }

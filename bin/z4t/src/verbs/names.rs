@@ -3,6 +3,7 @@
 //! Each line has a word, a tab, and a description. Nobody wants to wait after pressing the
 //! tab key, so a server that does not answer quickly contributes no names.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use z4_client::{Client, Error};
@@ -42,7 +43,7 @@ async fn names(request: &Request, of: &str, queue: Option<&str>) -> Result<Vec<(
             page.items.into_iter().map(|queue| (queue.name, about(queue.waiting))).collect()
         }
         "HOST" => {
-            let info = client.info().await?;
+            let info = client.cluster_info().await?;
             info.members.into_iter().map(|member| (member.id, member.service_address)).collect()
         }
         "SCHEDULE" => {
@@ -59,7 +60,13 @@ async fn names(request: &Request, of: &str, queue: Option<&str>) -> Result<Vec<(
         }
         "SHARD" => {
             let shards = client.list_shards().await?;
-            shards.into_iter().map(|shard| (shard.id.to_string(), shard.leader)).collect()
+            shards.into_iter().map(|shard| (shard.name, format!("shard {}", shard.id))).collect()
+        }
+        "KIND" => {
+            let kinds = client.cluster_info().await?.members.into_iter().flat_map(|member| member.kinds);
+            let kinds: BTreeSet<_> =
+                kinds.chain(["tasks".to_owned()]).filter(|kind| kind != "registry").collect();
+            kinds.into_iter().map(|kind| (kind, String::new())).collect()
         }
         _ => Vec::new(),
     })

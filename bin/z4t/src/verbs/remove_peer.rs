@@ -25,7 +25,7 @@ pub(super) async fn run(z4: &Session, remove: HostRemove) -> Result<(), Failure>
     let HostRemove { host, no_wait, yes } = remove;
     if !yes && is_person() {
         // If there is no such host, or no other one, the server refuses, so there is no need to ask.
-        let (info, shards) = tokio::try_join!(z4.client.info(), z4.client.list_shards())?;
+        let (info, shards) = tokio::try_join!(z4.client.cluster_info(), z4.client.list_shards())?;
         if info.members.len() > 1 && info.members.iter().any(|member| member.id == host) {
             let copies =
                 shards.iter().filter(|shard| shard.replicas.iter().any(|each| each.host == host)).count();

@@ -31,8 +31,12 @@ struct ReplicaJson<'a> {
     error: Option<&'a str>,
 }
 
-pub(super) async fn run(z4: &Session, shards: &[u32]) -> Result<(), Failure> {
-    let verdicts = z4.client.verify_shards(shards).await?;
+pub(super) async fn run(z4: &Session, shards: &[String]) -> Result<(), Failure> {
+    let mut ids = Vec::new();
+    for shard in shards {
+        ids.push(z4.client.get_shard(shard).await?.id);
+    }
+    let verdicts = z4.client.verify_shards(&ids).await?;
     let columns = [
         Column::number("SHARD").always(),
         Column::word("COPIES"),

@@ -3,8 +3,10 @@
 //! First come the numbers of hosts, queues and tasks, then what is wrong, the worst first, each with the command that
 //! shows more or solves it. If nothing is wrong, it says so.
 
+use std::collections::BTreeMap;
+
 use serde_json::json;
-use z4_client::{Info, ScheduleStatus, ShardPlacement};
+use z4_client::{Member, ScheduleStatus, ShardPlacement};
 
 use super::queue_list::{Queues, lateness, why_late};
 use super::schedule_list;
@@ -37,7 +39,7 @@ impl Problem {
 
 pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
     let client = &z4.client;
-    let (info, ping, shards) = tokio::try_join!(client.info(), client.ping(), client.list_shards())?;
+    let (info, ping, shards) = tokio::try_join!(client.cluster_info(), client.ping(), client.list_shards())?;
     let mut warnings = ping.warnings;
     let queues = match Queues::all(z4).await {
         Ok(queues) => queues,
@@ -51,7 +53,7 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
     };
     warnings.extend(incomplete(&queues));
     let clock = z4.clock().await;
-    let mut problems = of_cluster(&info, &shards);
+    let mut problems: Vec<_> = info.members.iter().filter_map(of_host).chain(of_shards(&shards)).collect();
     problems.extend(of_queues(z4, &queues, clock).await);
     if queues.list.len() > SCHEDULE_QUEUES_MAX {
         output::talk(format_args!("too many queues to look for paused schedules; see `z4t schedule list`"));
@@ -128,26 +130,49 @@ fn of_schedule(schedule: &ScheduleStatus) -> Option<Problem> {
     pause.as_ref().map(|_| Problem::new(queue, trouble, format!("z4t schedule resume {queue} {name}")))
 }
 
-fn of_cluster(info: &Info, shards: &[ShardPlacement]) -> Vec<Problem> {
-    let mut problems = Vec::new();
-    for shard in shards.iter().filter(|shard| shard.leader.is_empty()) {
-        let hosts: Vec<&str> = shard.replicas.iter().map(|replica| replica.host.as_str()).collect();
-        let trouble = format!("no leader: start most of {}", hosts.join(", "));
-        problems.push(Problem::new(format!("shard {}", shard.id), Text::bad(trouble), "z4t shard list"));
-    }
-    for host in &info.members {
-        if host.silent {
-            problems.push(Problem::new(
-                &host.id,
-                Text::bad("silent: it is down or cut off"),
-                "z4t host list",
-            ));
-        } else if host.draining {
-            let next = format!("z4t host undrain {}", host.id);
-            problems.push(Problem::new(&host.id, Text::warn("drained: it gets no data"), next));
+fn of_host(host: &Member) -> Option<Problem> {
+    let id = &host.id;
+    let (trouble, next) = match host.liveness.as_str() {
+        "lost" if !host.draining => {
+            (Text::bad("lost: start it, or remove it"), format!("z4t host remove {id}"))
         }
+        "missing" => (Text::bad("missing: it is down or cut off"), "z4t host list".to_owned()),
+        _ if host.silent => (Text::bad("silent: it is down or cut off"), "z4t host list".to_owned()),
+        _ if host.draining => (Text::warn("drained: it gets no data"), format!("z4t host undrain {id}")),
+        _ if host.learner => (Text::warn("learner: it has no vote yet"), format!("z4t host undrain {id}")),
+        _ => return None,
+    };
+    Some(Problem::new(id, trouble, next))
+}
+
+/// Returns the problems of the shards. Shards with the same problem share a line, because there may be thousands.
+fn of_shards(shards: &[ShardPlacement]) -> Vec<Problem> {
+    let mut alike: BTreeMap<(bool, String), Vec<&str>> = BTreeMap::new();
+    for shard in shards.iter().filter(|shard| shard.state != "ok") {
+        let Text { text, mark } = trouble_of(shard);
+        alike.entry((mark == Mark::Bad, text)).or_default().push(&shard.name);
     }
-    problems
+    let problem = |((is_bad, text), names): ((bool, String), Vec<&str>)| {
+        let trouble = if is_bad { Text::bad(text) } else { Text::warn(text) };
+        match names[..] {
+            [name] => Problem::new(format!("shard {name}"), trouble, format!("z4t shard show {name}")),
+            _ => Problem::new(things(names.len() as u64, "shard"), trouble, "z4t shard list --problems"),
+        }
+    };
+    alike.into_iter().map(problem).collect()
+}
+
+fn trouble_of(shard: &ShardPlacement) -> Text {
+    let any = |state| shard.replicas.iter().any(|replica| replica.state == state);
+    match shard.state.as_str() {
+        "failed" => Text::bad("all replicas have stopped"),
+        _ if any("stopped") => Text::bad("a replica has stopped"),
+        _ if any("hanging") => Text::bad("the state machine hangs"),
+        "leaderless" => Text::bad("no leader: start the hosts that are down"),
+        "degraded" => Text::warn("a replica is on a missing host"),
+        "misplaced" => Text::warn("the placement cannot be met"),
+        other => Text::warn(other),
+    }
 }
 
 async fn of_queues(z4: &Session, queues: &Queues, clock: Clock) -> Vec<Problem> {
@@ -176,6 +201,15 @@ async fn of_queues(z4: &Session, queues: &Queues, clock: Clock) -> Vec<Problem> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_thousand_shards_with_the_same_problem_do_not_hide_another_one() {
+        let shard =
+            |state: &str| ShardPlacement { name: "locks".into(), state: state.into(), ..Default::default() };
+        let shards = [vec![shard("degraded"); 1_000], vec![shard("ok"), shard("failed")]].concat();
+        let places: Vec<_> = of_shards(&shards).into_iter().map(|problem| problem.place).collect();
+        assert_eq!(places, ["1,000 shards", "shard locks"]);
+    }
 
     #[test]
     fn numbers_that_leave_out_shards_say_so() {

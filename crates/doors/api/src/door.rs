@@ -3,6 +3,7 @@
 use tonic::Status;
 use z4_grpc::{DoorConfig, Port, REQUEST_BYTES_MAX};
 use z4_proto::v1::admin_server::AdminServer;
+use z4_proto::v1::cluster_server::ClusterServer;
 use z4_proto::v1::events_server::EventsServer;
 use z4_proto::v1::queues_server::QueuesServer;
 use z4_proto::v1::schedules_server::SchedulesServer;
@@ -10,12 +11,15 @@ use z4_proto::v1::tasks_server::TasksServer;
 use z4_proto::{FILE_DESCRIPTOR_SET, MESSAGE_BYTES_MAX};
 
 use crate::admin::AdminService;
+use crate::cluster::ClusterService;
 use crate::events::EventsService;
 use crate::queues::QueuesService;
 use crate::schedules::SchedulesService;
 use crate::status;
 use crate::tasks::TasksService;
 
+/// The name under which the registry stores the address of this API on each host.
+pub(crate) const NAME: &str = "api";
 /// Calls that create tasks. They are refused first if memory is short.
 const CREATES: [&str; 3] = ["/z4.v1.Tasks/CreateTask", "/z4.v1.Tasks/BatchCreateTasks", "/z4.v1.Tasks/Push"];
 /// The largest size of a request that only asks for information, in bytes. Such requests are short.
@@ -30,7 +34,7 @@ const SCHEDULE_BYTES_MAX: usize = 3 << 19;
 /// Adds the gRPC services of the task API to `port`.
 pub fn open(port: &mut Port) {
     let door = port.open(DoorConfig {
-        name: "api",
+        name: NAME,
         descriptors: FILE_DESCRIPTOR_SET,
         creates: &CREATES,
         waits: &[],
@@ -53,5 +57,8 @@ pub fn open(port: &mut Port) {
         .max_decoding_message_size(SCHEDULE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     port.add(schedules);
+    port.add(
+        ClusterServer::new(ClusterService::new(door.clone())).max_decoding_message_size(QUESTION_BYTES_MAX),
+    );
     port.add(AdminServer::new(AdminService::new(door)).max_decoding_message_size(QUESTION_BYTES_MAX));
 }

@@ -1,9 +1,11 @@
-//! The task API: the gRPC services `z4.v1.Tasks`, `Queues`, `Schedules`, `Events` and `Admin`.
+//! The task API: the gRPC services `z4.v1.Tasks`, `Queues`, `Schedules`, `Events`, `Admin` and `Cluster`.
 //!
 //! Each method checks its request and converts it with `z4_proto::convert`, makes a call on a [`z4_host::Handle`],
 //! and converts the answer back. It also says which shard the request is about; `z4-grpc` brings the request to
 //! the host that leads this shard. The door decides nothing by itself: what a task is and who gets it is decided
 //! by the crates behind the handle.
+//!
+//! A program that embeds a host opens the API with a [`Listener`]. To share the port with other doors, use [`open`]:
 //!
 //! ```no_run
 //! # async fn example(handle: z4_host::Handle) -> std::io::Result<()> {
@@ -26,15 +28,19 @@
 mod admin;
 mod arrivals;
 mod batches;
+mod cluster;
 mod consumers;
 mod door;
 mod events;
 mod explain;
 mod filters;
+mod listener;
 mod messages;
+mod moves;
 mod queues;
 mod schedules;
 mod status;
 mod tasks;
 
 pub use door::open;
+pub use listener::Listener;

@@ -1,7 +1,8 @@
 //! The service `Cluster`: the hosts of the cluster, as members.
 //!
 //! In etcd, an operator first adds a member with its address and then starts it. The registry has *invitations* for this. A host
-//! can also join without one, see `Z4_JOIN`. A *learner* is a host that is a member but gets no data until it is promoted.
+//! can also join without one, see `Z4_JOIN`. A *learner* is a host that has a copy of the store, but no
+//! vote and no other data until it is promoted.
 
 use tokio::time::timeout_at;
 use tonic::{Request, Response, Status, async_trait};
@@ -15,6 +16,9 @@ use crate::members::Found;
 use crate::pb::cluster_server::Cluster;
 use crate::store::Store;
 use crate::{failures, members, pb};
+
+/// What etcd says about a learner that does not have the data yet. Clients wait and try again when they see this text.
+const NOT_IN_SYNC: &str = "can only promote a learner member which is in sync with leader";
 
 pub(crate) struct ClusterService(pub(crate) Store);
 
@@ -162,7 +166,7 @@ async fn update(
         Found::Invited(old) if old == address => {}
         Found::Invited(old) => {
             let is_learner =
-                handle.registry().invited.iter().any(|known| known.address == old && known.draining);
+                handle.registry().invited.iter().any(|known| known.address == old && known.learner);
             let invited = timeout_at(call.deadline.at(), handle.invite(address, is_learner)).await;
             invited.map_err(|_| z4_grpc::write_expired())?.map_err(|error| refused(&store, &error))?;
             call.write(handle.withdraw_invitation(&old)).await?;
@@ -172,7 +176,8 @@ async fn update(
     Ok(pb::MemberUpdateResponse { header: store.headers().without_revision(), members })
 }
 
-/// Promotes a host that has joined as a learner, so that it gets data and votes.
+/// Promotes a host that has joined as a learner, so that it votes and gets its share of all shards. Waits until it has
+/// its copy of the store.
 async fn promote(
     store: Store,
     call: Call<'_>,
@@ -180,14 +185,15 @@ async fn promote(
 ) -> Result<pb::MemberPromoteResponse, Failure> {
     let handle = store.door.handle();
     match find(&store, request.id)? {
-        Found::Host(host) if host.status == HostStatus::Draining => {
+        Found::Host(host) if host.status == HostStatus::Learner => {
+            let (shard, mut pauses) = (store.shard()?, Pauses::default());
+            while handle.registry().replica_on(shard, &host.id).is_some_and(|copy| copy.observed.is_none()) {
+                pauses.wait(call, failures::precondition(NOT_IN_SYNC)).await?;
+            }
             call.write(handle.undrain(&host.id)).await?;
         }
         Found::Host(_) => return Err(failures::precondition("can only promote a learner member")),
-        Found::Invited(_) => {
-            let what = "can only promote a learner member which is in sync with leader";
-            return Err(failures::precondition(what));
-        }
+        Found::Invited(_) => return Err(failures::precondition(NOT_IN_SYNC)),
     }
     let members = members::all(handle);
     Ok(pb::MemberPromoteResponse { header: store.headers().without_revision(), members })

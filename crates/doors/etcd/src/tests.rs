@@ -4,6 +4,7 @@ mod cases;
 mod client;
 mod failover;
 mod hosts;
+mod learners;
 mod limits;
 mod operation;
 mod turns;

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
-use z4_host::Handle;
 use z4_proto::status::Failure;
 
 use crate::door::{DoorConfig, Shared, stopping};
@@ -63,7 +62,7 @@ impl Health {
             shared.peers.keep(|address| {
                 registry.members().any(|host| host.doors.values().any(|door| door == address))
             });
-            let is = !stops && handle.is_joined() && has_leaders(handle).await;
+            let is = !stops && handle.is_joined() && handle.shards_awaited().is_empty();
             if is != was {
                 self.set(is).await;
                 was = is;
@@ -81,12 +80,4 @@ impl Health {
             self.reporter.set_service_status(service, status).await;
         }
     }
-}
-
-async fn has_leaders(handle: &Handle) -> bool {
-    // There are no shards if the host waits to be added to a cluster.
-    handle
-        .replicas()
-        .await
-        .is_ok_and(|replicas| !replicas.is_empty() && replicas.iter().all(|replica| replica.leader != 0))
 }

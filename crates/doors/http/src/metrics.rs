@@ -1,21 +1,24 @@
 //! The metrics of `/metrics`. Their names begin with `z4_` and end with the unit. Labels are `queue`, `shard`, `peer`
-//! (another host), `method` and `code`; the number of values is always limited.
+//! (another host), `state`, `method` and `code`; the number of values is always limited.
 //!
 //! # Caveats
 //! - Only the 100 queues with the most tasks have a label of their own. The others are summed up as `queue="_other"`.
+//! - `z4_raft_*` shows the first 100 shards of the host, and `z4_shard_problem` the 100 worst of the cluster.
 //! - Numbers of due tasks are only shown for the 20 queues with the most tasks, because reading them takes time.
 //! - The counters `z4_tasks_*_total` have labels for the first 100 queues that were used since the start, and
 //!   `queue="_other"` for the rest. They start at zero with the process. Gauges of queues show the state of the shard.
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use z4_host::{DueCounts, Fullness, Handle, QueueStats, Snapshot, Tally};
+use z4_host::{DueCounts, Fullness, Handle, Liveness, QueueStats, ReplicaState, ShardState, Snapshot, Tally};
 
 use crate::process::resident_bytes;
 use crate::text::Page;
 
 /// How many queues can have a label of their own in the metrics.
 const QUEUES_MAX: usize = 100;
+/// How many shards can have a label of their own in one metric.
+const SHARDS_MAX: usize = 100;
 /// The label under which the metrics count all other queues together.
 const OTHER: &str = "_other";
 const CLOCK_OFFSET: &str = "z4_host_clock_offset_seconds";
@@ -33,6 +36,7 @@ pub(crate) fn metrics(handle: &Handle, snapshot: &Snapshot, more: Gauges) -> Str
     queues(&mut page, snapshot);
     due(&mut page, handle, snapshot);
     shards(&mut page, snapshot);
+    cluster(&mut page, handle);
     calls(&mut page, handle);
     host(&mut page, handle);
     for (name, help, value) in more {
@@ -154,7 +158,7 @@ fn due(page: &mut Page, handle: &Handle, snapshot: &Snapshot) {
 fn shards(page: &mut Page, snapshot: &Snapshot) {
     let mut gauge = |name: &str, help: &str, value: &dyn Fn(usize) -> u64| {
         page.metric(name, GAUGE, help);
-        for (at, status) in snapshot.replicas.iter().enumerate() {
+        for (at, status) in snapshot.replicas.iter().take(SHARDS_MAX).enumerate() {
             page.sample(name, "shard", &status.shard.to_string(), value(at));
         }
     };
@@ -176,6 +180,38 @@ fn shards(page: &mut Page, snapshot: &Snapshot) {
     gauge("z4_raft_durable_index", "Highest applied index that is durable in the base.", &|at| {
         replicas[at].durable.0
     });
+}
+
+/// Adds the health of the whole cluster, as this host sees it.
+fn cluster(page: &mut Page, handle: &Handle) {
+    let overview = handle.overview();
+    let registry = &overview.registry;
+    page.metric("z4_cluster_hosts", GAUGE, "Hosts of the cluster, by state.");
+    for state in [Liveness::Up, Liveness::Missing, Liveness::Lost] {
+        let count = registry.members().filter(|host| host.liveness == state).count();
+        page.sample("z4_cluster_hosts", "state", &state.to_string(), count);
+    }
+    let (mut shards, mut replicas) = (Vec::new(), Vec::new());
+    for shard in registry.shards.iter() {
+        shards.push((shard, overview.shard(shard).state));
+        replicas.extend(shard.replicas.iter().map(|replica| overview.replica(shard.id, replica).0));
+    }
+    let in_state = |state| shards.iter().filter(move |(_, each)| *each == state);
+    page.metric("z4_cluster_shards", GAUGE, "Shards of the cluster, by state.");
+    for state in ShardState::ALL {
+        page.sample("z4_cluster_shards", "state", state.word(), in_state(state).count());
+    }
+    page.metric("z4_cluster_replicas", GAUGE, "Replicas of the cluster, by state.");
+    for state in ReplicaState::ALL {
+        let count = replicas.iter().filter(|each| **each == state).count();
+        page.sample("z4_cluster_replicas", "state", state.word(), count);
+    }
+    page.metric("z4_shard_problem", GAUGE, "1 for each shard whose state is not ok.");
+    let worst = ShardState::ALL.into_iter().filter(|state| *state != ShardState::Ok).flat_map(in_state);
+    for (shard, state) in worst.take(SHARDS_MAX) {
+        let labels = [("shard", &*shard.id.to_string()), ("name", &shard.name), ("state", state.word())];
+        page.labelled("z4_shard_problem", &labels, 1);
+    }
 }
 
 fn calls(page: &mut Page, handle: &Handle) {

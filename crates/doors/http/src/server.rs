@@ -90,9 +90,8 @@ async fn page(handle: &Handle, more: &MoreMetrics) -> Response {
 
 async fn ready(State(door): State<Door>) -> Response {
     let stopping = *door.stopping.borrow() || door.handle.is_stopping();
-    let leaderless: Option<Vec<u32>> = look(&door.handle).await.map(|snapshot| {
-        snapshot.replicas.iter().filter(|status| status.leader == 0).map(|status| status.shard.0).collect()
-    });
+    let leaderless: Option<Vec<u32>> =
+        look(&door.handle).await.map(|_| door.handle.shards_awaited().iter().map(|shard| shard.0).collect());
     let joined = door.handle.is_joined();
     let ready = !stopping && joined && leaderless.as_ref().is_some_and(Vec::is_empty);
     let code = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };

@@ -1,4 +1,4 @@
-//! Asks the other hosts how full their disks are.
+//! Asks the other hosts how full their disks are, and which of their state machines hang.
 //!
 //! # Not here
 //! - What happens because of the answers: `crate::disks`.
@@ -11,7 +11,7 @@ use z4_types::HostId;
 
 use super::{ASK, Cluster};
 use crate::ask::{Answer, Question};
-use crate::disks::{HostDisk, for_most, too_full};
+use crate::disks::{HANGING_MAX, Hanging, HostDisk, for_most, too_full};
 use crate::machine::HostMachine;
 
 impl Cluster {
@@ -26,6 +26,21 @@ impl Cluster {
         let mut disks = self.disks.lock().unwrap_or_else(PoisonError::into_inner).known(now);
         disks.insert(self.config.host.clone(), self.own_disk());
         disks
+    }
+
+    /// Returns the state machines that hang on each host, as far as that is known.
+    pub(crate) fn all_hanging(&self) -> BTreeMap<HostId, Hanging> {
+        self.disks.lock().unwrap_or_else(PoisonError::into_inner).hanging.clone()
+    }
+
+    /// Notes which state machines hang on this host.
+    pub(super) fn note_hanging(&self, driver: &z4_multiraft::Driver<HostMachine>) {
+        let own = driver.slow().take(HANGING_MAX).collect();
+        self.disks
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .hanging
+            .insert(self.config.host.clone(), own);
     }
 
     /// Returns the hosts to which the connection is lost in both directions, and those that have not answered for half
@@ -63,11 +78,13 @@ impl Cluster {
         for (host, address) in peers {
             let this = Arc::clone(self);
             asked.spawn(async move {
-                if let Ok((_, Answer::Disk(disk))) =
+                if let Ok((_, Answer::Disk(disk, hanging))) =
                     this.ask(&address, Some(&host), &Question::Disk, ASK).await
                 {
                     let now = this.clock.monotonic_ns();
-                    this.disks.lock().unwrap_or_else(PoisonError::into_inner).heard(host, disk, now);
+                    let mut disks = this.disks.lock().unwrap_or_else(PoisonError::into_inner);
+                    disks.hanging.insert(host.clone(), hanging);
+                    disks.heard(host, disk, now);
                 }
             });
         }

@@ -20,11 +20,13 @@ REPLICA_ROLE_LEARNER: ReplicaRole
 REPLICA_ROLE_LEAVING: ReplicaRole
 
 class InfoRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("without_shards",)
+    WITHOUT_SHARDS_FIELD_NUMBER: _ClassVar[int]
+    without_shards: bool
+    def __init__(self, without_shards: bool = ...) -> None: ...
 
 class InfoResponse(_message.Message):
-    __slots__ = ("server_id", "leader_address", "members", "cluster_name", "cluster_id", "shards", "version", "uptime")
+    __slots__ = ("server_id", "leader_address", "members", "cluster_name", "cluster_id", "shards", "version", "uptime", "grace")
     SERVER_ID_FIELD_NUMBER: _ClassVar[int]
     LEADER_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
@@ -33,6 +35,7 @@ class InfoResponse(_message.Message):
     SHARDS_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     UPTIME_FIELD_NUMBER: _ClassVar[int]
+    GRACE_FIELD_NUMBER: _ClassVar[int]
     server_id: str
     leader_address: str
     members: _containers.RepeatedCompositeFieldContainer[Member]
@@ -41,10 +44,18 @@ class InfoResponse(_message.Message):
     shards: _containers.RepeatedCompositeFieldContainer[Shard]
     version: str
     uptime: _duration_pb2.Duration
-    def __init__(self, server_id: _Optional[str] = ..., leader_address: _Optional[str] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., cluster_name: _Optional[str] = ..., cluster_id: _Optional[str] = ..., shards: _Optional[_Iterable[_Union[Shard, _Mapping]]] = ..., version: _Optional[str] = ..., uptime: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ...) -> None: ...
+    grace: _duration_pb2.Duration
+    def __init__(self, server_id: _Optional[str] = ..., leader_address: _Optional[str] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., cluster_name: _Optional[str] = ..., cluster_id: _Optional[str] = ..., shards: _Optional[_Iterable[_Union[Shard, _Mapping]]] = ..., version: _Optional[str] = ..., uptime: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., grace: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class Member(_message.Message):
-    __slots__ = ("id", "address", "service_address", "role", "leader", "draining", "silent")
+    __slots__ = ("id", "address", "service_address", "role", "leader", "draining", "silent", "tags", "kinds", "liveness", "learner")
+    class TagsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     ID_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     SERVICE_ADDRESS_FIELD_NUMBER: _ClassVar[int]
@@ -52,6 +63,10 @@ class Member(_message.Message):
     LEADER_FIELD_NUMBER: _ClassVar[int]
     DRAINING_FIELD_NUMBER: _ClassVar[int]
     SILENT_FIELD_NUMBER: _ClassVar[int]
+    TAGS_FIELD_NUMBER: _ClassVar[int]
+    KINDS_FIELD_NUMBER: _ClassVar[int]
+    LIVENESS_FIELD_NUMBER: _ClassVar[int]
+    LEARNER_FIELD_NUMBER: _ClassVar[int]
     id: str
     address: str
     service_address: str
@@ -59,7 +74,11 @@ class Member(_message.Message):
     leader: bool
     draining: bool
     silent: bool
-    def __init__(self, id: _Optional[str] = ..., address: _Optional[str] = ..., service_address: _Optional[str] = ..., role: _Optional[_Union[ReplicaRole, str]] = ..., leader: bool = ..., draining: bool = ..., silent: bool = ...) -> None: ...
+    tags: _containers.ScalarMap[str, str]
+    kinds: _containers.RepeatedScalarFieldContainer[str]
+    liveness: str
+    learner: bool
+    def __init__(self, id: _Optional[str] = ..., address: _Optional[str] = ..., service_address: _Optional[str] = ..., role: _Optional[_Union[ReplicaRole, str]] = ..., leader: bool = ..., draining: bool = ..., silent: bool = ..., tags: _Optional[_Mapping[str, str]] = ..., kinds: _Optional[_Iterable[str]] = ..., liveness: _Optional[str] = ..., learner: bool = ...) -> None: ...
 
 class Shard(_message.Message):
     __slots__ = ("id", "leader", "term", "commit", "applied", "last_index", "digest", "replica", "role", "digests")
@@ -182,28 +201,124 @@ class ListShardsResponse(_message.Message):
     def __init__(self, shards: _Optional[_Iterable[_Union[ShardPlacement, _Mapping]]] = ...) -> None: ...
 
 class ShardPlacement(_message.Message):
-    __slots__ = ("id", "leader", "replicas", "kind", "name")
+    __slots__ = ("id", "leader", "replicas", "kind", "name", "placement", "placement_text", "state", "problems", "settled", "buckets", "buckets_moving", "load")
     ID_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
     REPLICAS_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
+    PLACEMENT_FIELD_NUMBER: _ClassVar[int]
+    PLACEMENT_TEXT_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    PROBLEMS_FIELD_NUMBER: _ClassVar[int]
+    SETTLED_FIELD_NUMBER: _ClassVar[int]
+    BUCKETS_FIELD_NUMBER: _ClassVar[int]
+    BUCKETS_MOVING_FIELD_NUMBER: _ClassVar[int]
+    LOAD_FIELD_NUMBER: _ClassVar[int]
     id: int
     leader: str
     replicas: _containers.RepeatedCompositeFieldContainer[ReplicaPlacement]
     kind: str
     name: str
-    def __init__(self, id: _Optional[int] = ..., leader: _Optional[str] = ..., replicas: _Optional[_Iterable[_Union[ReplicaPlacement, _Mapping]]] = ..., kind: _Optional[str] = ..., name: _Optional[str] = ...) -> None: ...
+    placement: Placement
+    placement_text: str
+    state: str
+    problems: _containers.RepeatedScalarFieldContainer[str]
+    settled: bool
+    buckets: int
+    buckets_moving: int
+    load: int
+    def __init__(self, id: _Optional[int] = ..., leader: _Optional[str] = ..., replicas: _Optional[_Iterable[_Union[ReplicaPlacement, _Mapping]]] = ..., kind: _Optional[str] = ..., name: _Optional[str] = ..., placement: _Optional[_Union[Placement, _Mapping]] = ..., placement_text: _Optional[str] = ..., state: _Optional[str] = ..., problems: _Optional[_Iterable[str]] = ..., settled: bool = ..., buckets: _Optional[int] = ..., buckets_moving: _Optional[int] = ..., load: _Optional[int] = ...) -> None: ...
+
+class Placement(_message.Message):
+    __slots__ = ("voters", "spread", "required", "forbidden", "learners", "cover", "pinned", "avoided")
+    class RequiredEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    class LearnersEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: Placement.Learners
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[_Union[Placement.Learners, _Mapping]] = ...) -> None: ...
+    class PinnedEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: ReplicaRole
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[_Union[ReplicaRole, str]] = ...) -> None: ...
+    class Tag(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    class Learners(_message.Message):
+        __slots__ = ("count", "tags")
+        class TagsEntry(_message.Message):
+            __slots__ = ("key", "value")
+            KEY_FIELD_NUMBER: _ClassVar[int]
+            VALUE_FIELD_NUMBER: _ClassVar[int]
+            key: str
+            value: str
+            def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+        COUNT_FIELD_NUMBER: _ClassVar[int]
+        TAGS_FIELD_NUMBER: _ClassVar[int]
+        count: int
+        tags: _containers.ScalarMap[str, str]
+        def __init__(self, count: _Optional[int] = ..., tags: _Optional[_Mapping[str, str]] = ...) -> None: ...
+    class Cover(_message.Message):
+        __slots__ = ("tags",)
+        class TagsEntry(_message.Message):
+            __slots__ = ("key", "value")
+            KEY_FIELD_NUMBER: _ClassVar[int]
+            VALUE_FIELD_NUMBER: _ClassVar[int]
+            key: str
+            value: str
+            def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+        TAGS_FIELD_NUMBER: _ClassVar[int]
+        tags: _containers.ScalarMap[str, str]
+        def __init__(self, tags: _Optional[_Mapping[str, str]] = ...) -> None: ...
+    VOTERS_FIELD_NUMBER: _ClassVar[int]
+    SPREAD_FIELD_NUMBER: _ClassVar[int]
+    REQUIRED_FIELD_NUMBER: _ClassVar[int]
+    FORBIDDEN_FIELD_NUMBER: _ClassVar[int]
+    LEARNERS_FIELD_NUMBER: _ClassVar[int]
+    COVER_FIELD_NUMBER: _ClassVar[int]
+    PINNED_FIELD_NUMBER: _ClassVar[int]
+    AVOIDED_FIELD_NUMBER: _ClassVar[int]
+    voters: int
+    spread: str
+    required: _containers.ScalarMap[str, str]
+    forbidden: _containers.RepeatedCompositeFieldContainer[Placement.Tag]
+    learners: _containers.MessageMap[str, Placement.Learners]
+    cover: Placement.Cover
+    pinned: _containers.ScalarMap[str, ReplicaRole]
+    avoided: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, voters: _Optional[int] = ..., spread: _Optional[str] = ..., required: _Optional[_Mapping[str, str]] = ..., forbidden: _Optional[_Iterable[_Union[Placement.Tag, _Mapping]]] = ..., learners: _Optional[_Mapping[str, Placement.Learners]] = ..., cover: _Optional[_Union[Placement.Cover, _Mapping]] = ..., pinned: _Optional[_Mapping[str, ReplicaRole]] = ..., avoided: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ReplicaPlacement(_message.Message):
-    __slots__ = ("id", "host", "role")
+    __slots__ = ("id", "host", "role", "state", "problem", "group")
     ID_FIELD_NUMBER: _ClassVar[int]
     HOST_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
     id: int
     host: str
     role: ReplicaRole
-    def __init__(self, id: _Optional[int] = ..., host: _Optional[str] = ..., role: _Optional[_Union[ReplicaRole, str]] = ...) -> None: ...
+    state: str
+    problem: str
+    group: str
+    def __init__(self, id: _Optional[int] = ..., host: _Optional[str] = ..., role: _Optional[_Union[ReplicaRole, str]] = ..., state: _Optional[str] = ..., problem: _Optional[str] = ..., group: _Optional[str] = ...) -> None: ...
 
 class TransferLeaderRequest(_message.Message):
     __slots__ = ("shard", "host")

@@ -1,24 +1,28 @@
 //! Information about the host, its cluster and its replicas.
 
 use z4_grpc::{Call, Door};
-use z4_host::Snapshot;
+use z4_host::{HostStatus, Snapshot};
 use z4_proto::convert::pb_duration;
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_types::{Duration, ShardId};
 
-use super::shards::{leader_of, role};
+use super::shards::leader_of;
+use crate::cluster::pb_role;
 
 /// The shard that stores the registry: the hosts of the cluster and its shards.
 const REGISTRY: ShardId = ShardId(0);
 
-pub(super) async fn info(call: Call<'_>, _: v1::InfoRequest) -> Result<v1::InfoResponse, Failure> {
+pub(super) async fn info(call: Call<'_>, request: v1::InfoRequest) -> Result<v1::InfoResponse, Failure> {
+    if request.without_shards {
+        return Ok(of(call.door, None));
+    }
     let snapshot = call.read(call.handle().snapshot()).await?;
-    Ok(of(call.door, &snapshot))
+    Ok(of(call.door, Some(&snapshot)))
 }
 
 /// Returns the answer to an info request: what this host knows about itself and its cluster.
-pub(super) fn of(door: &Door, snapshot: &Snapshot) -> v1::InfoResponse {
+pub(super) fn of(door: &Door, snapshot: Option<&Snapshot>) -> v1::InfoResponse {
     let handle = door.handle();
     let registry = handle.registry();
     let identity = handle.identity();
@@ -31,13 +35,17 @@ pub(super) fn of(door: &Door, snapshot: &Snapshot) -> v1::InfoResponse {
         service_address: host.door(door.name()).unwrap_or_default().to_owned(),
         role: registry
             .replica_on(REGISTRY, &host.id)
-            .map_or(v1::ReplicaRole::Unspecified, |replica| role(&replica.role.to_string()))
+            .map_or(v1::ReplicaRole::Unspecified, |replica| pb_role(replica.role))
             .into(),
         leader: leader.as_ref() == Some(&host.id),
-        draining: !host.is_active(),
+        draining: host.status == HostStatus::Draining,
         silent: silent.contains(&host.id),
+        tags: host.tags.clone(),
+        kinds: host.kinds.iter().map(ToString::to_string).collect(),
+        liveness: host.liveness.to_string(),
+        learner: host.status == HostStatus::Learner,
     });
-    let shards = snapshot.replicas.iter().map(|status| {
+    let shards = snapshot.into_iter().flat_map(|snapshot| &snapshot.replicas).map(|status| {
         let leader = registry.host_of_replica(status.shard, status.leader);
         let role = match &status.membership {
             members if members.is_voter(status.replica) => v1::ReplicaRole::Voter,
@@ -68,6 +76,7 @@ pub(super) fn of(door: &Door, snapshot: &Snapshot) -> v1::InfoResponse {
         cluster_name: identity.cluster_name.clone(),
         cluster_id: identity.cluster.to_string(),
         shards: shards.collect(),
+        grace: Some(pb_duration(Duration(registry.grace_ms))),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         uptime: Some(pb_duration(Duration(u64::try_from(door.uptime().as_millis()).unwrap_or(u64::MAX)))),
     }

@@ -76,7 +76,7 @@ async fn ask_all(call: Call<'_>) -> Result<Answers, Failure> {
         let (id, address) = (host.id.clone(), host.door(call.door.name()).unwrap_or_default().to_owned());
         if id == call.handle().identity().host {
             let snapshot = call.read(call.handle().snapshot()).await?;
-            answers.insert(id, Ok(info::of(call.door, &snapshot)));
+            answers.insert(id, Ok(info::of(call.door, Some(&snapshot))));
             continue;
         }
         let (door, deadline) = (call.door.clone(), call.deadline.sooner(ANSWER_MAX));
@@ -97,7 +97,7 @@ async fn ask(call: Call<'_>, host: &HostId, address: &str) -> Result<v1::InfoRes
         let what = "its address is not known, because it has not been running since it joined";
         return Err(Failure::new(z4_types::Kind::Unavailable, reason::UNREACHABLE, what));
     }
-    call.ask((host, address), &v1::InfoRequest {}).await
+    call.ask((host, address), &v1::InfoRequest::default()).await
 }
 
 /// Finds what `host` has reported about its replica of the shard.

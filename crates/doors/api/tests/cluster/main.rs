@@ -3,6 +3,8 @@
 mod draining;
 mod events;
 mod machines;
+mod operating;
+mod split;
 mod stale;
 
 use std::collections::{BTreeMap, BTreeSet};

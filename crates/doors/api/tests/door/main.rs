@@ -61,7 +61,7 @@ impl Served {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let mut config = Config::single(name, dir.path());
         config.sizes.segment_bytes = 16 << 20;
-        let host = Host::start(&config, |_| {}).expect("starts");
+        let host = Host::start_alone(&config, |_| {}).expect("starts");
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("bound");
         let (stop, stopping) = watch::channel(false);
@@ -441,7 +441,7 @@ async fn the_health_and_admin_services_describe_the_host() {
     }
     drop(watching);
     let mut admin = AdminClient::new(z4.channel.clone());
-    let info = admin.info(v1::InfoRequest {}).await.expect("answers").into_inner();
+    let info = admin.info(v1::InfoRequest::default()).await.expect("answers").into_inner();
     assert_eq!((info.server_id.as_str(), info.members.len(), info.shards.len()), ("a", 1, 5));
     assert_eq!(info.leader_address, info.members[0].address);
     assert_eq!(admin.ping(v1::PingRequest {}).await.expect("answers").into_inner().server_id, "a");

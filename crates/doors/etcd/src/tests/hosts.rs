@@ -28,7 +28,7 @@ pub(super) struct Member {
 
 pub(super) struct Cluster {
     pub(super) members: Vec<Member>,
-    _dir: TempDir,
+    dir: TempDir,
 }
 
 impl Cluster {
@@ -42,19 +42,14 @@ impl Cluster {
         let peers: Vec<_> = ports.iter().map(|(id, peers, _)| (id.clone(), address(peers))).collect();
         let mut members = Vec::new();
         for (id, peer, door) in ports {
-            let mut config = Config::single(&id.0, &dir.path().join(&*id.0));
-            config.advertise = address(&peer);
-            config.doors = BTreeMap::from([(DOOR.to_owned(), address(&door))]);
-            config.task_shards = 1;
-            config.sizes.segment_bytes = 1 << 20;
-            config.machines = Machines::new().with(STORE, |_| z4_kv::Machine::new());
+            let mut config = config(&id.0, &dir, &peer, &door);
             config.bootstrap = hosts == 1;
             if hosts > 1 {
                 config.initial_peers.clone_from(&peers);
             }
             members.push(Member::start(config, peer, door).await);
         }
-        let this = Self { members, _dir: dir };
+        let this = Self { members, dir };
         for member in &this.members {
             until("everybody knows the leader and all addresses", || {
                 let handle = member.host.handle();
@@ -66,6 +61,15 @@ impl Cluster {
             .await;
         }
         this
+    }
+
+    /// Starts a host that waits to be added, and returns its address for other hosts.
+    pub(super) async fn start_outsider(&mut self) -> String {
+        let (peer, door) = (listener().await, listener().await);
+        let config = Config { bootstrap: false, ..config("outsider", &self.dir, &peer, &door) };
+        let address = config.advertise.clone();
+        self.members.push(Member::start(config, peer, door).await);
+        address
     }
 
     /// Returns which member leads the store.
@@ -132,6 +136,16 @@ pub(super) async fn until_async<T>(what: &str, look: impl AsyncFn() -> Option<T>
         }
     };
     timeout(PATIENCE, found).await.unwrap_or_else(|_| panic!("this did not happen: {what}"))
+}
+
+fn config(name: &str, dir: &TempDir, peer: &TcpListener, door: &TcpListener) -> Config {
+    let mut config = Config::single(name, &dir.path().join(name));
+    config.advertise = address(peer);
+    config.doors = BTreeMap::from([(DOOR.to_owned(), address(door))]);
+    config.task_shards = 1;
+    config.sizes.segment_bytes = 1 << 20;
+    config.machines = Machines::new().with_inline(STORE, |_| z4_kv::Machine::new()).with_first_shard(STORE);
+    config
 }
 
 async fn listener() -> TcpListener {

@@ -4,14 +4,13 @@
 //! are needed most.
 
 use z4_grpc::Door;
-use z4_host::Route;
-use z4_types::ShardId;
 
 use crate::pages::Builder;
 
 pub(super) fn hosts(door: &Door, page: &mut Builder<'_>) {
     let (silent, disks) = (door.handle().silent_hosts(), door.handle().disks());
     for host in door.handle().registry().members() {
+        let tags: Vec<_> = host.tags.iter().map(|(key, value)| format!("{key}={value}")).collect();
         page.row(&[
             ("name", &host.id.0),
             ("address", &host.address),
@@ -19,38 +18,42 @@ pub(super) fn hosts(door: &Door, page: &mut Builder<'_>) {
             ("service_address", &host.door(door.name())),
             ("reachable", &!silent.contains(&host.id)),
             ("disk_left_bytes", &disks.get(&host.id).map(|disk| disk.left)),
+            ("liveness", &host.liveness.to_string()),
+            ("tags", &tags.join(",")),
         ]);
     }
 }
 
 pub(super) fn shards(door: &Door, page: &mut Builder<'_>) {
-    for shard in &door.handle().registry().shards {
+    let overview = door.handle().overview();
+    for shard in overview.registry.shards.iter() {
+        let health = overview.shard(shard);
         page.row(&[
             ("id", &shard.id.0),
             ("kind", &shard.kind.as_str()),
             ("name", &shard.name),
-            ("leader", &leader(door, shard.id)),
+            ("leader", &health.leader.map(|host| host.0)),
+            ("state", &health.state.word()),
+            ("placement", &shard.rules().to_string()),
+            ("problems", &Some(health.problems.join("; ")).filter(|text| !text.is_empty())),
+            ("buckets", &(health.buckets.held as u64)),
         ]);
     }
 }
 
 pub(super) fn replicas(door: &Door, page: &mut Builder<'_>) {
-    for shard in &door.handle().registry().shards {
+    let overview = door.handle().overview();
+    for shard in overview.registry.shards.iter() {
         for replica in &shard.replicas {
+            let (state, problem) = overview.replica(shard.id, replica);
             page.row(&[
                 ("id", &replica.id),
                 ("shard", &shard.id.0),
                 ("host", &replica.host.0),
                 ("role", &replica.role.to_string()),
+                ("state", &state.word()),
+                ("problem", &problem),
             ]);
         }
-    }
-}
-
-fn leader(door: &Door, shard: ShardId) -> Option<String> {
-    match door.route(shard) {
-        Route::Here => Some(door.handle().identity().host.0.clone()),
-        Route::There { host, .. } => Some(host.0),
-        Route::Nowhere => None,
     }
 }

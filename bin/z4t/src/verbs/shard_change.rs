@@ -1,0 +1,130 @@
+//! `shard create`, `update`, `move`, `split` and `delete`.
+//!
+//! Each stores a wish in the cluster, and then only watches how the data moves. So Ctrl-C stops nothing.
+//!
+//! # Caveats
+//! - `update` reads the placement and writes it back. If two people update a shard at the same moment, the last one wins.
+
+use serde_json::json;
+use z4_client::{Kind, Placement};
+
+use crate::args::{PlacementFlags, Rule, Wait};
+use crate::ask::confirm;
+use crate::failure::Failure;
+use crate::output::{self, is_person};
+use crate::session::Session;
+use crate::shards::{finish, settle};
+
+pub(super) async fn create(
+    z4: &Session,
+    kind: &str,
+    name: &str,
+    flags: PlacementFlags,
+    wait: Wait,
+) -> Result<(), Failure> {
+    let shard = z4.client.create_shard(kind, name, Some(combine(Placement::default(), flags)?)).await?;
+    let done = format!("shard {name} (number {}) is ready", shard.id);
+    finish(z4, shard, wait, &done).await
+}
+
+pub(super) async fn update(
+    z4: &Session,
+    shard: &str,
+    reset: &[Rule],
+    flags: PlacementFlags,
+    wait: Wait,
+) -> Result<(), Failure> {
+    if reset.is_empty() && flags == PlacementFlags::default() {
+        return Err(Failure::Usage(
+            "nothing to change; give a rule such as --voters 5, or --reset".to_owned(),
+        ));
+    }
+    let old = z4.client.get_newest_shard(shard).await?;
+    let mut rules = old.placement.unwrap_or_default();
+    reset.iter().for_each(|rule| rule.reset(&mut rules));
+    let new = z4.client.update_shard(&old.id.to_string(), combine(rules, flags)?).await?;
+    let done = format!("shard {} updated: {}", new.name, new.placement_text);
+    finish(z4, new, wait, &done).await
+}
+
+pub(super) async fn move_replica(
+    z4: &Session,
+    shard: &str,
+    from: &str,
+    to: &str,
+    wait: Wait,
+) -> Result<(), Failure> {
+    let mut shard = z4.client.move_replica(shard, from, to).await?;
+    if !wait.no_wait {
+        shard = super::replica::arrive(z4, &shard, to).await?;
+    }
+    let done = format!("shard {} moved from {from} to {to}", shard.name);
+    finish(z4, shard, wait, &done).await
+}
+
+pub(super) async fn split(
+    z4: &Session,
+    shard: &str,
+    name: Option<String>,
+    wait: Wait,
+) -> Result<(), Failure> {
+    let name = match name {
+        Some(name) => name,
+        None => unused_name(z4).await?,
+    };
+    let new = z4.client.split_shard(shard, &name).await?;
+    let done = format!("shard {shard} split; {name} (number {}) has half of its buckets", new.id);
+    finish(z4, new, wait, &done).await
+}
+
+pub(super) async fn delete(z4: &Session, shard: &str, yes: bool, wait: Wait) -> Result<(), Failure> {
+    let shard = z4.client.get_newest_shard(shard).await?;
+    let (name, has_tasks) = (&shard.name, shard.kind == "tasks");
+    // The server refuses to delete the registry, so there is no need to ask.
+    if !yes && shard.id != 0 {
+        if !is_person() {
+            let what =
+                "refusing to delete a shard without confirmation: this is not a terminal, so pass --yes";
+            return Err(Failure::Usage(what.to_owned()));
+        }
+        let effect = if has_tasks {
+            "Its queues move to the other task shards."
+        } else {
+            "All its data is lost for good."
+        };
+        confirm(&format!("Delete shard {name}? {effect}"))?;
+    }
+    // By number, because the name may mean another shard by now.
+    z4.client.delete_shard(&shard.id.to_string()).await?;
+    if has_tasks && !wait.no_wait {
+        match settle(z4, &shard).await {
+            Err(error) if error.kind() == Kind::NotFound => {}
+            Err(error) => return Err(error.into()),
+            Ok(_) => return Err(Failure::Failed(format!("shard {name} is still there; try again"))),
+        }
+    }
+    let is_gone = !has_tasks || !wait.no_wait;
+    if z4.is_json() {
+        return output::json(&json!({ "id": shard.id, "name": name, "deleted": is_gone }));
+    }
+    output::line(format_args!("shard {name} {}", if is_gone { "deleted" } else { "is being deleted" }))
+}
+
+fn combine(rules: Placement, flags: PlacementFlags) -> Result<Placement, Failure> {
+    match flags.required_twice() {
+        Some(tag) => {
+            Err(Failure::Usage(format!("a host has only one {tag}; to allow several, --forbid the others")))
+        }
+        None => Ok(flags.onto(rules)),
+    }
+}
+
+/// Returns a name like those that the task shards of a new cluster have.
+async fn unused_name(z4: &Session) -> Result<String, Failure> {
+    let shards = z4.client.list_shards().await?;
+    let next = shards.last().map_or(0, |shard| shard.id) + 1;
+    let mut names = (next..=u32::MAX).map(|number| format!("tasks-{number}"));
+    Ok(names
+        .find(|name| shards.iter().all(|shard| shard.name != *name))
+        .expect("there are more numbers than shards"))
+}

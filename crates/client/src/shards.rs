@@ -1,0 +1,225 @@
+//! Calls that create shards and decide which hosts have their replicas.
+//!
+//! `shard` is always the name of a shard or its number. A call returns when the cluster has stored what you want. The
+//! data moves afterwards, and [`Client::wait_for_shard`] waits for that.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use tonic::transport::Channel;
+use z4_proto::v1::cluster_client::ClusterClient;
+use z4_proto::{MESSAGE_BYTES_MAX, reason, v1};
+use z4_types::Kind;
+
+use crate::call::Again;
+use crate::endpoints::About;
+use crate::task::pb_duration;
+use crate::{Client, Error, Placement, ShardPlacement};
+
+/// The time between two questions about the progress.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// How long we wait for a shard that is in trouble and makes no progress. That is enough for several elections.
+const STUCK_MAX: Duration = Duration::from_secs(30);
+
+impl Client {
+    /// Creates a shard. If there is one with this name, kind and placement, returns that one.
+    ///
+    /// # Errors
+    /// `Conflict` if the name is used with another kind or placement; `Invalid` if no host can run it; any other kind.
+    pub async fn create_shard(
+        &self,
+        kind: &str,
+        name: &str,
+        placement: Option<Placement>,
+    ) -> Result<ShardPlacement, Error> {
+        let request = v1::CreateShardRequest { kind: kind.into(), name: name.into(), placement };
+        let send = |c, r| async move { cluster(c).create_shard(r).await };
+        self.call(About::Nothing, Again::Always, request, send).await
+    }
+
+    /// Returns a shard. Without a majority of the hosts, the answer is what one host knows.
+    ///
+    /// # Errors
+    /// `NotFound`; any other kind.
+    pub async fn get_shard(&self, shard: &str) -> Result<ShardPlacement, Error> {
+        self.read_shard(shard, false).await
+    }
+
+    /// Returns a shard with every change that was confirmed before. This needs a majority of the hosts.
+    ///
+    /// # Errors
+    /// `NotFound`; any other kind.
+    pub async fn get_newest_shard(&self, shard: &str) -> Result<ShardPlacement, Error> {
+        self.read_shard(shard, true).await
+    }
+
+    async fn read_shard(&self, shard: &str, newest: bool) -> Result<ShardPlacement, Error> {
+        let send = |c, r| async move { cluster(c).get_shard(r).await };
+        self.call(About::Nothing, Again::Always, v1::GetShardRequest { shard: shard.into(), newest }, send)
+            .await
+    }
+
+    /// Waits until a shard has a leader and its replicas and buckets are where they belong, however long the copying
+    /// takes. Calls `progress` several times a second until then.
+    ///
+    /// # Errors
+    /// `NotFound` if the shard was deleted; `Unavailable` with reason `STILL_MOVING` if failures have stopped all
+    /// progress for half a minute; any other kind.
+    pub async fn wait_for_shard(
+        &self,
+        shard: &str,
+        mut progress: impl FnMut(&ShardPlacement),
+    ) -> Result<ShardPlacement, Error> {
+        // The host that we ask may fail meanwhile.
+        self.look_around();
+        let (mut moved, mut buckets) = (Instant::now(), 0);
+        loop {
+            let trouble = match self.get_newest_shard(shard).await {
+                Ok(now) if now.settled && !now.leader.is_empty() => return Ok(now),
+                Ok(now) => {
+                    progress(&now);
+                    if is_copying(&now) || now.buckets_moving != buckets {
+                        (moved, buckets) = (Instant::now(), now.buckets_moving);
+                    }
+                    stuck(&now)
+                }
+                Err(error) if error.is_retryable() => error,
+                Err(error) => return Err(error),
+            };
+            if moved.elapsed() > STUCK_MAX.max(self.timeout()) {
+                return Err(trouble);
+            }
+            sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// Replaces the placement of a shard.
+    ///
+    /// # Errors
+    /// `NotFound`; `Invalid` if no host could have a voter; any other kind.
+    pub async fn update_shard(&self, shard: &str, placement: Placement) -> Result<ShardPlacement, Error> {
+        let request = v1::UpdateShardRequest { shard: shard.into(), placement: Some(placement) };
+        let send = |c, r| async move { cluster(c).update_shard(r).await };
+        self.call(About::Nothing, Again::Always, request, send).await
+    }
+
+    /// Creates the task shard `name`, which gets half of the buckets of `shard`. Returns the new shard.
+    ///
+    /// # Errors
+    /// `NotFound`; `Invalid` if `shard` is not a task shard; any other kind.
+    pub async fn split_shard(&self, shard: &str, name: &str) -> Result<ShardPlacement, Error> {
+        let request = v1::SplitShardRequest { shard: shard.into(), name: name.into() };
+        let send = |c, r| async move { cluster(c).split_shard(r).await };
+        self.call(About::Nothing, Again::Always, request, send).await
+    }
+
+    /// Deletes a shard and its data. A task shard first gives its queues to the other task shards.
+    ///
+    /// # Errors
+    /// `NotFound`; `Invalid` if the cluster needs the shard; any other kind.
+    pub async fn delete_shard(&self, shard: &str) -> Result<(), Error> {
+        let request = v1::DeleteShardRequest { shard: shard.into() };
+        let send = |c, r| async move { cluster(c).delete_shard(r).await };
+        self.call(About::Nothing, Again::IfNotDone, request, send).await.map(drop)
+    }
+
+    /// Moves the replica on host `from` to host `to`.
+    ///
+    /// # Errors
+    /// `NotFound` if `from` has no replica; `AlreadyExists` if `to` has one; any other kind.
+    pub async fn move_replica(&self, shard: &str, from: &str, to: &str) -> Result<ShardPlacement, Error> {
+        let request = v1::MoveReplicaRequest { shard: shard.into(), from: from.into(), to: to.into() };
+        let send = |c, r| async move { cluster(c).move_replica(r).await };
+        self.call(About::Nothing, Again::IfNotDone, request, send).await
+    }
+
+    /// Adds a replica on `host`. A `learner` gets the data, but does not vote.
+    ///
+    /// # Errors
+    /// `NotFound`; `AlreadyExists` if the host has a replica of the shard; any other kind.
+    pub async fn create_replica(
+        &self,
+        shard: &str,
+        host: &str,
+        learner: bool,
+    ) -> Result<ShardPlacement, Error> {
+        let request = v1::CreateReplicaRequest { shard: shard.into(), host: host.into(), learner };
+        let send = |c, r| async move { cluster(c).create_replica(r).await };
+        self.call(About::Nothing, Again::IfNotDone, request, send).await
+    }
+
+    /// Removes the replica on `host`.
+    ///
+    /// # Errors
+    /// `NotFound`; `Invalid` if it is the last voter; any other kind.
+    pub async fn delete_replica(&self, shard: &str, host: &str) -> Result<ShardPlacement, Error> {
+        let request = v1::ReplicaRequest { shard: shard.into(), host: host.into() };
+        let send = |c, r| async move { cluster(c).delete_replica(r).await };
+        self.call(About::Nothing, Again::IfNotDone, request, send).await
+    }
+
+    /// Makes the learner on `host` a voter.
+    ///
+    /// # Errors
+    /// `NotFound`; any other kind.
+    pub async fn promote_replica(&self, shard: &str, host: &str) -> Result<ShardPlacement, Error> {
+        let request = v1::ReplicaRequest { shard: shard.into(), host: host.into() };
+        let send = |c, r| async move { cluster(c).promote_replica(r).await };
+        self.call(About::Nothing, Again::IfNotDone, request, send).await
+    }
+
+    /// Makes the voter on `host` a learner.
+    ///
+    /// # Errors
+    /// `NotFound`; `Invalid` if it is the last voter; any other kind.
+    pub async fn demote_replica(&self, shard: &str, host: &str) -> Result<ShardPlacement, Error> {
+        let request = v1::ReplicaRequest { shard: shard.into(), host: host.into() };
+        let send = |c, r| async move { cluster(c).demote_replica(r).await };
+        self.call(About::Nothing, Again::IfNotDone, request, send).await
+    }
+
+    /// Sets and removes tags of a host, and returns all its tags.
+    ///
+    /// # Errors
+    /// `NotFound`; `Invalid` if a tag is not valid; any other kind.
+    pub async fn tag_host(
+        &self,
+        host: &str,
+        set: BTreeMap<String, String>,
+        remove: Vec<String>,
+    ) -> Result<BTreeMap<String, String>, Error> {
+        let request = v1::TagHostRequest { host: host.into(), set, remove };
+        let send = |c, r| async move { cluster(c).tag_host(r).await };
+        self.call(About::Nothing, Again::Always, request, send).await.map(|reply| reply.tags)
+    }
+
+    /// Sets how long a host may be missing before its replicas are created again on other hosts.
+    ///
+    /// # Errors
+    /// `Invalid` if the time is out of range; any other kind.
+    pub async fn set_grace(&self, grace: Duration) -> Result<(), Error> {
+        let request = v1::SetGraceRequest { grace: Some(pb_duration(grace)) };
+        let send = |c, r| async move { cluster(c).set_grace(r).await };
+        self.call(About::Nothing, Again::Always, request, send).await.map(drop)
+    }
+}
+
+pub(crate) fn cluster(channel: Channel) -> ClusterClient<Channel> {
+    ClusterClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+/// Returns whether data is on its way, and no failure is known that would stop it.
+fn is_copying(shard: &ShardPlacement) -> bool {
+    shard.state == "moving"
+        || !shard.leader.is_empty() && shard.replicas.iter().any(|replica| replica.state == "copying")
+}
+
+fn stuck(shard: &ShardPlacement) -> Error {
+    let why = shard.problems.first().map_or("it has no leader", String::as_str);
+    let what = format!(
+        "shard {} makes no progress: {why}. The change is stored, and the cluster keeps trying",
+        shard.name
+    );
+    Error::new(Kind::Unavailable, reason::STILL_MOVING, what)
+}

@@ -1,0 +1,134 @@
+//! List and watch the changes of the registry.
+//!
+//! Changes are numbered when they are applied, so the numbers are the same on all hosts, and a client can continue
+//! anywhere. A watch reads the next page only when the client has taken the previous one, so a slow client uses no more
+//! memory. A host that is cut off would report for ever that nothing happens. So it ends its watches when it knows no
+//! leader of the registry, and the clients go to another host.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::{Instant, sleep};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+use z4_grpc::{Call, Door};
+use z4_host::Route;
+use z4_proto::convert::timestamp;
+use z4_proto::status::Failure;
+use z4_proto::{reason, v1};
+use z4_types::{Kind, ShardId};
+
+use super::shards::catch_up;
+
+/// How many watches can be open. Each holds at most two pages.
+const WATCHES_MAX: usize = 64;
+/// How many changes a page can have. These are usually 25 KiB.
+const PAGE_CHANGES: u32 = 256;
+/// How often a watch sends a message if nothing changes.
+const HEARTBEAT: Duration = Duration::from_secs(2);
+/// How often a watch looks at the number of the newest change, which is in memory.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+type Message = Result<v1::ClusterChanges, Status>;
+
+pub(super) async fn list(
+    call: Call<'_>,
+    request: v1::ListChangesRequest,
+) -> Result<v1::ClusterChanges, Failure> {
+    refuse_future(call, request.after).await?;
+    let size = if request.page_size == 0 { PAGE_CHANGES } else { request.page_size.min(PAGE_CHANGES) };
+    page(call, request.after, size).await
+}
+
+/// The open watches of this host.
+pub(super) struct Watches(Arc<Semaphore>);
+
+impl Watches {
+    pub(super) fn new() -> Self {
+        Self(Arc::new(Semaphore::new(WATCHES_MAX)))
+    }
+
+    pub(super) async fn open(
+        &self,
+        call: Call<'_>,
+        request: v1::WatchChangesRequest,
+    ) -> Result<ReceiverStream<Message>, Failure> {
+        let place = Arc::clone(&self.0).try_acquire_owned().map_err(|_| {
+            let what =
+                format!("{WATCHES_MAX} clients already watch the cluster on this host; use another host");
+            Failure::new(Kind::Overloaded, reason::OVERLOADED, what).with_retry_after(HEARTBEAT)
+        })?;
+        let after = request.after.unwrap_or_else(|| call.handle().registry().sequence);
+        refuse_future(call, after).await?;
+        let (door, (sender, receiver)) = (call.door.clone(), mpsc::channel(1));
+        tokio::spawn(async move {
+            if let Err(failure) = send_pages(&door, after, &sender).await {
+                drop(sender.send(Err(failure.into())).await);
+            }
+            drop(place);
+        });
+        Ok(ReceiverStream::new(receiver))
+    }
+}
+
+/// Sends pages until the client is gone.
+async fn send_pages(door: &Door, mut after: u64, sender: &mpsc::Sender<Message>) -> Result<(), Failure> {
+    while let Ok(room) = sender.reserve().await {
+        let page = page(Call::begin(door, false), after, PAGE_CHANGES).await?;
+        after = page.last;
+        room.send(Ok(page));
+        wait_for_change(door, after).await?;
+    }
+    Ok(())
+}
+
+/// Waits until there is a change after `after`, or it is time for a heartbeat.
+async fn wait_for_change(door: &Door, after: u64) -> Result<(), Failure> {
+    let heartbeat = Instant::now() + HEARTBEAT;
+    while door.handle().registry().sequence <= after {
+        if door.is_stopping() {
+            return Err(z4_grpc::draining());
+        }
+        if Instant::now() >= heartbeat {
+            return match door.route(ShardId(0)) {
+                Route::Nowhere => Err(z4_grpc::not_leader(ShardId(0), &Route::Nowhere)),
+                _ => Ok(()),
+            };
+        }
+        sleep(LOOK_EVERY).await;
+    }
+    Ok(())
+}
+
+/// Refuses a number that no change has yet. It is from another cluster, and the client would silently miss changes.
+async fn refuse_future(call: Call<'_>, after: u64) -> Result<(), Failure> {
+    if after > call.handle().registry().sequence {
+        catch_up(call).await?;
+    }
+    match call.handle().registry().sequence {
+        newest if newest < after => {
+            let what = format_args!("there is no change {after} yet; the newest of this cluster is {newest}");
+            Err(Failure::invalid("after", reason::FIELD_INVALID, what))
+        }
+        _ => Ok(()),
+    }
+}
+
+async fn page(call: Call<'_>, after: u64, size: u32) -> Result<v1::ClusterChanges, Failure> {
+    let changes = call.read(call.handle().changes(after, size as usize)).await?;
+    let last = changes.last().map_or(after, |change| change.sequence);
+    let changes = changes.into_iter().map(|change| v1::ClusterChange {
+        sequence: change.sequence,
+        time: Some(timestamp(change.time)),
+        kind: change.kind,
+        host: change.host.map(|host| host.0).unwrap_or_default(),
+        shard: change.shard.map(|shard| shard.0),
+        text: change.text,
+    });
+    Ok(v1::ClusterChanges {
+        changes: changes.collect(),
+        last,
+        newest: call.handle().registry().sequence.max(last),
+    })
+}

@@ -1,0 +1,73 @@
+//! Opens this API in a program that embeds a host, so that `z4t` works against it.
+
+use std::io;
+use std::time::Duration;
+
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use z4_grpc::Port;
+use z4_host::{Config, Handle};
+
+use crate::door::{NAME, open};
+
+/// How often we check whether the host is stopping.
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+
+/// A port for `z4t` and the client library. It is bound before the host starts, because the host tells the others its
+/// address.
+///
+/// ```no_run
+/// # async fn example(mut config: z4_host::Config) -> Result<(), Box<dyn std::error::Error>> {
+/// let api = z4_api::Listener::bind("127.0.0.1:6355", &mut config).await?;
+/// let host = z4_host::Host::start(config).await?;
+/// tokio::spawn(api.serve(host.handle().clone()));
+/// # Ok(())
+/// # }
+/// ```
+///
+/// There are no logins: whoever can reach the port can delete shards.
+#[derive(Debug)]
+pub struct Listener {
+    socket: TcpListener,
+    address: String,
+}
+
+impl Listener {
+    /// Listens on `address`, and records in `config` where others reach it. For `0.0.0.0`, that is the machine in
+    /// `config.advertise`. With port 0, the system chooses a port.
+    ///
+    /// # Errors
+    /// If the address is not valid or is in use.
+    pub async fn bind(address: &str, config: &mut Config) -> io::Result<Self> {
+        let explained =
+            |error: io::Error| io::Error::new(error.kind(), format!("cannot listen on {address}: {error}"));
+        let socket = TcpListener::bind(address).await.map_err(explained)?;
+        let local = socket.local_addr()?;
+        let reached_at = match config.advertise.rsplit_once(':') {
+            Some((machine, _)) if local.ip().is_unspecified() => format!("{machine}:{}", local.port()),
+            _ => local.to_string(),
+        };
+        let address = config.doors.entry(NAME.to_owned()).or_insert(reached_at).clone();
+        Ok(Self { socket, address })
+    }
+
+    /// Returns the address for `z4t -t`, as host:port.
+    #[must_use]
+    pub fn address(&self) -> &str {
+        &self.address
+    }
+
+    /// Answers calls until the host stops.
+    pub async fn serve(self, handle: Handle) {
+        let (stop, stopping) = watch::channel(false);
+        let mut port = Port::new(handle.clone(), stopping);
+        open(&mut port);
+        let stop_with_host = async {
+            while !handle.is_stopping() {
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+            stop.send_replace(true);
+        };
+        tokio::join!(port.serve(self.socket), stop_with_host);
+    }
+}

@@ -1,0 +1,223 @@
+//! The state of each shard and replica in one word, for operators.
+//!
+//! The facts come from several places. The registry knows which hosts are missing, which replicas have stopped and
+//! which placements cannot be met. Raft knows the leaders. Only a replica's own host knows that its state machine hangs,
+//! and tells the others when they ask about its disk. An [`Overview`] combines these, so that `z4t`, the metrics and the
+//! SQL tables agree.
+//!
+//! It asks no other host and does not wait. So it also works without a majority, which is when it is needed most.
+//!
+//! # Caveats
+//! - It can take three seconds until other hosts know that a state machine hangs, or has recovered.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use z4_registry::{BucketProgress, Liveness, Registry, Replica, Role, Shard};
+use z4_types::{HostId, ShardId, ShardKind};
+
+use super::Handle;
+use crate::disks::Hanging;
+
+/// A host is only ready while its shards of these kinds have leaders. A user's state machine that fails must not make
+/// a load balancer take all hosts out of service.
+const VITAL_KINDS: [&str; 3] = ["registry", "tasks", "kv"];
+
+/// The state of a shard. If several apply, it has the first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ShardState {
+    /// All replicas have stopped at the same entry.
+    Failed,
+    /// This host knows no leader.
+    Leaderless,
+    /// A replica has stopped, hangs, or is on a missing host.
+    Degraded,
+    /// Replicas or buckets are on their way.
+    Moving,
+    /// The placement cannot be met.
+    Misplaced,
+    /// Nothing is wrong.
+    Ok,
+}
+
+/// The state of a replica. If several apply, it has the first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReplicaState {
+    /// Its state machine has panicked, or has computed another state than the others.
+    Stopped,
+    /// Its host is missing.
+    Missing,
+    /// A call of its state machine does not return.
+    Hanging,
+    /// It is being removed.
+    Leaving,
+    /// It does not have the data yet.
+    Copying,
+    /// It is about to get or lose its vote.
+    Changing,
+    /// Nothing is wrong.
+    Ok,
+}
+
+/// What this host knows about a shard.
+#[derive(Debug, Clone)]
+pub struct ShardHealth {
+    /// The host that leads the shard.
+    pub leader: Option<HostId>,
+    /// The state in one word.
+    pub state: ShardState,
+    /// What is wrong, one sentence each.
+    pub problems: Vec<String>,
+    /// The buckets that a task shard holds, and those that still have to move.
+    pub buckets: BucketProgress,
+    /// Whether all replicas and buckets are where they belong, as far as that is possible.
+    pub is_settled: bool,
+}
+
+/// What this host knows about its cluster at one moment. See [`Handle::overview`].
+pub struct Overview<'a> {
+    /// The hosts, shards and replicas.
+    pub registry: Arc<Registry>,
+    handle: &'a Handle,
+    hanging: BTreeMap<HostId, Hanging>,
+}
+
+impl Handle {
+    /// Returns what this host knows about the health of all shards, without asking another host.
+    #[must_use]
+    pub fn overview(&self) -> Overview<'_> {
+        let hanging = self.shared.cluster.as_ref().map(|cluster| cluster.all_hanging()).unwrap_or_default();
+        Overview { registry: self.registry(), handle: self, hanging }
+    }
+
+    /// Returns the shards that keep this host from being ready: the built-in ones that have a working replica here, and
+    /// whose leader it does not know.
+    #[must_use]
+    pub fn shards_awaited(&self) -> Vec<ShardId> {
+        let (registry, identity) = (self.registry(), self.identity());
+        let is_needed = |shard: &&Shard| {
+            let works = |replica: &Replica| replica.is_wanted() && replica.observed.is_some();
+            shard.id == ShardId(0)
+                || VITAL_KINDS.contains(&shard.kind.as_str()) && shard.on(&identity.host).is_some_and(works)
+        };
+        let needed = registry.shards.iter().filter(is_needed).map(|shard| shard.id);
+        needed.filter(|shard| self.leader_known_here(*shard).is_none()).collect()
+    }
+
+    /// Returns the replica that this host's own replica of `shard` takes for the leader.
+    fn leader_known_here(&self, shard: ShardId) -> Option<u64> {
+        self.shared.runner.leaders().of(shard).map(|leader| leader.replica).filter(|id| *id > 0)
+    }
+}
+
+impl Overview<'_> {
+    /// Returns the health of a shard of [`Overview::registry`].
+    #[must_use]
+    pub fn shard(&self, shard: &Shard) -> ShardHealth {
+        let leader = self.leader(shard);
+        // Counting buckets would take too long for thousands of shards that have none.
+        let has_buckets = shard.kind == ShardKind::TASKS;
+        let buckets =
+            if has_buckets { self.registry.buckets.progress(shard.id) } else { BucketProgress::default() };
+        let is_settled = self.registry.is_placed(shard) && buckets.is_done();
+        let mut problems = self.failures(shard);
+        let has_stopped = shard.replicas.iter().any(|replica| replica.stopped.is_some());
+        let unmet = self.registry.problems(shard);
+        let state = match () {
+            () if shard.failed_at().is_some() => ShardState::Failed,
+            () if leader.is_none() => ShardState::Leaderless,
+            () if !problems.is_empty() || has_stopped => ShardState::Degraded,
+            () if !is_settled => ShardState::Moving,
+            () if !unmet.is_empty() => ShardState::Misplaced,
+            () => ShardState::Ok,
+        };
+        problems.extend(unmet);
+        ShardHealth { leader, state, problems, buckets, is_settled }
+    }
+
+    /// Returns the state of a replica of `shard`. If it has stopped or hangs, also returns the details.
+    #[must_use]
+    pub fn replica(&self, shard: ShardId, replica: &Replica) -> (ReplicaState, Option<String>) {
+        if let Some(stop) = &replica.stopped {
+            return (
+                ReplicaState::Stopped,
+                Some(format!("stopped at entry {}: {}", stop.index.0, stop.text)),
+            );
+        }
+        if self.registry.host(&replica.host).is_some_and(|host| host.liveness != Liveness::Up) {
+            return (ReplicaState::Missing, None);
+        }
+        let mut hanging = self.hanging.get(&replica.host).into_iter().flatten();
+        if let Some((_, seconds)) = hanging.find(|(id, _)| *id == shard) {
+            return (
+                ReplicaState::Hanging,
+                Some(format!("the state machine has not answered for {seconds} s")),
+            );
+        }
+        let state = match replica.observed {
+            _ if replica.role == Role::Leaving => ReplicaState::Leaving,
+            None => ReplicaState::Copying,
+            Some(role) if role != replica.role => ReplicaState::Changing,
+            Some(_) => ReplicaState::Ok,
+        };
+        (state, None)
+    }
+
+    fn leader(&self, shard: &Shard) -> Option<HostId> {
+        let reported = || self.handle.shared.cluster.as_ref()?.reported_leader(shard.id);
+        let id = self.handle.leader_known_here(shard.id).or_else(reported)?;
+        let replica = shard.replicas.iter().find(|replica| replica.id == id && replica.stopped.is_none())?;
+        Some(replica.host.clone())
+    }
+
+    /// Returns a sentence for each replica that is missing or hangs. The registry describes those that have stopped.
+    fn failures(&self, shard: &Shard) -> Vec<String> {
+        let failure = |replica: &Replica| match self.replica(shard.id, replica) {
+            // Every member has a copy of the registry, however long it is away. The shard does not need it.
+            (ReplicaState::Missing, _) if shard.id == ShardId(0) && replica.role == Role::Learner => None,
+            (ReplicaState::Missing, _) => Some(format!("host {} is missing", replica.host)),
+            (ReplicaState::Hanging, details) => Some(format!("on host {}, {}", replica.host, details?)),
+            _ => None,
+        };
+        shard.replicas.iter().filter_map(failure).collect()
+    }
+}
+
+impl ShardState {
+    /// All states, the worst first.
+    pub const ALL: [Self; 6] =
+        [Self::Failed, Self::Leaderless, Self::Degraded, Self::Moving, Self::Misplaced, Self::Ok];
+
+    /// Returns the name of the state in lower case.
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Failed => "failed",
+            Self::Leaderless => "leaderless",
+            Self::Degraded => "degraded",
+            Self::Moving => "moving",
+            Self::Misplaced => "misplaced",
+            Self::Ok => "ok",
+        }
+    }
+}
+
+impl ReplicaState {
+    /// All states, the worst first.
+    pub const ALL: [Self; 7] =
+        [Self::Stopped, Self::Missing, Self::Hanging, Self::Leaving, Self::Copying, Self::Changing, Self::Ok];
+
+    /// Returns the name of the state in lower case.
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Stopped => "stopped",
+            Self::Missing => "missing",
+            Self::Hanging => "hanging",
+            Self::Leaving => "leaving",
+            Self::Copying => "copying",
+            Self::Changing => "changing",
+            Self::Ok => "ok",
+        }
+    }
+}
