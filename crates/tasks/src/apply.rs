@@ -32,6 +32,7 @@ mod set_group;
 mod set_queue;
 mod set_schedule;
 mod settle;
+mod transfer;
 mod update;
 
 pub(crate) use update::Debounced;
@@ -43,6 +44,7 @@ use z4_types::{BUCKETS, BucketId, Time};
 use crate::bucket::Bucket;
 use crate::codec::{EntryReader, List, Malformed, Raw};
 use crate::command::{Target, Which};
+use crate::copy::Tracked;
 use crate::machine::Machine;
 use crate::outcome::{Outcome, Refusal};
 use crate::rows::{key, write_policies};
@@ -66,19 +68,34 @@ impl Machine {
         if entry.is_empty() {
             return Ok(Vec::new());
         }
+        let Some(mut copier) = self.copier.take() else { return self.apply_entry(store, entry) };
+        let outcomes = self.apply_entry(&mut Tracked { store, copier: &mut copier }, entry)?;
+        self.copier = Some(copier).filter(|copier| self.is_sending(copier.attempt) && !copier.is_overrun());
+        Ok(outcomes)
+    }
+
+    fn apply_entry(&mut self, store: &mut dyn Store, entry: &[u8]) -> Result<Vec<Outcome>, Fault> {
         let mut commands = EntryReader::read(entry)?;
         self.start(store, commands.time)?;
         let mut outcomes = Vec::with_capacity(commands.len());
+        let mut steps = Vec::new();
         while let Some(command) = commands.next()? {
-            outcomes.push(self.apply_one(store, command)?);
+            match command {
+                Raw::Move(step) => steps.push((outcomes.len() + steps.len(), step)),
+                command => outcomes.push(self.apply_one(store, command)?),
+            }
         }
-        self.finish(store)?;
+        self.finish(store, 0)?;
+        for (at, step) in steps {
+            outcomes.insert(at, Outcome::MoveState(Box::new(self.take_step(store, *step)?)));
+        }
         Ok(outcomes)
     }
 
     /// Begins to apply a log entry that the leader wrote at `time`.
     pub(crate) fn start(&mut self, store: &mut dyn Store, time: Time) -> Result<(), Fault> {
         self.active.clear();
+        self.released_tallies.clear();
         let before = self.time;
         self.time = Time::new(time.elapsed.max(before.elapsed), time.ahead_ms());
         // A new shard has no tasks that could be in the wrong place.
@@ -94,13 +111,14 @@ impl Machine {
     }
 
     fn apply_one(&mut self, store: &mut dyn Store, command: Raw<'_>) -> Result<Outcome, Fault> {
-        let of = BucketId::of;
+        let (of, named) = (BucketId::of, BucketId::of_name);
         Ok(match command {
-            Raw::Create(create) => self.within(store, BucketId::of_name(create.queue), |bucket, store| {
-                bucket.create(store, create)
-            })?,
-            Raw::Lease(lease) => self
-                .within(store, BucketId::of_name(lease.queue), |bucket, store| bucket.lease(store, &lease))?,
+            Raw::Create(create) => {
+                self.one(store, named(create.queue), |bucket, store| bucket.create(store, create))?
+            }
+            Raw::Lease(lease) => {
+                self.one(store, named(lease.queue), |bucket, store| bucket.lease(store, &lease))?
+            }
             Raw::Settle(list) => Outcome::Settled(self.each(store, list, List::next_settlement, |one| {
                 (one.id.bucket(), move |bucket, store| bucket.settle(store, one))
             })?),
@@ -120,60 +138,53 @@ impl Machine {
             Raw::RunNow(list) => Outcome::MadeDue(self.each(store, list, List::next_target, |target| {
                 (holder(&target), move |bucket, store| bucket.run_now(store, target))
             })?),
-            Raw::Update(update) => Outcome::Updated(self.within(
-                store,
-                holder(&update.target),
-                |bucket, store| bucket.update(store, &update),
-            )?),
+            Raw::Update(update) => self.one(store, holder(&update.target), |bucket, store| {
+                bucket.update(store, &update).map(Outcome::Updated)
+            })?,
+            Raw::SetQueue(set) => self.one(store, of(&set.queue), |bucket, store| {
+                bucket.set_queue(store, &set).map(Outcome::QueueSet)
+            })?,
+            Raw::DeleteQueue { queue, etag } => self.one(store, named(queue), |bucket, store| {
+                bucket.delete_queue(store, queue, etag).map(Outcome::QueueDeleted)
+            })?,
+            Raw::Pause(pause) => self.one(store, of(&pause.queue), |bucket, store| {
+                bucket.pause(store, &pause).map(Outcome::QueuePaused)
+            })?,
+            Raw::Purge(purge) => self.one(store, of(&purge.queue), |bucket, store| {
+                bucket.purge(store, &purge).map(Outcome::Purged)
+            })?,
+            Raw::SetGroup(set) => self.one(store, of(&set.queue), |bucket, store| {
+                bucket.set_group(store, &set).map(Outcome::GroupSet)
+            })?,
+            Raw::SetSchedule(set) => self.one(store, of(&set.queue), |bucket, store| {
+                bucket.set_schedule(store, *set).map(Outcome::ScheduleSet)
+            })?,
+            Raw::DeleteSchedule { queue, name, etag } => self.one(store, named(queue), |bucket, store| {
+                bucket.delete_schedule(store, queue, name, etag).map(Outcome::ScheduleDeleted)
+            })?,
+            Raw::PauseSchedule(pause) => self.one(store, of(&pause.queue), |bucket, store| {
+                bucket.pause_schedule(store, &pause).map(Outcome::SchedulePaused)
+            })?,
+            Raw::RunSchedule(run) => self.one(store, of(&run.queue), |bucket, store| {
+                bucket.run_schedule(store, &run).map(Outcome::ScheduleRun)
+            })?,
+            Raw::Fire(fire) => self.one(store, of(&fire.queue), |bucket, store| {
+                bucket.fire(store, &fire).map(Outcome::SlotFired)
+            })?,
             Raw::Advance { limit } => self.advance(store, limit)?,
             Raw::SetPolicies(policies) => self.set_policies(store, *policies)?,
-            Raw::SetQueue(set) => {
-                Outcome::QueueSet(
-                    self.within(store, of(&set.queue), |bucket, store| bucket.set_queue(store, &set))?,
-                )
-            }
-            Raw::DeleteQueue { queue, etag } => {
-                Outcome::QueueDeleted(self.within(store, BucketId::of_name(queue), |bucket, store| {
-                    bucket.delete_queue(store, queue, etag)
-                })?)
-            }
-            Raw::Pause(pause) => {
-                Outcome::QueuePaused(
-                    self.within(store, of(&pause.queue), |bucket, store| bucket.pause(store, &pause))?,
-                )
-            }
-            Raw::Purge(purge) => Outcome::Purged(
-                self.within(store, of(&purge.queue), |bucket, store| bucket.purge(store, &purge))?,
-            ),
-            Raw::SetGroup(set) => {
-                Outcome::GroupSet(
-                    self.within(store, of(&set.queue), |bucket, store| bucket.set_group(store, &set))?,
-                )
-            }
-            Raw::SetSchedule(set) => {
-                Outcome::ScheduleSet(
-                    self.within(store, of(&set.queue), |bucket, store| bucket.set_schedule(store, *set))?,
-                )
-            }
-            Raw::DeleteSchedule { queue, name, etag } => {
-                Outcome::ScheduleDeleted(self.within(store, BucketId::of_name(queue), |bucket, store| {
-                    bucket.delete_schedule(store, queue, name, etag)
-                })?)
-            }
-            Raw::PauseSchedule(pause) => Outcome::SchedulePaused(self.within(
-                store,
-                of(&pause.queue),
-                |bucket, store| bucket.pause_schedule(store, &pause),
-            )?),
-            Raw::RunSchedule(run) => {
-                Outcome::ScheduleRun(
-                    self.within(store, of(&run.queue), |bucket, store| bucket.run_schedule(store, &run))?,
-                )
-            }
-            Raw::Fire(fire) => Outcome::SlotFired(
-                self.within(store, of(&fire.queue), |bucket, store| bucket.fire(store, &fire))?,
-            ),
+            Raw::Move(_) => unreachable!("steps are applied at the end of their entry"),
         })
+    }
+
+    /// Runs a command that is about a single bucket, if this shard serves it.
+    fn one(
+        &mut self,
+        store: &mut dyn Store,
+        id: BucketId,
+        run: impl FnOnce(&mut Bucket, &mut dyn Store) -> Result<Outcome, Fault>,
+    ) -> Result<Outcome, Fault> {
+        if self.serves(id) { self.within(store, id, run) } else { Ok(Outcome::BucketMoved(id)) }
     }
 
     /// Calls a function for each element of a list, in the bucket that the element belongs to. The elements can
@@ -191,7 +202,11 @@ impl Machine {
         let mut results = Vec::with_capacity(list.len());
         while let Some(element) = next(&mut list)? {
             let (id, run) = to(element);
-            results.push(self.within(store, id, run)?);
+            results.push(if self.serves(id) {
+                self.within(store, id, run)?
+            } else {
+                Err(Refusal::BucketMoved(id))
+            });
         }
         Ok(results)
     }

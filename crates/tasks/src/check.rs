@@ -77,7 +77,15 @@ impl Machine {
             "the counts of the buckets are {counts:?}, those of the shard are {:?}",
             self.counts
         );
-        let of_shard = usize::from(get(&key::TIME)?.is_some()) + usize::from(get(&key::POLICIES)?.is_some());
+        let moves = crate::machine::move_state(store).map_err(|fault| fault.what)?;
+        ensure!(moves == self.transfer, "the state of the move differs between disk and memory");
+        ensure!(moves.closed.iter().all(|id| self.bucket(id).is_none()), "a closed bucket is in memory");
+        if moves.phase != crate::transfer::Phase::Done {
+            for [from, to] in moves.buckets.intersection(&moves.closed).iter().flat_map(key::ranges) {
+                of_buckets += count(store, &from, &to)?;
+            }
+        }
+        let of_shard = [get(&key::TIME)?, get(&key::POLICIES)?, get(&key::MOVE)?].iter().flatten().count();
         let all = count(store, &[], &[u8::MAX])?;
         ensure!(
             all == of_buckets + of_shard,

@@ -17,6 +17,7 @@ mod queue;
 mod raw;
 mod reader;
 mod schedule;
+mod transfer;
 mod update;
 
 use bytes::Bytes;
@@ -268,6 +269,10 @@ fn put_command(out: &mut Vec<u8>, command: &Command) {
         Command::PauseSchedule(pause) => schedule::put_pause(out, pause),
         Command::RunSchedule(run) => schedule::put_run(out, run),
         Command::Fire(fire) => schedule::put_fire(out, fire),
+        Command::Move(step) => {
+            out.push(raw::MOVE);
+            step.write(out);
+        }
     });
 }
 

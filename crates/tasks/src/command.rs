@@ -23,6 +23,7 @@ use z4_types::{Duration, Priority, QueueName, RequestId, TaskId, Token};
 
 use crate::owner::Owner;
 use crate::settings::{Patch, Policies};
+use crate::transfer::MoveStep;
 
 pub use crate::settings::SetGroup;
 pub use crate::task::check::Invalid;
@@ -256,4 +257,6 @@ pub enum Command {
     RunSchedule(RunSchedule),
     /// Creates or skips the task of a schedule, when the time for it has come. Only the leader proposes this.
     Fire(Fire),
+    /// Takes a step of moving buckets to another shard, after all other commands of the log entry.
+    Move(Box<MoveStep>),
 }

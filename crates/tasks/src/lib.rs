@@ -82,6 +82,7 @@
 //! - Commands are defined in [`command`], encoded by `codec.rs`, and applied in `apply.rs`, with one file for
 //!   each.
 //! - A shard has many *buckets*, and each of them has some queues with all their data: `machine.rs`, `bucket.rs`.
+//! - A bucket can move to another shard while it is in use: `transfer.rs`.
 //! - The rows are listed in `docs/FORMATS.md`, "Task rows". Their code is in `rows/`.
 //! - Choosing the next task is simple, as above, until tasks have groups that must share a queue fairly:
 //!   `fair.rs`.
@@ -102,6 +103,7 @@ mod clock_change;
 mod codec;
 pub mod command;
 mod config;
+mod copy;
 mod dedup;
 mod due;
 mod etags;
@@ -135,13 +137,15 @@ mod tally;
 mod task;
 #[cfg(test)]
 mod tests;
+mod transfer;
 
 pub use after::BLOCKERS_SHOWN_MAX;
 pub use codec::{EntryBuilder, decode_entry, encode, encode_create, entry_time};
 pub use command::Invalid;
 pub use config::QueueConfig;
+pub use copy::Chunk;
 pub use event::{Event, EventKind};
-pub use machine::{Machine, bucket_rows};
+pub use machine::{Machine, move_state};
 pub use memory::MemoryStore;
 pub use owner::Owner;
 pub use paused::Paused;
@@ -149,7 +153,7 @@ pub use reads::{
     AHEAD_MAX, Body, Details, EventFilter, EventPage, Events, Found, GROUPS_COUNTED_MAX, GroupCursor,
     GroupInfo, GroupPage, HeldGroups, Hold, Lease, LeaseInfo, ListFilter, Page, PageToken, Place, Position,
     QueueInfo, ResumeToken, Scan, Start, TaskInfo, Why, by_key, events, explain, explain_queue, get, hydrate,
-    leases, list, queue, queues, result, schedule, schedule_history, schedules,
+    leases, list, queue, queues, queues_in, result, schedule, schedule_history, schedules,
 };
 pub use schedule::{
     DueSlot, LastRun, Overlap, Schedule, ScheduleCounts, ScheduleInfo, SchedulePatch, SlotFate, SlotRecord,
@@ -162,3 +166,4 @@ pub use settings::{
 pub use stats::{DueCounts, QueueStats};
 pub use store::{Fault, Read, Store, Visit};
 pub use tally::Tally;
+pub use transfer::{Attempt, CopiedRow, Frozen, MoveState, MoveStep, Phase, Step};

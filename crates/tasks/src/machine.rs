@@ -17,10 +17,11 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use z4_types::{BUCKETS, BucketId, Millis, QueueName, TaskId, Time};
+use z4_types::{BUCKETS, BucketId, BucketSet, Duration, Millis, QueueName, TaskId, Time};
 
 use crate::bucket::{Bucket, Counts};
 use crate::config::QueueConfig;
+use crate::copy::Copier;
 use crate::pending::Pending;
 use crate::queue::Queue;
 use crate::rows::{Meta, key, read_policies, read_time, write_time};
@@ -28,6 +29,7 @@ use crate::schedule::DueSlot;
 use crate::settings::{Effective, Policies, Settings};
 use crate::stats::{DueCounts, QueueStats};
 use crate::tally::Tally;
+use crate::transfer::MoveState;
 use crate::{Fault, GroupCursor, GroupInfo, GroupPage, Read, Store};
 
 /// At the end of a log entry, each bucket for which the entry had a command deletes some of its old data. Other
@@ -50,7 +52,7 @@ pub struct Machine {
     /// How many queues, groups and schedules all buckets have together, because the limits for these apply to the
     /// whole shard.
     pub(crate) counts: Counts,
-    /// The buckets that the current log entry has used, without duplicates. Between log entries: those that the
+    /// The buckets that the current log entry has used. Between log entries: those that the
     /// last one has used.
     pub(crate) active: Vec<BucketId>,
     /// Buckets with queues that [`Machine::take_touched`] has to report. A bucket can be listed more than once.
@@ -65,6 +67,12 @@ pub struct Machine {
     /// A buffer for building rows. All buckets use it one after the other, so that a large payload takes memory
     /// only once.
     pub(crate) buffer: Vec<u8>,
+    /// Which buckets are closed, and how far the latest move has come. Invariant: equal to the row that stores it.
+    pub(crate) transfer: MoveState,
+    /// The running copy, if this replica leads the source of a move. No row depends on it.
+    pub(crate) copier: Option<Box<Copier>>,
+    /// What the last log entry has done to queues before it froze their buckets.
+    pub(crate) released_tallies: Vec<(QueueName, Tally)>,
 }
 
 impl Machine {
@@ -73,6 +81,14 @@ impl Machine {
     /// # Errors
     /// If storage fails, if a newer version wrote the rows, or if the rows contradict each other.
     pub fn open(store: &dyn Read) -> Result<Self, Fault> {
+        Self::open_some(store, &BucketSet::ALL)
+    }
+
+    /// Opens only some buckets of a shard. Such a machine is for reading, and must not apply entries.
+    ///
+    /// # Errors
+    /// As [`Machine::open`].
+    pub fn open_some(store: &dyn Read, wanted: &BucketSet) -> Result<Self, Fault> {
         let time = store.get(&key::TIME)?.map_or(Ok(Time::default()), |value| read_time(&value))?;
         let policies = store.get(&key::POLICIES)?;
         let policies = policies.map_or(Ok(Policies::default()), |value| read_policies(&value))?;
@@ -90,8 +106,12 @@ impl Machine {
             moving: BTreeSet::new(),
             pending: RefCell::default(),
             buffer: Vec::new(),
+            transfer: move_state(store)?,
+            copier: None,
+            released_tallies: Vec::new(),
         };
-        for id in known(store)? {
+        let wanted = wanted.without(&machine.transfer.closed);
+        for id in known(store)?.into_iter().filter(|id| wanted.contains(*id)) {
             machine.open_bucket(store, id)?;
         }
         Ok(machine)
@@ -100,39 +120,42 @@ impl Machine {
     /// Opens one bucket from its rows, and adds it to the machine.
     fn open_bucket(&mut self, store: &dyn Read, id: BucketId) -> Result<&mut Bucket, Fault> {
         let bucket = Bucket::open(id, store, self.time, &self.policies, &self.standard)?;
+        Ok(self.add(bucket))
+    }
+
+    fn add(&mut self, bucket: Bucket) -> &mut Bucket {
+        let id = bucket.id;
         self.counts = self.counts.plus(bucket.counts());
         if bucket.meta.moves.is_pending() {
             self.moving.insert(id);
         }
         self.pending.get_mut().changed(id);
-        Ok(self.buckets[usize::from(id.number())].insert(Box::new(bucket)))
+        self.buckets[usize::from(id.number())].insert(Box::new(bucket))
     }
 
-    /// Takes over a bucket from another shard, after you have copied all rows of the bucket ([`bucket_rows`]) to
-    /// `store`. This counts as a log entry: `now` is its time, as in
-    /// [`EntryBuilder::new`](crate::EntryBuilder::new), and every replica must do it at the same place in its log.
-    /// `from` is the time of the last entry that the other shard applied to the bucket.
+    /// Opens a bucket that was frozen at the time `from` of its shard, under these `policies`, and has `paused` since.
     ///
-    /// Two shards can have different elapsed times, so the bucket stores the difference between them. Leases and retries therefore end at the same moment as they would have in the other shard. The time
-    /// that the move itself took is measured with the wall clock.
-    ///
-    /// # Errors
-    /// If storage fails, or if the rows contradict each other.
-    /// # Panics
-    /// Panics if this shard has the bucket already.
-    pub fn adopt(&mut self, store: &mut dyn Store, id: BucketId, from: Time, now: Time) -> Result<(), Fault> {
+    /// Two shards can have different elapsed times, so the bucket stores the difference between them. Leases and
+    /// retries therefore end at the same moment as they would have in the other shard.
+    pub(crate) fn adopt(
+        &mut self,
+        store: &mut dyn Store,
+        id: BucketId,
+        from: Time,
+        paused: Duration,
+        policies: &Arc<Policies>,
+    ) -> Result<(), Fault> {
         assert!(self.bucket(id).is_none(), "{id} was in this shard and was not released");
-        self.start(store, now)?;
-        let Some(value) = store.get(&key::meta(id))? else { return self.finish(store) };
+        let Some(value) = store.get(&key::meta(id))? else { return Ok(()) };
         let mut meta = Meta::read(&value)?;
         drop(value);
         let before = meta.time_at(from);
-        let elapsed = before.elapsed + self.time.wall.since(from.wall);
+        let elapsed = before.elapsed + paused;
         meta.ahead_ms = elapsed.0.wrapping_sub(self.time.elapsed.0).cast_signed();
         let mut value = Vec::new();
         meta.write(&mut value);
         store.put(&key::meta(id), &value);
-        self.open_bucket(store, id)?;
+        self.add(Bucket::open(id, store, self.time, policies, &self.standard)?);
         let policies = Arc::clone(&self.policies);
         self.visit(store, id, |bucket, store| {
             // The wall clock of this shard may differ from that of the other one. That is handled like a change of
@@ -147,15 +170,18 @@ impl Machine {
         if self.bucket(id).is_some_and(|bucket| bucket.meta.moves.is_pending()) {
             self.moving.insert(id);
         }
-        self.finish(store)
+        Ok(())
     }
 
-    /// Removes a bucket from memory that another shard has taken over. Call this after you have deleted its rows.
-    pub fn release(&mut self, id: BucketId) {
+    /// Removes a bucket from memory. Its rows stay.
+    pub(crate) fn release(&mut self, id: BucketId) {
         if let Some(bucket) = self.buckets[usize::from(id.number())].take() {
             self.counts = self.counts.minus(bucket.counts());
             self.moving.remove(&id);
-            self.active.retain(|active| *active != id);
+            if self.active.contains(&id) {
+                let named = |&(number, tally)| Some((bucket.queues.get(number)?.name.clone(), tally));
+                self.released_tallies.extend(bucket.tallies.iter().filter_map(named));
+            }
             self.pending.get_mut().changed(id);
         }
     }
@@ -348,7 +374,8 @@ impl Machine {
     pub fn tallies(&self) -> impl Iterator<Item = (&QueueName, Tally)> {
         let active = self.active.iter().filter_map(|id| self.buckets[usize::from(id.number())].as_deref());
         let tallies = active.flat_map(|bucket| &bucket.tallies);
-        tallies.filter_map(|(number, tally)| Some((&self.queue(*number)?.name, *tally)))
+        let released = self.released_tallies.iter().map(|(queue, tally)| (queue, *tally));
+        tallies.filter_map(|(number, tally)| Some((&self.queue(*number)?.name, *tally))).chain(released)
     }
 
     /// Calls `run` with a bucket. Used when a command of the current log entry concerns this bucket. Creates the
@@ -404,10 +431,11 @@ impl Machine {
         }
     }
 
-    /// Ends the current log entry: all buckets that it has used write their changed counters to storage.
-    pub(crate) fn finish(&mut self, store: &mut dyn Store) -> Result<(), Fault> {
+    /// Ends the current log entry: all buckets that it has used write their changed counters to storage. The first
+    /// `finished` of them have done so already.
+    pub(crate) fn finish(&mut self, store: &mut dyn Store, finished: usize) -> Result<(), Fault> {
         let mut others = CLEANED_PER_ENTRY;
-        for at in 0..self.active.len() {
+        for at in finished..self.active.len() {
             let id = self.active[at];
             let buffer = self.visit(store, id, |bucket, store| {
                 let cleans_up = bucket.has_command || others > 0;
@@ -437,10 +465,12 @@ impl Machine {
     }
 }
 
-/// Returns the key ranges that hold the rows of a bucket, each as its first key and the first key after it. To
-/// move a bucket to another shard, copy these rows and call [`Machine::adopt`].
-pub fn bucket_rows(id: BucketId) -> impl Iterator<Item = [[u8; 3]; 2]> {
-    key::ranges(id)
+/// Reads what a shard knows about moves. Whoever reads the rows of a bucket must check that it is not closed.
+///
+/// # Errors
+/// If storage fails.
+pub fn move_state(store: &dyn Read) -> Result<MoveState, Fault> {
+    store.get(&key::MOVE)?.map_or(Ok(MoveState::default()), |value| MoveState::decode(&value))
 }
 
 /// Returns the buckets that have any rows in this store.
@@ -458,8 +488,6 @@ pub(crate) fn known(store: &dyn Read) -> Result<Vec<BucketId>, Fault> {
 
 #[cfg(test)]
 mod tests {
-    use z4_types::Duration;
-
     use super::*;
     use crate::command::{Command, NewTask, SetMode, SetQueue, Settlement, Target, Verdict};
     use crate::outcome::{Outcome, Pick};

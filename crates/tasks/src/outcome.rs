@@ -1,9 +1,10 @@
 //! Outcomes: the answers of the state machine to commands. They are the same on every replica.
 
-use z4_types::{Millis, QueueName, TaskId, Token};
+use z4_types::{BucketId, Millis, QueueName, TaskId, Token};
 
 use crate::command::PurgeCursor;
 use crate::settings::GroupSettings;
+use crate::transfer::MoveState;
 
 /// The answer to one command of a log entry. The answers are in the order of the commands.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,6 +53,10 @@ pub enum Outcome {
     SlotFired(Fired),
     /// Answer to `SetGroup`: all settings of the group after the change.
     GroupSet(Result<GroupSettings, Refusal>),
+    /// Answer to `Move`: the state of the shard after the step.
+    MoveState(Box<MoveState>),
+    /// Answer to any command about a single bucket that this shard does not serve. Nothing was done.
+    BucketMoved(BucketId),
 }
 
 /// The answer to one new task of a `Create` command: the task that now exists.
@@ -403,6 +408,9 @@ pub enum Refusal {
          try again in a moment"
     )]
     QueueAwaited(QueueName),
+    /// This shard does not serve the bucket of the task. Nothing was done.
+    #[error("bucket {0} is moving to another shard, so nothing was done; try again")]
+    BucketMoved(BucketId),
     /// The task is not dead, and only dead tasks can be redriven.
     #[error("task {0} is not dead, so it cannot be redriven")]
     TaskNotDead(TaskId),

@@ -32,7 +32,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use smol_str::SmolStr;
 use z4_types::limits::MAX_ATTEMPTS_DEFAULT;
-use z4_types::{BucketId, Millis, Priority, QueueName, TaskId, TaskState, Time, Token};
+use z4_types::{BucketId, BucketSet, Millis, Priority, QueueName, TaskId, TaskState, Time, Token};
 
 use crate::command::{OnFailure, Retry};
 use crate::index::state_row;
@@ -239,12 +239,29 @@ pub fn queue(store: &dyn Read, name: &QueueName) -> Result<Option<QueueInfo>, Fa
 /// # Errors
 /// If storage fails.
 pub fn queues(store: &dyn Read, after: Option<&QueueName>, limit: usize) -> Result<Vec<QueueInfo>, Fault> {
+    queues_in(store, &BucketSet::ALL.without(&crate::machine::move_state(store)?.closed), after, limit)
+}
+
+/// Like [`queues`], but only for some buckets, which must not be closed.
+///
+/// # Errors
+/// If storage fails.
+pub fn queues_in(
+    store: &dyn Read,
+    buckets: &BucketSet,
+    after: Option<&QueueName>,
+    limit: usize,
+) -> Result<Vec<QueueInfo>, Fault> {
     // Names are sorted within each bucket. We go through all buckets and keep the first `limit` names. In each
     // bucket we stop at the first name that is after all of these.
     let mut first: BTreeMap<String, u32> = BTreeMap::new();
     let mut malformed = None;
-    let mut next = BucketId::new(0);
+    let mut next = buckets.first();
     while let Some(bucket) = next {
+        next = next_bucket(store, bucket)?;
+        if !buckets.contains(bucket) {
+            continue;
+        }
         let mut from = key::name_from(bucket, after.map_or("", QueueName::as_str));
         if after.is_some() {
             // The first possible key after that name.
@@ -265,7 +282,6 @@ pub fn queues(store: &dyn Read, after: Option<&QueueName>, limit: usize) -> Resu
             }
             malformed.is_none()
         })?;
-        next = next_bucket(store, bucket)?;
     }
     malformed.map_or(Ok(()), |error| Err(Fault::from(error)))?;
     first.into_values().map(|number| queue_record(store, number)).collect()

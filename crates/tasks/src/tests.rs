@@ -6,6 +6,7 @@ mod model;
 mod moving;
 mod script;
 mod strict;
+mod transfer;
 
 use proptest::test_runner::{Config, RngSeed};
 

@@ -8,6 +8,7 @@
 //! - Protobuf messages: `z4-proto` converts at the doors.
 
 mod bucket;
+mod bucket_set;
 mod fault;
 mod id;
 mod kind;
@@ -21,6 +22,7 @@ mod time;
 mod units;
 
 pub use bucket::{BUCKETS, BucketId};
+pub use bucket_set::BucketSet;
 pub use fault::Fault;
 pub use id::{ClusterId, HostId, ParseIdError, RequestId, ShardId, TaskId, Token};
 pub use kind::Kind;

@@ -84,6 +84,14 @@ planted_bugs! {
     StaleReadFromFollower = "bug-stale-read-from-follower",
     /// A transaction notices a missing lease only when it gets to that put, and keeps what it has written before.
     TxnHalfApplied = "bug-txn-half-applied",
+    /// Rows that are deleted while their bucket is being copied stay in the copy.
+    MoveForgetsDeletes = "bug-move-forgets-deletes",
+    /// A new leader serves a bucket again that its shard has handed over to another one.
+    ReleasedBucketThaws = "bug-released-bucket-thaws",
+    /// A leader that steps down tells callers that their commands were refused, although some may still be applied.
+    UnknownCalledRefused = "bug-unknown-called-refused",
+    /// Followers go on hibernating when the host of their leader falls silent.
+    SleepsThroughSilence = "bug-sleeps-through-silence",
 }
 
 impl PlantedBug {

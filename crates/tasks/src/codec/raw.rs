@@ -13,6 +13,7 @@ use crate::command::{
 };
 use crate::owner::Owner;
 use crate::settings::Policies;
+use crate::transfer::MoveStep;
 
 pub(super) const CREATE: u8 = 1;
 pub(super) const LEASE: u8 = 2;
@@ -34,6 +35,7 @@ pub(super) const DELETE_SCHEDULE: u8 = 22;
 pub(super) const PAUSE_SCHEDULE: u8 = 23;
 pub(super) const RUN_SCHEDULE: u8 = 24;
 pub(super) const FIRE: u8 = 25;
+pub(super) const MOVE: u8 = 26;
 
 pub(super) const ACK: u8 = 1;
 pub(super) const NACK: u8 = 2;
@@ -74,6 +76,7 @@ pub(crate) enum Raw<'a> {
     PauseSchedule(Box<PauseSchedule>),
     RunSchedule(Box<RunSchedule>),
     Fire(Box<Fire>),
+    Move(Box<MoveStep>),
 }
 
 /// A `Create` command whose tasks are still encoded.
@@ -298,6 +301,7 @@ impl<'a> Raw<'a> {
             PAUSE_SCHEDULE => schedule::read_pause(reader).map(|pause| Self::PauseSchedule(Box::new(pause))),
             RUN_SCHEDULE => schedule::read_run(reader).map(|run| Self::RunSchedule(Box::new(run))),
             FIRE => schedule::read_fire(reader).map(|fire| Self::Fire(Box::new(fire))),
+            MOVE => MoveStep::read(reader).map(|step| Self::Move(Box::new(step))),
             _ => Err(Malformed("unknown command kind")),
         }
     }
@@ -370,6 +374,7 @@ impl<'a> Raw<'a> {
             Self::PauseSchedule(pause) => Command::PauseSchedule(*pause),
             Self::RunSchedule(run) => Command::RunSchedule(*run),
             Self::Fire(fire) => Command::Fire(*fire),
+            Self::Move(step) => Command::Move(step),
         })
     }
 }

@@ -5,6 +5,7 @@
 
 use super::{Command, Firing, SetMode, SetQueue, UpdateTask};
 use crate::settings::GroupSettings;
+use crate::transfer::Step;
 
 impl Command {
     /// Returns whether this command adds data that stays, or may make existing data larger. It returns false for
@@ -14,6 +15,7 @@ impl Command {
         match self {
             Self::Create { .. } | Self::SetSchedule(_) | Self::RunSchedule(_) => true,
             Self::Fire(fire) => !matches!(fire.firing, Firing::Late { .. }),
+            Self::Move(step) => matches!(step.step, Step::Rows(..)),
             Self::UpdateTask(update) => {
                 let UpdateTask { payload, metadata, .. } = &**update;
                 payload.is_some() || metadata.is_some()

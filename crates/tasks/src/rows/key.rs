@@ -1,6 +1,6 @@
 //! The keys of rows: a letter for the kind of row, the bucket, and then the fields that the rows are sorted by.
 //!
-//! The bucket comes second in all keys, except for two rows that belong to the whole shard. So for each letter, the
+//! The bucket comes second in all keys, except for three rows that belong to the whole shard. So for each letter, the
 //! rows of a bucket are a range of keys ([`ranges`]). They can be copied to another shard without understanding
 //! them. Queue numbers start with the bucket. Task ids are written with the queue first ([`by_queue`]).
 //!
@@ -21,6 +21,8 @@ use crate::codec::Malformed;
 pub(crate) const TIME: [u8; 1] = *b"M";
 /// The key of the row with the policies of the cluster.
 pub(crate) const POLICIES: [u8; 1] = *b"O";
+/// The key of the row that says which buckets are closed, and how far the latest move has come.
+pub(crate) const MOVE: [u8; 1] = *b"J";
 
 /// The first letters of all storage keys that belong to a bucket.
 pub(crate) const LETTERS: &[u8] = b"ABCDEFGHIKLNPQRSTUVWXYZdhimrstuvw";
@@ -517,6 +519,6 @@ mod tests {
             assert_eq!(ranges(bucket).filter(|range| is_within(*range)).count(), 1, "{key:?}");
             assert_eq!(read_bucket(&key), Ok(bucket));
         }
-        assert!(LETTERS.is_sorted() && !LETTERS.contains(&TIME[0]) && !LETTERS.contains(&POLICIES[0]));
+        assert!(LETTERS.is_sorted() && [TIME, POLICIES, MOVE].iter().all(|[key]| !LETTERS.contains(key)));
     }
 }

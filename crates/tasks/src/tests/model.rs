@@ -149,6 +149,7 @@ impl Model {
             | Command::PauseSchedule(_)
             | Command::RunSchedule(_)
             | Command::Fire(_) => self.on_schedule(command),
+            Command::Move(_) => unreachable!("the model has a single shard"),
             Command::Create { queue, request, tasks } => {
                 Outcome::Created(self.answer(queue, *request, tasks))
             }

@@ -9,7 +9,8 @@ use z4_types::{BucketId, Duration, Millis, QueueName, RequestId, Time};
 use super::strict::StrictStore;
 use crate::command::{Command, Due, Key, NewTask, OnConflict, Settlement, Verdict};
 use crate::outcome::{Leased, Outcome, Refusal, Settled};
-use crate::{EntryBuilder, ListFilter, Machine, Owner, Read, Store, bucket_rows, list};
+use crate::rows::key::ranges as bucket_rows;
+use crate::{EntryBuilder, ListFilter, Machine, Owner, Read, Store, list};
 
 /// Copies the rows of a bucket to the store of another shard.
 fn copy(from: &dyn Read, to: &mut dyn Store, bucket: BucketId) {
@@ -52,7 +53,10 @@ pub(super) fn to_new_shard(
     entry.push(&Command::SetPolicies(machine.policies().clone()));
     there.apply(&mut other, &entry.finish()).expect("applies");
     copy(store, &mut other, bucket);
-    there.adopt(&mut other, bucket, machine.time(), time).expect("is whole");
+    there.start(&mut other, time).expect("starts an entry");
+    let paused = there.time().wall.since(machine.time().wall);
+    there.adopt(&mut other, bucket, machine.time(), paused, &machine.policies).expect("is whole");
+    there.finish(&mut other, 0).expect("ends the entry");
     (there, other)
 }
 

@@ -1,0 +1,198 @@
+//! The steps of a move to another shard. `transfer.rs` explains them.
+//!
+//! Steps are applied after all other commands of their entry, when the buckets have written everything to their rows.
+
+use std::sync::Arc;
+
+use z4_types::{BucketId, BucketSet, Duration, PlantedBug};
+
+use crate::copy::{Chunk, Copier, is_row_of, walk};
+use crate::machine::Machine;
+use crate::rows::key;
+use crate::transfer::{Attempt, CopiedRow, Frozen, MoveState, MoveStep, Phase, Step};
+use crate::{Fault, Read, Store};
+
+/// One step deletes at most this many rows, even if it asks for more. This takes a few milliseconds.
+const DELETED_MAX: u32 = 10_000;
+/// How much longer the pause of a move can have been than the part of it that the target has seen.
+const UNSEEN_MAX: Duration = Duration::from_secs(1);
+
+impl Machine {
+    /// Returns what the shard knows about moves.
+    #[must_use]
+    pub fn move_state(&self) -> &MoveState {
+        &self.transfer
+    }
+
+    /// Returns whether the shard accepts commands and reads for this bucket.
+    #[inline]
+    #[must_use]
+    pub fn serves(&self, bucket: BucketId) -> bool {
+        !self.transfer.closed.contains(bucket)
+    }
+
+    /// Returns the buckets that the shard serves and that have any rows.
+    #[must_use]
+    pub fn used_buckets(&self) -> BucketSet {
+        self.in_use().into_iter().collect()
+    }
+
+    /// Reads the chunk with this number for the target of a move. It has up to `limit` rows, and those that have
+    /// changed. Each chunk can be read once. Returns `None` if the copy has to start again.
+    ///
+    /// # Errors
+    /// If storage fails.
+    pub fn next_chunk(
+        &mut self,
+        store: &dyn Read,
+        attempt: Attempt,
+        number: u64,
+        limit: u32,
+    ) -> Result<Option<Chunk>, Fault> {
+        if !self.is_sending(attempt) {
+            return Ok(None);
+        }
+        let mut copier = match self.copier.take() {
+            _ if number == 0 => Box::new(Copier::new(attempt, self.transfer.buckets)),
+            Some(copier) if copier.chunks == number => copier,
+            _ => return Ok(None),
+        };
+        let chunk = copier.next(store, limit)?;
+        self.copier = Some(copier);
+        Ok(Some(chunk))
+    }
+
+    /// Stops noting changes for a move. Call this when the replica is not the leader any more.
+    pub fn stop_copying(&mut self) {
+        self.copier = None;
+    }
+
+    pub(super) fn is_sending(&self, attempt: Attempt) -> bool {
+        self.transfer.attempt == attempt
+            && matches!(self.transfer.phase, Phase::Sending(_) | Phase::Frozen(..))
+    }
+
+    /// Applies a step if it fits, and returns the state afterwards.
+    pub(super) fn take_step(&mut self, store: &mut dyn Store, step: MoveStep) -> Result<MoveState, Fault> {
+        let (MoveStep { attempt, step }, finished) = (step, self.active.len());
+        match &step {
+            Step::Start(buckets) => self.start_attempt(store, attempt.number, buckets)?,
+            Step::Prepare(buckets, _) => self.prepare(attempt, buckets),
+            _ => {}
+        }
+        if attempt == self.transfer.attempt {
+            let phase = std::mem::take(&mut self.transfer.phase);
+            self.transfer.phase = self.next_phase(store, phase, step)?;
+        }
+        store.put(&key::MOVE, &self.transfer.encode());
+        self.finish(store, finished)?;
+        Ok(self.transfer.clone())
+    }
+
+    fn start_attempt(
+        &mut self,
+        store: &mut dyn Store,
+        number: u64,
+        buckets: &BucketSet,
+    ) -> Result<(), Fault> {
+        let last = self.transfer.attempt;
+        let count = match self.transfer.phase.clone() {
+            Phase::Done if number > last.number => 1,
+            Phase::Sending(_) if number == last.number => last.count + 1,
+            Phase::Frozen(_, frozen) if number == last.number => {
+                self.thaw(store, frozen)?;
+                last.count + 1
+            }
+            Phase::Released(frozen) if PlantedBug::ReleasedBucketThaws.is_on() => {
+                self.thaw(store, frozen)?;
+                last.count + 1
+            }
+            _ => return Ok(()),
+        };
+        let (closed, attempt) = (self.transfer.closed, Attempt { number, count });
+        self.transfer = MoveState { closed, attempt, buckets: *buckets, phase: Phase::Sending(0) };
+        Ok(())
+    }
+
+    fn prepare(&mut self, attempt: Attempt, buckets: &BucketSet) {
+        // Whatever the step says, we never delete the rows of a bucket that we serve.
+        if attempt > self.transfer.attempt && buckets.iter().all(|id| self.bucket(id).is_none()) {
+            let closed = self.transfer.closed.union(buckets);
+            self.transfer =
+                MoveState { closed, attempt, buckets: *buckets, phase: Phase::Clearing(Vec::new()) };
+        }
+    }
+
+    fn next_phase(&mut self, store: &mut dyn Store, phase: Phase, step: Step) -> Result<Phase, Fault> {
+        let (buckets, now) = (self.transfer.buckets, self.time);
+        Ok(match (phase, step) {
+            (Phase::Clearing(from), Step::Prepare(_, limit)) => delete(store, &buckets, &from, limit)?
+                .map_or(Phase::Receiving(0, now.elapsed), Phase::Clearing),
+            (Phase::Receiving(chunks, _), Step::Rows(number, rows))
+                if number == chunks && rows.iter().all(|(key, _)| is_row_of(&buckets, key)) =>
+            {
+                write(store, &rows);
+                Phase::Receiving(chunks + 1, now.elapsed)
+            }
+            (Phase::Receiving(_, last), Step::Adopt(frozen)) => {
+                // Only wall clocks can be compared between shards. But if ours is far ahead, leases must not end early.
+                let paused = now.wall.since(frozen.at.wall).min((now.elapsed + UNSEEN_MAX).since(last));
+                self.reopen(store, frozen, paused)?;
+                Phase::Done
+            }
+            (Phase::Sending(round), Step::Freeze(asked)) if asked == round => {
+                buckets.iter().for_each(|id| self.release(id));
+                self.transfer.closed = self.transfer.closed.union(&buckets);
+                Phase::Frozen(round, Frozen { at: now, policies: (*self.policies).clone() })
+            }
+            (Phase::Frozen(round, frozen), Step::Thaw(asked)) if asked == round => {
+                self.thaw(store, frozen)?;
+                Phase::Sending(round + 1)
+            }
+            (Phase::Frozen(round, frozen), Step::Release(asked)) if asked == round => Phase::Released(frozen),
+            (Phase::Released(_), Step::Delete(limit)) => {
+                delete(store, &buckets, &[], limit)?.map_or(Phase::Done, Phase::Deleting)
+            }
+            (Phase::Deleting(from), Step::Delete(limit)) => {
+                delete(store, &buckets, &from, limit)?.map_or(Phase::Done, Phase::Deleting)
+            }
+            (phase, _) => phase,
+        })
+    }
+
+    fn thaw(&mut self, store: &mut dyn Store, frozen: Frozen) -> Result<(), Fault> {
+        let paused = self.time.elapsed.since(frozen.at.elapsed);
+        self.reopen(store, frozen, paused)
+    }
+
+    /// Starts to serve the buckets of the move, which have been frozen for the time `paused`.
+    fn reopen(&mut self, store: &mut dyn Store, frozen: Frozen, paused: Duration) -> Result<(), Fault> {
+        // A new shard may not have the policies yet. Without them it would delete tasks and events that should be kept.
+        self.set_policies(store, frozen.policies.clone())?;
+        let (buckets, policies) = (self.transfer.buckets, Arc::new(frozen.policies));
+        self.transfer.closed = self.transfer.closed.without(&buckets);
+        buckets.iter().try_for_each(|id| self.adopt(store, id, frozen.at, paused, &policies))
+    }
+}
+
+fn write(store: &mut dyn Store, rows: &[CopiedRow]) {
+    for (key, value) in rows {
+        match value {
+            Some(value) => store.put(key, value),
+            None => store.delete(key),
+        }
+    }
+}
+
+/// Deletes up to `limit` rows of the buckets, beginning at the key `from`. Returns the next key, if there are more.
+fn delete(
+    store: &mut dyn Store,
+    buckets: &BucketSet,
+    from: &[u8],
+    limit: u32,
+) -> Result<Option<Vec<u8>>, Fault> {
+    let mut keys = Vec::new();
+    let next = walk(store, buckets, from, limit.min(DELETED_MAX), |key, _| keys.push(key.to_vec()))?;
+    keys.iter().for_each(|key| store.delete(key));
+    Ok(next)
+}

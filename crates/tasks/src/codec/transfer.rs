@@ -1,0 +1,169 @@
+//! The bytes of the steps of a move, and of a shard's state in it (`docs/FORMATS.md`, "Moving buckets").
+
+use bytes::Bytes;
+use z4_types::{BucketSet, Millis, Time};
+
+use super::reader::{Malformed, Reader, put_len, put_u32, put_u64};
+use crate::Fault;
+use crate::settings::Policies;
+use crate::transfer::{Attempt, CopiedRow, Frozen, MoveState, MoveStep, Phase, Step};
+
+const STATE_VERSION: u8 = 1;
+
+impl MoveStep {
+    /// Appends the bytes of the step.
+    pub fn write(&self, out: &mut Vec<u8>) {
+        put_attempt(out, self.attempt);
+        match &self.step {
+            Step::Start(buckets) => tagged(out, 1).extend_from_slice(buckets.as_bytes()),
+            Step::Prepare(buckets, limit) => {
+                tagged(out, 2).extend_from_slice(buckets.as_bytes());
+                put_u32(out, *limit);
+            }
+            Step::Rows(number, rows) => {
+                put_u64(tagged(out, 3), *number);
+                for (key, value) in rows {
+                    put_bytes(out, key);
+                    out.push(value.is_some().into());
+                    value.iter().for_each(|value| put_bytes(out, value));
+                }
+            }
+            Step::Freeze(round) => put_u32(tagged(out, 4), *round),
+            Step::Thaw(round) => put_u32(tagged(out, 5), *round),
+            Step::Release(round) => put_u32(tagged(out, 6), *round),
+            Step::Adopt(frozen) => put_frozen(tagged(out, 7), frozen),
+            Step::Delete(limit) => put_u32(tagged(out, 8), *limit),
+        }
+    }
+
+    /// Reads the bytes of a step.
+    ///
+    /// # Errors
+    /// If they are damaged, or if a newer version wrote them.
+    pub fn decode(bytes: &[u8]) -> Result<Self, Fault> {
+        Ok(Self::read(Reader::new(bytes))?)
+    }
+
+    pub(super) fn read(mut reader: Reader<'_>) -> Result<Self, Malformed> {
+        let reader = &mut reader;
+        let attempt = read_attempt(reader)?;
+        let step = match reader.u8("step of a move")? {
+            1 => Step::Start(read_buckets(reader)?),
+            2 => Step::Prepare(read_buckets(reader)?, reader.u32("limit")?),
+            3 => Step::Rows(reader.u64("chunk number")?, read_rows(reader.bytes(reader.len(), "rows")?)?),
+            4 => Step::Freeze(reader.u32("round")?),
+            5 => Step::Thaw(reader.u32("round")?),
+            6 => Step::Release(reader.u32("round")?),
+            7 => Step::Adopt(read_frozen(reader)?),
+            8 => Step::Delete(reader.u32("limit")?),
+            _ => return Err(Malformed("unknown step of a move")),
+        };
+        reader.end("bytes behind the step of a move")?;
+        Ok(Self { attempt, step })
+    }
+}
+
+impl MoveState {
+    /// Returns the bytes of the state.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = [&[STATE_VERSION], self.closed.as_bytes(), self.buckets.as_bytes()].concat();
+        let out = &mut bytes;
+        put_attempt(out, self.attempt);
+        match &self.phase {
+            Phase::Done => out.push(0),
+            Phase::Sending(round) => put_u32(tagged(out, 1), *round),
+            Phase::Frozen(round, frozen) => {
+                put_u32(tagged(out, 2), *round);
+                put_frozen(out, frozen);
+            }
+            Phase::Released(frozen) => put_frozen(tagged(out, 3), frozen),
+            Phase::Deleting(from) => put_bytes(tagged(out, 4), from),
+            Phase::Clearing(from) => put_bytes(tagged(out, 5), from),
+            Phase::Receiving(chunks, last) => {
+                put_u64(tagged(out, 6), *chunks);
+                put_u64(out, last.0);
+            }
+        }
+        bytes
+    }
+
+    /// Reads the bytes of a state.
+    ///
+    /// # Errors
+    /// If they are damaged, or if a newer version wrote them.
+    pub fn decode(bytes: &[u8]) -> Result<Self, Fault> {
+        let reader = &mut Reader::new(bytes);
+        if reader.u8("move version")? != STATE_VERSION {
+            return Err(Malformed("unknown move version").into());
+        }
+        let (closed, buckets, attempt) =
+            (read_buckets(reader)?, read_buckets(reader)?, read_attempt(reader)?);
+        let phase = match reader.u8("phase of a move")? {
+            0 => Phase::Done,
+            1 => Phase::Sending(reader.u32("round")?),
+            2 => Phase::Frozen(reader.u32("round")?, read_frozen(reader)?),
+            3 => Phase::Released(read_frozen(reader)?),
+            4 => Phase::Deleting(read_bytes(reader)?.to_vec()),
+            5 => Phase::Clearing(read_bytes(reader)?.to_vec()),
+            6 => Phase::Receiving(reader.u64("chunks")?, Millis(reader.u64("time of the last chunk")?)),
+            _ => return Err(Malformed("unknown phase of a move").into()),
+        };
+        reader.end("bytes behind the state of a move")?;
+        Ok(Self { closed, attempt, buckets, phase })
+    }
+}
+
+fn tagged(out: &mut Vec<u8>, tag: u8) -> &mut Vec<u8> {
+    out.push(tag);
+    out
+}
+
+fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    put_len(out, bytes.len());
+    out.extend_from_slice(bytes);
+}
+
+fn read_bytes<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], Malformed> {
+    let len = reader.u32("length of a key or value")? as usize;
+    reader.bytes(len, "key or value")
+}
+
+fn put_attempt(out: &mut Vec<u8>, attempt: Attempt) {
+    put_u64(out, attempt.number);
+    put_u64(out, attempt.count);
+}
+
+fn read_attempt(reader: &mut Reader<'_>) -> Result<Attempt, Malformed> {
+    Ok(Attempt { number: reader.u64("move number")?, count: reader.u64("attempt")? })
+}
+
+fn put_frozen(out: &mut Vec<u8>, frozen: &Frozen) {
+    put_u64(out, frozen.at.elapsed.0);
+    put_u64(out, frozen.at.wall.0);
+    frozen.policies.put(out);
+}
+
+fn read_frozen(reader: &mut Reader<'_>) -> Result<Frozen, Malformed> {
+    let at = Time { elapsed: Millis(reader.u64("elapsed time")?), wall: Millis(reader.u64("wall clock")?) };
+    Ok(Frozen { at, policies: Policies::read(reader)? })
+}
+
+fn read_buckets(reader: &mut Reader<'_>) -> Result<BucketSet, Malformed> {
+    BucketSet::from_bytes(reader.bytes(BucketSet::BYTES, "buckets")?).ok_or(Malformed("buckets"))
+}
+
+/// Reads the rows of a chunk. They share one allocation.
+fn read_rows(bytes: &[u8]) -> Result<Vec<CopiedRow>, Malformed> {
+    let all = Bytes::copy_from_slice(bytes);
+    let (mut reader, mut rows) = (Reader::new(&all), Vec::new());
+    while reader.len() > 0 {
+        let key = all.slice_ref(read_bytes(&mut reader)?);
+        rows.push(match reader.u8("row flag")? {
+            0 => (key, None),
+            1 => (key, Some(all.slice_ref(read_bytes(&mut reader)?))),
+            _ => return Err(Malformed("unknown row flag")),
+        });
+    }
+    Ok(rows)
+}

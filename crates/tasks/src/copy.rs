@@ -1,0 +1,165 @@
+//! Copies the rows of buckets while they are changing.
+//!
+//! A cursor walks over the rows in key order. If a row changes ahead of the cursor, nothing has to be done, because the
+//! cursor will see the new value. If it changes behind the cursor, its key is noted, and the next chunk contains the row
+//! again. So once the cursor is at the end and no key is noted, the chunks add up to the present rows.
+//!
+//! The notes are only in the memory of the leader. They cost nothing unless a move is running, but a new leader has to
+//! start the copy again.
+//!
+//! # Invariants
+//! - At most [`CHANGED_MAX`] keys are noted between two log entries. Beyond that the copy is given up.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use z4_types::limits::ENTRY_BYTES_TARGET;
+use z4_types::{BucketSet, PlantedBug};
+
+use crate::rows::key;
+use crate::transfer::{Attempt, CopiedRow};
+use crate::{Fault, Read, Store, Visit};
+
+/// How many changed keys can be noted. They take about 25 MiB, and outlast an election at the target even if the
+/// buckets get 50,000 tasks a second.
+const CHANGED_MAX: usize = 250_000;
+/// A walk ends after this many bytes, so that large payloads do not hold up the shard.
+const WALK_BYTES: usize = 256 << 10;
+
+/// Some rows for the target of a move.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Chunk {
+    /// The rows, each key at most once.
+    pub rows: Vec<CopiedRow>,
+    /// Whether this chunk and those before it add up to the present rows of the buckets.
+    pub is_complete: bool,
+    /// Whether so many rows are changing that the copy must not rest.
+    pub is_behind: bool,
+}
+
+/// A running copy. See the documentation of the module.
+#[derive(Debug)]
+pub(crate) struct Copier {
+    pub(crate) attempt: Attempt,
+    /// How many chunks were read.
+    pub(crate) chunks: u64,
+    buckets: BucketSet,
+    /// The first key that was not copied yet. `None`: the cursor is at the end.
+    cursor: Option<Vec<u8>>,
+    /// The changed keys behind the cursor, and whether each is certainly unknown to the target.
+    changed: BTreeMap<Vec<u8>, bool>,
+}
+
+impl Copier {
+    pub(crate) fn new(attempt: Attempt, buckets: BucketSet) -> Self {
+        Self { attempt, chunks: 0, buckets, cursor: Some(Vec::new()), changed: BTreeMap::new() }
+    }
+
+    /// Returns the changed rows, and up to `limit` rows from the cursor.
+    pub(crate) fn next(&mut self, store: &dyn Read, limit: u32) -> Result<Chunk, Fault> {
+        let is_behind = self.changed.len() > limit as usize;
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        while bytes < ENTRY_BYTES_TARGET
+            && let Some((key, _)) = self.changed.pop_first()
+        {
+            let value = store.get(&key)?.map(|value| Bytes::from(value.into_owned()));
+            bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
+            rows.push((key.into(), value));
+        }
+        if let Some(from) = self.cursor.as_ref().filter(|_| bytes < ENTRY_BYTES_TARGET) {
+            self.cursor = walk(store, &self.buckets, from, limit, |key, value| {
+                rows.push((Bytes::copy_from_slice(key), Some(Bytes::copy_from_slice(value))));
+            })?;
+        }
+        self.chunks += 1;
+        let is_complete = self.cursor.is_none() && self.changed.is_empty();
+        Ok(Chunk { rows, is_complete, is_behind: is_behind || !self.changed.is_empty() })
+    }
+
+    pub(crate) fn is_overrun(&self) -> bool {
+        self.changed.len() > CHANGED_MAX
+    }
+
+    fn note(&mut self, key: &[u8], is_new: bool) {
+        if is_row_of(&self.buckets, key) && self.cursor.as_deref().is_none_or(|cursor| key < cursor) {
+            self.changed.entry(key.to_vec()).or_insert(is_new);
+        }
+    }
+}
+
+/// Returns whether this is the key of a row of one of the buckets.
+pub(crate) fn is_row_of(buckets: &BucketSet, key: &[u8]) -> bool {
+    key::read_bucket(key).is_ok_and(|bucket| buckets.contains(bucket))
+}
+
+/// Visits up to `limit` rows of the buckets, beginning at the key `from`. Returns the next key, if there are more.
+pub(crate) fn walk(
+    store: &dyn Read,
+    buckets: &BucketSet,
+    from: &[u8],
+    limit: u32,
+    mut visit: impl FnMut(&[u8], &[u8]),
+) -> Result<Option<Vec<u8>>, Fault> {
+    let (runs, mut rows, mut bytes, mut next) = (buckets.runs(), 0, 0, None);
+    let ranges = key::LETTERS.iter().flat_map(|&letter| {
+        runs.iter().map(move |&(first, last)| (key::span(letter, first)[0], key::span(letter, last)[1]))
+    });
+    for (start, end) in ranges.filter(|(_, end)| from < &end[..]) {
+        store.scan(from.max(&start[..]), &end, &mut |key, value| {
+            if rows >= limit || bytes >= WALK_BYTES {
+                next = Some(key.to_vec());
+                return false;
+            }
+            (rows, bytes) = (rows + 1, bytes + key.len() + value.len());
+            visit(key, value);
+            true
+        })?;
+        if next.is_some() {
+            break;
+        }
+    }
+    Ok(next)
+}
+
+/// A store that tells a running copy about each change.
+pub(crate) struct Tracked<'a> {
+    pub(crate) store: &'a mut dyn Store,
+    pub(crate) copier: &'a mut Copier,
+}
+
+impl Read for Tracked<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Fault> {
+        self.store.get(key)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Fault> {
+        self.store.scan(from, to, visit)
+    }
+
+    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), Fault> {
+        self.store.get_many(keys, found)
+    }
+}
+
+impl Store for Tracked<'_> {
+    fn insert(&mut self, key: &[u8], value: &[u8]) {
+        self.copier.note(key, true);
+        self.store.insert(key, value);
+    }
+
+    fn put(&mut self, key: &[u8], value: &[u8]) {
+        self.copier.note(key, false);
+        self.store.put(key, value);
+    }
+
+    fn delete(&mut self, key: &[u8]) {
+        if self.copier.changed.get(key) == Some(&true) {
+            // The row came and went between two chunks, as most do in a busy queue.
+            self.copier.changed.remove(key);
+        } else if !PlantedBug::MoveForgetsDeletes.is_on() {
+            self.copier.note(key, false);
+        }
+        self.store.delete(key);
+    }
+}

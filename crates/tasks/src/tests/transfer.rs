@@ -1,0 +1,173 @@
+//! Moves a bucket between two shards step by step, while it is in use.
+
+use z4_types::{BucketId, Duration, Millis, QueueName, Time};
+
+use super::strict::StrictStore;
+use crate::command::{Command, NewTask, Settlement, Verdict};
+use crate::outcome::{Outcome, Pick, Refusal, Settled};
+use crate::{
+    Attempt, EntryBuilder, Machine, MoveState, MoveStep, Owner, Phase, Policies, Settings, Step, queues,
+};
+
+const FIRST: Attempt = Attempt { number: 1, count: 1 };
+
+struct Shard {
+    machine: Machine,
+    store: StrictStore,
+    time: Time,
+}
+
+impl Shard {
+    fn new() -> Self {
+        let store = StrictStore::default();
+        Self { machine: Machine::open(&store).expect("is new"), store, time: Millis(1_000_000).into() }
+    }
+
+    fn entry(&mut self, commands: &[Command]) -> Vec<Outcome> {
+        let mut entry = EntryBuilder::new(self.time);
+        commands.iter().for_each(|command| entry.push(command));
+        let outcomes = self.machine.apply(&mut self.store, &entry.finish()).expect("applies");
+        self.machine.check(&self.store).expect("all invariants hold");
+        let restarted = Machine::open(&self.store).expect("opens at every step");
+        assert_eq!(restarted.queues(), self.machine.queues());
+        outcomes
+    }
+
+    fn run(&mut self, command: Command) -> Outcome {
+        self.entry(&[command]).remove(0)
+    }
+
+    fn step(&mut self, attempt: Attempt, step: Step) -> Phase {
+        self.run(Command::Move(Box::new(MoveStep { attempt, step })));
+        self.machine.move_state().phase.clone()
+    }
+
+    fn lease(&mut self) -> Pick {
+        let lease = Command::Lease {
+            queue: mail(),
+            consumer: "worker".into(),
+            owner: Owner::NONE,
+            max: 1,
+            max_bytes: 1,
+            ttl: Duration(30_000),
+        };
+        let Outcome::Leased(leased) = self.run(lease) else { panic!("the bucket is served") };
+        leased.picks[0]
+    }
+}
+
+fn mail() -> QueueName {
+    QueueName::new("mail").expect("valid")
+}
+
+fn bucket() -> BucketId {
+    BucketId::of(&mail())
+}
+
+fn create(count: usize) -> Command {
+    Command::Create { queue: mail(), request: None, tasks: vec![NewTask::default(); count] }
+}
+
+fn ack(Pick { id, token, .. }: Pick) -> Command {
+    Command::Settle(vec![Settlement { id, token, verdict: Verdict::Ack }])
+}
+
+/// Returns a source with twenty tasks and a target, both ready for the first chunk.
+fn started() -> (Shard, Shard) {
+    let (mut source, mut target) = (Shard::new(), Shard::new());
+    source.run(create(20));
+    source.step(FIRST, Step::Start(bucket().into()));
+    target.step(FIRST, Step::Prepare(bucket().into(), 5));
+    (source, target)
+}
+
+/// Sends the next chunk, and returns whether the copy is complete.
+fn send(source: &mut Shard, target: &mut Shard) -> bool {
+    let MoveState { attempt, phase: Phase::Receiving(number, _), .. } = *target.machine.move_state() else {
+        panic!("the target is ready")
+    };
+    let chunk =
+        source.machine.next_chunk(&source.store, attempt, number, 5).expect("reads").expect("goes on");
+    target.step(attempt, Step::Rows(number, chunk.rows));
+    chunk.is_complete
+}
+
+fn finish(source: &mut Shard, target: &mut Shard) {
+    let attempt = source.machine.move_state().attempt;
+    source.step(attempt, Step::Freeze(0));
+    assert!((0..100).any(|_| send(source, target)));
+    let Phase::Released(frozen) = source.step(attempt, Step::Release(0)) else { panic!("it was frozen") };
+    assert_eq!(target.step(attempt, Step::Adopt(frozen)), Phase::Done);
+    assert!((0..100).any(|_| source.step(attempt, Step::Delete(5)) == Phase::Done));
+}
+
+#[test]
+fn changes_during_the_copy_arrive_and_only_one_shard_serves_the_bucket() {
+    let (mut source, mut target) = started();
+    for _ in 0..15 {
+        send(&mut source, &mut target);
+        source.run(create(2));
+        let pick = source.lease();
+        source.run(ack(pick));
+        assert_eq!(target.run(create(1)), Outcome::BucketMoved(bucket()));
+        assert_eq!(queues(&target.store, None, 9), Ok(Vec::new()));
+    }
+    let (held, stats) = (source.lease(), source.machine.stats(&mail()));
+    finish(&mut source, &mut target);
+    assert_eq!(target.machine.stats(&mail()), stats);
+    assert_eq!(source.run(create(1)), Outcome::BucketMoved(bucket()));
+    assert_eq!(source.run(ack(held)), Outcome::Settled(vec![Err(Refusal::BucketMoved(bucket()))]));
+    assert_eq!(target.run(ack(held)), Outcome::Settled(vec![Ok(Settled::Acked)]));
+}
+
+#[test]
+fn commands_in_the_entry_that_freezes_a_bucket_are_done_counted_and_copied() {
+    let (mut source, mut target) = started();
+    assert!((0..100).any(|_| send(&mut source, &mut target)));
+    let freeze = Command::Move(Box::new(MoveStep { attempt: FIRST, step: Step::Freeze(0) }));
+    let outcomes = source.entry(&[create(1), freeze, create(1)]);
+    assert!(matches!(outcomes[..], [Outcome::Created(_), Outcome::MoveState(_), Outcome::Created(_)]));
+    assert_eq!(source.machine.tallies().count(), 1);
+    finish(&mut source, &mut target);
+    assert_eq!(target.machine.totals().waiting, 22);
+}
+
+#[test]
+fn a_new_attempt_thaws_the_bucket_and_the_old_one_can_do_no_harm() {
+    let (mut source, mut target) = started();
+    send(&mut source, &mut target);
+    let Phase::Frozen(_, frozen) = source.step(FIRST, Step::Freeze(0)) else { panic!("freezes") };
+    source.step(FIRST, Step::Start(bucket().into()));
+    let copied = source.lease();
+    source.run(ack(copied));
+    target.step(Attempt { count: 2, ..FIRST }, Step::Prepare(bucket().into(), 100));
+    target.step(FIRST, Step::Adopt(frozen));
+    source.step(FIRST, Step::Freeze(0));
+    assert!(source.machine.serves(bucket()) && !target.machine.serves(bucket()));
+    finish(&mut source, &mut target);
+    source.step(FIRST, Step::Start(bucket().into()));
+    target.step(Attempt { count: 3, ..FIRST }, Step::Prepare(bucket().into(), 100));
+    assert_eq!((source.machine.serves(bucket()), target.machine.totals().waiting), (false, 19));
+}
+
+#[test]
+fn leases_do_not_end_early_if_the_clock_of_the_target_is_ahead() {
+    let (mut source, mut target) = started();
+    target.time.wall = target.time.wall + Duration(3_600_000);
+    let held = source.lease();
+    finish(&mut source, &mut target);
+    target.run(Command::Advance { limit: 100 });
+    assert_eq!(target.run(ack(held)), Outcome::Settled(vec![Ok(Settled::Acked)]));
+}
+
+#[test]
+fn the_newer_policies_apply_whichever_shard_has_them() {
+    for at_source in [true, false] {
+        let (mut source, mut target) = started();
+        let settings = Settings { group_serial: Some(true), ..Settings::default() };
+        let policies = Policies { version: 1, list: [("mail".into(), settings)].into() };
+        if at_source { &mut source } else { &mut target }.run(Command::SetPolicies(policies));
+        finish(&mut source, &mut target);
+        assert!(target.machine.config(&mail()).expect("has moved").effective.group_serial);
+    }
+}
