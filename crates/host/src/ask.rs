@@ -8,10 +8,12 @@
 use bytes::Bytes;
 use z4_multiraft::Fullness;
 use z4_registry::{Refusal, Registry};
+use z4_tasks::{MoveState, MoveStep};
 use z4_types::{HostId, Index, Kind, Millis, RequestId, ShardId, ShardKind};
 
-use crate::disks::HostDisk;
+use crate::disks::{Hanging, HostDisk};
 use crate::machine_calls::Request;
+use crate::shard_call::Call;
 
 const VERSION: u8 = 1;
 
@@ -31,6 +33,8 @@ pub(crate) enum Question {
     Propose(ShardId, Request),
     /// Asks the leader of a shard to answer a question about its data.
     Query(ShardId, Bytes),
+    /// Asks the other host's replica of a shard to answer a call.
+    Call(ShardId, Call),
     /// Asks for the leaders of all shards of which the other host has replicas.
     Leaders,
     /// Asks for the time on the other host's wall clock.
@@ -39,6 +43,10 @@ pub(crate) enum Question {
     Registry,
     /// Asks how full the other host's disk is.
     Disk,
+    /// Asks the other host to hand over a shard to the replica with this id, if it leads the shard.
+    HandOver(ShardId, u64),
+    /// Asks the leader of a task shard to propose a step of moving buckets.
+    Move(ShardId, Box<MoveStep>),
 }
 
 /// An answer to another host's [`Question`].
@@ -65,8 +73,10 @@ pub(crate) enum Answer {
     Leaders(Vec<(ShardId, u64)>),
     /// The time of the host's wall clock.
     Clock(Millis),
-    /// How full the host's disk is.
-    Disk(HostDisk),
+    /// The state of a task shard after a step of moving buckets.
+    MoveState(Box<MoveState>),
+    /// How full the host's disk is, and which of its state machines hang.
+    Disk(HostDisk, Hanging),
 }
 
 /// What a host says about itself.
@@ -113,10 +123,25 @@ impl Question {
                 out.extend_from_slice(&shard.0.to_le_bytes());
                 put(&mut out, question);
             }
+            Self::Call(shard, call) => {
+                out.push(20);
+                out.extend_from_slice(&shard.0.to_le_bytes());
+                call.encode(&mut out);
+            }
+            Self::Move(shard, step) => {
+                out.push(40);
+                out.extend_from_slice(&shard.0.to_le_bytes());
+                step.write(&mut out);
+            }
             Self::Leaders => out.push(5),
             Self::Clock => out.push(6),
             Self::Registry => out.push(7),
             Self::Disk => out.push(8),
+            Self::HandOver(shard, replica) => {
+                out.push(30);
+                out.extend_from_slice(&shard.0.to_le_bytes());
+                out.extend_from_slice(&replica.to_le_bytes());
+            }
         }
         out
     }
@@ -140,7 +165,17 @@ impl Question {
             6 => Self::Clock,
             7 => Self::Registry,
             8 => Self::Disk,
+            30 => Self::HandOver(ShardId(input.u32()?), input.u64()?),
             9 => Self::Query(ShardId(input.u32()?), input.copied()?),
+            20 => {
+                let shard = ShardId(input.u32()?);
+                let call = Call::decode(Bytes::copy_from_slice(std::mem::take(&mut input.0)));
+                Self::Call(shard, call.ok_or(Malformed("this call to a shard is unknown"))?)
+            }
+            40 => {
+                let (shard, step) = (ShardId(input.u32()?), MoveStep::decode(std::mem::take(&mut input.0)));
+                Self::Move(shard, Box::new(step.map_err(|_| Malformed("a step of a move"))?))
+            }
             _ => return Err(Malformed("this question is unknown")),
         };
         input.end()?;
@@ -174,6 +209,10 @@ impl Answer {
                 put(&mut out, host.as_bytes());
                 put(&mut out, address.as_bytes());
             }
+            Self::MoveState(state) => {
+                out.push(40);
+                put(&mut out, &state.encode());
+            }
             Self::Unknown => out.push(6),
             Self::Failed(kind, text) => {
                 out.extend_from_slice(&[7, kind_number(*kind)]);
@@ -191,9 +230,14 @@ impl Answer {
                 out.push(9);
                 out.extend_from_slice(&wall.0.to_le_bytes());
             }
-            Self::Disk(HostDisk { fullness, left }) => {
+            Self::Disk(HostDisk { fullness, left }, hanging) => {
                 out.extend_from_slice(&[10, *fullness as u8]);
                 out.extend_from_slice(&left.to_le_bytes());
+                out.extend_from_slice(&count(hanging.len()));
+                for (shard, seconds) in hanging {
+                    out.extend_from_slice(&shard.0.to_le_bytes());
+                    out.extend_from_slice(&seconds.to_le_bytes());
+                }
             }
             Self::Answered(z4_multiraft::Answer { index, bytes }) => {
                 out.push(11);
@@ -236,12 +280,17 @@ impl Answer {
             10 => {
                 let fullness = input.u8()?;
                 let fullness = Fullness::from_number(fullness).ok_or(Malformed("an unknown fullness"))?;
-                Self::Disk(HostDisk { fullness, left: input.u64()? })
+                let disk = HostDisk { fullness, left: input.u64()? };
+                let hanging = (0..input.u32()?).map(|_| Ok((ShardId(input.u32()?), input.u64()?)));
+                Self::Disk(disk, hanging.collect::<Result<_, Malformed>>()?)
             }
             11 => {
                 let index = Index(input.u64()?);
                 Self::Answered(z4_multiraft::Answer { index, bytes: input.copied()? })
             }
+            40 => Self::MoveState(Box::new(
+                MoveState::decode(input.bytes()?).map_err(|_| Malformed("the state of a move"))?,
+            )),
             _ => return Err(Malformed("this answer is unknown")),
         };
         input.end()?;
@@ -283,7 +332,16 @@ fn put_refusal(out: &mut Vec<u8>, refusal: &Refusal) {
         Refusal::NoPolicy(pattern) => (11, vec![pattern], Vec::new()),
         Refusal::TooManyPolicies(policies) => (12, Vec::new(), (*policies as u64).to_le_bytes().to_vec()),
         Refusal::TooManyShards(shards) => (13, Vec::new(), (*shards as u64).to_le_bytes().to_vec()),
-        Refusal::ShardExists { name, kind } => (14, vec![name, kind.as_str()], Vec::new()),
+        Refusal::ShardExists { name, existing, requested } => {
+            (14, vec![name, existing, requested], Vec::new())
+        }
+        Refusal::NoShard(shard) => (15, Vec::new(), shard.0.to_le_bytes().to_vec()),
+        Refusal::Unplaceable { name, why } => (16, vec![name, why], Vec::new()),
+        Refusal::ReplicaExists { host, shard } => (17, vec![&host.0], shard.0.to_le_bytes().to_vec()),
+        Refusal::NoReplica { host, shard } => (18, vec![&host.0], shard.0.to_le_bytes().to_vec()),
+        Refusal::TooManyMoves => (19, Vec::new(), Vec::new()),
+        Refusal::ChangesGone { oldest } => (20, Vec::new(), oldest.to_le_bytes().to_vec()),
+        Refusal::UnknownKind { kind, known } => (21, vec![known, kind.as_str()], Vec::new()),
         // A newer version may have refusals without a number here. At least their text is kept.
         other => return put_refusal(out, &Refusal::Invalid(other.to_string())),
     };
@@ -389,8 +447,17 @@ impl<'a> Input<'a> {
             11 => Refusal::NoPolicy(self.text()?),
             12 => Refusal::TooManyPolicies(usize::try_from(self.u64()?).unwrap_or(usize::MAX)),
             13 => Refusal::TooManyShards(usize::try_from(self.u64()?).unwrap_or(usize::MAX)),
-            14 => Refusal::ShardExists {
-                name: self.text()?,
+            14 => {
+                Refusal::ShardExists { name: self.text()?, existing: self.text()?, requested: self.text()? }
+            }
+            15 => Refusal::NoShard(ShardId(self.u32()?)),
+            16 => Refusal::Unplaceable { name: self.text()?, why: self.text()? },
+            17 => Refusal::ReplicaExists { host: self.host()?, shard: ShardId(self.u32()?) },
+            18 => Refusal::NoReplica { host: self.host()?, shard: ShardId(self.u32()?) },
+            19 => Refusal::TooManyMoves,
+            20 => Refusal::ChangesGone { oldest: self.u64()? },
+            21 => Refusal::UnknownKind {
+                known: self.text()?,
                 kind: ShardKind::new(&self.text()?).map_err(|_| Malformed("a kind of shard"))?,
             },
             _ => return Err(Malformed("this reason for a refusal is unknown")),

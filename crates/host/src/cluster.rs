@@ -23,10 +23,12 @@ mod answers;
 mod changes;
 mod clocks;
 mod disks;
+mod hand_over;
 mod invited;
 mod joining;
 mod leaders;
 mod leaving;
+mod moves;
 pub(crate) mod policies;
 mod strangers;
 
@@ -39,7 +41,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use z4_env::{Clock, Disk, LogLimiter};
 use z4_multiraft::Runner;
-use z4_registry::{Command, Registry};
+use z4_registry::Registry;
 use z4_store::Meta;
 use z4_transport::Transport;
 use z4_types::{HostId, Kind, ShardId, ShardKind};
@@ -57,6 +59,7 @@ use crate::machine::HostMachine;
 use crate::machine_calls::MachineCalls;
 use crate::open::Opener;
 use crate::records::{self, FirstState, NewReplica, ReplicaRecords};
+use crate::routes::Routes;
 
 pub(crate) use answers::Answers;
 use strangers::Strangers;
@@ -127,6 +130,8 @@ pub(crate) struct Cluster {
     reported_leaders: RwLock<BTreeMap<ShardId, u64>>,
     /// Whether other hosts are being asked for leaders now.
     asking: AtomicBool,
+    /// How far away the other hosts are, and which replicas to ask.
+    routes: Mutex<Routes>,
     /// The wall clocks of the other hosts.
     clocks: Mutex<Clocks>,
     /// Whether clocks are being compared now.
@@ -137,7 +142,7 @@ pub(crate) struct Cluster {
     asking_disks: AtomicBool,
     /// Whether this host is looking for invited hosts now.
     greeting_invited: AtomicBool,
-    /// Whether a command of the controller is in progress.
+    /// Whether commands of the controller are in progress.
     commanding: AtomicBool,
     /// Held while this host joins a cluster, so that it does not join two.
     joining_now: tokio::sync::Mutex<()>,
@@ -158,6 +163,7 @@ impl Cluster {
             instance: identity.instance,
             address: config.advertise.clone(),
             doors: config.doors.clone(),
+            tags: config.tags.clone(),
         };
         let controller = Controller::new(own, config.machines.clone());
         let clocks = Mutex::new(Clocks::new(config.host.clone()));
@@ -180,6 +186,7 @@ impl Cluster {
             peers_of: Mutex::default(),
             reported_leaders: RwLock::default(),
             asking: AtomicBool::new(false),
+            routes: Mutex::default(),
             clocks,
             comparing: AtomicBool::new(false),
             disks: Mutex::default(),
@@ -199,11 +206,14 @@ impl Cluster {
             tokio::spawn(joining::seek(Weak::clone(&this)));
             drop(cluster);
         }
+        tokio::spawn(moves::run(Weak::clone(&this)));
         for pass in 0_u32.. {
             let Some(cluster) = this.upgrade().filter(|cluster| !cluster.is_stopped()) else { return };
             cluster.pass().await;
             if pass.is_multiple_of(CLOCKS_PASSES) {
                 cluster.warn_of_leaving();
+                let (registry, now_ns) = (cluster.registry(), cluster.clock.monotonic_ns());
+                cluster.routes().forget_old(|shard| registry.shard(shard).is_some(), now_ns);
             }
             // This runs in the background, so that a host that does not answer delays nothing else.
             let compare = pass.is_multiple_of(CLOCKS_PASSES)
@@ -305,6 +315,7 @@ impl Cluster {
             unfit.extend(this.apply_disk_limits(driver));
             controller.set_unfit_leaders(unfit);
             controller.set_full_hosts(crate::disks::full(&this.all_disks()));
+            this.note_hanging(driver);
             driver.hear_clocks(this.walls());
             let errands = controller.pass(driver, &registry, &records);
             let outdated = policies::outdated(driver, registry.policies.version);
@@ -312,39 +323,26 @@ impl Cluster {
         });
         let Ok((errands, registry, outdated)) = answer.await else { return };
         self.tell_policies(&registry, outdated);
-        let mut create = Vec::new();
+        let mut commands = Vec::new();
+        let (mut create, mut remove) = (Vec::new(), Vec::new());
         for errand in errands {
             match errand {
                 Errand::Create(shard, replica) => {
                     create.extend(records::new_replica(&registry, shard, replica))
                 }
-                Errand::Remove(shard, replica) => self.remove_replica(shard, replica).await,
-                Errand::Command(command) => self.command(command),
+                Errand::Remove(shard, _) => remove.push(shard),
+                Errand::Command(command) => commands.push(command),
             }
+        }
+        self.send_commands(commands);
+        if !remove.is_empty() {
+            self.remove_replicas(remove).await;
         }
         if !create.is_empty()
             && let Err(error) = self.add_replicas(create, None, None).await
         {
             tracing::warn!(%error, "replicas cannot be created; this is tried again");
         }
-    }
-
-    /// Sends a command of the controller to the registry, one at a time. If the command fails, the controller
-    /// returns it again in a later pass.
-    fn command(self: &Arc<Self>, command: Command) {
-        if self.commanding.swap(true, Relaxed) {
-            return;
-        }
-        let this = Arc::clone(self);
-        tokio::spawn(async move {
-            if let Err(error) = this.change(command.clone()).await {
-                tracing::debug!(?command, %error, "the registry could not be changed; this is tried again");
-                if matches!(command, Command::Announce { .. }) {
-                    this.offer_to_all(&command).await;
-                }
-            }
-            this.commanding.store(false, Relaxed);
-        });
     }
 
     fn records(&self) -> ReplicaRecords {
@@ -412,18 +410,20 @@ impl Cluster {
         done.await.map_err(|_| Error::Stopping)
     }
 
-    /// Removes the record of a replica, and then its data.
-    async fn remove_replica(self: &Arc<Self>, shard: ShardId, replica: u64) {
+    /// Removes the records of the replicas of `shards`, and then their data.
+    async fn remove_replicas(self: &Arc<Self>, shards: Vec<ShardId>) {
         let this = Arc::clone(self);
-        let removed =
-            blocking(move || this.change_records(|store, records| records::remove(store, records, shard)))
-                .await;
-        match removed {
-            Ok(()) => {
-                tracing::info!(%shard, replica, "a replica has left this host");
-                self.runner.look(move |driver| driver.remove(shard));
-            }
-            Err(error) => tracing::warn!(%shard, %error, "a replica cannot be removed; this is tried again"),
+        let remove = move || {
+            this.change_records(|store, records| records::remove(store, records, &shards)).map(|()| shards)
+        };
+        match blocking(remove).await {
+            Ok(shards) => self.runner.look(move |driver| {
+                for shard in shards {
+                    tracing::info!(%shard, "a replica has left this host");
+                    driver.remove(shard);
+                }
+            }),
+            Err(error) => tracing::warn!(%error, "replicas cannot be removed; this is tried again"),
         }
     }
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use z4_multiraft::{Refused, Unanswered};
-use z4_types::{Duration, Index, Kind, QueueName, ShardId, TaskId};
+use z4_types::{BucketId, Duration, Index, Kind, QueueName, ShardId, TaskId};
 
 /// How long a caller should wait before it tries again, if the host has too many requests.
 pub(crate) const RETRY_AFTER: Duration = Duration(100);
@@ -15,14 +15,23 @@ pub enum Error {
     /// This host does not lead the shard. Nothing was proposed.
     #[error("this host does not lead shard {0} now; retry")]
     NotLeader(ShardId),
+    /// The bucket is moving to another shard, or has just moved. Nothing was done.
+    #[error("bucket {0} is moving to another shard, so nothing was done; retry")]
+    BucketMoved(BucketId),
     /// This host has no replica of the shard that could be read.
     #[error(
         "this host has no replica of shard {0}, or one that still waits for its data; ask another host, or retry"
     )]
     NoReplica(ShardId),
+    /// The replica on this host has stopped because of its state machine. Nothing was done.
+    #[error("a replica of shard {0} has stopped because of its state machine; `z4t shard show {0}` says why")]
+    ReplicaStopped(ShardId),
+    /// The state machine has panicked, failed or hung. Trying again does not help until it is mended.
+    #[error("shard {0}: {1}")]
+    Machine(ShardId, String),
     /// The replica on this host is older than what the reader has seen already.
     #[error(
-        "the replica of shard {shard} on this host has applied entry {applied}, but the previous page shows entry \
+        "the replica of shard {shard} on this host has applied entry {applied}, but the reader needs entry \
          {at_least}; ask another host that holds one, or retry"
     )]
     Behind {
@@ -36,6 +45,30 @@ pub enum Error {
     /// This cluster has no such shard, or it is of another kind.
     #[error("this cluster has no shard {0} for this call; `z4t shard list` shows all shards")]
     NoSuchShard(ShardId),
+    /// No shard has this name.
+    #[error("this cluster has no shard named {0:?}; create it first, or see `z4t shard list`")]
+    NoShardNamed(String),
+    /// No replica of the shard could answer. Nothing was done.
+    #[error("shard {name} is unavailable: {why}; `z4t shard show {name}` shows its replicas")]
+    ShardUnavailable {
+        /// The name of the shard.
+        name: String,
+        /// What went wrong last.
+        why: String,
+    },
+    /// A watcher is further behind than the events that its shard keeps.
+    #[error(
+        "shard {shard} no longer keeps the events up to entry {up_to}; query its state, and watch from the index of the answer"
+    )]
+    EventsGone {
+        /// The shard.
+        shard: ShardId,
+        /// The last entry whose events are gone.
+        up_to: Index,
+    },
+    /// A call to a shard is too large, or does not fit its state machine. The text says what to change.
+    #[error("{0}")]
+    BadCall(String),
     /// There are too many requests at the moment. Nothing was done.
     #[error("the host has too many requests; retry after {0}")]
     Overloaded(Duration),
@@ -114,19 +147,25 @@ impl Error {
     pub fn kind(&self) -> Kind {
         match self {
             Self::NotLeader(_)
+            | Self::BucketMoved(_)
             | Self::NoReplica(_)
+            | Self::ReplicaStopped(_)
             | Self::Behind { .. }
+            | Self::ShardUnavailable { .. }
             | Self::Stopping
             | Self::NotJoined
             | Self::Removed => Kind::Unavailable,
             Self::NoSuchShard(_)
+            | Self::NoShardNamed(_)
+            | Self::EventsGone { .. }
             | Self::TaskNotFound(_)
             | Self::KeyNotFound { .. }
             | Self::QueueNotFound(_)
             | Self::ScheduleNotFound(..) => Kind::NotFound,
             Self::Cron(error) => error.kind(),
-            Self::Invalid(_) => Kind::Invalid,
+            Self::Invalid(_) | Self::BadCall(_) => Kind::Invalid,
             Self::Overloaded(_) | Self::DiskFull => Kind::Overloaded,
+            Self::Machine(..) => Kind::Internal,
             Self::Unknown => Kind::OutcomeUnknown,
             Self::AnswerNotKept => Kind::AlreadyExists,
             Self::ConsumerReplaced => Kind::Conflict,
@@ -136,14 +175,27 @@ impl Error {
         }
     }
 
+    /// Returns the error for a message of another host that makes no sense.
+    pub(crate) fn unreadable() -> Self {
+        let text = "the message of another host cannot be read; do both hosts run versions of z4 that work together?";
+        Self::Peer(Kind::Unsupported, text.to_owned())
+    }
+
     pub(crate) fn from_refused(why: Refused, shard: ShardId) -> Self {
         match why {
             Refused::NotLeader => Self::NotLeader(shard),
             Refused::NoSuchShard => Self::NoSuchShard(shard),
             Refused::Stopping => Self::Stopping,
+            Refused::Stopped => Self::ReplicaStopped(shard),
             Refused::DiskFull => Self::DiskFull,
             Refused::Overloaded => Self::Overloaded(RETRY_AFTER),
         }
+    }
+
+    /// Returns the error for a caller that has named a bucket and not a shard. If the bucket has moved to a shard
+    /// without a replica here, this host is simply not its leader.
+    pub(crate) fn about_bucket(self) -> Self {
+        if let Self::NoSuchShard(shard) = self { Self::NotLeader(shard) } else { self }
     }
 
     pub(crate) fn from_unanswered(why: Unanswered, shard: ShardId) -> Self {
@@ -192,6 +244,14 @@ pub enum BootError {
     /// The initial peers cannot form a cluster.
     #[error("Z4_INITIAL_PEERS: {0}")]
     Peers(String),
+    /// The address of the host cannot be used.
+    #[error("cannot listen at {address}: {error}; choose a free port of this machine, written as host:port")]
+    Listen {
+        /// The address from the configuration.
+        address: String,
+        /// The error of the operating system.
+        error: std::io::Error,
+    },
     /// The host cannot listen for other hosts.
     #[error("the peer port cannot be opened: {0}")]
     Transport(#[from] z4_transport::Error),

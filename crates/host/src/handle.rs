@@ -10,13 +10,18 @@
 //! # Caveats
 //! - A list shows a single point in time of one shard, but different shards are read at different times.
 
+mod buckets;
+mod changes;
 mod cluster;
 mod draining;
 mod events;
 mod keys;
 mod machines;
+mod operating;
+mod overview;
 mod queues;
 mod reads;
+mod routing;
 mod schedules;
 mod stale;
 mod tasks;
@@ -34,7 +39,7 @@ use z4_tasks::command::{Command, Due, NewTask, Settlement, Verdict};
 use z4_tasks::outcome::{Made, Outcome, Refusal, Settled};
 use z4_tasks::{DueCounts, QueueStats, encode_create};
 use z4_types::limits::CONSUMERS_MAX;
-use z4_types::{Duration, Millis, QueueName, RequestId, ShardId, TaskId};
+use z4_types::{BucketId, Duration, Millis, QueueName, RequestId, ShardId, TaskId};
 
 use crate::budget::{Budget, Permit};
 use crate::calls::CallCounts;
@@ -46,9 +51,11 @@ use crate::machine_calls::MachineCalls;
 use crate::rows::RowsRef;
 use crate::shard::{ConsumerId, Deliver, Rates, Reply, TaskMetrics, TaskProposal, Terms, Write, reply};
 
+pub use changes::Changes;
 pub use cluster::Route;
 pub use events::Watcher;
 pub use machines::Watch;
+pub use overview::{Overview, ReplicaState, ShardHealth, ShardState};
 pub use reads::{ListRequest, Test};
 pub use schedules::{ScheduleChange, SchedulePause, next_slots, preview_slots};
 pub use stale::Freshness;
@@ -168,7 +175,7 @@ impl Handle {
     /// not borrow them.
     ///
     /// # Errors
-    /// `Overloaded`, `DiskFull`, `NotLeader`, `Stopping`: nothing was done. `Unknown`: try again with the same
+    /// `Overloaded`, `DiskFull`, `NotLeader`, `BucketMoved`, `Stopping`: nothing was done. `Unknown`: try again with the same
     /// `request`.
     pub fn create(
         &self,
@@ -378,6 +385,12 @@ impl Handle {
         self.registry().shard_of(queue)
     }
 
+    /// Returns the shard of a bucket. If this host has not joined a cluster, that shard does not exist.
+    #[must_use]
+    pub fn shard_of_bucket(&self, bucket: BucketId) -> ShardId {
+        self.registry().buckets.holder(bucket).unwrap_or(ShardId(1))
+    }
+
     /// Returns the shard of a task.
     ///
     /// # Errors
@@ -418,7 +431,7 @@ impl Handle {
         let (reply, answer) = reply(take);
         self.send(shard, Write::Propose(proposal(reply)));
         // If the host stops, the reply is dropped. The command may have been proposed.
-        answer.await.unwrap_or(Err(Error::Unknown))
+        answer.await.unwrap_or(Err(Error::Unknown)).map_err(Error::about_bucket)
     }
 
     /// Splits items by shard, proposes a command with its items to each shard, and returns the answers in the
@@ -464,12 +477,12 @@ impl Handle {
             waiting.push((positions, answer));
         }
         for (positions, answer) in waiting {
-            let results = answer.await.unwrap_or(Err(Error::Unknown))?;
+            let results = answer.await.unwrap_or(Err(Error::Unknown)).map_err(Error::about_bucket)?;
             for (at, result) in positions.into_iter().zip(results) {
                 answers[at] = Some(result);
             }
         }
-        Ok(answers.into_iter().map(|a| a.expect("every item went to one shard")).collect())
+        unless_all_moved(answers.into_iter().map(|a| a.expect("every item went to one shard")).collect())
     }
 }
 
@@ -494,6 +507,15 @@ impl Drop for Consumer {
     fn drop(&mut self) {
         self.handle.shared.consumers.fetch_sub(1, Relaxed);
         self.handle.send(self.shard, Write::Leave { consumer: self.id, in_order: self.in_order });
+    }
+}
+
+/// Turns the answers into one error if nothing was done because of a move. The whole call can be repeated then.
+fn unless_all_moved<T>(answers: Each<T>) -> Result<Each<T>, Error> {
+    let all_moved = answers.iter().all(|answer| matches!(answer, Err(Refusal::BucketMoved(_))));
+    match answers.first() {
+        Some(Err(Refusal::BucketMoved(bucket))) if all_moved => Err(Error::BucketMoved(*bucket)),
+        _ => Ok(answers),
     }
 }
 

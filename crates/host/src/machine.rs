@@ -168,6 +168,14 @@ impl StateMachine for HostMachine {
         }
     }
 
+    fn may_hibernate(&self) -> bool {
+        match self {
+            Self::Tasks(_) => false,
+            // The heartbeats of the registry tell its leader which hosts are missing.
+            Self::Other(shard) => shard.id() != ShardId(0) && shard.may_hibernate(),
+        }
+    }
+
     fn time(&self) -> Time {
         match self {
             Self::Tasks(shard) => shard.time(),

@@ -14,10 +14,31 @@ impl Registry {
     /// # Errors
     /// Describes the first invariant that does not hold.
     pub fn check(&self) -> Result<(), String> {
-        self.check_some(self.shards.iter())
+        self.check_some(self.shards.iter())?;
+        self.check_buckets()
     }
 
-    /// Like [`Registry::check`], but looks only at these shards.
+    pub(crate) fn check_buckets(&self) -> Result<(), String> {
+        let holds_tasks =
+            |bucket| self.buckets.holder(bucket).is_some_and(|shard| self.has_task_shard(shard));
+        if let Some(bucket) = BucketId::all().find(|bucket| !holds_tasks(*bucket)) {
+            return Err(format!("no task shard holds bucket {bucket}"));
+        }
+        let moving = self.buckets.current.iter().flat_map(|current| [current.from, current.to]);
+        if !self
+            .buckets
+            .places
+            .iter()
+            .map(|place| place.wanted)
+            .chain(moving)
+            .all(|id| self.has_task_shard(id))
+        {
+            return Err("buckets move to or from a shard that is not a task shard".into());
+        }
+        Ok(())
+    }
+
+    /// Like [`Registry::check`], but looks only at these shards, and not at the buckets.
     pub(crate) fn check_some<'a>(&self, shards: impl Iterator<Item = &'a Shard>) -> Result<(), String> {
         if self.shard(ShardId(0)).is_none() {
             return Err("there is no shard 0".into());
@@ -28,15 +49,6 @@ impl Registry {
         self.check_hosts()?;
         if self.task_shards().next().is_none() {
             return Err("there is no task shard".into());
-        }
-        let holds_tasks =
-            |bucket| self.buckets.holder(bucket).is_some_and(|shard| self.has_task_shard(shard));
-        if let Some(bucket) = BucketId::all().find(|bucket| !holds_tasks(*bucket)) {
-            return Err(format!("no task shard holds bucket {bucket}"));
-        }
-        let moving = self.buckets.current.iter().flat_map(|current| [current.from, current.to]);
-        if !self.buckets.places.iter().map(|place| place.wanted).chain(moving).all(|id| self.has_task_shard(id)) {
-            return Err("buckets move to or from a shard that is not a task shard".into());
         }
         let (mut names, mut ids) = (BTreeSet::new(), Vec::new());
         for shard in shards {

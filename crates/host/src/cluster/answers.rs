@@ -36,7 +36,7 @@ impl Handler for Answers {
         match purpose {
             // Whether a question may be asked is decided later, when it is known.
             Purpose::Ask => Ok(()),
-            Purpose::Lane(_) => cluster.admit(peer),
+            Purpose::Lane(_) | Purpose::Calls => cluster.admit(peer),
         }
     }
 
@@ -75,7 +75,12 @@ impl Cluster {
             Question::Greet => self.greet(&from),
             Question::Adopt(registry) => self.be_adopted(registry).await,
             Question::Join { address } => self.let_join(&from, address).await,
-            Question::Propose(..) | Question::Query(..) | Question::Registry
+            Question::Propose(..)
+            | Question::Query(..)
+            | Question::Call(..)
+            | Question::HandOver(..)
+            | Question::Move(..)
+            | Question::Registry
                 if from.cluster != self.identity().cluster =>
             {
                 Answer::Failed(Kind::Invalid, format!("host {} belongs to another cluster", from.host))
@@ -92,12 +97,33 @@ impl Cluster {
                 Ok(()) => self.say(self.machines.query(shard, question, None).await),
                 Err(refusal) => Self::turned_away(from.host, &refusal),
             },
+            Question::Call(SHARD, _) => {
+                Answer::Failed(Kind::Invalid, "the registry takes no such calls".into())
+            }
+            Question::Call(shard, call) => match self.vet(&from) {
+                Ok(()) => self.say(self.machines.serve(shard, call, None).await),
+                Err(refusal) => Self::turned_away(from.host, &refusal),
+            },
             Question::Registry => match self.vet(&from) {
                 Ok(()) => Answer::Registry((*self.registry()).clone()),
                 Err(refusal) => Self::turned_away(from.host, &refusal),
             },
+            Question::HandOver(shard, replica) => match self.vet(&from) {
+                Ok(()) => self.hand_over(shard, replica),
+                Err(refusal) => Self::turned_away(from.host, &refusal),
+            },
+            Question::Move(shard, step) => match self.vet(&from) {
+                Ok(()) => self
+                    .step_here(shard, *step)
+                    .await
+                    .map_or_else(|error| self.failed(error), Answer::MoveState),
+                Err(refusal) => Self::turned_away(from.host, &refusal),
+            },
             Question::Clock => Answer::Clock(self.clock.wall()),
-            Question::Disk => Answer::Disk(self.own_disk()),
+            Question::Disk => Answer::Disk(
+                self.own_disk(),
+                self.all_hanging().remove(&self.config.host).unwrap_or_default(),
+            ),
             Question::Leaders => Answer::Leaders(
                 self.runner
                     .leaders()

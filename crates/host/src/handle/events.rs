@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use z4_tasks::Events;
-use z4_types::{QueueName, ShardId};
+use z4_types::{BucketId, QueueName, ShardId};
 
 use super::{Handle, WATCHERS_MAX};
 use crate::error::{Error, RETRY_AFTER};
@@ -29,12 +29,12 @@ impl Handle {
     /// # Errors
     /// As [`Handle::create`]. If the queue does not keep the requested events, that is not an error.
     pub async fn events(&self, request: EventsRequest) -> Result<Events, Error> {
-        let shard = self.shard_of(&request.queue);
+        let bucket = BucketId::of(&request.queue);
         let page = move |tasks: TasksShown<'_>| {
             let EventsRequest { queue, start, filter, limit } = &request;
             z4_tasks::events(&tasks.rows(), queue, *start, filter, *limit)
         };
-        Ok(self.read(shard, page).await?.1)
+        Ok(self.read(bucket, page).await?.1)
     }
 
     /// Starts to watch a queue for new events. Pages that are read after this call miss nothing.

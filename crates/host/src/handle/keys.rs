@@ -1,7 +1,7 @@
 //! Finds tasks by their key. All tasks of a queue are on one shard, so one question is enough.
 
 use z4_tasks::TaskInfo;
-use z4_types::{Millis, QueueName};
+use z4_types::{BucketId, Millis, QueueName};
 
 use super::Handle;
 use crate::error::Error;
@@ -13,10 +13,10 @@ impl Handle {
     /// # Errors
     /// `KeyNotFound`, or as [`Handle::create`].
     pub async fn get_by_key(&self, queue: QueueName, key: String) -> Result<(Millis, TaskInfo), Error> {
-        let shard = self.shard_of(&queue);
+        let bucket = BucketId::of(&queue);
         let (of, named) = (queue.clone(), key.clone());
         let (now, found) =
-            self.read(shard, move |tasks| z4_tasks::by_key(&tasks.rows(), &of, &named)).await?;
+            self.read(bucket, move |tasks| z4_tasks::by_key(&tasks.rows(), &of, &named)).await?;
         found.map(|info| (now, info)).ok_or(Error::KeyNotFound { queue, key })
     }
 }

@@ -33,8 +33,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 use z4_multiraft::{Answer, News, Place};
-use z4_registry::Command;
-use z4_types::{Index, RequestId, ShardId, ShardKind};
+use z4_types::{Index, RequestId, ShardId};
 
 use super::stale::applied;
 use super::{Handle, REQUEST_OVERHEAD, WATCHERS_MAX};
@@ -84,15 +83,6 @@ impl Handle {
     #[must_use]
     pub fn request_id(&self) -> RequestId {
         self.shared.machines.request_id()
-    }
-
-    /// Creates a shard for a state machine, unless the cluster has one with this name. A cluster needs this if it
-    /// is older than the state machine.
-    ///
-    /// # Errors
-    /// As [`Handle::change`].
-    pub async fn create_shard(&self, kind: &'static str) -> Result<(), Error> {
-        self.change(Command::CreateShard { kind: ShardKind::literal(kind), name: kind.to_owned() }).await
     }
 
     /// Asks the state machine of a shard. The read is linearizable: the answer includes every command that was answered

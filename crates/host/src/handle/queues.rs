@@ -3,7 +3,7 @@
 use z4_tasks::command::{Command, Pause, Purge, SetGroup, SetQueue};
 use z4_tasks::outcome::{Outcome, Purged, QueueSet, Refusal};
 use z4_tasks::{GroupCursor, GroupInfo, GroupPage, GroupSettings, encode};
-use z4_types::{Duration, Millis, QueueName, TaskId};
+use z4_types::{BucketId, Duration, Millis, QueueName, TaskId};
 
 use super::{Handle, REQUEST_OVERHEAD};
 use crate::error::{Error, RETRY_AFTER};
@@ -71,8 +71,8 @@ impl Handle {
     /// # Errors
     /// `QueueNotFound`, or as [`Handle::create`].
     pub async fn queue_setup(&self, queue: QueueName) -> Result<(Millis, QueueSetup), Error> {
-        let (shard, asked) = (self.shard_of(&queue), queue.clone());
-        let (now, setup) = self.read(shard, move |tasks| Ok(tasks.shard.setup(&asked))).await?;
+        let (bucket, asked) = (BucketId::of(&queue), queue.clone());
+        let (now, setup) = self.read(bucket, move |tasks| Ok(tasks.shard.setup(&asked))).await?;
         if setup.exists { Ok((now, setup)) } else { Err(Error::QueueNotFound(queue)) }
     }
 
@@ -81,8 +81,8 @@ impl Handle {
     /// # Errors
     /// As [`Handle::create`].
     pub async fn lease_duration(&self, queue: QueueName) -> Result<Duration, Error> {
-        let shard = self.shard_of(&queue);
-        let (_, setup) = self.read(shard, move |tasks| Ok(tasks.shard.setup(&queue))).await?;
+        let bucket = BucketId::of(&queue);
+        let (_, setup) = self.read(bucket, move |tasks| Ok(tasks.shard.setup(&queue))).await?;
         Ok(setup.config.effective.lease_duration)
     }
 
@@ -92,11 +92,11 @@ impl Handle {
     /// # Errors
     /// As [`Handle::queue_setup`].
     pub async fn queue_counts(&self, queue: QueueName) -> Result<(Millis, QueueCounts), Error> {
-        let (shard, asked) = (self.shard_of(&queue), queue.clone());
+        let (bucket, asked) = (BucketId::of(&queue), queue.clone());
         let count = move |TasksShown { shard, store, now }: TasksShown<'_>| {
             shard.counts(&RowsRef(store), &asked, now)
         };
-        let (now, counts) = self.read(shard, count).await?;
+        let (now, counts) = self.read(bucket, count).await?;
         counts.map(|counts| (now, counts)).ok_or(Error::QueueNotFound(queue))
     }
 
@@ -122,10 +122,10 @@ impl Handle {
         after: Option<GroupCursor>,
         limit: usize,
     ) -> Result<(Millis, GroupPage), Error> {
-        let (shard, asked) = (self.shard_of(&queue), queue.clone());
+        let (bucket, asked) = (BucketId::of(&queue), queue.clone());
         let groups =
             move |tasks: TasksShown<'_>| Ok(tasks.shard.machine().groups(&asked, after.as_ref(), limit));
-        let (now, page) = self.read(shard, groups).await?;
+        let (now, page) = self.read(bucket, groups).await?;
         page.map(|page| (now, page)).ok_or(Error::QueueNotFound(queue))
     }
 
@@ -135,9 +135,9 @@ impl Handle {
     /// # Errors
     /// As [`Handle::queue_setup`].
     pub async fn group_of(&self, queue: QueueName, group: String) -> Result<(Millis, GroupInfo), Error> {
-        let (shard, asked) = (self.shard_of(&queue), queue.clone());
+        let (bucket, asked) = (BucketId::of(&queue), queue.clone());
         let (now, info) =
-            self.read(shard, move |tasks| Ok(tasks.shard.machine().group(&asked, &group))).await?;
+            self.read(bucket, move |tasks| Ok(tasks.shard.machine().group(&asked, &group))).await?;
         info.map(|info| (now, info)).ok_or(Error::QueueNotFound(queue))
     }
 
@@ -146,9 +146,9 @@ impl Handle {
     /// # Errors
     /// As [`Handle::queue_setup`].
     pub async fn explain_queue(&self, queue: QueueName) -> Result<(Millis, Held), Error> {
-        let (shard, asked) = (self.shard_of(&queue), queue.clone());
+        let (bucket, asked) = (BucketId::of(&queue), queue.clone());
         let held = move |tasks: TasksShown<'_>| tasks.shard.held(&tasks.rows(), &asked, tasks.now);
-        let (now, held) = self.read(shard, held).await?;
+        let (now, held) = self.read(bucket, held).await?;
         held.map(|held| (now, held)).ok_or(Error::QueueNotFound(queue))
     }
 
@@ -158,8 +158,8 @@ impl Handle {
     /// # Errors
     /// `NoSuchShard`, or as [`Handle::create`].
     pub async fn result(&self, id: TaskId) -> Result<Option<bytes::Bytes>, Error> {
-        let shard = self.task_shard(id)?;
-        Ok(self.read(shard, move |tasks| z4_tasks::result(&tasks.rows(), id)).await?.1)
+        let bucket = id.bucket();
+        Ok(self.read(bucket, move |tasks| z4_tasks::result(&tasks.rows(), id)).await?.1)
     }
 
     /// Proposes a command about a queue. Such commands can use reserved memory, because they are small and

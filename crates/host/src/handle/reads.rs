@@ -14,7 +14,7 @@ use z4_multiraft::Input;
 use z4_store::View;
 use z4_tasks::{Fault, ListFilter, Page, PageToken, QueueInfo, QueueStats, TaskInfo};
 use z4_types::limits::LIST_PAGE_MAX;
-use z4_types::{Kind, Millis, QueueName, ShardId, TaskId};
+use z4_types::{BucketId, BucketSet, Kind, Millis, QueueName, TaskId};
 
 use super::Handle;
 use crate::error::Error;
@@ -70,8 +70,8 @@ impl Handle {
     /// # Errors
     /// `TaskNotFound`, `NoSuchShard`, or as [`Handle::create`].
     pub async fn get(&self, id: TaskId) -> Result<(Millis, TaskInfo), Error> {
-        let shard = self.task_shard(id)?;
-        let (now, found) = self.read(shard, move |tasks| z4_tasks::get(&tasks.rows(), id)).await?;
+        let bucket = id.bucket();
+        let (now, found) = self.read(bucket, move |tasks| z4_tasks::get(&tasks.rows(), id)).await?;
         found.map(|info| (now, info)).ok_or(Error::TaskNotFound(id))
     }
 
@@ -81,9 +81,9 @@ impl Handle {
     /// # Errors
     /// `QueueNotFound`, or as [`Handle::create`].
     pub async fn list(&self, request: ListRequest) -> Result<(Millis, Page), Error> {
-        let shard = self.shard_of(&request.queue);
+        let bucket = BucketId::of(&request.queue);
         let queue = request.queue.clone();
-        let (now, page) = self.view(shard, Arc::new(move |view: &View| page(view, &request))).await?;
+        let (now, page) = self.view(bucket.into(), Arc::new(move |view: &View| page(view, &request))).await?;
         page.map(|page| (now, page)).ok_or(Error::QueueNotFound(queue))
     }
 
@@ -93,9 +93,9 @@ impl Handle {
     /// # Errors
     /// `QueueNotFound`, or as [`Handle::create`].
     pub async fn queue(&self, queue: QueueName) -> Result<(Millis, QueueInfo), Error> {
-        let shard = self.shard_of(&queue);
+        let bucket = BucketId::of(&queue);
         let asked = queue.clone();
-        let (now, info) = self.read(shard, move |tasks| z4_tasks::queue(&tasks.rows(), &asked)).await?;
+        let (now, info) = self.read(bucket, move |tasks| z4_tasks::queue(&tasks.rows(), &asked)).await?;
         info.map(|info| (now, info)).ok_or(Error::QueueNotFound(queue))
     }
 
@@ -104,32 +104,35 @@ impl Handle {
     /// # Errors
     /// As [`Handle::create`].
     pub async fn has_due(&self, queue: QueueName) -> Result<bool, Error> {
-        let shard = self.shard_of(&queue);
+        let bucket = BucketId::of(&queue);
         let next = move |tasks: TasksShown<'_>| tasks.shard.machine().next_due(&tasks.rows(), &queue);
-        let (now, due) = self.read(shard, next).await?;
+        let (now, due) = self.read(bucket, next).await?;
         Ok(due.is_some_and(|at| at <= now))
     }
 
-    /// Returns up to `limit` queues of a shard after `after`, ordered by name, with their counters.
+    /// Returns up to `limit` queues after `after`, ordered by name, with their counters. One shard must hold all
+    /// `buckets`.
     ///
     /// # Errors
     /// As [`Handle::create`].
     pub async fn queues_of(
         &self,
-        shard: ShardId,
+        buckets: BucketSet,
         after: Option<QueueName>,
         limit: usize,
     ) -> Result<Vec<(QueueName, QueueStats)>, Error> {
-        let page = Arc::new(move |view: &View| z4_tasks::queues(&ViewRows(view), after.as_ref(), limit));
-        let (_, infos) = self.view(shard, page).await?;
+        let page = Arc::new(move |view: &View| {
+            z4_tasks::queues_in(&ViewRows(view), &buckets, after.as_ref(), limit)
+        });
+        let (_, infos) = self.view(buckets, page).await?;
         Ok(infos.into_iter().map(|info: QueueInfo| (info.name, info.stats)).collect())
     }
 
-    /// Reads from a task shard that this host leads. Returns the wall time of the answer, and the result of `look`.
+    /// Reads from a bucket whose shard this host leads. Returns the wall time of the answer, and the result of `look`.
     /// That function runs on the driver's thread, so it must be quick.
     pub(super) async fn read<T: Send + 'static>(
         &self,
-        shard: ShardId,
+        bucket: BucketId,
         look: impl FnOnce(TasksShown<'_>) -> Result<T, Fault> + Send + 'static,
     ) -> Result<(Millis, T), Error> {
         let permit = self.permit(0)?;
@@ -139,23 +142,37 @@ impl Handle {
             // The memory belongs to the call, not to the caller. If the caller stops waiting, the call still exists.
             drop(permit);
         };
-        let look = |tasks: TasksShown<'_>| {
+        let shard = self.shard_of_bucket(bucket);
+        let look = move |tasks: TasksShown<'_>| {
+            if !tasks.shard.machine().serves(bucket) {
+                return Ok(Err(Error::BucketMoved(bucket)));
+            }
             let now = tasks.now.wall;
-            look(tasks).map(|found| (now, found))
+            look(tasks).map(|found| Ok((now, found)))
         };
         self.shared.runner.send(Input::Read(shard, read_tasks(shard, reply, look)));
-        answer.await.unwrap_or(Err(Error::Stopping))
+        answer.await.unwrap_or(Err(Error::Stopping)).map_err(Error::about_bucket)?
     }
 
-    /// Reads a frozen view of a shard that this host leads, on another thread. Returns the wall time of the answer,
+    /// Reads a frozen view of buckets whose shard this host leads, on another thread. Returns the wall time of the answer,
     /// and the result.
     pub(super) async fn view<T: Send + 'static>(
         &self,
-        shard: ShardId,
+        buckets: BucketSet,
         read: Arc<impl Fn(&View) -> Result<T, Fault> + Send + Sync + 'static>,
     ) -> Result<(Millis, T), Error> {
+        let shard = self.shard_of_bucket(buckets.first().unwrap_or_default());
+        let held: BucketSet = self.registry().buckets.of(shard).collect();
+        let checked = move |_: Millis, view: &View| {
+            let served = held.without(&z4_tasks::move_state(&ViewRows(view))?.closed);
+            match buckets.without(&served).first() {
+                Some(bucket) => Ok(Err(Error::BucketMoved(bucket))),
+                None => read(view).map(Ok),
+            }
+        };
         let ask = |reply| self.shared.runner.send(Input::Read(shard, read_view(shard, reply)));
-        self.viewed(ask, Arc::new(move |_: Millis, view: &View| read(view))).await
+        let (now, found) = self.viewed(ask, Arc::new(checked)).await.map_err(Error::about_bucket)?;
+        Ok((now, found?))
     }
 
     /// Gets a view with `ask`, and reads it on another thread. Returns what `ask` says about the view, and the
@@ -259,7 +276,7 @@ pub(super) mod tests {
     #[tokio::test]
     async fn queues_are_listed_in_pages_and_reads_release_their_memory() {
         let dir = tempfile::tempdir().expect("a directory");
-        let host = Host::start(&Config::single("one", dir.path()), |_| {}).expect("starts");
+        let host = Host::start_alone(&Config::single("one", dir.path()), |_| {}).expect("starts");
         assert!(host.wait_until_serving(std::time::Duration::from_secs(60)), "leads its shards");
         let handle = host.handle();
         let names: Vec<_> = (0..10).map(|n| QueueName::new(&format!("q{n}")).expect("valid")).collect();
@@ -268,9 +285,10 @@ pub(super) mod tests {
             handle.create(name.clone(), None, &tasks).await.expect("creates");
         }
         let mut listed = Vec::new();
-        for shard in (1..=4).map(ShardId) {
+        for shard in (1..=4).map(z4_types::ShardId) {
+            let buckets = handle.registry().buckets.of(shard).collect();
             let mut last = None;
-            while let page = handle.queues_of(shard, last.clone(), 3).await.expect("a page")
+            while let page = handle.queues_of(buckets, last.clone(), 3).await.expect("a page")
                 && !page.is_empty()
             {
                 assert!(page.len() <= 3);

@@ -8,7 +8,7 @@
 use z4_tasks::command::{Command, PauseSchedule, RunSchedule, SetMode, SetSchedule};
 use z4_tasks::outcome::{Outcome, Refusal, ScheduleRun, ScheduleSet};
 use z4_tasks::{ScheduleInfo, SchedulePatch, SlotRecord};
-use z4_types::{Millis, QueueName, RequestId};
+use z4_types::{BucketId, Millis, QueueName, RequestId};
 
 use std::sync::Arc;
 
@@ -231,11 +231,11 @@ impl Handle {
         after: Option<String>,
         limit: usize,
     ) -> Result<(Millis, Vec<ScheduleInfo>), Error> {
-        let (shard, asked) = (self.shard_of(&queue), queue.clone());
+        let (bucket, asked) = (BucketId::of(&queue), queue.clone());
         let page = Arc::new(move |view: &View| {
             z4_tasks::schedules(&ViewRows(view), &asked, after.as_deref(), limit)
         });
-        let (now, page) = self.view(shard, page).await?;
+        let (now, page) = self.view(bucket.into(), page).await?;
         page.map(|page| (now, page)).ok_or(Error::QueueNotFound(queue))
     }
 
@@ -251,11 +251,11 @@ impl Handle {
         before: Option<u64>,
         limit: usize,
     ) -> Result<Vec<SlotRecord>, Error> {
-        let (shard, asked) = (self.shard_of(&queue), (queue.clone(), name.clone()));
+        let (bucket, asked) = (BucketId::of(&queue), (queue.clone(), name.clone()));
         let page = Arc::new(move |view: &View| {
             z4_tasks::schedule_history(&ViewRows(view), &asked.0, &asked.1, before, limit)
         });
-        let (_, page) = self.view(shard, page).await?;
+        let (_, page) = self.view(bucket.into(), page).await?;
         page.ok_or(Error::ScheduleNotFound(queue, name))
     }
 
@@ -264,9 +264,9 @@ impl Handle {
         queue: QueueName,
         name: String,
     ) -> Result<(Millis, Option<ScheduleInfo>), Error> {
-        let shard = self.shard_of(&queue);
+        let bucket = BucketId::of(&queue);
         let one = Arc::new(move |view: &View| z4_tasks::schedule(&ViewRows(view), &queue, &name));
-        self.view(shard, one).await
+        self.view(bucket.into(), one).await
     }
 }
 

@@ -6,9 +6,9 @@
 use z4_tasks::command::{Command, Target, UpdateTask, Which};
 use z4_tasks::encode;
 use z4_tasks::outcome::{Outcome, Refusal, Updated};
-use z4_types::{Duration, Millis};
+use z4_types::{BucketId, Duration, Millis};
 
-use super::{Handle, ITEM_OVERHEAD, Place, shard_at};
+use super::{Handle, ITEM_OVERHEAD, Place, shard_at, unless_all_moved};
 use crate::error::{Error, RETRY_AFTER};
 use crate::machine::TasksShown;
 use crate::shard::{Explained, TaskProposal, Write, reply};
@@ -54,9 +54,12 @@ impl Handle {
         }
         let mut answers = Vec::with_capacity(asked.len());
         for one in asked {
-            answers.push(one.await.unwrap_or(Err(Error::Unknown))?);
+            answers.push(match one.await.unwrap_or(Err(Error::Unknown)) {
+                Err(Error::BucketMoved(bucket)) => Err(Refusal::BucketMoved(bucket)),
+                answer => answer.map_err(Error::about_bucket)?,
+            });
         }
-        Ok(answers)
+        unless_all_moved(answers)
     }
 
     /// Cancels tasks. If an etag is given, the task must have it. Returns an answer for each, in the same order.
@@ -104,13 +107,13 @@ impl Handle {
     /// # Errors
     /// `TaskNotFound`, `KeyNotFound`, `NoSuchShard`, or as [`Handle::create`].
     pub async fn explain(&self, which: Which) -> Result<(Millis, Explained), Error> {
-        let shard = match &which {
-            Which::Id(id) => self.task_shard(*id)?,
-            Which::Key { queue, .. } => self.shard_of(queue),
+        let bucket = match &which {
+            Which::Id(id) => id.bucket(),
+            Which::Key { queue, .. } => BucketId::of(queue),
         };
         let asked = which.clone();
         let explain = move |tasks: TasksShown<'_>| tasks.shard.explain(&tasks.rows(), &asked, tasks.now);
-        let (now, found) = self.read(shard, explain).await?;
+        let (now, found) = self.read(bucket, explain).await?;
         found.map(|explained| (now, explained)).ok_or(match which {
             Which::Id(id) => Error::TaskNotFound(id),
             Which::Key { queue, key } => Error::KeyNotFound { queue, key },

@@ -20,9 +20,13 @@ impl TaskShard {
                 if let Outcome::Settled(results) = &outcome {
                     self.metrics.settled(results);
                 }
-                reply(Ok(outcome));
+                reply(match outcome {
+                    Outcome::BucketMoved(bucket) => Err(Error::BucketMoved(bucket)),
+                    outcome => Ok(outcome),
+                });
             }
             (Waiter::Lease(asked), Outcome::Leased(leased)) => self.hand_over(store, asked, leased)?,
+            (Waiter::Lease(asked), Outcome::BucketMoved(_)) => self.consumers.answered(&asked, 0, 0),
             (Waiter::Slot, outcome) => {
                 self.firing = self.firing.saturating_sub(1);
                 if let Outcome::SlotFired(fired) = outcome {

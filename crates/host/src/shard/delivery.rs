@@ -21,7 +21,7 @@ use std::sync::Arc;
 use z4_tasks::Owner;
 use z4_tasks::command::Command;
 use z4_types::limits::{CONSUMER_OUTBOX_BYTES_MAX, LEASE_TASKS_MAX};
-use z4_types::{Duration, Millis, QueueName};
+use z4_types::{BucketId, BucketSet, Duration, Millis, QueueName};
 
 use super::agenda::{Agenda, LineId};
 use super::call::{Delivery, Waiters};
@@ -199,6 +199,13 @@ impl Consumers {
         let next_line = self.next_line;
         let all = std::mem::replace(self, Self { next_line, ..Self::new(Arc::clone(&self.outbox)) });
         all.by_id.into_values()
+    }
+
+    /// Returns the consumers of queues in these buckets.
+    pub(crate) fn in_buckets(&self, buckets: &BucketSet) -> Vec<(ConsumerId, BucketId)> {
+        let all =
+            self.by_id.iter().map(|(id, consumer)| (*id, BucketId::of(&self.lines[&consumer.line].queue)));
+        all.filter(|(_, bucket)| buckets.contains(*bucket)).collect()
     }
 
     pub(crate) fn credit(&mut self, id: ConsumerId, tasks: u32, bytes: u64) {

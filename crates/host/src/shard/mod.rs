@@ -70,6 +70,7 @@ mod call;
 mod delivery;
 mod firing;
 mod metrics;
+mod moves;
 mod owners;
 mod rates;
 mod reads;
@@ -89,7 +90,7 @@ use z4_tasks::command::{Command, Settlement, Verdict};
 use z4_tasks::outcome::{Leased, Outcome, Pick};
 use z4_tasks::{EntryBuilder, Machine, encode};
 use z4_types::limits::ENTRY_BYTES_TARGET;
-use z4_types::{Entry, Index, Millis, QueueName, ShardId, Term, Time};
+use z4_types::{BucketId, Entry, Index, Millis, QueueName, ShardId, Term, Time};
 
 use crate::budget::{Budget, Permit};
 use crate::error::Error;
@@ -215,11 +216,21 @@ impl TaskShard {
         &self.machine
     }
 
+    pub(crate) fn machine_mut(&mut self) -> &mut Machine {
+        &mut self.machine
+    }
+
     pub(crate) fn admit(&mut self, admission: Admission) {
         self.admission = admission;
     }
 
     pub(crate) fn write(&mut self, write: Write) {
+        if let Write::Open { queue, .. } | Write::Watch { queue, .. } = &write
+            && let bucket = BucketId::of(queue)
+            && !self.machine.serves(bucket)
+        {
+            return write.answer(Error::BucketMoved(bucket));
+        }
         match write {
             Write::Propose(proposal) => self.propose(proposal),
             Write::Open { consumer, queue, name, lease, terms, sink } => {
@@ -284,6 +295,7 @@ impl TaskShard {
         entry: &Entry,
         leading: bool,
     ) -> Result<(), Fault> {
+        let closed = self.machine.move_state().closed;
         let outcomes = self.machine.apply(&mut Rows(store), &entry.data).map_err(fault)?;
         for queue in self.machine.take_touched() {
             self.consumers.touched(queue);
@@ -305,6 +317,9 @@ impl TaskShard {
         self.metrics.applied(self.machine.tallies());
         for (waiter, outcome) in waiters.into_iter().zip(outcomes) {
             self.answer(store, waiter, outcome)?;
+        }
+        if closed != self.machine.move_state().closed {
+            self.buckets_changed(&closed);
         }
         Ok(())
     }
@@ -328,6 +343,7 @@ impl TaskShard {
             consumer.sink.closed(refused.clone());
         }
         self.owners.follow();
+        self.machine.stop_copying();
         self.watchers.close_all(&refused);
         (self.advancing, self.firing) = (false, 0);
         self.activity.clear();
@@ -414,7 +430,9 @@ impl TaskShard {
     /// Ends the leases of consumers that are gone, after everything that they have sent.
     fn end_leases_of_the_gone(&mut self, rows: &RowsRef<'_>, now: Millis) -> Result<(), Fault> {
         if self.owners.tick(now) {
-            let words = self.owners.look(rows, now).map_err(fault)?;
+            let mut words = self.owners.look(rows, now).map_err(fault)?;
+            // The consumers of an arriving bucket are not gone. They are still connected to its old shard.
+            words.retain(|word| self.machine.serves(word.id.bucket()));
             if !words.is_empty() {
                 self.pend(encode(&Command::Settle(words)), Waiter::Nobody);
             }

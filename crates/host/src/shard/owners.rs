@@ -116,6 +116,22 @@ impl Owners {
         *self = Self::default();
     }
 
+    /// Notes that buckets have arrived. Their consumers get the same time to connect as with a new leader.
+    pub(super) fn expect_strangers(&mut self) {
+        self.strangers = Strangers::New;
+        if let Some(pass) = &mut self.pass {
+            pass.strangers = false;
+        }
+    }
+
+    /// Forgets a consumer whose bucket is leaving, without ending its leases.
+    pub(super) fn forget(&mut self, stream: ConsumerId) {
+        if let Some(owner) = self.streams.remove(&stream) {
+            self.here.remove(&owner);
+            self.wanted.remove(&owner);
+        }
+    }
+
     /// Adds a consumer that has connected. `held` are the leases it knows, if it was connected before. Returns the
     /// earlier stream of this consumer, which the new one replaces.
     pub(super) fn came(

@@ -121,6 +121,11 @@ impl Activity {
         Rates { created: sum(0) / seconds, delivered: sum(1) / seconds, acked: sum(2) / seconds }
     }
 
+    /// Forgets what was counted for some queues.
+    pub(crate) fn forget(&mut self, is_meant: impl Fn(&QueueName) -> bool) {
+        self.queues.retain(|queue, _| !is_meant(queue));
+    }
+
     /// Forgets what was counted for all queues, because this host is not the leader any more.
     pub(crate) fn clear(&mut self) {
         *self = Self::default();

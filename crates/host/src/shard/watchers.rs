@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::Notify;
-use z4_types::QueueName;
+use z4_types::{BucketId, BucketSet, QueueName};
 
 use crate::error::Error;
 
@@ -81,6 +81,18 @@ impl Watchers {
         for bell in std::mem::take(&mut self.by_queue).values().flat_map(BTreeMap::values) {
             bell.close(why.clone());
         }
+    }
+
+    /// Closes the watchers of queues in buckets that the shard no longer serves.
+    pub(crate) fn close_buckets(&mut self, closed: &BucketSet) {
+        self.queues.retain(|_, queue| !closed.contains(BucketId::of(queue)));
+        self.by_queue.retain(|queue, watchers| {
+            let bucket = BucketId::of(queue);
+            if closed.contains(bucket) {
+                watchers.values().for_each(|bell| bell.close(Error::BucketMoved(bucket)));
+            }
+            !closed.contains(bucket)
+        });
     }
 
     /// Wakes the watchers of a queue that has new events, or whose settings for events have changed.

@@ -3,6 +3,9 @@
 
 mod addresses;
 mod leaving;
+mod library;
+mod machines;
+mod placing;
 mod strangers;
 
 use std::collections::BTreeMap;
@@ -43,7 +46,7 @@ async fn machines(count: usize) -> (Machines, Vec<TcpListener>) {
     let _ = tracing_subscriber::fmt().with_test_writer().try_init();
     let dir = tempfile::tempdir().expect("a directory");
     let (mut all, mut listeners) = (Vec::new(), Vec::new());
-    for name in ["a", "b", "c"].into_iter().take(count) {
+    for name in ["a", "b", "c", "d", "e", "f"].into_iter().take(count) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let port = listener.local_addr().expect("bound").port();
         let own = dir.path().join(name);
@@ -223,7 +226,11 @@ async fn formed_with(change: impl Fn(&mut Config)) -> Machines {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shard_that_is_created_later_runs_on_all_hosts_and_survives_a_restart() {
     let mut machines = formed().await;
-    let create = Command::CreateShard { kind: ShardKind::TASKS, name: "more".into() };
+    let create = Command::CreateShard {
+        kind: ShardKind::TASKS,
+        name: "more".into(),
+        placement: z4_host::Placement::new(),
+    };
     machines.all[1].handle().change(create.clone()).await.expect("is created");
     machines.all[2].handle().change(create).await.expect("to create it again changes nothing");
     let shard = ShardId(3);
