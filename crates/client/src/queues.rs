@@ -349,7 +349,7 @@ impl Client {
     /// An error of any kind. A shard without a leader is no error: the page names it.
     pub async fn list_queue_stats(&self, page_size: u32, page_token: &str) -> Result<QueueStatsPage, Error> {
         let page_token = page_token.into();
-        let request = v1::ListQueueStatsRequest { page_size, page_token, shards: Vec::new() };
+        let request = v1::ListQueueStatsRequest { page_size, page_token, ..Default::default() };
         let send = |c, r| async move { queues(c).list_queue_stats(r).await };
         let reply = self.call(About::Nothing, Again::Always, request, send).await?;
         Ok(QueueStatsPage {

@@ -122,6 +122,8 @@ reasons! {
     /// No host with the shard's data could be reached, or all of them have older data than an earlier page of the
     /// same list.
     NO_REPLICA
+    /// The queue is moving to another shard. Nothing was done; try again in a moment.
+    BUCKET_MOVED
     /// The host is starting up.
     STARTING
     /// The host is stopping. Use another one.

@@ -571,7 +571,7 @@ async fn answer(settling: &mut Option<(u64, Settling)>) -> Result<Vec<Result<(),
 
 /// Returns whether the error only says that this host is not the leader, so that another host can serve the consumer.
 fn is_about_leaders(error: &Error) -> bool {
-    [reason::NOT_LEADER, reason::NO_LEADER].contains(&error.reason())
+    [reason::NOT_LEADER, reason::NO_LEADER, reason::BUCKET_MOVED].contains(&error.reason())
 }
 
 /// Waits until `drain` is called or the `Consumer` is dropped.

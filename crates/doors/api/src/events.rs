@@ -32,7 +32,11 @@ impl Events for EventsService {
         &self,
         request: Request<v1::ListEventsRequest>,
     ) -> Result<Response<v1::ListEventsResponse>, Status> {
-        self.door.long_poll(request, list::WAIT_MAX, list::once).await
+        self.door
+            .long_poll(request, list::WAIT_MAX, |call, request| {
+                crate::moves::follow(call, request, list::once)
+            })
+            .await
     }
 
     async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {

@@ -26,6 +26,7 @@ use z4_tasks::command::SetQueue;
 use z4_tasks::outcome::Refusal;
 use z4_types::{Kind, QueueName};
 
+use crate::moves::{follow, read_back};
 use crate::{messages, status};
 
 pub(crate) struct QueuesService {
@@ -44,56 +45,56 @@ impl Queues for QueuesService {
         &self,
         request: Request<v1::CreateQueueRequest>,
     ) -> Result<Response<v1::CreateQueueResponse>, Status> {
-        self.door.unary(request, create::create).await
+        self.door.unary(request, |call, request| follow(call, request, create::create)).await
     }
 
     async fn update_queue(
         &self,
         request: Request<v1::UpdateQueueRequest>,
     ) -> Result<Response<v1::UpdateQueueResponse>, Status> {
-        self.door.unary(request, update::update).await
+        self.door.unary(request, |call, request| follow(call, request, update::update)).await
     }
 
     async fn delete_queue(
         &self,
         request: Request<v1::DeleteQueueRequest>,
     ) -> Result<Response<v1::DeleteQueueResponse>, Status> {
-        self.door.unary(request, delete::delete).await
+        self.door.unary(request, |call, request| follow(call, request, delete::delete)).await
     }
 
     async fn get_queue_settings(
         &self,
         request: Request<v1::GetQueueSettingsRequest>,
     ) -> Result<Response<v1::GetQueueSettingsResponse>, Status> {
-        self.door.unary(request, get::get).await
+        self.door.unary(request, |call, request| follow(call, request, get::get)).await
     }
 
     async fn pause_queue(
         &self,
         request: Request<v1::PauseQueueRequest>,
     ) -> Result<Response<v1::PauseQueueResponse>, Status> {
-        self.door.unary(request, pause::pause).await
+        self.door.unary(request, |call, request| follow(call, request, pause::pause)).await
     }
 
     async fn resume_queue(
         &self,
         request: Request<v1::ResumeQueueRequest>,
     ) -> Result<Response<v1::ResumeQueueResponse>, Status> {
-        self.door.unary(request, pause::resume).await
+        self.door.unary(request, |call, request| follow(call, request, pause::resume)).await
     }
 
     async fn purge_queue(
         &self,
         request: Request<v1::PurgeQueueRequest>,
     ) -> Result<Response<v1::PurgeQueueResponse>, Status> {
-        self.door.unary(request, purge::purge).await
+        self.door.unary(request, |call, request| follow(call, request, purge::purge)).await
     }
 
     async fn get_queue_stats(
         &self,
         request: Request<v1::GetQueueStatsRequest>,
     ) -> Result<Response<v1::GetQueueStatsResponse>, Status> {
-        self.door.unary(request, stats::stats).await
+        self.door.unary(request, |call, request| follow(call, request, stats::stats)).await
     }
 
     async fn list_queue_stats(
@@ -128,28 +129,28 @@ impl Queues for QueuesService {
         &self,
         request: Request<v1::ExplainQueueRequest>,
     ) -> Result<Response<v1::ExplainQueueResponse>, Status> {
-        self.door.unary(request, explain::explain).await
+        self.door.unary(request, |call, request| follow(call, request, explain::explain)).await
     }
 
     async fn set_group(
         &self,
         request: Request<v1::SetGroupRequest>,
     ) -> Result<Response<v1::SetGroupResponse>, Status> {
-        self.door.unary(request, groups::set).await
+        self.door.unary(request, |call, request| follow(call, request, groups::set)).await
     }
 
     async fn get_group(
         &self,
         request: Request<v1::GetGroupRequest>,
     ) -> Result<Response<v1::GetGroupResponse>, Status> {
-        self.door.unary(request, groups::get).await
+        self.door.unary(request, |call, request| follow(call, request, groups::get)).await
     }
 
     async fn list_groups(
         &self,
         request: Request<v1::ListGroupsRequest>,
     ) -> Result<Response<v1::ListGroupsResponse>, Status> {
-        self.door.unary(request, groups::list).await
+        self.door.unary(request, |call, request| follow(call, request, groups::list)).await
     }
 }
 
@@ -160,13 +161,16 @@ fn accepted<T>(answer: Result<T, Refusal>) -> Result<T, Failure> {
 
 /// Creates or changes a queue on this host, and returns its new settings.
 async fn set(call: Call<'_>, set: SetQueue) -> Result<v1::QueueConfig, Failure> {
-    let queue = set.queue.clone();
+    let request = v1::GetQueueSettingsRequest { queue: set.queue.to_string() };
     accepted(call.write(call.handle().set_queue(set)).await?)?;
     // The change is done. So if the read fails, we must not say that nothing was done.
-    config(call, queue).await.map_err(|failure| {
-        let what = format!("the queue was changed, but its new settings cannot be read: {}", failure.message);
-        Failure::new(Kind::OutcomeUnknown, reason::OUTCOME_UNKNOWN, what)
-    })
+    read_back(call, request, get::get).await.map(|found| found.config.unwrap_or_default()).map_err(
+        |failure| {
+            let what =
+                format!("the queue was changed, but its new settings cannot be read: {}", failure.message);
+            Failure::new(Kind::OutcomeUnknown, reason::OUTCOME_UNKNOWN, what)
+        },
+    )
 }
 
 /// Returns the settings of a queue. This host must lead its shard.

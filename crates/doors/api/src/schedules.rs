@@ -26,6 +26,7 @@ use z4_tasks::ScheduleInfo;
 use z4_tasks::outcome::Refusal;
 use z4_types::{Kind, Millis, QueueName};
 
+use crate::moves::{follow, read_back};
 use crate::status;
 
 /// How many of the next times are shown with a schedule. This is also the default for calls that list them.
@@ -47,70 +48,70 @@ impl Schedules for SchedulesService {
         &self,
         request: Request<v1::CreateScheduleRequest>,
     ) -> Result<Response<v1::CreateScheduleResponse>, Status> {
-        self.door.unary(request, create::create).await
+        self.door.unary(request, |call, request| follow(call, request, create::create)).await
     }
 
     async fn update_schedule(
         &self,
         request: Request<v1::UpdateScheduleRequest>,
     ) -> Result<Response<v1::UpdateScheduleResponse>, Status> {
-        self.door.unary(request, update::update).await
+        self.door.unary(request, |call, request| follow(call, request, update::update)).await
     }
 
     async fn get_schedule(
         &self,
         request: Request<v1::GetScheduleRequest>,
     ) -> Result<Response<v1::GetScheduleResponse>, Status> {
-        self.door.unary(request, get::get).await
+        self.door.unary(request, |call, request| follow(call, request, get::get)).await
     }
 
     async fn list_schedules(
         &self,
         request: Request<v1::ListSchedulesRequest>,
     ) -> Result<Response<v1::ListSchedulesResponse>, Status> {
-        self.door.unary(request, list::list).await
+        self.door.unary(request, |call, request| follow(call, request, list::list)).await
     }
 
     async fn pause_schedule(
         &self,
         request: Request<v1::PauseScheduleRequest>,
     ) -> Result<Response<v1::PauseScheduleResponse>, Status> {
-        self.door.unary(request, pause::pause).await
+        self.door.unary(request, |call, request| follow(call, request, pause::pause)).await
     }
 
     async fn resume_schedule(
         &self,
         request: Request<v1::ResumeScheduleRequest>,
     ) -> Result<Response<v1::ResumeScheduleResponse>, Status> {
-        self.door.unary(request, pause::resume).await
+        self.door.unary(request, |call, request| follow(call, request, pause::resume)).await
     }
 
     async fn run_schedule(
         &self,
         request: Request<v1::RunScheduleRequest>,
     ) -> Result<Response<v1::RunScheduleResponse>, Status> {
-        self.door.unary(request, run::run).await
+        self.door.unary(request, |call, request| follow(call, request, run::run)).await
     }
 
     async fn delete_schedule(
         &self,
         request: Request<v1::DeleteScheduleRequest>,
     ) -> Result<Response<v1::DeleteScheduleResponse>, Status> {
-        self.door.unary(request, delete::delete).await
+        self.door.unary(request, |call, request| follow(call, request, delete::delete)).await
     }
 
     async fn list_slots(
         &self,
         request: Request<v1::ListSlotsRequest>,
     ) -> Result<Response<v1::ListSlotsResponse>, Status> {
-        self.door.unary(request, slots::list).await
+        self.door.unary(request, |call, request| follow(call, request, slots::list)).await
     }
 
     async fn list_schedule_history(
         &self,
         request: Request<v1::ListScheduleHistoryRequest>,
     ) -> Result<Response<v1::ListScheduleHistoryResponse>, Status> {
-        self.door.unary(request, history::list).await
+        self.door.unary(request, |call, request| follow(call, request, history::list)).await
     }
 }
 
@@ -121,13 +122,16 @@ fn accepted<T>(answer: Result<T, Refusal>) -> Result<T, Failure> {
 
 /// Creates or changes a schedule on this host, and returns its new state.
 async fn set(call: Call<'_>, change: ScheduleChange) -> Result<v1::ScheduleStatus, Failure> {
-    let (queue, name) = (change.queue.clone(), change.name.clone());
+    let request = v1::GetScheduleRequest { queue: change.queue.to_string(), name: change.name.clone() };
     accepted(call.write(call.handle().set_schedule(change)).await?)?;
     // The change is done. So if the read fails, we must not say that nothing was done.
-    read(call, queue, name).await.map_err(|failure| {
-        let what = format!("the schedule was changed, but its new state cannot be read: {}", failure.message);
-        Failure::new(Kind::OutcomeUnknown, reason::OUTCOME_UNKNOWN, what)
-    })
+    read_back(call, request, get::get).await.map(|found| found.schedule.unwrap_or_default()).map_err(
+        |failure| {
+            let what =
+                format!("the schedule was changed, but its new state cannot be read: {}", failure.message);
+            Failure::new(Kind::OutcomeUnknown, reason::OUTCOME_UNKNOWN, what)
+        },
+    )
 }
 
 /// Returns a schedule. This host must lead its shard.

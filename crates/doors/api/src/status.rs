@@ -123,6 +123,7 @@ pub(crate) fn refusal(why: &Refusal) -> Failure {
         Refusal::AfterFailed(id) => {
             Failure::new(Kind::Conflict, reason::AFTER_FAILED, why.to_string()).with_task(*id)
         }
+        Refusal::BucketMoved(bucket) => failure(&Error::BucketMoved(*bucket)),
         Refusal::QueueAwaited(_) => Failure::new(Kind::Conflict, reason::QUEUE_NOT_EMPTY, why.to_string()),
         Refusal::LeaseLost { .. } => Failure::new(Kind::Conflict, reason::LEASE_LOST, why.to_string()),
     }

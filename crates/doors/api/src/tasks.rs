@@ -20,7 +20,7 @@ mod stale;
 mod update;
 
 pub(crate) use list::{bad_token, hex, page_size, unhex};
-pub(crate) use queues::{after, shards};
+pub(crate) use queues::after;
 
 use std::sync::Arc;
 
@@ -30,6 +30,7 @@ use z4_proto::v1;
 use z4_proto::v1::tasks_server::Tasks;
 
 use crate::consumers::Consumers;
+use crate::moves::follow;
 
 pub(crate) struct TasksService {
     door: Door,
@@ -52,7 +53,7 @@ impl Tasks for TasksService {
         &self,
         request: Request<v1::CreateTaskRequest>,
     ) -> Result<Response<v1::CreateTaskResponse>, Status> {
-        self.door.unary(request, create::one).await
+        self.door.unary(request, |call, request| follow(call, request, create::one)).await
     }
 
     async fn batch_create_tasks(
@@ -83,7 +84,7 @@ impl Tasks for TasksService {
         request: Request<v1::LeaseTasksRequest>,
     ) -> Result<Response<v1::LeaseTasksResponse>, Status> {
         let lease = |call, request| lease::lease(call, &self.consumers, request);
-        self.door.long_poll(request, lease::WAIT_MAX, lease).await
+        self.door.long_poll(request, lease::WAIT_MAX, |call, request| follow(call, request, lease)).await
     }
 
     async fn settle(
@@ -97,56 +98,56 @@ impl Tasks for TasksService {
         &self,
         request: Request<v1::GetTaskRequest>,
     ) -> Result<Response<v1::GetTaskResponse>, Status> {
-        self.door.unary(request, get::get).await
+        self.door.unary(request, |call, request| follow(call, request, get::get)).await
     }
 
     async fn list_tasks(
         &self,
         request: Request<v1::ListTasksRequest>,
     ) -> Result<Response<v1::ListTasksResponse>, Status> {
-        self.door.unary(request, list::list).await
+        self.door.unary(request, |call, request| follow(call, request, list::list)).await
     }
 
     async fn cancel_tasks(
         &self,
         request: Request<v1::CancelTasksRequest>,
     ) -> Result<Response<v1::CancelTasksResponse>, Status> {
-        self.door.unary(request, cancel::cancel).await
+        self.door.unary(request, |call, request| follow(call, request, cancel::cancel)).await
     }
 
     async fn update_task(
         &self,
         request: Request<v1::UpdateTaskRequest>,
     ) -> Result<Response<v1::UpdateTaskResponse>, Status> {
-        self.door.unary(request, update::one).await
+        self.door.unary(request, |call, request| follow(call, request, update::one)).await
     }
 
     async fn update_tasks(
         &self,
         request: Request<v1::UpdateTasksRequest>,
     ) -> Result<Response<v1::UpdateTasksResponse>, Status> {
-        self.door.unary(request, update::many).await
+        self.door.unary(request, |call, request| follow(call, request, update::many)).await
     }
 
     async fn run_tasks(
         &self,
         request: Request<v1::RunTasksRequest>,
     ) -> Result<Response<v1::RunTasksResponse>, Status> {
-        self.door.unary(request, run::run).await
+        self.door.unary(request, |call, request| follow(call, request, run::run)).await
     }
 
     async fn redrive_tasks(
         &self,
         request: Request<v1::RedriveTasksRequest>,
     ) -> Result<Response<v1::RedriveTasksResponse>, Status> {
-        self.door.unary(request, redrive::redrive).await
+        self.door.unary(request, |call, request| follow(call, request, redrive::redrive)).await
     }
 
     async fn explain_task(
         &self,
         request: Request<v1::ExplainTaskRequest>,
     ) -> Result<Response<v1::ExplainTaskResponse>, Status> {
-        self.door.unary(request, explain::explain).await
+        self.door.unary(request, |call, request| follow(call, request, explain::explain)).await
     }
 
     async fn list_queues(
@@ -160,6 +161,6 @@ impl Tasks for TasksService {
         &self,
         request: Request<v1::GetQueueRequest>,
     ) -> Result<Response<v1::GetQueueResponse>, Status> {
-        self.door.unary(request, queues::get).await
+        self.door.unary(request, |call, request| follow(call, request, queues::get)).await
     }
 }

@@ -36,7 +36,7 @@ pub(crate) async fn run(store: Store, hub: Arc<Hub>) {
 async fn create_shard(store: &Store) {
     if store.door.is_joined()
         && store.shard().is_err()
-        && let Err(error) = store.door.handle().create_shard(STORE).await
+        && let Err(error) = store.door.handle().add_shard(STORE, STORE, z4_host::Placement::new()).await
     {
         tracing::debug!(%error, "cannot create the shard of the key-value store yet");
     }

@@ -12,13 +12,13 @@ use tonic::metadata::MetadataMap;
 use z4_host::{Error, Handle, Route};
 use z4_proto::reason;
 use z4_proto::status::Failure;
-use z4_types::{HostId, ShardId};
+use z4_types::HostId;
 
 use crate::budget::Waiting;
 use crate::deadline::Deadline;
 use crate::door::Door;
 use crate::failures;
-use crate::forward::{self, Forwarded, Pauses, Served};
+use crate::forward::{self, Destination, Forwarded, Pauses, Served};
 use crate::messages::Messages;
 use crate::meter::Broken;
 
@@ -85,7 +85,7 @@ impl<'a> Call<'a> {
         self.door.budget().wait()
     }
 
-    /// Answers a request on the host that leads `shard`. If that is this host, `local` computes the answer.
+    /// Answers a request on the host that leads the shard. If that is this host, `local` computes the answer.
     /// Otherwise the other host is asked, and the field `forwarded_to` of the answer names it. Waits while there
     /// is no leader.
     ///
@@ -93,7 +93,7 @@ impl<'a> Call<'a> {
     /// Those of `local` and of the other host. `Unavailable` if no leader could be asked in time.
     pub async fn serve<R, Reply, Answer>(
         self,
-        shard: ShardId,
+        to: impl Into<Destination>,
         request: R,
         local: impl FnOnce(R) -> Answer,
     ) -> Result<Reply, Failure>
@@ -102,10 +102,10 @@ impl<'a> Call<'a> {
         Reply: Message + Default,
         Answer: Future<Output = Result<Reply, Failure>>,
     {
-        let mut request = request;
-        if self.door.route(shard) != Route::Here {
+        let (to, mut request) = (to.into(), request);
+        if self.door.route(to.shard(self.handle())) != Route::Here {
             // In a box, or every call would need memory for this.
-            match Box::pin(forward::to_leader(self, shard, request)).await? {
+            match Box::pin(forward::to_leader(self, to, request)).await? {
                 Forwarded::Answered(reply) => return Ok(reply),
                 Forwarded::Here(back) => request = back,
             }
@@ -113,7 +113,7 @@ impl<'a> Call<'a> {
         local(request).await
     }
 
-    /// Answers a request on any host with a replica of `shard`, even if the shard has no leader. First calls
+    /// Answers a request on any host with a replica of the shard, even if the shard has no leader. First calls
     /// `local`, in case this host has a replica. If `local` fails with NO_REPLICA, asks other hosts. Waits while
     /// there is no replica.
     ///
@@ -121,7 +121,7 @@ impl<'a> Call<'a> {
     /// Those of `local` and of the other hosts. `Unavailable` if no host with a replica could be asked in time.
     pub async fn serve_stale<R, Reply, Answer>(
         self,
-        shard: ShardId,
+        to: impl Into<Destination>,
         request: R,
         local: impl Fn(R) -> Answer,
     ) -> Result<Reply, Failure>
@@ -130,14 +130,14 @@ impl<'a> Call<'a> {
         Reply: Message + Default,
         Answer: Future<Output = Result<Reply, Failure>>,
     {
-        let mut pauses = Pauses::default();
+        let (to, mut pauses) = (to.into(), Pauses::default());
         loop {
             // This host is tried again each time, because the data may have arrived in the meantime.
             let failure = match local(request.clone()).await {
                 Err(failure) if failure.reason == reason::NO_REPLICA && !self.forwarded => failure,
                 answer => return answer,
             };
-            let failure = match forward::to_replicas(self, shard, &request, failure).await {
+            let failure = match forward::to_replicas(self, to.shard(self.handle()), &request, failure).await {
                 Err(failure) if forward::may_differ_elsewhere(&failure) => failure,
                 answer => return answer,
             };
@@ -157,7 +157,7 @@ impl<'a> Call<'a> {
         forward::to_host(self, (host, address), request).await
     }
 
-    /// Finds the host that leads `shard`, to serve a stream of requests. `first` is the first request, which was
+    /// Finds the host that leads the shard, to serve a stream of requests. `first` is the first request, which was
     /// already read. If that is this host, returns `Here`, and the caller serves the stream. Otherwise the stream
     /// is forwarded until it ends, and all answers come from the other host.
     ///
@@ -168,7 +168,7 @@ impl<'a> Call<'a> {
     /// Why the stream cannot be served, or that the client is gone.
     pub async fn serve_stream<R, Gone>(
         self,
-        shard: ShardId,
+        to: impl Into<Destination>,
         (first, goodbye): (&R, &R),
         requests: &mut Messages<R>,
         gone: impl Fn() -> Gone,
@@ -177,7 +177,7 @@ impl<'a> Call<'a> {
         R: Name + Default,
         Gone: Future<Output = ()>,
     {
-        forward::stream(self, shard, (first, goodbye), requests, gone).await
+        forward::stream(self, to.into(), (first, goodbye), requests, gone).await
     }
 
     /// Waits until a write on this host is done, but not longer than the call's deadline.

@@ -12,6 +12,8 @@ use z4_types::{Kind, ShardId};
 
 /// When a caller should try again if a shard has no leader. An election in a healthy cluster takes about this long.
 pub const ELECTION_WAIT: Duration = Duration::from_millis(200);
+/// When a caller should try again if a bucket is moving. Its pause lasts for five commits.
+const MOVE_WAIT: Duration = Duration::from_millis(20);
 /// When a caller should try again if this host is stopping. A restart takes at least this long, and there may be
 /// other hosts.
 const RESTART_WAIT: Duration = Duration::from_secs(1);
@@ -32,6 +34,7 @@ pub fn failure(error: &Error) -> Failure {
         Error::NoReplica(_) | Error::Behind { .. } => {
             named(reason::NO_REPLICA).with_retry_after(ELECTION_WAIT)
         }
+        Error::BucketMoved(_) => named(reason::BUCKET_MOVED).with_retry_after(MOVE_WAIT),
         Error::NoSuchShard(_) => named(reason::SHARD_NOT_FOUND),
         Error::Overloaded(wait) => named(reason::OVERLOADED).with_retry_after(Duration::from_millis(wait.0)),
         Error::DiskFull => named(reason::DISK_FULL).with_retry_after(DISK_WAIT),

@@ -31,6 +31,7 @@
 //!
 //! Sources: ADR-0010.
 
+mod destination;
 mod doubt;
 mod peers;
 mod pipe;
@@ -51,6 +52,7 @@ use crate::call::Call;
 use crate::failures;
 use crate::schema::{Method, Repeat};
 
+pub use destination::Destination;
 use doubt::Doubt;
 pub(crate) use peers::Peers;
 pub use pipe::Served;
@@ -110,13 +112,13 @@ impl<'a> Outgoing<'a> {
     }
 }
 
-/// Sends a request to the leader of `shard`. If that fails, looks for the next leader, until one has answered.
+/// Sends a request to the leader of its shard. If that fails, looks for the next leader, until one has answered.
 ///
 /// # Errors
 /// The error that the leader returned, or why no leader could be asked in time.
 pub(crate) async fn to_leader<R, Reply>(
     call: Call<'_>,
-    shard: ShardId,
+    to: Destination,
     request: R,
 ) -> Result<Forwarded<R, Reply>, Failure>
 where
@@ -129,10 +131,16 @@ where
     let mut pauses = Pauses::default();
     let mut doubt = Doubt::default();
     loop {
+        let shard = to.shard(call.handle());
         let failure = match leader(call, shard).map_err(|failure| doubt.of(failure))? {
             Leader::Here => return Ok(Forwarded::Here(wire::unframe(&outgoing.frame))),
             Leader::Nobody(failure) => failure,
             Leader::At(host, address) => match ask_leader(call, shard, (&host, &address), &outgoing).await {
+                Err(failure)
+                    if failure.reason == reason::BUCKET_MOVED && matches!(to, Destination::Buckets(_)) =>
+                {
+                    return Err(doubt.of(failure));
+                }
                 Err(failure) if outgoing.may_repeat(&failure) => doubt.remember(failure),
                 answer => return answer.map(Forwarded::Answered).map_err(|failure| doubt.of(failure)),
             },

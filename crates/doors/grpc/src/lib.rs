@@ -112,7 +112,7 @@ pub use door::{Door, DoorConfig};
 pub use failures::{
     ELECTION_WAIT, defect, draining, failure, not_leader, protocol, read_expired, write_expired,
 };
-pub use forward::{Pauses, Served};
+pub use forward::{Destination, Pauses, Served};
 pub use messages::{Messages, Next};
 pub use meter::Broken;
 pub use plain::http_error;

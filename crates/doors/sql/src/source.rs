@@ -9,13 +9,15 @@
 mod cluster;
 mod shards;
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
+use z4_grpc::Destination;
 use z4_host::Route;
 use z4_sql::{Bounds, Order, Result, Rows, Scan, Source, Table, Type, Value};
-use z4_types::{QueueName, ShardId, TaskId};
+use z4_types::{BucketId, QueueName, ShardId, TaskId};
 
 use crate::errno;
 use crate::memory::Share;
@@ -48,8 +50,8 @@ impl Cluster {
         self.shards.freshness()
     }
 
-    /// Returns the shards that can have rows for a scan.
-    fn shards_of(&self, scan: &Scan) -> Result<Vec<ShardId>> {
+    /// Returns the buckets, or the shard of the key-value store, that can have rows for a scan.
+    fn destinations(&self, scan: &Scan) -> Result<Vec<Destination>> {
         if matches!(scan.table, Table::Hosts | Table::Shards | Table::Replicas | Table::Processlist) {
             return Ok(Vec::new());
         }
@@ -59,16 +61,16 @@ impl Cluster {
         }
         let registry = door.handle().registry();
         let shard = match &scan.bounds {
-            Bounds::All => return Ok(registry.task_shards().map(|shard| shard.id).collect()),
+            Bounds::All => return Ok(BucketId::all().map(Destination::from).collect()),
             Bounds::Queue(queue) | Bounds::Times { queue, .. } | Bounds::TaskKey { queue, .. } => {
-                QueueName::new(queue).ok().map(|queue| registry.shard_of(&queue))
+                QueueName::new(queue).ok().map(|queue| BucketId::of(&queue).into())
             }
             Bounds::Id(text) => {
                 // An id in capitals can be parsed, but in SQL it is not equal to ours.
                 let id = text.parse::<TaskId>().ok().filter(|id| id.to_string() == *text);
-                id.and_then(|id| door.handle().task_shard(id).ok())
+                id.map(|id| id.bucket().into())
             }
-            Bounds::Keys { .. } => registry.shard_named(KV).map(|shard| shard.id),
+            Bounds::Keys { .. } => registry.shard_named(KV).map(|shard| shard.id.into()),
         };
         Ok(shard.into_iter().collect())
     }
@@ -88,7 +90,7 @@ impl Source for Cluster {
         let page = page.finish(None);
         let place = |name: &str| request.columns.iter().position(|wanted| wanted == name);
         let columns = scan.table.columns().iter().map(|(name, ty)| Some((place(name)?, *ty))).collect();
-        let (shards, mut unread) = (Rc::clone(&self.shards), self.shards_of(scan)?);
+        let (shards, mut unread) = (Rc::clone(&self.shards), self.destinations(scan)?);
         unread.reverse();
         let id_column = scan.table.column("id").filter(|_| scan.table == Table::Tasks);
         Ok(Box::new(Cursor {
@@ -116,7 +118,9 @@ impl Source for Cluster {
             Route::There { host, .. } => format!("shard {shard} on {host}"),
             Route::Nowhere => format!("shard {shard} without a leader"),
         };
-        let places: Vec<String> = self.shards_of(scan).unwrap_or_default().iter().map(place).collect();
+        let shards: BTreeSet<ShardId> =
+            self.destinations(scan).unwrap_or_default().iter().map(|to| to.shard(door.handle())).collect();
+        let places: Vec<String> = shards.iter().map(place).collect();
         if places.is_empty() { "none".to_owned() } else { places.join(", ") }
     }
 
@@ -156,8 +160,8 @@ fn request(scan: &Scan) -> ReadRequest {
 /// A running scan.
 struct Cursor {
     shards: Rc<Shards>,
-    /// The shards that have more pages. The last one is read next.
-    unread: Vec<ShardId>,
+    /// The buckets or shards that have more pages. The last one is read next.
+    unread: Vec<Destination>,
     /// The request for the next page.
     request: ReadRequest,
     /// For each column of the table that the scan wants: its place in a row of the page, and its type.
@@ -173,15 +177,17 @@ struct Cursor {
 
 impl Cursor {
     #[cold]
-    fn turn_page(&mut self, shard: ShardId) -> Result<()> {
+    fn turn_page(&mut self, to: Destination) -> Result<()> {
         self.page = Page::default();
-        self.page = self.shards.read(shard, &self.request)?;
+        let (page, buckets) = self.shards.read(to, &mut self.request)?;
+        self.page = page;
         self._share = self.shards.around.memory.take(pages::size(&self.page))?;
         self.passed = 0;
         self.request.limit = self.page.rows.saturating_mul(2);
         self.request.position = self.page.next.take();
         if self.request.position.is_none() {
             self.unread.pop();
+            self.unread.retain(|to| !matches!(to, Destination::Bucket(bucket) if buckets.contains(*bucket)));
         }
         Ok(())
     }

@@ -14,7 +14,7 @@ use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_tasks::{EventPage, Events, Position, ResumeToken, Start};
 use z4_types::limits::LIST_PAGE_MAX;
-use z4_types::{Kind, QueueName};
+use z4_types::{BucketId, Kind, QueueName};
 
 /// How long a call can wait for the first event.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -36,8 +36,8 @@ pub(super) async fn list(
     request: v1::ListEventsRequest,
 ) -> Result<v1::ListEventsResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
-    let shard = call.handle().shard_of(&queue);
-    call.serve(shard, request, |request| here(call, queue, request)).await
+    let bucket = BucketId::of(&queue);
+    call.serve(bucket, request, |request| here(call, queue, request)).await
 }
 
 async fn here(

@@ -5,6 +5,7 @@ use z4_proto::convert::{patch, queue_name, set_queue};
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_tasks::command::SetMode;
+use z4_types::BucketId;
 
 use super::set;
 
@@ -18,5 +19,5 @@ pub(super) async fn create(
         let config = Some(set(call, command).await?);
         Ok(v1::CreateQueueResponse { config, forwarded_to: String::new() })
     };
-    call.serve(call.handle().shard_of(&queue), request, local).await
+    call.serve(BucketId::of(&queue), request, local).await
 }

@@ -4,6 +4,7 @@ use z4_grpc::Call;
 use z4_proto::convert::{etag, queue_name};
 use z4_proto::status::Failure;
 use z4_proto::v1;
+use z4_types::BucketId;
 
 use super::accepted;
 
@@ -12,10 +13,10 @@ pub(super) async fn delete(
     request: v1::DeleteQueueRequest,
 ) -> Result<v1::DeleteQueueResponse, Failure> {
     let (queue, etag) = (queue_name(&request.queue, "queue")?, etag(&request.etag)?);
-    let shard = call.handle().shard_of(&queue);
+    let bucket = BucketId::of(&queue);
     let local = |_| async move {
         accepted(call.write(call.handle().delete_queue(queue, etag)).await?)?;
         Ok(v1::DeleteQueueResponse::default())
     };
-    call.serve(shard, request, local).await
+    call.serve(bucket, request, local).await
 }

@@ -4,6 +4,7 @@ use z4_grpc::Call;
 use z4_proto::convert::queue_name;
 use z4_proto::status::Failure;
 use z4_proto::v1;
+use z4_types::BucketId;
 
 use crate::explain;
 
@@ -12,10 +13,10 @@ pub(super) async fn explain(
     request: v1::ExplainQueueRequest,
 ) -> Result<v1::ExplainQueueResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
-    let shard = call.handle().shard_of(&queue);
+    let bucket = BucketId::of(&queue);
     let local = |_| async move {
         let (_, held) = call.read(call.handle().explain_queue(queue.clone())).await?;
         Ok(explain::queue(queue.as_str(), held))
     };
-    call.serve(shard, request, local).await
+    call.serve(bucket, request, local).await
 }

@@ -4,6 +4,7 @@ use z4_grpc::Call;
 use z4_proto::convert::queue_name;
 use z4_proto::status::Failure;
 use z4_proto::v1;
+use z4_types::BucketId;
 
 use super::config;
 
@@ -12,10 +13,10 @@ pub(super) async fn get(
     request: v1::GetQueueSettingsRequest,
 ) -> Result<v1::GetQueueSettingsResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
-    let shard = call.handle().shard_of(&queue);
+    let bucket = BucketId::of(&queue);
     let local = |_| async move {
         let config = Some(config(call, queue).await?);
         Ok(v1::GetQueueSettingsResponse { config, forwarded_to: String::new() })
     };
-    call.serve(shard, request, local).await
+    call.serve(bucket, request, local).await
 }

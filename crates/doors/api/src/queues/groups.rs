@@ -6,7 +6,7 @@ use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_tasks::GroupCursor;
-use z4_types::{Kind, QueueName};
+use z4_types::{BucketId, Kind, QueueName};
 
 use super::accepted;
 use crate::tasks::{bad_token, hex, page_size, unhex};
@@ -24,18 +24,19 @@ pub(super) async fn set(
 ) -> Result<v1::SetGroupResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
     let command = set_group(queue.clone(), &request.group, request.settings, request.update_mask.as_ref())?;
-    let shard = call.handle().shard_of(&queue);
+    let bucket = BucketId::of(&queue);
     let local = |request: v1::SetGroupRequest| async move {
         accepted(call.write(call.handle().set_group(command)).await?)?;
         // The change is done. So if the read fails, we must not say that nothing was done.
-        let group = one(call, queue, request.group).await.map_err(|failure| {
+        let request = v1::GetGroupRequest { queue: request.queue, group: request.group };
+        let found = crate::moves::read_back(call, request, get).await.map_err(|failure| {
             let what =
                 format!("the group was changed, but its new state cannot be read: {}", failure.message);
             Failure::new(Kind::OutcomeUnknown, reason::OUTCOME_UNKNOWN, what)
         })?;
-        Ok(v1::SetGroupResponse { group: Some(group), forwarded_to: String::new() })
+        Ok(v1::SetGroupResponse { group: found.group, forwarded_to: String::new() })
     };
-    call.serve(shard, request, local).await
+    call.serve(bucket, request, local).await
 }
 
 pub(super) async fn get(
@@ -44,12 +45,12 @@ pub(super) async fn get(
 ) -> Result<v1::GetGroupResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
     let group = group_name(&queue, &request.group)?;
-    let shard = call.handle().shard_of(&queue);
+    let bucket = BucketId::of(&queue);
     let local = |_| async move {
         let group = Some(one(call, queue, group).await?);
         Ok(v1::GetGroupResponse { group, forwarded_to: String::new() })
     };
-    call.serve(shard, request, local).await
+    call.serve(bucket, request, local).await
 }
 
 pub(super) async fn list(
@@ -59,7 +60,7 @@ pub(super) async fn list(
     let queue = queue_name(&request.queue, "queue")?;
     let after = cursor(&request.page_token)?;
     let limit = page_size(request.page_size) as usize;
-    let shard = call.handle().shard_of(&queue);
+    let bucket = BucketId::of(&queue);
     let local = |_| async move {
         let (_, page) = call.read(call.handle().groups_of(queue, after, limit)).await?;
         Ok(v1::ListGroupsResponse {
@@ -68,7 +69,7 @@ pub(super) async fn list(
             forwarded_to: String::new(),
         })
     };
-    call.serve(shard, request, local).await
+    call.serve(bucket, request, local).await
 }
 
 /// Returns a group of a queue. This host must lead the shard.

@@ -13,10 +13,11 @@ use z4_grpc::Call;
 use z4_host::{Error, Route};
 use z4_proto::status::Failure;
 use z4_proto::v1;
-use z4_types::{Kind, QueueName, ShardId};
+use z4_types::{BucketId, Kind, QueueName, ShardId};
 
 use crate::messages;
-use crate::tasks::{after, hex, page_size, shards};
+use crate::moves::{Part, Unread};
+use crate::tasks::{after, hex, page_size};
 
 /// How many queues we ask a shard about at the same time.
 const AT_ONCE: usize = 64;
@@ -31,26 +32,32 @@ pub(super) async fn list(
     after(&request.page_token)?;
     let limit = page_size(request.page_size);
     let (mut page, mut more, mut without_leader) = (Vec::<v1::QueueStatus>::new(), false, Vec::new());
-    for shard in shards(call, &request.shards)? {
+    let mut unread = Unread::of(call, &request.shards, &request.buckets)?;
+    while let Some(part) = unread.take(call) {
         let ask = v1::ListQueueStatsRequest {
             page_size: limit,
             page_token: request.page_token.clone(),
-            shards: vec![shard.0],
+            shards: Vec::new(),
+            buckets: part.buckets.as_bytes().to_vec().into(),
         };
         let patience = if without_leader.is_empty() { ELECTION } else { Duration::ZERO };
-        let call_here = if call.door.route(shard) == Route::Nowhere {
+        let call_here = if call.door.route(part.shard) == Route::Nowhere {
             call.until(call.deadline.sooner(patience))
         } else {
             call
         };
-        let reply = match call_here.serve(shard, ask, |ask| here(call, shard, ask)).await {
+        let reply = match call_here.serve(part.to, ask, |ask| here(call, part, ask)).await {
             Ok(reply) => reply,
-            // If the call was forwarded, the first host has to see the error, because it looks for the leader again.
-            Err(failure) if failure.kind == Kind::Unavailable && !call.forwarded => {
-                without_leader.push(shard.0);
+            Err(failure) => {
+                match unread.put_back(call, part, failure).await {
+                    // If the call was forwarded, the first host has to see the error, because it looks for the leader again.
+                    Err(failure) if failure.kind == Kind::Unavailable && !call.forwarded => {
+                        without_leader.push(part.shard.0)
+                    }
+                    waited => waited?,
+                }
                 continue;
             }
-            Err(failure) => return Err(failure),
         };
         more |= !reply.next_page_token.is_empty();
         page.extend(reply.queues);
@@ -71,13 +78,13 @@ pub(super) async fn list(
 /// Lists the queues of one shard that this host leads.
 async fn here(
     call: Call<'_>,
-    shard: ShardId,
+    Part { shard, buckets, .. }: Part,
     request: v1::ListQueueStatsRequest,
 ) -> Result<v1::ListQueueStatsResponse, Failure> {
     let after = after(&request.page_token)?;
     let limit = page_size(request.page_size) as usize;
     // We read one queue more than we return, to see whether there is a next page.
-    let mut names = call.read(call.handle().queues_of(shard, after, limit + 1)).await?;
+    let mut names = call.read(call.handle().queues_of(buckets, after, limit + 1)).await?;
     let more = names.len() > limit;
     names.truncate(limit);
     let last = names.last().filter(|_| more);
@@ -114,6 +121,7 @@ async fn status(
             pause: messages::pause(&setup),
         })),
         Err(Error::QueueNotFound(_)) => Ok(None),
+        Err(Error::NotLeader(now)) if now != shard => Err(Error::BucketMoved(BucketId::of(&queue))),
         Err(error) => Err(error),
     }
 }

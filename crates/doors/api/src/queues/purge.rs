@@ -10,7 +10,7 @@ use z4_proto::convert::{purge_states, queue_name};
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_tasks::command::{Purge, PurgeCursor};
-use z4_types::{QueueName, TaskId, TaskStates};
+use z4_types::{BucketId, QueueName, TaskId, TaskStates};
 
 use super::accepted;
 use crate::batches::Batches;
@@ -28,12 +28,12 @@ pub(super) async fn purge(
     let queue = queue_name(&request.queue, "queue")?;
     let states = purge_states(&request.states)?;
     let from = Position::of(&request.page_token)?;
-    let shard = call.handle().shard_of(&queue);
+    let bucket = BucketId::of(&queue);
     let local = |request: v1::PurgeQueueRequest| async move {
         here(Batches::of(call, &request.page_token), queue, states, from).await
     };
     // With a page token, only tasks that were there at first are purged. So it can be repeated.
-    call.repeatable(!request.page_token.is_empty()).serve(shard, request, local).await
+    call.repeatable(!request.page_token.is_empty()).serve(bucket, request, local).await
 }
 
 async fn here(

@@ -4,6 +4,7 @@ use z4_grpc::Call;
 use z4_proto::convert::queue_name;
 use z4_proto::status::Failure;
 use z4_proto::v1;
+use z4_types::BucketId;
 
 use crate::messages;
 
@@ -12,11 +13,11 @@ pub(super) async fn stats(
     request: v1::GetQueueStatsRequest,
 ) -> Result<v1::GetQueueStatsResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
-    let shard = call.handle().shard_of(&queue);
+    let bucket = BucketId::of(&queue);
     let local = |_| async move {
         let (_, counts) = call.read(call.handle().queue_counts(queue)).await?;
         let stats = Some(messages::queue_stats(&counts));
         Ok(v1::GetQueueStatsResponse { stats, forwarded_to: String::new() })
     };
-    call.serve(shard, request, local).await
+    call.serve(bucket, request, local).await
 }

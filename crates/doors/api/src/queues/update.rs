@@ -5,6 +5,7 @@ use z4_proto::convert::{etag, patch, queue_name, set_queue};
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_tasks::command::SetMode;
+use z4_types::BucketId;
 
 use super::set;
 
@@ -20,5 +21,5 @@ pub(super) async fn update(
         let config = Some(set(call, command).await?);
         Ok(v1::UpdateQueueResponse { config, forwarded_to: String::new() })
     };
-    call.serve(call.handle().shard_of(&queue), request, local).await
+    call.serve(BucketId::of(&queue), request, local).await
 }

@@ -7,6 +7,7 @@ use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_tasks::command::SetMode;
+use z4_types::BucketId;
 
 use super::set;
 
@@ -20,11 +21,11 @@ pub(super) async fn create(
         let what = "is empty; say when the schedule fires, for example `0 9 * * MON-FRI` or `@every 90s`";
         return Err(Failure::invalid("schedule.cron", reason::FIELD_MISSING, what));
     }
-    let shard = call.handle().shard_of(&queue);
+    let bucket = BucketId::of(&queue);
     let change = ScheduleChange { queue, name, mode: SetMode::Create, etag: None, patch };
     let local = |_| async move {
         let schedule = Some(set(call, change).await?);
         Ok(v1::CreateScheduleResponse { schedule, forwarded_to: String::new() })
     };
-    call.serve(shard, request, local).await
+    call.serve(bucket, request, local).await
 }

@@ -4,6 +4,7 @@ use z4_grpc::Call;
 use z4_proto::convert::{etag, queue_name, schedule_name};
 use z4_proto::status::Failure;
 use z4_proto::v1;
+use z4_types::BucketId;
 
 use super::accepted;
 
@@ -12,10 +13,10 @@ pub(super) async fn delete(
     request: v1::DeleteScheduleRequest,
 ) -> Result<v1::DeleteScheduleResponse, Failure> {
     let (queue, name) = (queue_name(&request.queue, "queue")?, schedule_name(request.name.clone())?);
-    let (shard, etag) = (call.handle().shard_of(&queue), etag(&request.etag)?);
+    let (bucket, etag) = (BucketId::of(&queue), etag(&request.etag)?);
     let local = |_| async move {
         accepted(call.write(call.handle().delete_schedule(queue, name, etag)).await?)?;
         Ok(v1::DeleteScheduleResponse::default())
     };
-    call.serve(shard, request, local).await
+    call.serve(bucket, request, local).await
 }

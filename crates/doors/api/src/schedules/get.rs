@@ -4,6 +4,7 @@ use z4_grpc::Call;
 use z4_proto::convert::{queue_name, schedule_name};
 use z4_proto::status::Failure;
 use z4_proto::v1;
+use z4_types::BucketId;
 
 use super::read;
 
@@ -12,10 +13,10 @@ pub(super) async fn get(
     request: v1::GetScheduleRequest,
 ) -> Result<v1::GetScheduleResponse, Failure> {
     let (queue, name) = (queue_name(&request.queue, "queue")?, schedule_name(request.name.clone())?);
-    let shard = call.handle().shard_of(&queue);
+    let bucket = BucketId::of(&queue);
     let local = |_| async move {
         let schedule = Some(read(call, queue, name).await?);
         Ok(v1::GetScheduleResponse { schedule, forwarded_to: String::new() })
     };
-    call.serve(shard, request, local).await
+    call.serve(bucket, request, local).await
 }

@@ -4,6 +4,7 @@ use z4_grpc::Call;
 use z4_proto::convert::{pb_slot_record, queue_name, schedule_name};
 use z4_proto::status::Failure;
 use z4_proto::v1;
+use z4_types::BucketId;
 use z4_types::limits::SCHEDULE_HISTORY_MAX;
 
 pub(super) async fn list(
@@ -11,7 +12,7 @@ pub(super) async fn list(
     request: v1::ListScheduleHistoryRequest,
 ) -> Result<v1::ListScheduleHistoryResponse, Failure> {
     let (queue, name) = (queue_name(&request.queue, "queue")?, schedule_name(request.name.clone())?);
-    let shard = call.handle().shard_of(&queue);
+    let bucket = BucketId::of(&queue);
     let local = |request: v1::ListScheduleHistoryRequest| async move {
         let limit = match request.limit {
             0 => SCHEDULE_HISTORY_MAX as usize,
@@ -21,5 +22,5 @@ pub(super) async fn list(
         let slots = rows.iter().map(pb_slot_record).collect();
         Ok(v1::ListScheduleHistoryResponse { slots, forwarded_to: String::new() })
     };
-    call.serve(shard, request, local).await
+    call.serve(bucket, request, local).await
 }

@@ -4,6 +4,7 @@ use z4_grpc::Call;
 use z4_proto::convert::queue_name;
 use z4_proto::status::Failure;
 use z4_proto::v1;
+use z4_types::BucketId;
 
 use super::shown;
 use crate::tasks::{bad_token, hex, page_size, unhex};
@@ -20,7 +21,7 @@ pub(super) async fn list(
             Some(name.ok_or_else(bad_token)?)
         }
     };
-    let shard = call.handle().shard_of(&queue);
+    let bucket = BucketId::of(&queue);
     let local = |request: v1::ListSchedulesRequest| async move {
         let limit = page_size(request.page_size) as usize;
         let (now, page) = call.read(call.handle().schedules(queue, after, limit)).await?;
@@ -29,5 +30,5 @@ pub(super) async fn list(
         let schedules = page.iter().map(|info| shown(info, now)).collect();
         Ok(v1::ListSchedulesResponse { schedules, next_page_token, forwarded_to: String::new() })
     };
-    call.serve(shard, request, local).await
+    call.serve(bucket, request, local).await
 }

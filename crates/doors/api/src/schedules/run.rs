@@ -5,6 +5,7 @@ use z4_proto::convert::{queue_name, request_id, schedule_name};
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_tasks::outcome::ScheduleRun;
+use z4_types::BucketId;
 
 use super::accepted;
 
@@ -14,7 +15,7 @@ pub(super) async fn run(
 ) -> Result<v1::RunScheduleResponse, Failure> {
     let (queue, name) = (queue_name(&request.queue, "queue")?, schedule_name(request.name.clone())?);
     let id = request_id(&request.request_id, &queue, "request_id")?;
-    let shard = call.handle().shard_of(&queue);
+    let bucket = BucketId::of(&queue);
     let local = |_| async move {
         let run = accepted(call.write(call.handle().run_schedule(queue, name, id)).await?)?;
         let (task_id, open_task_id) = match run {
@@ -23,5 +24,5 @@ pub(super) async fn run(
         };
         Ok(v1::RunScheduleResponse { task_id, open_task_id, forwarded_to: String::new() })
     };
-    call.serve(shard, request, local).await
+    call.serve(bucket, request, local).await
 }

@@ -6,7 +6,7 @@ use z4_proto::convert::{queue_name, schedule_name, timestamp};
 use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_proto::v1;
-use z4_types::Millis;
+use z4_types::{BucketId, Millis};
 
 use super::SLOTS_SHOWN;
 
@@ -35,7 +35,7 @@ pub(super) async fn list(
         return slots.map(answer).map_err(|error| call.door.failure(&error));
     }
     let (queue, name) = (queue_name(&request.queue, "queue")?, schedule_name(request.name.clone())?);
-    let shard = call.handle().shard_of(&queue);
+    let bucket = BucketId::of(&queue);
     let local = |_| async move {
         let (now, info) = call.read(call.handle().schedule(queue, name)).await?;
         if info.paused.is_none() && info.next.is_none() {
@@ -43,5 +43,5 @@ pub(super) async fn list(
         }
         next_slots(&info, now, count).map(answer).map_err(|error| call.door.failure(&error))
     };
-    call.serve(shard, request, local).await
+    call.serve(bucket, request, local).await
 }

@@ -6,6 +6,7 @@ use z4_proto::convert::{etag, queue_name, schedule_name, schedule_patch};
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_tasks::command::SetMode;
+use z4_types::BucketId;
 
 use super::set;
 
@@ -16,11 +17,11 @@ pub(super) async fn update(
     let (queue, name) = (queue_name(&request.queue, "queue")?, schedule_name(request.name.clone())?);
     let mode = if request.allow_missing { SetMode::Upsert } else { SetMode::Update };
     let patch = schedule_patch(request.schedule.clone(), request.update_mask.as_ref(), &queue)?;
-    let shard = call.handle().shard_of(&queue);
+    let bucket = BucketId::of(&queue);
     let change = ScheduleChange { queue, name, mode, etag: etag(&request.etag)?, patch };
     let local = |_| async move {
         let schedule = Some(set(call, change).await?);
         Ok(v1::UpdateScheduleResponse { schedule, forwarded_to: String::new() })
     };
-    call.serve(shard, request, local).await
+    call.serve(bucket, request, local).await
 }

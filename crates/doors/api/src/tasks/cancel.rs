@@ -7,8 +7,8 @@ use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_tasks::command::Target;
-use z4_types::TaskId;
 use z4_types::limits::BATCH_TASKS_MAX;
+use z4_types::{BucketId, TaskId};
 
 use super::names::Names;
 use super::selection::{Action, all, either};
@@ -16,6 +16,7 @@ use super::split::{Item, Split, check_count, each, failures};
 use crate::messages::id_text;
 
 /// One task to cancel, and the etag it must have.
+#[derive(Clone)]
 pub(super) struct Cancel(TaskId, Option<u64>);
 
 pub(super) async fn cancel(
@@ -23,11 +24,11 @@ pub(super) async fn cancel(
     request: v1::CancelTasksRequest,
 ) -> Result<v1::CancelTasksResponse, Failure> {
     if let Some((queue, targets)) = named(&request).by_key()? {
-        let shard = call.handle().shard_of(&queue);
+        let bucket = BucketId::of(&queue);
         let local = |_| async move {
             Ok(Cancel::reply(failures(call.write(call.handle().cancel_if(targets)).await?)))
         };
-        return call.serve(shard, request, local).await;
+        return call.serve(bucket, request, local).await;
     }
     if let Some(selection) = either(&request.ids, request.selection.as_ref())? {
         if selection.filter.trim().is_empty() {
@@ -36,12 +37,12 @@ pub(super) async fn cancel(
             return Err(Failure::invalid("selection.filter", reason::FIELD_MISSING, what));
         }
         let queue = queue_name(&selection.queue, "selection.queue")?;
-        let shard = call.handle().shard_of(&queue);
+        let bucket = BucketId::of(&queue);
         let local = |_| async move {
             let matched = Some(all(call, queue, selection, Action::Cancel).await?);
             Ok(v1::CancelTasksResponse { matched, ..Default::default() })
         };
-        return call.serve(shard, request, local).await;
+        return call.serve(bucket, request, local).await;
     }
     check_count("ids", request.ids.len(), BATCH_TASKS_MAX)?;
     let items =

@@ -5,9 +5,10 @@ use z4_proto::convert::{Create, create_batch, create_one, queue_name};
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_tasks::command::NewTask;
-use z4_types::QueueName;
+use z4_types::{BucketId, QueueName};
 
 use crate::messages::id_text;
+use crate::moves::follow;
 use crate::status;
 
 pub(super) async fn one(
@@ -15,7 +16,7 @@ pub(super) async fn one(
     request: v1::CreateTaskRequest,
 ) -> Result<v1::CreateTaskResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
-    let shard = call.handle().shard_of(&queue);
+    let bucket = BucketId::of(&queue);
     let local = |request| async move {
         let task = create_one(&queue, request)?;
         let creating = call.handle().create(queue, None, &[task]);
@@ -31,7 +32,7 @@ pub(super) async fn one(
         }
     };
     let is_named = is_named(&request.request_id, request.task.as_slice());
-    call.repeatable(is_named).serve(shard, request, local).await
+    call.repeatable(is_named).serve(bucket, request, local).await
 }
 
 pub(super) async fn batch(
@@ -52,9 +53,16 @@ pub(super) async fn all(
     share: Option<Share>,
 ) -> Result<v1::BatchCreateTasksResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
-    let shard = call.handle().shard_of(&queue);
+    let bucket = BucketId::of(&queue);
     let is_named = is_named(&request.request_id, &request.tasks);
-    call.repeatable(is_named).serve(shard, request, |request| here(call, queue, request, share)).await
+    // Keeping a copy of the batch for another attempt is expensive, so we only do it during a move.
+    if call.handle().registry().buckets.is_moving(bucket) {
+        let (call, queue) = (call.repeatable(is_named), &queue);
+        let attempt =
+            |_, request| call.serve(bucket, request, move |request| here(call, queue.clone(), request, None));
+        return Box::pin(follow(call, request, attempt)).await;
+    }
+    call.repeatable(is_named).serve(bucket, request, |request| here(call, queue, request, share)).await
 }
 
 /// Creates the valid tasks of a batch on this host.

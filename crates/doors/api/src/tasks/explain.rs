@@ -11,11 +11,11 @@ pub(super) async fn explain(
     call: Call<'_>,
     request: v1::ExplainTaskRequest,
 ) -> Result<v1::ExplainTaskResponse, Failure> {
-    let (shard, which) = names::one(call, &request.id, &request.queue, &request.key)?;
+    let (bucket, which) = names::one(&request.id, &request.queue, &request.key)?;
     let local = |_| async move {
         let (now, explained) = call.read(call.handle().explain(which)).await?;
         let explanation = Some(explain::task(explained, now));
         Ok(v1::ExplainTaskResponse { explanation, forwarded_to: String::new() })
     };
-    call.serve(shard, request, local).await
+    call.serve(bucket, request, local).await
 }

@@ -12,17 +12,15 @@ use super::{names, stale};
 use crate::messages;
 
 pub(super) async fn get(call: Call<'_>, request: v1::GetTaskRequest) -> Result<v1::GetTaskResponse, Failure> {
-    let (shard, which) = names::one(call, &request.id, &request.queue, &request.key)?;
+    let (bucket, which) = names::one(&request.id, &request.queue, &request.key)?;
     match which {
-        Which::Id(id) if request.stale => {
-            call.serve_stale(shard, request, |_| stale::get(call, shard, id)).await
-        }
+        Which::Id(id) if request.stale => call.serve_stale(bucket, request, |_| stale::get(call, id)).await,
         Which::Id(id) => {
             let local = |_| async move {
                 let (now, info) = call.read(call.handle().get(id)).await?;
                 described(call, now, info).await
             };
-            call.serve(shard, request, local).await
+            call.serve(bucket, request, local).await
         }
         Which::Key { .. } if request.stale => {
             let what = "a stale read needs the id of the task; give the id, or leave out `stale`";
@@ -33,7 +31,7 @@ pub(super) async fn get(call: Call<'_>, request: v1::GetTaskRequest) -> Result<v
                 let (now, info) = call.read(call.handle().get_by_key(queue, key)).await?;
                 described(call, now, info).await
             };
-            call.serve(shard, request, local).await
+            call.serve(bucket, request, local).await
         }
     }
 }

@@ -16,8 +16,8 @@ use z4_proto::convert::{consumer_name, duration, lease_wish, queue_name};
 use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_proto::v1;
-use z4_types::QueueName;
 use z4_types::limits::LEASE_TASKS_MAX;
+use z4_types::{BucketId, QueueName};
 
 use crate::arrivals::{Arrivals, MESSAGE_BYTES_TARGET, Unused, arrivals};
 use crate::consumers::Consumers;
@@ -43,8 +43,8 @@ pub(super) async fn lease(
     let wait = request.wait.map(|span| duration(span, "wait")).transpose()?;
     let wait = wait.map_or(Duration::ZERO, |span| Duration::from_millis(span.0).min(WAIT_MAX));
     let _waiting = if wait.is_zero() { None } else { Some(call.wait()?) };
-    let shard = call.handle().shard_of(&queue);
-    call.serve(shard, request, |request| here(call, consumers, queue, request, wait)).await
+    let bucket = BucketId::of(&queue);
+    call.serve(bucket, request, |request| here(call, consumers, queue, request, wait)).await
 }
 
 async fn here(

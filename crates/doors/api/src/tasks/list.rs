@@ -15,7 +15,7 @@ use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_tasks::{ListFilter, PageToken};
 use z4_types::limits::LIST_PAGE_MAX;
-use z4_types::{Duration, Millis, QueueName};
+use z4_types::{BucketId, Duration, Millis, QueueName};
 
 use super::stale;
 use crate::filters::{self, Wanted};
@@ -29,11 +29,11 @@ pub(super) async fn list(
     request: v1::ListTasksRequest,
 ) -> Result<v1::ListTasksResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
-    let shard = call.handle().shard_of(&queue);
+    let bucket = BucketId::of(&queue);
     if request.stale {
-        return call.serve_stale(shard, request, |request| stale::list(call, queue.clone(), request)).await;
+        return call.serve_stale(bucket, request, |request| stale::list(call, queue.clone(), request)).await;
     }
-    call.serve(shard, request, |request| here(call, queue, request)).await
+    call.serve(bucket, request, |request| here(call, queue, request)).await
 }
 
 async fn here(

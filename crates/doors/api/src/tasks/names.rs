@@ -4,14 +4,13 @@
 //! A queue is on one shard, so tasks that are named by their keys need one call there. Ids can be of any shard:
 //! see `split.rs`.
 
-use z4_grpc::Call;
 use z4_proto::convert::{queue_name, task_id};
 use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_tasks::command::{Target, Which};
 use z4_types::limits::{BATCH_TASKS_MAX, KEY_BYTES_MAX};
-use z4_types::{QueueName, ShardId};
+use z4_types::{BucketId, QueueName};
 
 use super::split::check_count;
 
@@ -53,15 +52,14 @@ impl Names<'_> {
     }
 }
 
-/// Returns the single task that a request is about, and its shard.
+/// Returns the single task that a request is about, and its bucket.
 ///
 /// # Errors
 /// If it names no task, or names it in two ways.
-pub(super) fn one(call: Call<'_>, id: &str, queue: &str, key: &str) -> Result<(ShardId, Which), Failure> {
+pub(super) fn one(id: &str, queue: &str, key: &str) -> Result<(BucketId, Which), Failure> {
     if key.is_empty() && queue.is_empty() {
         let id = task_id(id, "id")?;
-        let shard = call.handle().task_shard(id).map_err(|error| call.door.failure(&error))?;
-        return Ok((shard, Which::Id(id)));
+        return Ok((id.bucket(), Which::Id(id)));
     }
     if !id.is_empty() {
         let what = "give either the id, or queue and key, but not both";
@@ -69,7 +67,7 @@ pub(super) fn one(call: Call<'_>, id: &str, queue: &str, key: &str) -> Result<(S
     }
     let queue = queue_name(queue, "queue")?;
     check(key, format_args!("key"))?;
-    Ok((call.handle().shard_of(&queue), Which::Key { queue, key: key.to_owned() }))
+    Ok((BucketId::of(&queue), Which::Key { queue, key: key.to_owned() }))
 }
 
 fn check(key: &str, field: std::fmt::Arguments<'_>) -> Result<(), Failure> {

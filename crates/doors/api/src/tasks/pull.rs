@@ -44,7 +44,7 @@ use z4_proto::v1;
 use z4_proto::v1::pull_reply::{Draining, Message as Out, Opened, Settled, Tasks};
 use z4_proto::v1::pull_request::{Credit, Detach, Message as In, Open, Settle};
 use z4_types::limits::{CONSUMER_CREDIT_BYTES_MAX, CONSUMER_CREDIT_TASKS_MAX, CONSUMER_ID_BYTES_MAX};
-use z4_types::{QueueName, Token};
+use z4_types::{BucketId, QueueName, Token};
 
 use super::settle::settle;
 use crate::arrivals::{Arrivals, Sink, Unused, arrivals};
@@ -274,12 +274,12 @@ impl Session {
             return Err(z4_grpc::draining().into());
         }
         let door = self.door.clone();
-        let (call, shard) = (Call::begin(&door, self.forwarded), door.handle().shard_of(&queue));
+        let (call, bucket) = (Call::begin(&door, self.forwarded), BucketId::of(&queue));
         let first = v1::PullRequest { message: Some(In::Open(open.clone())) };
         // If this host stops or loses the client, the consumer may go on through another host.
         let goodbye = v1::PullRequest { message: Some(In::Detach(Detach {})) };
         let gone = || self.answers.closed();
-        let served = call.serve_stream(shard, (&first, &goodbye), requests, gone).await?;
+        let served = call.serve_stream(bucket, (&first, &goodbye), requests, gone).await?;
         if served == Served::Here {
             self.open(open, queue, lease).await?;
         }

@@ -1,15 +1,14 @@
 //! List the queues, and get the counters of one.
 
 use z4_grpc::Call;
-use z4_host::Error;
 use z4_proto::convert::queue_name;
-use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_proto::v1;
-use z4_types::{QueueName, ShardId};
+use z4_types::{BucketId, QueueName};
 
 use super::list::{bad_token, hex, page_size, unhex};
 use crate::messages;
+use crate::moves::{Part, Unread};
 
 /// Lists queues by name. The leader of each shard returns a whole page of its queues, and we return the first ones
 /// by name of all these.
@@ -21,13 +20,21 @@ pub(super) async fn list(
     let limit = page_size(request.page_size);
     let mut page: Vec<v1::Queue> = Vec::new();
     let mut more = false;
-    for shard in shards(call, &request.shards)? {
+    let mut unread = Unread::of(call, &request.shards, &request.buckets)?;
+    while let Some(part) = unread.take(call) {
         let ask = v1::ListQueuesRequest {
             page_size: limit,
             page_token: request.page_token.clone(),
-            shards: vec![shard.0],
+            shards: Vec::new(),
+            buckets: part.buckets.as_bytes().to_vec().into(),
         };
-        let reply = call.serve(shard, ask, |ask| here(call, shard, ask)).await?;
+        let reply = match call.serve(part.to, ask, |ask| here(call, part, ask)).await {
+            Ok(reply) => reply,
+            Err(failure) => {
+                unread.put_back(call, part, failure).await?;
+                continue;
+            }
+        };
         more |= !reply.next_page_token.is_empty();
         page.extend(reply.queues);
         // The page is shortened after each shard, so that there are never more than two pages in memory.
@@ -46,13 +53,13 @@ pub(super) async fn list(
 /// Lists the queues of one shard that this host leads.
 async fn here(
     call: Call<'_>,
-    shard: ShardId,
+    Part { shard, buckets, .. }: Part,
     request: v1::ListQueuesRequest,
 ) -> Result<v1::ListQueuesResponse, Failure> {
     let after = after(&request.page_token)?;
     let limit = page_size(request.page_size) as usize;
     // We read one queue more than we return, to see whether there is a next page.
-    let mut page = call.read(call.handle().queues_of(shard, after, limit + 1)).await?;
+    let mut page = call.read(call.handle().queues_of(buckets, after, limit + 1)).await?;
     let more = page.len() > limit;
     page.truncate(limit);
     let last = page.last().filter(|_| more);
@@ -63,41 +70,21 @@ async fn here(
     })
 }
 
-/// Returns the shards with the given numbers, or all shards that hold tasks.
-pub(crate) fn shards(call: Call<'_>, named: &[u32]) -> Result<Vec<ShardId>, Failure> {
-    let registry = call.handle().registry();
-    if !call.door.is_joined() {
-        return Err(call.door.failure(&Error::NotJoined));
-    }
-    if named.is_empty() {
-        return Ok(registry.task_shards().map(|shard| shard.id).collect());
-    }
-    let mut shards: Vec<ShardId> = named.iter().copied().map(ShardId).collect();
-    shards.sort();
-    shards.dedup();
-    match shards.iter().find(|shard| !registry.has_task_shard(**shard)) {
-        Some(unknown) => {
-            let what = format_args!("there is no shard {unknown} with tasks; `z4t shard list` shows them");
-            Err(Failure::invalid("shards", reason::FIELD_INVALID, what))
-        }
-        None => Ok(shards),
-    }
-}
-
 pub(super) async fn get(
     call: Call<'_>,
     request: v1::GetQueueRequest,
 ) -> Result<v1::GetQueueResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
-    let shard = call.handle().shard_of(&queue);
+    let bucket = BucketId::of(&queue);
     let local = |_| async move {
+        let shard = call.handle().shard_of(&queue);
         let (_, counts) = call.read(call.handle().queue_counts(queue.clone())).await?;
         Ok(v1::GetQueueResponse {
             queue: Some(messages::queue(queue.as_str(), shard, &counts.stats, counts.due.oldest_due)),
             forwarded_to: String::new(),
         })
     };
-    call.serve(shard, request, local).await
+    call.serve(bucket, request, local).await
 }
 
 /// Reads a page token: the name of the last queue on the previous page.

@@ -8,7 +8,7 @@ use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_tasks::command::Target;
 use z4_types::limits::BATCH_TASKS_MAX;
-use z4_types::{Duration, TaskId};
+use z4_types::{BucketId, Duration, TaskId};
 
 use super::cancel::names;
 use super::names::Names;
@@ -19,6 +19,7 @@ use super::split::{Item, Split, check_count, each, failures};
 const RATES: std::ops::RangeInclusive<f64> = 0.001..=1_000_000.0;
 
 /// One task to redrive, the etag it must have, and how much later it is due.
+#[derive(Clone)]
 pub(super) struct Redrive(TaskId, Option<u64>, Duration);
 
 /// How redriven tasks are spread over time.
@@ -46,20 +47,20 @@ pub(super) async fn redrive(
             let what = "only works with ids; use `rate` instead";
             return Err(Failure::invalid("delays", reason::FIELD_INVALID, what));
         }
-        let shard = call.handle().shard_of(&queue);
+        let bucket = BucketId::of(&queue);
         let tasks = (0..).zip(targets).map(|(number, target)| (target, spread.delay(number))).collect();
         let local =
             |_| async move { Ok(Redrive::reply(failures(call.write(call.handle().redrive(tasks)).await?))) };
-        return call.serve(shard, request, local).await;
+        return call.serve(bucket, request, local).await;
     }
     if let Some(selection) = either(&request.ids, request.selection.as_ref())? {
         let queue = queue_name(&selection.queue, "selection.queue")?;
-        let shard = call.handle().shard_of(&queue);
+        let bucket = BucketId::of(&queue);
         let local = |_| async move {
             let matched = Some(all(call, queue, selection, Action::Redrive(spread)).await?);
             Ok(v1::RedriveTasksResponse { matched, ..Default::default() })
         };
-        return call.serve(shard, request, local).await;
+        return call.serve(bucket, request, local).await;
     }
     check_count("ids", request.ids.len(), BATCH_TASKS_MAX)?;
     let delays = delays(&request, spread)?;

@@ -5,8 +5,8 @@ use z4_proto::convert::{queue_name, targets};
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_tasks::command::Target;
-use z4_types::TaskId;
 use z4_types::limits::BATCH_TASKS_MAX;
+use z4_types::{BucketId, TaskId};
 
 use super::blocked::BlockedGroups;
 use super::cancel::names;
@@ -15,6 +15,7 @@ use super::selection::{Action, all, either};
 use super::split::{Item, Split, check_count, each, failures};
 
 /// One task to run, and the etag it must have.
+#[derive(Clone)]
 pub(super) struct Run(TaskId, Option<u64>);
 
 pub(super) async fn run(
@@ -22,19 +23,19 @@ pub(super) async fn run(
     request: v1::RunTasksRequest,
 ) -> Result<v1::RunTasksResponse, Failure> {
     if let Some((queue, targets)) = named(&request).by_key()? {
-        let shard = call.handle().shard_of(&queue);
+        let bucket = BucketId::of(&queue);
         let local =
             |_| async move { Ok(Run::reply(failures(call.write(call.handle().run_now(targets)).await?))) };
-        return call.serve(shard, request, local).await;
+        return call.serve(bucket, request, local).await;
     }
     if let Some(selection) = either(&request.ids, request.selection.as_ref())? {
         let queue = queue_name(&selection.queue, "selection.queue")?;
-        let shard = call.handle().shard_of(&queue);
+        let bucket = BucketId::of(&queue);
         let local = |_| async move {
             let matched = Some(all(call, queue, selection, Action::Run(BlockedGroups::default())).await?);
             Ok(v1::RunTasksResponse { matched, ..Default::default() })
         };
-        return call.serve(shard, request, local).await;
+        return call.serve(bucket, request, local).await;
     }
     check_count("ids", request.ids.len(), BATCH_TASKS_MAX)?;
     let items = targets(&request.ids, &request.etags)?.map(|target| target.map(|(id, etag)| Run(id, etag)));

@@ -13,7 +13,7 @@
 //!   before the place where the list continues. A task that was postponed may be listed again, but then it already
 //!   is as requested.
 //! # Caveats
-//! - If the answer to a batch is lost, its tasks are changed but not counted.
+//! - If the answer to a batch is lost, or a move of the queue interrupts it, some tasks are changed but not counted.
 
 use tokio::time::Instant;
 use z4_grpc::Call;
@@ -248,6 +248,10 @@ impl Action {
 
 /// Counts the changed and the skipped tasks.
 fn count<T>(answers: &[Result<T, Refusal>]) -> Result<(u64, u64), Failure> {
+    // The batch is listed again, or the tasks that the move has interrupted would be left out.
+    if let Some(Err(moved)) = answers.iter().find(|answer| matches!(answer, Err(Refusal::BucketMoved(_)))) {
+        return Err(crate::status::refusal(moved));
+    }
     let changed = answers.iter().filter(|answer| answer.is_ok()).count() as u64;
     Ok((changed, answers.len() as u64 - changed))
 }

@@ -1,7 +1,8 @@
 //! Splits a batch of settlements, cancels or redrives, because its tasks may be on several shards.
 //!
 //! An invalid item fails alone. The valid ones for shards that this host leads become one call on the host, which
-//! usually is all there is. The others are forwarded to the leaders of their shards, all at the same time.
+//! usually is all there is. The others are forwarded to the leaders of their shards, all at the same time. Items
+//! whose bucket is moving to another shard are sent again after a pause.
 //!
 //! # Invariants
 //! - Errors have the position of their item in the caller's batch.
@@ -12,8 +13,8 @@ use std::future::Future;
 
 use prost::{Message, Name};
 use tokio::task::JoinSet;
-use z4_grpc::Call;
-use z4_host::Route;
+use z4_grpc::{Call, Destination, Pauses};
+use z4_host::{Registry, Route};
 use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_proto::v1;
@@ -32,7 +33,7 @@ pub(super) struct Split {
 }
 
 /// An item of a batch request, which says what to do with one task, such as to cancel it.
-pub(super) trait Item: Sized + Send + 'static {
+pub(super) trait Item: Clone + Send + 'static {
     /// The request with which another host is asked to handle a part of the batch.
     type Request: Name + Default + 'static;
     /// The type of the other host's answer to such a request.
@@ -103,21 +104,53 @@ pub(super) async fn each<I: Item>(
     if good.is_empty() {
         return Ok(Split { errors, forwarded_to: String::new() });
     }
-    let elsewhere = elsewhere(call, &good);
-    let answer = if elsewhere.is_empty() {
-        Split { errors: I::here(call, good).await?, forwarded_to: String::new() }
-    } else {
-        everywhere(call, good, &elsewhere).await?
-    };
-    errors.extend(answer.errors.into_iter().map(|error| moved(error, &positions)));
+    let mut answer = if call.forwarded { once(call, good).await? } else { following(call, good).await? };
+    errors.extend(answer.errors.drain(..).map(|error| moved(error, &positions)));
     errors.sort_by_key(|error| error.index);
-    Ok(Split { errors, forwarded_to: answer.forwarded_to })
+    Ok(Split { errors, ..answer })
+}
+
+/// Handles valid items, and repeats those whose bucket is moving.
+async fn following<I: Item>(call: Call<'_>, all: Vec<I>) -> Result<Split, Failure> {
+    let (mut errors, mut pauses, count) = (Vec::new(), Pauses::default(), all.len());
+    let mut left: Vec<usize> = (0..count).collect();
+    let failed = |failure, left: usize| if left < count { in_part(failure) } else { failure };
+    loop {
+        let items = left.iter().map(|at| all[*at].clone()).collect();
+        match once(call, items).await {
+            Ok(answer) => {
+                let all_errors = answer.errors.into_iter().map(|error| moved(error, &left));
+                let (again, settled): (Vec<_>, Vec<_>) = all_errors.partition(|error| {
+                    error.failure.as_ref().is_some_and(|why| why.reason == reason::BUCKET_MOVED)
+                });
+                errors.extend(settled);
+                if again.is_empty() {
+                    return Ok(Split { errors, forwarded_to: answer.forwarded_to });
+                }
+                left = again.iter().map(|error| error.index as usize).collect();
+            }
+            Err(failure) if failure.reason == reason::BUCKET_MOVED => {}
+            Err(failure) => return Err(failed(failure, left.len())),
+        }
+        let failure = status::refusal(&Refusal::BucketMoved(all[left[0]].task().bucket()));
+        pauses.wait(call, failure).await.map_err(|failure| failed(failure, left.len()))?;
+    }
+}
+
+/// Handles valid items wherever their shards are led.
+async fn once<I: Item>(call: Call<'_>, items: Vec<I>) -> Result<Split, Failure> {
+    let registry = call.handle().registry();
+    let elsewhere = elsewhere(call, &registry, &items);
+    if elsewhere.is_empty() {
+        return Ok(Split { errors: I::here(call, items).await?, forwarded_to: String::new() });
+    }
+    everywhere(call, &registry, items, &elsewhere).await
 }
 
 /// Returns which shards of these items are led by other hosts. Items whose shard does not exist are refused by
 /// this host.
-fn elsewhere<I: Item>(call: Call<'_>, items: &[I]) -> Vec<ShardId> {
-    let (mut seen, registry) = (Vec::<(ShardId, bool)>::new(), call.handle().registry());
+fn elsewhere<I: Item>(call: Call<'_>, registry: &Registry, items: &[I]) -> Vec<ShardId> {
+    let mut seen = Vec::<(ShardId, bool)>::new();
     for item in items {
         let shard = registry.shard_of_task(item.task());
         if seen.iter().all(|(known, _)| *known != shard) {
@@ -132,8 +165,12 @@ type Part<I> = (Vec<usize>, Vec<I>);
 
 /// Sends each part of a batch to the host that has to handle it: this host, or the leaders of the shards in
 /// `elsewhere`. All work at the same time.
-async fn everywhere<I: Item>(call: Call<'_>, items: Vec<I>, elsewhere: &[ShardId]) -> Result<Split, Failure> {
-    let registry = call.handle().registry();
+async fn everywhere<I: Item>(
+    call: Call<'_>,
+    registry: &Registry,
+    items: Vec<I>,
+    elsewhere: &[ShardId],
+) -> Result<Split, Failure> {
     let mut here: Part<I> = (Vec::new(), Vec::new());
     let mut there: Vec<Part<I>> = elsewhere.iter().map(|_| (Vec::new(), Vec::new())).collect();
     for (at, item) in items.into_iter().enumerate() {
@@ -147,12 +184,12 @@ async fn everywhere<I: Item>(call: Call<'_>, items: Vec<I>, elsewhere: &[ShardId
     }
     let parts = there.len() + usize::from(!here.0.is_empty());
     let mut asked = JoinSet::new();
-    for (shard, (positions, items)) in elsewhere.iter().copied().zip(there) {
+    for (positions, items) in there {
         let door = call.door.clone();
         let (deadline, forwarded) = (call.deadline, call.forwarded);
         asked.spawn(async move {
             let call = Call::begin(&door, forwarded).until(deadline);
-            (positions, at_leader(call, shard, items).await)
+            (positions, at_leader(call, items).await)
         });
     }
     let mut whole = Split::default();
@@ -162,6 +199,15 @@ async fn everywhere<I: Item>(call: Call<'_>, items: Vec<I>, elsewhere: &[ShardId
             done += 1;
             whole.errors.extend(answer.errors.into_iter().map(|error| moved(error, positions)));
             whole.forwarded_to = answer.forwarded_to;
+        }
+        // The host that has forwarded several parts thought that they were one, so some bucket has moved.
+        Err(failure)
+            if parts > 1
+                && (failure.reason == reason::BUCKET_MOVED
+                    || call.forwarded && failure.kind == Kind::Unavailable) =>
+        {
+            let failure = Failure { reason: reason::BUCKET_MOVED.into(), ..failure };
+            whole.errors.extend(positions.iter().map(|at| failure.to_item(*at)));
         }
         Err(failure) => failed = Some(failure),
     };
@@ -186,12 +232,12 @@ async fn everywhere<I: Item>(call: Call<'_>, items: Vec<I>, elsewhere: &[ShardId
 }
 
 /// Sends a part of a batch to the leader of its shard.
-async fn at_leader<I: Item>(call: Call<'_>, shard: ShardId, items: Vec<I>) -> Result<Split, Failure> {
+async fn at_leader<I: Item>(call: Call<'_>, items: Vec<I>) -> Result<Split, Failure> {
     let local = |request| async move {
         // This host leads the shard now. The items were valid before, so they can be converted again.
         Ok(I::reply(I::here(call, I::items(request)?).await?))
     };
-    call.serve(shard, I::request(items), local).await.map(I::split)
+    call.serve(Destination::Buckets(items[0].task().bucket()), I::request(items), local).await.map(I::split)
 }
 
 /// Converts the position of an error: from the position in a part to the position in the whole batch.

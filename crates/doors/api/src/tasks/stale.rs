@@ -19,7 +19,7 @@ use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_tasks::PageToken;
-use z4_types::{Index, Kind, Millis, QueueName, ShardId, TaskId};
+use z4_types::{BucketId, Index, Kind, Millis, QueueName, ShardId, TaskId};
 
 use super::list::{Query, bad_token, hex, unhex};
 use crate::filters::{self, Wanted};
@@ -28,13 +28,15 @@ use crate::messages;
 /// The first byte of the page token of a stale list, which any replica can answer. The tokens of normal lists
 /// begin with 1.
 const TOKEN_VERSION: u8 = 2;
-/// How many bytes the token of a stale list has before the part that normal tokens also have: version, index and time.
-const TOKEN_HEAD: usize = 17;
+/// How many bytes the token of a stale list has before the part that normal tokens also have: version, index, time
+/// and move.
+const TOKEN_HEAD: usize = 25;
 
 /// Returns a task as the replica on this host knows it.
-pub(super) async fn get(call: Call<'_>, shard: ShardId, id: TaskId) -> Result<v1::GetTaskResponse, Failure> {
+pub(super) async fn get(call: Call<'_>, id: TaskId) -> Result<v1::GetTaskResponse, Failure> {
     let (freshness, found) = call.read(call.handle().get_stale(id)).await?;
     let Some((info, result)) = found else {
+        let shard = call.handle().shard_of_bucket(id.bucket());
         let what = format!("task {id} {}", not_there(call, shard, freshness));
         return Err(Failure::new(Kind::NotFound, reason::TASK_NOT_FOUND, what));
     };
@@ -56,7 +58,10 @@ pub(super) async fn list(
     let query = Query::of(&request)?;
     let before = Position::of(&request.page_token)?;
     let shard = call.handle().shard_of(&queue);
-    let (at_least, not_before) = (before.applied, before.now);
+    let arrival = || call.handle().registry().buckets.since(BucketId::of(&queue));
+    let (since, not_before) = (arrival(), before.now);
+    // The indexes of different shards cannot be compared. But any state after a move is newer than all before it.
+    let at_least = if since == before.since { before.applied } else { Index(0) };
     let asked = ListRequest {
         queue: queue.clone(),
         filter: query.filter,
@@ -74,12 +79,15 @@ pub(super) async fn list(
         }
     };
     let (freshness, page) = call.read(call.handle().list_stale(asked, at_least, wanted_at)).await?;
+    if since < before.since || since != arrival() {
+        return Err(call.door.failure(&z4_host::Error::NoReplica(shard)));
+    }
     let Some(page) = page else {
         let what = format!("queue {queue} {}", not_there(call, shard, freshness));
         return Err(Failure::new(Kind::NotFound, reason::QUEUE_NOT_FOUND, what));
     };
     let now = freshness.now.max(not_before);
-    let next = page.next.map(|token| Position { after: Some(token), applied: freshness.applied, now });
+    let next = page.next.map(|token| Position { after: Some(token), applied: freshness.applied, now, since });
     Ok(v1::ListTasksResponse {
         tasks: page.tasks.into_iter().map(|task| messages::task(task, now)).collect(),
         next_page_token: next.map(Position::to_text).unwrap_or_default(),
@@ -97,13 +105,15 @@ struct Position {
     applied: Index,
     /// The current time for the whole list. It decides which waiting tasks are shown as scheduled and which as due.
     now: Millis,
+    /// The number of the move that had brought the queue to the shard of the previous page.
+    since: u64,
 }
 
 impl Position {
     /// Reads a page token. It is empty for the first page.
     fn of(text: &str) -> Result<Self, Failure> {
         if text.is_empty() {
-            return Ok(Self { after: None, applied: Index(0), now: Millis(0) });
+            return Ok(Self { after: None, applied: Index(0), now: Millis(0), since: 0 });
         }
         let bytes = unhex(text).ok_or_else(bad_token)?;
         if PageToken::from_bytes(&bytes).is_ok() {
@@ -111,9 +121,9 @@ impl Position {
         }
         let (head, after) = bytes.split_at_checked(TOKEN_HEAD).ok_or_else(bad_token)?;
         let number = |from: usize| head[from..from + 8].try_into().map(u64::from_le_bytes);
-        match (head[0], number(1), number(9), PageToken::from_bytes(after)) {
-            (TOKEN_VERSION, Ok(applied), Ok(now), Ok(after)) => {
-                Ok(Self { after: Some(after), applied: Index(applied), now: Millis(now) })
+        match (head[0], number(1), number(9), number(17), PageToken::from_bytes(after)) {
+            (TOKEN_VERSION, Ok(applied), Ok(now), Ok(since), Ok(after)) => {
+                Ok(Self { after: Some(after), applied: Index(applied), now: Millis(now), since })
             }
             _ => Err(bad_token()),
         }
@@ -123,6 +133,7 @@ impl Position {
         let mut bytes = vec![TOKEN_VERSION];
         bytes.extend(self.applied.0.to_le_bytes());
         bytes.extend(self.now.0.to_le_bytes());
+        bytes.extend(self.since.to_le_bytes());
         bytes.extend(self.after.iter().flat_map(|token| token.to_bytes()));
         hex(&bytes)
     }
@@ -172,7 +183,7 @@ mod tests {
         let mut plain = vec![1];
         plain.extend([7; 24]);
         let after = PageToken::from_bytes(&plain).expect("a plain token");
-        let position = Position { after: Some(after), applied: Index(300), now: Millis(5) };
+        let position = Position { after: Some(after), applied: Index(300), now: Millis(5), since: 2 };
         let text = position.to_text();
         assert_eq!(Position::of(&text), Ok(position));
         assert!(refuse_token(&unhex(&text).expect("hexadecimal")).is_err());

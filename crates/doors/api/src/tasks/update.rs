@@ -5,6 +5,7 @@ use z4_proto::convert::{change, etag, etag_text, queue_name, timestamp};
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_tasks::command::Target;
+use z4_types::BucketId;
 
 use super::names;
 use super::selection::{Action, all, selected};
@@ -14,7 +15,7 @@ pub(super) async fn one(
     call: Call<'_>,
     request: v1::UpdateTaskRequest,
 ) -> Result<v1::UpdateTaskResponse, Failure> {
-    let (shard, which) = names::one(call, &request.id, &request.queue, &request.key)?;
+    let (bucket, which) = names::one(&request.id, &request.queue, &request.key)?;
     let target = Target { which, etag: etag(&request.etag)? };
     let update = change(request.update.clone(), request.update_mask.as_ref())?.of(target);
     let local = |_| async move {
@@ -27,7 +28,7 @@ pub(super) async fn one(
             forwarded_to: String::new(),
         })
     };
-    call.serve(shard, request, local).await
+    call.serve(bucket, request, local).await
 }
 
 pub(super) async fn many(
@@ -37,10 +38,10 @@ pub(super) async fn many(
     let selection = selected(request.selection.as_ref())?;
     let queue = queue_name(&selection.queue, "selection.queue")?;
     let change = change(request.update.clone(), request.update_mask.as_ref())?;
-    let shard = call.handle().shard_of(&queue);
+    let bucket = BucketId::of(&queue);
     let local = |_| async move {
         let matched = Some(all(call, queue, selection, Action::Update(change)).await?);
         Ok(v1::UpdateTasksResponse { matched, forwarded_to: String::new() })
     };
-    call.serve(shard, request, local).await
+    call.serve(bucket, request, local).await
 }

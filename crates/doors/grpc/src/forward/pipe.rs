@@ -31,9 +31,9 @@ use tonic::body::Body;
 use tonic::codegen::http::HeaderMap;
 use z4_proto::reason;
 use z4_proto::status::Failure;
-use z4_types::{HostId, Kind, ShardId};
+use z4_types::{HostId, Kind};
 
-use super::{Leader, Pauses, leader, named, wire};
+use super::{Destination, Leader, Pauses, leader, named, wire};
 use crate::budget::Share;
 use crate::call::Call;
 use crate::failures;
@@ -55,7 +55,7 @@ pub enum Served {
 /// Does the work of [`Call::serve_stream`].
 pub(crate) async fn stream<R, Gone>(
     call: Call<'_>,
-    shard: ShardId,
+    to: Destination,
     (first, goodbye): (&R, &R),
     requests: &mut Messages<R>,
     gone: impl Fn() -> Gone,
@@ -66,7 +66,7 @@ where
 {
     let mut pauses = Pauses::default();
     loop {
-        let failure = match leader(call, shard)? {
+        let failure = match leader(call, to.shard(call.handle()))? {
             Leader::Here => return Ok(Served::Here),
             Leader::Nobody(failure) => failure,
             Leader::At(host, address) => {

@@ -11,7 +11,7 @@ use z4_sql::Table;
 use z4_tasks::{
     EventFilter, Events, Fault, GroupCursor, Overlap, QueueInfo, Rate, ResumeToken, SlotFate, Start,
 };
-use z4_types::QueueName;
+use z4_types::{BucketSet, QueueName};
 
 use super::cells::Builder;
 use super::view::{ShardView, unknown};
@@ -35,7 +35,10 @@ pub(super) fn page(
     let mut at = request.position.clone().unwrap_or_default();
     let queues = match only {
         Some(queue) => z4_tasks::queue(&view.rows(), &queue)?.into_iter().collect(),
-        None => z4_tasks::queues(&view.rows(), QueueName::new(&at.queue).ok().as_ref(), QUEUES_MAX)?,
+        None => {
+            let buckets = BucketSet::from_bytes(&request.buckets).ok_or_else(unknown)?;
+            z4_tasks::queues_in(&view.rows(), &buckets, QueueName::new(&at.queue).ok().as_ref(), QUEUES_MAX)?
+        }
     };
     let (mut page, mut unread) = (Builder::new(&request.columns), &queues[..]);
     while let [info, rest @ ..] = unread {
@@ -61,7 +64,7 @@ pub(super) fn page(
 fn queue(view: &ShardView, QueueInfo { name, stats, .. }: &QueueInfo, page: &mut Builder<'_>) -> More {
     let (asked, now, counts_due) =
         (name.clone(), view.freshness.now, page.wants("due") || page.wants("oldest_due_at"));
-    let (config, due) = view.look(move |machine, rows| {
+    let (config, due) = view.look(name, move |machine, rows| {
         Ok((machine.config(&asked), if counts_due { machine.due(rows, &asked, now)? } else { None }))
     })?;
     // It was deleted a moment ago.
@@ -113,7 +116,8 @@ fn groups(view: &ShardView, queue: &QueueName, after: &[u8], page: &mut Builder<
         Some(_) => return Err(unknown()),
     };
     let asked = queue.clone();
-    let Some(found) = view.look(move |machine, _| Ok(machine.groups(&asked, after.as_ref(), STEP_ROWS)))?
+    let Some(found) =
+        view.look(queue, move |machine, _| Ok(machine.groups(&asked, after.as_ref(), STEP_ROWS)))?
     else {
         return Ok(None);
     };

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use z4_grpc::Call;
-use z4_host::{Freshness, Handle, RowsRef, View, ViewRows};
+use z4_host::{Error, Freshness, Handle, View, ViewRows};
 use z4_proto::status::Failure;
-use z4_tasks::{Fault, Machine};
-use z4_types::{Kind, ShardId};
+use z4_tasks::{Fault, Machine, Read};
+use z4_types::{BucketId, BucketSet, Kind, QueueName, ShardId};
 
 use crate::pb::{OpenRequest, Opened};
 use crate::stop::Stop;
@@ -15,6 +15,8 @@ pub(crate) struct ShardView {
     pub(super) shard: ShardId,
     pub(super) freshness: Freshness,
     pub(super) view: View,
+    /// The buckets that the shard serves in this view.
+    buckets: BucketSet,
     /// Says that nobody waits for pages any more.
     pub(crate) stop: Arc<Stop>,
     handle: Handle,
@@ -23,32 +25,59 @@ pub(crate) struct ShardView {
 
 impl ShardView {
     pub(crate) async fn take(call: Call<'_>, request: OpenRequest, stop: Arc<Stop>) -> Result<Self, Failure> {
-        let (handle, shard) = (call.handle().clone(), ShardId(request.shard));
+        let (handle, registry) = (call.handle().clone(), call.handle().registry());
+        let bucket = request.bucket.and_then(|number| BucketId::new(number.try_into().ok()?));
+        let shard =
+            bucket.and_then(|bucket| registry.buckets.holder(bucket)).unwrap_or(ShardId(request.shard));
         let (freshness, view) = if request.stale {
             call.read(handle.take_stale_view(shard)).await?
         } else {
             call.read(handle.take_view(shard)).await?
         };
-        Ok(Self { shard, freshness, view, stop, handle, runtime: tokio::runtime::Handle::current() })
+        let mut buckets = BucketSet::NONE;
+        if let Some(bucket) = bucket {
+            let moves = z4_tasks::move_state(&ViewRows(&view));
+            let moves = moves.map_err(|fault| call.door.failure(&Error::Storage(fault.kind, fault.what)))?;
+            let arrived =
+                registry.buckets.of(shard).filter(|each| registry.buckets.since(*each) <= moves.epoch());
+            buckets = arrived.collect::<BucketSet>().without(&moves.closed);
+            if !buckets.contains(bucket) {
+                let error = if request.stale { Error::NoReplica(shard) } else { Error::BucketMoved(bucket) };
+                return Err(call.door.failure(&error));
+            }
+        }
+        Ok(Self { shard, freshness, view, buckets, stop, handle, runtime: tokio::runtime::Handle::current() })
     }
 
     pub(crate) fn describe(&self) -> Opened {
         let (host, Freshness { applied, time, .. }) = (self.handle.identity().host.0.clone(), self.freshness);
-        Opened { host, applied: applied.0, time_ms: time.0, ..Opened::default() }
+        let (shard, buckets) = (self.shard.0, self.buckets.as_bytes().to_vec());
+        Opened { host, shard, buckets, applied: applied.0, time_ms: time.0, ..Opened::default() }
     }
 
     pub(super) fn rows(&self) -> ViewRows<'_> {
         ViewRows(&self.view)
     }
 
-    /// Asks the shard's state machine, which may be a little newer than the view. Writes wait while `look` runs.
+    /// Asks the shard's state machine about a queue. It may be a little newer than the view. Writes wait while `look`
+    /// runs. If the queue has left the shard since, its bucket is opened from the view instead.
     pub(super) fn look<T: Send + 'static>(
         &self,
-        look: impl FnOnce(&Machine, &RowsRef<'_>) -> Result<T, Fault> + Send + 'static,
+        queue: &QueueName,
+        look: impl FnOnce(&Machine, &dyn Read) -> Result<T, Fault> + Clone + Send + 'static,
     ) -> Result<T, Fault> {
-        let seen = self.runtime.block_on(self.stop.unless(self.handle.look_at_tasks(self.shard, look)));
-        let seen = seen.map_err(|why| Fault { kind: Kind::Unavailable, what: why.message })?;
-        seen.map_err(|error| Fault { kind: error.kind(), what: error.to_string() })
+        let (bucket, live) = (BucketId::of(queue), look.clone());
+        let asked = self.handle.look_at_tasks(self.shard, move |machine, rows| {
+            machine.serves(bucket).then(|| live(machine, rows)).transpose()
+        });
+        let seen = self.runtime.block_on(self.stop.unless(asked));
+        match seen.map_err(|why| Fault { kind: Kind::Unavailable, what: why.message })? {
+            Ok(Some(seen)) => Ok(seen),
+            Ok(None) | Err(Error::NoReplica(_)) => {
+                look(&Machine::open_some(&self.rows(), &bucket.into())?, &self.rows())
+            }
+            Err(error) => Err(Fault { kind: error.kind(), what: error.to_string() }),
+        }
     }
 }
 

@@ -4,19 +4,19 @@
 //! pages must come from that view, so if its host dies, the statement fails. A mere change of leader does no harm.
 //!
 //! # Invariants
-//! - A statement has at most one view of each shard, and gives all of them back when it ends.
+//! - A statement reads each bucket from one view only, so it sees each queue once even while buckets move. It has one
+//!   view of each shard, and more only for buckets that have arrived since. It gives all of them back when it ends.
 //! - Every wait also ends when the statement is told to stop.
 
 use std::cell::RefCell;
-use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
-use z4_grpc::{Call, Door, Pauses};
+use z4_grpc::{Call, Destination, Door, Pauses};
 use z4_proto::reason;
 use z4_proto::status::Failure;
-use z4_types::{HostId, Kind, Millis, ShardId};
+use z4_types::{BucketSet, HostId, Kind, Millis, ShardId};
 
 use crate::errno;
 use crate::memory::Memory;
@@ -41,13 +41,28 @@ pub(super) struct Shards {
     pub(super) stale: bool,
     /// When the statement's time is over.
     until: Instant,
-    views: RefCell<BTreeMap<ShardId, Held>>,
+    views: RefCell<Vec<Held>>,
 }
 
 struct Held {
     opened: Opened,
     /// The view itself, if it is on this host.
     here: Option<ShardView>,
+    /// The buckets that the statement reads from this view.
+    buckets: BucketSet,
+}
+
+impl Held {
+    fn new(opened: Opened, here: Option<ShardView>) -> Self {
+        Self { buckets: BucketSet::from_bytes(&opened.buckets).unwrap_or_default(), opened, here }
+    }
+
+    fn has(&self, to: Destination) -> bool {
+        match to {
+            Destination::Shard(shard) => self.opened.shard == shard.0,
+            Destination::Bucket(bucket) | Destination::Buckets(bucket) => self.buckets.contains(bucket),
+        }
+    }
 }
 
 impl Shards {
@@ -55,24 +70,33 @@ impl Shards {
         Self { around, stop, stale, until, views: RefCell::default() }
     }
 
-    pub(super) fn read(&self, shard: ShardId, request: &ReadRequest) -> z4_sql::Result<Page> {
+    /// Reads a page from the view that has the shard or bucket `to`. Also returns all buckets that are read from this view.
+    pub(super) fn read(
+        &self,
+        to: Destination,
+        request: &mut ReadRequest,
+    ) -> z4_sql::Result<(Page, BucketSet)> {
         self.stop.check()?;
         let mut views = self.views.borrow_mut();
-        let held = match views.entry(shard) {
-            Entry::Occupied(held) => held.into_mut(),
-            Entry::Vacant(place) => place.insert(self.wait(self.open(shard))?),
-        };
+        let at = views.iter().position(|held| held.has(to)).unwrap_or(views.len());
+        if at == views.len() {
+            let mut new = self.wait(self.open(to))?;
+            new.buckets = views.iter().fold(new.buckets, |rest, held| rest.without(&held.buckets));
+            views.push(new);
+        }
+        let held = &views[at];
+        held.buckets.as_bytes().clone_into(&mut request.buckets);
         let page = match &held.here {
             Some(view) => pages::read(view, request).map_err(errno::of_failure)?,
-            None => self.wait(self.read_there(shard, &held.opened, request))?,
+            None => self.wait(self.read_there(ShardId(held.opened.shard), &held.opened, request))?,
         };
         self.around.rows_read.fetch_add(page.rows.into(), Relaxed);
-        Ok(page)
+        Ok((page, held.buckets))
     }
 
     pub(super) fn freshness(&self) -> String {
-        let describe = |(shard, held): (&ShardId, &Held)| {
-            let Opened { host, applied, time_ms, .. } = &held.opened;
+        let describe = |held: &Held| {
+            let Opened { shard, host, applied, time_ms, .. } = &held.opened;
             let time = if *time_ms == 0 { "none".to_owned() } else { Millis(*time_ms).rfc3339() };
             format!("shard {shard}: host {host}, index {applied}, time {time}")
         };
@@ -83,26 +107,35 @@ impl Shards {
         self.around.runtime.block_on(self.stop.unless(call))?.map_err(errno::of_failure)
     }
 
-    async fn open(&self, shard: ShardId) -> Result<Held, Failure> {
+    async fn open(&self, to: Destination) -> Result<Held, Failure> {
         let (call, left) =
             (Call::begin(&self.around.door, false), self.until.saturating_duration_since(Instant::now()));
         // We give up a little before the time limit, because our error says more.
         let call = call.until(call.deadline.sooner(left.mul_f32(0.9)));
-        let request = OpenRequest { shard: shard.0, stale: self.stale, keep_ms: left.as_millis() as u64 + 1 };
+        let bucket = if let Destination::Bucket(bucket) = to { Some(bucket.number().into()) } else { None };
+        let request = OpenRequest {
+            shard: to.shard(call.handle()).0,
+            bucket,
+            stale: self.stale,
+            keep_ms: left.as_millis() as u64 + 1,
+        };
         let here = &RefCell::new(None);
         let take = |request| async move {
             let view = ShardView::take(call, request, Arc::clone(&self.stop)).await?;
             Ok(here.borrow_mut().insert(view).describe())
         };
         if self.stale {
-            return Ok(Held { opened: call.serve_stale(shard, request, take).await?, here: here.take() });
+            return Ok(Held::new(call.serve_stale(to, request, take).await?, here.take()));
         }
         let mut pauses = Pauses::default();
         loop {
-            match call.serve(shard, request, take).await {
-                Ok(opened) => return Ok(Held { opened, here: here.take() }),
-                // This host has just lost the leadership.
-                Err(failure) if [reason::NOT_LEADER, reason::NO_LEADER].contains(&&*failure.reason) => {
+            match call.serve(to, request, take).await {
+                Ok(opened) => return Ok(Held::new(opened, here.take())),
+                // This host has just lost the leadership, or the bucket is moving.
+                Err(failure)
+                    if [reason::NOT_LEADER, reason::NO_LEADER, reason::BUCKET_MOVED]
+                        .contains(&&*failure.reason) =>
+                {
                     pauses.wait(call, failure).await.map_err(suggest_stale)?;
                 }
                 Err(failure) => return Err(suggest_stale(failure)),
@@ -138,7 +171,7 @@ fn suggest_stale(mut failure: Failure) -> Failure {
 
 impl Drop for Shards {
     fn drop(&mut self) {
-        for held in self.views.take().into_values().filter(|held| held.here.is_none()) {
+        for held in self.views.take().into_iter().filter(|held| held.here.is_none()) {
             let (door, Opened { view, host, address, .. }) = (self.around.door.clone(), held.opened);
             self.around.runtime.spawn(async move {
                 // If this fails, the view expires.

@@ -90,3 +90,23 @@ fn stale_statements_work_without_a_majority_and_say_what_they_have_read() {
     let error = client.query(&count).expect_err("there is no leader");
     assert!(error.code == 1205 && error.message.contains("SET z4_stale = 1"), "{error}");
 }
+
+#[test]
+fn statements_see_every_queue_once_while_buckets_move() {
+    let hosts: [Member; 3] = start(patient(), None);
+    for number in 0..30 {
+        hosts[0].push(&format!("q{number}"), (0..10).map(dated));
+    }
+    let mut clients = hosts.each_ref().map(Member::client);
+    let count = "SELECT COUNT(*), COUNT(DISTINCT name), SUM(waiting) FROM queues";
+    assert_eq!(ask(&mut clients[2], "SET z4_stale = 1"), "");
+    until("the last host has all queues", || ask(&mut clients[2], count) == "30,30,300");
+    let handle = hosts[0].host.handle();
+    let new = hosts[0].call(handle.add_shard("tasks", "more", z4_host::Placement::new()));
+    until("all buckets have moved", || {
+        let is_done = handle.bucket_progress(new).is_done();
+        clients.iter_mut().for_each(|client| assert_eq!(ask(client, count), "30,30,300"));
+        is_done
+    });
+    assert_eq!(ask(&mut clients[0], "SELECT COUNT(DISTINCT shard) FROM queues"), "3");
+}

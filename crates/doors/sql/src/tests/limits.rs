@@ -112,7 +112,7 @@ fn clients_that_hoard_prepared_statements_do_not_stop_reads() {
 #[test]
 fn a_view_that_is_never_read_expires_long_before_its_statement_would() {
     let host = one();
-    let request = OpenRequest { shard: 1, stale: true, keep_ms: u64::MAX };
+    let request = OpenRequest { bucket: None, shard: 1, stale: true, keep_ms: u64::MAX };
     host.call(host.sql.views.open(tonic::Request::new(request)));
     until("the view has expired", || host.metric("lent_views") == 0);
 }
