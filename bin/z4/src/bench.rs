@@ -20,17 +20,20 @@ mod hardware;
 mod kv;
 mod large;
 mod link;
+pub(crate) mod machine;
 mod neighbour;
 mod overload;
 mod paced;
 mod report;
 mod schedule;
+mod split;
 mod sql;
 mod sustained;
 mod sync;
 mod target;
 mod throughput;
 mod wire;
+mod zones;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -86,6 +89,12 @@ pub(crate) enum What {
     Sustained,
     /// How the server survives a minute with producers that ignore all its requests to slow down
     Overload,
+    /// Proposals and queries per second of a state machine on three hosts, called inside their processes. Each host has
+    /// --producers callers, which send --batch commands at a time
+    Machine,
+    /// How long it takes to create a thousand shards on three hosts, how much CPU they use when idle, and how they
+    /// recover from kill -9
+    Shards,
     /// Puts, gets and ranges per second in the key-value store
     Kv,
     /// How long a page of 500 keys takes, in a list of a thousand keys and in one of a million
@@ -100,6 +109,10 @@ pub(crate) enum What {
     KvLeases,
     /// How long SQL statements over a million tasks take, and how much longer pushes take meanwhile
     Sql,
+    /// Six hosts in three zones: how long pushes take while a host and a zone fail, and how soon replicas are replaced
+    Zones,
+    /// How long pushes take while a task shard with a million tasks moves to another host, and while it is split
+    Split,
 }
 
 impl What {
@@ -113,7 +126,10 @@ impl What {
 
     /// Returns whether the benchmark takes so long that it is run only once, even if `--runs` asks for more.
     fn is_long(self) -> bool {
-        matches!(self, Self::Large | Self::Sustained | Self::Overload | Self::KvLarge | Self::Sql)
+        matches!(
+            self,
+            Self::Large | Self::Sustained | Self::Overload | Self::KvLarge | Self::Split | Self::Sql
+        )
     }
 }
 
@@ -139,6 +155,7 @@ pub(crate) enum Output {
   z4 bench groups neighbour                  what groups cost, and what they gain
   z4 bench kv --hosts 3 --etcd /usr/bin/etcd the key-value store, and etcd with the same load
   z4 bench sql --mariadb /usr/sbin/mariadbd  SQL, and MariaDB with the same tasks
+  z4 bench machine --batch 100               a state machine of the library, on three hosts
   z4 bench overload --memory 512M            limit the server's memory (needs root)
 
 Exit code: 0 success, 1 a run failed or a promise was broken (a task was early, missing or miscounted), 130 interrupted.")]
@@ -169,10 +186,10 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=100))]
     runs: u64,
     /// Duration of each benchmark in seconds. Default: cycle, groups and e2e 10, sync 5, delayed 20, overload 60, kv and
-    /// kv-pages 3, kv-watchers 5. The others have no fixed duration. Example: --seconds 30
+    /// kv-pages 3, kv-watchers and machine 5, shards 20. The others have no fixed duration. Example: --seconds 30
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: Option<u64>,
-    /// Number of tasks. Default: push, consume, neighbour and sql 1,000,000, delayed 100,000, sustained 5,000,000, large
+    /// Number of tasks. Default: push, consume, neighbour, split and sql 1,000,000, delayed 100,000, sustained 5,000,000, large
     /// 10,000,000, bulk 50,000. Example: --tasks 200000
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1_000..=1_000_000_000))]
     tasks: Option<u64>,
@@ -187,7 +204,10 @@ pub(crate) struct Arguments {
     /// For sql: also measure this MariaDB server, with the same tasks. Example: --mariadb /usr/sbin/mariadbd
     #[arg(long, value_name = "PROGRAM", conflicts_with = "target")]
     mariadb: Option<PathBuf>,
-    /// For e2e: how many tasks to push per second. Example: --rate 10000
+    /// For shards: how many to create. Example: --shards 5000
+    #[arg(long, value_name = "COUNT", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=16_000))]
+    shards: u32,
+    /// For e2e, zones and split: how many tasks to push per second. Example: --rate 10000
     #[arg(long, value_name = "COUNT", default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     rate: u64,
     /// Size of each payload or value, in bytes. Example: --payload 1000
@@ -208,7 +228,7 @@ pub(crate) struct Arguments {
     /// How many tasks a consumer may hold at a time. Example: --credit 1000
     #[arg(long, value_name = "COUNT", default_value_t = 4_000, value_parser = clap::value_parser!(u32).range(4..=10_000))]
     credit: u32,
-    /// For sync: number of callers at the same time. Example: --callers 256
+    /// For sync and shards: number of callers at the same time. Example: --callers 256
     #[arg(long, value_name = "COUNT", default_value_t = 32, value_parser = clap::value_parser!(u64).range(2..=10_000))]
     callers: u64,
     /// For cycle: how many tasks may be pushed but not acked yet. Example: --outstanding 5000
@@ -227,6 +247,7 @@ pub(crate) struct Plan {
     keys: Option<u64>,
     etcd: Option<PathBuf>,
     mariadb: Option<PathBuf>,
+    shards: u32,
     rate: u64,
     payload: usize,
     batch: u32,
@@ -247,6 +268,7 @@ impl Plan {
             keys: arguments.keys,
             etcd: arguments.etcd.clone(),
             mariadb: arguments.mariadb.clone(),
+            shards: arguments.shards,
             rate: arguments.rate,
             payload: count(arguments.payload),
             batch: arguments.batch,
@@ -324,7 +346,10 @@ async fn measure(arguments: &Arguments) -> Result<Document> {
     let mut ceilings = Vec::new();
     // The key-value store is compared with etcd instead, and SQL with MariaDB.
     if arguments.what.is_empty()
-        || !arguments.what.iter().all(|what| What::KV.contains(what) || *what == What::Sql)
+        || !arguments.what.iter().all(|what| {
+            What::KV.contains(what)
+                || [What::Sql, What::Machine, What::Shards, What::Split, What::Zones].contains(what)
+        })
     {
         eprintln!("ceilings …");
         ceilings = figures(&ceilings::run(&plan, &dir).await.context("ceilings")?, &[]);
@@ -384,7 +409,13 @@ async fn take_turns(
 /// that `push` has created.
 fn wanted(named: &[What]) -> Vec<What> {
     let long = [What::Groups, What::Neighbour, What::Large, What::Bulk, What::Sustained, What::Overload];
-    let all = [&What::STANDARD[..], &long, &What::KV, &[What::Sql]].concat();
+    let all = [
+        &What::STANDARD[..],
+        &long,
+        &What::KV,
+        &[What::Zones, What::Split, What::Sql, What::Machine, What::Shards],
+    ]
+    .concat();
     let mut wanted = match named {
         [] => What::STANDARD.to_vec(),
         named if named.contains(&What::All) => all,
@@ -423,6 +454,10 @@ async fn one(
             kv::run(what, plan, source, memory, program).await
         }
         What::Sql => sql::run(plan, &mut target.await?).await,
+        What::Split => split::run(plan, source, program).await,
+        What::Zones => zones::run(plan, source, program).await,
+        What::Machine => machine::counter(plan, source, program).await,
+        What::Shards => machine::shards(plan, source, program).await,
         What::Overload => overload::run(plan, &mut target.await?).await,
     }
 }
@@ -440,7 +475,12 @@ fn broken_promise(sample: &Sample) -> Option<String> {
 }
 
 fn settings(arguments: &Arguments) -> BTreeMap<&'static str, serde_json::Value> {
+    let only_machines =
+        wanted(&arguments.what).iter().all(|what| matches!(what, What::Machine | What::Shards))
+            && !arguments.what.contains(&What::Ceilings);
     let target = arguments.target.clone().unwrap_or_else(|| match arguments.hosts {
+        _ if arguments.what == [What::Split] => "4 child servers".to_owned(),
+        _ if only_machines => "3 hosts with their callers".to_owned(),
         1 => "child server".to_owned(),
         hosts => format!("{hosts} child servers"),
     });

@@ -25,6 +25,9 @@ const ONE_HOST: Effort = Effort { few: 100, most: 2_000, promises: "" };
 const CLUSTER: Effort = Effort { few: 50, most: 3_000, promises: "" };
 /// The effort for bugs that the checks of the key-value store must find themselves, even if other checks can.
 const KV: Effort = Effort { few: 20, most: 3_000, promises: "KV-" };
+/// The same for the linearizability checker of the registers, and for the checks of hibernation.
+const REGISTER: Effort = Effort { promises: "REG-", ..KV };
+const HIBERNATION: Effort = Effort { promises: "SLEEP", ..KV };
 
 /// Looks for the planted bugs with these names, or for all of them if there are no names, and prints how many seeds
 /// each needed. Returns whether all were found.
@@ -54,6 +57,11 @@ pub(crate) fn run(names: &[String], jobs: usize) -> bool {
             | PlantedBug::LeaseLivesOn
             | PlantedBug::StaleReadFromFollower
             | PlantedBug::TxnHalfApplied => find::<cluster::Outcome>(bug, &KV, jobs),
+            PlantedBug::MoveForgetsDeletes | PlantedBug::ReleasedBucketThaws => {
+                find::<cluster::moving::Outcome>(bug, &CLUSTER, jobs)
+            }
+            PlantedBug::UnknownCalledRefused => find::<cluster::Outcome>(bug, &REGISTER, jobs),
+            PlantedBug::SleepsThroughSilence => find::<cluster::Outcome>(bug, &HIBERNATION, jobs),
             _ => find::<Outcome>(bug, &ONE_HOST, jobs),
         };
         if !is_found {

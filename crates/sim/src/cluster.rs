@@ -14,7 +14,8 @@
 //! ```
 //!
 //! Most seeds also have *host changes*: hosts join, lose their disks, or are removed. These use a random stream of
-//! their own. So do the clients of the key-value store (`kv.rs`).
+//! their own. So do the clients of the key-value store (`kv.rs`) and of the registers (`register.rs`), and the
+//! operator who changes shards and placements in half of the seeds (`operator.rs`).
 //!
 //! The phases are: faults → all faults end → the hosts agree within a limited time → all requests without an
 //! answer are repeated → all tasks are delivered → the power of all hosts fails → they agree again → everything is
@@ -29,6 +30,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::sync::Arc;
 
 use xxhash_rust::xxh3::Xxh3;
 use z4_env::{Clock, Rng, SeededRng};
@@ -52,6 +54,7 @@ pub mod clocks;
 pub mod consensus;
 pub mod counter;
 mod faults;
+mod hibernation;
 pub mod history;
 mod hosts;
 mod joining;
@@ -59,7 +62,12 @@ pub mod letters;
 mod lively;
 mod losses;
 mod mail;
+pub mod many;
+pub mod moving;
 pub mod node;
+mod operator;
+mod placement;
+mod register;
 mod report;
 pub mod shrinking;
 pub mod swarm;
@@ -70,6 +78,7 @@ use counter::CounterClients;
 use history::History;
 use joining::Answers;
 use node::Node;
+use register::RegisterClients;
 
 pub use report::{Outcome, REACHED, Totals};
 pub use swarm::Swarm;
@@ -102,6 +111,12 @@ pub struct World {
     counter: Option<CounterClients>,
     /// The clients of the key-value store. None if this seed has no store.
     kv: Option<KvClients>,
+    registers: RegisterClients,
+    operator_rng: SeededRng,
+    /// The newest registry that any host has had.
+    registry: Arc<Registry>,
+    /// How many bytes the hosts have received from each other.
+    received_bytes: u64,
     consensus: Consensus,
     digests: Digests,
     reached: Reached,
@@ -137,6 +152,7 @@ pub fn run(seed: u64, trace: bool) -> Outcome {
     let lived = world.live();
     world.clients.end(&mut world.history);
     let judged = world.history.judge(&world.digests.tap, &mut world.reached);
+    let judged = world.registers.judge(&mut world.reached).and(judged);
     // A wrong answer to a client explains more than the fact that something took too long.
     let violation = match (lived, judged) {
         (Err(lived), Err(judged)) if lived.promise == "LIVE" => Some(judged),
@@ -164,6 +180,7 @@ impl World {
         let mut lively = Lively::new(swarm.seed, &swarm.work, &digests.tap);
         let kv = first_registry.shard_named(kv::KIND).map(|shard| shard.id);
         lively.other_entries = counter.into_iter().chain(kv).map(|shard| (shard, Vec::new())).collect();
+        lively.last_shard = ShardId(swarm.sizes.task_shards);
         lively.place(|queue| first_registry.shard_of(queue));
         let hosts = swarm.hosts + swarm.host_changes.more;
         let nodes: Vec<Node> = (0..hosts).map(|at| Node::new(&swarm, at, &rng)).collect();
@@ -187,6 +204,10 @@ impl World {
             history: History::default(),
             lively,
             counter: counter.map(|shard| CounterClients::new(shard, rng.fork(16))),
+            registers: RegisterClients::new(rng.fork(18)),
+            operator_rng: rng.fork(19),
+            registry: Arc::new(first_registry),
+            received_bytes: 0,
             consensus: Consensus::default(),
             digests,
             reached: Reached::default(),
@@ -258,12 +279,14 @@ impl World {
             }
             self.act_lively();
             self.act_counter();
+            self.registers.act(&mut self.nodes, &mut self.reached);
             self.with_kv(KvClients::act)?;
             if self.rng.chance(1, self.swarm.fault_every) {
                 let fault = swarm::choose(&mut self.rng, &self.swarm.faults.clone());
                 self.strike(fault)?;
             }
             self.change_a_host()?;
+            self.operate()?;
         }
         self.end()
     }
@@ -361,6 +384,7 @@ impl World {
                 continue;
             }
             let Some(shell) = self.nodes[at].shell.as_mut().filter(|_| !paused) else { continue };
+            self.received_bytes += delivery.frame.body.len() as u64;
             let result = shell.receive(&delivery.from, delivery.frame.body);
             if result.is_err() {
                 self.after(at, result)?;
@@ -419,6 +443,7 @@ impl World {
         self.read_letters(at)?;
         self.follow_lively()?;
         self.follow_counter()?;
+        self.follow_registry(at)?;
         self.digests.check()?;
         match result {
             Ok(()) if self.nodes[at].disk.is_up() => return self.look(at),

@@ -22,7 +22,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use z4_env::{Rng, SeededRng};
 use z4_host::{Answer, HostMachine, HostWrite};
 use z4_kv::{Command, KeyRange, LEADER_GRACE, Question, Range};
-use z4_multiraft::{Applied, Input, Proposal, Refused, Unanswered};
+use z4_multiraft::{Applied, Input, Mode, Proposal, Refused, Unanswered};
 use z4_types::{Entry, Index, RequestId, ShardId};
 
 use crate::checks::{Checked, Violation};
@@ -197,5 +197,11 @@ fn write(
     reply: impl FnOnce(Result<Answer, Unanswered>) + Send + 'static,
 ) -> HostWrite {
     let (request, reply) = (Some(RequestId(number as u128)), Box::new(reply));
-    HostWrite::Other(Proposal { command: command.encode(), grows: command.grows(), request, reply })
+    HostWrite::Other(Proposal {
+        command: command.encode(),
+        grows: command.grows(),
+        request,
+        mode: Mode::default(),
+        reply,
+    })
 }

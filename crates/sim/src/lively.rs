@@ -169,6 +169,8 @@ pub struct Lively {
     twins: BTreeMap<ShardId, Twin>,
     /// The new entries of the shards that hold no tasks and are not the registry. Other parts of the simulator check them.
     pub other_entries: BTreeMap<ShardId, Vec<Entry>>,
+    /// The last shard that can have lively queues.
+    pub last_shard: ShardId,
     ledger: Ledger,
     clients: Clients,
     features: Features,
@@ -196,6 +198,7 @@ impl Lively {
             tap: tap.clone(),
             twins: BTreeMap::new(),
             other_entries: BTreeMap::new(),
+            last_shard: ShardId(u32::MAX),
             ledger: Ledger::default(),
             clients,
             features,
@@ -252,7 +255,7 @@ impl Lively {
                 entries.push(entry);
                 continue;
             }
-            if shard.0 == 0 || !self.is_on() {
+            if shard.0 == 0 || shard > self.last_shard || !self.is_on() {
                 continue;
             }
             let twin = self.twins.entry(shard).or_insert_with(|| Twin::new(shard));

@@ -81,6 +81,33 @@ enum Task {
         #[arg(long, default_value_t = 2)]
         jobs: usize,
     },
+    /// Simulate clusters whose task shards are split, added and deleted. Fails if a promise was broken.
+    Moves {
+        /// How many random seeds to simulate.
+        #[arg(long, default_value_t = 100)]
+        seeds: u64,
+        /// The first random seed to simulate.
+        #[arg(long, default_value_t = 1)]
+        start: u64,
+        /// Run only this seed, twice, and compare the runs.
+        #[arg(long)]
+        seed: Option<u64>,
+        /// With --seed: print every event and answer.
+        #[arg(long)]
+        trace: bool,
+        /// How many threads run simulations.
+        #[arg(long, default_value_t = 2)]
+        jobs: usize,
+    },
+    /// Simulate three hosts with many shards: they are created, hibernate, and survive the death of hosts.
+    ManyShards {
+        /// How many shards to create.
+        #[arg(long, default_value_t = 10_000)]
+        shards: usize,
+        /// The random seed to simulate.
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+    },
     /// Check that seeds find the bugs that were planted on purpose. Needs `--features planted-bugs`.
     #[cfg(feature = "planted-bugs")]
     Bugs {
@@ -101,11 +128,16 @@ fn main() -> ExitCode {
     std::panic::set_hook(Box::new(|info| PANIC.set(info.to_string())));
     let ok = match Arguments::parse().task {
         Task::Run { seeds, start, jobs, quiet } => run::<Outcome>(REGRESSIONS, seeds, start, jobs, quiet),
+        Task::Moves { seed: Some(seed), trace, .. } => replay::<cluster::moving::Outcome>(seed, trace),
+        Task::Moves { seeds, start, jobs, .. } => {
+            run::<cluster::moving::Outcome>("", seeds, start, jobs, false)
+        }
         Task::Replay { seed, trace } => replay::<Outcome>(seed, trace),
         Task::Cluster { seed: Some(seed), trace, .. } => replay::<cluster::Outcome>(seed, trace),
         Task::Cluster { seeds, start, jobs, .. } => {
             run::<cluster::Outcome>(CLUSTER_REGRESSIONS, seeds, start, jobs, false)
         }
+        Task::ManyShards { shards, seed } => many_shards(seed, shards),
         #[cfg(feature = "planted-bugs")]
         Task::Bugs { names, jobs } => bugs::run(&names, jobs),
     };
@@ -194,6 +226,17 @@ fn replay<S: Seeded>(seed: u64, trace: bool) -> bool {
     println!("{}", totals.table(0.0));
     println!("digests {:016x} {:016x}", first.digest(), second.digest());
     first.violation().is_none() && first.digest() == second.digest()
+}
+
+fn many_shards(seed: u64, shards: usize) -> bool {
+    let tell = |phase: &str, ms| println!("{phase:<44}{ms:>7} ms of simulated time");
+    let result = catch_unwind(|| cluster::many::run(seed, shards, tell))
+        .unwrap_or_else(|_| Err(Violation::new("PANIC", PANIC.take())));
+    match &result {
+        Ok(()) => println!("shards {shards}  violations 0"),
+        Err(violation) => println!("FAILED seed {seed}: {violation}"),
+    }
+    result.is_ok()
 }
 
 fn print_violation<S: Seeded>(seed: u64, violation: &Violation) {

@@ -64,7 +64,8 @@ impl Reached {
     /// Notes that `state` was reached once more. It must be in [`REACHED`], or in the list of [`crate::cluster`] or
     /// [`crate::lively`].
     pub fn reach(&mut self, state: &'static str) {
-        let lists = [REACHED, crate::cluster::REACHED, crate::lively::REACHED];
+        let lists =
+            [REACHED, crate::cluster::REACHED, crate::cluster::moving::REACHED, crate::lively::REACHED];
         let listed = lists.iter().any(|list| list.contains(&state));
         debug_assert!(listed, "{state} is not listed");
         *self.0.entry(state).or_default() += 1;

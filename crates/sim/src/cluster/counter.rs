@@ -18,7 +18,7 @@ use std::task::{Context, Poll, Waker};
 use bytes::{Buf as _, Bytes};
 use z4_env::{Clock as _, Rng, SeededRng};
 use z4_host::{Answer, Fault, HostMachine, HostWrite, News};
-use z4_multiraft::{Applied, Commands, Input, Place, Proposal, Refused, Replicated, Unanswered};
+use z4_multiraft::{Applied, Commands, Input, Mode, Place, Proposal, Refused, Replicated, Unanswered};
 use z4_types::limits::REQUEST_WINDOW_MS;
 use z4_types::{Duration, Entry, Index, Millis, RequestId, ShardId};
 
@@ -158,7 +158,8 @@ impl CounterClients {
                 let Addition { amount, delay, .. } = self.additions[number];
                 let command = Command::Add(amount, delay).encode();
                 let request = Some(RequestId(number as u128));
-                let proposal = Proposal { command, grows: true, request, reply: Box::new(reply) };
+                let proposal =
+                    Proposal { command, grows: true, request, mode: Mode::default(), reply: Box::new(reply) };
                 Input::Write(shard, HostWrite::Other(proposal))
             }
             Asked::Read(_) => {
@@ -184,7 +185,7 @@ impl CounterClients {
             let commands = Commands::read(&entry.data)?;
             self.elapsed = self.elapsed.max(commands.time.elapsed);
             for command in commands {
-                let Some(request) = command?.0 else { continue };
+                let Some(request) = command?.request else { continue };
                 let addition = &mut self.additions[request.0 as usize];
                 let first = *addition.logged.get_or_insert(self.elapsed);
                 if self.elapsed.since(first) >= Duration(REQUEST_WINDOW_MS) {

@@ -1,0 +1,214 @@
+//! A cluster whose task shards are split, added and deleted all the time, under the usual faults.
+//!
+//! Every host that believes it leads the source runs a real `Mover`, whose requests can be lost, late or doubled
+//! (`moving/movers.rs`). Clients create, lease and ack tasks, and often use an old copy of the registry. On top of the
+//! random faults, leaders die in the middle of moves. `moving/judge.rs` checks the logs of all shards together.
+//!
+//! When the faults end, all moves must finish, and every task must be delivered.
+//!
+//! # Not here
+//! - Consumers with streams, and repeating refused calls. These are the work of the doors, whose tests cover them.
+
+mod judge;
+mod movers;
+mod report;
+
+use std::sync::Arc;
+
+use z4_env::Rng;
+use z4_host::{Budget, TaskProposal, Write};
+use z4_registry::{BucketCommand, Command as Change, Placement, Registry};
+use z4_tasks::Owner;
+use z4_tasks::command::{Command, NewTask, Settlement, Verdict};
+use z4_types::{BucketId, Duration, QueueName, RequestId, ShardId, ShardKind};
+
+use super::World;
+use super::swarm::{Swarm, choose};
+use crate::checks::{Checked, Violation};
+use crate::lively::{Lively, Tap};
+use judge::Judge;
+use movers::Movers;
+pub use report::{Outcome, REACHED};
+
+const QUEUES: usize = 6;
+const SHARDS_MAX: usize = 4;
+/// No lease runs out during a simulation, so a task is only delivered again after it was given back.
+const LEASE: Duration = Duration::from_secs(12 * 3_600);
+/// How many steps it can take after the faults until all moves are over and all tasks are done.
+const CALM_STEPS: u32 = 60_000;
+const CALM_STEP_NS: u64 = 10_000_000;
+
+/// Returns the settings for a seed. A move needs many round trips, so messages are faster than in other simulations.
+fn swarm(seed: u64) -> Swarm {
+    let mut swarm = Swarm::draw(seed);
+    (swarm.has_counter, swarm.has_kv) = (false, false);
+    swarm.hosts = swarm.hosts.min(5);
+    swarm.sizes.task_shards = 1 + (seed % 2) as u32;
+    swarm.steps = 4_000;
+    swarm.step_ms = swarm.step_ms.clamp(20, 60);
+    swarm.trouble_ms = swarm.trouble_ms.min(3_000);
+    swarm.fault_every += 100;
+    swarm.host_changes = Default::default();
+    swarm.links.delay_ns_max = swarm.links.delay_ns_max.min(25_000_000);
+    swarm
+}
+
+fn run(seed: u64, trace: bool) -> Outcome {
+    let mut world = World::new(swarm(seed), trace);
+    // The other judges expect queues to stay in their shards, so they get no entries.
+    world.lively = Lively::new(seed, &world.swarm.work, &Tap::default());
+    let first = Arc::new(world.swarm.config(0).first_registry().expect("the peers can form a cluster"));
+    let queues = (0..QUEUES).map(|n| QueueName::new(&format!("q{seed}-{n}")).expect("valid")).collect();
+    let (judge, movers) = (Judge::new(&first), Movers::new(4 << (seed % 5)));
+    let mut scenario =
+        Scenario { world, judge, movers, queues, routes: first, requests: 0, last_create: None };
+    let violation = scenario.live().err();
+    Outcome(scenario.world.finish(violation))
+}
+
+struct Scenario {
+    world: World,
+    judge: Judge,
+    movers: Movers,
+    queues: Vec<QueueName>,
+    /// The copy of the registry that clients use.
+    routes: Arc<Registry>,
+    requests: u128,
+    /// The last request to create tasks, which clients like to repeat.
+    last_create: Option<(BucketId, Command)>,
+}
+
+impl Scenario {
+    fn live(&mut self) -> Checked {
+        for _ in 0..self.world.swarm.steps {
+            self.world.step()?;
+            self.follow()?;
+            match self.world.rng.below(40) {
+                0 => self.change_shards(),
+                1..=3 => self.create(),
+                4..=14 => self.consume(),
+                _ => {}
+            }
+            if self.world.rng.chance(1, self.world.swarm.fault_every) {
+                let fault = choose(&mut self.world.rng, &self.world.swarm.faults);
+                self.world.strike(fault)?;
+            }
+        }
+        self.world.heal();
+        for _ in 0..CALM_STEPS {
+            self.world.moment(CALM_STEP_NS)?;
+            self.follow()?;
+            self.consume();
+            if self.judge.open_tasks() == 0
+                && let Some(registry) = self.settled()
+            {
+                self.judge.end(&registry, &self.queues)?;
+                return (0..self.world.nodes.len()).try_for_each(|at| self.world.check_rows(at));
+            }
+        }
+        let (tasks, running) = (self.judge.open_tasks(), self.routes.buckets.current_move());
+        Err(Violation::new("LIVE", format!("{tasks} tasks are left, and the running move is {running:?}")))
+    }
+
+    /// Checks the new log entries, lets the movers act, and sometimes updates the routes of the clients.
+    fn follow(&mut self) -> Checked {
+        self.movers.run(&mut self.world)?;
+        for (shard, entry) in self.world.digests.tap.take()?.iter().filter(|(shard, _)| shard.0 > 0) {
+            self.judge.apply(*shard, entry, &mut self.world.reached)?;
+        }
+        let asked = self.world.rng.below(30 * self.world.nodes.len() as u64) as usize;
+        if let Some(registry) = self.world.nodes.get(asked).and_then(|node| node.registry()) {
+            self.routes = registry;
+        }
+        Ok(())
+    }
+
+    /// Returns the registry of its leader, if no bucket has to move.
+    fn settled(&mut self) -> Option<Arc<Registry>> {
+        self.world.nodes.iter().find(|node| node.leads(ShardId(0)))?;
+        let registry = self.world.newest_registry()?;
+        (registry.buckets.current_move().is_none() && registry.buckets.next_move().is_none())
+            .then_some(registry)
+    }
+
+    fn change_shards(&mut self) {
+        if self.settled().is_none() && !self.world.rng.chance(1, 20) {
+            return;
+        }
+        let World { rng, nodes, .. } = &mut self.world;
+        let shards: Vec<ShardId> = self.routes.task_shards().map(|shard| shard.id).collect();
+        let Some(&shard) = shards.get(rng.below(shards.len().max(1) as u64) as usize) else { return };
+        let name = format!("new-{}", rng.next_u64());
+        let change = match rng.below(3) {
+            0 if shards.len() < SHARDS_MAX => Change::Buckets(BucketCommand::Split { shard, name }),
+            1 if shards.len() < SHARDS_MAX => {
+                Change::CreateShard { kind: ShardKind::TASKS, name, placement: Placement::new() }
+            }
+            _ => Change::DeleteShard { shard },
+        };
+        if let Some(leader) = nodes.iter_mut().find(|node| node.leads(ShardId(0))) {
+            leader.change(change);
+        }
+    }
+
+    /// Returns a random queue. One that is moving is chosen more often.
+    fn some_queue(&mut self) -> QueueName {
+        let moving = self.queues.iter().find(|queue| self.routes.buckets.is_moving(BucketId::of(queue)));
+        let any = &self.queues[self.world.rng.below(QUEUES as u64) as usize];
+        moving.filter(|_| self.world.rng.chance(2, 3)).unwrap_or(any).clone()
+    }
+
+    fn create(&mut self) {
+        let (bucket, command) = match self.last_create.take() {
+            Some(last) if self.world.rng.chance(1, 3) => last,
+            _ => {
+                let queue = self.some_queue();
+                let bucket = BucketId::of(&queue);
+                let after = self.judge.leases(bucket).take(1).map(|(id, _)| id).collect();
+                let tasks = vec![
+                    NewTask { after, ..NewTask::default() },
+                    NewTask { group: Some(format!("g{}", self.requests % 3).into()), ..NewTask::default() },
+                ];
+                self.requests += 1;
+                (bucket, Command::Create { queue, request: Some(RequestId(self.requests)), tasks })
+            }
+        };
+        self.send(bucket, &command);
+        self.last_create = Some((bucket, command));
+    }
+
+    fn consume(&mut self) {
+        let queue = self.some_queue();
+        let bucket = BucketId::of(&queue);
+        let settle = |verdict: Verdict| {
+            let leases = self.judge.leases(bucket).take(2);
+            Command::Settle(
+                leases.map(|(id, token)| Settlement { id, token, verdict: verdict.clone() }).collect(),
+            )
+        };
+        let command = match self.world.rng.below(8) {
+            0 => settle(Verdict::Release { delay: Duration(0) }),
+            1..=3 => settle(Verdict::Ack),
+            _ => Command::Lease {
+                queue,
+                consumer: "worker".into(),
+                owner: Owner::NONE,
+                max: 2,
+                max_bytes: u64::MAX,
+                ttl: LEASE,
+            },
+        };
+        self.send(bucket, &command);
+    }
+
+    /// Sends a command to a host that leads the shard which clients believe to hold the bucket.
+    fn send(&mut self, bucket: BucketId, command: &Command) {
+        let Some(shard) = self.routes.buckets.holder(bucket) else { return };
+        let leader = self.world.nodes.iter_mut().find(|node| node.leads(shard));
+        if let Some(shell) = leader.and_then(|node| node.shell.as_mut()) {
+            let proposal =
+                TaskProposal::new(command, Box::new(drop), Budget::new(1).take(0).expect("there is room"));
+            shell.write(shard, Write::Propose(proposal));
+        }
+    }
+}

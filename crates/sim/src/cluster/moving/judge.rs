@@ -1,0 +1,237 @@
+//! Checks the logs of all task shards together, in the order in which their entries were first applied.
+//!
+//! - `MOVE-OWNER`: at most one shard serves a bucket at any time, and at the end it is the one that the registry names.
+//! - `MOVE-COPY`: when the source releases buckets, the target has exactly the same rows of them.
+//! - `P3` to `P6`, across shards: a lease stays valid and is the only one, every task is acked once, and a repeated
+//!   request creates nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use z4_registry::Registry;
+use z4_tasks::command::{Command, Verdict};
+use z4_tasks::outcome::{Outcome, Refusal};
+use z4_tasks::{Machine, MemoryStore, MoveState, MoveStep, Phase, Read, Step, decode_entry};
+use z4_types::limits::REQUEST_WINDOW_MS;
+use z4_types::{BucketId, BucketSet, Entry, Millis, QueueName, RequestId, ShardId, TaskId, Token};
+
+use crate::checks::{Checked, Violation, ensure};
+use crate::report::Reached;
+
+#[derive(Default)]
+pub(super) struct Judge {
+    /// A copy of each shard, which is never restarted.
+    shards: BTreeMap<ShardId, (Machine, MemoryStore)>,
+    /// The shard that serves each bucket. Frozen buckets are missing.
+    owners: BTreeMap<BucketId, ShardId>,
+    /// The tasks that each request has created, and the wall time at which it has.
+    requests: BTreeMap<RequestId, (Vec<TaskId>, Millis)>,
+    /// The tasks that are not acked yet, with their leases.
+    open: BTreeMap<TaskId, Option<Token>>,
+    acked: BTreeSet<TaskId>,
+}
+
+impl Judge {
+    pub(super) fn new(first: &Registry) -> Self {
+        let owners =
+            BucketId::all().filter_map(|bucket| Some((bucket, first.buckets.holder(bucket)?))).collect();
+        Self { owners, ..Self::default() }
+    }
+
+    pub(super) fn open_tasks(&self) -> usize {
+        self.open.len()
+    }
+
+    pub(super) fn leases(&self, bucket: BucketId) -> impl Iterator<Item = (TaskId, Token)> {
+        self.open
+            .iter()
+            .filter(move |(id, _)| id.bucket() == bucket)
+            .filter_map(|(id, lease)| Some((*id, (*lease)?)))
+    }
+
+    pub(super) fn apply(&mut self, shard: ShardId, entry: &Entry, reached: &mut Reached) -> Checked {
+        let broken = |fault: z4_tasks::Fault| Violation::new("STATE", fault.what);
+        let new = || {
+            (Machine::open(&MemoryStore::new()).expect("an empty store is a new shard"), MemoryStore::new())
+        };
+        let (machine, store) = self.shards.entry(shard).or_insert_with(new);
+        let mut state = machine.move_state().clone();
+        let outcomes = machine.apply(store, &entry.data).map_err(broken)?;
+        let (time, commands) = decode_entry(&entry.data).map_err(broken)?;
+        let mut all: Vec<_> = commands.into_iter().zip(outcomes).collect();
+        all.sort_by_key(|(command, _)| matches!(command, Command::Move(_)));
+        for pair in all {
+            match pair {
+                (Command::Move(step), Outcome::MoveState(after)) => {
+                    reached.reach(describe(&step, &state, &after));
+                    self.stepped(shard, &state, &after, reached)?;
+                    state = *after;
+                }
+                (_, Outcome::BucketMoved(bucket)) => {
+                    ensure!(
+                        self.owners.get(&bucket) != Some(&shard),
+                        "MOVE-OWNER",
+                        "shard {shard} refuses its bucket {bucket}"
+                    );
+                    reached.reach("command for a closed bucket refused");
+                }
+                (command, outcome) => self.served(shard, time.wall, command, outcome)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn stepped(
+        &mut self,
+        shard: ShardId,
+        before: &MoveState,
+        after: &MoveState,
+        reached: &mut Reached,
+    ) -> Checked {
+        if before.closed != after.closed {
+            self.owners.retain(|bucket, owner| *owner != shard || !after.closed.contains(*bucket));
+        }
+        for bucket in before.closed.without(&after.closed).iter() {
+            let other = self.owners.insert(bucket, shard);
+            ensure!(
+                other.is_none(),
+                "MOVE-OWNER",
+                "bucket {bucket} is served by shard {shard} and by {other:?}"
+            );
+        }
+        if let (Phase::Frozen(..), Phase::Released(_)) = (&before.phase, &after.phase) {
+            let copies =
+                self.shards.values().filter(|(machine, _)| machine.move_state().attempt == after.attempt);
+            let rows: Vec<_> = copies.map(|(_, store)| rows_of(store, &after.buckets)).collect();
+            ensure!(
+                rows.len() == 2 && rows[0] == rows[1],
+                "MOVE-COPY",
+                "the copy of {:?} differs in {:?}",
+                after.buckets,
+                after.attempt
+            );
+            if self.open.iter().any(|(id, lease)| lease.is_some() && after.buckets.contains(id.bucket())) {
+                reached.reach("leased task moved");
+            }
+        }
+        Ok(())
+    }
+
+    fn served(&mut self, shard: ShardId, now: Millis, command: Command, outcome: Outcome) -> Checked {
+        match (command, outcome) {
+            (Command::Create { queue, request: Some(request), .. }, Outcome::Created(made)) => {
+                self.must_own(shard, BucketId::of(&queue))?;
+                let ids: Vec<TaskId> = made.into_iter().flatten().map(|made| made.id).collect();
+                if let Some((first, at)) = self.requests.get(&request) {
+                    if *first == ids {
+                        return Ok(());
+                    }
+                    ensure!(
+                        now.0.abs_diff(at.0) >= REQUEST_WINDOW_MS,
+                        "P6",
+                        "{request:?} has created {first:?} and {ids:?}"
+                    );
+                }
+                for id in &ids {
+                    ensure!(
+                        !self.acked.contains(id) && self.open.insert(*id, None).is_none(),
+                        "P6",
+                        "id {id} is used twice"
+                    );
+                }
+                self.requests.insert(request, (ids, now));
+            }
+            (Command::Lease { queue, .. }, Outcome::Leased(leased)) => {
+                self.must_own(shard, BucketId::of(&queue))?;
+                for pick in leased.picks {
+                    let before = self.open.insert(pick.id, Some(pick.token));
+                    ensure!(before.is_some(), "P5", "task {} is delivered after its ack", pick.id);
+                    ensure!(before == Some(None), "P3", "task {} has two leases", pick.id);
+                }
+            }
+            (Command::Settle(all), Outcome::Settled(results)) => {
+                for (one, result) in all
+                    .iter()
+                    .zip(results)
+                    .filter(|(_, result)| !matches!(result, Err(Refusal::BucketMoved(_))))
+                {
+                    self.must_own(shard, one.id.bucket())?;
+                    let is_valid = self.open.get(&one.id) == Some(&Some(one.token));
+                    ensure!(result.is_ok() == is_valid, "P3", "{one:?} was answered with {result:?}");
+                    if is_valid && one.verdict == Verdict::Ack {
+                        self.open.remove(&one.id);
+                        self.acked.insert(one.id);
+                    } else if is_valid {
+                        self.open.insert(one.id, None);
+                    }
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn must_own(&self, shard: ShardId, bucket: BucketId) -> Checked {
+        let owner = self.owners.get(&bucket);
+        ensure!(
+            owner == Some(&shard),
+            "MOVE-OWNER",
+            "shard {shard} is used for bucket {bucket}, which belongs to {owner:?}"
+        );
+        Ok(())
+    }
+
+    /// Checks that routes and counters are right, and that no old rows are left.
+    pub(super) fn end(&self, registry: &Registry, queues: &[QueueName]) -> Checked {
+        for bucket in BucketId::all() {
+            self.must_own(registry.buckets.holder(bucket).expect("the cluster is formed"), bucket)?;
+        }
+        for (shard, (machine, store)) in &self.shards {
+            ensure!(
+                machine.move_state().phase == Phase::Done,
+                "LIVE",
+                "shard {shard} has not finished its move"
+            );
+            machine.check(store).map_err(|what| Violation::new("STATE", what))?;
+        }
+        let stats =
+            queues.iter().filter_map(|queue| self.shards.get(&registry.shard_of(queue))?.0.stats(queue));
+        let counted = stats.fold((0, 0), |sum, stats| (sum.0 + stats.pushed, sum.1 + stats.acked));
+        let tasks = self.acked.len() as u64;
+        ensure!(
+            counted == (tasks, tasks),
+            "P4",
+            "{tasks} tasks were created and acked, but the queues count {counted:?}"
+        );
+        Ok(())
+    }
+}
+
+/// Returns what a step has done, as one of the states in `REACHED`.
+fn describe(step: &MoveStep, before: &MoveState, after: &MoveState) -> &'static str {
+    match (&step.step, &before.phase) {
+        _ if step.attempt.number < before.attempt.number => "step of an earlier move ignored",
+        (Step::Start(_), Phase::Sending(_)) => "started again while copying",
+        (Step::Start(_), Phase::Frozen(..)) => "started again while frozen",
+        (Step::Start(_), Phase::Released(_)) => "started again after the release",
+        (Step::Start(_), Phase::Deleting(_)) => "started again while deleting",
+        _ if before == after => "late or repeated step ignored",
+        (Step::Prepare(..), Phase::Clearing(_)) => "rows of an earlier attempt cleared",
+        (Step::Thaw(_), _) => "thawed because the target was silent",
+        (Step::Adopt(_), _) => "buckets adopted",
+        _ => "other step taken",
+    }
+}
+
+fn rows_of(store: &MemoryStore, buckets: &BucketSet) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let mut rows = Vec::new();
+    let mut visit = |key: &[u8], value: &[u8]| {
+        if let [_, high, low, ..] = *key
+            && BucketId::new(u16::from_be_bytes([high, low])).is_some_and(|bucket| buckets.contains(bucket))
+        {
+            rows.push((key.to_vec(), value.to_vec()));
+        }
+        true
+    };
+    store.scan(&[], &[u8::MAX], &mut visit).expect("memory does not fail");
+    rows
+}
