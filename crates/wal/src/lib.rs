@@ -19,7 +19,7 @@
 //!
 //! A segment is reused once the base (see `z4-store`) durably contains everything in it. As one checkpoint of the base
 //! covers all shards at once, this happens soon, and the log never has to rewrite live data. The only exception are
-//! shards that write nothing for a long time: see `recycle`.
+//! shards that write nothing for a long time, or whose state machine has stopped: see `recycle`.
 //!
 //! # Invariants
 //! - Batch N+1 is written only after batch N was synced. So any record with a higher batch number proves that

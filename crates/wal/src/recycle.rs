@@ -7,7 +7,10 @@
 //! A shard that stops writing would keep its last segment, and all newer ones, for ever. Once that is more than
 //! [`COPY_AFTER_SEGMENTS`] old, the next batch repeats the shard's hard state, and also its entries if they are few.
 //! These are ordinary records, and reading them twice gives the same log. It costs a few hundred bytes per shard.
-//! *Many* entries are never copied: they mean that the base is behind, and a checkpoint is what helps.
+//!
+//! *Many* entries usually mean that the base is behind, and then a checkpoint is what helps. But if a state machine has
+//! failed or hangs, no checkpoint ever gets its entries. So they are copied too, once all such entries together are only
+//! a small part of the log. That limits both the size of the log and the cost of copying.
 //!
 //! # Invariants
 //! - A file is renamed only after the data that replaces it was synced, so nothing is recycled while a sync is pending.
@@ -31,11 +34,15 @@ const COPY_AFTER_SEGMENTS: u64 = 4;
 /// have more bytes than this together. If log files are tiny, the limit is a quarter of a file.
 const COPY_TAIL_BYTES_MAX: u64 = 64 << 10;
 /// To free old log files, the data of idle shards is written again at the end of the log. This is how many bytes of
-/// such data one batch may contain, so that ten thousand idle shards do not delay the batch. Each record counts
+/// such data end a batch, so that ten thousand idle shards do not delay the batch. Each record counts
 /// with at least [`COPY_RECORD_BYTES`].
 const COPY_BYTES_MAX: u64 = 4 << 20;
 /// The number of bytes with which a record without log entries counts towards [`COPY_BYTES_MAX`].
 const COPY_RECORD_BYTES: u64 = 64;
+/// Longer runs of entries are written again if the log is this many times as large as all entries that are still needed.
+const GARBAGE_RATIO: u64 = 4;
+/// A run of entries with more bytes than this is never written again. No replica keeps nearly as many for its machine.
+const LONG_TAIL_BYTES_MAX: u64 = 256 << 20;
 
 impl Wal {
     /// Allows the log to remove the entries of `shard` up to index `through`, because their effects are durable in
@@ -121,10 +128,19 @@ impl Wal {
         Ok(())
     }
 
+    /// Returns whether only a small part of the log files from number `oldest` on is still needed.
+    fn is_mostly_garbage(&self, oldest: u64) -> bool {
+        let small = (self.active.sequence - oldest) * self.config.segment_bytes / GARBAGE_RATIO;
+        let needed = |shard: &ShardIndex| Some(tail_bytes(shard, shard.unreleased()?, small));
+        self.read().shards.values().filter_map(needed).sum::<u64>() <= small
+    }
+
     fn pick_records_to_copy(&mut self) -> Result<(), Error> {
         self.to_copy.clear();
         let Some(behind) = self.active.sequence.checked_sub(COPY_AFTER_SEGMENTS) else { return Ok(()) };
         let tail_max = COPY_TAIL_BYTES_MAX.min(self.config.segment_bytes / 4);
+        let oldest = self.oldest_pin();
+        let is_mostly_garbage = oldest < behind && self.is_mostly_garbage(oldest);
         let mut picked = Vec::new();
         let mut total = 0;
         for (shard, index) in &self.read().shards {
@@ -132,14 +148,16 @@ impl Wal {
                 continue;
             }
             let from = index.unreleased().filter(|from| index.get(*from).is_some_and(|l| l.segment < behind));
+            let blocks_the_log = is_mostly_garbage && oldest_pin(index) == Some(oldest);
+            let tail_max = if blocks_the_log { LONG_TAIL_BYTES_MAX } else { tail_max };
             let bytes = from.map_or(0, |from| tail_bytes(index, from, tail_max));
             if bytes > tail_max {
                 continue;
             }
-            total += bytes + COPY_RECORD_BYTES;
-            if total > COPY_BYTES_MAX {
+            if total >= COPY_BYTES_MAX {
                 break;
             }
+            total += bytes + COPY_RECORD_BYTES;
             let to = index.last().unwrap_or_default().next();
             picked.push((*shard, index.hard_state.map(|(state, _)| state), from, to));
         }

@@ -116,7 +116,7 @@ fn a_quiet_shard_is_copied_forward_and_does_not_pin_the_log() {
 }
 
 #[test]
-fn a_large_unreleased_tail_is_kept_where_it_is() {
+fn entries_that_are_never_applied_are_kept_and_do_not_let_the_log_grow() {
     let disk = TestDisk::default();
     let (mut wal, _) = open(&disk, 8192).expect("a new log");
     commit(&mut wal, &entries(7, 1, 30, 100));
@@ -125,8 +125,8 @@ fn a_large_unreleased_tail_is_kept_where_it_is() {
         wal.release(ShardId(1), Index(at + 1));
         wal.recycle().expect("the disk is healthy");
     }
-    assert_eq!(wal.stats().copied_forward, 0);
-    assert!(wal.stats().segments > 10, "the base is behind: {:?}", wal.stats());
+    assert!((1..5).contains(&wal.stats().copied_forward), "they are copied, but seldom: {:?}", wal.stats());
+    assert!(wal.stats().segments <= 7, "{:?}", wal.stats());
     let (mut wal, recovered) =
         open_above(&disk, 8192, &BTreeMap::from([(ShardId(1), Index(30))])).expect("whole");
     assert_eq!(indexes(&recovered, 7).len(), 29);
