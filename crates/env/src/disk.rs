@@ -115,6 +115,15 @@ pub trait Disk: Send + Sync {
     /// # Errors
     /// Any error of the system.
     fn remove(&self, path: &Path) -> io::Result<()>;
+    /// Removes a directory with everything in it. Durable after `sync_dir` of its parent. Simulated disks only
+    /// remove the files that are directly in it.
+    ///
+    /// # Errors
+    /// `NotFound`, or any error of the system.
+    fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
+        self.list(dir)?.iter().try_for_each(|name| self.remove(&dir.join(name)))?;
+        self.sync_dir(dir)
+    }
     /// Makes created, renamed and removed names in `dir` durable.
     ///
     /// # Errors

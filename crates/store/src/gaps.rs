@@ -15,7 +15,7 @@ use crate::delta::Key;
 const GAPS_MAX: usize = 256;
 
 /// A set of empty key ranges that do not overlap.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Gaps {
     /// The ranges: maps the first key of each to the first key after it. `None` means that the range has no end.
     ranges: BTreeMap<Key, Option<Key>>,

@@ -64,6 +64,7 @@
 //!
 //! Sources: `docs/FORMATS.md`, "Base"; ADR-0004.
 
+mod background;
 mod base;
 mod delta;
 mod error;
@@ -80,10 +81,10 @@ mod working_set;
 pub use error::Error;
 pub use frozen::{Done, Frozen};
 pub use meta::Meta;
-pub use snapshot::{ChunkHead, SnapshotReader, Staged, Staging};
+pub use snapshot::{Attachment, ChunkHead, SnapshotReader, Staged, Staging};
 pub use store::{BaseBytes, Config, Store};
 pub use view::View;
-pub use working_set::ShardStore;
+pub use working_set::{Draft, ShardStore};
 
 /// A function that is called with the key and value of each row. It returns false to end the scan.
 pub type Visit<'v> = dyn FnMut(&[u8], &[u8]) -> bool + 'v;

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use z4_env::Disk;
@@ -57,6 +57,8 @@ struct Inner {
     config: Config,
     /// The open database file. `None` if it could not be opened again after an error.
     writer: Mutex<Option<Base>>,
+    /// Whether the file was closed for good. Changes only while `writer` is locked.
+    closed: AtomicBool,
     current: RwLock<Arc<Snapshot>>,
     next_id: AtomicU64,
     /// How often the rows of each shard were replaced or deleted since the database file was opened. Shards that are
@@ -77,10 +79,19 @@ impl Store {
             disk,
             config,
             writer: Mutex::new(Some(base)),
+            closed: AtomicBool::new(false),
             current,
             next_id: AtomicU64::new(1),
             generations: Mutex::default(),
         })))
+    }
+
+    /// Closes the database file, also for all clones of this store. Call this before you unlock the directory.
+    /// Otherwise the last clone closes the file, which writes to it, perhaps after somebody else has opened it.
+    pub fn close(&self) {
+        let mut writer = self.0.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        self.0.closed.store(true, Ordering::Relaxed);
+        *writer = None;
     }
 
     /// Returns the metadata of every shard in the database file.
@@ -130,6 +141,8 @@ impl Store {
     /// # Errors
     /// `Overloaded` if the disk is full (call again); `Corrupt` or `Internal` otherwise.
     pub fn delete_shard(&self, id: ShardId) -> Result<(), Error> {
+        self.remove_attachments(id, z4_types::Index(u64::MAX))
+            .map_err(|error| Health::new(self.dir().into()).io(&error))?;
         self.write(|base| {
             self.end_generation(id);
             base.remove_shard(id)
@@ -150,7 +163,9 @@ impl Store {
         self.0.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
-    pub(crate) fn disk(&self) -> &Arc<dyn Disk> {
+    /// Returns the disk that the store is on.
+    #[must_use]
+    pub fn disk(&self) -> &Arc<dyn Disk> {
         &self.0.disk
     }
 
@@ -197,6 +212,9 @@ impl Store {
     /// it once more.
     fn writer(&self) -> Result<MutexGuard<'_, Option<Base>>, Error> {
         let mut writer = self.0.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.0.closed.load(Ordering::Relaxed) {
+            return Err(Health::new(base::path(self.dir())).io(&std::io::Error::other("the store is closed")));
+        }
         if writer.is_none() {
             let base = Base::open(&*self.0.disk, &self.0.config.dir, self.0.config.cache_bytes)?;
             self.set_current(base.snapshot()?);

@@ -19,6 +19,8 @@
 //! - Each rotated layer is kept at least four times as large as the next newer one. Therefore a view sometimes has to
 //!   merge layers: all rows in the worst case, O(log rows) on average.
 
+mod draft;
+
 use std::borrow::Cow;
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -31,6 +33,8 @@ use crate::gaps::Gaps;
 use crate::meta::digest;
 use crate::stack::{self, BaseAccess};
 use crate::{Done, Error, Frozen, Meta, Store, View, Visit};
+
+pub use draft::Draft;
 
 /// If an older layer is less than this many times as large as the next newer one, the two are merged.
 const ROTATION_RATIO: usize = 4;
@@ -58,7 +62,8 @@ pub struct ShardStore {
 
 /// The database file as of one commit, and which of its key ranges are known to be empty.
 struct BaseView {
-    snapshot: Arc<Snapshot>,
+    /// None in a draft, which always reads the last commit.
+    snapshot: Option<Arc<Snapshot>>,
     /// Key ranges in which the database file has no row of this shard.
     empty: Gaps,
 }
@@ -69,7 +74,7 @@ impl BaseView {
         if snapshot.rows_of(shard) == 0 {
             empty.add(&[], None);
         }
-        Self { snapshot, empty }
+        Self { snapshot: Some(snapshot), empty }
     }
 }
 
@@ -303,7 +308,7 @@ impl ShardStore {
         self.merge_rotated();
         let frozen = self.frozen.iter().flat_map(|frozen| frozen.layers.iter());
         let layers = frozen.chain(&self.rotated).map(|at| Arc::clone(&at.layer)).rev().collect();
-        let snapshot = Arc::clone(&self.base.get_mut().snapshot);
+        let snapshot = self.snapshot()?;
         Ok(View::new(self.shard, self.meta.clone(), layers, snapshot))
     }
 
@@ -329,11 +334,24 @@ impl ShardStore {
         std::iter::once(&self.active).chain(older_layers(&self.rotated, &self.frozen))
     }
 
+    /// Returns the state of the database file that lies below the layers.
+    fn snapshot(&self) -> Result<Arc<Snapshot>, Error> {
+        if let Some(snapshot) = &self.base.borrow().snapshot {
+            return Ok(Arc::clone(snapshot));
+        }
+        // In this order, because a generation ends before the rows that replace it can be read.
+        let current = self.store.current();
+        if self.is_outdated() {
+            return Err(Error::ViewLost { file: current.health().file().into() });
+        }
+        Ok(current)
+    }
+
     /// Reads from the database file. If this fails because the file was opened again meanwhile, tries once more.
     fn with_base<T>(&self, read: impl Fn(&Snapshot) -> Result<T, Error>) -> Result<T, Error> {
-        let snapshot = Arc::clone(&self.base.borrow().snapshot);
+        let snapshot = self.snapshot()?;
         match read(&snapshot) {
-            Err(error) => read(&*self.reopened_base(error)?),
+            Err(error) => read(&*self.reopened_base(&snapshot, error)?),
             good => good,
         }
     }
@@ -341,9 +359,14 @@ impl ShardStore {
     /// Returns the rows of the database file after it was opened again, or `error` if it was not. They fit below the
     /// changes in memory: they are those of the last successful checkpoint, or of the one whose changes are still
     /// frozen here.
-    fn reopened_base(&self, error: Error) -> Result<Arc<Snapshot>, Error> {
-        let mut base = self.base.borrow_mut();
-        let fresh = self.store.reopened_after(&base.snapshot).ok_or(error)?;
+    fn reopened_base(&self, old: &Snapshot, error: Error) -> Result<Arc<Snapshot>, Error> {
+        let fresh = self.store.reopened_after(old);
+        if self.base.borrow().snapshot.is_none() {
+            // For a draft, `old` may already be the file as it was opened again.
+            let is_reopened = fresh.is_some() || matches!(error, Error::Full { .. });
+            return if is_reopened { self.snapshot() } else { Err(error) };
+        }
+        let (fresh, mut base) = (fresh.ok_or(error)?, self.base.borrow_mut());
         *base = BaseView::new(Arc::clone(&fresh), self.shard);
         Ok(fresh)
     }
@@ -378,7 +401,7 @@ impl BaseAccess for ShardStore {
     }
 
     fn resume(&self, error: Error, key: &[u8]) -> Result<Cursor, Error> {
-        self.reopened_base(error)?.cursor(self.shard, &[key, &[0]].concat())
+        self.reopened_base(&*self.snapshot()?, error)?.cursor(self.shard, &[key, &[0]].concat())
     }
 
     fn note_hidden(&self, from: &[u8], to: Option<&[u8]>) {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use z4_types::ShardId;
 
+use super::attachment::offset_of;
 use super::{Staged, Staging};
 use crate::base::Health;
 use crate::{Error, Meta, Store};
@@ -68,10 +69,14 @@ impl Store {
     /// - `Corrupt` or `Internal` otherwise: the process should end.
     pub fn install(&self, staged: &Staged) -> Result<Meta, Error> {
         let shard = staged.shard();
+        if staged.has_attachment {
+            self.extract_attachment(staged)?;
+        }
+        let is_row = |key: &[u8]| !staged.has_attachment || offset_of(key).is_none();
         self.write(|base| {
             let old = self.current().size_of(shard);
             let replaced = base.replace(shard, staged.meta(), old, |sink| {
-                staged.each_chunk(|chunk| sink.insert(chunk.rows()))
+                staged.each_chunk(|chunk| sink.insert(chunk.rows().filter(|(key, _)| is_row(key))))
             });
             // Only after this error is it certain that nothing was committed.
             if !matches!(replaced, Err(Error::ChunkRefused { .. })) {
@@ -83,7 +88,7 @@ impl Store {
         Ok(staged.meta().clone())
     }
 
-    fn snapshots(&self) -> PathBuf {
+    pub(super) fn snapshots(&self) -> PathBuf {
         self.dir().join(DIR)
     }
 }

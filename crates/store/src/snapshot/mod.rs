@@ -19,12 +19,14 @@
 //!
 //! Sources: ADR-0010, "Snapshots"; `docs/FORMATS.md`, "Snapshot stream".
 
+mod attachment;
 mod chunk;
 mod install;
 mod read;
 mod stage;
 mod stream;
 
+pub use attachment::Attachment;
 pub use chunk::ChunkHead;
 pub use read::SnapshotReader;
 pub use stage::{Staged, Staging};

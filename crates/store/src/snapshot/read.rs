@@ -1,13 +1,16 @@
 //! The sender's side: reads a view and cuts it into chunks.
 
+use super::attachment::Attachment;
 use super::chunk::{Builder, StreamInfo, stream_of};
 use super::stream::Progress;
+use crate::base::Health;
 use crate::{Error, Meta, View};
 
 /// Reads a view of a shard as a snapshot, which is a stream of chunks. It is `Send`, so it can be used on a
 /// background thread. As long as it exists, the database file cannot reuse the space of old rows.
 pub struct SnapshotReader {
     view: View,
+    attachment: Option<Attachment>,
     first: StreamInfo,
     stream: u64,
     /// Where each chunk begins, for the chunks that were reached so far. Invariant: never empty;
@@ -33,7 +36,17 @@ impl SnapshotReader {
         let first = StreamInfo { meta: view.meta().clone(), bytes_about: view.bytes_about() };
         let stream = stream_of(view.shard(), &first.meta);
         let starts = vec![ChunkStart { before: Progress::default(), from: Vec::new() }];
-        Self { view, first, stream, starts, next: 0, chunks: None }
+        Self { view, attachment: None, first, stream, starts, next: 0, chunks: None }
+    }
+
+    /// Adds a file that is sent after the rows. Call this before the first chunk is read.
+    #[must_use]
+    pub fn attach(mut self, attachment: Attachment) -> Self {
+        // Equal states need not be saved as equal bytes, and the chunks of two such streams must not be mixed.
+        self.stream ^= attachment.hash >> 32;
+        self.first.bytes_about += attachment.bytes;
+        self.attachment = Some(attachment);
+        self
     }
 
     /// Returns the number that identifies the snapshot. It is computed from the shard and its metadata: equal
@@ -74,13 +87,18 @@ impl SnapshotReader {
         let first = (self.next == 0).then_some(&self.first);
         let mut builder = Builder::new(self.view.shard(), self.stream, start.before, first);
         let mut following: Option<Vec<u8>> = None;
-        self.view.scan_to_end(&start.from, &mut |key, value| {
-            let fits = builder.push(key, value);
-            if !fits {
+        let mut add = |key: &[u8], value: &[u8]| {
+            if following.is_none() && !builder.push(key, value) {
                 following = Some(key.to_vec());
             }
-            fits
-        })?;
+            following.is_none()
+        };
+        self.view.scan_to_end(&start.from, &mut add)?;
+        if let Some(attachment) = &self.attachment {
+            attachment
+                .scan(&start.from, &mut add)
+                .map_err(|error| Health::new(self.view.file().into()).io(&error))?;
+        }
         let (chunk, before) = builder.finish(following.is_none());
         self.next += 1;
         match following {

@@ -32,6 +32,7 @@ pub struct Staged {
     end: u64,
     stream: Stream,
     meta: Meta,
+    pub(super) has_attachment: bool,
 }
 
 /// The path of the file with the chunks, and what is needed to work with it.
@@ -200,7 +201,7 @@ impl Staging {
         file.sync_data().map_err(|error| location.health.sync(&error))?;
         location.disk.sync_dir(&location.dir).map_err(|error| location.health.sync(&error))?;
         let meta = first.meta.clone();
-        Ok(Staged { location, file, end, stream, meta })
+        Ok(Staged { location, file, end, stream, meta, has_attachment: false })
     }
 
     /// Gives up on the snapshot and removes the file.
@@ -213,6 +214,12 @@ impl Staging {
 }
 
 impl Staged {
+    /// Says whether the sender has added an [`Attachment`](crate::Attachment), which the kind of the shard decides.
+    #[must_use]
+    pub fn with_attachment(self, has_attachment: bool) -> Self {
+        Self { has_attachment, ..self }
+    }
+
     /// Returns the shard that the snapshot is of.
     #[must_use]
     pub fn shard(&self) -> ShardId {

@@ -58,8 +58,9 @@ impl Stream {
         {
             return Err("its keys do not follow those of the last chunk");
         }
+        // The lower half of the number also depends on the attachment, if there is one.
         if let Some(first) = &chunk.first
-            && stream_of(self.shard, &first.meta) != self.number
+            && stream_of(self.shard, &first.meta) >> 32 != self.number >> 32
         {
             return Err("its metadata belongs to another stream");
         }
