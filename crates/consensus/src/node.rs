@@ -40,7 +40,7 @@ use crate::votes::{ELECTION_TICKS, election_timeout};
 mod queries;
 
 /// Number of ticks between two heartbeats of a leader.
-const HEARTBEAT_TICKS: usize = 2;
+pub const HEARTBEAT_TICKS: usize = 2;
 /// How far a message's term may be ahead of ours. Even a replica that was away for two years, with an election every
 /// second, is not further behind. A higher term must be made up, and accepting it would use up the numbers that
 /// elections need.
@@ -55,6 +55,10 @@ const COMMITTED_BYTES_MAX: u64 = 16 << 20;
 /// How many bytes of applied entries are kept in memory, for followers that are slightly behind. Few in tests, so
 /// that entries are also read from disk.
 const CACHE_BYTES_MAX: usize = if cfg!(test) { 1000 } else { 16 << 20 };
+/// How many bytes of entries stay in memory when the log is compacted. A host that was down has missed an election or
+/// two in each of its idle shards, and should not need a thousand snapshots for that. None in tests, which are about
+/// snapshots.
+const KEPT_BYTES_MAX: usize = if cfg!(test) { 0 } else { 1 << 10 };
 
 /// One replica of a shard: decides by the Raft algorithm what to send, write and apply.
 pub struct Node {
@@ -154,6 +158,18 @@ impl Node {
             raft.state != StateRole::Leader && raft.promotable() && raft.election_elapsed + 1 >= timeout;
         self.engine.tick();
         self.elections += u64::from(campaigns);
+    }
+
+    /// Tells the replica that it has had no ticks for a while. `missed` ticks ago, the caller still knew that the leader
+    /// and its followers were in touch. Timeouts count from then.
+    pub fn resume(&mut self, missed: usize) {
+        let raft = &mut self.engine.raft;
+        match raft.state {
+            StateRole::Follower => raft.election_elapsed = missed,
+            // A leader uses the same counter for the time that a hand-over may take.
+            StateRole::Leader if raft.lead_transferee.is_none() => raft.election_elapsed += missed,
+            _ => {}
+        }
     }
 
     /// Starts an election now, after asking the others whether it could be won. Returns false if this replica is
@@ -344,6 +360,12 @@ impl Node {
         Ok(())
     }
 
+    /// Makes this replica a follower that knows no leader. Its term and its vote stay as they are.
+    pub fn step_down(&mut self) {
+        let term = self.engine.raft.term;
+        self.engine.raft.become_follower(term, 0);
+    }
+
     /// Asks a quorum whether this replica is still the leader. The answer comes in [`Ready::reads`] with the same
     /// `context`, which must be different from all others that are waiting. Returns false if the read has to wait,
     /// because this replica is not the leader or has not committed an entry in this term yet.
@@ -452,10 +474,11 @@ impl Node {
     }
 
     /// Allows the replica to forget log entries up to `through`, whose term is `term`. Their changes must be in
-    /// the stored state on disk, and no follower should need them. If one does after all, it gets a snapshot.
+    /// the stored state on disk, and no follower should need them. If one does after all, it gets a snapshot, unless it
+    /// lacks only a few small entries.
     pub fn compact(&mut self, through: Index, term: Term) {
         assert!(through <= self.applied, "only applied entries are compacted");
-        self.engine.mut_store().compact(through.0, term.0);
+        self.engine.mut_store().compact(through.0, term.0, KEPT_BYTES_MAX);
     }
 
     fn check_may_propose(&self) -> Result<(), Error> {

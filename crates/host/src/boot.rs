@@ -130,6 +130,7 @@ pub(crate) fn boot_as(
         log: wal.reader(),
         published: Arc::clone(&published),
         machines: config.machines.clone(),
+        machines_dir: config.data_dir.join("machines"),
         metrics: Arc::new(TaskMetrics::default()),
         outbox: Budget::new(config.sizes.outbox_bytes),
         election_seed: 0,
@@ -137,6 +138,9 @@ pub(crate) fn boot_as(
     let mut driver = Driver::new(config.sizes.driver.clone(), clock, store.clone());
     let replayed = open_replicas(config, &opener, &records, &metas, &mut recovered, &mut driver)?;
     delete_removed(config, &store, &records, &metas, &recovered, &mut wal)?;
+    if let Err(error) = opener.delete_removed_files(&records) {
+        tracing::warn!(%error, dir = %opener.machines_dir.display(), "the files of a removed replica cannot be deleted");
+    }
     check_registry(config, &identity, &records, &metas, &published)?;
     let metrics = Arc::clone(&opener.metrics);
     Ok(Boot { driver, wal, registry: published, identity, records, metrics, replayed, locks, opener })

@@ -4,8 +4,8 @@
 //! whether the last proposal was done. So each proposal gets a request id. It is repeated at the next leader, and the
 //! shard recognizes the id and does not do it twice. For the caller, losing a leader is a delay and not an error.
 //!
-//! Questions change nothing and can always be repeated. Most are answered on the driver's thread. If the machine
-//! says that a question takes long, it is answered on another thread, from a frozen view of the rows.
+//! Questions change nothing and can always be repeated. A user's machine answers them on its own thread, and
+//! ours on the driver's. If one of ours says that a question takes long, it is answered here, from a frozen view.
 //!
 //! # Invariants
 //! - A proposal is repeated for [`PATIENCE_NS`] plus the time of the last answer, [`ANSWER`]. Shards remember
@@ -16,6 +16,8 @@
 //! # Not here
 //! - Passing a call on to the host that leads the shard: `cluster/leaders.rs`.
 
+mod serving;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -24,13 +26,13 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use z4_env::Clock;
 use z4_machine::LongQuery;
-use z4_multiraft::{Answer, Applied, Fault, Input, MachineRows, Proposal, Runner};
-use z4_store::View;
-use z4_types::{Index, Kind, RequestId, ShardId};
+use z4_multiraft::{Answer, Applied, Fault, Input, MachineRows, Mode, Proposal, Replicated, Runner, Unasked};
+use z4_store::{ShardStore, View};
+use z4_types::{Index, Kind, RequestId, ShardId, Time};
 
 use crate::budget::Permit;
 use crate::error::Error;
-use crate::machine::{HostMachine, HostWrite, read};
+use crate::machine::{HostMachine, HostWrite};
 
 /// How long after the first attempt a call that failed may still be tried again, nanoseconds.
 const PATIENCE_NS: u64 = 10_000_000_000;
@@ -45,8 +47,7 @@ pub(crate) const VIEWS_MAX: usize = 16;
 /// A command for the state machine of a shard, and how to treat it.
 ///
 /// ```
-/// # use z4_host::Request;
-/// # use z4_types::RequestId;
+/// # use z4_host::{Request, RequestId};
 /// let request = Request::from("add 5").with_id(RequestId(7));
 /// assert!(request.grows);
 /// ```
@@ -62,7 +63,8 @@ pub struct Request {
 }
 
 impl Request {
-    /// Sets the request id. A caller that got no answer can then send the same request again, through any host.
+    /// Sets the request id. A caller that got no answer can then send the same request again, through any host. A
+    /// shard remembers an id for ten minutes, and for at least twenty seconds if it gets very many.
     #[must_use]
     pub fn with_id(mut self, id: RequestId) -> Self {
         self.id = Some(id);
@@ -96,13 +98,13 @@ pub(crate) struct MachineCalls {
 
 /// What the driver's thread returns for a question.
 enum Found {
-    Answer(Answer),
+    Answers(Index, Vec<Bytes>),
     /// The question takes long, and there are too many frozen views. Ask again with a permit for a view.
     Busy,
     /// The question takes long and should be answered from this view.
     View {
         index: Index,
-        read: LongQuery,
+        reads: Vec<LongQuery>,
         view: View,
         permit: OwnedSemaphorePermit,
     },
@@ -130,13 +132,24 @@ impl MachineCalls {
         request: Request,
         held: Option<Arc<Permit>>,
     ) -> Result<Answer, Error> {
+        self.propose_as(Mode::default(), shard, request, held).await
+    }
+
+    /// Does the same as [`MachineCalls::propose`], also for batches and for callers that wait only for the commit.
+    pub(crate) async fn propose_as(
+        &self,
+        mode: Mode,
+        shard: ShardId,
+        request: Request,
+        held: Option<Arc<Permit>>,
+    ) -> Result<Answer, Error> {
         let (sender, answer) = oneshot::channel();
         let reply = Box::new(move |answer| {
             drop(sender.send(answer));
             drop(held);
         });
         let Request { command, grows, id } = request;
-        let proposal = Proposal { command, grows, request: id, reply };
+        let proposal = Proposal { command, grows, request: id, mode, reply };
         self.runner.send(Input::Write(shard, HostWrite::Other(proposal)));
         // A host that stops drops the reply. The command may have been proposed before.
         let answer = answer.await.map_err(|_| Error::Unknown)?;
@@ -150,12 +163,7 @@ impl MachineCalls {
         question: Bytes,
         held: Option<Arc<Permit>>,
     ) -> Result<Answer, Error> {
-        let ask = |permit, reply: oneshot::Sender<Result<Found, Error>>| {
-            let (question, views) = (question.clone(), Arc::clone(&self.views));
-            let look = move |shown: Applied<'_, HostMachine>| find(shard, shown, &question, permit, views);
-            self.runner.send(Input::Read(shard, read(shard, |found| drop(reply.send(found)), look)));
-        };
-        self.answer(held, ask).await
+        self.query_many(shard, vec![question], None, held).await.map(only_answer)
     }
 
     /// Asks the replica on this host, which may be behind the leader. The replica must have applied the entry
@@ -167,39 +175,44 @@ impl MachineCalls {
         at_least: Index,
         held: Option<Arc<Permit>>,
     ) -> Result<Answer, Error> {
-        let ask = |permit, reply: oneshot::Sender<Result<Found, Error>>| {
-            let (question, views) = (question.clone(), Arc::clone(&self.views));
-            self.runner.look(move |driver| {
-                let found = crate::handle::applied(driver, shard, at_least).and_then(|(_, shown)| {
-                    find(shard, shown, &question, permit, views).unwrap_or_else(|fault| Err(storage(fault)))
-                });
-                drop(reply.send(found));
-            });
-        };
-        self.answer(held, ask).await
+        self.query_many(shard, vec![question], Some(at_least), held).await.map(only_answer)
     }
 
-    /// Gets an answer from the driver's thread, or from a view if the question takes long.
-    async fn answer(
+    /// Asks several questions about the same state, and returns its index and the answers. The read is linearizable,
+    /// unless `stale` names the entry that the replica must have applied.
+    pub(crate) async fn query_many(
         &self,
+        shard: ShardId,
+        questions: Vec<Bytes>,
+        stale: Option<Index>,
         held: Option<Arc<Permit>>,
-        ask: impl Fn(Option<OwnedSemaphorePermit>, oneshot::Sender<Result<Found, Error>>),
-    ) -> Result<Answer, Error> {
+    ) -> Result<(Index, Vec<Bytes>), Error> {
         let (mut permit, mut is_retry) = (None, false);
         loop {
             let (reply, found) = oneshot::channel();
-            ask(permit.take(), reply);
-            let (index, read, view, held_by_view) = match found.await.unwrap_or(Err(Error::Stopping))? {
-                Found::Answer(answer) => return Ok(answer),
+            let views = Arc::clone(&self.views);
+            let asking = Asking { shard, questions: questions.clone(), permit: permit.take(), views, reply };
+            if let Some(at_least) = stale {
+                self.runner.look(move |driver| {
+                    // The caller is told about a fault. A stale read does not stop the host.
+                    drop(asking.ask(crate::handle::applied(driver, shard, at_least).map(|(_, shown)| shown)));
+                });
+            } else {
+                let refused = move |why| Error::from_refused(why, shard);
+                self.runner
+                    .send(Input::Read(shard, Box::new(move |shown| asking.ask(shown.map_err(refused)))));
+            }
+            let (index, reads, view, held_by_view) = match found.await.unwrap_or(Err(Error::Stopping))? {
+                Found::Answers(index, answers) => return Ok((index, answers)),
                 Found::Busy => {
                     let free = Arc::clone(&self.views).acquire_owned().await;
                     permit = Some(free.map_err(|_| Error::Stopping)?);
                     continue;
                 }
-                Found::View { index, read, view, permit } => (index, read, view, (permit, held.clone())),
+                Found::View { index, reads, view, permit } => (index, reads, view, (permit, held.clone())),
             };
             let answer = tokio::task::spawn_blocking(move || {
-                let answer = read(&MachineRows(&view));
+                let answer: Result<_, _> = reads.into_iter().map(|read| read(&MachineRows(&view))).collect();
                 // Even if the caller has stopped waiting, the view counts until it is gone.
                 drop(view);
                 drop(held_by_view);
@@ -208,31 +221,78 @@ impl MachineCalls {
             match answer.await.map_err(|_| Error::Stopping)? {
                 // The base was reopened, and the view with it.
                 Err(Fault { kind: Kind::Unavailable, .. }) if !is_retry => is_retry = true,
-                answer => return answer.map(|bytes| Answer { index, bytes }).map_err(storage),
+                answer => return answer.map(|answers| (index, answers)).map_err(storage),
             }
         }
     }
 }
 
-/// Answers a question on the driver's thread, or prepares to answer it elsewhere.
-fn find(
+/// Questions on their way to the driver's thread.
+struct Asking {
     shard: ShardId,
-    shown: Applied<'_, HostMachine>,
-    question: &Bytes,
+    questions: Vec<Bytes>,
     permit: Option<OwnedSemaphorePermit>,
     views: Arc<Semaphore>,
-) -> Result<Result<Found, Error>, Fault> {
-    let Applied { machine: HostMachine::Other(machine), store, now } = shown else {
-        return Ok(Err(Error::NoSuchShard(shard)));
-    };
+    reply: oneshot::Sender<Result<Found, Error>>,
+}
+
+impl Asking {
+    /// Answers the questions, prepares a view for them, or leaves them for a machine on another thread.
+    fn ask(self, shown: Result<Applied<'_, HostMachine>, Error>) -> Result<(), Fault> {
+        let Self { shard, questions, permit, views, reply } = self;
+        let Ok(Applied { machine: HostMachine::Other(machine), store, now }) = shown else {
+            drop(reply.send(Err(shown.err().unwrap_or(Error::NoSuchShard(shard)))));
+            return Ok(());
+        };
+        if machine.is_inline() {
+            let found =
+                find(machine, store, now, &questions, || permit.or_else(|| views.try_acquire_owned().ok()));
+            let fault = found.as_ref().err().cloned();
+            drop(reply.send(found.map_err(storage)));
+            return fault.map_or(Ok(()), Err);
+        }
+        let answer = move |answers| {
+            drop(reply.send(match answers {
+                Ok((index, answers)) => Ok(Found::Answers(index, answers)),
+                Err(Unasked::Refused(why)) => Err(Error::from_refused(why, shard)),
+                Err(Unasked::Failed(why)) => Err(Error::Machine(shard, why)),
+            }));
+        };
+        machine.ask(store, now, questions, Box::new(answer));
+        Ok(())
+    }
+}
+
+/// Asks a machine on the driver's thread, or prepares a view if any of the questions takes long.
+fn find(
+    machine: &Replicated,
+    store: &mut ShardStore,
+    now: Time,
+    questions: &[Bytes],
+    permit: impl FnOnce() -> Option<OwnedSemaphorePermit>,
+) -> Result<Found, Fault> {
     let index = store.meta().applied;
-    let Some(read) = machine.long_query(now, question) else {
-        return Ok(Ok(Found::Answer(Answer { index, bytes: machine.query(store, now, question)? })));
+    if let [question] = questions
+        && let Some(answer) = machine.short_query(store, question)?
+    {
+        return Ok(Found::Answers(index, vec![answer]));
+    }
+    let query = |question| machine.query(store, now, question);
+    if questions.iter().all(|question| machine.long_query(now, question).is_none()) {
+        return Ok(Found::Answers(index, questions.iter().map(query).collect::<Result<_, _>>()?));
+    }
+    let Some(permit) = permit() else { return Ok(Found::Busy) };
+    let read = |question| {
+        machine.long_query(now, question).unwrap_or_else(|| {
+            let answer = query(question);
+            Box::new(|_| answer)
+        })
     };
-    Ok(Ok(match permit.or_else(|| views.try_acquire_owned().ok()) {
-        Some(permit) => Found::View { index, read, view: store.view()?, permit },
-        None => Found::Busy,
-    }))
+    Ok(Found::View { index, reads: questions.iter().map(read).collect(), view: store.view()?, permit })
+}
+
+fn only_answer((index, mut answers): (Index, Vec<Bytes>)) -> Answer {
+    Answer { index, bytes: answers.pop().expect("each question has an answer") }
 }
 
 fn storage(Fault { kind, what }: Fault) -> Error {
@@ -258,7 +318,7 @@ impl<'c> Attempts<'c> {
     /// If there should be no other attempt: what to tell the caller.
     pub(crate) async fn again(&mut self, error: Error) -> Result<(), Error> {
         self.in_doubt |= error == Error::Unknown;
-        let passes = matches!(error, Error::Unknown | Error::NotLeader(_));
+        let passes = matches!(error, Error::Unknown | Error::NotLeader(_) | Error::ReplicaStopped(_));
         if passes && self.clock.monotonic_ns() < self.until {
             tokio::time::sleep(PAUSE).await;
             return Ok(());

@@ -1,13 +1,19 @@
 //! The state machines that a program brings with it, each under the kind of its shards.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use z4_machine::Apply;
-use z4_types::{Fault, Kind, ShardId, ShardKind};
+use z4_machine::{Apply, Files};
+use z4_multiraft::Factory;
+use z4_types::{ShardId, ShardKind};
 
-type Open = Arc<dyn Fn(ShardId) -> Box<dyn Apply> + Send + Sync>;
+/// Creates the state machines of one kind, and says where they run.
+#[derive(Clone)]
+pub(crate) enum Open {
+    Inline(Arc<dyn Fn(ShardId) -> Box<dyn Apply> + Send + Sync>),
+    Threaded(Factory),
+}
 
 /// The state machines that a host can run besides tasks. The kind of a shard says which one it needs.
 ///
@@ -23,7 +29,11 @@ type Open = Arc<dyn Fn(ShardId) -> Box<dyn Apply> + Send + Sync>;
 /// let machines = Machines::new().with("locks", |_shard| InMemory::new(Locks::default));
 /// ```
 #[derive(Clone, Default)]
-pub struct Machines(BTreeMap<ShardKind, Open>);
+pub struct Machines {
+    kinds: BTreeMap<ShardKind, Open>,
+    /// The kinds of which a new cluster gets a shard.
+    first_shards: BTreeSet<ShardKind>,
+}
 
 impl Machines {
     /// Returns an empty list. With it, a host runs only the registry and tasks.
@@ -32,51 +42,100 @@ impl Machines {
         Self::default()
     }
 
-    /// Adds a state machine. `open` is called for each shard of this kind that has a replica on the host. `open`
-    /// must return a state machine that has not loaded anything yet.
+    /// Adds a state machine that keeps its state in rows or in memory. It runs on threads of its own: if it is slow,
+    /// hangs or panics, other shards do not notice.
+    ///
+    /// `new` is called when a replica of this kind starts on the host, and again after it has received a snapshot. It
+    /// must return a machine that has not loaded anything yet.
     ///
     /// # Panics
     /// If `kind` is not a valid kind (see [`ShardKind`]), or there is a machine for it already.
     #[must_use]
     pub fn with<M: Apply>(
-        mut self,
+        self,
         kind: &'static str,
-        open: impl Fn(ShardId) -> M + Send + Sync + 'static,
+        new: impl Fn(ShardId) -> M + Send + Sync + 'static,
     ) -> Self {
+        self.add(kind, Open::Threaded(Factory::Rows(Arc::new(move |shard| Box::new(new(shard))))))
+    }
+
+    /// Adds a state machine that keeps its state in files of its own. Otherwise the same as [`Machines::with`].
+    ///
+    /// # Panics
+    /// As [`Machines::with`].
+    #[must_use]
+    pub fn with_files<M: Files>(
+        self,
+        kind: &'static str,
+        new: impl Fn(ShardId) -> M + Send + Sync + 'static,
+    ) -> Self {
+        self.add(kind, Open::Threaded(Factory::Files(Arc::new(move |shard| Box::new(new(shard))))))
+    }
+
+    /// Adds a state machine that runs on the thread that all shards share, as z4's key-value store does. This saves two
+    /// switches between threads for each call. But all shards wait for the machine, and if it fails, the host stops.
+    ///
+    /// A kind must be added in the same way on all hosts, and for as long as it has shards.
+    ///
+    /// # Panics
+    /// As [`Machines::with`].
+    #[must_use]
+    pub fn with_inline<M: Apply>(
+        self,
+        kind: &'static str,
+        new: impl Fn(ShardId) -> M + Send + Sync + 'static,
+    ) -> Self {
+        self.add(kind, Open::Inline(Arc::new(move |shard| Box::new(new(shard)))))
+    }
+
+    fn add(mut self, kind: &'static str, open: Open) -> Self {
         let kind = ShardKind::literal(kind);
         assert!(!self.has(kind), "there is a state machine for the kind {kind} already");
-        self.0.insert(kind, Arc::new(move |shard| Box::new(open(shard))));
+        self.kinds.insert(kind, open);
         self
+    }
+
+    /// Gives a new cluster one shard of `kind`, named like the kind and placed like the task shards. All hosts that
+    /// form the cluster must ask for the same shards. Most programs call [`crate::Handle::create_shard`] instead.
+    ///
+    /// # Panics
+    /// If no state machine was added for `kind`.
+    #[must_use]
+    pub fn with_first_shard(mut self, kind: &'static str) -> Self {
+        let kind = ShardKind::literal(kind);
+        assert!(self.kinds.contains_key(&kind), "add the state machine for the kind {kind} first");
+        self.first_shards.insert(kind);
+        self
+    }
+
+    /// Returns the kinds of which a new cluster gets a shard.
+    pub(crate) fn first_shards(&self) -> impl Iterator<Item = ShardKind> {
+        self.first_shards.iter().copied()
     }
 
     /// Returns whether this program can run shards of `kind`.
     pub(crate) fn has(&self, kind: ShardKind) -> bool {
-        [ShardKind::REGISTRY, ShardKind::TASKS].contains(&kind) || self.0.contains_key(&kind)
+        [ShardKind::REGISTRY, ShardKind::TASKS].contains(&kind) || self.kinds.contains_key(&kind)
     }
 
     /// Returns the kinds of shards for which a state machine was added.
     pub(crate) fn kinds(&self) -> impl Iterator<Item = ShardKind> {
-        self.0.keys().copied()
+        self.kinds.keys().copied()
     }
 
-    /// Returns the state machine for a shard.
-    ///
-    /// # Errors
-    /// `Unsupported` if there is none of that kind.
-    pub(crate) fn open(&self, kind: ShardKind, shard: ShardId) -> Result<Box<dyn Apply>, Fault> {
-        let open = self.0.get(&kind).ok_or_else(|| Fault {
-            kind: Kind::Unsupported,
-            what: format!(
-                "shard {shard} has the kind {kind}, and this program has no state machine for it; start the program that \
-                 created the shard, or add the machine with Machines::with"
-            ),
-        })?;
-        Ok(open(shard))
+    /// Returns how to create the state machine for a shard of `kind`.
+    pub(crate) fn open(&self, kind: ShardKind) -> Open {
+        self.kinds.get(&kind).cloned().unwrap_or_else(|| {
+            Open::Threaded(Factory::Missing(format!(
+                "the program on this host has no state machine for the kind {kind}; the data is kept, so start a \
+                 program that adds it with Machines::with"
+            )))
+        })
     }
 }
 
 impl fmt::Debug for Machines {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_set().entries(self.0.keys()).finish()
+        f.debug_set().entries(self.kinds.keys()).finish()
     }
 }

@@ -1,17 +1,19 @@
 //! Opens a replica: reads its state from the database, its entries from the log, and starts its state machine and
 //! its Raft group from them. This happens when the host starts, and whenever it gets a new replica.
 
+use std::io;
+use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
 
 use z4_consensus::{Fit, ReadBack};
-use z4_multiraft::{Fault, Replica, ReplicaConfig, Replicated};
+use z4_multiraft::{Fault, MachineSetup, Replica, ReplicaConfig, Replicated};
 use z4_store::{Meta, Store};
 use z4_types::{Entry, EntryKind, Index, Kind, ShardId, ShardKind, Term};
 use z4_wal::{Reader, ShardLog};
 
 use crate::budget::Budget;
 use crate::machine::HostMachine;
-use crate::machines::Machines;
+use crate::machines::{Machines, Open};
 use crate::records::{self, ReplicaRecord, ReplicaRecords};
 use crate::registry_shard::{Published, RegistryMachine};
 use crate::shard::{TaskMetrics, TaskShard};
@@ -24,6 +26,8 @@ pub struct Opener {
     pub(crate) published: Published,
     /// The state machines that this program has.
     pub(crate) machines: Machines,
+    /// The directory in which replicas with their own files each get a directory.
+    pub(crate) machines_dir: PathBuf,
     pub(crate) metrics: Arc<TaskMetrics>,
     /// Limits the memory for tasks that are being delivered.
     pub(crate) outbox: Arc<Budget>,
@@ -49,6 +53,7 @@ impl Opener {
             tracing::info!(%shard, %from, "the log is older than the snapshot in the base; it begins again after the snapshot");
         }
         let store = self.store.shard(shard)?;
+        let mut setup = None;
         let machine = match record.kind {
             ShardKind::TASKS => {
                 let (metrics, outbox) = (Arc::clone(&self.metrics), Arc::clone(&self.outbox));
@@ -58,10 +63,14 @@ impl Opener {
                 let machine = Box::new(RegistryMachine::new(&self.published));
                 HostMachine::Other(Box::new(Replicated::open(machine, &store)?))
             }
-            kind => {
-                let machine = self.machines.open(kind, shard)?;
-                HostMachine::Other(Box::new(Replicated::open(machine, &store)?))
-            }
+            kind => HostMachine::Other(Box::new(match self.machines.open(kind) {
+                Open::Inline(new) => Replicated::open(new(shard), &store)?,
+                Open::Threaded(factory) => {
+                    let dir = self.machines_dir.join(format!("{}-{}", shard.0, record.replica));
+                    setup = Some(MachineSetup { factory, store: self.store.clone(), dir });
+                    Replicated::threaded(&store)?
+                }
+            })),
         };
         let replayed = fit.entries.len();
         let config = ReplicaConfig {
@@ -73,10 +82,31 @@ impl Opener {
             forget_from: fit.forget_from,
             read_back: Box::new(WalReadBack(self.log.clone())),
         };
-        Ok((Replica::open(config, store, machine)?, replayed))
+        let replica = Replica::open(config, store, machine)?;
+        let Some(setup) = setup else { return Ok((replica, replayed)) };
+        let replica = replica.threaded(setup, |machine| match machine {
+            HostMachine::Other(callers) => callers,
+            HostMachine::Tasks(_) => unreachable!("task shards run on the driver's thread"),
+        });
+        Ok((replica, replayed))
     }
 
-    /// Creates `replica` as the registry wants it: writes its record and its first state to disk, and opens it.
+    /// Deletes the own files of replicas that were removed just before the host stopped.
+    pub(crate) fn delete_removed_files(&self, records: &ReplicaRecords) -> io::Result<()> {
+        let disk = self.store.disk();
+        if !disk.exists(&self.machines_dir)? {
+            return Ok(());
+        }
+        let is_removed = |name: &str| {
+            let (shard, replica) = name.split_once('-')?;
+            Some(replica.parse::<u64>().ok()? <= records.get(&ShardId(shard.parse().ok()?))?.removed)
+        };
+        let mut removed =
+            disk.list(&self.machines_dir)?.into_iter().filter(|name| is_removed(name) == Some(true));
+        removed.try_for_each(|name| disk.remove_dir_all(&self.machines_dir.join(name)))
+    }
+
+    /// Creates `replicas` as the registry wants them: writes their records and first states to disk, and opens them.
     /// For programs that run a driver themselves, such as the simulator.
     ///
     /// # Errors
@@ -84,17 +114,22 @@ impl Opener {
     pub fn create(
         &self,
         records: &mut ReplicaRecords,
-        shard: ShardId,
-        replica: u64,
-    ) -> Result<Replica<HostMachine>, Fault> {
+        replicas: &[(ShardId, u64)],
+    ) -> Result<Vec<Replica<HostMachine>>, Fault> {
         let registry = Arc::clone(&self.published.read().unwrap_or_else(PoisonError::into_inner));
-        let newcomer = records::new_replica(&registry, shard, replica).ok_or_else(|| Fault {
-            kind: Kind::Internal,
-            what: format!("shard {shard} should get a replica here, but it is not in the registry"),
-        })?;
-        records::add(&self.store, records, vec![newcomer], None)?;
-        let meta = self.store.shards()?.remove(&shard).unwrap_or_default();
-        Ok(self.open(shard, records[&shard], &meta, ShardLog::default())?.0)
+        let describe = |&(shard, replica)| {
+            records::new_replica(&registry, shard, replica).ok_or_else(|| Fault {
+                kind: Kind::Internal,
+                what: format!("shard {shard} should get a replica here, but it is not in the registry"),
+            })
+        };
+        records::add(&self.store, records, replicas.iter().map(describe).collect::<Result<_, _>>()?, None)?;
+        let mut metas = self.store.shards()?;
+        let open = |(shard, _): &(ShardId, u64)| {
+            let meta = metas.remove(shard).unwrap_or_default();
+            Ok(self.open(*shard, records[shard], &meta, ShardLog::default())?.0)
+        };
+        replicas.iter().map(open).collect()
     }
 
     /// Removes the record of a shard's replica from the disk. After that, the caller must delete the data of the
@@ -103,7 +138,7 @@ impl Opener {
     /// # Errors
     /// As [`Opener::create`].
     pub fn remove(&self, records: &mut ReplicaRecords, shard: ShardId) -> Result<(), Fault> {
-        Ok(records::remove(&self.store, records, shard)?)
+        Ok(records::remove(&self.store, records, &[shard])?)
     }
 
     /// Decides which entries of the log continue the state in the database. After a snapshot, the log may still

@@ -7,8 +7,7 @@ use crate::rows::{Read, Store};
 
 /// A state machine: what commands do, and how questions are answered. The documentation of the crate has an example.
 ///
-/// The methods are called on the thread that runs all shards of the host. They must not block, and should take
-/// microseconds.
+/// The methods are called one at a time, on a thread that other shards do not need. It is not always the same thread.
 pub trait Apply: Send + 'static {
     /// Runs a command. Every replica runs the same commands in the same order.
     ///
@@ -19,10 +18,18 @@ pub trait Apply: Send + 'static {
     /// must get an answer instead: a fault would stop all replicas, and do so again after each restart.
     fn apply(&mut self, rows: &mut dyn Store, at: &At, command: &Bytes) -> Result<Outcome, Fault>;
 
+    /// Called after the last command of each log entry, for work that is cheaper once for many commands.
+    ///
+    /// # Errors
+    /// As [`Apply::apply`].
+    fn end_entry(&mut self, _rows: &mut dyn Store, _at: &At) -> Result<(), Fault> {
+        Ok(())
+    }
+
     /// Answers a question about the current rows. Normal reads ask the leader; stale reads can ask any replica.
     ///
     /// # Errors
-    /// If storage fails or rows cannot be understood. The replica stops.
+    /// If storage fails or rows cannot be understood. The caller gets the error.
     fn query(&self, rows: &dyn Read, now: Time, question: &Bytes) -> Result<Bytes, Fault>;
 
     /// Returns a function that answers `question`, if that takes more than a few hundred rows. [`Apply::query`] is then not
@@ -33,6 +40,16 @@ pub trait Apply: Send + 'static {
     /// machine.
     fn long_query(&self, _now: Time, _question: &Bytes) -> Option<LongQuery> {
         None
+    }
+
+    /// Tries to answer a question from a few hundred rows at most, and returns None if it needs more. This saves the
+    /// cost of [`Apply::long_query`] where only the rows tell how long a question takes. It is an optimisation: the host
+    /// may or may not try it first, so the answer must be the same.
+    ///
+    /// # Errors
+    /// As [`Apply::query`].
+    fn short_query(&self, _rows: &dyn Read, _question: &Bytes) -> Result<Option<Bytes>, Fault> {
+        Ok(None)
     }
 
     /// Rebuilds what the machine has in memory from `rows`. This is called once at the start, before any other method, and
@@ -56,6 +73,12 @@ pub trait Apply: Send + 'static {
     fn alarm(&self, _rows: &dyn Read, _lead: &Lead) -> Result<Option<Alarm>, Fault> {
         Ok(None)
     }
+
+    /// Returns whether the shard stores its latest events, so that watchers can continue after a restart or on a new
+    /// replica. Return false if the rows of the machine are a history already. The answer must never change.
+    fn keeps_history(&self) -> bool {
+        true
+    }
 }
 
 /// Answers a question from a frozen view of the rows. See [`Apply::long_query`].
@@ -72,7 +95,8 @@ pub struct At {
     pub time: Time,
     /// Whether the answer is needed. If not, the machine can return an empty one and save the work.
     ///
-    /// This is the only field that differs between replicas, so the rows must not depend on it.
+    /// This is the only field that differs between replicas, so the rows must not depend on it. It is always
+    /// true for machines on their own threads, because their answers are compared.
     pub answered: bool,
 }
 

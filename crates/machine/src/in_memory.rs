@@ -16,13 +16,14 @@
 //!   others, and their rows stay equal.
 //!
 //! # Caveats
-//! - The value is saved within `apply`, and all shards of the host wait for that. If saving takes more than a few
-//!   milliseconds, keep the state in rows instead.
+//! - The shard waits while the value is saved. If that takes too long, keep the state in rows instead.
+//! - Replicas can only compare their values when these are saved. So a small value is saved after every entry, and a
+//!   large one also when its oldest command is a minute old.
 
 use std::io;
 
 use bytes::Bytes;
-use z4_types::{Fault, Index, Kind, Millis, Term, Time};
+use z4_types::{Duration, Fault, Index, Kind, Millis, Term, Time};
 
 use crate::apply::{Alarm, Apply, At, Lead, Outcome};
 use crate::rows::{Read, Store};
@@ -34,6 +35,10 @@ const PIECE_BYTES: usize = 64 << 10;
 /// The value is saved again only when the commands since the last time take at least this many bytes, however
 /// small the value is.
 const COMMANDS_BYTES_MIN: usize = 64 << 10;
+/// A value of at most this many bytes is saved after every entry.
+const SMALL_BYTES: usize = 4 << 10;
+/// Any value is saved after an entry that comes this long after the oldest command in the rows.
+const COMMANDS_AGE_MAX: Duration = Duration(60_000);
 /// How many bytes come before a command in its row: its index, term and elapsed time, and how far the wall clock
 /// is ahead of the elapsed time.
 const HEAD_BYTES: usize = 32;
@@ -109,12 +114,22 @@ pub struct InMemory<V, N> {
     /// The rows of commands, in order: the index of the entry, and the number within it.
     commands: Vec<(Index, u32)>,
     commands_bytes: usize,
+    /// The elapsed time of the first of these commands.
+    oldest: Option<Millis>,
 }
 
 impl<V: Value, N: Fn() -> V + Send + 'static> InMemory<V, N> {
     /// Returns a state machine. `new` makes an empty value.
     pub fn new(new: N) -> Self {
-        Self { value: new(), new, pieces: 0, saved_bytes: 0, commands: Vec::new(), commands_bytes: 0 }
+        Self {
+            value: new(),
+            new,
+            pieces: 0,
+            saved_bytes: 0,
+            commands: Vec::new(),
+            commands_bytes: 0,
+            oldest: None,
+        }
     }
 
     fn remember(&mut self, rows: &mut dyn Store, at: &At, command: &[u8]) {
@@ -127,7 +142,8 @@ impl<V: Value, N: Fn() -> V + Send + 'static> InMemory<V, N> {
             row.extend_from_slice(&field.to_le_bytes());
         }
         row.extend_from_slice(command);
-        rows.put(&command_key(at.index, number), &row);
+        rows.insert(&command_key(at.index, number), &row);
+        self.oldest.get_or_insert(at.time.elapsed);
         self.commands.push((at.index, number));
         self.commands_bytes += row.len();
     }
@@ -147,7 +163,7 @@ impl<V: Value, N: Fn() -> V + Send + 'static> InMemory<V, N> {
         for (index, number) in self.commands.drain(..) {
             rows.delete(&command_key(index, number));
         }
-        (self.pieces, self.saved_bytes, self.commands_bytes) = (count, bytes, 0);
+        (self.pieces, self.saved_bytes, self.commands_bytes, self.oldest) = (count, bytes, 0, None);
         Ok(())
     }
 }
@@ -162,13 +178,19 @@ impl<V: Value, N: Fn() -> V + Send + 'static> Apply for InMemory<V, N> {
         Ok(outcome)
     }
 
+    fn end_entry(&mut self, rows: &mut dyn Store, at: &At) -> Result<(), Fault> {
+        let is_due =
+            |oldest| self.saved_bytes <= SMALL_BYTES || at.time.elapsed.since(oldest) >= COMMANDS_AGE_MAX;
+        if self.oldest.is_some_and(is_due) { self.save(rows) } else { Ok(()) }
+    }
+
     fn query(&self, _: &dyn Read, now: Time, question: &Bytes) -> Result<Bytes, Fault> {
         Ok(self.value.query(now, question))
     }
 
     fn reload(&mut self, rows: &dyn Read) -> Result<(), Fault> {
         self.value = (self.new)();
-        (self.pieces, self.saved_bytes, self.commands_bytes) = (0, 0, 0);
+        (self.pieces, self.saved_bytes, self.commands_bytes, self.oldest) = (0, 0, 0, None);
         self.commands.clear();
         rows.scan(&[SAVED], Some(&[SAVED + 1]), &mut |_, piece| {
             self.pieces += 1;
@@ -188,6 +210,7 @@ impl<V: Value, N: Fn() -> V + Send + 'static> Apply for InMemory<V, N> {
                 return false;
             };
             self.value.apply(&at, &Bytes::copy_from_slice(command));
+            self.oldest.get_or_insert(at.time.elapsed);
             self.commands.push((at.index, number));
             self.commands_bytes += row.len();
             true

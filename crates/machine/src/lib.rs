@@ -53,7 +53,19 @@
 //! # Where to keep the state
 //! Usually in rows, as the counter does. There can be far more rows than fit in memory, and a restart does not have to read
 //! them. If you need an index in memory as well, build it from the rows in [`Apply::reload`]. A machine that is easiest to
-//! write as a plain value in memory can use [`InMemory`], which saves it for you.
+//! write as a plain value in memory can use [`InMemory`], which saves it for you. And a machine that has a database or
+//! other files of its own implements [`Files`].
+//!
+//! # If a machine has a bug
+//! | The machine | What happens |
+//! |---|---|
+//! | is slow | Only its shard waits, and the host's health report names it. |
+//! | hangs in one call for five seconds | The replica hands over its leadership, and goes on when the call returns. |
+//! | panics or fails in a query | That caller gets the message. |
+//! | panics or fails anywhere else | The replica stops before that entry. Restart the host with a mended machine, and it goes on from there. |
+//! | is not deterministic | The replicas that differ from the majority stop. |
+//!
+//! Panics can only be caught if the program is built with `panic = "unwind"`, which is the default.
 //!
 //! # What larger machines need
 //! | You want | Use |
@@ -65,19 +77,21 @@
 //!
 //! # Invariants
 //! - The rows depend only on the commands, their order, and [`At`] (without `answered`). `apply` must not use a clock, random
-//!   numbers or the order of a hash map. Replicas compare digests of their rows, and one that differs from the leader stops.
+//!   numbers or the order of a hash map. Replicas compare digests of their rows, answers and events.
 //!
 //! # Not here
 //! - Running machines on a host: `z4-host`. Waiting callers, lost leaders and repeated requests: `z4_multiraft::Replicated`.
 //!
-//! Sources: ADR-0014.
+//! Sources: ADR-0014, ADR-0020.
 
 mod apply;
+mod files;
 mod in_memory;
 mod memory_store;
 mod rows;
 
 pub use apply::{Alarm, Apply, At, Lead, LongQuery, Outcome};
+pub use files::Files;
 pub use in_memory::{InMemory, Value};
 pub use memory_store::MemoryStore;
 pub use rows::{Read, Store, Visit};

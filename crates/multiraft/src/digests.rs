@@ -5,6 +5,7 @@
 //!
 //! # Not here
 //! - What the digest contains: `z4-store`. What happens if there is a difference: `replica.rs` stops the host.
+//! - Users' state machines: `replica/agreement.rs`.
 
 use std::collections::VecDeque;
 

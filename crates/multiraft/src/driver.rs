@@ -47,11 +47,11 @@
 //! # Invariants
 //! - There is at most one batch at a time. `persisted` ends it.
 //! - There is at most one checkpoint at a time.
-//! - A shard without input, tick or answer costs nothing in a pass.
+//! - A shard without input, tick or answer costs nothing in a pass. An idle shard gets no ticks (`idle.rs`).
 //!
 //! # Not here
 //! - Checkpoints: `driver/checkpoints.rs`. Full disks: `driver/admission.rs`. Frames and snapshots: `driver/peers.rs`. Members
-//!   and leaders: `driver/members.rs`.
+//!   and leaders: `driver/members.rs`. Users' state machines: `driver/machines.rs`.
 //! - Threads and sleeping: `runner.rs`. Whoever writes the batch ends the process if the disk fails.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,18 +64,24 @@ use z4_types::{Entry, Fault, Millis, ShardId};
 use z4_wal::Batch;
 
 use crate::clock::WallClock;
+use crate::deadlines::Deadlines;
+use crate::idle::Hibernation;
 use crate::leaders::{Leader, Leaders};
 use crate::machine::{Admission, Applied, Read, Refuse, Refused, StateMachine, refuse};
 use crate::part::Part;
 use crate::post::Post;
 use crate::replica::{Replica, ReplicaStatus};
+use memory::Memory;
 use pace::Pace;
 
 mod admission;
 mod checkpoints;
+mod machines;
 mod members;
+mod memory;
 mod pace;
 mod peers;
+mod ticks;
 
 pub use peers::LogOrder;
 
@@ -154,7 +160,11 @@ pub struct Driver<M: StateMachine> {
     /// possible again.
     deferred: BTreeSet<ShardId>,
     /// The wall time at which the state machine of each shard wants to be asked again.
-    deadlines: BTreeMap<ShardId, Millis>,
+    deadlines: Deadlines,
+    hibernation: Hibernation,
+    /// How many ticks there have been.
+    ticks: u64,
+    memory: Memory,
     collected: Batch,
     collected_promises: Vec<Promise>,
     /// The records in the batch that is being written.
@@ -179,6 +189,7 @@ pub struct Driver<M: StateMachine> {
     post: Post,
     leaders: Arc<Leaders>,
     peers: peers::Peers,
+    machines: machines::Machines,
 }
 
 impl<M: StateMachine> Driver<M> {
@@ -198,7 +209,10 @@ impl<M: StateMachine> Driver<M> {
             replicas: BTreeMap::new(),
             dirty: BTreeSet::new(),
             deferred: BTreeSet::new(),
-            deadlines: BTreeMap::new(),
+            deadlines: Deadlines::default(),
+            hibernation: Hibernation::default(),
+            ticks: 0,
+            memory: Memory::default(),
             collected: Batch::default(),
             collected_promises: Vec::new(),
             writing: None,
@@ -214,6 +228,7 @@ impl<M: StateMachine> Driver<M> {
             post: Post::default(),
             leaders: Arc::default(),
             peers: peers::Peers::default(),
+            machines: machines::Machines::default(),
         }
     }
 
@@ -229,7 +244,7 @@ impl<M: StateMachine> Driver<M> {
         self.leaders.set(shard, Leader { replica: 0, here: false });
         let before = self.replicas.insert(shard, replica);
         assert!(before.is_none(), "a shard has one replica on a host");
-        self.tell_admission();
+        self.tell_admission(shard..=shard);
     }
 
     /// Takes a read or write request for a shard.
@@ -243,6 +258,7 @@ impl<M: StateMachine> Driver<M> {
                     local.machine.write(write);
                     self.dirty.insert(shard);
                 }
+                Some(local) if local.stopped().is_some() => write.refuse(shard, Refused::Stopped),
                 Some(_) => write.refuse(shard, Refused::NotLeader),
                 None => write.refuse(shard, Refused::NoSuchShard),
             },
@@ -265,14 +281,11 @@ impl<M: StateMachine> Driver<M> {
             // There is one tick, however late it is. If this host has slept, it must not think that the others were
             // silent for long.
             self.next_tick_ns = mono + self.settings.tick_ns;
-            for (shard, local) in &mut self.replicas {
-                local.tick(self.now, mono);
-                self.dirty.insert(*shard);
-            }
+            self.tick_replicas();
             self.tick_snapshots();
+            self.tick_machines();
         }
-        let now = self.now;
-        self.dirty.extend(self.deadlines.iter().filter(|(_, at)| **at <= now).map(|(shard, _)| *shard));
+        self.dirty.extend(self.deadlines.due(self.now));
     }
 
     fn advance_wall(&mut self) {
@@ -308,6 +321,8 @@ impl<M: StateMachine> Driver<M> {
         let dirty = std::mem::take(&mut self.dirty);
         for &shard in &dirty {
             let Some(local) = self.replicas.get_mut(&shard) else { continue };
+            self.hibernation.touch(shard);
+            self.memory.count(&local.store);
             if local.installing {
                 continue;
             }
@@ -391,6 +406,7 @@ impl<M: StateMachine> Driver<M> {
                 let Some(local) = self.replicas.get_mut(shard) else { continue };
                 let now = local.time(now, mono_ns);
                 local.serve_reads(now)?;
+                self.machines.serve(local, now, false);
             }
             return Ok(false);
         }
@@ -402,6 +418,7 @@ impl<M: StateMachine> Driver<M> {
                 continue;
             }
             if local.apply(now, mono_ns, &mut self.watch)? {
+                self.memory.count(&local.store);
                 progress = true;
                 still_dirty.insert(shard);
             }
@@ -414,6 +431,7 @@ impl<M: StateMachine> Driver<M> {
                 }
             }
             let shard_now = local.time(now, mono_ns);
+            self.machines.serve(local, shard_now, true);
             match local.machine.deadline(&local.store, shard_now)? {
                 Some(at) if local.has_taken_over() => {
                     if at <= shard_now.wall {
@@ -465,8 +483,8 @@ impl<M: StateMachine> Driver<M> {
             if !self.dirty.is_empty() {
                 return 0;
             }
-            let deadline = self.deadlines.values().min();
-            until = until.min(deadline.map_or(u64::MAX, |at| self.wall.monotonic_of(*at)));
+            let deadline = self.deadlines.first();
+            until = until.min(deadline.map_or(u64::MAX, |at| self.wall.monotonic_of(at)));
         }
         until.saturating_sub(mono)
     }
@@ -495,6 +513,10 @@ impl<M: StateMachine> Driver<M> {
     pub fn applied(&mut self, shard: ShardId) -> Option<Applied<'_, M>> {
         let local = self.replicas.get_mut(&shard)?;
         let now = local.time(self.now, self.mono_ns);
+        if local.is_threaded() {
+            // The caller may leave questions for the machine.
+            self.dirty.insert(shard);
+        }
         local.applied(now)
     }
 

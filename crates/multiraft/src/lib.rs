@@ -12,7 +12,8 @@
 //! for the base. [`Runner`] puts threads around it, and the simulator calls the same value from a single thread. The
 //! essay in `driver.rs` explains why one loop runs all shards.
 //!
-//! [`Replicated`] runs any state machine that implements [`z4_machine::Apply`].
+//! [`Replicated`] runs any state machine that implements [`z4_machine::Apply`]. Users' machines are called in
+//! jobs on other threads; the essay in `worker.rs` explains how.
 //!
 //! # Not here
 //! - What a shard stores: its [`StateMachine`] knows that. Which shards a host has: `z4-host` opens them.
@@ -20,8 +21,10 @@
 //!   `z4-host`.
 
 mod clock;
+mod deadlines;
 mod digests;
 mod driver;
+mod idle;
 mod inbox;
 mod leaders;
 mod machine;
@@ -34,6 +37,7 @@ mod room;
 mod runner;
 mod snapshot;
 mod threads;
+mod worker;
 
 pub use clock::WallClock;
 pub use driver::{DigestWatch, Driver, Input, LogOrder, Settings};
@@ -43,9 +47,11 @@ pub use machine::{Admission, Applied, Read, Refuse, Refused, StateMachine};
 pub use metrics::{Histogram, Metrics};
 pub use replica::{Members, Replica, ReplicaConfig, ReplicaStatus};
 pub use replicated::{
-    Answer, Commands, Feed, MachineRows, News, Place, Proposal, Replicated, Unanswered, machine_key,
+    Answer, Answers, Commands, Feed, Logged, MachineRows, Mode, News, Place, Proposal, Replicated,
+    Unanswered, Unasked, machine_key, pack, unpack,
 };
 pub use room::{Disks, Fullness, Holding, Reserve, Room};
 pub use runner::{LogMode, NoNet, Runner, RunnerConfig};
 pub use snapshot::{SnapshotDone, SnapshotWork};
+pub use worker::{Factory, MachineDone, MachineJob, MachineSetup};
 pub use z4_types::Fault;

@@ -23,8 +23,10 @@ pub enum Refused {
     Stopping,
     /// The disks are full, and the write takes space for good.
     DiskFull,
-    /// The shard cannot remember any more request ids at the moment.
+    /// The shard has too many waiting calls, or cannot remember any more request ids at the moment.
     Overloaded,
+    /// The replica on this host has stopped, because its state machine has failed or hangs.
+    Stopped,
 }
 
 /// The state of a replica. Everything in it is committed. It can be behind the leader if this replica does not lead.
@@ -118,6 +120,12 @@ pub trait StateMachine: Send + Sized {
     /// # Errors
     /// If storage fails.
     fn deadline(&mut self, store: &ShardStore, now: Time) -> Result<Option<Millis>, Fault>;
+
+    /// Returns whether the machine can do without ticks for now. If so, and if its shard is idle, it is called only for
+    /// requests, entries and its deadline. Otherwise it is also called at every tick.
+    fn may_hibernate(&self) -> bool {
+        false
+    }
 
     /// Returns the time of the last applied entry.
     fn time(&self) -> Time;

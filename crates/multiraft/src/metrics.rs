@@ -38,6 +38,8 @@ impl Histogram {
 /// The counters of the runner's threads.
 #[derive(Debug, Default)]
 pub struct Metrics {
+    /// The shards whose state machines are slow, each with the seconds that work has waited for it.
+    pub slow_machines: std::sync::Mutex<Vec<(z4_types::ShardId, u64)>>,
     /// Duration of the fdatasync calls of the log.
     pub fsync: Histogram,
     /// How long it takes to apply the committed entries, for each pass of the driver.

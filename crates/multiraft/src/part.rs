@@ -12,6 +12,8 @@ use bytes::{Buf as _, Bytes};
 use z4_consensus::Message;
 use z4_types::{Index, ShardId};
 
+use crate::idle::{CLAIMS_MAX, Claim, Heartbeat};
+
 const VERSION: u8 = 1;
 /// How many bytes the header of a part has: its kind, its shard, and its length.
 const HEAD_BYTES: usize = 9;
@@ -21,6 +23,8 @@ const OFFER: u8 = 2;
 const WANT: u8 = 3;
 const CHUNK: u8 = 4;
 const DIGEST: u8 = 5;
+const HEARTBEAT: u8 = 6;
+const COMPARE: u8 = 7;
 
 /// The frame is not from a driver of a version that this program can read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -42,6 +46,10 @@ pub(crate) enum Part {
     Chunk { to: u64, bytes: Bytes },
     /// The digest of the sender's state at an index.
     Digest { to: u64, index: Index, digest: u64 },
+    /// The same for a user's state machine, whose replicas all compare with each other.
+    Compare { to: u64, from: u64, index: Index, digest: u64 },
+    /// The heartbeat of all idle shards. It is for the host, not for one of its replicas.
+    Heartbeat(Heartbeat),
 }
 
 impl Part {
@@ -50,15 +58,23 @@ impl Part {
         match self {
             Self::Message(message) => message.is_urgent(),
             Self::Chunk { .. } => false,
-            Self::Offer { .. } | Self::Want { .. } | Self::Digest { .. } => true,
+            Self::Offer { .. }
+            | Self::Want { .. }
+            | Self::Digest { .. }
+            | Self::Compare { .. }
+            | Self::Heartbeat(_) => true,
         }
     }
 
-    /// Returns the id of the replica that this part is sent to.
+    /// Returns the id of the replica that this part is sent to, or 0 if it is for the host.
     pub(crate) fn to(&self) -> u64 {
         match self {
             Self::Message(message) | Self::Offer { message, .. } => message.to(),
-            Self::Want { to, .. } | Self::Chunk { to, .. } | Self::Digest { to, .. } => *to,
+            Self::Want { to, .. }
+            | Self::Chunk { to, .. }
+            | Self::Digest { to, .. }
+            | Self::Compare { to, .. } => *to,
+            Self::Heartbeat(_) => 0,
         }
     }
 
@@ -66,8 +82,8 @@ impl Part {
     pub(crate) fn from(&self) -> Option<u64> {
         match self {
             Self::Message(message) | Self::Offer { message, .. } => Some(message.from()),
-            Self::Want { from, .. } => Some(*from),
-            Self::Chunk { .. } | Self::Digest { .. } => None,
+            Self::Want { from, .. } | Self::Compare { from, .. } => Some(*from),
+            Self::Chunk { .. } | Self::Digest { .. } | Self::Heartbeat(_) => None,
         }
     }
 
@@ -82,6 +98,8 @@ impl Part {
             Self::Want { .. } => WANT,
             Self::Chunk { .. } => CHUNK,
             Self::Digest { .. } => DIGEST,
+            Self::Compare { .. } => COMPARE,
+            Self::Heartbeat(_) => HEARTBEAT,
         };
         frame.push(kind);
         frame.extend_from_slice(&shard.0.to_le_bytes());
@@ -107,6 +125,17 @@ impl Part {
             Self::Digest { to, index, digest } => {
                 for number in [*to, index.0, *digest] {
                     frame.extend_from_slice(&number.to_le_bytes());
+                }
+            }
+            Self::Compare { to, from, index, digest } => {
+                frame.extend_from_slice([*to, *from, index.0, *digest].map(u64::to_le_bytes).as_flattened());
+            }
+            Self::Heartbeat(Heartbeat { digest, known, claims }) => {
+                frame.extend_from_slice(&digest.to_le_bytes());
+                frame.extend_from_slice(&known.to_le_bytes());
+                for claim in claims {
+                    frame.extend_from_slice(&claim.shard.0.to_le_bytes());
+                    frame.extend_from_slice(&claim.hash.to_le_bytes());
                 }
             }
         }
@@ -171,6 +200,19 @@ fn read(kind: u8, bytes: &mut Bytes) -> Option<Part> {
             let mut number = || bytes.try_get_u64_le().ok();
             Some(Part::Digest { to: number()?, index: Index(number()?), digest: number()? })
         }
+        COMPARE => {
+            let mut number = || bytes.try_get_u64_le().ok();
+            Some(Part::Compare { to: number()?, from: number()?, index: Index(number()?), digest: number()? })
+        }
+        HEARTBEAT => {
+            let (digest, known) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?);
+            let mut claims = Vec::new();
+            while !bytes.is_empty() && claims.len() < CLAIMS_MAX {
+                let shard = ShardId(bytes.try_get_u32_le().ok()?);
+                claims.push(Claim { shard, hash: bytes.try_get_u64_le().ok()? });
+            }
+            Some(Part::Heartbeat(Heartbeat { digest, known, claims }))
+        }
         _ => None,
     }
 }
@@ -222,6 +264,23 @@ mod tests {
         assert_eq!(frame[..want.len()], want);
         let read: Result<Vec<_>, _> = Parts::new(frame.into()).expect("our version").collect();
         assert_eq!(read, Ok(parts()));
+    }
+
+    #[test]
+    fn a_heartbeat_has_its_golden_bytes() {
+        let claims = vec![Claim { shard: ShardId(7), hash: 3 }];
+        let part = Part::Heartbeat(Heartbeat { digest: 3, known: 4, claims });
+        let mut frame = Vec::new();
+        part.encode(ShardId(0), &mut frame);
+        #[rustfmt::skip]
+        assert_eq!(frame, [
+            1,
+            6, 0, 0, 0, 0, 28, 0, 0, 0,
+            3, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0,
+            7, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0,
+        ]);
+        let read: Vec<_> = Parts::new(frame.into()).expect("our version").collect();
+        assert_eq!(read, [Ok((ShardId(0), part))]);
     }
 
     #[test]

@@ -10,6 +10,9 @@
 //! # Not here
 //! - How a snapshot gets to this host: `snapshot/`. Sending messages: `post.rs`.
 
+mod agreement;
+mod threaded;
+
 use std::collections::VecDeque;
 
 use z4_consensus::{
@@ -33,6 +36,8 @@ const READS_INFLIGHT_MAX: usize = 4;
 /// Bytes of entries that are applied in one pass. After that, other shards, new requests and checkpoints get their
 /// turn.
 const APPLIED_BYTES_MAX: usize = 8 << 20;
+/// What an entry adds to the load of its shard besides its bytes. Even an empty one needs messages and a write.
+const ENTRY_WEIGHT_BYTES: u64 = 256;
 
 /// What a replica needs to start.
 pub struct ReplicaConfig {
@@ -56,6 +61,8 @@ pub struct ReplicaConfig {
 /// The state of a replica, for `info` and metrics.
 #[derive(Debug, Clone)]
 pub struct ReplicaStatus {
+    /// Whether the replica has stopped because of its state machine. See [`crate::Driver::stopped`].
+    pub stopped: bool,
     /// The shard that the replica belongs to.
     pub shard: ShardId,
     /// The id of this replica.
@@ -139,7 +146,11 @@ pub struct Replica<M: StateMachine> {
     pub(crate) consensus: Node,
     pub(crate) store: ShardStore,
     pub(crate) machine: M,
+    /// Set if the state machine runs on other threads.
+    threaded: Option<Box<threaded::Threaded<M>>>,
     committed: VecDeque<Entry>,
+    /// How much log this replica has committed since it started, bytes. Each entry counts [`ENTRY_WEIGHT_BYTES`] more.
+    pub(crate) log_bytes: u64,
     /// Total size of the entries in `committed`, bytes.
     committed_bytes: usize,
     leading: bool,
@@ -191,6 +202,8 @@ impl<M: StateMachine> Replica<M> {
             consensus: Node::open(&raft_config, recovered)?,
             store,
             machine,
+            threaded: None,
+            log_bytes: 0,
             committed: VecDeque::new(),
             committed_bytes: 0,
             leading: false,
@@ -226,6 +239,9 @@ impl<M: StateMachine> Replica<M> {
 
     /// Adds a read. It is answered when a majority has confirmed that this replica is still the leader.
     pub(crate) fn take_read(&mut self, read: Read<M>) {
+        if let Some(why) = self.refuses_reads() {
+            return refuse(read, why);
+        }
         if PlantedBug::StaleReadFromFollower.is_on() && !self.leading {
             return self.confirmed_reads.push_back((0, Some(Index(1)), vec![read]));
         }
@@ -255,6 +271,17 @@ impl<M: StateMachine> Replica<M> {
         self.leading && self.store.meta().term == self.lead_term && self.confirmation == Confirmation::Done
     }
 
+    /// Returns whether this replica has nothing to do and waits for nothing, so that it could hibernate.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.machine.may_hibernate()
+            && self.stopped().is_none()
+            && self.consensus.is_idle()
+            && (self.has_taken_over() || !self.consensus.is_leader())
+            && !self.installing
+            && self.waiting_reads.is_empty()
+            && self.confirmed_reads.is_empty()
+    }
+
     /// Lets a new leader check whether other clocks confirm its time.
     pub(crate) fn confirm_time(&mut self, wall: &WallClock, mono_ns: u64) {
         if self.leading {
@@ -266,8 +293,8 @@ impl<M: StateMachine> Replica<M> {
     pub(crate) fn collect(&mut self) -> Collected {
         let mut out = Collected::default();
         // After a restart there can be many entries to apply again. They are taken in portions, so that checkpoints
-        // can keep up.
-        while self.committed_bytes < COMMITTED_BYTES_MAX
+        // can keep up. But messages must not wait for a machine on another thread, which has its own limit.
+        while (self.committed_bytes < COMMITTED_BYTES_MAX || self.is_threaded())
             && !self.installing
             && let Some(ready) = self.consensus.ready()
         {
@@ -282,6 +309,8 @@ impl<M: StateMachine> Replica<M> {
                 self.installing = true;
             }
             self.committed_bytes += ready.committed.iter().map(|entry| entry.data.len()).sum::<usize>();
+            self.log_bytes +=
+                ready.committed.iter().map(|entry| entry.data.len() as u64 + ENTRY_WEIGHT_BYTES).sum::<u64>();
             self.committed.extend(ready.committed);
             for read in ready.reads {
                 if let Some(slot) =
@@ -323,6 +352,9 @@ impl<M: StateMachine> Replica<M> {
         self.durable = self.store.meta().applied;
         self.digests = Digests::default();
         self.installing = false;
+        if let Some(threaded) = &mut self.threaded {
+            threaded.replaced(self.durable, self.store.digest());
+        }
         Ok(())
     }
 
@@ -359,7 +391,9 @@ impl<M: StateMachine> Replica<M> {
     /// Called at every tick. Updates the time of the shard, and lets the consensus engine count the ticks until its
     /// next heartbeat or election.
     pub(crate) fn tick(&mut self, wall: Millis, mono_ns: u64) {
-        self.consensus.tick();
+        if !self.is_silent() {
+            self.consensus.tick();
+        }
         self.clock.tick(self.machine.time(), wall, mono_ns);
     }
 
@@ -377,26 +411,15 @@ impl<M: StateMachine> Replica<M> {
         let mut progress = false;
         let mut bytes = 0;
         while bytes < APPLIED_BYTES_MAX
-            && let Some(entry) = self.committed.pop_front()
+            && !self.is_threaded()
+            && let Some(entry) = self.take_committed()
         {
             progress = true;
             bytes += entry.data.len();
-            self.committed_bytes -= entry.data.len();
             match entry.kind {
                 EntryKind::Normal if entry.data.is_empty() => {}
-                EntryKind::Normal => {
-                    // Only entries of this leadership were counted here. Others came from an earlier leader, or are
-                    // applied again.
-                    if self.leading && entry.term == self.consensus.term() {
-                        self.inflight = self.inflight.saturating_sub(1);
-                    }
-                    self.machine.apply(&mut self.store, &entry, self.leading)?;
-                }
-                EntryKind::Membership => {
-                    let membership = self.consensus.apply_membership(&entry)?;
-                    tracing::info!(shard = %self.shard, index = %entry.index, ?membership, "members have changed");
-                    self.store.set_conf(membership.encode());
-                }
+                EntryKind::Normal => self.machine.apply(&mut self.store, &entry, self.leading)?,
+                EntryKind::Membership => self.apply_membership(&entry)?,
             }
             self.store.set_applied(entry.index, entry.term);
             self.consensus.applied(entry.index);
@@ -415,6 +438,25 @@ impl<M: StateMachine> Replica<M> {
         Ok(progress)
     }
 
+    /// Removes the next committed entry from those that wait to be applied.
+    fn take_committed(&mut self) -> Option<Entry> {
+        let entry = self.committed.pop_front()?;
+        self.committed_bytes -= entry.data.len();
+        // Only entries of this leadership were counted here. Others came from an earlier leader, or are applied again.
+        let is_own = self.leading && entry.term == self.consensus.term();
+        if is_own && entry.kind == EntryKind::Normal && !entry.data.is_empty() {
+            self.inflight = self.inflight.saturating_sub(1);
+        }
+        Some(entry)
+    }
+
+    fn apply_membership(&mut self, entry: &Entry) -> Result<(), Fault> {
+        let membership = self.consensus.apply_membership(entry)?;
+        tracing::info!(shard = %self.shard, index = %entry.index, ?membership, "members have changed");
+        self.store.set_conf(membership.encode());
+        Ok(())
+    }
+
     /// Answers the reads whose index is applied. Returns whether there were any.
     pub(crate) fn serve_reads(&mut self, now: Time) -> Result<bool, Fault> {
         let mut progress = false;
@@ -431,10 +473,10 @@ impl<M: StateMachine> Replica<M> {
         Ok(progress)
     }
 
-    /// Returns the applied state. Returns None before the first snapshot has arrived, and while one is being
-    /// installed.
+    /// Returns the applied state. Returns None before the first snapshot has arrived, while one is being
+    /// installed, and if the replica has stopped.
     pub(crate) fn applied(&mut self, now: Time) -> Option<Applied<'_, M>> {
-        if self.installing || self.store.meta().applied == Index(0) {
+        if self.installing || self.stopped().is_some() || self.store.meta().applied == Index(0) {
             return None;
         }
         Some(Applied { machine: &mut self.machine, store: &mut self.store, now })
@@ -478,6 +520,7 @@ impl<M: StateMachine> Replica<M> {
     /// Returns the state of the replica, for `info` and metrics.
     pub(crate) fn status(&self) -> ReplicaStatus {
         ReplicaStatus {
+            stopped: self.stopped().is_some(),
             shard: self.shard,
             replica: self.consensus.replica(),
             leading: self.leading,
@@ -515,7 +558,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn follow_role(&mut self) {
-        let (leads, term) = (self.consensus.is_leader(), self.consensus.term());
+        let (leads, term) = (self.consensus.is_leader() && self.stopped().is_none(), self.consensus.term());
         if leads == self.leading && (!leads || term == self.lead_term) {
             return;
         }

@@ -13,15 +13,19 @@
 //! # Invariants
 //! - `inflight` has one item for each entry that was proposed in this leadership and is not applied yet, in log order.
 //! - Every proposal is answered exactly once.
-//! - What `apply` writes depends only on the entry and the rows.
 //!
 //! # Not here
+//! - Running the commands of an entry: `replicated/executor.rs`. Doing that on another thread: `worker.rs`.
 //! - Limits for the number of waiting calls: callers reserve memory before they call (`host/src/budget.rs`).
 //!
 //! Sources: ADR-0014.
 
+mod batch;
 mod entry;
+mod executor;
 mod feed;
+mod history;
+mod questions;
 mod requests;
 mod rows;
 #[cfg(test)]
@@ -31,21 +35,22 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use z4_machine::{Alarm, Apply, At, Lead, LongQuery};
+use z4_machine::{Alarm, Apply, Lead, LongQuery};
 use z4_store::ShardStore;
 use z4_types::limits::ENTRY_BYTES_TARGET;
-use z4_types::{Duration, Entry, Fault, Index, Millis, RequestId, ShardId, Term, Time};
+use z4_types::{Duration, Entry, Fault, Index, Kind, Millis, PlantedBug, RequestId, ShardId, Term, Time};
 
 use crate::machine::{Admission, Refuse, Refused, StateMachine};
 use entry::EntryBuilder;
-use requests::Requests;
+use questions::{CALL_OVERHEAD, Questions, WAITING_BYTES_MAX};
 
-pub use entry::Commands;
+pub use batch::{pack, unpack};
+pub use entry::{Commands, Logged};
+pub(crate) use executor::{Executed, Executor};
 pub use feed::{Feed, News, Place};
+pub use questions::{Answers, Unasked};
 pub use rows::{MachineRows, machine_key};
 
-/// The key of the row with the time of the last entry.
-const TIME: [u8; 2] = [rows::SHARED, b't'];
 /// The pause after an alarm, a command that the state machine asks for itself, has changed nothing. Without it, a
 /// machine that asks for the same command again and again would fill the log.
 const ALARM_REST: Duration = Duration(100);
@@ -58,8 +63,19 @@ pub struct Proposal {
     pub grows: bool,
     /// Identifies the request. Another proposal with the same id changes nothing and gets the same answer.
     pub request: Option<RequestId>,
+    /// Whether the command is a batch, and when it is answered.
+    pub mode: Mode,
     /// Takes the answer. Called once, on the driver's thread, so it must not block.
     pub reply: Box<dyn FnOnce(Result<Answer, Unanswered>) + Send>,
+}
+
+/// How a proposal is treated. By default it is a single command, which is answered when it has been applied.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Mode {
+    /// Whether the command is a list of commands (see [`pack`]). The answer is then the list of their answers.
+    pub batch: bool,
+    /// Whether to answer as soon as the entry is committed. The answer then has an index but no bytes.
+    pub at_commit: bool,
 }
 
 /// The answer of a machine to a command or a question.
@@ -91,23 +107,57 @@ impl Refuse for Proposal {
 /// Who waits for the result of a command.
 enum Waiter {
     Caller(Box<dyn FnOnce(Result<Answer, Unanswered>) + Send>),
+    /// A caller that only waits until the entry is committed.
+    Commit(Box<dyn FnOnce(Result<Answer, Unanswered>) + Send>),
     Alarm,
+    /// The caller has its answer already.
+    Nobody,
+}
+
+/// An entry of this leader that is not applied yet.
+#[derive(Default)]
+struct Proposed {
+    at: (Index, Term),
+    /// Who waits for each of its commands.
+    waiters: Vec<Waiter>,
+    /// The memory that its proposals take.
+    bytes: usize,
+    is_committed: bool,
+}
+
+/// What the leader's part needs to know about the machine. One that runs on other threads sends this after each job.
+#[derive(Default)]
+pub(crate) struct Report {
+    /// The next alarm of a machine on other threads.
+    pub(crate) alarm: Option<Alarm>,
+    /// What `alarm` depends on besides the state: the start of the leadership, and how far the wall clock is ahead.
+    pub(crate) alarm_for: Option<(Millis, i64)>,
+    /// The elapsed time before which there is no room for more request ids.
+    pub(crate) crowded_until: Millis,
+    pub(crate) lacks_history: bool,
 }
 
 /// Runs a state machine as a replica of a shard. Does the leader's work for it: packs commands into log entries, and
 /// answers callers.
 pub struct Replicated {
     shard: ShardId,
-    machine: Box<dyn Apply>,
-    requests: Requests,
+    /// The machine, if it runs on the driver's thread.
+    inline: Option<(Box<dyn Apply>, Executor)>,
+    pub(crate) report: Report,
+    /// The questions for a machine on other threads.
+    pub(crate) questions: Questions,
+    /// The elapsed time at which the leader was last asked for an entry.
+    now: Millis,
+    /// The memory of all proposals that are waiting or in flight.
+    proposal_bytes: usize,
     /// The time of the last log entry.
     time: Time,
     feed: Arc<Feed>,
     admission: Admission,
     waiting: VecDeque<Proposal>,
     /// Who waits for the results of the log entry that was built last. Its index is not known yet.
-    packed: Vec<Waiter>,
-    inflight: VecDeque<(Index, Term, Vec<Waiter>)>,
+    packed: Proposed,
+    inflight: VecDeque<Proposed>,
     leading: bool,
     /// The elapsed time at which this replica could propose its first entry as the leader.
     led_since: Option<Millis>,
@@ -118,31 +168,44 @@ pub struct Replicated {
 }
 
 impl Replicated {
-    /// Opens a machine. It is not told to load its rows if the replica still waits for its first snapshot.
+    /// Opens a machine that runs on the driver's thread. It is not told to load its rows if the replica
+    /// still waits for its first snapshot.
     ///
     /// # Errors
     /// If storage fails or the rows cannot be understood.
     pub fn open(machine: Box<dyn Apply>, store: &ShardStore) -> Result<Self, Fault> {
-        let applied = store.meta().applied;
-        let mut this = Self {
+        let mut this = Self::threaded(store)?;
+        this.report.lacks_history = !machine.keeps_history();
+        this.inline = Some((machine, Executor::default()));
+        if store.meta().applied > Index(0) {
+            this.read_rows(store)?;
+        }
+        Ok(this)
+    }
+
+    /// Returns the leader's part for a machine that runs on other threads. See [`crate::Replica::threaded`].
+    ///
+    /// # Errors
+    /// If storage fails or the rows cannot be understood.
+    pub fn threaded(store: &ShardStore) -> Result<Self, Fault> {
+        Ok(Self {
             shard: store.id(),
-            machine,
-            requests: Requests::default(),
-            time: Time::default(),
-            feed: Arc::new(Feed::new(applied)),
+            inline: None,
+            report: Report::default(),
+            questions: Questions::default(),
+            now: Millis(0),
+            proposal_bytes: 0,
+            time: executor::stored_time(store)?,
+            feed: Arc::new(Feed::new(store.meta().applied)),
             admission: Admission::All,
             waiting: VecDeque::new(),
-            packed: Vec::new(),
+            packed: Proposed::default(),
             inflight: VecDeque::new(),
             leading: false,
             led_since: None,
             ringing: false,
             rest_until: Millis(0),
-        };
-        if applied > Index(0) {
-            this.read_rows(store)?;
-        }
-        Ok(this)
+        })
     }
 
     /// Returns the shard's id.
@@ -151,18 +214,64 @@ impl Replicated {
         self.shard
     }
 
-    /// Answers a question about the rows.
+    /// Returns whether the machine runs on the driver's thread.
+    #[must_use]
+    pub fn is_inline(&self) -> bool {
+        self.inline.is_some()
+    }
+
+    /// Asks the machine, wherever it runs. All answers show the same state, which is that of `store` or a later one.
+    pub fn ask(&mut self, store: &ShardStore, now: Time, questions: Vec<Bytes>, reply: Answers) {
+        if !self.is_inline() {
+            return self.questions.push(questions, reply);
+        }
+        let answers: Result<_, _> = questions.iter().map(|each| self.query(store, now, each)).collect();
+        reply(
+            answers
+                .map(|answers| (store.meta().applied, answers))
+                .map_err(|fault| Unasked::Failed(fault.what)),
+        );
+    }
+
+    /// Asks a machine that runs on the driver's thread.
+    ///
+    /// # Errors
+    /// If storage fails or the rows cannot be understood. `Unsupported` if the machine runs on other threads.
+    pub fn query(&self, store: &ShardStore, now: Time, question: &Bytes) -> Result<Bytes, Fault> {
+        let Some((machine, _)) = &self.inline else {
+            return Err(Fault {
+                kind: Kind::Unsupported,
+                what: "this machine runs on other threads; use `ask`".into(),
+            });
+        };
+        machine.query(&MachineRows(store), now, question)
+    }
+
+    /// Answers a question if that needs only a few rows. See [`Apply::short_query`].
     ///
     /// # Errors
     /// If storage fails or the rows cannot be understood.
-    pub fn query(&self, store: &ShardStore, now: Time, question: &Bytes) -> Result<Bytes, Fault> {
-        self.machine.query(&MachineRows(store), now, question)
+    pub fn short_query(&self, store: &ShardStore, question: &Bytes) -> Result<Option<Bytes>, Fault> {
+        let Some((machine, _)) = &self.inline else { return Ok(None) };
+        machine.short_query(&MachineRows(store), question)
     }
 
     /// Returns a function that answers `question` from a view, if that takes long. See [`Apply::long_query`].
     #[must_use]
     pub fn long_query(&self, now: Time, question: &Bytes) -> Option<LongQuery> {
-        self.machine.long_query(now, question)
+        self.inline.as_ref()?.0.long_query(now, question)
+    }
+
+    /// Returns the stored events of some entries that follow `after`, or [`News::Missed`] if they are no longer kept.
+    ///
+    /// # Errors
+    /// If storage fails or the rows cannot be understood.
+    pub fn history(&self, store: &ShardStore, after: Index) -> Result<Vec<News>, Fault> {
+        let applied = store.meta().applied;
+        if self.report.lacks_history && after < applied {
+            return Ok(vec![News::Missed(applied)]);
+        }
+        history::read(store, after)
     }
 
     /// Returns the events of this replica, for watchers.
@@ -171,15 +280,67 @@ impl Replicated {
         &self.feed
     }
 
-    fn read_rows(&mut self, store: &ShardStore) -> Result<(), Fault> {
-        self.requests = Requests::load(store)?;
-        self.time = match store.get(&TIME)? {
-            Some(row) => {
-                read_time(&row).ok_or_else(|| Fault::corrupt("the time of a shard cannot be read"))?
+    pub(crate) fn led_since(&self) -> Option<Millis> {
+        self.led_since
+    }
+
+    /// Returns whether a machine on other threads has questions to answer, or must be asked for its alarm.
+    pub(crate) fn needs_machine(&self, now: Time) -> bool {
+        !self.questions.is_empty()
+            || self.led_since.is_some_and(|since| self.report.alarm_for != Some((since, now.ahead_ms())))
+    }
+
+    /// Answers the callers that only wait until their entry is committed, which all up to `index` are.
+    pub(crate) fn committed(&mut self, index: Index) {
+        for entry in self.inflight.iter_mut().filter(|entry| !entry.is_committed && entry.at.0 <= index) {
+            entry.is_committed = true;
+            for waiter in entry.waiters.iter_mut().filter(|waiter| matches!(waiter, Waiter::Commit(_))) {
+                if let Waiter::Commit(reply) = std::mem::replace(waiter, Waiter::Nobody) {
+                    reply(Ok(Answer { index: entry.at.0, bytes: Bytes::new() }));
+                }
             }
-            None => Time::default(),
-        };
-        self.machine.reload(&MachineRows(store))
+        }
+    }
+
+    /// Passes the results of an entry to its callers and to watchers. Its changes are in the rows.
+    pub(crate) fn executed(&mut self, entry: &Entry, executed: Executed) {
+        self.time = executed.time;
+        self.feed.applied(entry.index, executed.events);
+        if !self.is_awaited(entry) {
+            return;
+        }
+        let Proposed { waiters, bytes, .. } = self.inflight.pop_front().expect("it is awaited");
+        assert_eq!(waiters.len(), executed.answers.len(), "each command has an answer");
+        self.proposal_bytes -= bytes;
+        for (waiter, answer) in waiters.into_iter().zip(executed.answers) {
+            match waiter {
+                Waiter::Caller(reply) | Waiter::Commit(reply) => reply(answer),
+                Waiter::Alarm if executed.first_changed_nothing => {
+                    (self.ringing, self.rest_until) = (false, self.time.elapsed + ALARM_REST);
+                }
+                Waiter::Alarm => self.ringing = false,
+                Waiter::Nobody => {}
+            }
+        }
+    }
+
+    /// Ends all watches, so that they continue on another replica. This one has stopped at `applied`.
+    pub(crate) fn dismiss_watchers(&mut self, applied: Index) {
+        std::mem::replace(&mut self.feed, Arc::new(Feed::new(applied))).close();
+    }
+
+    /// Returns whether there is no room for another request id.
+    fn is_crowded(&self) -> bool {
+        self.now.max(self.time.elapsed) < self.report.crowded_until
+    }
+
+    fn read_rows(&mut self, store: &ShardStore) -> Result<(), Fault> {
+        self.time = executor::stored_time(store)?;
+        if let Some((machine, executor)) = &mut self.inline {
+            *executor = Executor::load(&mut **machine, store)?;
+            self.report.crowded_until = executor.crowded_until();
+        }
+        Ok(())
     }
 
     /// Returns the next alarm of the machine, unless one is in the log already or the disk has no room for it.
@@ -187,19 +348,20 @@ impl Replicated {
         if self.ringing {
             return Ok(None);
         }
-        let alarm = self.machine.alarm(&MachineRows(store), &Lead { now, since })?;
+        let alarm = match &self.inline {
+            Some((machine, _)) => machine.alarm(&MachineRows(store), &Lead { now, since })?,
+            None => {
+                self.report.alarm.clone().filter(|_| self.report.alarm_for == Some((since, now.ahead_ms())))
+            }
+        };
         let alarm = alarm.filter(|alarm| !alarm.grows || self.admission == Admission::All);
         Ok(alarm.map(|alarm| Alarm { at: alarm.at.max(self.rest_until), ..alarm }))
     }
 
-    /// Returns the callers that wait for the results of `entry`. There are none if another leader proposed the
+    /// Returns whether callers wait for the results of `entry`. There are none if another leader proposed the
     /// entry, or if this replica proposed it before it lost its leadership.
-    fn waiters(&mut self, entry: &Entry) -> Vec<Waiter> {
-        let is_next = |(index, term, _): &(Index, Term, _)| (*index, *term) == (entry.index, entry.term);
-        if self.leading && self.inflight.front().is_some_and(is_next) {
-            return self.inflight.pop_front().expect("looked at above").2;
-        }
-        Vec::new()
+    fn is_awaited(&self, entry: &Entry) -> bool {
+        self.inflight.front().is_some_and(|next| next.at == (entry.index, entry.term))
     }
 }
 
@@ -209,9 +371,12 @@ impl StateMachine for Replicated {
     fn write(&mut self, proposal: Proposal) {
         let why = if proposal.grows && self.admission != Admission::All {
             Refused::DiskFull
-        } else if proposal.request.is_some() && self.requests.is_crowded(self.time.elapsed) {
+        } else if proposal.request.is_some() && self.is_crowded()
+            || !self.is_inline() && self.proposal_bytes >= WAITING_BYTES_MAX
+        {
             Refused::Overloaded
         } else {
+            self.proposal_bytes += proposal.command.len() + CALL_OVERHEAD;
             return self.waiting.push_back(proposal);
         };
         (proposal.reply)(Err(Unanswered::Refused(why)));
@@ -223,9 +388,10 @@ impl StateMachine for Replicated {
 
     fn entry(&mut self, store: &ShardStore, now: Time) -> Result<Option<Bytes>, Fault> {
         assert!(
-            self.packed.is_empty(),
+            self.packed.waiters.is_empty(),
             "the driver says the index of an entry before it asks for the next one"
         );
+        self.now = now.elapsed;
         let since = *self.led_since.get_or_insert(now.elapsed);
         let alarm = self.next_alarm(store, now, since)?.filter(|alarm| alarm.at <= now.elapsed);
         if alarm.is_none() && self.waiting.is_empty() {
@@ -233,67 +399,33 @@ impl StateMachine for Replicated {
         }
         let mut entry = EntryBuilder::new(now);
         if let Some(alarm) = alarm {
-            entry.push(None, &alarm.command);
-            self.packed.push(Waiter::Alarm);
+            entry.push(None, false, &alarm.command);
+            self.packed.waiters.push(Waiter::Alarm);
             self.ringing = true;
         }
         while let Some(next) = self.waiting.front()
             && (entry.is_empty() || entry.bytes() + next.command.len() <= ENTRY_BYTES_TARGET)
         {
             let next = self.waiting.pop_front().expect("looked at above");
-            entry.push(next.request, &next.command);
-            self.packed.push(Waiter::Caller(next.reply));
+            entry.push(next.request, next.mode.batch, &next.command);
+            let waiter = if next.mode.at_commit { Waiter::Commit } else { Waiter::Caller };
+            self.packed.waiters.push(waiter(next.reply));
+            self.packed.bytes += next.command.len() + CALL_OVERHEAD;
         }
         Ok(Some(entry.finish()))
     }
 
     fn proposed(&mut self, index: Index, term: Term) {
-        self.inflight.push_back((index, term, std::mem::take(&mut self.packed)));
+        self.inflight.push_back(Proposed { at: (index, term), ..std::mem::take(&mut self.packed) });
     }
 
     fn apply(&mut self, store: &mut ShardStore, entry: &Entry, _leading: bool) -> Result<(), Fault> {
-        let commands = Commands::read(&entry.data)?;
-        // Elapsed time never goes back, even if a new leader knew it less exactly than the one before.
-        let time = Time::new(commands.time.elapsed.max(self.time.elapsed), commands.time.ahead_ms());
-        self.time = time;
-        let mut waiters = self.waiters(entry).into_iter();
-        let mut events = Vec::new();
-        for command in commands {
-            let (request, command) = command?;
-            let waiter = waiters.next();
-            let known = match request {
-                Some(id) => self.requests.find(store, id)?,
-                None => None,
-            };
-            let answer = if let Some(known) = known {
-                known
-            } else {
-                let answered = request.is_some() || matches!(waiter, Some(Waiter::Caller(_)));
-                let at = At { index: entry.index, term: entry.term, time, answered };
-                let before = store.digest();
-                let outcome = self.machine.apply(&mut MachineRows(&mut *store), &at, &command)?;
-                if matches!(waiter, Some(Waiter::Alarm)) && store.digest() == before {
-                    self.rest_until = time.elapsed + ALARM_REST;
-                }
-                if let Some(id) = request {
-                    self.requests.remember(id, entry.index, time.elapsed, &outcome.answer);
-                }
-                events.extend(outcome.events);
-                Ok(Answer { index: entry.index, bytes: outcome.answer })
-            };
-            match waiter {
-                Some(Waiter::Caller(reply)) => reply(answer),
-                Some(Waiter::Alarm) => self.ringing = false,
-                None => {}
-            }
-        }
-        self.requests.end_entry(store, entry.index, time.elapsed)?;
-        store.put(&TIME, &write_time(time));
-        if 2 * events.iter().map(Bytes::len).sum::<usize>() < entry.data.len() {
-            // Events can be slices of the entry. Copy them, or a few small ones would keep a large entry in memory.
-            events.iter_mut().for_each(|event| *event = Bytes::copy_from_slice(event));
-        }
-        self.feed.applied(entry.index, events);
+        self.committed(entry.index);
+        let is_awaited = self.is_awaited(entry);
+        let (machine, executor) = self.inline.as_mut().expect("other machines get their entries in jobs");
+        let executed = executor.run(&mut **machine, store, entry, is_awaited)?;
+        self.report.crowded_until = executor.crowded_until();
+        self.executed(entry, executed);
         Ok(())
     }
 
@@ -309,10 +441,11 @@ impl StateMachine for Replicated {
     }
 
     fn follow(&mut self) {
-        (self.leading, self.led_since, self.ringing) = (false, None, false);
-        for waiter in self.inflight.drain(..).flat_map(|(.., waiters)| waiters) {
-            if let Waiter::Caller(reply) = waiter {
-                reply(Err(Unanswered::Unknown));
+        (self.leading, self.led_since, self.ringing, self.proposal_bytes) = (false, None, false, 0);
+        for waiter in self.inflight.drain(..).flat_map(|entry| entry.waiters) {
+            if let Waiter::Caller(reply) | Waiter::Commit(reply) = waiter {
+                let lies = PlantedBug::UnknownCalledRefused.is_on();
+                reply(Err(if lies { Unanswered::Refused(Refused::NotLeader) } else { Unanswered::Unknown }));
             }
         }
         for proposal in self.waiting.drain(..) {
@@ -336,6 +469,11 @@ impl StateMachine for Replicated {
         }
     }
 
+    fn may_hibernate(&self) -> bool {
+        // Without ticks, a leader would not notice that old request ids can be forgotten.
+        self.waiting.is_empty() && !(self.leading && self.is_crowded())
+    }
+
     fn time(&self) -> Time {
         self.time
     }
@@ -346,16 +484,4 @@ impl Drop for Replicated {
         // The replica was removed from this host, or the host stops.
         self.feed.close();
     }
-}
-
-fn write_time(time: Time) -> [u8; 16] {
-    let mut row = [0; 16];
-    row[..8].copy_from_slice(&time.elapsed.0.to_le_bytes());
-    row[8..].copy_from_slice(&time.ahead_ms().to_le_bytes());
-    row
-}
-
-fn read_time(row: &[u8]) -> Option<Time> {
-    let (elapsed, ahead) = row.split_first_chunk()?;
-    Some(Time::new(Millis(u64::from_le_bytes(*elapsed)), i64::from_le_bytes(ahead.try_into().ok()?)))
 }

@@ -2,10 +2,12 @@
 //!
 //! One thread runs the driver. The log is written by the same thread, or by its own, so that entries can be applied
 //! while the next batch is synced ([`LogMode`], ADR-0009). Checkpoints, snapshots and new log files take long and
-//! wait for the disk, so they have threads of their own (`threads.rs`).
+//! wait for the disk, so they have threads of their own (`threads.rs`). Users' state machines get threads from a pool
+//! (`worker/pool.rs`).
 //!
 //! # Caveats
-//! - Any error of the log, and any fault of a shard, ends the driver. The host stops and says why. A failed fsync is
+//! - Any error of the log, and any fault of a shard that runs on its thread, ends the driver. The host stops and
+//!   says why. A failed fsync is
 //!   never tried again. A checkpoint that finds the disk full is tried again, and the log keeps everything until one
 //!   succeeds.
 
@@ -31,6 +33,7 @@ use crate::replica::ReplicaStatus;
 use crate::room::{Disks, Fullness, Holding, Reserve, Room};
 use crate::snapshot::{SnapshotDone, SnapshotWork};
 use crate::threads::{self, CheckpointJob, FULL_RETRY, LogJob, Shared, Turn};
+use crate::worker::{MachineDone, MachineJob, Pool};
 
 /// If nothing was written for this long, the log marks its last batch as complete.
 const SEAL_AFTER_NS: u64 = 50_000_000;
@@ -41,6 +44,8 @@ const HOUSEKEEPING_NS: u64 = 500_000_000;
 const LOW_CHECKPOINT_NS: u64 = 5_000_000_000;
 /// How often the warning about a full disk is repeated.
 const SAY_AGAIN_NS: u64 = 60_000_000_000;
+/// How long a host that stops waits for users' state machines: once for their answers, and once for their `drop`.
+const MACHINE_PATIENCE: Duration = Duration::from_millis(500);
 
 /// Which thread writes the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,6 +94,7 @@ pub(crate) enum Letter<M: StateMachine> {
     /// A frame from the driver of another host. The last value is dropped when the frame has been read.
     Frame(HostId, Bytes, Box<dyn Send>),
     Snapshot(Box<SnapshotDone>),
+    Machine(MachineDone),
     /// Another thread has failed.
     Failed(Fault),
     Look(Look<M>),
@@ -141,6 +147,8 @@ impl<M: StateMachine + 'static> Runner<M> {
             }
         };
         let room = Room::new(config.reserve);
+        let results = Arc::clone(&inbox);
+        let pool = Pool::new(move |done| drop(results.push(Letter::Machine(done))));
         let driver = std::thread::Builder::new().name("z4-driver".into()).spawn(move || {
             let mut shell = Shell {
                 driver: &mut driver,
@@ -150,6 +158,8 @@ impl<M: StateMachine + 'static> Runner<M> {
                 checkpoints,
                 turns: [checkpoint_turn, snapshot_turn],
                 snapshots,
+                pool: &pool,
+                machines_until_ns: 0,
                 config,
                 housekept_ns: 0,
                 written_ns: None,
@@ -168,11 +178,16 @@ impl<M: StateMachine + 'static> Runner<M> {
             let result = catch_unwind(AssertUnwindSafe(|| shell.run())).unwrap_or_else(|_| {
                 Err(Fault { kind: Kind::Internal, what: "the driver panicked; see its message above".into() })
             });
+            let mut last_jobs = shell.driver.close_machines();
             for letter in shared.inbox.close() {
-                if let Letter::Input(input) = letter {
-                    input.refuse(Refused::Stopping);
+                match letter {
+                    Letter::Input(input) => input.refuse(Refused::Stopping),
+                    Letter::Machine(done) => last_jobs.push(MachineJob::dispose(done.shard, done, None)),
+                    _ => {}
                 }
             }
+            pool.run(last_jobs);
+            pool.close(MACHINE_PATIENCE);
             ended(&result);
             result
         })?;
@@ -261,6 +276,9 @@ struct Shell<'a, M: StateMachine> {
     /// The disk priorities of the threads for checkpoints and for snapshots.
     turns: [Turn; 2],
     snapshots: Sender<SnapshotWork>,
+    pool: &'a Arc<Pool>,
+    /// While the host is stopping: until when it waits for users' state machines.
+    machines_until_ns: u64,
     config: RunnerConfig,
     housekept_ns: u64,
     /// When the last batch was written. None if it is marked as complete.
@@ -304,11 +322,16 @@ impl<M: StateMachine> Shell<'_, M> {
                 let _ = self.checkpoints.send(CheckpointJob::Run(frozen));
             }
             self.housekeep();
-            if self.stopping && !self.checkpointing && (idle || self.out_of_space) {
+            if self.stopping && !self.checkpointing && (idle || self.out_of_space) && !self.awaits_machines()
+            {
                 return self.seal();
             }
             self.sleep()?;
         }
+    }
+
+    fn awaits_machines(&self) -> bool {
+        self.shared.clock.monotonic_ns() < self.machines_until_ns && self.driver.awaits_machines()
     }
 
     fn read(&mut self, letter: Letter<M>) -> Result<(), Fault> {
@@ -317,12 +340,14 @@ impl<M: StateMachine> Shell<'_, M> {
             Letter::Persisted => self.persisted()?,
             Letter::Frame(from, body, _hold) => self.driver.receive(&from, body)?,
             Letter::Snapshot(done) => self.driver.snapshot_done(*done)?,
+            Letter::Machine(done) => self.driver.machine_done(done)?,
             Letter::LogFull => self.log_full(),
             Letter::Look(look) => look(self.driver),
             Letter::Checkpointed(frozen, result) => self.checkpointed(frozen, result)?,
             Letter::Failed(fault) => return Err(fault),
             Letter::Stop => {
                 self.stopping = true;
+                self.machines_until_ns = self.shared.clock.monotonic_ns() + nanoseconds(MACHINE_PATIENCE);
                 self.driver.stop();
             }
         }
@@ -348,6 +373,7 @@ impl<M: StateMachine> Shell<'_, M> {
                 self.shared.metrics.apply.record_ns(self.shared.clock.monotonic_ns() - started);
             }
             self.send();
+            self.pool.run(self.driver.machine_jobs());
             for work in self.driver.snapshot_work() {
                 // If that thread has failed, it has sent a message before.
                 let _ = self.snapshots.send(work);
@@ -488,6 +514,7 @@ impl<M: StateMachine> Shell<'_, M> {
         if metrics.log_segments.load(Relaxed) > self.config.log_segments_max {
             self.driver.want_checkpoint();
         }
+        *metrics.slow_machines.lock().unwrap_or_else(PoisonError::into_inner) = self.driver.slow().collect();
         self.look_at_disks();
         let fullness = self.room.fullness();
         if fullness >= Fullness::Full && now >= self.low_checkpoint_ns {

@@ -15,6 +15,7 @@
 //! # Not here
 //! - Restarts: see `world.rs`.
 
+mod machines;
 mod views;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -94,6 +95,8 @@ pub struct Shell {
     orders: Vec<LogOrder>,
     /// What the snapshot thread should do, in order.
     works: VecDeque<SnapshotWork>,
+    /// Jobs for users' state machines that have not run yet, and results that the driver has not seen yet.
+    machine_work: Vec<machines::Work>,
     /// The connection to other hosts, if there are any.
     port: Option<SimPort>,
     /// Log records that became durable since the last call of [`Self::take_synced`]. None if nobody wants to know
@@ -170,6 +173,7 @@ impl Shell {
             releases: Vec::new(),
             orders: Vec::new(),
             works: VecDeque::new(),
+            machine_work: Vec::new(),
             port: None,
             synced: None,
             published,
@@ -210,13 +214,13 @@ impl Shell {
         Arc::clone(&self.published.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Creates a replica on this host and starts it.
+    /// Creates replicas on this host and starts them.
     ///
     /// # Errors
     /// A fault that ends the host. `Overloaded` means that the disk is full, which does not end it.
-    pub fn create(&mut self, shard: ShardId, replica: u64) -> Result<(), Fault> {
-        let opened = self.opener.create(&mut self.records, shard, replica)?;
-        self.driver.add(opened);
+    pub fn create(&mut self, replicas: &[(ShardId, u64)]) -> Result<(), Fault> {
+        let opened = self.opener.create(&mut self.records, replicas)?;
+        opened.into_iter().for_each(|replica| self.driver.add(replica));
         Ok(())
     }
 
@@ -283,6 +287,7 @@ impl Shell {
             }
             self.send();
             self.works.extend(self.driver.snapshot_work());
+            self.machine_work.extend(self.driver.machine_jobs().into_iter().map(machines::Work::Job));
             if self.threaded && written || !written && !progress {
                 return Ok(());
             }

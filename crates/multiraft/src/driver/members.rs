@@ -17,6 +17,7 @@ impl<M: StateMachine> Driver<M> {
     /// answer a message from such a replica.
     pub fn set_routes(&mut self, shard: ShardId, routes: &BTreeMap<u64, HostId>) {
         self.post.set_routes(shard, routes);
+        self.hibernation.touch(shard);
     }
 
     /// Returns the shards that have a replica here.
@@ -30,6 +31,18 @@ impl<M: StateMachine> Driver<M> {
         self.replicas.get(&shard).map(crate::replica::Replica::members)
     }
 
+    /// Returns the monotonic time of the host.
+    #[must_use]
+    pub fn now_ns(&self) -> u64 {
+        self.clock.monotonic_ns()
+    }
+
+    /// Returns for each replica its shard, how many bytes of log it has committed since it started, and whether it leads.
+    #[must_use]
+    pub fn log_bytes(&self) -> Vec<(ShardId, u64, bool)> {
+        self.replicas.iter().map(|(id, local)| (*id, local.log_bytes, local.consensus.is_leader())).collect()
+    }
+
     /// Proposes a change of the members of a shard.
     ///
     /// # Errors
@@ -39,6 +52,14 @@ impl<M: StateMachine> Driver<M> {
         local.consensus.propose_membership(change)?;
         self.dirty.insert(shard);
         Ok(())
+    }
+
+    /// Lets the replica of `shard` start an election now, if the others would vote for it.
+    pub fn campaign(&mut self, shard: ShardId) {
+        if self.replicas.get_mut(&shard).is_some_and(|local| !local.is_silent() && local.consensus.campaign())
+        {
+            self.dirty.insert(shard);
+        }
     }
 
     /// Hands over the leadership to another replica. Gives up after an election timeout.
@@ -81,10 +102,13 @@ impl<M: StateMachine> Driver<M> {
     pub fn remove(&mut self, shard: ShardId) {
         let Some(mut local) = self.replicas.remove(&shard) else { return };
         local.close();
+        self.machines.jobs.extend(local.close_machine(true));
         self.collected.records.retain(|record| record.shard != shard);
         self.collected_promises.retain(|promise| promise.shard != shard);
         self.dirty.remove(&shard);
         self.deadlines.remove(&shard);
+        self.hibernation.withdraw(shard);
+        self.memory.forget(shard);
         self.post.forget(shard);
         self.leaders.remove(shard);
         self.peers.remove(shard);

@@ -136,6 +136,7 @@ impl<M: StateMachine> Driver<M> {
         };
         for part in parts {
             match part {
+                Ok((_, Part::Heartbeat(heartbeat))) => self.hibernation.hear(from, heartbeat),
                 Ok((shard, part)) => self.hear(from, shard, part)?,
                 Err(error) => self.dropped(from, &error),
             }
@@ -156,8 +157,9 @@ impl<M: StateMachine> Driver<M> {
 
     /// Tells the driver that a frame for `host` was dropped. Leaders then find out again what its replicas have.
     pub fn unreachable(&mut self, host: &HostId) {
-        for (shard, local) in &mut self.replicas {
-            if local.is_leading() {
+        // Hibernating replicas have sent nothing.
+        for shard in self.hibernation.active() {
+            if let Some(local) = self.replicas.get_mut(shard).filter(|local| local.is_leading()) {
                 for replica in self.post.replicas_on(*shard, host) {
                     local.consensus.report_unreachable(replica);
                 }
@@ -183,7 +185,7 @@ impl<M: StateMachine> Driver<M> {
         else {
             return Ok(());
         };
-        if local.installing {
+        if local.installing || local.ignores(&part) {
             return Ok(());
         }
         // Only members can send messages, and only for themselves.
@@ -193,6 +195,7 @@ impl<M: StateMachine> Driver<M> {
         match part {
             // A snapshot must come as an offer. Without the rows, the engine must not see it.
             Part::Message(message) if message.snapshot().is_some() => {}
+            Part::Heartbeat(_) => {}
             Part::Message(message) => local.step(message)?,
             Part::Offer { stream, message } => self.offered(shard, stream, message)?,
             Part::Want { from, stream, next, again, .. } => {
@@ -205,6 +208,7 @@ impl<M: StateMachine> Driver<M> {
                     self.peers.work.extend(receiving.chunk(shard, bytes));
                 }
             }
+            Part::Compare { from, index, digest, .. } => local.hear_digest(from, index, digest),
             Part::Digest { index, digest, .. } => {
                 if !local.is_leading() {
                     local.compare(index, digest)?;
@@ -229,7 +233,26 @@ impl<M: StateMachine> Driver<M> {
             local.consensus.report_snapshot(to, false);
             return Ok(());
         }
+        // A stopped replica may have the wrong state.
+        if local.stopped().is_some() {
+            return Ok(());
+        }
+        if local.has_own_files() {
+            self.machines.save_for(local, message, self.ticks);
+            return Ok(());
+        }
         let reader = SnapshotReader::new(local.store.view()?);
+        self.offer(shard, message, reader)
+    }
+
+    /// Offers the snapshot in `reader` to the replica that the engine's `message` is for.
+    pub(super) fn offer(
+        &mut self,
+        shard: ShardId,
+        message: Message,
+        reader: SnapshotReader,
+    ) -> Result<(), Fault> {
+        let to = message.to();
         let meta = reader.meta();
         let membership = Membership::decode(&meta.conf).ok_or_else(|| Fault {
             kind: Kind::Corrupt,
@@ -345,6 +368,7 @@ impl<M: StateMachine> Driver<M> {
                     return Ok(());
                 };
                 local.step(offer)?;
+                let staged = staged.with_attachment(local.has_own_files());
                 self.dirty.insert(shard);
                 // The engine may have received newer entries from the log in the meantime.
                 if local.consensus.has_snapshot() {

@@ -33,7 +33,8 @@ pub(super) fn apply(
     batch: &Bytes,
     mut apply: impl FnMut(&Bytes) -> Result<Outcome, Fault>,
 ) -> Result<Outcome, Fault> {
-    let commands = unpack(batch.clone()).ok_or_else(|| Fault::corrupt("a batch of commands cannot be read"))?;
+    let commands =
+        unpack(batch.clone()).ok_or_else(|| Fault::corrupt("a batch of commands cannot be read"))?;
     let (mut answers, mut events) = (Vec::new(), Vec::new());
     for command in &commands {
         let outcome = apply(command)?;

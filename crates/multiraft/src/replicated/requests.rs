@@ -99,7 +99,14 @@ impl Requests {
     }
 
     /// Remembers the answer to a request in the entry that is being applied.
-    pub(super) fn remember(&mut self, id: RequestId, index: Index, now: Millis, answer: &[u8], is_batch: bool) {
+    pub(super) fn remember(
+        &mut self,
+        id: RequestId,
+        index: Index,
+        now: Millis,
+        answer: &[u8],
+        is_batch: bool,
+    ) {
         if self.open.is_empty() {
             self.open.extend_from_slice(&now.0.to_le_bytes());
         }

@@ -4,8 +4,8 @@ use std::sync::{Mutex, PoisonError};
 
 use tempfile::TempDir;
 use z4_env::RealDisk;
-use z4_machine::{Outcome, Read, Store as _};
-use z4_types::{EntryKind, Kind};
+use z4_machine::{At, Outcome, Read, Store as _};
+use z4_types::EntryKind;
 
 use super::*;
 
@@ -83,6 +83,7 @@ impl Shard {
             command: command.into(),
             grows: command != "0",
             request: request.map(RequestId),
+            mode: Mode::default(),
             reply: Box::new(move |answer| {
                 let mut answers = answers.lock().unwrap_or_else(PoisonError::into_inner);
                 answers.push(answer.map(|answer| answer.bytes));
@@ -200,9 +201,12 @@ fn new_requests_are_refused_before_young_ones_are_forgotten() {
     let (done, refused): (Vec<_>, Vec<_>) = shard.answers().into_iter().partition(Result::is_ok);
     assert_eq!((done.len(), refused.len()), (1_000, 1_000));
     assert_eq!(refused[0], Err(Unanswered::Refused(Refused::Overloaded)));
-    shard.propose("1", None);
     shard.pass(20_000);
-    shard.run();
+    assert_eq!(
+        shard.run(),
+        0,
+        "time alone must end this: all callers may be refused, so that no entry comes"
+    );
     for _ in 0..30 {
         for _ in 0..100 {
             shard.propose("1", Some(id));

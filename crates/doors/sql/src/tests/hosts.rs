@@ -51,7 +51,7 @@ pub(super) fn start<const N: usize>(limits: Config, users: Option<&str>) -> [Mem
         config.doors = BTreeMap::from([("api".to_owned(), address(&grpc))]);
         config.task_shards = 2;
         config.sizes.segment_bytes = 16 << 20;
-        config.machines = Machines::new().with("kv", |_| z4_kv::Machine::new());
+        config.machines = Machines::new().with_inline("kv", |_| z4_kv::Machine::new()).with_first_shard("kv");
         config.bootstrap = N == 1;
         if N > 1 {
             config.initial_peers.clone_from(&peers);

@@ -1,0 +1,430 @@
+//! The part of a replica whose state machine runs on other threads: when jobs start, what becomes of their results, and
+//! what the replica does if there are none. `worker.rs` explains the idea.
+//!
+//! A replica *stops* when its machine fails or differs from the others, and while a single call of it takes longer than
+//! five seconds. It then refuses callers and hands over its leadership. After that it is silent, like a replica on a
+//! host that is down. Raft knows how to deal with that, and a silent replica collects no more entries. Its log and its
+//! rows stay as they are, so a restart with a mended machine goes on at the entry that failed.
+//!
+//! # Invariants
+//! - An entry stays in `committed` until its changes are in the rows.
+//! - A follower takes no entries while [`BACKLOG_BYTES_MAX`] of them wait for its machine.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use z4_store::SnapshotReader;
+use z4_types::{Entry, EntryKind, Fault, Index, Millis, ShardId, Time};
+
+use super::Replica;
+use super::agreement::Agreement;
+use crate::machine::{Refused, StateMachine};
+use crate::part::Part;
+use crate::replicated::{Answers, Replicated, Unasked};
+use crate::worker::{
+    Done, Factory, Loaded, MachineDone, MachineJob, MachineSetup, Readers, Round, RoundDone, Watchdog,
+};
+
+/// A round gets entries until they have this many bytes, and at most so many entries.
+const ROUND_BYTES: usize = 2 << 20;
+const ROUND_ENTRIES_MAX: usize = 256;
+/// How many bytes of committed entries a follower keeps for a slow machine. It gets the later ones when there is room
+/// again, or a snapshot.
+const BACKLOG_BYTES_MAX: usize = 8 << 20;
+/// The memory that a waiting entry takes besides its bytes.
+const ENTRY_OVERHEAD: usize = 256;
+/// How many reads can wait until a slow machine has applied the entries before them.
+const READS_MAX: usize = 8_192;
+/// A machine is reported as slow when an entry or a question has waited for it for this many ticks.
+const SLOW_TICKS: u32 = 10;
+/// A machine hangs when a single call has taken this many ticks.
+const HANG_TICKS: u32 = 50;
+/// For this many ticks, a machine that is opening is only reported as slow: ten minutes. A replica that is reported as
+/// stopped is replaced, and with a large state the next one would take just as long.
+const OPEN_TICKS_MAX: u32 = 6_000;
+/// For how many ticks a stopped leader tries to hand over, before it just steps down.
+const HAND_OVER_TICKS: u32 = 10;
+
+/// What a replica knows about its machine. See the documentation of the module.
+pub(super) struct Threaded<M> {
+    setup: Arc<MachineSetup>,
+    /// Finds the part of `M` that deals with callers.
+    callers: fn(&mut M) -> &mut Replicated,
+    /// The machine, while no job has it.
+    loaded: Option<Box<Loaded>>,
+    /// Whether the next round creates the machine anew. If a round is running, its results are then out of date.
+    opens: bool,
+    running: Option<Running>,
+    /// Whether a round has succeeded since the host was started.
+    has_run: bool,
+    readers: Readers,
+    /// Whether the next round saves the state for a snapshot.
+    saves: bool,
+    agreement: Agreement,
+    /// At which entry and why the replica has stopped. Unless `has_failed` is set, it goes on when the machine does.
+    stop: Option<(Index, String)>,
+    has_failed: bool,
+    stopped_ticks: u32,
+    /// A committed entry that is not applied yet, and for how many ticks it has waited.
+    waited: (Index, u32),
+}
+
+/// The driver's side of a round.
+struct Running {
+    watchdog: Watchdog,
+    /// Who waits for the answers to its questions. Empty if they were told that there will be none.
+    replies: Vec<Answers>,
+    saves: bool,
+}
+
+impl<M: StateMachine> Replica<M> {
+    /// Lets the machine of this replica run in jobs ([`crate::Driver::machine_jobs`]). `callers` must return the
+    /// [`Replicated::threaded`] that the replica was opened with.
+    #[must_use]
+    pub fn threaded(mut self, setup: MachineSetup, callers: fn(&mut M) -> &mut Replicated) -> Self {
+        let missing = if let Factory::Missing(why) = &setup.factory { Some(why.clone()) } else { None };
+        self.threaded = Some(Box::new(Threaded {
+            setup: Arc::new(setup),
+            callers,
+            loaded: None,
+            opens: true,
+            running: None,
+            has_run: false,
+            readers: Readers::default(),
+            saves: false,
+            agreement: Agreement::default(),
+            stop: None,
+            has_failed: false,
+            stopped_ticks: 0,
+            waited: (Index(0), 0),
+        }));
+        if let Some(why) = missing {
+            self.fail(self.store.meta().applied, why);
+        }
+        self
+    }
+
+    /// Returns a round, if the machine is free and there is something to do. Entries wait unless `has_memory`.
+    pub(crate) fn next_round(&mut self, now: Time, has_memory: bool) -> Option<MachineJob> {
+        let this = self.threaded.as_mut()?;
+        let callers = (this.callers)(&mut self.machine);
+        if let Some(last) = self.committed.back() {
+            callers.committed(last.index);
+        }
+        let applied = self.store.meta().applied;
+        let can_run = this.running.is_none() && this.stop.is_none() && !self.installing && applied > Index(0);
+        let has_entries = has_memory && !self.committed.is_empty();
+        if !(can_run && (has_entries || this.opens || this.saves || callers.needs_machine(now))) {
+            return None;
+        }
+        let mut bytes = 0;
+        let fits = |entry: &&Entry| {
+            bytes += entry.data.len();
+            has_memory && bytes - entry.data.len() < ROUND_BYTES
+        };
+        let (questions, replies) = callers.questions.take().into_iter().unzip();
+        let round = Round {
+            setup: Arc::clone(&this.setup),
+            loaded: this.loaded.take(),
+            opens: std::mem::take(&mut this.opens),
+            draft: self.store.draft(),
+            durable: self.durable,
+            entries: self.committed.iter().take(ROUND_ENTRIES_MAX).take_while(fits).cloned().collect(),
+            questions,
+            now,
+            led_since: callers.led_since(),
+            saves: std::mem::take(&mut this.saves),
+        };
+        let running =
+            this.running.insert(Running { watchdog: Watchdog::default(), replies, saves: round.saves });
+        running.watchdog.progress.index.store(applied.0, Relaxed);
+        running.watchdog.progress.is_opening.store(round.opens, Relaxed);
+        Some(MachineJob::new(self.shard, &running.watchdog.progress, |progress| round.run(progress)))
+    }
+
+    /// Takes the result of a job, and adds the jobs that follow from it. `watch` sees each entry that was applied.
+    /// Returns a snapshot if one has become ready.
+    pub(crate) fn job_done(
+        &mut self,
+        result: MachineDone,
+        (wall, mono_ns): (Millis, u64),
+        watch: impl FnMut(ShardId, &Entry, u64),
+        jobs: &mut Vec<MachineJob>,
+    ) -> Result<Option<SnapshotReader>, Fault> {
+        let Some(this) = &mut self.threaded else { return Ok(None) };
+        let Done::Round(mut done) = result.done else { return Ok(this.readers.done(result)) };
+        let Some(running) = this.running.take_if(|running| running.watchdog.watches(&result.progress)) else {
+            // It belongs to an earlier replica of this shard.
+            jobs.push(MachineJob::dispose_removed(self.shard, done));
+            return Ok(None);
+        };
+        this.loaded = done.round.loaded.take();
+        if this.has_failed || this.opens || self.installing {
+            running.replies.into_iter().for_each(|reply| reply(Err(Unasked::Refused(Refused::NotLeader))));
+            jobs.push(MachineJob::dispose(self.shard, done, None));
+        } else {
+            let has_applied = !done.applied.is_empty();
+            let is_own = self.has_taken_over();
+            self.end_round(*done, running, watch, jobs)?;
+            if has_applied && !is_own {
+                self.clock.applied(self.machine.time(), wall, mono_ns);
+            }
+        }
+        self.resume();
+        Ok(None)
+    }
+
+    fn end_round(
+        &mut self,
+        done: RoundDone,
+        running: Running,
+        mut watch: impl FnMut(ShardId, &Entry, u64),
+        jobs: &mut Vec<MachineJob>,
+    ) -> Result<(), Fault> {
+        let RoundDone { round, applied, answers, shown, report, saved, failure } = done;
+        self.store.accept(round.draft);
+        for (digest, executed) in applied {
+            let entry = self.take_committed().expect("the entries of a round stay until it ends");
+            if entry.kind == EntryKind::Membership {
+                self.apply_membership(&entry)?;
+            }
+            self.consensus.applied(entry.index);
+            let this = self.threaded.as_mut().expect("it has started a round");
+            this.agreement.applied(entry.index, digest);
+            if let Some(executed) = executed {
+                (this.callers)(&mut self.machine).executed(&entry, executed);
+            }
+            // Only for `ReplicaStatus`: no digests of the leader wait there.
+            let _ = self.digests.applied(entry.index, digest);
+            watch(self.shard, &entry, digest);
+        }
+        self.digests.take_news();
+        let this = self.threaded.as_mut().expect("it has started a round");
+        if let Some(why) = failure {
+            running.replies.into_iter().for_each(|reply| reply(Err(Unasked::Refused(Refused::Stopped))));
+            jobs.push(MachineJob::dispose(self.shard, (answers, this.loaded.take()), None));
+            self.fail(Index(running.watchdog.progress.index.load(Relaxed)), why);
+            return Ok(());
+        }
+        (this.callers)(&mut self.machine).report = report;
+        this.has_run = true;
+        let mut replies = running.replies.into_iter();
+        for found in answers {
+            match (found, replies.next()) {
+                (Ok(found), Some(reply)) => {
+                    jobs.extend(this.readers.answer(&mut self.store, shown, found, reply)?)
+                }
+                (Err(why), Some(reply)) => reply(Err(Unasked::Failed(why))),
+                (found, None) => jobs.push(MachineJob::dispose(self.shard, found, None)),
+            }
+        }
+        if let Some(state) = saved {
+            jobs.push(this.readers.save(&mut self.store, this.setup.store.clone(), state)?);
+        }
+        Ok(())
+    }
+
+    /// Called at every tick while [`Replica::machine_needs_ticks`]. Returns messages for other replicas.
+    pub(crate) fn tick_machine(&mut self) -> Vec<Part> {
+        let Some(this) = &mut self.threaded else { return Vec::new() };
+        this.readers.tick();
+        let (applied, (entry, ticks)) = (self.store.meta().applied, this.waited);
+        let newest = self.committed.back().map_or(applied, |entry| entry.index);
+        this.waited = if entry > applied { (entry, ticks.saturating_add(1)) } else { (newest, 0) };
+        let sends = this.agreement.tick(self.consensus.leader());
+        let outvoted =
+            this.agreement.outvoted_at(&self.consensus.membership().voters).filter(|_| !this.has_failed);
+        if let Some(index) = outvoted {
+            let why = "its digest differs from that of other replicas, so the state machine is not deterministic or \
+                the hosts run different versions of it; fix that, then delete this replica so that it is copied again";
+            self.fail(index, why.into());
+        }
+        self.watch_round();
+        self.give_up_leading();
+        if !sends && outvoted.is_none() {
+            return Vec::new();
+        }
+        let (from, digest, members) =
+            (self.consensus.replica(), self.store.digest(), self.consensus.membership());
+        let others = members.voters.iter().chain(&members.learners).filter(|to| **to != from);
+        others.map(|&to| Part::Compare { to, from, index: applied, digest }).collect()
+    }
+
+    /// Stops the replica while its machine hangs.
+    fn watch_round(&mut self) {
+        let Some(Threaded { running: Some(running), stop, .. }) = self.threaded.as_deref_mut() else {
+            return;
+        };
+        running.watchdog.tick();
+        if running.watchdog.call_ticks < HANG_TICKS || stop.is_some() {
+            return;
+        }
+        let progress = &running.watchdog.progress;
+        let caller = progress.caller.load(Relaxed).checked_sub(1).filter(|at| *at < running.replies.len());
+        let call = if caller.is_some() { "a query" } else { "a call" };
+        let why = format!("the state machine hangs: {call} has not returned for five seconds");
+        if let Some(at) = caller {
+            // This caller must not try the next replica, which would hang as well.
+            running.replies.remove(at)(Err(Unasked::Failed(why.clone())));
+        }
+        let index = Index(progress.index.load(Relaxed));
+        self.stop_at(index, why);
+    }
+
+    /// Stops the replica until the host is started again.
+    fn fail(&mut self, index: Index, why: String) {
+        self.stop_at(index, why);
+        self.threaded.as_mut().expect("only such replicas fail alone").has_failed = true;
+    }
+
+    fn stop_at(&mut self, index: Index, why: String) {
+        let Some(this) = &mut self.threaded else { return };
+        tracing::error!(shard = %self.shard, entry = %index, "a replica has stopped: {why}");
+        (this.stop, this.stopped_ticks, this.saves) = (Some((index, why)), 0, false);
+        this.refuse(&mut self.machine, Refused::Stopped);
+        (this.callers)(&mut self.machine).dismiss_watchers(self.store.meta().applied);
+        self.follow_role();
+        self.give_up_leading();
+    }
+
+    /// Lets the replica go on, if it has stopped only because its machine hung.
+    fn resume(&mut self) {
+        if let Some(this) = &mut self.threaded
+            && this.stop.take_if(|_| !this.has_failed).is_some()
+        {
+            tracing::info!(shard = %self.shard, "the state machine has returned, and the replica goes on");
+            self.consensus.step_down();
+        }
+    }
+
+    /// Takes the next step towards silence, if the replica has stopped.
+    fn give_up_leading(&mut self) {
+        let Some(this) = self.threaded.as_mut().filter(|this| this.stop.is_some()) else { return };
+        this.stopped_ticks = this.stopped_ticks.saturating_add(1);
+        let node = &mut self.consensus;
+        if !node.is_leader() || this.stopped_ticks > HAND_OVER_TICKS {
+            return node.step_down();
+        }
+        let others = node.progress().into_iter().filter(|peer| peer.replica != node.replica());
+        let best = others.filter(|peer| peer.recent_active && !peer.learner).max_by_key(|peer| peer.matched);
+        if let Some(best) = best.filter(|_| !node.is_transferring()) {
+            // If this is refused, the next tick tries again.
+            drop(node.transfer_leader(best.replica));
+        }
+    }
+
+    /// Returns a job that drops the machine. If the replica `is_removed`, the job also deletes its files.
+    pub(crate) fn close_machine(&mut self, is_removed: bool) -> Option<MachineJob> {
+        let this = self.threaded.as_mut()?;
+        this.refuse(&mut self.machine, if is_removed { Refused::NotLeader } else { Refused::Stopping });
+        Some(MachineJob::dispose(self.shard, this.loaded.take(), is_removed.then(|| Arc::clone(&this.setup))))
+    }
+
+    /// Notes the digest of another replica.
+    pub(crate) fn hear_digest(&mut self, from: u64, index: Index, digest: u64) {
+        if let Some(this) = &mut self.threaded {
+            this.agreement.heard(from, index, digest);
+        }
+    }
+
+    /// Asks the machine for the state in its own files. [`Replica::job_done`] returns the snapshot.
+    pub(crate) fn start_saving(&mut self) {
+        if let Some(this) = &mut self.threaded {
+            this.saves = this.stop.is_none() && !this.readers.is_full();
+        }
+    }
+
+    /// Returns whether a snapshot is still to be expected from [`Replica::start_saving`].
+    pub(crate) fn is_saving(&self) -> bool {
+        self.threaded.as_ref().is_some_and(|this| {
+            let is_asked = this.saves || this.running.as_ref().is_some_and(|running| running.saves);
+            is_asked && this.stop.is_none() || this.readers.is_saving()
+        })
+    }
+
+    pub(crate) fn is_threaded(&self) -> bool {
+        self.threaded.is_some()
+    }
+
+    pub(crate) fn has_own_files(&self) -> bool {
+        self.threaded.as_ref().is_some_and(|this| matches!(this.setup.factory, Factory::Files(_)))
+    }
+
+    /// Returns at which entry and why the replica has stopped, if it has.
+    pub(crate) fn stopped(&self) -> Option<&(Index, String)> {
+        self.threaded.as_ref()?.stop.as_ref()
+    }
+
+    /// Returns the same as [`Replica::stopped`], unless the machine is just taking long to open.
+    pub(crate) fn reported_stop(&self) -> Option<&(Index, String)> {
+        let this = self.threaded.as_ref()?;
+        let is_opening = this.running.as_ref().is_some_and(|Running { watchdog, .. }| {
+            let has_time = watchdog.progress.is_opening.load(Relaxed) && watchdog.call_ticks < OPEN_TICKS_MAX;
+            has_time || watchdog.call_ticks < HANG_TICKS
+        });
+        this.stop.as_ref().filter(|_| this.has_failed || !is_opening)
+    }
+
+    /// Returns whether the replica takes no part in Raft at the moment.
+    pub(crate) fn is_silent(&self) -> bool {
+        self.stopped().is_some() && !self.consensus.is_leader()
+    }
+
+    /// Returns whether the replica drops `part`: because it is silent, or has too many entries already.
+    pub(crate) fn ignores(&self, part: &Part) -> bool {
+        let is_append = matches!(part, Part::Message(message) if !message.is_urgent());
+        let backlog = self.committed_bytes + self.committed.len() * ENTRY_OVERHEAD;
+        self.is_threaded() && (self.is_silent() || is_append && backlog >= BACKLOG_BYTES_MAX)
+    }
+
+    /// Returns why the replica takes no more reads, if so.
+    pub(super) fn refuses_reads(&self) -> Option<Refused> {
+        if self.threaded.as_ref()?.stop.is_some() {
+            return Some(Refused::Stopped);
+        }
+        let waiting: usize = self.confirmed_reads.iter().map(|(.., reads)| reads.len()).sum();
+        (waiting >= READS_MAX).then_some(Refused::Overloaded)
+    }
+
+    /// Returns for how many ticks work has waited for the machine, if that is long and the replica has not stopped.
+    pub(crate) fn slow_ticks(&self) -> Option<u32> {
+        let this = self.threaded.as_ref().filter(|_| self.reported_stop().is_none())?;
+        Some(this.waited.1.max(this.running.as_ref()?.watchdog.ticks)).filter(|ticks| *ticks >= SLOW_TICKS)
+    }
+
+    /// Returns whether the replica waits for a round that can be expected to end.
+    pub(crate) fn awaits_machine(&self) -> bool {
+        self.threaded.as_ref().is_some_and(|this| this.running.is_some() && this.stop.is_none())
+    }
+
+    /// Returns whether the machine is open and healthy, and has applied the entry `index`.
+    pub(crate) fn has_passed(&self, index: Index) -> bool {
+        let is_well = |this: &Threaded<M>| this.stop.is_none() && this.has_run;
+        self.store.meta().applied >= index && self.threaded.as_deref().is_none_or(is_well)
+    }
+
+    pub(crate) fn machine_needs_ticks(&self) -> bool {
+        self.threaded.as_ref().is_some_and(|this| {
+            this.running.is_some()
+                || this.stop.is_some()
+                || this.readers.is_busy()
+                || this.agreement.needs_ticks()
+        })
+    }
+}
+
+impl<M> Threaded<M> {
+    /// Notes that a snapshot has replaced the rows with those at `index`.
+    pub(super) fn replaced(&mut self, index: Index, digest: u64) {
+        (self.opens, self.agreement) = (true, Agreement::default());
+        self.agreement.applied(index, digest);
+    }
+
+    /// Refuses all questions, wherever they wait.
+    fn refuse(&mut self, machine: &mut M, why: Refused) {
+        (self.callers)(machine).questions.refuse(why);
+        let replies = self.running.iter_mut().flat_map(|running| running.replies.drain(..));
+        replies.for_each(|reply| reply(Err(Unasked::Refused(why))));
+        self.readers.refuse(why);
+    }
+}

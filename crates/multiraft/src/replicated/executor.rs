@@ -1,0 +1,119 @@
+//! Runs the commands of one entry on a state machine: the part of [`Replicated`](super::Replicated) that changes rows.
+//!
+//! It knows nothing about callers. So it can run on the driver's thread, or travel with a user's machine to another one.
+//!
+//! # Invariants
+//! - What is written depends only on the entry and the rows.
+
+use bytes::Bytes;
+use z4_machine::{Apply, At};
+use z4_store::ShardStore;
+use z4_types::{Entry, Fault, Millis, Time};
+
+use super::entry::{Commands, Logged};
+use super::requests::Requests;
+use super::rows::{MachineRows, SHARED};
+use super::{Answer, Unanswered, batch, history};
+
+/// The key of the row with the time of the last entry.
+const TIME: [u8; 2] = [SHARED, b't'];
+
+/// What is kept in memory between two entries, besides the machine itself.
+#[derive(Default)]
+pub(crate) struct Executor {
+    requests: Requests,
+    /// The time of the last entry.
+    pub(crate) time: Time,
+}
+
+/// The results of the commands of one entry.
+pub(crate) struct Executed {
+    pub(super) time: Time,
+    /// The answers to the commands, in order. Empty if nobody waits for them.
+    pub(super) answers: Vec<Result<Answer, Unanswered>>,
+    pub(super) events: Vec<Bytes>,
+    /// Whether the first command has left the rows as they were. The command of an alarm is always the first.
+    pub(super) first_changed_nothing: bool,
+}
+
+impl Executor {
+    /// Reads the request ids and the time from the rows, and lets `machine` read its own.
+    pub(crate) fn load(machine: &mut dyn Apply, store: &ShardStore) -> Result<Self, Fault> {
+        let this = Self { requests: Requests::load(store)?, time: stored_time(store)? };
+        machine.reload(&MachineRows(store))?;
+        Ok(this)
+    }
+
+    /// Returns the elapsed time before which there is no room for more request ids.
+    pub(crate) fn crowded_until(&self) -> Millis {
+        self.requests.crowded_until()
+    }
+
+    /// Runs the commands of `entry`. `is_awaited` says whether callers may be waiting for the answers.
+    pub(crate) fn run(
+        &mut self,
+        machine: &mut dyn Apply,
+        store: &mut ShardStore,
+        entry: &Entry,
+        is_awaited: bool,
+    ) -> Result<Executed, Fault> {
+        let commands = Commands::read(&entry.data)?;
+        // Elapsed time never goes back, even if a new leader knew it less exactly than the one before.
+        let time = Time::new(commands.time.elapsed.max(self.time.elapsed), commands.time.ahead_ms());
+        self.time = time;
+        let at = At { index: entry.index, term: entry.term, time, answered: is_awaited };
+        let (mut answers, mut events) = (Vec::new(), Vec::new());
+        let (before, mut after_first) = (store.digest(), None);
+        for command in commands {
+            let answer = self.command(machine, store, at, command?, &mut events)?;
+            after_first.get_or_insert(store.digest());
+            if is_awaited {
+                answers.push(answer);
+            }
+        }
+        machine.end_entry(&mut MachineRows(&mut *store), &at)?;
+        self.requests.end_entry(store, entry.index, time.elapsed)?;
+        store.put(&TIME, [time.elapsed.0.to_le_bytes(), time.ahead_ms().to_le_bytes()].as_flattened());
+        if machine.keeps_history() {
+            history::append(store, entry.index, &events)?;
+        }
+        if 2 * events.iter().map(Bytes::len).sum::<usize>() < entry.data.len() {
+            // Events can be slices of the entry. Copy them, or a few small ones would keep a large entry in memory.
+            events.iter_mut().for_each(|event| *event = Bytes::copy_from_slice(event));
+        }
+        Ok(Executed { time, answers, events, first_changed_nothing: after_first == Some(before) })
+    }
+
+    /// Runs one command or batch, unless its request id is known.
+    fn command(
+        &mut self,
+        machine: &mut dyn Apply,
+        store: &mut ShardStore,
+        at: At,
+        Logged { request, is_batch, command }: Logged,
+        events: &mut Vec<Bytes>,
+    ) -> Result<Result<Answer, Unanswered>, Fault> {
+        if let Some(id) = request
+            && let Some(known) = self.requests.find(store, id)?
+        {
+            return Ok(known);
+        }
+        let at = At { answered: at.answered || request.is_some(), ..at };
+        let mut run = |command: &Bytes| machine.apply(&mut MachineRows(&mut *store), &at, command);
+        let outcome = if is_batch { batch::apply(&command, run)? } else { run(&command)? };
+        if let Some(id) = request {
+            self.requests.remember(id, at.index, at.time.elapsed, &outcome.answer, is_batch);
+        }
+        events.extend(outcome.events);
+        Ok(Ok(Answer { index: at.index, bytes: outcome.answer }))
+    }
+}
+
+/// Returns the time of the last entry that was applied to the rows.
+pub(super) fn stored_time(store: &ShardStore) -> Result<Time, Fault> {
+    let Some(row) = store.get(&TIME)? else { return Ok(Time::default()) };
+    let ([elapsed, ahead], []) = row.as_chunks() else {
+        return Err(Fault::corrupt("the time of a shard cannot be read"));
+    };
+    Ok(Time::new(Millis(u64::from_le_bytes(*elapsed)), i64::from_le_bytes(*ahead)))
+}

@@ -1,0 +1,323 @@
+//! The jobs that call users' state machines, and their results. Everything here runs away from the driver's thread.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+use z4_machine::{Alarm, Apply, At, Files, Lead, LongQuery, Outcome, Read, Store};
+use z4_store::{Attachment, Draft, ShardStore};
+use z4_types::{Entry, EntryKind, Fault, Index, Millis, ShardId, Time};
+
+use super::files::{OwnFiles, fault_in};
+use super::guard::{Copied, Progress, catch};
+use crate::replicated::{Executed, Executor, MachineRows, Report};
+
+/// A round ends after the entry that brings its changes to this many bytes. The driver cannot count them before.
+const CHANGED_BYTES_MAX: usize = 8 << 20;
+
+/// Creates the state machine of a shard. It is called when a replica starts, and again after each snapshot.
+#[derive(Clone)]
+pub enum Factory {
+    /// The machine keeps its state in rows or in memory.
+    Rows(Arc<dyn Fn(ShardId) -> Box<dyn Apply> + Send + Sync>),
+    /// The machine has its own files.
+    Files(Arc<dyn Fn(ShardId) -> Box<dyn Files> + Send + Sync>),
+    /// The program has no machine for the shard. The replica stays stopped, and gives this reason.
+    Missing(String),
+}
+
+/// What a replica needs to run a user's state machine.
+pub struct MachineSetup {
+    /// Creates the machine.
+    pub factory: Factory,
+    /// The store of the host.
+    pub store: z4_store::Store,
+    /// The directory of this replica. It is only created for a machine with its own files.
+    pub dir: PathBuf,
+}
+
+/// Work that calls a user's state machine. It can take any time, so no other job may have to wait for it.
+pub struct MachineJob {
+    shard: ShardId,
+    progress: Arc<Progress>,
+    work: Work,
+}
+
+type Work = Box<dyn FnOnce(&Arc<Progress>) -> Done + Send>;
+
+/// The result of a job, for [`crate::Driver::machine_done`].
+pub struct MachineDone {
+    pub(crate) shard: ShardId,
+    pub(crate) progress: Arc<Progress>,
+    pub(crate) done: Done,
+}
+
+pub(crate) enum Done {
+    Round(Box<RoundDone>),
+    /// The answers to questions that take long.
+    Answers(Result<Vec<Bytes>, String>),
+    /// The state of a machine with its own files, for a snapshot.
+    Saved(Result<Attachment, String>),
+    Nothing,
+}
+
+impl MachineJob {
+    pub(crate) fn new(
+        shard: ShardId,
+        progress: &Arc<Progress>,
+        work: impl FnOnce(&Arc<Progress>) -> Done + Send + 'static,
+    ) -> Self {
+        Self { shard, progress: Arc::clone(progress), work: Box::new(work) }
+    }
+
+    /// Returns a job that drops `value`, which contains a user's code, and then deletes the directory of `removed`.
+    pub(crate) fn dispose(
+        shard: ShardId,
+        value: impl Send + 'static,
+        removed: Option<Arc<MachineSetup>>,
+    ) -> Self {
+        Self::new(shard, &Arc::default(), move |_| {
+            let dropped = catch(|| {
+                drop(value);
+                Ok(())
+            });
+            if let Err(error) = dropped {
+                tracing::warn!(%shard, error, "a state machine could not be closed");
+            }
+            if let Some(setup) = removed.filter(|setup| !matches!(setup.factory, Factory::Rows(_)))
+                && let Err(error) = setup.store.disk().remove_dir_all(&setup.dir)
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                tracing::warn!(%shard, %error, "the files of a removed replica stay until the next start");
+            }
+            Done::Nothing
+        })
+    }
+
+    /// Returns a job that cleans up after a round whose replica was removed while it ran.
+    pub(crate) fn dispose_removed(shard: ShardId, done: Box<RoundDone>) -> Self {
+        let setup = Arc::clone(&done.round.setup);
+        Self::dispose(shard, done, Some(setup))
+    }
+
+    /// Returns the shard that the job belongs to.
+    #[must_use]
+    pub fn shard(&self) -> ShardId {
+        self.shard
+    }
+
+    /// Runs the job. Panics of the machine are caught.
+    #[must_use]
+    pub fn run(self) -> MachineDone {
+        MachineDone { shard: self.shard, done: (self.work)(&self.progress), progress: self.progress }
+    }
+}
+
+/// A machine that has read its state.
+pub(crate) struct Loaded {
+    machine: Guarded,
+    executor: Executor,
+}
+
+/// The main kind of job: everything that a replica has for its machine at one moment.
+pub(crate) struct Round {
+    pub(crate) setup: Arc<MachineSetup>,
+    pub(crate) loaded: Option<Box<Loaded>>,
+    /// Whether to drop `loaded` and create the machine anew.
+    pub(crate) opens: bool,
+    pub(crate) draft: Draft,
+    /// The last entry in a checkpoint.
+    pub(crate) durable: Index,
+    pub(crate) entries: Vec<Entry>,
+    /// The questions of each caller. They are answered after the entries.
+    pub(crate) questions: Vec<Vec<Bytes>>,
+    pub(crate) now: Time,
+    /// Since when this replica leads, if it does.
+    pub(crate) led_since: Option<Millis>,
+    /// Whether the state is wanted for a snapshot.
+    pub(crate) saves: bool,
+}
+
+/// A round and its results.
+pub(crate) struct RoundDone {
+    pub(crate) round: Round,
+    /// For each entry that was completed: the digest after it, and the results of its commands if it has any.
+    pub(crate) applied: Vec<(u64, Option<Executed>)>,
+    /// The answers for each caller, and the index of the state that they show.
+    pub(crate) answers: Vec<Result<Vec<Found>, String>>,
+    pub(crate) shown: Index,
+    pub(crate) report: Report,
+    pub(crate) saved: Option<Box<dyn io::Read + Send>>,
+    /// Why the machine cannot go on. Only `applied` is complete then.
+    pub(crate) failure: Option<String>,
+}
+
+/// The answer to a question, or a function that computes it from a view.
+pub(crate) enum Found {
+    Answer(Bytes),
+    Long(LongQuery),
+}
+
+impl Round {
+    pub(crate) fn run(self, progress: &Arc<Progress>) -> Done {
+        let mut done = Box::new(RoundDone {
+            round: self,
+            applied: Vec::new(),
+            answers: Vec::new(),
+            shown: Index(0),
+            report: Report::default(),
+            saved: None,
+            failure: None,
+        });
+        done.failure = catch(|| done.fill(progress)).err();
+        Done::Round(done)
+    }
+
+    fn open(&mut self, progress: &Arc<Progress>) -> Result<(), Fault> {
+        // The old machine must close its files first.
+        drop(self.loaded.take());
+        let (MachineSetup { factory, store, dir }, rows) = (&*self.setup, self.draft.rows());
+        let style = match factory {
+            Factory::Rows(new) => Style::Rows(new(rows.id())),
+            Factory::Files(new) => {
+                let opened =
+                    OwnFiles::open(new(rows.id()), store, dir, (rows.id(), rows.meta().applied), progress);
+                Style::Files(Box::new(opened.map_err(fault_in(dir))?))
+            }
+            Factory::Missing(_) => unreachable!("a stopped replica starts no jobs"),
+        };
+        let machine = Guarded { style, progress: Arc::clone(progress), hash: 0 };
+        // Stored before it reads its rows, so that a panic does not drop it. A second panic would abort the process.
+        let loaded = self.loaded.insert(Box::new(Loaded { machine, executor: Executor::default() }));
+        loaded.executor = Executor::load(&mut loaded.machine, rows)?;
+        Ok(())
+    }
+}
+
+impl RoundDone {
+    fn fill(&mut self, progress: &Arc<Progress>) -> Result<(), Fault> {
+        let round = &mut self.round;
+        if round.opens {
+            round.open(progress)?;
+            progress.is_opening.store(false, Relaxed);
+        }
+        let loaded = round.loaded.as_mut().expect("the first round opens the machine");
+        loaded.machine.progress = Arc::clone(progress);
+        for entry in &round.entries {
+            progress.index.store(entry.index.0, Relaxed);
+            self.applied.push(loaded.apply(round.draft.rows(), entry, round.led_since.is_some())?);
+            if round.draft.keep() >= CHANGED_BYTES_MAX || progress.is_overdue.load(Relaxed) {
+                break;
+            }
+        }
+        let (Loaded { machine, executor }, rows) = (&mut **loaded, MachineRows(&*round.draft.rows()));
+        let now = Time::new(round.now.elapsed.max(executor.time.elapsed), round.now.ahead_ms());
+        for (number, questions) in round.questions.iter().enumerate() {
+            progress.caller.store(number + 1, Relaxed);
+            // A question changes nothing, so the replica goes on. Otherwise one caller could stop all replicas.
+            self.answers
+                .push(catch(|| questions.iter().map(|each| machine.find(&rows, now, each)).collect()));
+        }
+        progress.caller.store(0, Relaxed);
+        if let Some(since) = round.led_since {
+            self.report.alarm = machine.alarm(&rows, &Lead { now, since })?;
+            self.report.alarm_for = Some((since, now.ahead_ms()));
+        }
+        self.report.crowded_until = executor.crowded_until();
+        self.report.lacks_history = !machine.keeps_history();
+        self.shown = rows.0.meta().applied;
+        if let Style::Files(files) = &mut machine.style {
+            files.release(round.durable)?;
+            self.saved = if round.saves { files.save(self.shown)? } else { None };
+            self.shown = self.shown.max(files.synced);
+        }
+        Ok(())
+    }
+}
+
+impl Loaded {
+    fn apply(
+        &mut self,
+        rows: &mut ShardStore,
+        entry: &Entry,
+        is_awaited: bool,
+    ) -> Result<(u64, Option<Executed>), Fault> {
+        let mut executed = None;
+        if entry.kind == EntryKind::Normal && !entry.data.is_empty() {
+            executed = Some(self.executor.run(&mut self.machine, rows, entry, is_awaited)?);
+            rows.add_to_digest(std::mem::take(&mut self.machine.hash));
+        }
+        rows.set_applied(entry.index, entry.term);
+        Ok((rows.digest(), executed))
+    }
+}
+
+enum Style {
+    Rows(Box<dyn Apply>),
+    Files(Box<OwnFiles>),
+}
+
+/// A user's machine, with the precautions of `guard.rs` around each call.
+struct Guarded {
+    style: Style,
+    progress: Arc<Progress>,
+    /// The hash of all answers and events of the current entry. It reveals differences in state that is not in rows.
+    hash: u64,
+}
+
+impl Guarded {
+    fn call(&self) -> &dyn Apply {
+        self.progress.step();
+        match &self.style {
+            Style::Rows(machine) => &**machine,
+            Style::Files(machine) => &**machine,
+        }
+    }
+
+    fn call_mut(&mut self) -> &mut dyn Apply {
+        self.progress.step();
+        match &mut self.style {
+            Style::Rows(machine) => &mut **machine,
+            Style::Files(machine) => &mut **machine,
+        }
+    }
+
+    fn find(&self, rows: &dyn Read, now: Time, question: &Bytes) -> Result<Found, Fault> {
+        match self.call().long_query(now, question) {
+            Some(read) => Ok(Found::Long(read)),
+            None => self.query(rows, now, question).map(Found::Answer),
+        }
+    }
+}
+
+impl Apply for Guarded {
+    fn apply(&mut self, rows: &mut dyn Store, at: &At, command: &Bytes) -> Result<Outcome, Fault> {
+        let outcome = self.call_mut().apply(&mut Copied(rows), &At { answered: true, ..*at }, command)?;
+        let items = std::iter::once(&outcome.answer).chain(&outcome.events);
+        self.hash = items.fold(self.hash, |hash, item| xxh3_64_with_seed(item, hash));
+        Ok(outcome)
+    }
+
+    fn end_entry(&mut self, rows: &mut dyn Store, at: &At) -> Result<(), Fault> {
+        self.call_mut().end_entry(&mut Copied(rows), &At { answered: true, ..*at })
+    }
+
+    fn query(&self, rows: &dyn Read, now: Time, question: &Bytes) -> Result<Bytes, Fault> {
+        self.call().query(&Copied(rows), now, question)
+    }
+
+    fn reload(&mut self, rows: &dyn Read) -> Result<(), Fault> {
+        self.call_mut().reload(&Copied(rows))
+    }
+
+    fn alarm(&self, rows: &dyn Read, lead: &Lead) -> Result<Option<Alarm>, Fault> {
+        self.call().alarm(&Copied(rows), lead)
+    }
+
+    fn keeps_history(&self) -> bool {
+        self.call().keeps_history()
+    }
+}

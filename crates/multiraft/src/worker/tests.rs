@@ -1,0 +1,181 @@
+//! What is promised about users' state machines, tested without threads. `host/tests/cluster/machines.rs` has real ones.
+
+mod hosts;
+mod machines;
+
+use crate::{Factory, Refused, Unanswered, Unasked};
+use hosts::{Cluster, SHARD};
+use machines::{Bug, STYLES, files, rows};
+
+#[test]
+fn a_leader_that_panics_hands_over_and_keeps_nothing_of_the_entry() {
+    for style in STYLES {
+        let mut cluster = Cluster::new([Bug::Panics, Bug::None, Bug::None].map(style));
+        cluster.propose(1, "add");
+        let before = cluster.status(0);
+        let answers = [cluster.send(0, 2, "add"), cluster.send(0, 3, "poison")];
+        cluster.pass(3);
+        assert!(answers.iter().all(|answer| answer.try_recv() == Ok(Err(Unanswered::Unknown))));
+        assert_eq!(
+            cluster.stopped(0),
+            Some((before.applied.next(), "the state machine panicked: poisoned".into()))
+        );
+        assert_eq!((cluster.status(0).durable, cluster.status(0).digest), (before.applied, before.digest));
+        assert!(cluster.status(1).leading || cluster.status(2).leading, "without an election timeout");
+        assert_eq!(cluster.send(0, 4, "add").try_recv(), Ok(Err(Unanswered::Refused(Refused::Stopped))));
+        assert_eq!(cluster.propose(3, "poison").bytes, "3");
+        cluster.restart(0, style(Bug::None));
+        cluster.assert_all_count("3");
+    }
+}
+
+#[test]
+fn if_all_replicas_fail_at_one_entry_a_mended_machine_goes_on_from_there() {
+    for style in STYLES {
+        let mut cluster = Cluster::new([Bug::Panics; 3].map(style));
+        let poisoned = cluster.propose(1, "add").index.next();
+        cluster.send(0, 2, "poison");
+        for bug in [Bug::Panics, Bug::None] {
+            cluster.pass(100);
+            for at in 0..3 {
+                assert_eq!(cluster.stopped(at).expect("has stopped").0, poisoned);
+                cluster.restart(at, style(bug));
+            }
+        }
+        assert_eq!(cluster.propose(2, "poison").index, poisoned);
+        cluster.assert_all_count("2");
+    }
+}
+
+#[test]
+fn a_panic_in_a_query_fails_only_that_query() {
+    let mut cluster = Cluster::new([Bug::None; 3].map(rows));
+    cluster.propose(1, "add");
+    for question in ["poison", "long poison"] {
+        assert_eq!(
+            cluster.ask(0, question),
+            Err(Unasked::Failed("the state machine panicked: poisoned".into()))
+        );
+    }
+    assert_eq!(cluster.ask(0, "long"), Ok("1".into()));
+    cluster.assert_all_count("1");
+}
+
+#[test]
+fn a_leader_that_hangs_limits_its_callers_answers_them_all_and_comes_back() {
+    let mut cluster = Cluster::new([Bug::None; 3].map(rows));
+    cluster.hosts[0].hangs = true;
+    let answers: Vec<_> = (0..10).map(|id| cluster.send(0, id, &"x".repeat(1 << 20))).collect();
+    cluster.pass(20);
+    assert_eq!(cluster.hosts[0].driver.slow().collect::<Vec<_>>(), [(SHARD, 1)]);
+    cluster.checkpoint();
+    assert_eq!(cluster.status(0).durable, cluster.status(0).applied);
+    assert_eq!(cluster.ask(0, ""), Err(Unasked::Refused(Refused::Stopped)));
+    assert!(cluster.stopped(0).expect("has stopped").1.contains("hangs"));
+    for (number, answer) in answers.iter().enumerate() {
+        let why = if number < 8 { Unanswered::Unknown } else { Unanswered::Refused(Refused::Overloaded) };
+        assert_eq!(answer.try_recv(), Ok(Err(why)));
+    }
+    assert_eq!(cluster.propose(10, "add").bytes, "9");
+    cluster.hosts[0].hangs = false;
+    cluster.assert_all_count("9");
+}
+
+#[test]
+fn a_machine_that_takes_a_minute_to_open_is_slow_but_has_not_failed() {
+    let mut cluster = Cluster::new([Bug::None; 3].map(files));
+    cluster.restart(0, files(Bug::None));
+    cluster.hosts[0].hangs = true;
+    cluster.pass(600);
+    cluster.propose(1, "add");
+    assert_eq!((cluster.stopped(0), cluster.hosts[0].driver.slow().count()), (None, 1));
+    cluster.hosts[0].hangs = false;
+    cluster.assert_all_count("1");
+}
+
+#[test]
+fn a_slow_follower_takes_a_limited_backlog_and_a_snapshot_overtakes_its_job() {
+    for style in STYLES {
+        let mut cluster = Cluster::new([Bug::None; 3].map(style));
+        cluster.hosts[2].hangs = true;
+        (0..12).for_each(|id| drop(cluster.propose(id, &"x".repeat(1 << 20))));
+        let slow = cluster.status(2);
+        assert!(!slow.stopped && slow.last.0 - slow.applied.0 <= 9, "{slow:?}");
+        cluster.checkpoint();
+        cluster.hosts[0].driver.unreachable(&z4_types::HostId("2".into()));
+        cluster.until("a snapshot", |cluster| (cluster.status(2).applied > slow.last).then_some(()));
+        cluster.hosts[2].hangs = false;
+        cluster.propose(12, "add");
+        cluster.assert_all_count("13");
+    }
+}
+
+#[test]
+fn after_a_single_command_the_replicas_that_differ_from_the_majority_stop() {
+    for style in STYLES {
+        for numbers in [[1, 0, 0], [0, 0, 1], [1, 2, 3]] {
+            let mut cluster = Cluster::new(numbers.map(Bug::Differs).map(style));
+            let index = cluster.propose(1, "add").index;
+            cluster.pass(100);
+            for (at, number) in numbers.into_iter().enumerate() {
+                let stop = cluster.stopped(at).map(|(index, why)| (index, why.contains("not deterministic")));
+                assert_eq!(stop, (number > 0).then_some((index, true)), "{numbers:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn own_files_can_be_ahead_of_the_checkpoint_or_behind_it() {
+    for checkpoint_after in 0..=6 {
+        let mut cluster = Cluster::new([Bug::None; 3].map(files));
+        let mut answers = Vec::new();
+        for id in 1..=6 {
+            // The files are synced after the commands 1 and 4.
+            cluster.pass(if id == 4 { 60 } else { 0 });
+            answers.push(cluster.propose(id, "add"));
+            if id == checkpoint_after {
+                cluster.checkpoint();
+            }
+        }
+        let synced = std::fs::read_to_string(cluster.dir.path().join("0/machine/files/count"));
+        assert_eq!(synced.expect("is there"), format!("4 {}", answers[3].index));
+        // Host 2 keeps running. Equal digests show that the others have the same answers and events again.
+        (0..2).for_each(|at| cluster.restart(at, files(Bug::None)));
+        assert_eq!((1..=6).map(|id| cluster.propose(id, "add")).collect::<Vec<_>>(), answers);
+        cluster.checkpoint();
+        cluster.assert_all_count("6");
+        let left = std::fs::read_dir(cluster.dir.path().join("0/machine")).expect("is there").count();
+        assert_eq!(left, 2, "only the lock and the machine's files stay");
+    }
+}
+
+#[test]
+fn own_files_survive_a_missing_kind_and_a_half_loaded_snapshot_and_go_with_their_replica() {
+    let mut cluster = Cluster::new([Bug::None; 3].map(files));
+    let dir = cluster.dir.path().join("2/machine");
+    cluster.propose(1, "add");
+    cluster.restart(2, Factory::Missing("no such kind".into()));
+    // Too long to be kept for a follower after the checkpoint.
+    cluster.propose(2, &"x".repeat(1 << 20));
+    cluster.checkpoint();
+    assert_eq!(cluster.stopped(2).expect("has stopped").1, "no such kind");
+    assert!(dir.join("files/count").exists());
+    cluster.restart(2, files(Bug::Panics));
+    assert!(cluster.until("loading fails", |cluster| cluster.stopped(2)).1.contains("poisoned"));
+    cluster.restart(2, files(Bug::None));
+    cluster.assert_all_count("2");
+    assert_eq!(std::fs::read_dir(dir.join("../snapshots")).expect("is there").count(), 0);
+
+    std::fs::remove_file(dir.join("files/count")).expect("was there");
+    cluster.restart(2, files(Bug::None));
+    assert!(
+        cluster
+            .until("the loss is noticed", |cluster| cluster.stopped(2))
+            .1
+            .contains("its files end at entry 0")
+    );
+    cluster.hosts[2].driver.remove(SHARD);
+    cluster.pass(1);
+    assert!(!dir.exists());
+}

@@ -1,0 +1,116 @@
+//! A machine that counts its commands, in all three styles of storage, with bugs on request.
+
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use z4_machine::{Apply, At, Files, InMemory, LongQuery, Outcome, Read, Store, Value};
+use z4_types::{Fault, Index, Time};
+
+use crate::Factory;
+
+/// Makes the stream of a machine with its own files longer than the window of a snapshot.
+const PADDING_BYTES: u64 = 3 << 20;
+
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(super) enum Bug {
+    #[default]
+    None,
+    /// Panics in the middle of the command "poison", and of loading a snapshot into its own files.
+    Panics,
+    /// Has this number in its state, but does not show it in answers.
+    Differs(u64),
+}
+
+#[derive(Default)]
+struct Count {
+    bug: Bug,
+    count: u64,
+    file: PathBuf,
+}
+
+pub(super) const STYLES: [fn(Bug) -> Factory; 3] = [rows, memory, files];
+
+pub(super) fn rows(bug: Bug) -> Factory {
+    Factory::Rows(Arc::new(move |_| Box::new(Count { bug, ..Count::default() })))
+}
+
+fn memory(bug: Bug) -> Factory {
+    Factory::Rows(Arc::new(move |_| Box::new(InMemory::new(move || Count { bug, ..Count::default() }))))
+}
+
+pub(super) fn files(bug: Bug) -> Factory {
+    Factory::Files(Arc::new(move |_| Box::new(Count { bug, ..Count::default() })))
+}
+
+fn first_number(text: &[u8]) -> u64 {
+    String::from_utf8_lossy(text).split(' ').next().and_then(|word| word.parse().ok()).unwrap_or(0)
+}
+
+impl Value for Count {
+    fn apply(&mut self, _: &At, command: &Bytes) -> Outcome {
+        self.count += 1;
+        assert!(self.bug != Bug::Panics || command != "poison", "poisoned");
+        Outcome::from(self.count.to_string()).with_event(format!("event {}", self.count))
+    }
+    fn query(&self, _: Time, question: &Bytes) -> Bytes {
+        assert!(!question.ends_with(b"poison"), "poisoned");
+        self.count.to_string().into()
+    }
+    fn save(&self, to: &mut dyn io::Write) -> io::Result<()> {
+        write!(to, "{} {}", self.count, self.digest())
+    }
+    fn load(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
+        io::read_to_string(from).map(|text| self.count = first_number(text.as_bytes()))
+    }
+}
+
+impl Apply for Count {
+    fn apply(&mut self, rows: &mut dyn Store, at: &At, command: &Bytes) -> Result<Outcome, Fault> {
+        rows.put(b"count", format!("{} {}", self.count + 1, self.digest()).as_bytes());
+        Ok(Value::apply(self, at, command))
+    }
+    fn query(&self, _: &dyn Read, now: Time, question: &Bytes) -> Result<Bytes, Fault> {
+        Ok(Value::query(self, now, question))
+    }
+    fn long_query(&self, now: Time, question: &Bytes) -> Option<LongQuery> {
+        let (mut copy, question) =
+            (Self::default(), question.starts_with(b"long").then(|| question.clone())?);
+        Some(Box::new(move |rows| copy.reload(rows).map(|()| Value::query(&copy, now, &question))))
+    }
+    fn reload(&mut self, rows: &dyn Read) -> Result<(), Fault> {
+        rows.get(b"count").map(|row| self.count = first_number(&row.unwrap_or_default()))
+    }
+}
+
+impl Files for Count {
+    fn open(&mut self, dir: &Path) -> io::Result<Index> {
+        self.file = dir.join("count");
+        let text = std::fs::read_to_string(&self.file).unwrap_or_default();
+        let (count, index) = text.split_once(' ').unwrap_or_default();
+        self.count = first_number(count.as_bytes());
+        Ok(Index(first_number(index.as_bytes())))
+    }
+    fn apply(&mut self, at: &At, command: &Bytes) -> io::Result<Outcome> {
+        Ok(Value::apply(self, at, command))
+    }
+    fn query(&self, now: Time, question: &Bytes) -> io::Result<Bytes> {
+        Ok(Value::query(self, now, question))
+    }
+    fn sync(&mut self, index: Index) -> io::Result<()> {
+        std::fs::write(&self.file, format!("{} {index}", self.count))
+    }
+    fn save(&mut self) -> io::Result<Box<dyn io::Read + Send>> {
+        Ok(Box::new(io::repeat(b'0').take(PADDING_BYTES).chain(io::Cursor::new(self.count.to_string()))))
+    }
+    fn load(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
+        assert!(!self.file.exists(), "the directory is empty");
+        std::fs::write(&self.file, "half")?;
+        assert!(self.bug != Bug::Panics, "poisoned");
+        Value::load(self, from)
+    }
+    fn digest(&self) -> u64 {
+        if let Bug::Differs(number) = self.bug { number } else { 0 }
+    }
+}

@@ -1,0 +1,36 @@
+//! The threads of users' state machines. A job runs in one step, and its result reaches the driver in another. Jobs
+//! overtake each other, and anything can happen in between: checkpoints, snapshots, the removal of the replica.
+
+use z4_multiraft::{Fault, MachineDone, MachineJob};
+
+use super::Shell;
+
+/// A job, or its result on the way to the driver.
+pub(super) enum Work {
+    Job(MachineJob),
+    Done(MachineDone),
+}
+
+impl Shell {
+    /// Lets each job take its next steps for as long as `runs` returns true. Returns whether the driver got a result.
+    ///
+    /// # Errors
+    /// A fault that ends the host.
+    pub fn machine_steps(&mut self, mut runs: impl FnMut() -> bool) -> Result<bool, Fault> {
+        let mut has_results = false;
+        for work in std::mem::take(&mut self.machine_work) {
+            let work = match work {
+                Work::Job(job) if runs() => Work::Done(job.run()),
+                work => work,
+            };
+            match work {
+                Work::Done(done) if runs() => {
+                    has_results = true;
+                    self.driver.machine_done(done)?;
+                }
+                work => self.machine_work.push(work),
+            }
+        }
+        Ok(has_results)
+    }
+}
