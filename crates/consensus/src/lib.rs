@@ -52,7 +52,7 @@ pub use error::Error;
 pub use log::ReadBack;
 pub use membership::Membership;
 pub use message::{Message, SnapshotMark};
-pub use node::Node;
+pub use node::{HEARTBEAT_TICKS, Node};
 pub use progress::{PeerProgress, Replication};
 pub use ready::{ReadState, Ready};
 pub use recovered::{Config, Fit, Recovered};

@@ -96,8 +96,17 @@ impl LogTail {
         }
     }
 
-    /// Forgets all entries up to `through`. Their changes are in the stored state on disk, and no follower needs them.
-    pub(crate) fn compact(&mut self, through: u64, term: u64) {
+    /// Forgets the entries up to `through`, whose changes are in the stored state on disk. The last `keep` bytes of them
+    /// stay, if they are cached.
+    pub(crate) fn compact(&mut self, mut through: u64, mut term: u64, mut keep: usize) {
+        while let Some(at) = through.checked_sub(self.cache_start)
+            && let Some(term_before) = self.term_of(through - 1)
+            && let Some(entry) = self.cache.get_mut(at as usize).filter(|entry| cost(entry) <= keep)
+        {
+            // The data can be a slice of a large frame, which it would keep in memory.
+            entry.data = bytes::Bytes::copy_from_slice(&entry.data);
+            (through, term, keep) = (through - 1, term_before, keep - cost(entry));
+        }
         if through <= self.before_first.0 {
             return;
         }

@@ -1,7 +1,7 @@
 //! Outgoing messages: collects the parts for other replicas in frames for their hosts.
 //!
-//! All parts of a pass for the same host travel in one frame. So a thousand idle shards cost a few frames per second
-//! and not thousands. Urgent parts get frames of their own.
+//! All parts of a pass for the same host travel in one frame. So a thousand busy shards need no more frames than a
+//! single one. Urgent parts get frames of their own.
 //!
 //! # Invariants
 //! - Parts of the same urgency keep their order.
@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use z4_env::Frame;
 use z4_types::{HostId, ShardId};
 
+use crate::idle::Heartbeat;
 use crate::part::Part;
 
 /// Messages for a host are collected in a frame until it has this many bytes. A single message can be larger.
@@ -75,11 +76,26 @@ impl Post {
         routes.filter(move |(_, on)| Some(**on) == at).map(|(replica, _)| *replica)
     }
 
+    /// Returns the host of a replica, if it is known.
+    pub(crate) fn host_of(&self, shard: ShardId, replica: u64) -> Option<&HostId> {
+        Some(&self.hosts[*self.routes.get(&shard)?.get(&replica)?].0)
+    }
+
+    /// Adds a heartbeat to the frame for `host`.
+    pub(crate) fn put_heartbeat(&mut self, host: &HostId, heartbeat: Heartbeat) {
+        let host = self.position(host);
+        self.append(host, ShardId(0), &Part::Heartbeat(heartbeat));
+    }
+
     /// Adds a part to the frame for the host of its replica.
     pub(crate) fn put(&mut self, shard: ShardId, part: &Part) {
         let Some(&host) = self.routes.get(&shard).and_then(|routes| routes.get(&part.to())) else {
             return;
         };
+        self.append(host, shard, part);
+    }
+
+    fn append(&mut self, host: usize, shard: ShardId, part: &Part) {
         let urgent = part.is_urgent();
         let frame = &mut self.hosts[host].1[usize::from(urgent)];
         part.encode(shard, frame);

@@ -17,6 +17,9 @@ use z4_store::{ShardStore, Store};
 use z4_types::{Entry, HardState, HostId, Index, Millis, ShardId, Term, Time};
 use z4_wal::Wal;
 
+#[path = "cluster/hibernation.rs"]
+mod hibernation;
+
 const SHARD: ShardId = ShardId(1);
 const TICK_MS: u64 = 100;
 
@@ -85,6 +88,9 @@ impl StateMachine for Names {
     fn stop(&mut self) {}
     fn deadline(&mut self, _: &ShardStore, now: Time) -> Result<Option<Millis>, Fault> {
         Ok((!self.waiting.is_empty()).then_some(now.wall))
+    }
+    fn may_hibernate(&self) -> bool {
+        true
     }
     fn time(&self) -> Time {
         Time::default()

@@ -49,6 +49,12 @@ impl Node {
         self.may_propose() && !self.is_changing() && self.last().0 <= self.confirms_after
     }
 
+    /// Returns whether this replica knows a leader, has applied its whole log, and waits for nothing.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.leader() != 0 && self.applied == self.last() && !self.is_changing() && !self.is_transferring()
+    }
+
     /// Returns whether leadership is being handed over.
     #[must_use]
     pub fn is_transferring(&self) -> bool {

@@ -81,7 +81,7 @@ fn the_data_of_a_removed_replica_is_deleted_at_the_next_start() {
     let config = config(&dir);
     let mut formed = start(&config, Absent::Form).expect("forms");
     let replica = formed.records[&ShardId(1)].replica;
-    records::remove(&formed.opener.store, &mut formed.records, ShardId(1)).expect("is written");
+    records::remove(&formed.opener.store, &mut formed.records, &[ShardId(1)]).expect("is written");
     drop(formed);
     let next = start(&config, Absent::Form).expect("starts");
     assert_eq!(next.driver.shards().collect::<Vec<_>>(), [ShardId(0), ShardId(2)]);
@@ -116,7 +116,7 @@ fn data_directories_that_do_not_belong_together_are_refused() {
 async fn the_error_for_a_lost_data_directory_says_what_to_do() {
     let dir = tempfile::tempdir().expect("a directory");
     let config = config(&dir);
-    let host = crate::Host::start(&config, |_| {}).expect("starts");
+    let host = crate::Host::start_alone(&config, |_| {}).expect("starts");
     assert!(host.wait_until_serving(std::time::Duration::from_secs(60)), "leads its shards");
     let queue = z4_types::QueueName::new("mail").expect("valid");
     let task = z4_tasks::command::NewTask { payload: vec![7; 900 << 10].into(), ..Default::default() };

@@ -38,10 +38,12 @@ impl<M: StateMachine> Driver<M> {
                 && let Some(set) = local.store.freeze()
             {
                 frozen.push(set);
+                self.memory.count(&local.store);
             }
         }
         if frozen.is_empty() {
             self.checkpoint_failed = None;
+            self.tell_admission(..);
             return None;
         }
         self.checkpointing = true;
@@ -69,7 +71,7 @@ impl<M: StateMachine> Driver<M> {
         let ended = self.clock.monotonic_ns();
         let retry = ended + CHECKPOINT_RETRY_NS;
         self.checkpoint_failed = done.is_none().then_some(retry);
-        self.tell_admission();
+        self.tell_admission(..);
         // There may be writes that waited for memory.
         self.dirty.extend(self.replicas.keys());
         let Some(done) = done else {
@@ -77,6 +79,7 @@ impl<M: StateMachine> Driver<M> {
                 // The replica may have been removed in the meantime.
                 if let Some(local) = self.replicas.get_mut(&set.shard()) {
                     local.store.abandoned(set);
+                    self.memory.count(&local.store);
                 }
             }
             return Ok(Vec::new());
@@ -85,6 +88,7 @@ impl<M: StateMachine> Driver<M> {
         // This includes shards without changes. If one kept reading the old state of the base, the file would grow.
         for local in self.replicas.values_mut() {
             local.store.installed(done);
+            self.memory.count(&local.store);
         }
         let mut released = Vec::new();
         for set in done.frozen() {
@@ -130,7 +134,7 @@ impl<M: StateMachine> Driver<M> {
     /// Returns how many bytes of changes are only in memory, without those that a checkpoint is writing now.
     #[must_use]
     pub fn delta_bytes(&self) -> usize {
-        self.replicas.values().map(|g| g.store.bytes()).sum()
+        self.memory.changed_bytes()
     }
 
     /// Returns the bytes of all changes that are not in the database on disk yet.
@@ -141,6 +145,6 @@ impl<M: StateMachine> Driver<M> {
 
     /// Returns how many bytes the current checkpoint writes.
     fn frozen_bytes(&self) -> usize {
-        self.replicas.values().map(|g| g.store.frozen_bytes()).sum()
+        self.memory.frozen_bytes()
     }
 }
