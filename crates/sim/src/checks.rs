@@ -17,6 +17,9 @@
 //! - `T1`: only tasks that were pushed are delivered, with the content that was pushed
 //! - `T10`: tasks are delivered in order
 //! - `KV-LIN`, `KV-MODEL`, `KV-WATCH`, `KV-LEASE`: the promises of the key-value store (see `kv.rs`)
+//! - `REG-LIN`: the history of a register is linearizable (see `cluster/register.rs`)
+//! - `PLACE`: replicas are where their placement says (see `cluster/placement.rs`)
+//! - `SLEEP`: idle shards hibernate, and wake up in time (see `cluster/hibernation.rs`)
 //! - `LIVE`: the system makes progress
 //! - `STATE`: the rows do not contradict each other
 //! - `FAULT`: the host ends, or refuses to start, only if there is a reason

@@ -26,6 +26,7 @@ pub mod cluster;
 mod disk;
 pub mod faults;
 mod kv;
+mod linearizability;
 pub mod lively;
 pub mod model;
 mod net;

@@ -22,3 +22,8 @@ fn clusters_keep_every_promise_and_replay_to_the_same_digest() {
         assert_eq!(cluster::run(seed, false).digest, first.digest, "seed {seed} replays");
     }
 }
+
+#[test]
+fn many_shards_hibernate_and_survive_the_death_of_a_host() {
+    assert_eq!(cluster::many::run(1, 100, |_, _| ()), Ok(()));
+}

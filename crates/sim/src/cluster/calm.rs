@@ -5,9 +5,9 @@
 //! - [`CONVERGE_TICKS`] ticks after the last fault, all hosts agree on the members, leader, indexes and digest of every
 //!   shard.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use z4_env::Clock as _;
+use z4_env::{Clock as _, Rng as _};
 use z4_types::ShardId;
 
 use super::World;
@@ -53,13 +53,19 @@ const KV_STEP_MS: u64 = 50;
 impl World {
     pub(super) fn end(&mut self) -> Checked {
         self.heal();
+        self.mend_programs()?;
         // As long as consumers ask for tasks, there are always new entries.
         self.with_clients(super::Clients::close_all);
         self.close_lively();
         self.converge()?;
         self.converged_ms = self.now() / 1_000_000 - self.converged_ms;
         self.reached.reach("converged");
+        self.check_placements()?;
+        self.write_all_registers()?;
         self.agree_on_time()?;
+        if self.operator_rng.chance(1, 3) {
+            self.fail_a_hibernating_leader()?;
+        }
         self.run_with_removed_hosts()?;
         self.ask_again()?;
         self.calm_counter()?;
@@ -76,6 +82,7 @@ impl World {
         self.deliver_all()?;
         self.calm_lively()?;
         self.calm_counter()?;
+        self.write_all_registers()?;
         self.scan()?;
         for at in 0..self.nodes.len() {
             self.check_rows(at)?;
@@ -95,7 +102,7 @@ impl World {
             node.disk.set_faults(DiskFaults::default());
             node.disk.set_capacity(None);
             node.disk.disarm();
-            node.rate_ppm = 0;
+            (node.rate_ppm, node.machines_slow_until) = (0, 0);
             (node.paused_until, node.slow_until, node.down_until) = (0, 0, 0);
             (node.ask_at, node.cut_off_until, node.stop) = (0, 0, None);
         }
@@ -105,6 +112,12 @@ impl World {
     pub(super) fn moment(&mut self, ns: u64) -> Checked {
         self.pass_time(ns);
         self.move_on()
+    }
+
+    /// Lets the time of one tick pass.
+    pub(super) fn tick(&mut self) -> Checked {
+        (0..STEPS_PER_TICK)
+            .try_for_each(|_| self.moment(self.swarm.sizes.tick_ms * 1_000_000 / STEPS_PER_TICK))
     }
 
     /// Lets time pass until all hosts agree with each other and with the registry.
@@ -155,8 +168,8 @@ impl World {
         }
         self.note(format_args!("{outsiders:?} were removed and go on sending messages"));
         self.consensus.exclude(outsiders);
-        for _ in 0..OUTSIDERS_TICKS * STEPS_PER_TICK {
-            self.moment(self.swarm.sizes.tick_ms * 1_000_000 / STEPS_PER_TICK)?;
+        for _ in 0..OUTSIDERS_TICKS {
+            self.tick()?;
         }
         self.reached.reach("removed hosts went on sending");
         self.converge()
@@ -187,10 +200,12 @@ impl World {
                 ));
             }
         }
-        let replicas: Vec<_> = self.nodes.iter_mut().filter(inside).map(|node| node.replicas().0).collect();
+        let mut replicas: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
+        for status in self.nodes.iter_mut().filter(inside).flat_map(|node| node.replicas().0) {
+            replicas.entry(status.shard).or_default().push(status);
+        }
         for shard in &registry.shards {
-            let of_shard: Vec<_> =
-                replicas.iter().flatten().filter(|status| status.shard == shard.id).collect();
+            let of_shard = replicas.remove(&shard.id).unwrap_or_default();
             let ids: BTreeSet<u64> = of_shard.iter().map(|status| status.replica).collect();
             let wanted: BTreeSet<u64> = shard.replicas.iter().map(|replica| replica.id).collect();
             if ids != wanted || of_shard.len() != wanted.len() {
@@ -227,7 +242,7 @@ impl World {
                 }
             }
         }
-        None
+        self.coordinator_lags(&registry)
     }
 
     /// Repeats a `step` of the clients of the key-value store until it says that nothing is missing.

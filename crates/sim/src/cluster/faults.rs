@@ -219,7 +219,7 @@ impl World {
     }
 
     /// Sends a command to the leader of the registry, which may refuse it. The answer is ignored.
-    fn change(&mut self, command: Command) {
+    pub(super) fn change(&mut self, command: Command) {
         if self.is_loss_unnoticed() {
             return;
         }

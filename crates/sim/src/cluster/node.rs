@@ -14,6 +14,7 @@ use z4_types::{HostId, Index, Kind, Millis, ShardId, Term};
 
 use super::consensus::DiskId;
 use super::letters::{Letter, Letters};
+use super::register::Defect;
 use super::swarm::Swarm;
 use crate::checks::Digests;
 use crate::clock::SimClock;
@@ -89,11 +90,15 @@ pub struct Node {
     pub paused_until: u64,
     /// Until when the disk is frozen, in nanoseconds of real time.
     pub slow_until: u64,
+    /// Until when users' state machines hang, in nanoseconds on the host's own clock.
+    pub machines_slow_until: u64,
     /// When the host is started again, real time in nanoseconds.
     pub down_until: u64,
     /// The last applied entry of each shard, according to the marks between the messages that this host sent.
     pub placed: BTreeMap<ShardId, Index>,
     pub(super) config: Config,
+    /// Whether the registers of this host panic.
+    pub(super) defect: Defect,
     controller: Option<Controller>,
     controlled_ns: u64,
     /// Commands that the host's controller wants to send to the registry.
@@ -109,6 +114,7 @@ impl Node {
     #[must_use]
     pub fn new(swarm: &Swarm, at: usize, rng: &SeededRng) -> Self {
         let rng = rng.fork(100 + at as u64);
+        let defect = Defect::default();
         Self {
             at,
             name: Swarm::host(at),
@@ -129,9 +135,11 @@ impl Node {
             lives: 0,
             paused_until: 0,
             slow_until: 0,
+            machines_slow_until: 0,
             down_until: 0,
             placed: BTreeMap::new(),
             config: swarm.config(at),
+            defect,
             controller: None,
             controlled_ns: 0,
             commands: Vec::new(),
@@ -162,6 +170,8 @@ impl Node {
         let booted = (self.clock.monotonic_ns(), self.clock.wall());
         let draw = u128::from(swarm.seed) << 64 | 1;
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
+        self.config.machines =
+            swarm.config_with(self.at, self.defect.clone(), Some(self.disk.clone())).machines;
         let mut boot = boot(&self.config, disk, Arc::new(self.clock.clone()), draw)?;
         self.instance = boot.identity.instance;
         (self.stop, self.clocks_heard) = (None, None);
@@ -191,6 +201,7 @@ impl Node {
             instance: identity.instance,
             address: self.config.advertise.clone(),
             doors: self.config.doors.clone(),
+            tags: self.config.tags.clone(),
         }
     }
 
@@ -270,6 +281,17 @@ impl Node {
                 }
             }
         }
+        if self.clock.monotonic_ns() >= self.machines_slow_until {
+            ran |= shell.machine_steps(|| self.rng.chance(runs.1, 100))?;
+            // A machine may only fail because its disk did. An operator then restarts the host.
+            if let Some((.., what)) = shell.driver.stopped().find(|(.., why)| why.contains("machine failed"))
+            {
+                if self.disk.is_up() && faults::errors(&self.disk.counters()) > self.errors_before.0 {
+                    self.disk.kill();
+                }
+                return Err(Fault { kind: Kind::Internal, what });
+            }
+        }
         if shell.driver.idle_ns() == 0 && self.rng.chance(runs.0, 100) {
             ran = true;
             shell.pass()?;
@@ -290,24 +312,27 @@ impl Node {
         let registry = shell.registry();
         let errands = controller.pass(&mut shell.driver, &registry, &shell.records);
         self.commands.clear();
+        let unless_full = |done: Result<(), Fault>| match done {
+            Err(fault) if fault.kind == Kind::Overloaded => Ok(()),
+            other => other,
+        };
+        let mut create = Vec::new();
         for errand in errands {
-            let done = match errand {
+            match errand {
                 Errand::Create(shard, replica) => {
                     self.placed.remove(&shard);
-                    shell.create(shard, replica).map(|()| reached.reach("replica created"))
+                    create.push((shard, replica));
                 }
-                Errand::Remove(shard, _) => shell.remove(shard).map(|()| reached.reach("replica removed")),
-                Errand::Command(command) => {
-                    self.commands.push(command);
-                    Ok(())
+                Errand::Remove(shard, _) => {
+                    unless_full(shell.remove(shard).map(|()| reached.reach("replica removed")))?
                 }
-            };
-            match done {
-                Err(fault) if fault.kind == Kind::Overloaded => {}
-                other => other?,
+                Errand::Command(command) => self.commands.push(command),
             }
         }
-        Ok(())
+        if create.is_empty() {
+            return Ok(());
+        }
+        unless_full(shell.create(&create).map(|()| reached.reach("replica created")))
     }
 
     /// Returns the status of the host's replicas, and the terms of the last entries that they have applied.

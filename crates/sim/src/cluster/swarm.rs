@@ -11,6 +11,7 @@ use z4_host::{Config, Machines};
 use z4_types::HostId;
 
 use super::counter::{Counter, KIND};
+use super::register::{self, Defect};
 use crate::kv;
 use crate::net::Links;
 use crate::swarm::{HostSizes, Work, half, spread};
@@ -21,6 +22,8 @@ const HOST_CHANGES_STREAM: u64 = 5_083;
 /// The number of the random stream that decides whether a simulation has a counter. It was chosen in the same way as
 /// `HOST_CHANGES_STREAM`.
 const COUNTER_STREAM: u64 = 5_192;
+/// The number of the random stream that chooses the style of the registers, and what the operator does.
+const OPERATOR_STREAM: u64 = 5_300;
 /// The seeds that have no key-value store: 1000000082 is seed 82 without it. One more shard changes the whole course of
 /// a simulation, so this is how `regressions-cluster.txt` names the seeds from before there was a store.
 const WITHOUT_KV: Range<u64> = 1_000_000_000..1_000_010_000;
@@ -95,6 +98,23 @@ pub struct HostChanges {
     pub lax: bool,
 }
 
+/// Something that gives the coordinator work. See `operator.rs`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Action {
+    /// The operator changes a shard, a replica or the tags of a host.
+    Command,
+    /// A host is down for longer than its grace.
+    StayAway,
+    /// The registers of a host hang for a while.
+    Hang,
+    /// The registers of a host panic at their next command.
+    Panic,
+    /// The registers of all hosts panic at their next command.
+    PanicEverywhere,
+    /// Hosts whose registers panic are restarted with a mended program.
+    Mend,
+}
+
 /// What a client can do in one step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the names say it; `clients.rs` does it")]
@@ -139,6 +159,14 @@ pub struct Swarm {
     pub has_counter: bool,
     /// Whether there is a shard with a key-value store (see `kv.rs`).
     pub has_kv: bool,
+    /// Whether the registers keep their state in memory, and not in rows.
+    pub registers_in_memory: bool,
+    /// Whether they keep it in files of their own instead.
+    pub registers_in_files: bool,
+    /// What gives the coordinator work, with weights. If this is empty, there is no operator, and hosts have no tags.
+    pub actions: Vec<(Action, u64)>,
+    /// How often there is such an action: on average in one of this many steps.
+    pub action_every: u64,
     /// How the network delays and loses messages.
     pub links: Links,
     /// The longest time step, milliseconds.
@@ -174,6 +202,7 @@ impl Swarm {
         let (loss, twice) = (half(rng, loss) as u32, half(rng, twice) as u32);
         let delay_min = spread(rng, 50_000, 20_000_000);
         let delay_max = delay_min + spread(rng, 50_000, 800_000_000);
+        let mut operator = SeededRng::new(seed).fork(OPERATOR_STREAM);
         Self {
             seed,
             steps: spread(rng, 300, 2_000) as u32,
@@ -186,6 +215,10 @@ impl Swarm {
             host_changes: HostChanges::draw(seed, hosts),
             has_counter: SeededRng::new(seed).fork(COUNTER_STREAM).chance(1, 2),
             has_kv: true,
+            registers_in_files: seed % 3 == 2,
+            registers_in_memory: operator.chance(1, 3),
+            action_every: spread(&mut operator, 8, 80),
+            actions: Action::draw(&mut operator),
             links: Links {
                 loss_ppm: loss,
                 duplicate_ppm: twice,
@@ -210,6 +243,16 @@ impl Swarm {
     /// Returns the configuration of a host.
     #[must_use]
     pub fn config(&self, at: usize) -> Config {
+        self.config_with(at, Defect::default(), None)
+    }
+
+    /// Returns the configuration of a host whose registers panic when `defect` is set. To run them, it needs its `disk`.
+    pub(super) fn config_with(
+        &self,
+        at: usize,
+        defect: Defect,
+        disk: Option<crate::disk::SimDisk>,
+    ) -> Config {
         let address = |at: usize| format!("{}:4790", Self::host(at));
         let mut config = Config::single(&Self::host(at).0, Path::new("sim"));
         self.sizes.configure(&mut config);
@@ -219,18 +262,29 @@ impl Swarm {
         config.initial_peers = (0..self.hosts).map(|at| (Self::host(at), address(at))).collect();
         config.replication = self.replication;
         if self.has_counter {
-            config.machines = Machines::new().with(KIND, |_| Counter);
+            config.machines = Machines::new().with_inline(KIND, |_| Counter).with_first_shard(KIND);
         }
         if self.has_kv {
-            config.machines = config.machines.with(kv::KIND, |_| z4_kv::Machine::new());
+            config.machines =
+                config.machines.with_inline(kv::KIND, |_| z4_kv::Machine::new()).with_first_shard(kv::KIND);
+        }
+        config.machines = register::add_to(
+            config.machines,
+            self.registers_in_memory,
+            disk.filter(|_| self.registers_in_files),
+            defect,
+        );
+        if !self.actions.is_empty() {
+            let disk = if at % 4 == 1 { "hdd" } else { "ssd" };
+            config.tags = [("zone".into(), zone(at)), ("disk".into(), disk.into())].into();
         }
         config
     }
 
-    /// Returns the id of the last shard.
+    /// Returns the id of the last shard that the cluster begins with, which is a register.
     #[must_use]
     pub fn last_shard(&self) -> u32 {
-        self.sizes.task_shards + u32::from(self.has_counter) + u32::from(self.has_kv)
+        self.sizes.task_shards + u32::from(self.has_counter) + u32::from(self.has_kv) + 1
     }
 }
 
@@ -290,6 +344,27 @@ impl HostChanges {
     }
 }
 
+impl Action {
+    fn draw(rng: &mut SeededRng) -> Vec<(Self, u64)> {
+        if rng.chance(1, 2) {
+            return Vec::new();
+        }
+        vec![
+            (Self::Command, 24),
+            (Self::StayAway, half(rng, 2)),
+            (Self::Hang, half(rng, 3)),
+            (Self::Panic, half(rng, 1)),
+            (Self::PanicEverywhere, half(rng, 1)),
+            (Self::Mend, 3),
+        ]
+    }
+}
+
+/// Returns the zone in which host `at` begins. There are three.
+pub(super) fn zone(at: usize) -> String {
+    ["a", "b", "c"][at % 3].into()
+}
+
 impl Call {
     fn draw(rng: &mut SeededRng) -> Vec<(Self, u64)> {
         vec![
@@ -333,6 +408,12 @@ impl fmt::Display for Swarm {
         writeln!(f, "  {:?}", self.links)?;
         writeln!(f, "  {:?}", self.host_changes)?;
         writeln!(f, "  counter: {}, key-value store: {}", self.has_counter, self.has_kv)?;
+        writeln!(
+            f,
+            "  registers in memory: {}, in files: {}",
+            self.registers_in_memory, self.registers_in_files
+        )?;
+        writeln!(f, "  every {} steps one of {:?}", self.action_every, self.actions)?;
         write!(f, "  faults:")?;
         for (fault, weight) in self.faults.iter().filter(|(_, weight)| *weight > 0) {
             write!(f, " {fault:?}={weight}")?;

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use z4_kv::{Answer, Body, Command, Error, LEADER_GRACE, Machine, Question, Revision, decode_answer};
 use z4_machine::{Apply, At, MemoryStore};
-use z4_multiraft::{Commands, Unanswered};
+use z4_multiraft::{Commands, Logged, Unanswered};
 use z4_types::{Entry, Index, Millis, Term, Time};
 
 use super::host::decode;
@@ -101,7 +101,7 @@ impl History {
         let at =
             At { index, term: entry.term, time: Time::new(now, commands.time.ahead_ms()), answered: false };
         for command in commands {
-            let (id, bytes) = command.expect("a replica has read the entry");
+            let Logged { request: id, command: bytes, .. } = command.expect("a replica has read the entry");
             let command = Command::decode(&bytes).expect("a replica has read the command");
             let answer = model.run(&command, now, reached);
             self.twin.0.apply(&mut self.twin.1, &at, &bytes).expect("rows in memory do not fail");
