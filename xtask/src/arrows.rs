@@ -67,6 +67,8 @@ const ARROWS: &[(&str, Allowed)] = &[
     ("z4-sim", AnythingBut(&["z4", "z4t", "xtask"])),
     ("z4", AnythingBut(&["z4-sim", "z4t", "xtask"])),
     ("z4t", AnythingBut(&["z4-sim", "z4-host", "z4", "xtask"])),
+    ("ledger", Only(&["z4-host", "z4-api"])),
+    ("locks", Only(&["z4-host", "z4-api"])),
     // The crash test uses the server from outside, so it knows only the protocol.
     ("xtask", Only(&["z4-types", "z4-env", "z4-proto", "z4-client"])),
 ];
