@@ -59,7 +59,8 @@ impl Handle {
         self.operate(Command::UpdateShard { shard, placement }).await
     }
 
-    /// Deletes a shard. Its replicas stop and their data is deleted, on a host that is down when it comes back.
+    /// Deletes a shard. Its replicas stop and their data is deleted, on a host that is down when it comes back. A task
+    /// shard first moves its queues to the others, in the background: see [`Handle::bucket_progress`].
     ///
     /// # Errors
     /// `Registry` if the cluster needs the shard. Otherwise as [`Handle::change`].

@@ -73,15 +73,22 @@ async fn here(
         .consume(queue.clone(), name, lease, Terms { once: true, ..Terms::default() }, Box::new(sink))
         .map_err(|error| door.failure(&error))?;
     consumer.credit(request.max_tasks.max(1), bytes);
-    if !wait.is_zero() {
-        first(call, &mut arrived, wait).await?;
-    } else if call.read(door.handle().has_due(queue)).await? {
-        first(call, &mut arrived, NO_WAIT).await?;
-    }
+    let waited = if wait.is_zero() {
+        match call.read(door.handle().has_due(queue)).await {
+            Ok(true) => first(call, &mut arrived, NO_WAIT).await,
+            other => other.map(drop),
+        }
+    } else {
+        first(call, &mut arrived, wait).await
+    };
     // The credit is for payloads, but metadata needs room as well. What does not fit is given back.
     let tasks = arrived.take(usize::try_from(bytes).unwrap_or(usize::MAX));
     // The consumer is closed before `arrived` is dropped, so that nothing more is leased for it.
     drop(consumer);
+    // Tasks that were leased just before their bucket or its leader changed cannot be given back here.
+    if tasks.is_empty() {
+        waited?;
+    }
     Ok(v1::LeaseTasksResponse {
         tasks: tasks.into_iter().map(messages::leased_task).collect(),
         forwarded_to: String::new(),

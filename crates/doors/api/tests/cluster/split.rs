@@ -40,7 +40,7 @@ async fn shard_of(client: &Client, queue: &str) -> u32 {
 async fn everything_about_a_queue_moves_with_it_and_comes_back_when_the_shard_is_deleted() {
     let cluster = Cluster::start().await;
     let (client, queue) = (cluster.client(0), &moving_queues(1)[0]);
-    client.set_policy("q*", QueuePatch::new().max_attempts(3)).await.expect("set");
+    client.set_policy("*", QueuePatch::new().max_attempts(3)).await.expect("set");
     client
         .create_queue(queue, QueuePatch::new().events_kept(100).lease_duration(PATIENCE * 5))
         .await
@@ -109,14 +109,14 @@ async fn everything_about_a_queue_moves_with_it_and_comes_back_when_the_shard_is
 /// With one replica for each shard, most calls are forwarded, by hosts that hear of a move only from the registry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_never_retries_sees_no_error_and_every_queue_once() {
-    let (cluster, queues) = (&Cluster::replicated(1).await, &moving_queues(10));
+    let (cluster, queues) = (Cluster::replicated(1).await, &moving_queues(10));
     for queue in queues {
         cluster.client(0).create(queue, NewTask::new("stays")).await.expect("created");
     }
     let work = async |at: usize| {
         let mut plain =
             TasksClient::connect(format!("http://{}", cluster.machines[at].service)).await.expect("connects");
-        while !is_settled(cluster, at, 3) {
+        while !is_settled(&cluster, at, 3) {
             let mut ids = Vec::new();
             let registry = cluster.machines[at].host.handle().registry();
             let moving = queues.iter().filter(|queue| registry.buckets.is_moving(BucketId::of_name(queue)));
@@ -144,6 +144,7 @@ async fn a_client_that_never_retries_sees_no_error_and_every_queue_once() {
         listed.iter().all(|queue| queue.waiting == 1) && listed.iter().any(|queue| queue.shard == 3),
         "{listed:?}"
     );
+    cluster.stop();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
