@@ -36,6 +36,9 @@ enum Verb {
     Demo(demo::Arguments),
     /// Measure what this machine can do, and how much of it z4 uses
     Bench(Box<bench::Arguments>),
+    /// One process of `z4 bench machine` and `z4 bench shards`
+    #[command(hide = true)]
+    BenchHost(bench::machine::host::Arguments),
     /// Print a script for command-line completion, for example: z4 completions bash > /etc/bash_completion.d/z4
     Completions {
         /// The shell, such as bash
@@ -57,6 +60,7 @@ fn main() -> ExitCode {
         Verb::Server(arguments) => ("server", server::run(&arguments)),
         Verb::Demo(arguments) => ("demo", demo::run(&arguments)),
         Verb::Bench(arguments) => ("bench", bench::run(&arguments)),
+        Verb::BenchHost(arguments) => ("bench-host", bench::machine::host::run(&arguments)),
         Verb::Completions { shell } => ("completions", completions(shell)),
     };
     result.unwrap_or_else(|error| {
