@@ -36,7 +36,7 @@ impl Served {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let mut config = Config::single("a", dir.path());
         config.sizes.segment_bytes = 1 << 20;
-        let host = Host::start(&config, |_| {}).expect("starts");
+        let host = Host::start_alone(&config, |_| {}).expect("starts");
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("bound").to_string();
         let (stop, stopping) = watch::channel(false);

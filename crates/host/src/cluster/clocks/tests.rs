@@ -180,7 +180,7 @@ async fn all_hosts_notice_a_clock_that_is_wrong_by_hours_and_when_it_is_correcte
 #[tokio::test]
 async fn a_host_without_others_compares_its_clock_with_nobody() {
     let dir = tempfile::tempdir().expect("a directory");
-    let host = Host::start(&Config::single("one", dir.path()), |_| {}).expect("starts");
+    let host = Host::start_alone(&Config::single("one", dir.path()), |_| {}).expect("starts");
     assert!(host.handle().peer_clocks().is_empty());
     assert!(host.handle().warnings().is_empty());
     host.stop().expect("stops");
