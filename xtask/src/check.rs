@@ -41,6 +41,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     guide::run(&guide::Arguments::default())?;
     simulation("simulation", "run", arguments.seeds)?;
     simulation("simulation of clusters", "cluster", arguments.clusters)?;
+    simulation("simulation of moving buckets", "moves", arguments.clusters / 4)?;
     licences()?;
     println!("check: everything passed in {:.0} s", begin.elapsed().as_secs_f64());
     Ok(())
