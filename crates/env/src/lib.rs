@@ -10,12 +10,14 @@
 //! - tokio: the core never awaits, and the sockets for clients belong to the doors (`z4-api`, `z4-http`).
 
 mod clock;
+mod cpu;
 pub mod disk;
 mod log_limiter;
 mod net;
 mod rng;
 
 pub use clock::{Clock, RealClock};
+pub use cpu::share_cpu;
 pub use disk::{DirLock, Disk, DiskTurn, File, OpenMode, RealDisk, Space, Urgency};
 pub use log_limiter::LogLimiter;
 pub use net::{Frame, Net};

@@ -22,7 +22,7 @@ pub enum Urgency {
     /// The thread's reads and writes are treated like those of any other thread.
     Usual,
     /// The thread's reads and writes wait until nobody else needs the disk. With the Linux I/O scheduler
-    /// `mq-deadline`, they wait ten seconds at most.
+    /// `mq-deadline`, they wait ten seconds at most. The thread also yields in [`crate::share_cpu`].
     Last,
 }
 
@@ -50,6 +50,9 @@ impl DiskTurn {
     /// # Errors
     /// `Unsupported`, or any error of the system. Then nothing has changed, and only speed suffers.
     pub fn ask(self, urgency: Urgency) -> io::Result<()> {
+        if urgency == Urgency::Last && self.thread == thread() {
+            crate::cpu::begin_sharing();
+        }
         match urgency {
             Urgency::First => {
                 ask(self.thread, class::REALTIME, 4).or_else(|_| ask(self.thread, class::BEST_EFFORT, 0))

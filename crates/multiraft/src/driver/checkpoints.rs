@@ -124,9 +124,13 @@ impl<M: StateMachine> Driver<M> {
         }
     }
 
-    /// Returns whether memory fills up while a checkpoint is being written. The checkpoint should then hurry.
+    /// Returns whether memory fills up while a checkpoint is being written, or has just done so. Checkpoints should
+    /// then hurry.
     #[must_use]
     pub fn is_filling(&self) -> bool {
+        if self.pace.is_flooded(self.mono_ns) {
+            return true;
+        }
         self.checkpointing
             && (self.pace.is_awaited() || self.delta_bytes() >= self.settings.checkpoint_bytes / 2)
     }

@@ -14,6 +14,8 @@ const BURST: usize = 4;
 /// what was measured.
 const FIRST_NS_PER_MIB: u64 = 30_000_000;
 const NS_PER_MIB: std::ops::RangeInclusive<u64> = 1_000_000..=1_000_000_000;
+/// After a checkpoint that somebody has waited for, the flood of changes is assumed to go on for this long.
+const FLOOD_NS: u64 = 1_000_000_000;
 
 /// Decides how fast changes may fill the memory while a checkpoint is written. All times are monotonic, in
 /// nanoseconds.
@@ -24,11 +26,13 @@ pub(super) struct Pace {
     bytes: usize,
     /// Whether somebody has waited for the current checkpoint.
     is_awaited: bool,
+    /// The time until which the last flood is assumed to go on.
+    flood_until_ns: u64,
 }
 
 impl Pace {
     pub(super) fn new() -> Self {
-        Self { ns_per_mib: FIRST_NS_PER_MIB, began_ns: 0, bytes: 0, is_awaited: false }
+        Self { ns_per_mib: FIRST_NS_PER_MIB, began_ns: 0, bytes: 0, is_awaited: false, flood_until_ns: 0 }
     }
 
     /// Notes that a checkpoint of `bytes` begins.
@@ -46,12 +50,19 @@ impl Pace {
         self.is_awaited
     }
 
+    /// Returns whether somebody has waited for a checkpoint that has just ended. The next one should then hurry from
+    /// its beginning.
+    pub(super) fn is_flooded(&self, now_ns: u64) -> bool {
+        now_ns < self.flood_until_ns
+    }
+
     /// Notes that the checkpoint has ended. If nobody waited for it, it had a low disk priority, so its duration
     /// says nothing about the next one.
     pub(super) fn end(&mut self, now_ns: u64) {
         if !std::mem::take(&mut self.is_awaited) {
             return;
         }
+        self.flood_until_ns = now_ns.saturating_add(FLOOD_NS);
         let took = u128::from(now_ns.saturating_sub(self.began_ns));
         let measured = u64::try_from((took << 20) / self.bytes.max(1) as u128).unwrap_or(u64::MAX);
         let measured = measured.clamp(*NS_PER_MIB.start(), *NS_PER_MIB.end());
@@ -86,6 +97,18 @@ mod tests {
         pace.begin(200 << 20, 20 * SECOND);
         let shares = [20, 25, 30, 40].map(|second| pace.share(1_000, second * SECOND));
         assert_eq!(shares, [250, 625, 1_000, 1_000], "10 s are expected");
+    }
+
+    #[test]
+    fn a_checkpoint_hurries_from_its_beginning_only_just_after_one_that_was_waited_for() {
+        let mut pace = Pace::new();
+        pace.begin(1 << 20, 0);
+        pace.end(SECOND);
+        assert!(!pace.is_flooded(SECOND));
+        pace.begin(1 << 20, SECOND);
+        pace.hold_up();
+        pace.end(2 * SECOND);
+        assert_eq!([2, 3].map(|second| pace.is_flooded(second * SECOND)), [true, false]);
     }
 
     #[test]

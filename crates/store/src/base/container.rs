@@ -25,7 +25,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use xxhash_rust::xxh3::xxh3_64;
-use z4_env::File;
+use z4_env::{File, share_cpu};
 
 use super::Health;
 use crate::Error;
@@ -427,6 +427,8 @@ impl redb::StorageBackend for Container {
             return self.0.record_failure(self.0.read_header(out));
         }
         assert!(aligned(offset, out.len()), "redb reads its header, or whole pages");
+        // A commit reads and writes thousands of pages, and calls no other code of ours.
+        share_cpu();
         self.0.record_failure(self.0.read_blocks(offset / BLOCK_BYTES, out))
     }
 
@@ -451,6 +453,7 @@ impl redb::StorageBackend for Container {
             return self.0.record_failure(self.0.write_header(data));
         }
         assert!(aligned(offset, data.len()), "redb writes its header, or whole pages");
+        share_cpu();
         self.0.record_failure(self.0.write_blocks(offset / BLOCK_BYTES, data))
     }
 }

@@ -14,6 +14,7 @@ use z4_types::{PlantedBug, ShardId};
 
 use super::{Base, Bytes, Health, ROWS, SHARD_BYTES, SHARDS};
 use crate::Error;
+use crate::background::sharing_cpu;
 use crate::delta::LayerRef;
 use crate::merge::{BaseChange, merged_changes};
 use crate::meta::{Meta, Size, encode_meta};
@@ -138,7 +139,7 @@ impl RowWriter {
         table: &mut Rows<'_>,
         changes: impl Iterator<Item = (&'l [u8], BaseChange<'l>)>,
     ) -> Result<(), redb::Error> {
-        let mut changes = changes.peekable();
+        let mut changes = sharing_cpu(changes).peekable();
         while let Some((key, change)) = changes.peek() {
             if matches!(change, BaseChange::Insert(_)) && self.plain_left == 0 {
                 self.insert_run(table, &mut changes)?;
