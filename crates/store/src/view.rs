@@ -80,7 +80,12 @@ impl View {
     /// # Errors
     /// As [`View::get`].
     pub fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), Error> {
-        stack::get_many(|| self.layers(), self, keys, found)
+        let (Some(first), Some(last)) = (keys.first(), keys.last()) else { return Ok(()) };
+        // Old rows are in no layer. One search of each layer tells us that for all keys.
+        let overlaps =
+            |layer: &&Layer| layer.range(first, None).next().is_some_and(|(key, _)| key.as_slice() <= *last);
+        let layers: Vec<&Layer> = self.layers().filter(overlaps).collect();
+        stack::get_many(|| layers.iter().copied(), self, keys, found)
     }
 
     fn layers(&self) -> impl Iterator<Item = &Layer> {

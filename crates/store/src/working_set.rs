@@ -15,9 +15,8 @@
 //! - The layers belong to one generation of the shard's rows. [`Store::install`] and [`Store::delete_shard`] replace
 //!   the rows and so begin a new generation. From then on the layers are outdated: they are never written to the base,
 //!   and [`ShardStore::reset_to_base`] drops them.
-//! # Caveats
-//! - Each rotated layer is kept at least four times as large as the next newer one. Therefore a view sometimes has to
-//!   merge layers: all rows in the worst case, O(log rows) on average.
+//! # Not here
+//! - When rotated layers are merged: `delta/rotated.rs`.
 
 mod draft;
 
@@ -28,16 +27,13 @@ use std::sync::Arc;
 use z4_types::{Index, ShardId, Term};
 
 use crate::base::{Cursor, Snapshot};
-use crate::delta::{Key, Layer, LayerRef};
+use crate::delta::{Key, Layer, LayerRef, rotated};
 use crate::gaps::Gaps;
 use crate::meta::digest;
 use crate::stack::{self, BaseAccess};
 use crate::{Done, Error, Frozen, Meta, Store, View, Visit};
 
 pub use draft::Draft;
-
-/// If an older layer is less than this many times as large as the next newer one, the two are merged.
-const ROTATION_RATIO: usize = 4;
 
 /// The rows of one shard, to read and change them. Changes stay in memory until a checkpoint writes them to the
 /// database file. Only one `ShardStore` may exist for each shard at a time. It is `Send`.
@@ -192,6 +188,10 @@ impl ShardStore {
     fn mutated(&mut self, kind: u64, key: &[u8], value: Option<&[u8]>) {
         self.meta.digest = digest::mutation(self.meta.digest, kind, key, value);
         self.changed = true;
+        // A draft must keep its own layer apart. Its share of merging is done when it is accepted.
+        if self.base.get_mut().snapshot.is_some() {
+            rotated::merge_a_little(&mut self.rotated);
+        }
         if value.is_some() {
             self.hidden.get_mut().row_added(key);
         }
@@ -267,7 +267,7 @@ impl ShardStore {
         layers.append(&mut self.rotated);
         self.rotated = layers;
         // Otherwise layers would pile up while the disk stays full.
-        self.merge_rotated();
+        rotated::tidy(&mut self.rotated);
         self.changed = true;
         self.base = RefCell::new(BaseView::new(self.store.current(), self.shard));
     }
@@ -305,22 +305,11 @@ impl ShardStore {
     /// None today. Reserved for a database file that cannot be read.
     pub fn view(&mut self) -> Result<View, Error> {
         self.push_active();
-        self.merge_rotated();
+        rotated::tidy(&mut self.rotated);
         let frozen = self.frozen.iter().flat_map(|frozen| frozen.layers.iter());
         let layers = frozen.chain(&self.rotated).map(|at| Arc::clone(&at.layer)).rev().collect();
         let snapshot = self.snapshot()?;
         Ok(View::new(self.shard, self.meta.clone(), layers, snapshot))
-    }
-
-    /// Merges older layers until each is at least [`ROTATION_RATIO`] times as large as the next newer one.
-    fn merge_rotated(&mut self) {
-        while let [.., older, newer] = &self.rotated[..]
-            && newer.layer.len() * ROTATION_RATIO > older.layer.len()
-        {
-            let newer = self.rotated.pop().expect("two layers matched");
-            let older = self.rotated.pop().expect("two layers matched");
-            self.rotated.push(older.merge_newer(newer));
-        }
     }
 
     fn push_active(&mut self) {

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::{Entry, Iter, Range};
+use std::mem::take;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use super::{Key, Slot};
+use crate::background::sharing_cpu;
 
 /// Memory that a row takes in addition to its long keys and values, bytes: 72 for key and value in a B-tree node
 /// that is filled as usual, plus the headers of its allocations. Measured with `examples/ceiling.rs`.
@@ -20,7 +22,7 @@ pub(crate) struct Layer {
     bytes: usize,
 }
 
-/// A layer that does not change any more.
+/// A layer that takes no new changes.
 #[derive(Clone)]
 pub(crate) struct LayerRef {
     pub(crate) layer: Arc<Layer>,
@@ -127,6 +129,36 @@ impl Layer {
             }
         }
     }
+
+    /// Adds a change from the next newer layer.
+    fn add_newer(&mut self, key: Key, slot: Slot, maybe_in_base: bool) {
+        match self.rows.entry(key) {
+            Entry::Vacant(place) => {
+                self.bytes += cost(place.key(), &slot);
+                place.insert(slot);
+            }
+            Entry::Occupied(mut place) => {
+                let fresh = place.get().is_fresh() && !maybe_in_base;
+                self.bytes -= cost(place.key(), place.get());
+                match combine(fresh, slot) {
+                    Some(slot) => {
+                        self.bytes += cost(place.key(), &slot);
+                        place.insert(slot);
+                    }
+                    None => {
+                        place.remove();
+                    }
+                }
+            }
+        }
+    }
+}
+
+impl Drop for Layer {
+    fn drop(&mut self) {
+        // Freeing the rows of a checkpoint takes tens of milliseconds.
+        sharing_cpu(take(&mut self.rows).into_iter()).for_each(drop);
+    }
 }
 
 impl LayerRef {
@@ -134,8 +166,18 @@ impl LayerRef {
         Self { layer: Arc::new(layer), maybe_in_base: false }
     }
 
-    /// Merges a newer layer into this one. Takes O(smaller × log larger) if nobody else uses the larger one.
-    /// Otherwise the larger one is copied first.
+    /// Moves up to `rows` rows of the next newer layer into this one, unless somebody else uses either.
+    pub(super) fn take_from(&mut self, newer: &mut Self, rows: usize) {
+        let Some(older) = Arc::get_mut(&mut self.layer) else { return };
+        let Some(newer) = Arc::get_mut(&mut newer.layer) else { return };
+        for (key, slot) in std::iter::from_fn(|| newer.rows.pop_first()).take(rows) {
+            newer.bytes -= cost(&key, &slot);
+            older.add_newer(key, slot, self.maybe_in_base);
+        }
+    }
+
+    /// Merges a newer layer into this one. Takes O(newer × log older) if nobody else uses this one. Otherwise it is
+    /// copied first.
     pub(crate) fn merge_newer(self, newer: Self) -> Self {
         assert!(
             self.maybe_in_base || !newer.maybe_in_base,
@@ -144,27 +186,9 @@ impl LayerRef {
         let maybe_in_base = self.maybe_in_base;
         let mut merged = Arc::try_unwrap(self.layer)
             .unwrap_or_else(|shared| Layer { rows: shared.rows.clone(), bytes: shared.bytes });
-        let mut add = |key: Key, slot: Slot| match merged.rows.entry(key) {
-            Entry::Vacant(place) => {
-                merged.bytes += cost(place.key(), &slot);
-                place.insert(slot);
-            }
-            Entry::Occupied(mut place) => {
-                let fresh = place.get().is_fresh() && !maybe_in_base;
-                merged.bytes -= cost(place.key(), place.get());
-                match combine(fresh, slot) {
-                    Some(slot) => {
-                        merged.bytes += cost(place.key(), &slot);
-                        place.insert(slot);
-                    }
-                    None => {
-                        place.remove();
-                    }
-                }
-            }
-        };
+        let mut add = |key, slot| merged.add_newer(key, slot, maybe_in_base);
         match Arc::try_unwrap(newer.layer) {
-            Ok(owned) => owned.rows.into_iter().for_each(|(key, slot)| add(key, slot)),
+            Ok(mut owned) => take(&mut owned.rows).into_iter().for_each(|(key, slot)| add(key, slot)),
             Err(shared) => shared.rows.iter().for_each(|(key, slot)| add(key.clone(), slot.clone())),
         }
         Self { layer: Arc::new(merged), maybe_in_base }

@@ -2,6 +2,7 @@
 
 mod key;
 mod layer;
+pub(crate) mod rotated;
 mod slot;
 
 pub(crate) use key::Key;

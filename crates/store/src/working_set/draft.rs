@@ -14,7 +14,7 @@ use std::cell::RefCell;
 
 use super::{BaseView, ShardStore};
 use crate::Meta;
-use crate::delta::{Layer, LayerRef};
+use crate::delta::{Layer, LayerRef, rotated};
 use crate::gaps::Gaps;
 
 /// A private copy of the rows of a shard. Creating it copies no rows. See [`ShardStore::draft`].
@@ -32,7 +32,7 @@ impl ShardStore {
     /// on as usual.
     pub fn draft(&mut self) -> Draft {
         self.push_active();
-        self.merge_rotated();
+        rotated::tidy(&mut self.rotated);
         let frozen = self.frozen.iter().flat_map(|frozen| frozen.layers.iter());
         let shared = frozen.chain(&self.rotated).cloned();
         let rows = Self {
@@ -59,7 +59,13 @@ impl ShardStore {
         assert_eq!(origin, self.meta.digest, "shard {}: the rows have changed under a draft", self.shard);
         // A range may have been empty only because of changes that are dropped now.
         *self.hidden.get_mut() = if rows.meta == kept { rows.hidden.take() } else { Gaps::default() };
-        self.rotated.extend(rows.rotated.pop().filter(|changes| changes.layer.len() > 0));
+        if let Some(changes) = rows.rotated.pop().filter(|changes| changes.layer.len() > 0) {
+            let count = changes.layer.len();
+            self.rotated.push(changes);
+            // Layers cannot be merged while the draft shares them.
+            drop(rows);
+            (0..count).for_each(|_| rotated::merge_a_little(&mut self.rotated));
+        }
         self.changed |= self.meta != kept;
         self.meta = kept;
     }
