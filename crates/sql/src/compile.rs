@@ -20,6 +20,7 @@ mod calls;
 mod conditions;
 mod expressions;
 mod from;
+mod pushdown;
 mod query;
 mod scope;
 mod times;

@@ -36,7 +36,7 @@ pub(crate) fn explain(connection: &Connection, query: &Compiled, rows_max: u64) 
     let (mut steps, mut bounded) = (Vec::new(), BTreeSet::new());
     for (table, index) in lines.iter().filter_map(|line| scanned(line)) {
         let plan = &reads.plans[index];
-        plan.check()?;
+        plan.check(&reads.plans)?;
         bounded.extend(plan.bounded_columns().into_iter().map(|column| (table, column)));
         let scans = reads.explained.iter().flatten().filter(|(of, _)| *of == index);
         let mut found: Vec<_> =
@@ -105,5 +105,10 @@ fn describe(scan: &Scan) -> String {
         Some(Order::Descending) => ", descending",
         None => "",
     };
-    bounds + order + &scan.limit.map(|limit| format!(", at most {limit} rows")).unwrap_or_default()
+    let pairs: Vec<_> =
+        scan.metadata.iter().map(|(name, text)| format!(", metadata '{name}' is '{text}'")).collect();
+    bounds
+        + &pairs.concat()
+        + order
+        + &scan.limit.map(|limit| format!(", at most {limit} rows")).unwrap_or_default()
 }

@@ -166,6 +166,27 @@ pub(crate) fn member<'a>(object: &'a str, name: &str) -> Option<&'a str> {
     children(object).find(|(key, _)| string(key).is_some_and(|key| key == name)).map(|child| child.1)
 }
 
+/// Returns the name in a path like `$.name`, or `None` for any other path.
+pub(crate) fn member_name(path: &str) -> Option<Cow<'_, str>> {
+    match step(path.strip_prefix('$')?)? {
+        (Step::Member(name), "") => Some(name),
+        _ => None,
+    }
+}
+
+/// Returns the name of a member and its text as one value: the name in quotes, and then the text as it is.
+pub(crate) fn join_pair(name: &str, text: &str) -> String {
+    let mut pair = String::new();
+    write_json_string(name, &mut pair);
+    pair + text
+}
+
+/// Undoes [`join_pair`].
+pub(crate) fn split_pair(pair: &str) -> (Cow<'_, str>, &str) {
+    let (name, text) = pair.split_at(string_length(pair.as_bytes()));
+    (unquote(name), text)
+}
+
 enum Step<'a> {
     Member(Cow<'a, str>),
     Element(usize),

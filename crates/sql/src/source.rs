@@ -8,7 +8,9 @@
 //! - A scan names at most one queue. The engine merges the scans of several queues itself.
 //! - The engine does not check ranges of times or keys again, so a source must apply them exactly.
 
-use crate::error::Result;
+use std::rc::Rc;
+
+use crate::error::{Error, Result};
 use crate::tables::Table;
 use crate::value::{Column, Value};
 
@@ -31,11 +33,28 @@ pub trait Source {
 
 /// A running scan. It starts before its first row.
 pub trait Rows {
-    /// Moves to the next row. Returns false at the end.
-    fn advance(&mut self) -> Result<bool>;
+    /// Moves to the next row. Returns false at the end. Rows that it reads and skips are paid from `budget`.
+    fn advance(&mut self, budget: &mut RowBudget) -> Result<bool>;
 
     /// Returns a cell of the current row. `column` is an index into [`Table::columns`], and one that the scan wants.
     fn value(&mut self, column: usize) -> Result<Value<'_>>;
+}
+
+/// How many more rows a statement may read.
+#[derive(Debug)]
+pub struct RowBudget(pub(crate) u64);
+
+impl RowBudget {
+    /// Counts rows that were read.
+    ///
+    /// # Errors
+    /// If the statement has now read too many.
+    #[inline]
+    pub fn spend(&mut self, rows: u64) -> Result<()> {
+        let spent = || Error::limit("the query reads too many rows: narrow its range, or join on id");
+        self.0 = self.0.checked_sub(rows).ok_or_else(spent)?;
+        Ok(())
+    }
 }
 
 /// Which rows and columns of a table to read.
@@ -51,6 +70,8 @@ pub struct Scan {
     pub order: Option<Order>,
     /// The engine reads at most this many rows.
     pub limit: Option<u64>,
+    /// Names with values. The source may skip a task whose metadata lacks one of them. The engine checks them again.
+    pub metadata: Rc<[(String, String)]>,
 }
 
 impl Scan {

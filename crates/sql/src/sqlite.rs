@@ -19,6 +19,7 @@ use rusqlite::types::ValueRef;
 use rusqlite::{Connection, OpenFlags};
 
 pub(crate) use cursor::{READS, Reads};
+pub use plan::METADATA_PAIRS_MAX;
 pub(crate) use plan::Plan;
 
 use crate::error::Result;
@@ -42,22 +43,22 @@ pub(crate) fn open() -> Result<Connection> {
     connection.set_limit(Limit::SQLITE_LIMIT_ATTACHED, 0)?;
     let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DETERMINISTIC;
     for &function in FUNCTIONS.values() {
-        connection.create_scalar_function(
-            format!("z4_{}", function.name).as_str(),
-            -1,
-            flags,
-            move |context| {
-                let values = (0..context.len()).map(|at| context.get_raw(at));
-                let mut few = [ValueRef::Null; 3];
-                running::callback(|| match few.get_mut(..values.len()) {
-                    Some(few) => {
-                        few.iter_mut().zip(values).for_each(|(slot, value)| *slot = value);
-                        function.call(few)
-                    }
-                    None => function.call(&values.collect::<Vec<_>>()),
-                })
-            },
-        )?;
+        let (name, arguments) = match function.name {
+            // The operator MATCH calls the function of this name.
+            "_match" => ("match".to_owned(), 2),
+            name => (format!("z4_{name}"), -1),
+        };
+        connection.create_scalar_function(name.as_str(), arguments, flags, move |context| {
+            let values = (0..context.len()).map(|at| context.get_raw(at));
+            let mut few = [ValueRef::Null; 3];
+            running::callback(|| match few.get_mut(..values.len()) {
+                Some(few) => {
+                    few.iter_mut().zip(values).for_each(|(slot, value)| *slot = value);
+                    function.call(few)
+                }
+                None => function.call(&values.collect::<Vec<_>>()),
+            })
+        })?;
     }
     aggregates::register(&connection, flags)?;
     table::register(&connection)?;
@@ -69,7 +70,7 @@ pub(crate) fn open() -> Result<Connection> {
 fn authorize(context: AuthContext<'_>) -> Authorization {
     /// The functions of SQLite that the compiler uses.
     const BUILT_IN: &str = "coalesce concat_ws count cume_dist dense_rank first_value group_concat lag last_value lead \
-                            max min nth_value ntile percent_rank rank row_number";
+                            match max min nth_value ntile percent_rank rank row_number";
     match context.action {
         AuthAction::Select | AuthAction::Recursive | AuthAction::Read { .. } => Authorization::Allow,
         AuthAction::Function { function_name: name }

@@ -37,7 +37,7 @@ const TURNS: u64 = 5;
 const PUSH_TASKS: u64 = 20;
 const PUSHES_PER_SECOND: u64 = 1_000;
 /// Pushes alone and beside scans take this many turns, so that both get their share of checkpoints.
-const PUSH_TURNS: u64 = 4;
+const PUSH_TURNS: u64 = 8;
 const TURN_SECONDS_DEFAULT: u64 = 2;
 
 /// The tasks that both servers have.
@@ -123,6 +123,13 @@ fn statements(servers: &[String], tasks: &Tasks) -> Result<Vec<Sample>> {
             tasks.search(client, "*", 0, SHORT_TASKS)
         })?,
         compare("search in all tasks", servers, 5, |client, _, _| tasks.scan(client))?,
+        // The scan cannot test this filter itself, so each task goes through the engine.
+        compare("LIKE in all tasks", servers, 5, |client, _, _| {
+            let filter = "JSON_UNQUOTE(JSON_EXTRACT(metadata, '$.user_id')) LIKE 'user7@%'";
+            let rows = client.query(&format!("SELECT id {} AND {filter}", tasks.range(0, tasks.count)))?;
+            ensure!(rows.len() == 1, "{} tasks were found", rows.len());
+            Ok(())
+        })?,
         compare("count all tasks", servers, 5, |client, _, _| {
             let rows = client.query(&format!("SELECT COUNT(*) {}", tasks.range(0, tasks.count)))?;
             ensure!(rows == [[tasks.count.to_string()]], "the count is {rows:?}");
@@ -172,9 +179,13 @@ fn ratio(times: &Micros, other: &Micros, quantile: f64) -> f64 {
 }
 
 async fn pushes_and_scans(plan: &Plan, target: &Target, address: &str, tasks: &Tasks) -> Result<[Sample; 2]> {
-    let (mut alone, mut beside, mut scans) = (micros(), micros(), 0);
-    for _ in 0..PUSH_TURNS {
-        pushes(plan, target, &tasks.queue, &mut alone).await?;
+    let (mut alone, mut beside, mut scans) = (Vec::new(), Vec::new(), 0);
+    for turn in 0..2 * PUSH_TURNS {
+        // This order (ABBA BAAB …) has no period, so regular checkpoints cannot always hit the same side.
+        if turn.count_ones().is_multiple_of(2) {
+            alone.push(pushes(plan, target, &tasks.queue).await?);
+            continue;
+        }
         let is_over = Arc::new(AtomicBool::new(false));
         let (mut client, scanned, must_end) = (connect(address)?, tasks.clone(), Arc::clone(&is_over));
         let scanning = spawn_blocking(move || {
@@ -185,21 +196,35 @@ async fn pushes_and_scans(plan: &Plan, target: &Target, address: &str, tasks: &T
             }
             anyhow::Ok(scans)
         });
-        let pushed = pushes(plan, target, &tasks.queue, &mut beside).await;
+        let pushed = pushes(plan, target, &tasks.queue).await;
         is_over.store(true, Relaxed);
-        pushed?;
+        beside.push(pushed?);
         scans += scanning.await??;
     }
-    let sample = |name: &str, times| {
-        Sample::new(name, (PUSH_TASKS * PUSHES_PER_SECOND) as f64, "tasks/s")
-            .latency("intended send to OK, open loop", times)
-    };
-    let scanned = sample("sql: pushes beside scans", &beside).detail("scans", f64::from(scans));
-    Ok([sample("sql: pushes alone", &alone), scanned.detail("p99_of_alone", ratio(&beside, &alone, 0.99))])
+    let (alone, alone_times) = sum_up("sql: pushes alone", &alone)?;
+    let (beside, times) = sum_up("sql: pushes beside scans", &beside)?;
+    Ok([
+        alone,
+        beside.detail("scans", f64::from(scans)).detail("p99_of_alone", ratio(&times, &alone_times, 0.99)),
+    ])
+}
+
+/// Returns a sample of all turns, and their times. One stall of the disk can decide the p99 of all turns together, so we
+/// also show that of each turn.
+fn sum_up(name: &str, turns: &[Micros]) -> Result<(Sample, Micros)> {
+    let mut times = micros();
+    turns.iter().try_for_each(|turn| times.add(turn))?;
+    let mut each: Vec<u64> = turns.iter().map(|turn| turn.value_at_quantile(0.99)).collect();
+    eprintln!("{name}, p99 of each turn in µs: {each:?}");
+    each.sort_unstable();
+    let sample = Sample::new(name, (PUSH_TASKS * PUSHES_PER_SECOND) as f64, "tasks/s")
+        .latency("intended send to OK, open loop", &times)
+        .detail("median_turn_p99_us", each[each.len() / 2] as f64);
+    Ok((sample, times))
 }
 
 /// Pushes into the queue that is scanned. These tasks are due now, so they are outside the range of the scans.
-async fn pushes(plan: &Plan, target: &Target, queue: &str, times: &mut Micros) -> Result<()> {
+async fn pushes(plan: &Plan, target: &Target, queue: &str) -> Result<Micros> {
     let total = PUSHES_PER_SECOND * plan.seconds.unwrap_or(TURN_SECONDS_DEFAULT);
     let mut link = Link::<PushAnswer>::open(target.channels(1).await?.remove(0), PUSH, total as usize);
     let mut tasks = Vec::new();
@@ -213,10 +238,11 @@ async fn pushes(plan: &Plan, target: &Target, queue: &str, times: &mut Micros) -
             sender.try_send(frame).map_err(|_| anyhow!("the stream of pushes has ended"))
         })
     });
+    let mut times = micros();
     for _ in 0..total {
         let answer = link.must_come().await.context("push stream")?;
         ensure!(u64::from(answer.created) == PUSH_TASKS, "a push was refused: {:?}", answer.failure);
-        record(times, Duration::from_nanos(now_ns().saturating_sub(schedule.at(answer.seq - 1))));
+        record(&mut times, Duration::from_nanos(now_ns().saturating_sub(schedule.at(answer.seq - 1))));
     }
-    pacer.await?
+    pacer.await?.map(|()| times)
 }

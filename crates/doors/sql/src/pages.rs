@@ -12,7 +12,7 @@ mod view;
 
 use z4_proto::reason;
 use z4_proto::status::Failure;
-use z4_sql::Table;
+use z4_sql::{METADATA_PAIRS_MAX, Table};
 use z4_tasks::Fault;
 use z4_types::{Kind, QueueName};
 
@@ -30,7 +30,10 @@ pub(crate) fn read(view: &ShardView, request: &ReadRequest) -> Result<Page, Fail
 fn page(view: &ShardView, request: &ReadRequest) -> Result<Page, Fault> {
     let table = Table::ALL.into_iter().find(|table| table.name() == request.table).ok_or_else(unknown)?;
     let places: Vec<_> = request.columns.iter().map(|name| table.column(name)).collect();
-    if places.contains(&None) || !places.is_sorted_by(|a, b| a < b) {
+    if places.contains(&None)
+        || !places.is_sorted_by(|a, b| a < b)
+        || request.metadata.len() > METADATA_PAIRS_MAX
+    {
         return Err(unknown());
     }
     let queue = request.queue.as_deref().map(QueueName::new).transpose();

@@ -16,15 +16,16 @@ use std::time::Instant;
 
 use z4_grpc::Destination;
 use z4_host::Route;
-use z4_sql::{Bounds, Order, Result, Rows, Scan, Source, Table, Type, Value};
+use z4_sql::{Bounds, Order, Result, RowBudget, Rows, Scan, Source, Table, Type, Value};
 use z4_types::{BucketId, QueueName, ShardId, TaskId};
 
 use crate::errno;
 use crate::memory::Share;
 use crate::pages::{self, Builder};
 use crate::pb::read_request::Rows as Which;
-use crate::pb::{Keys, Page, ReadRequest, Times};
+use crate::pb::{Keys, Page, Pair, ReadRequest, Times};
 use crate::stop::Stop;
+use crate::threads::offer_core;
 use shards::Shards;
 pub(crate) use shards::Surroundings;
 
@@ -125,6 +126,7 @@ impl Source for Cluster {
     }
 
     fn check(&self) -> Result<()> {
+        offer_core();
         self.shards.stop.check()
     }
 
@@ -153,6 +155,7 @@ fn request(scan: &Scan) -> ReadRequest {
         queue,
         rows,
         limit: scan.limit.unwrap_or(FIRST_ROWS).min(FIRST_ROWS) as u32,
+        metadata: scan.metadata.iter().cloned().map(|(name, value)| Pair { name, value }).collect(),
         ..ReadRequest::default()
     }
 }
@@ -183,7 +186,7 @@ impl Cursor {
         self.page = page;
         self._share = self.shards.around.memory.take(pages::size(&self.page))?;
         self.passed = 0;
-        self.request.limit = self.page.rows.saturating_mul(2);
+        self.request.limit = self.page.rows.saturating_add(self.page.skipped).saturating_mul(2);
         self.request.position = self.page.next.take();
         if self.request.position.is_none() {
             self.unread.pop();
@@ -194,10 +197,11 @@ impl Cursor {
 }
 
 impl Rows for Cursor {
-    fn advance(&mut self) -> Result<bool> {
+    fn advance(&mut self, budget: &mut RowBudget) -> Result<bool> {
         while self.passed >= self.page.rows {
             let Some(shard) = self.unread.last() else { return Ok(false) };
             self.turn_page(*shard)?;
+            budget.spend(self.page.skipped.into())?;
         }
         self.passed += 1;
         Ok(true)

@@ -2,13 +2,31 @@
 //!
 //! Threads are started when they are first needed, so a host that nobody asks in SQL has none. Work goes to the thread
 //! that was used last, because its caches are warm. If all are busy, callers wait in the order of their arrival.
+//!
+//! A low priority is not enough to give way. It limits a thread's share of a core, but Linux still lets the thread finish
+//! a time slice of some milliseconds while a push waits. So long work also offers its core to others, in [`offer_core`].
 
+use std::cell::Cell;
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::time::{Duration, Instant};
 
 use tokio::sync::{Semaphore, oneshot};
 use z4_sql::Result;
 
 use crate::errno;
+
+/// How long a job works before it offers its core.
+const SLICE: Duration = Duration::from_micros(100);
+/// The first slice is this long, so short statements never offer their core. No slice is longer.
+const SLICE_MAX: Duration = Duration::from_millis(3);
+/// After waiting for its core, a job works for at least that time divided by this number. So it makes progress on a
+/// machine that is always busy.
+const WAIT_PER_WORK: u32 = 8;
+
+thread_local! {
+    /// When the job on this thread offers its core next.
+    static NEXT_OFFER: Cell<Option<Instant>> = const { Cell::new(None) };
+}
 
 type Job<S> = Box<dyn FnOnce(&mut S) + Send>;
 
@@ -37,6 +55,7 @@ impl<S: Default + 'static> Threads<S> {
         let (idle, itself) = (Arc::clone(&self.idle), thread.clone());
         let (reply, answer) = oneshot::channel();
         let job = move |state: &mut S| {
+            NEXT_OFFER.set(Some(Instant::now() + SLICE_MAX));
             let done = work(state);
             idle.lock().unwrap_or_else(PoisonError::into_inner).push(itself);
             drop(turn);
@@ -60,6 +79,17 @@ impl<S: Default + 'static> Threads<S> {
         });
         started.map_err(|error| errno::limit(format!("cannot start a thread ({error}); try again later")))?;
         Ok(sender)
+    }
+}
+
+/// Lets other threads run first if the job has worked for a while. It usually only reads the clock. Unlike
+/// [`z4_env::share_cpu`], it needs no low disk priority, with which a statement could wait seconds for one read.
+pub(crate) fn offer_core() {
+    let before = Instant::now();
+    if NEXT_OFFER.get().is_some_and(|next| before >= next) {
+        std::thread::yield_now();
+        let after = Instant::now();
+        NEXT_OFFER.set(Some(after + ((after - before) / WAIT_PER_WORK).clamp(SLICE, SLICE_MAX)));
     }
 }
 

@@ -6,6 +6,7 @@
 
 use sqlparser::ast::{BinaryOperator, Expr, InTarget, Query};
 
+use super::pushdown::as_match;
 use super::query::{Block, bare};
 use super::scope::{Compiler, Condition};
 use super::typed::{Origin, Typed, call, list};
@@ -21,7 +22,13 @@ pub(super) fn condition(sql: String) -> Typed {
 
 pub(super) fn compare(left: Typed, operator: &str, right: Typed) -> Result<Typed> {
     let ty = compared_as(&left, &right)?;
-    Ok(condition(format!("{} {operator} {}", operand(left, ty)?.sql, operand(right, ty)?.sql)))
+    let (left, right) = (operand(left, ty)?, operand(right, ty)?);
+    if operator == "="
+        && let Some(sql) = as_match(&left, &right).or_else(|| as_match(&right, &left))
+    {
+        return Ok(condition(sql));
+    }
+    Ok(condition(format!("{} {operator} {}", left.sql, right.sql)))
 }
 
 /// Returns the type in which MySQL compares two values.
@@ -91,7 +98,10 @@ pub(super) fn comparable(value: Typed, others: Vec<Typed>, place: &str) -> Resul
 impl Compiler<'_> {
     /// Compiles the condition of WHERE or ON.
     pub(super) fn filter(&mut self, filter: &Expr) -> Result<String> {
-        let sql = self.raw(filter)?.truth()?;
+        let sql = match self.ranges_with_subquery(filter)? {
+            Some(sql) => sql,
+            None => self.raw(filter)?.truth()?,
+        };
         if self.context.explain {
             self.note_conditions(filter);
         }
@@ -146,6 +156,10 @@ impl Compiler<'_> {
     pub(super) fn between(&mut self, value: &Expr, low: &Expr, high: &Expr) -> Result<Typed> {
         let (value, ends) =
             comparable(self.subject(value)?, vec![self.raw(low)?, self.raw(high)?], "BETWEEN")?;
+        // SQLite offers comparisons to the scans for the sides of a nearby OR, but not a BETWEEN.
+        if value.origin.is_some() {
+            return Ok(condition(format!("{0} >= {1} AND {0} <= {2}", value.sql, ends[0].sql, ends[1].sql)));
+        }
         Ok(condition(format!("{} BETWEEN {} AND {}", value.sql, ends[0].sql, ends[1].sql)))
     }
 

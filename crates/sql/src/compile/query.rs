@@ -451,7 +451,7 @@ fn expand(wildcard: &SelectItem, fields: &Fields) -> Result<Vec<Field>> {
 }
 
 /// Returns the name that a column or a string gives to its result column.
-fn own_name(expr: &Expr) -> Option<&str> {
+pub(super) fn own_name(expr: &Expr) -> Option<&str> {
     match bare(expr) {
         Expr::Identifier(name) => Some(&name.value),
         Expr::CompoundIdentifier(parts) if !parts[0].value.starts_with('@') => Some(&parts.last()?.value),

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use super::call::{Arguments, Cell, Function, IntoCell, function};
 use crate::error::{Result, refuse};
-use crate::json::{children, extract, member, normalize, string, unquote, write_json_string};
+use crate::json::{children, extract, member, normalize, split_pair, string, unquote, write_json_string};
 use crate::running;
 use crate::value::Type::{Blob, Int, Json, Text};
 
@@ -17,6 +17,10 @@ pub(super) const ALL: &[Function] = &[
     function("json_extract", &[Json, Text], Json, |a| extract(a.text(0), a.text(1)).cell()),
     function("_json_extract_text", &[Json, Text], Text, |a| {
         extract(a.text(0), a.text(1))?.as_deref().map(unquote).cell()
+    }),
+    function("_match", &[Text, Json], Int, |a| {
+        let (name, text) = split_pair(a.text(0));
+        member(a.text(1), &name).map(|value| unquote(value) == text).cell()
     }),
     function("json_unquote", &[Text], Text, |a| match document(a) {
         Some(value) if value.starts_with('"') => unquote(&value).cell(),

@@ -11,7 +11,7 @@ use rusqlite::types::ValueRef;
 use super::plan::{NAME_BYTES_MAX, Plan, queue_column};
 use crate::error::{Error, Result};
 use crate::running;
-use crate::source::{Bounds, Order, Rows, Scan};
+use crate::source::{Bounds, Order, RowBudget, Rows, Scan};
 use crate::tables::Table;
 use crate::value::{Type, Value};
 
@@ -58,13 +58,12 @@ impl Open {
     }
 
     fn advance(&mut self) -> Result<bool> {
-        if !self.rows.advance()? {
-            return Ok(false);
-        }
-        let spent = || Error::limit("the query reads too many rows: narrow its range, or join on id");
-        ROWS_LEFT.set(ROWS_LEFT.get().checked_sub(1).ok_or_else(spent)?);
+        let mut budget = RowBudget(ROWS_LEFT.get());
+        let has_row = self.rows.advance(&mut budget)?;
+        budget.spend(has_row.into())?;
+        ROWS_LEFT.set(budget.0);
         self.position += 1;
-        Ok(true)
+        Ok(has_row)
     }
 }
 
@@ -72,7 +71,7 @@ impl Open {
 fn abridged(scan: &Scan) -> Scan {
     let Bounds::Keys { from, to } = &scan.bounds else { return scan.clone() };
     let [from, to] = [from, to].map(|key| key[..key.len().min(NAME_BYTES_MAX)].to_vec());
-    Scan { bounds: Bounds::Keys { from, to }, ..*scan }
+    Scan { bounds: Bounds::Keys { from, to }, metadata: scan.metadata.clone(), ..*scan }
 }
 
 fn queue(scan: &Scan) -> Option<&str> {

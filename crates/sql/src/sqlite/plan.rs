@@ -9,12 +9,14 @@
 //! ask for the columns of a table, succeed.
 
 use std::collections::BTreeSet;
+use std::rc::Rc;
 
 use rusqlite::fallible_streaming_iterator::FallibleStreamingIterator;
 use rusqlite::types::ValueRef;
 use rusqlite::vtab::{Filters, IndexConstraintOp, IndexInfo};
 
 use crate::error::{Error, Result};
+use crate::json;
 use crate::source::{Bounds, Order, Scan};
 use crate::tables::Table;
 
@@ -22,6 +24,10 @@ use crate::tables::Table;
 pub(super) const NAME_BYTES_MAX: usize = 255;
 /// The bytes of all queue names in one IN, counting some overhead for each.
 const QUEUE_NAMES_BYTES_MAX: usize = 16 << 20;
+/// How many conditions on metadata a scan gets. The engine alone tests any others.
+pub const METADATA_PAIRS_MAX: usize = 8;
+/// The same holds for a longer condition.
+const PAIR_BYTES_MAX: usize = 1_024;
 
 /// What the value of a condition means for a scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,9 +45,11 @@ enum Role {
     Before,
     /// LIMIT or OFFSET. A scan must deliver their sum.
     Count,
+    /// A name and a value that the metadata must have.
+    Pair,
 }
 
-use Role::{After, At, Before, Count, From, Id, Queue, Queues, TaskKey, To};
+use Role::{After, At, Before, Count, From, Id, Pair, Queue, Queues, TaskKey, To};
 
 /// A condition that a scan could use.
 #[derive(Debug, Clone, Copy)]
@@ -110,6 +118,7 @@ impl Plan {
             if sorted && plan.terms.len() + counts.len() == info.constraints().count() {
                 plan.terms.extend(counts);
             }
+            plan.terms.extend(all(&[Pair]).into_iter().take(METADATA_PAIRS_MAX));
             if first(At).is_some() { 10.0 } else { 10_000.0 }
         };
 
@@ -119,8 +128,8 @@ impl Plan {
             }
             let mut usage = info.constraint_usage(term.index);
             usage.set_argv_index(number);
-            // SQLite skips the OFFSET itself. It also checks point reads again, which costs next to nothing.
-            usage.set_omit(!matches!(term.role, Count | Id | TaskKey));
+            // SQLite skips the OFFSET itself. It also checks point reads and metadata again, which costs little.
+            usage.set_omit(!matches!(term.role, Count | Id | TaskKey | Pair));
         }
         info.set_order_by_consumed(plan.order.is_some());
         info.set_estimated_cost(rows * 10.0);
@@ -130,15 +139,20 @@ impl Plan {
 
     /// Returns the columns whose conditions become bounds.
     pub(crate) fn bounded_columns(&self) -> BTreeSet<usize> {
-        self.terms.iter().filter(|term| term.role != Count).map(|term| term.column).collect()
+        self.terms.iter().filter(|term| !matches!(term.role, Count | Pair)).map(|term| term.column).collect()
     }
 
-    /// Returns the error that says what to add, if the plan lacks bounds.
-    pub(crate) fn check(&self) -> Result<()> {
+    /// Returns the error that says what to add, if the plan lacks bounds. `considered` are all plans of the query.
+    pub(crate) fn check(&self, considered: &[Self]) -> Result<()> {
         let Some(missing) = self.missing else { return Ok(()) };
         let message = match self.table {
             Table::Kv => format!(
                 "a query on kv must fix a key, a prefix or a range: add {missing}, for example WHERE `key` LIKE 'config/%'"
+            ),
+            // The query does have bounds, so asking for them again would only confuse.
+            _ if considered.iter().any(|plan| plan.table == self.table && plan.missing.is_none()) => format!(
+                "one part of this query reads tasks without {missing}: name the queue and both bounds of deliver_at \
+                 inside each side of an OR, and for each use of tasks in a join or a subquery"
             ),
             _ => format!(
                 "a query on tasks must fix the queue and bound deliver_at on both sides: add {missing}, for example \
@@ -149,14 +163,19 @@ impl Plan {
         Err(Error::new(1235, "42000", message))
     }
 
-    /// Returns one scan for each queue, or none if no row can match.
+    /// Returns one scan for each queue, or none if no row can match. The plan must have passed [`Self::check`].
     pub(super) fn scans(&self, values: &Filters<'_>) -> Result<Vec<Scan>> {
-        self.check()?;
         let (mut queues, mut id, mut key, mut limit) = (None, None, None, None);
         let (mut times, mut keys) = (Range::default(), Range::default());
+        let mut metadata = Vec::new();
         for (at, (term, value)) in self.terms.iter().zip(values.iter()).enumerate() {
             match (term.role, value) {
                 (Queues, _) => queues = Some(queue_list(values, at)?),
+                (Pair, ValueRef::Text(pair)) if pair.len() > PAIR_BYTES_MAX => {}
+                (Pair, _) => {
+                    let (name, text) = json::split_pair(value.as_str().map_err(Error::internal)?);
+                    metadata.push((name.into_owned(), text.to_owned()));
+                }
                 (_, ValueRef::Null) => return Ok(Vec::new()),
                 (_, ValueRef::Text(name)) if name.len() > NAME_BYTES_MAX => return Ok(Vec::new()),
                 (Queue, _) => queues = Some(BTreeSet::from([values.get(at)?])),
@@ -170,7 +189,7 @@ impl Plan {
                 (role, _) => return Err(Error::internal(format!("the bound {role:?} has the wrong type"))),
             }
         }
-        let mut columns = self.columns;
+        let (mut columns, metadata) = (self.columns, Rc::from(metadata));
         if let (Some(_), Some(column)) = (&queues, queue_column(self.table)) {
             // The cursor knows the queue without asking.
             columns &= !(1 << column);
@@ -191,7 +210,14 @@ impl Plan {
         };
         Ok(bounds
             .into_iter()
-            .map(|bounds| Scan { table: self.table, bounds, columns, order: self.order, limit })
+            .map(|bounds| Scan {
+                table: self.table,
+                bounds,
+                columns,
+                order: self.order,
+                limit,
+                metadata: Rc::clone(&metadata),
+            })
             .collect())
     }
 }
@@ -210,6 +236,7 @@ fn offered(table: Table, info: &IndexInfo) -> Result<Vec<Term>> {
             }
             Op::SQLITE_INDEX_CONSTRAINT_EQ if (table, name) == (Table::Tasks, "id") => Id,
             Op::SQLITE_INDEX_CONSTRAINT_EQ if (table, name) == (Table::Tasks, "task_key") => TaskKey,
+            Op::SQLITE_INDEX_CONSTRAINT_MATCH if (table, name) == (Table::Tasks, "metadata") => Pair,
             Op::SQLITE_INDEX_CONSTRAINT_EQ if ordered => At,
             Op::SQLITE_INDEX_CONSTRAINT_GE if ordered => From,
             Op::SQLITE_INDEX_CONSTRAINT_GT if ordered => After,

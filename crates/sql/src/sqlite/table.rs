@@ -88,6 +88,7 @@ unsafe impl VTabCursor for VirtualCursor {
     fn filter(&mut self, index: c_int, _: Option<&CStr>, values: &Filters<'_>) -> Result<()> {
         callback(|| {
             let plan = READS.with_borrow(|reads| reads.plans[index as usize].clone());
+            READS.with_borrow(|reads| plan.check(&reads.plans))?;
             *self.cursor.get_mut() = Cursor::new(index as usize, &plan, plan.scans(values)?)?;
             Ok(())
         })

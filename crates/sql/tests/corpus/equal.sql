@@ -533,3 +533,17 @@ SELECT CASE JSON_EXTRACT('[null]', '$[0]') WHEN 'null' THEN 1 END, CASE JSON_EXT
 # Names in information_schema ignore case
 SELECT COUNT(*) FROM information_schema.schemata WHERE 'INFORMATION_SCHEMA' = schema_name
 SELECT COUNT(*) FROM information_schema.schemata WHERE schema_name LIKE 'inf%schema' AND schema_name NOT IN ('INFORMATION_SCHEMA', 'x')
+
+# Conditions that are rewritten to reach the scan
+SELECT id $ALL AND JSON_EXTRACT(metadata, '$.user_id') = 'zoë' AND '0' = JSON_UNQUOTE(JSON_EXTRACT(metadata, '$."a b"'))
+SELECT id $ALL AND JSON_UNQUOTE(JSON_EXTRACT(metadata, '$.user_id')) = 'say "hi"' ORDER BY deliver_at DESC LIMIT 1, 2
+SELECT id $ALL AND NOT JSON_EXTRACT(metadata, '$.user_id') = 'Ann'
+SELECT id $ALL AND (JSON_EXTRACT(metadata, '$.user_id') = 'Ann' OR JSON_EXTRACT(metadata, '$.n') = '18')
+SELECT JSON_EXTRACT(metadata, '$.user_id') = 'Ann' AS ann, COUNT(*) $ALL GROUP BY 1
+SELECT id FROM (SELECT * $ALL ORDER BY deliver_at LIMIT 6) t WHERE JSON_EXTRACT(metadata, '$.user_id') = 'Ann'
+SELECT name, id FROM queues LEFT JOIN tasks ON queue = name AND $APRIL AND JSON_EXTRACT(metadata, '$.n') = '18'
+SELECT name, id FROM queues LEFT JOIN tasks ON queue = name AND $APRIL WHERE JSON_EXTRACT(metadata, '$.n') = '18'
+SELECT name, id FROM tasks LEFT JOIN queues ON queue = name AND JSON_EXTRACT(metadata, '$.n') = '18' WHERE queue = 'mail' AND $APRIL
+SELECT id FROM tasks WHERE queue IN (SELECT name FROM queues) AND (deliver_at BETWEEN '2022-04-16' AND '2022-04-17' OR deliver_at > '2022-04-16 12:00' AND deliver_at < '2022-04-18') AND priority > 0
+SELECT id FROM tasks WHERE (deliver_at = '2022-04-16' OR deliver_at BETWEEN '2022-04-17' AND '2022-04-18') AND queue = (SELECT MAX(name) FROM queues) ORDER BY deliver_at DESC LIMIT 2
+SELECT id FROM tasks WHERE (queue = 'mail' AND priority > 1 OR queue = 'sms' AND failures = 0) AND $APRIL

@@ -59,6 +59,34 @@ fn a_queue_may_come_from_in_or_a_join_or_a_parameter() {
 }
 
 #[test]
+fn several_ranges_are_read_in_the_queues_of_a_subquery() {
+    let ranges = "(deliver_at = '2022-04-16' OR deliver_at BETWEEN '2022-04-17' AND '2022-04-18')";
+    for operator in ["IN", "="] {
+        let queues = format!("queue {operator} (SELECT name FROM queues WHERE waiting = 8)");
+        let found = bounds(&format!("SELECT id FROM tasks WHERE {ranges} AND {queues}"));
+        assert_eq!(found, [times("mail", 0, 0), times("mail", DAY_MS, 2 * DAY_MS)], "{queues}");
+    }
+}
+
+#[test]
+fn metadata_reaches_the_scan_only_if_every_row_must_have_it() {
+    for (filter, expected) in [
+        ("JSON_EXTRACT(metadata, '$.user_id') = 'Ann'", &["user_id=Ann"][..]),
+        (r#"'1' = metadata->>'$."a b"' AND metadata->'$.n' = '9'"#, &["a b=1", "n=9"]),
+        ("metadata->>'$.n' = 9", &[]),
+        ("NOT metadata->>'$.n' = '9'", &[]),
+        ("(metadata->>'$.n' = '9' OR priority = 1)", &[]),
+        ("metadata->>'$.n[0]' = '9'", &[]),
+        ("payload->>'$.n' = '12'", &[]),
+    ] {
+        let scan = &scans(&format!("SELECT id $MAIL AND {filter}"))[0];
+        let mut pairs: Vec<_> = scan.metadata.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        pairs.sort();
+        assert_eq!(pairs, expected, "{filter}");
+    }
+}
+
+#[test]
 fn order_and_limit_reach_the_scan_only_where_that_is_right() {
     for (rest, order, limit) in [
         ("ORDER BY deliver_at LIMIT 3", Some(Order::Ascending), Some(3)),
@@ -127,6 +155,23 @@ fn without_bounds_nothing_is_read_and_the_error_says_what_to_add() {
             assert!(error.message.contains(&format!("add {missing}, for example")), "{from}: {error}");
             assert_eq!((error.code, client.source.scans.take()), (1235, vec![]));
         }
+    }
+}
+
+#[test]
+fn if_only_one_part_lacks_bounds_the_error_says_so() {
+    let ranges = "(deliver_at = '2022-03-01' OR $APRIL)";
+    for sql in [
+        format!(
+            "SELECT id FROM (SELECT * FROM tasks WHERE queue IN (SELECT name FROM queues)) t WHERE {ranges}"
+        ),
+        "SELECT id $MAIL UNION SELECT id FROM tasks WHERE $APRIL".to_owned(),
+    ] {
+        let error = Client::new().error(&sql);
+        assert!(
+            error.message.starts_with("one part of this query reads tasks without the queue:"),
+            "{error}"
+        );
     }
 }
 

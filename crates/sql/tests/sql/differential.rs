@@ -100,6 +100,20 @@ fn what_is_not_answered_is_refused_by_name() {
 }
 
 #[test]
+fn the_recorded_sessions_of_drivers_get_the_same_kinds_of_answers() {
+    for session in corpus("recorded.sql").split("\n\n") {
+        let mut client = Client::new();
+        for (sql, expected) in remarked(session) {
+            let found = match client.run(sql, &[]) {
+                Ok((_, answer)) => format!("columns: {}", answer.columns.len()),
+                Err(error) => format!("error: {}", error.code),
+            };
+            assert_eq!(found, expected, "{sql}");
+        }
+    }
+}
+
+#[test]
 fn what_grafana_metabase_and_dbeaver_send_is_answered() {
     let (mut client, mut wrong) = (Client::new(), Vec::new());
     for (sql, expected) in remarked(&corpus("tools.sql")) {

@@ -10,8 +10,8 @@ use std::sync::LazyLock;
 
 use z4_sql::Value::{Blob, DateTime, Int, Null, Text};
 use z4_sql::{
-    Bounds, Column, Engine, Error, Limits, Order, Outcome, Result, Rows, Scan, Session, Sink, Source, Table,
-    Value,
+    Bounds, Column, Engine, Error, Limits, Order, Outcome, Result, RowBudget, Rows, Scan, Session, Sink,
+    Source, Table, Value,
 };
 
 /// 2022-04-16 00:00:00.
@@ -124,6 +124,10 @@ impl Source for Memory {
             }
         };
         let mut rows: Vec<_> = DATA.get(&scan.table).into_iter().flatten().filter(within).collect();
+        for (name, value) in scan.metadata.iter() {
+            let pair = format!("{name:?}: {value:?}");
+            rows.retain(|row| matches!(row["metadata"], Text(metadata) if metadata.contains(&pair)));
+        }
         match scan.order {
             Some(Order::Ascending) => rows.sort_by_key(|row| due(row)),
             Some(Order::Descending) => rows.sort_by_key(|row| -due(row)),
@@ -156,7 +160,7 @@ struct Found {
 }
 
 impl Rows for Found {
-    fn advance(&mut self) -> Result<bool> {
+    fn advance(&mut self, _: &mut RowBudget) -> Result<bool> {
         self.taken += 1;
         Ok(self.taken <= self.rows.len())
     }

@@ -111,12 +111,7 @@ impl<'a> Item<'a> {
         let key = if more & KEY != 0 { Some(RawKey::read(reader)?) } else { None };
         let after = if more & AFTER != 0 { Some(RawAfter::read(reader)?) } else { None };
         let pairs = reader.u32("metadata pairs")?;
-        let before = reader.rest();
-        for _ in 0..pairs {
-            reader.long_text("metadata key")?;
-            reader.long_text("metadata value")?;
-        }
-        let metadata = &before[..before.len() - reader.len()];
+        let metadata = read_metadata(reader, pairs)?;
         let len = reader.u32("payload length")? as usize;
         let payload = reader.bytes(len, "payload")?;
         let raw = &all[..all.len() - reader.len()];
@@ -147,6 +142,14 @@ impl<'a> Item<'a> {
         let mut reader = Reader::new(self.metadata);
         let mut text = move || reader.long_text("metadata").expect("checked by read");
         (0..self.pairs).map(move |_| (text(), text()))
+    }
+
+    /// Returns whether the metadata has this pair. It compares bytes, so it is faster than [`Self::pairs`].
+    pub(crate) fn has_pair(&self, name: &str, value: &str) -> bool {
+        let mut reader = Reader::new(self.metadata);
+        let mut next =
+            || reader.u32("").and_then(|len| reader.bytes(len as usize, "")).expect("checked by read");
+        (0..self.pairs).any(|_| (next(), next()) == (name.as_bytes(), value.as_bytes()))
     }
 
     /// Returns when the task is first due, if it is created at `now`. A date after the year 9999 becomes the last
@@ -207,6 +210,25 @@ impl<'a> RawKey<'a> {
     fn to_key(self) -> Key {
         Key { name: self.name.to_owned(), on_conflict: self.on_conflict, window: self.window }
     }
+}
+
+/// Checks the pairs of a task's metadata, and returns their bytes.
+fn read_metadata<'a>(reader: &mut Reader<'a>, pairs: u32) -> Result<&'a [u8], Malformed> {
+    let before = reader.rest();
+    for _ in 0..2 * u64::from(pairs) {
+        let len = reader.u32("metadata")?;
+        reader.bytes(len as usize, "metadata")?;
+    }
+    let metadata = &before[..before.len() - reader.len()];
+    // Usually all bytes are ASCII, even those of the lengths. One test for that is much faster than one for each text.
+    if !metadata.is_ascii() {
+        let mut texts = Reader::new(metadata);
+        for _ in 0..pairs {
+            texts.long_text("metadata key")?;
+            texts.long_text("metadata value")?;
+        }
+    }
+    Ok(metadata)
 }
 
 /// Appends the name of a task's key. A name that is too long would be cut, but such names are refused earlier.
@@ -343,5 +365,20 @@ pub(crate) fn read_on_failure(byte: u8) -> Result<OnFailure, Malformed> {
         CANCEL => Ok(OnFailure::Cancel),
         RUN => Ok(OnFailure::Run),
         _ => Err(Malformed("unknown on_failure")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn metadata_must_be_utf8_but_need_not_be_ascii() {
+        let read = |value: &[u8]| {
+            let pair = [&[1, 0, 0, 0, b'k', value.len() as u8, 0, 0, 0], value].concat();
+            read_metadata(&mut Reader::new(&pair), 1).is_ok()
+        };
+        assert!(read(b"plain") && read("zoë".as_bytes()) && read(&[b'x'; 200]));
+        assert!(!read(b"zo\xc3"));
     }
 }

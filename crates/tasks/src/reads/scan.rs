@@ -152,6 +152,12 @@ impl<'a> Details<'a> {
     pub fn metadata(&self) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
         self.item.pairs()
     }
+
+    /// Returns whether the metadata has this name with this value.
+    #[must_use]
+    pub fn has_metadata(&self, name: &str, value: &str) -> bool {
+        self.item.has_pair(name, value)
+    }
 }
 
 /// Reads the tasks of one queue, in all states.

@@ -3,6 +3,11 @@
 //! What a page costs depends on its columns. The indexes know the id, the state and the dates, so counting tasks or
 //! grouping them by state reads nothing else. Any other column needs the task's stored rows, and even then the payload
 //! and the metadata are only copied if they are wanted. The result of a task is in yet another row.
+//!
+//! A request can name pairs of metadata. Nothing is copied of the tasks that lack them, so a search costs little more
+//! than reading, and a page for another host has only the tasks that were found.
+
+use std::borrow::Cow;
 
 use z4_proto::v1::TaskState;
 use z4_sql::write_json_string;
@@ -12,6 +17,7 @@ use z4_types::{Millis, QueueName, TaskId};
 use super::cells::{Cell as _, NULL, PAGE_BYTES, size, text};
 use super::view::{ShardView, unknown};
 use crate::pb::{Page, Position, ReadRequest, Times};
+use crate::threads::offer_core;
 
 /// Each page searches about ten indexes for its start. With this many rows, that cost does not count.
 const ROWS_MAX: usize = 2_048;
@@ -92,7 +98,7 @@ pub(super) fn between(
     let limit = (request.limit as usize).clamp(1, ROWS_MAX);
     let tasks = if times.descending { scan.last(range, limit)? } else { scan.first(range, limit)? };
     let mut page = fill(view, request, &scan, queue, &tasks)?;
-    let shown = &tasks[..page.rows as usize];
+    let shown = &tasks[..(page.rows + page.skipped) as usize];
     if tasks.len() == limit || shown.len() < tasks.len() {
         page.next = shown.last().map(position);
     }
@@ -117,36 +123,17 @@ fn fill(
 ) -> Result<Page, Fault> {
     let origins = request.columns.iter().map(|column| origin(column)).collect::<Result<Vec<_>, _>>()?;
     let (mut page, width) = (Page::default(), origins.len());
-    let mut cells = vec![NULL; tasks.len() * width];
-    let needs_rows = origins.iter().any(|origin| matches!(origin, Origin::Stored(_) | Origin::Result));
-    let mut count = if needs_rows { 0 } else { tasks.len() };
-    while count < tasks.len() && size(&page) < PAGE_BYTES {
-        let mut results = Vec::new();
-        let read = scan.read(&tasks[count..], |at, task| {
-            for (cell, origin) in ((count + at) * width..).zip(&origins) {
-                match origin {
-                    Origin::Stored(put) => cells[cell] = put(task, &mut page),
-                    Origin::Result if task.result_bytes.is_some() => {
-                        results.push((cell, tasks[count + at].id))
-                    }
-                    _ => {}
-                }
-            }
-        })?;
-        for (cell, id) in results {
-            cells[cell] = z4_tasks::result(&view.rows(), id)?.as_deref().put(&mut page);
-        }
-        count += read;
-        // The tasks are large, so reading them takes long even if little of them is kept.
-        if read < Scan::READ_TASKS_MAX {
-            break;
-        }
-    }
-    cells.truncate(count * width);
-    page.blobs.reserve(count * size_of::<TaskId>());
+    let (tasks, mut cells) =
+        if origins.iter().any(|origin| matches!(origin, Origin::Stored(_) | Origin::Result)) {
+            let (kept, cells) = read_stored(view, request, scan, &origins, tasks, &mut page)?;
+            (Cow::Owned(kept), cells)
+        } else {
+            (Cow::Borrowed(tasks), vec![NULL; tasks.len() * width])
+        };
+    page.blobs.reserve(tasks.len() * size_of::<TaskId>());
     let queue = queue.as_str().put(&mut page);
     for (column, origin) in origins.iter().enumerate() {
-        for (cell, task) in cells.iter_mut().skip(column).step_by(width).zip(tasks) {
+        for (cell, task) in cells.iter_mut().skip(column).step_by(width).zip(tasks.iter()) {
             *cell = match origin {
                 Origin::Queue => queue,
                 Origin::State => {
@@ -157,7 +144,53 @@ fn fill(
             };
         }
     }
-    Ok(Page { rows: count as u32, cells, ..page })
+    Ok(Page { rows: tasks.len() as u32, cells, ..page })
+}
+
+/// Reads stored rows until the page is full. Returns the tasks that are wanted, and their cells without those that come
+/// from the index.
+fn read_stored(
+    view: &ShardView,
+    request: &ReadRequest,
+    scan: &Scan<'_>,
+    origins: &[Origin],
+    tasks: &[Found],
+    page: &mut Page,
+) -> Result<(Vec<Found>, Vec<i64>), Fault> {
+    let (mut kept, mut cells, width) = (Vec::new(), Vec::new(), origins.len());
+    // The tasks of a batch are visited in any order, so their cells wait here.
+    let mut rows = vec![NULL; tasks.len().min(Scan::READ_TASKS_MAX) * width];
+    for batch in tasks.chunks(Scan::READ_TASKS_MAX) {
+        offer_core();
+        let (mut wanted, mut results) = (Vec::new(), Vec::new());
+        let read = scan.read(batch, |at, task| {
+            if !request.metadata.iter().all(|pair| task.has_metadata(&pair.name, &pair.value)) {
+                return;
+            }
+            wanted.push(at);
+            for (cell, origin) in (at * width..).zip(origins) {
+                match origin {
+                    Origin::Stored(put) => rows[cell] = put(task, page),
+                    Origin::Result if task.result_bytes.is_some() => results.push((cell, batch[at].id)),
+                    _ => rows[cell] = NULL,
+                }
+            }
+        })?;
+        for (cell, id) in results {
+            rows[cell] = z4_tasks::result(&view.rows(), id)?.as_deref().put(page);
+        }
+        page.skipped += (read - wanted.len()) as u32;
+        wanted.sort_unstable();
+        for at in wanted {
+            kept.push(batch[at]);
+            cells.extend_from_slice(&rows[at * width..][..width]);
+        }
+        // If a batch was cut short, the tasks are large, and reading them takes long even if little of them is kept.
+        if read < batch.len() || size(page) >= PAGE_BYTES {
+            break;
+        }
+    }
+    Ok((kept, cells))
 }
 
 fn position(last: &Found) -> Position {

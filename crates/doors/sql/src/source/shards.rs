@@ -90,7 +90,7 @@ impl Shards {
             Some(view) => pages::read(view, request).map_err(errno::of_failure)?,
             None => self.wait(self.read_there(ShardId(held.opened.shard), &held.opened, request))?,
         };
-        self.around.rows_read.fetch_add(page.rows.into(), Relaxed);
+        self.around.rows_read.fetch_add(u64::from(page.rows) + u64::from(page.skipped), Relaxed);
         Ok((page, held.buckets))
     }
 

@@ -148,6 +148,21 @@ fn bounds_order_and_limit_reach_the_storage() {
 }
 
 #[test]
+fn a_search_in_metadata_goes_on_after_empty_pages_and_counts_what_it_skips() {
+    let host = one();
+    let task = |n: u64| {
+        dated(n).metadata("even", n.is_multiple_of(2).to_string()).metadata("n", (n % 999).to_string())
+    };
+    host.push("mail", (0..3_000).map(|n| task(n * 7 % 3_000)));
+    let (client, search) =
+        (&mut host.client(), format!("SELECT payload {MAIL} AND metadata->>'$.n' = '900'"));
+    assert_eq!(ask(client, &format!("{search} ORDER BY deliver_at")), "900;1899;2898");
+    assert_eq!(host.metric("rows_read_total"), 3_000);
+    assert_eq!(ask(client, &format!("{search} ORDER BY deliver_at DESC LIMIT 2")), "2898;1899");
+    assert_eq!(ask(client, &format!("{search} AND metadata->>'$.even' = 'false'")), "1899");
+}
+
+#[test]
 fn large_tasks_of_one_millisecond_are_read_in_both_directions() {
     let host = one();
     let size = |n: usize| if n % 100 == 7 { 600_000 } else { 1 };

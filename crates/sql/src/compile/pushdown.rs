@@ -1,0 +1,96 @@
+//! Rewrites conditions so that SQLite offers them to a scan. The meaning always stays the same.
+//!
+//! SQLite only offers conditions of the form `column operator value`. So `metadata->>'$.user' = 'ann'` becomes
+//! `metadata MATCH '"user"ann'`, where MATCH is a function of ours. The scan can then skip all other tasks before it
+//! copies anything of them.
+//!
+//! For `queue = 'a' AND (range OR range)`, SQLite runs one scan for each range, and offers the queue to both. It does not
+//! do that with a condition that has a subquery. So we copy such a condition into each side of the OR ourselves.
+
+use sqlparser::ast::BinaryOperator::{self, And, Eq, Or};
+use sqlparser::ast::{Expr, InTarget};
+
+use super::query::{bare, own_name};
+use super::scope::Compiler;
+use super::typed::Typed;
+use crate::error::Result;
+use crate::json;
+
+/// Returns `member = value` as a MATCH, if it compares the text of a member of a column with a constant.
+pub(super) fn as_match(member: &Typed, value: &Typed) -> Option<String> {
+    let arguments = member.sql.strip_prefix("z4__json_extract_text(")?.strip_suffix("')")?;
+    let (column, path) = arguments.split_once(", '")?;
+    if path.contains('\'') || !column.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'.') {
+        return None;
+    }
+    let pair = json::join_pair(&json::member_name(path)?, value.constant_text()?);
+    Some(format!("{column} MATCH {}", Typed::text(&pair).sql))
+}
+
+impl Compiler<'_> {
+    /// Compiles a filter that takes its queues from a subquery and has several ranges. Returns `None` for any other.
+    pub(super) fn ranges_with_subquery(&mut self, filter: &Expr) -> Result<Option<String>> {
+        let parts = operands(filter, &And);
+        let Some(subquery) = parts.iter().position(|part| is_queue_from_subquery(part)) else {
+            return Ok(None);
+        };
+        if !parts.iter().any(|part| ranges(part).is_some()) {
+            return Ok(None);
+        }
+        let queues = self.raw(parts[subquery])?.truth()?;
+        let mut all = Vec::new();
+        for (at, part) in parts.into_iter().enumerate() {
+            all.push(match ranges(part) {
+                Some(ranges) => self.each_with(&queues, &ranges)?,
+                None if at == subquery => queues.clone(),
+                None => self.raw(part)?.truth()?,
+            });
+        }
+        Ok(Some(format!("({})", all.join(" AND "))))
+    }
+
+    fn each_with(&mut self, queues: &str, ranges: &[&Expr]) -> Result<String> {
+        self.spend(queues.len() * ranges.len())?;
+        let sides = ranges.iter().map(|range| Ok(format!("{queues} AND {}", self.raw(range)?.truth()?)));
+        Ok(format!("({})", sides.collect::<Result<Vec<_>>>()?.join(" OR ")))
+    }
+}
+
+/// Returns the operands of a chain like `a AND b AND c`.
+fn operands<'a>(chain: &'a Expr, operator: &BinaryOperator) -> Vec<&'a Expr> {
+    let (mut found, mut unseen) = (Vec::new(), vec![chain]);
+    while let Some(expr) = unseen.pop() {
+        match bare(expr) {
+            Expr::BinaryOp { left, op, right } if op == operator => unseen.extend([&**right, &**left]),
+            _ => found.push(expr),
+        }
+    }
+    found
+}
+
+fn is_queue_from_subquery(condition: &Expr) -> bool {
+    let has_subquery = match bare(condition) {
+        Expr::In { target: InTarget::Subquery(_), negated: false, .. } => true,
+        Expr::BinaryOp { left, op: Eq, right } => {
+            [left, right].iter().any(|side| matches!(bare(side), Expr::Subquery(_)))
+        }
+        _ => false,
+    };
+    has_subquery && ["queue", "namespace"].iter().any(|column| compares(condition, column))
+}
+
+/// Returns the sides of an OR, if each of them selects tasks by their date.
+fn ranges(condition: &Expr) -> Option<Vec<&Expr>> {
+    let sides = operands(condition, &Or);
+    let is_bound = |part: &&Expr| compares(part, "deliver_at");
+    (sides.len() > 1 && sides.iter().all(|side| operands(side, &And).iter().any(is_bound))).then_some(sides)
+}
+
+fn compares(condition: &Expr, column: &str) -> bool {
+    let is_column = |side: &Expr| own_name(side).is_some_and(|name| name.eq_ignore_ascii_case(column));
+    match bare(condition) {
+        Expr::BinaryOp { left, right, .. } => is_column(left) || is_column(right),
+        Expr::Between { expr, .. } | Expr::In { expr, .. } => is_column(expr),
+        _ => false,
+    }
+}
