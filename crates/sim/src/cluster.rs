@@ -83,7 +83,8 @@ use register::RegisterClients;
 pub use report::{Outcome, REACHED, Totals};
 pub use swarm::Swarm;
 
-/// How often all rows of a host are checked: on average after one in this many steps.
+/// How often all rows of a host are checked: on average after one in this many steps. When the faults have ended,
+/// steps are much shorter, and the check is ten times rarer.
 const CHECK_EVERY: u64 = 200;
 /// Time between two comparisons of the hosts' clocks, nanoseconds.
 const COMPARE_NS: u64 = 5_000_000_000;
@@ -311,6 +312,10 @@ impl World {
     /// Lets a short time pass. Messages arrive, hosts run, and clients give up waiting.
     fn step(&mut self) -> Checked {
         let ns = 1 + self.rng.below(self.swarm.step_ms * 1_000_000);
+        self.step_by(ns)
+    }
+
+    fn step_by(&mut self, ns: u64) -> Checked {
         self.pass_time(ns);
         let now = self.now();
         if self.mend_at > 0 && now >= self.mend_at {
@@ -439,7 +444,9 @@ impl World {
         }
         let records = self.nodes[at].shell.as_mut().expect("it is up").take_synced();
         let local = &self.nodes[at].shell.as_ref().expect("it is up").records;
-        self.consensus.synced(&records, |shard| local.get(&shard).map(|record| record.replica));
+        // The replica may have been removed right after it had written and confirmed these records.
+        self.consensus
+            .synced(&records, |shard| local.get(&shard).map(|record| record.replica.max(record.removed)));
         self.read_letters(at)?;
         self.follow_lively()?;
         self.follow_counter()?;
@@ -478,7 +485,7 @@ impl World {
         }
         let disk = self.nodes[at].disk_id();
         self.consensus.look(disk, &replicas, &terms, &mut self.reached)?;
-        if self.rng.chance(1, CHECK_EVERY) {
+        if self.rng.chance(1, if self.healed { 10 * CHECK_EVERY } else { CHECK_EVERY }) {
             self.check_rows(at)?;
         }
         Ok(())

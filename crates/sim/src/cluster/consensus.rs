@@ -47,7 +47,8 @@ struct Replica {
     commit: Index,
     applied: Index,
     membership: Option<Membership>,
-    /// The applied index when the members of the Raft group last changed.
+    /// The commit index when the members of the Raft group last changed. A change counts from when it is applied, so
+    /// the members before it may have committed later entries.
     changed: Index,
 }
 
@@ -235,7 +236,7 @@ impl Consensus {
                 reached.reach("joint membership");
             }
             own.membership = Some(status.membership.clone());
-            own.changed = *applied;
+            own.changed = *commit;
         }
         let changed = own.changed;
         let before = *self.terms.entry((shard, *applied)).or_insert(applied_term);

@@ -21,9 +21,11 @@ const NAMES: u64 = 3;
 /// The longest grace that the operator sets, milliseconds.
 const GRACE_MS_MAX: u64 = 3_000;
 /// How long a host stays away at least, milliseconds. It is missing after ten seconds.
-const AWAY_MS_MIN: u64 = 12_000;
+const AWAY_MS_MIN: u64 = 14_000;
 /// How long state machines hang at most, in ticks. After fifty their replicas give up.
-const HANG_TICKS_MAX: u64 = 120;
+const HANG_TICKS_MAX: u64 = 160;
+/// How long callers rest, in ticks. This is enough for shards to hibernate.
+const REST_TICKS: u64 = 25;
 
 impl World {
     /// Sometimes lets the operator act, or causes a trouble; chance decides.
@@ -36,10 +38,8 @@ impl World {
         self.note(format_args!("{action:?}, host {at}"));
         match action {
             Action::StayAway => self.stay_away(at)?,
-            Action::Hang => {
-                let ms = self.operator_rng.below(HANG_TICKS_MAX) * self.swarm.sizes.tick_ms;
-                self.nodes[at].machines_slow_until = self.nodes[at].clock.monotonic_ns() + ms * 1_000_000;
-            }
+            Action::Hang => self.hang(at)?,
+            Action::Rest => self.rest(action, REST_TICKS * self.swarm.sizes.tick_ms)?,
             Action::Panic => drop(self.nodes[at].defect.set(true)),
             Action::PanicEverywhere => self.nodes.iter().for_each(|node| _ = node.defect.set(true)),
             Action::Mend => self.mend_programs()?,
@@ -61,14 +61,32 @@ impl World {
 
     /// Keeps a host down for so long that its replicas may be replaced.
     fn stay_away(&mut self, at: usize) -> Checked {
-        // If most hosts were away for most of the time, little else would be tested.
-        if self.nodes.iter().any(|node| node.may_start() && !node.is_up()) || !self.nodes[at].is_up() {
+        let is_another_down = self.nodes.iter().any(|node| node.may_start() && !node.is_up());
+        if is_another_down || !self.nodes[at].is_up() || self.registry.grace_ms > GRACE_MS_MAX {
             return Ok(());
         }
         self.lose_power(&[at])?;
-        self.nodes[at].down_until =
-            self.now() + (AWAY_MS_MIN + self.operator_rng.below(AWAY_MS_MIN)) * 1_000_000;
-        Ok(())
+        let away_ms = AWAY_MS_MIN + self.operator_rng.below(AWAY_MS_MIN);
+        self.nodes[at].down_until = self.now() + away_ms * 1_000_000;
+        self.rest(Action::StayAway, AWAY_MS_MIN)
+    }
+
+    /// Lets the registers of a host hang, often for so long that their replicas give up.
+    fn hang(&mut self, at: usize) -> Checked {
+        let ms = self.operator_rng.below(HANG_TICKS_MAX) * self.swarm.sizes.tick_ms;
+        self.nodes[at].machines_slow_until = self.nodes[at].clock.monotonic_ns() + ms * 1_000_000;
+        self.registers.burst(&mut self.nodes, &mut self.reached);
+        self.rest(Action::Hang, ms * 3 / 4)
+    }
+
+    /// Lets time pass without new calls or faults. Otherwise something would nearly always happen before a long timeout
+    /// ends. This is expensive, so `action` becomes rarer each time.
+    fn rest(&mut self, action: Action, ms: u64) -> Checked {
+        for (_, weight) in self.swarm.actions.iter_mut().filter(|(each, _)| *each == action) {
+            *weight /= 3;
+        }
+        let step_ms = self.swarm.sizes.tick_ms / 2;
+        (0..ms / step_ms).try_for_each(|_| self.step_by(step_ms * 1_000_000))
     }
 
     /// Sends a random command to the registry. If it names a host, that is host `at`.

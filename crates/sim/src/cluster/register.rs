@@ -66,9 +66,17 @@ impl RegisterClients {
     /// Sometimes makes a call; chance decides.
     pub(super) fn act(&mut self, nodes: &mut [Node], reached: &mut Reached) {
         self.in_burst ^= self.rng.chance(1, BURST_STEPS);
-        if !self.in_burst || self.rng.chance(1, 2) {
-            return;
+        if self.in_burst && self.rng.chance(1, 2) {
+            self.call_any(nodes, reached);
         }
+    }
+
+    /// Makes several calls at the same time.
+    pub(super) fn burst(&mut self, nodes: &mut [Node], reached: &mut Reached) {
+        (0..6).for_each(|_| self.call_any(nodes, reached));
+    }
+
+    fn call_any(&mut self, nodes: &mut [Node], reached: &mut Reached) {
         let Some(registry) = nodes[self.rng.below(nodes.len() as u64) as usize].registry() else { return };
         let Some(&shard) = pick(&mut self.rng, &registers(&registry)) else { return };
         let asks_anybody = self.rng.chance(1, 10);
@@ -80,7 +88,7 @@ impl RegisterClients {
         if shell.driver.is_hibernating(shard) {
             reached.reach("call to a hibernating register");
         }
-        let (kind, expected) = (self.rng.below(3), self.seen.lock().last_sent(shard));
+        let (kind, expected) = (self.rng.below(3), self.seen.lock().last_sent(shard, self.rng.chance(1, 4)));
         self.call(&mut shell.driver, shard, |new| match kind {
             0 => Call::Read,
             1 => Call::Write(new),
@@ -144,9 +152,14 @@ impl Seen {
         self.history(shard).get_mut(&began).expect("a call is answered once").answer = answer;
     }
 
-    /// Returns the last value that a caller has tried to write.
-    fn last_sent(&mut self, shard: ShardId) -> u64 {
-        self.history(shard).values().rev().find_map(|each| each.call.new_value()).unwrap_or(0)
+    /// Returns the last value that a caller has tried to write, or the one before it if the caller `is_late`.
+    fn last_sent(&mut self, shard: ShardId, is_late: bool) -> u64 {
+        self.history(shard)
+            .values()
+            .rev()
+            .filter_map(|each| each.call.new_value())
+            .nth(usize::from(is_late))
+            .unwrap_or(0)
     }
 }
 

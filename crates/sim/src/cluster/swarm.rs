@@ -103,6 +103,8 @@ pub struct HostChanges {
 pub enum Action {
     /// The operator changes a shard, a replica or the tags of a host.
     Command,
+    /// All callers pause, so that the next calls and faults meet hibernating shards.
+    Rest,
     /// A host is down for longer than its grace.
     StayAway,
     /// The registers of a host hang for a while.
@@ -351,8 +353,9 @@ impl Action {
         }
         vec![
             (Self::Command, 24),
-            (Self::StayAway, half(rng, 2)),
-            (Self::Hang, half(rng, 3)),
+            (Self::Rest, 3),
+            (Self::StayAway, half(rng, 8)),
+            (Self::Hang, half(rng, 4)),
             (Self::Panic, half(rng, 1)),
             (Self::PanicEverywhere, half(rng, 1)),
             (Self::Mend, 3),
