@@ -27,7 +27,7 @@ impl Client {
     /// the oldest that is kept.
     ///
     /// # Errors
-    /// `Conflict` if the next change is no longer kept; `Invalid` if there is no change `after` yet; any other kind.
+    /// `NotFound` if the next change is no longer kept; `Invalid` if there is no change `after` yet; any other kind.
     pub async fn list_cluster_changes(&self, after: u64, limit: u32) -> Result<ClusterChanges, Error> {
         let send = |c, r| async move { cluster(c).list_changes(r).await };
         self.call(About::Nothing, Again::Always, v1::ListChangesRequest { after, page_size: limit }, send)

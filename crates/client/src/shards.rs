@@ -26,7 +26,7 @@ impl Client {
     /// Creates a shard. If there is one with this name, kind and placement, returns that one.
     ///
     /// # Errors
-    /// `Conflict` if the name is used with another kind or placement; `Invalid` if no host can run it; any other kind.
+    /// `AlreadyExists` if the name is used with another kind or placement; `Invalid` if no host can run it; any other kind.
     pub async fn create_shard(
         &self,
         kind: &str,

@@ -152,6 +152,22 @@ reasons! {
     ONLY_REPLICA
     /// The cluster cannot have more hosts.
     TOO_MANY_HOSTS
+    /// The cluster cannot have more shards.
+    TOO_MANY_SHARDS
+    /// A shard with this name exists, with another kind or placement.
+    SHARD_EXISTS
+    /// No host has a state machine of this kind.
+    UNKNOWN_KIND
+    /// No host fits the placement.
+    UNPLACEABLE
+    /// The host already has a replica of the shard.
+    REPLICA_EXISTS
+    /// The host has no replica of the shard.
+    REPLICA_NOT_FOUND
+    /// Too many replicas are being moved. Try again when some have arrived.
+    TOO_MANY_MOVES
+    /// The next changes of the cluster are no longer kept.
+    CHANGES_GONE
     /// A limit was reached and nothing was done. Wait before you try again.
     OVERLOADED
     /// A SQL statement has failed. The message says why.

@@ -10,7 +10,7 @@ pub enum Refusal {
     #[error("{0}")]
     Invalid(String),
     /// There is no member with this name.
-    #[error("there is no host {0} in this cluster; `info` lists its members")]
+    #[error("there is no host {0} in this cluster; `z4t host list` shows the hosts")]
     NotFound(HostId),
     /// There is already a member with this name.
     #[error(

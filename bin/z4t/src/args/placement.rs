@@ -15,7 +15,8 @@ pub(crate) struct PlacementFlags {
     #[arg(long, alias = "replicas", value_name = "N")]
     voters: Option<u32>,
 
-    /// Never put two voters on hosts with the same value of this tag [default: spread over `zone` as far as possible]
+    /// Spread the voters over the values of this tag, and never put a majority on one value
+    /// [default: spread over `zone` as far as possible]
     #[arg(long, value_name = "TAG")]
     spread: Option<String>,
 

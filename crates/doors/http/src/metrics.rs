@@ -188,7 +188,7 @@ fn cluster(page: &mut Page, handle: &Handle) {
     let registry = &overview.registry;
     page.metric("z4_cluster_hosts", GAUGE, "Hosts of the cluster, by state.");
     for state in [Liveness::Up, Liveness::Missing, Liveness::Lost] {
-        let count = registry.members().filter(|host| host.liveness == state).count();
+        let count = registry.members().filter(|host| overview.liveness(host) == state).count();
         page.sample("z4_cluster_hosts", "state", &state.to_string(), count);
     }
     let (mut shards, mut replicas) = (Vec::new(), Vec::new());

@@ -67,6 +67,21 @@ impl Handle {
         registry_shard::read_changes(&self.query(SHARD, query.encode()).await?.bytes)
     }
 
+    /// Returns the same as [`Handle::changes`], but from this host's copy if possible. That works without a majority,
+    /// and the newest changes may be missing.
+    ///
+    /// # Errors
+    /// As [`Handle::changes`].
+    pub async fn changes_stale(&self, after: u64, limit: usize) -> Result<Vec<Change>, Error> {
+        let query = Query::Changes { after, limit: limit as u64 };
+        let answer = self.query_stale(SHARD, query.encode(), Index(0)).await;
+        match answer.and_then(|answer| registry_shard::read_changes(&answer.bytes)) {
+            Ok(changes) => Ok(changes),
+            // The replica here has no rows yet, or is behind the host from which the reader came.
+            Err(_) => self.changes(after, limit).await,
+        }
+    }
+
     /// Follows the changes of the registry: each one once, in order. `after` is the number of the last one that the
     /// caller has, from any host. With 0 the feed begins with the oldest change that is kept, and with None it
     /// begins now.
@@ -85,11 +100,7 @@ impl Changes {
         loop {
             self.handle.refuse_if_idle()?;
             if self.handle.registry().sequence != self.after {
-                let changes = match self.read_here().await {
-                    Ok(changes) => changes,
-                    // The replica here has no rows yet, or is behind the host from which the reader came.
-                    Err(_) => self.handle.changes(self.after, usize::MAX).await?,
-                };
+                let changes = self.handle.changes_stale(self.after, usize::MAX).await?;
                 if let Some(last) = changes.last() {
                     self.after = last.sequence;
                     return Ok(changes);
@@ -97,10 +108,5 @@ impl Changes {
             }
             sleep(FOLLOW_PAUSE).await;
         }
-    }
-
-    async fn read_here(&self) -> Result<Vec<Change>, Error> {
-        let query = Query::Changes { after: self.after, limit: u64::MAX };
-        registry_shard::read_changes(&self.handle.query_stale(SHARD, query.encode(), Index(0)).await?.bytes)
     }
 }

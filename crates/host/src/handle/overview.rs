@@ -10,10 +10,10 @@
 //! # Caveats
 //! - It can take three seconds until other hosts know that a state machine hangs, or has recovered.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use z4_registry::{BucketProgress, Liveness, Registry, Replica, Role, Shard};
+use z4_registry::{BucketProgress, Host, Liveness, Registry, Replica, Role, Shard};
 use z4_types::{HostId, ShardId, ShardKind};
 
 use super::Handle;
@@ -80,6 +80,7 @@ pub struct Overview<'a> {
     pub registry: Arc<Registry>,
     handle: &'a Handle,
     hanging: BTreeMap<HostId, Hanging>,
+    silent: BTreeSet<HostId>,
 }
 
 impl Handle {
@@ -87,7 +88,7 @@ impl Handle {
     #[must_use]
     pub fn overview(&self) -> Overview<'_> {
         let hanging = self.shared.cluster.as_ref().map(|cluster| cluster.all_hanging()).unwrap_or_default();
-        Overview { registry: self.registry(), handle: self, hanging }
+        Overview { registry: self.registry(), handle: self, hanging, silent: self.silent_hosts() }
     }
 
     /// Returns the shards that keep this host from being ready: the built-in ones that have a working replica here, and
@@ -111,6 +112,13 @@ impl Handle {
 }
 
 impl Overview<'_> {
+    /// Returns whether a host is up. One that this host cannot reach counts as missing at once, because without a
+    /// majority the registry would never say so.
+    #[must_use]
+    pub fn liveness(&self, host: &Host) -> Liveness {
+        if host.is_up() && self.silent.contains(&host.id) { Liveness::Missing } else { host.liveness }
+    }
+
     /// Returns the health of a shard of [`Overview::registry`].
     #[must_use]
     pub fn shard(&self, shard: &Shard) -> ShardHealth {
@@ -144,7 +152,7 @@ impl Overview<'_> {
                 Some(format!("stopped at entry {}: {}", stop.index.0, stop.text)),
             );
         }
-        if self.registry.host(&replica.host).is_some_and(|host| host.liveness != Liveness::Up) {
+        if self.registry.host(&replica.host).is_some_and(|host| self.liveness(host) != Liveness::Up) {
             return (ReplicaState::Missing, None);
         }
         let mut hanging = self.hanging.get(&replica.host).into_iter().flatten();

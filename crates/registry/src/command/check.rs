@@ -22,6 +22,11 @@ pub(crate) fn shard(kind: ShardKind, name: &str) -> Result<(), Refusal> {
         return Err(invalid("a cluster has only one registry: choose another kind of shard".into()));
     }
     text("the name of a shard", name)?;
+    if name.parse::<u32>().is_ok() {
+        return Err(invalid(format!(
+            "the name {name} would be mistaken for the number of a shard; add a letter"
+        )));
+    }
     if name.is_empty() || name.trim() != name {
         return Err(invalid(
             "the name of a shard cannot be empty, and cannot begin or end with a space".into(),

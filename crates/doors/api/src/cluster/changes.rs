@@ -116,7 +116,7 @@ async fn refuse_future(call: Call<'_>, after: u64) -> Result<(), Failure> {
 }
 
 async fn page(call: Call<'_>, after: u64, size: u32) -> Result<v1::ClusterChanges, Failure> {
-    let changes = call.read(call.handle().changes(after, size as usize)).await?;
+    let changes = call.read(call.handle().changes_stale(after, size as usize)).await?;
     let last = changes.last().map_or(after, |change| change.sequence);
     let changes = changes.into_iter().map(|change| v1::ClusterChange {
         sequence: change.sequence,

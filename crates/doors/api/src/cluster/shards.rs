@@ -65,7 +65,11 @@ pub(super) async fn delete(
 pub(super) async fn catch_up(call: Call<'_>) -> Result<(), Failure> {
     let newest = tokio::time::timeout_at(call.deadline.part(2).at(), call.handle().newest_registry()).await;
     let newest = newest.unwrap_or(Err(Error::NotLeader(ShardId(0))));
-    newest.map(drop).map_err(|error| z4_grpc::failure(&error))
+    if newest.map_err(|error| z4_grpc::failure(&error))?.sequence > call.handle().registry().sequence {
+        let what = "this host is still catching up with the cluster; try again, or use another host";
+        return Err(Failure::new(Kind::Unavailable, reason::STARTING, what).with_retry_after(NEWEST_WAIT));
+    }
+    Ok(())
 }
 
 /// Returns the shard that has this name or number in the newest registry.

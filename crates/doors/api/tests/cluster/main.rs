@@ -1,6 +1,7 @@
 //! Three real hosts: each accepts any call, and clients continue when a leader dies.
 
 mod draining;
+mod embedded;
 mod events;
 mod machines;
 mod operating;

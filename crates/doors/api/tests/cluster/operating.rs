@@ -40,6 +40,7 @@ async fn each_change_of_a_replica_can_go_through_another_host() {
     assert_eq!(replicas(&a, "1").await, "AbC");
     assert_eq!(a.get_shard("nothing").await.expect_err("is unknown").kind(), Kind::NotFound);
     assert_eq!(a.delete_shard("0").await.expect_err("is needed").kind(), Kind::Invalid);
+    a.create_shard("tasks", "2", None).await.expect_err("would be mistaken for shard 2");
     a.create_shard("nothing", "new", None).await.expect_err("no host has this kind");
     cluster.stop();
 }
@@ -93,5 +94,15 @@ async fn a_watch_of_the_cluster_has_no_gap_when_its_host_dies() {
     .await;
     let future = client.list_cluster_changes(1_000_000, 0).await.expect_err("is from another cluster");
     assert_eq!(future.kind(), Kind::Invalid, "{future}");
+    // Without a majority the registry cannot change any more, but the last host still tells what it knows.
+    let alive: Vec<usize> = (0..NAMES.len()).filter(|at| NAMES[*at] != asked).collect();
+    cluster.kill(alive[0]);
+    let last = cluster.client(alive[1]);
+    until("the shard shows both missing hosts", || async {
+        let replicas = last.get_shard("1").await.ok()?.replicas;
+        (replicas.iter().filter(|replica| replica.state == "missing").count() == 2).then_some(())
+    })
+    .await;
+    assert_eq!(last.list_cluster_changes(0, 1).await.expect("needs no leader").last, 1);
     cluster.stop();
 }
