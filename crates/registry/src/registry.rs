@@ -88,6 +88,9 @@ impl Registry {
             Ok(()),
             "after {command:?}"
         );
+        if cfg!(debug_assertions) && (next.buckets != self.buckets || next.shards.len() < self.shards.len()) {
+            assert_eq!(next.check_buckets(), Ok(()), "after {command:?}");
+        }
         *self = next;
         Ok(true)
     }

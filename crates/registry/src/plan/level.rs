@@ -161,11 +161,12 @@ impl Registry {
     fn hosts_by(&self, fullness: impl Fn(&Usage) -> u64) -> Vec<(&Host, Usage)> {
         let working = self.active_hosts().filter(|host| host.is_up());
         let mut hosts: Vec<_> = working.map(|host| (host, self.shards.usage(&host.id))).collect();
-        hosts.sort_by_key(|(_, usage)| fullness(usage));
+        hosts.sort_by_key(|(_, usage)| (fullness(usage), usage.replicas, usage.load));
         hosts
     }
 
-    /// Returns the settled shards that have a voter on `from`. Saves the search if there are no `destinations`.
+    /// Returns the settled shards that have a voter on `from`, the least busy first. Saves the search if
+    /// there are no `destinations`.
     fn movable(&self, from: &Host, start: ShardId, destinations: usize) -> Vec<&Shard> {
         if destinations == 0 {
             return Vec::new();
@@ -173,7 +174,9 @@ impl Registry {
         let votes_there = |shard: &&Shard| {
             shard.is_settled() && !shard.is_registry() && shard.voters().any(|each| each.host == from.id)
         };
-        self.shards.starting_near(start).filter(votes_there).collect()
+        let mut shards: Vec<_> = self.shards.starting_near(start).filter(votes_there).collect();
+        shards.sort_by_key(|shard| shard.load);
+        shards
     }
 
     fn can_move(&self, shard: &Shard, from: &Host, to: &Host) -> bool {

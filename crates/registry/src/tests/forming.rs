@@ -108,7 +108,7 @@ fn a_new_cluster_can_have_other_shards_that_have_no_queues() {
 }
 
 #[test]
-fn a_new_shard_moves_no_queue() {
+fn a_new_task_shard_holds_no_queue_until_buckets_have_moved() {
     let mut registry = form(3, 4);
     let before = registry.buckets.clone();
     let create = crate::Command::CreateShard {
@@ -117,7 +117,7 @@ fn a_new_shard_moves_no_queue() {
         placement: crate::Placement::new(),
     };
     assert_eq!(registry.apply(&create), Ok(true));
-    assert_eq!(registry.buckets, before);
+    assert!(BucketId::all().all(|bucket| registry.buckets.holder(bucket) == before.holder(bucket)));
     let new = registry.shard_named("more").expect("was created");
     assert_eq!((new.id, registry.buckets.of(new.id).count()), (ShardId(5), 0));
     let voters: Vec<u64> = new.voters().map(|replica| replica.id).collect();
