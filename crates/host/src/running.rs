@@ -46,6 +46,7 @@ pub struct Host {
     cluster: Option<(Arc<Cluster>, tokio::task::AbortHandle)>,
     /// Why the host has ended by itself, once it has.
     fault: watch::Receiver<Option<Fault>>,
+    store: z4_store::Store,
     /// Locks of the data directories. Dropped last, when no thread uses the directories any more.
     _locks: Vec<Box<dyn z4_env::DirLock>>,
 }
@@ -127,6 +128,7 @@ impl Host {
         }
         let (log_dir, base_dir) = (config.peer_dir.clone(), config.data_dir.clone());
         let disks = Arc::clone(&disk);
+        let store = boot.opener.store.clone();
         let runner_config = RunnerConfig {
             log_mode: config.log_mode,
             log_segments_max: config.sizes.log_segments_max,
@@ -173,7 +175,7 @@ impl Host {
             machines,
             cluster.as_ref().map(|(cluster, _)| Arc::clone(cluster)),
         );
-        Ok(Self { handle, runner, clock, cluster, fault, _locks: boot.locks })
+        Ok(Self { handle, runner, clock, cluster, fault, store, _locks: boot.locks })
     }
 
     /// Returns the interface through which the APIs use this host.
@@ -276,6 +278,7 @@ impl Drop for Host {
         if let Err(fault) = self.stop() {
             tracing::error!(%fault, "the host has ended by itself before");
         }
+        self.store.close();
     }
 }
 

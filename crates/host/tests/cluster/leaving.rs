@@ -89,3 +89,15 @@ async fn a_stopped_host_is_reported_as_silent_before_its_last_answer_has_expired
     until("it is silent", || async { first.silent_hosts().contains(&b).then_some(()) }).await;
     assert!(first.disks().contains_key(&b), "it took half a minute to notice");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_handle_that_outlives_its_host_does_not_write_to_the_unlocked_directory() {
+    let mut machines = super::formed().await;
+    for machine in &mut machines.all {
+        let (handle, file) = (machine.handle(), machine.config.data_dir.join("base.redb"));
+        machine.stop();
+        let before = std::fs::read(&file).expect("the database");
+        drop(handle);
+        assert!(before == std::fs::read(&file).expect("the database"), "the file has changed");
+    }
+}
