@@ -497,22 +497,31 @@ impl Cluster {
     }
 
     /// Asks other hosts for the leaders of shards that have no replica here.
-    async fn ask_leaders(&self) {
+    async fn ask_leaders(self: &Arc<Self>) {
         let registry = self.registry();
         let records = self.records();
         let lives = |shard: &ShardId| records.get(shard).is_some_and(|record| record.replica > 0);
         let mut hosts = BTreeSet::new();
         for shard in registry.shards.iter().filter(|shard| !lives(&shard.id)) {
             let known = self.reported_leader(shard.id).and_then(|id| registry.host_of_replica(shard.id, id));
-            let first = || shard.voters().next().and_then(|replica| registry.host(&replica.host));
-            hosts.extend(known.or_else(first).map(|host| (host.id.clone(), host.address.clone())));
+            if let Some(host) = known {
+                hosts.insert(&host.id);
+            } else {
+                // Any one of them may be down, so all are asked.
+                hosts.extend(shard.replicas.iter().map(|replica| &replica.host));
+            }
+        }
+        let mut asked = tokio::task::JoinSet::new();
+        for host in registry.hosts.iter().filter(|host| hosts.contains(&host.id)) {
+            let (this, id, address) = (Arc::clone(self), host.id.clone(), host.address.clone());
+            asked.spawn(async move { this.ask(&address, Some(&id), &Question::Leaders, ASK).await });
         }
         let mut told = BTreeMap::new();
-        for (host, address) in hosts {
-            if let Ok((_, Answer::Leaders(leaders))) =
-                self.ask(&address, Some(&host), &Question::Leaders, ASK).await
-            {
+        while let Some(answer) = asked.join_next().await {
+            if let Ok(Ok((_, Answer::Leaders(leaders)))) = answer {
                 told.extend(leaders.into_iter().filter(|(shard, id)| *id > 0 && !lives(shard)));
+                // Calls can use this answer while we wait for a host that is down.
+                self.reported_leaders.write().unwrap_or_else(PoisonError::into_inner).extend(&told);
             }
         }
         *self.reported_leaders.write().unwrap_or_else(PoisonError::into_inner) = told;
