@@ -36,9 +36,8 @@ impl Put {
 impl Txn {
     pub(crate) fn check(&self) -> Result<(), Error> {
         self.check_parts(TXN_OPERATIONS_MAX, &mut 0)?;
-        Written::of(&self.then)?;
-        Written::of(&self.otherwise)?;
-        Ok(())
+        check_branch(&self.then)?;
+        check_branch(&self.otherwise)
     }
 
     /// Checks each condition and operation of the transaction on its own. `max` is the number of operations that the
@@ -57,6 +56,17 @@ impl Txn {
             Operation::Txn(txn) => txn.check_parts(max - most, total),
         })
     }
+}
+
+/// Checks that a branch writes no key twice. Most large ones only set keys, and then it is enough to sort these.
+fn check_branch(operations: &[Operation]) -> Result<(), Error> {
+    let mut keys = Vec::with_capacity(operations.len());
+    for operation in operations {
+        let Operation::Put(put) = operation else { return Written::of(operations).map(drop) };
+        keys.push(&put.key[..]);
+    }
+    keys.sort_unstable();
+    if keys.windows(2).any(|two| two[0] == two[1]) { Err(Error::DuplicateKey) } else { Ok(()) }
 }
 
 /// The keys that some operations set, and the ranges that they delete.

@@ -4,7 +4,8 @@
 //! were read from, so a large value is not copied. `docs/FORMATS.md` describes the format under "Commands and answers".
 //!
 //! # Invariants
-//! - Decoding never panics, and never allocates more than a small multiple of the input.
+//! - Decoding never panics, and never allocates more than a small multiple of the input, plus a few KiB for each
+//!   level of nesting.
 
 mod answer;
 mod request;
@@ -14,13 +15,14 @@ use z4_machine::Fault;
 
 use crate::pair::{LeaseId, Pair, Revision};
 
+pub(crate) use answer::encode_whole_range;
 pub use answer::{decode_answer, encode_answer};
 
 /// How deeply transactions can be nested. If they are nested more deeply, they have too many operations anyway.
 const DEPTH_MAX: usize = crate::request::TXN_OPERATIONS_MAX + 1;
 
 /// Room for the numbers around a key or value, so that a buffer seldom grows for them alone.
-const NUMBERS_BYTES: usize = 24;
+pub(crate) const NUMBERS_BYTES: usize = 24;
 
 /// The bytes cannot be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -54,7 +56,18 @@ impl Reader {
         Ok(byte)
     }
 
+    #[inline]
     pub(crate) fn number(&mut self) -> Result<u64, Malformed> {
+        let (number, length) = match self.rest[..] {
+            [low @ ..0x80, ..] => (u64::from(low), 1),
+            [low, high @ ..0x80, ..] => (u64::from(low & 0x7f) | u64::from(high) << 7, 2),
+            _ => return self.long_number(),
+        };
+        self.rest.advance(length);
+        Ok(number)
+    }
+
+    fn long_number(&mut self) -> Result<u64, Malformed> {
         let (mut number, mut shift) = (0, 0);
         for (at, byte) in self.rest.iter().enumerate().take(10) {
             let bits = u64::from(byte & 0x7f);
@@ -91,8 +104,9 @@ impl Reader {
         &mut self,
         mut item: impl FnMut(&mut Self) -> Result<T, Malformed>,
     ) -> Result<Vec<T>, Malformed> {
-        // Decoded items can be larger than their bytes. So the list grows with the items and not in advance.
-        let (mut left, mut items) = (self.length()?, Vec::new());
+        // Decoded items can be larger than their bytes. So a long list grows with the items and not in advance.
+        let mut left = self.length()?;
+        let mut items = Vec::with_capacity(left.min(crate::request::TXN_OPERATIONS_MAX));
         while left > 0 {
             items.push(item(self)?);
             left -= 1;
@@ -122,8 +136,14 @@ impl Reader {
 }
 
 /// Encodes values by adding them to the end of some bytes.
-#[derive(Default)]
 pub(crate) struct Writer(pub(crate) Vec<u8>);
+
+impl Default for Writer {
+    /// Returns a writer with room for a short message.
+    fn default() -> Self {
+        Self(Vec::with_capacity(64))
+    }
+}
 
 impl Writer {
     pub(crate) fn byte(&mut self, byte: u8) {

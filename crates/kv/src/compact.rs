@@ -3,7 +3,7 @@
 //! To compact means to forget everything before some revision. We do it in two steps. First we store the number of the
 //! revision. From then on, older revisions cannot be read. This takes no time. Then we remove the rows that nobody can
 //! read any more. This is called *sweeping*. It starts with the oldest changes and does about a hundred at a time, so
-//! that no request has to wait for it. Each change says which old version it replaced, so sweeping does not have to
+//! that no request has to wait for it. Each change contains or names the version it replaced, so sweeping does not have to
 //! search for anything.
 //!
 //! ```text
@@ -12,7 +12,7 @@
 //! old versions   a=1 until 5, b=1 until 6, a=2 until 7, b=2 until 8
 //!
 //! compact 7, then sweep: changes 3 to 6 are removed, with a=1 (replaced in 5) and b=1 (replaced in 6);
-//!                        change 7 stays for watchers, but a=2 (replaced in 7) is removed too
+//!                        change 7 stays for watchers, but a=2 (replaced in 7) is removed if it has its own row
 //! ```
 //! The leader proposes a sweep whenever there is something to remove. If many changes were written since the last
 //! sweep, the next one removes more. So old versions cannot pile up.
@@ -28,17 +28,18 @@ use z4_types::Duration;
 
 use crate::Error;
 use crate::answer::Body;
+use crate::changes;
 use crate::machine::State;
 use crate::pair::Revision;
 use crate::request::Retention;
-use crate::rows::{self, Change, EXISTENCE, MARK, Meta, RETENTION, SWEEP, UPDATE, scan};
+use crate::rows::{self, EXISTENCE, MARK, Meta, RETENTION, SWEEP, UPDATE, scan};
 use crate::write::Write;
 
 /// A sweep, which deletes the rows of compacted history, removes at least this many changes, if there are any.
 const SWEPT_MIN: u64 = if cfg!(test) { 5 } else { 64 };
 /// If there were many changes since the last sweep, a sweep removes more: this many of each kind for each new one.
 const SWEPT_PER_CHANGE: u64 = 2;
-/// A sweep removes at most this many changes of each kind. The next sweeps make up for the rest.
+/// A sweep stops after this many changes of each kind. The next sweeps make up for the rest.
 const SWEPT_MAX: u64 = if cfg!(test) { 200 } else { 16_384 };
 /// The time between two marks, which record when a revision was current. Because of this gap, history can be kept
 /// this much longer than configured.
@@ -153,17 +154,9 @@ impl Write<'_> {
     /// replaced. Returns the revision of the oldest change that may be left.
     fn sweep_changes(&mut self, letter: u8, max: u64) -> Result<Revision, Fault> {
         let (from, compacted) = (self.state.meta.swept, self.state.meta.compacted);
-        let mut changes = Vec::new();
-        scan(self.rows, &rows::changes(letter, from), &rows::changes(letter, compacted), |row, value| {
-            changes.push(Change::read(row, value)?);
-            Ok((changes.len() as u64) < max)
-        })?;
-        for change in &changes {
-            self.rows.delete(&change.row_key());
-            self.drop_replaced(change);
-        }
-        let is_done = (changes.len() as u64) < max;
-        Ok(changes.last().filter(|_| !is_done).map_or(compacted, |last| last.revision))
+        let step = Step::read(self.rows, &changes::row_key(letter, from, 0), compacted, compacted, max)?;
+        step.parts.iter().chain(&step.replaced).for_each(|row| self.rows.delete(row));
+        Ok(step.stopped_in.unwrap_or(compacted))
     }
 
     /// Removes some of the versions that the compacted revision itself has replaced or deleted. Returns whether all are gone.
@@ -174,35 +167,56 @@ impl Write<'_> {
         let compacted = self.state.meta.compacted;
         for letter in [EXISTENCE, UPDATE] {
             let reached = self.rows.get(&[SWEEP, letter])?.unwrap_or_default().into_owned();
-            let from = reached.max(rows::changes(letter, compacted));
-            let mut changes = Vec::new();
-            scan(self.rows, &from, &rows::changes(letter, compacted.next()), |row, value| {
-                changes.push(Change::read(row, value)?);
-                Ok((changes.len() as u64) < max)
-            })?;
-            // A version that this revision has both made and deleted is still needed for its event.
-            changes
-                .iter()
-                .filter(|change| change.before < compacted)
-                .for_each(|change| self.drop_replaced(change));
-            if let Some(last) = changes.last() {
-                self.rows.put(&[SWEEP, letter], &[&last.row_key()[..], &[0]].concat());
+            let from = reached.max(changes::row_key(letter, compacted, 0).to_vec());
+            let step = Step::read(self.rows, &from, compacted.next(), compacted, max)?;
+            step.replaced.iter().for_each(|row| self.rows.delete(row));
+            if let Some(last) = step.parts.last() {
+                self.rows.put(&[SWEEP, letter], &[&last[..], &[0]].concat());
             }
-            if changes.len() as u64 == max {
+            if step.stopped_in.is_some() {
                 return Ok(false);
             }
         }
         Ok(true)
     }
+}
 
-    /// Removes the version that a change has replaced or deleted, if it is still there.
-    fn drop_replaced(&mut self, change: &Change) {
-        if change.before != Revision(0) {
-            self.rows.delete(&rows::past(&change.key, change.before));
-        }
-        if change.before_apart {
-            self.rows.delete(&rows::value(change.before, &change.key));
-        }
+/// The rows that one step of sweeping has found.
+#[derive(Default)]
+struct Step {
+    /// The row keys of the parts with the changes.
+    parts: Vec<Vec<u8>>,
+    /// The row keys of the anchors and large values that these changes have replaced or deleted.
+    replaced: Vec<Vec<u8>>,
+    /// The revision of the last part, if there may be more parts.
+    stopped_in: Option<Revision>,
+}
+
+impl Step {
+    /// Reads parts from the row key `from` up to the revision `until`, and stops when they have `max` changes.
+    fn read(
+        rows: &dyn Read,
+        from: &[u8],
+        until: Revision,
+        compacted: Revision,
+        max: u64,
+    ) -> Result<Self, Fault> {
+        let (mut step, mut seen) = (Self::default(), 0);
+        changes::scan(rows, from, until, |revision, row, part| {
+            for change in changes::of(part) {
+                let change = change?;
+                seen += change.weight();
+                // A version that the compacted revision has both made and deleted is still needed for its event.
+                if change.before < compacted {
+                    step.replaced.extend(change.anchor(revision));
+                    step.replaced.extend(change.before_apart.then(|| rows::value(change.before, change.key)));
+                }
+            }
+            step.parts.push(row.to_vec());
+            step.stopped_in = (seen >= max).then_some(revision);
+            Ok(seen < max)
+        })?;
+        Ok(step)
     }
 }
 

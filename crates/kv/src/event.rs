@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use crate::codec::{Malformed, Reader, Writer, flag, flags};
+use crate::codec::{Malformed, NUMBERS_BYTES, Reader, Writer, flag, flags};
 use crate::pair::{LeaseId, Pair, Revision};
 use crate::rows::Version;
 
@@ -43,6 +43,14 @@ impl Events {
         let events = reader.events()?;
         reader.end()?;
         Ok(events)
+    }
+
+    /// Returns the revision of an event of the machine, without decoding the rest.
+    ///
+    /// # Errors
+    /// If the bytes cannot be decoded.
+    pub fn revision_of(bytes: &Bytes) -> Result<Revision, Malformed> {
+        Reader::new(bytes, "event").number().map(Revision)
     }
 }
 
@@ -123,6 +131,7 @@ impl EventWriter {
             modified: revision,
             created: Revision(0),
             version: 0,
+            part: 0,
             lease: LeaseId(0),
             value: previous.0.value,
         };
@@ -143,6 +152,7 @@ impl EventWriter {
             self.events = None;
             return;
         };
+        events.0.reserve(bytes + 3 * NUMBERS_BYTES);
         events.byte(EVENT);
         events.byte(flags([deleted, previous.is_some()]));
         events.bytes(key);
@@ -167,6 +177,6 @@ impl EventWriter {
 }
 
 /// Returns the numbers that are stored with a version of a key, in the order of their encoding.
-fn numbers(version: &Version<'_>) -> [u64; 4] {
+pub(crate) fn numbers(version: &Version<'_>) -> [u64; 4] {
     [version.created.0, version.modified.0, version.version, version.lease.0]
 }

@@ -9,11 +9,13 @@
 
 use z4_machine::{Fault, Read};
 
+use crate::changes::{self, Change};
 use crate::event::{Event, Events};
-use crate::pair::{LeaseId, Pair, Revision};
+use crate::pair::{Pair, Revision};
+use crate::past;
 use crate::range::pair;
 use crate::request::KeyRange;
-use crate::rows::{self, Change, EXISTENCE, Meta, UPDATE, Value, Version, scan};
+use crate::rows::{EXISTENCE, Meta, UPDATE, Version};
 
 /// An answer about the history ends after the revision in which its values exceed this many bytes.
 const HISTORY_BYTES_MAX: usize = 1 << 20;
@@ -46,72 +48,82 @@ pub(crate) fn read(
         return Ok(History { revision, oldest, events: Vec::new(), next: from });
     }
     let mut next = revision.next().max(from);
-    let mut changes = Vec::new();
-    for letter in [EXISTENCE, UPDATE] {
-        let (mut seen, mut last) = (0, from);
-        scan(rows, &rows::changes(letter, from), &rows::changes(letter, next), |row, value| {
-            let change = Change::read(row, value)?;
-            if seen >= changes_max && change.revision > last {
-                next = change.revision;
-                return Ok(false);
-            }
-            (seen, last) = (seen + 1, change.revision);
-            if ranges.iter().any(|range| range.contains(&change.key)) {
-                changes.push(change);
-            }
-            Ok(true)
-        })?;
+    let parts = parts(rows, from, &mut next, changes_max, ranges)?;
+    let mut wanted = Vec::new();
+    for (revision, part) in parts.iter().filter(|(revision, _)| *revision < next) {
+        let changes = changes::of(part).flatten().filter(|change| is_wanted(ranges, change));
+        wanted.extend(changes.map(|change| (*revision, change)));
     }
-    // The first scan may have read more revisions than the second one.
-    changes.retain(|change| change.revision < next);
-    changes.sort_unstable();
-    let (mut events, mut bytes): (Vec<Events>, _) = (Vec::new(), 0);
-    for change in &changes {
-        let is_new = events.last().is_some_and(|last| last.revision < change.revision);
-        if is_new && bytes >= HISTORY_BYTES_MAX {
-            next = change.revision;
+    wanted.sort_unstable_by_key(|(revision, change)| (*revision, change.operation, change.key));
+    let (mut events, mut bytes) = (Vec::new(), 0);
+    for changes in wanted.chunk_by(|a, b| a.0 == b.0) {
+        let revision = changes[0].0;
+        if bytes >= HISTORY_BYTES_MAX {
+            next = revision;
             break;
         }
-        let event = event(rows, meta, change)?;
-        bytes += event.pair.value.len() + event.previous.as_ref().map_or(0, |pair| pair.value.len());
-        match events.last_mut() {
-            Some(Events { revision, events: Some(events) }) if *revision == change.revision => {
-                events.push(event)
-            }
-            _ => events.push(Events { revision: change.revision, events: Some(vec![event]) }),
-        }
+        let all = changes.iter().map(|(_, change)| event(rows, meta, revision, change));
+        let all = all.collect::<Result<Vec<_>, _>>()?;
+        let pairs = all.iter().flat_map(|event| event.previous.iter().chain([&event.pair]));
+        bytes += pairs.map(|pair| pair.value.len()).sum::<usize>();
+        events.push(Events { revision, events: Some(all) });
     }
     Ok(History { revision, oldest, events, next })
 }
 
-fn event(rows: &dyn Read, meta: &Meta, change: &Change) -> Result<Event, Fault> {
-    let Change { revision, deleted, before, .. } = *change;
-    let now = if deleted {
-        let (created, lease) = (Revision(0), LeaseId(0));
-        let gone = Version { modified: revision, created, version: 0, lease, value: Value::Here(&[]) };
-        pair(&change.key, &gone, [][..].into())
-    } else {
-        version_of(rows, &change.key, revision)?
-    };
-    // The previous version was compacted, so it may have been removed.
-    let has_previous = before != Revision(0) && revision > meta.compacted;
-    let previous = if has_previous { Some(version_of(rows, &change.key, before)?) } else { None };
-    Ok(Event { pair: now, deleted, previous })
+/// Returns the parts that have changes of the wanted keys. If it stops early, it lowers `next`. Some of the parts may
+/// then belong to `next` or later revisions.
+fn parts(
+    rows: &dyn Read,
+    from: Revision,
+    next: &mut Revision,
+    changes_max: usize,
+    ranges: &[KeyRange],
+) -> Result<Vec<(Revision, Vec<u8>)>, Fault> {
+    let mut parts = Vec::new();
+    for letter in [EXISTENCE, UPDATE] {
+        let (mut seen, mut bytes, mut last) = (0, 0, from);
+        changes::scan(rows, &changes::row_key(letter, from, 0), *next, |revision, _, part| {
+            if (seen >= changes_max || bytes >= HISTORY_BYTES_MAX) && revision > last {
+                *next = revision;
+                return Ok(false);
+            }
+            let mut is_needed = false;
+            for change in changes::of(part) {
+                is_needed |= is_wanted(ranges, &change?);
+                seen += 1;
+            }
+            if is_needed {
+                bytes += part.len();
+                parts.push((revision, part.to_vec()));
+            }
+            last = revision;
+            Ok(true)
+        })?;
+    }
+    Ok(parts)
 }
 
-/// Returns the version of a key that was modified in a certain revision.
-fn version_of(rows: &dyn Read, key: &[u8], modified: Revision) -> Result<Pair, Fault> {
-    let read = |version: Version<'_>| {
-        let value = version.value(rows, key)?.into_owned();
-        Ok(pair(key, &version, value.into()))
+fn is_wanted(ranges: &[KeyRange], change: &Change<'_>) -> bool {
+    ranges.iter().any(|range| range.contains(change.key))
+}
+
+fn event(rows: &dyn Read, meta: &Meta, revision: Revision, change: &Change<'_>) -> Result<Event, Fault> {
+    let Change { key, deleted, before, .. } = *change;
+    let read = |row: &[u8]| -> Result<Pair, Fault> {
+        let version = Version::read(row)?;
+        Ok(pair(key, &version, version.value(rows, key)?.into_owned().into()))
     };
-    if let Some(row) = rows.get(&rows::present(key))? {
-        let version = Version::read(&row)?;
-        if version.modified == modified {
-            return read(version);
-        }
-    }
-    let row = rows.get(&rows::past(key, modified))?;
-    let row = row.ok_or_else(|| Fault::corrupt("a change names a version that does not exist"))?;
-    read(rows::read_replaced(&row)?.1)
+    let now = if deleted {
+        Pair { key: key.to_vec().into(), modified: revision, ..Pair::default() }
+    } else {
+        read(&past::version(rows, key, revision)?)?
+    };
+    let previous = match change.anchor(revision) {
+        // If the previous version was compacted, it may have been removed.
+        _ if before == Revision(0) || revision <= meta.compacted => None,
+        Some(anchor) => Some(read(&rows.get(&anchor)?.ok_or_else(past::missing)?)?),
+        None => Some(read(change.previous)?),
+    };
+    Ok(Event { pair: now, deleted, previous })
 }

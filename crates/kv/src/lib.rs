@@ -25,8 +25,8 @@
 //! # Where to find what
 //! | module | what it explains |
 //! |---|---|
-//! | `write` | what a put or a delete does to the rows: current values and old versions are stored separately |
-//! | `range`, `past` | how ranges are read, now and at an old revision |
+//! | `write`, `changes` | what a put or a delete does to the rows: current values are sorted by key, and old ones by revision |
+//! | `range`, `short`, `past` | how ranges are read, now and at an old revision |
 //! | `counts` | how a page of a long list knows the length of the list |
 //! | `txn`, `check` | transactions, and which of them are refused |
 //! | `budget` | how large an answer can be |
@@ -46,6 +46,7 @@
 
 mod answer;
 mod budget;
+mod changes;
 mod check;
 mod codec;
 mod compact;
@@ -60,6 +61,7 @@ mod past;
 mod range;
 mod request;
 mod rows;
+mod short;
 #[cfg(test)]
 mod tests;
 mod txn;

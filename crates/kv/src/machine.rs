@@ -15,7 +15,7 @@ use crate::pair::LeaseId;
 use crate::request::{Command, Question, Retention};
 use crate::rows::{self, META, Meta};
 use crate::write::Write;
-use crate::{Error, history, lease, range, txn};
+use crate::{Error, history, lease, range, short, txn};
 
 /// The pause between two steps of the machine's own work: sweeping, and ending leases. Without it, these steps would
 /// keep the log and the CPU busy, and every request would wait behind one.
@@ -81,6 +81,13 @@ impl Apply for Machine {
 
     fn query(&self, rows: &dyn Read, now: Time, question: &Bytes) -> Result<Bytes, Fault> {
         answer(rows, &self.state.meta, now, question)
+    }
+
+    fn short_query(&self, rows: &dyn Read, question: &Bytes) -> Result<Option<Bytes>, Fault> {
+        match Question::decode(question) {
+            Ok(Question::Range(range)) => short::read(rows, &self.state.meta, &range),
+            _ => Ok(None),
+        }
     }
 
     fn long_query(&self, now: Time, question: &Bytes) -> Option<LongQuery> {

@@ -13,11 +13,11 @@ use z4_machine::{Fault, Read};
 use crate::Error;
 use crate::answer::{Answer, Body};
 use crate::budget::{ANSWER_BYTES_MAX, Budget, cost};
-use crate::counts;
 use crate::pair::{Pair, Revision};
 use crate::past::{self, VisitPair};
 use crate::request::{KeyRange, Order, Range, Target};
-use crate::rows::{self, Change, EXISTENCE, Meta, Span, Version, scan};
+use crate::rows::{self, EXISTENCE, Meta, Span, Version, scan};
+use crate::{changes, counts};
 
 /// Reads a range. The answer is as fresh as the rows.
 ///
@@ -171,11 +171,13 @@ fn count(rows: &dyn Read, range: &KeyRange, revision: Option<Revision>) -> Resul
     if let Some(revision) = revision {
         // Subtract the keys that were created since then, and add those that were deleted.
         let (mut came, mut went) = (0, 0);
-        let since = rows::changes(EXISTENCE, revision.next());
-        scan(rows, &since, &[EXISTENCE + 1], |row, value| {
-            let change = Change::read(row, value)?;
-            if range.contains(&change.key) {
-                *(if change.deleted { &mut went } else { &mut came }) += 1;
+        let since = changes::row_key(EXISTENCE, revision.next(), 0);
+        changes::scan(rows, &since, Revision(u64::MAX), |_, _, part| {
+            for change in changes::of(part) {
+                let change = change?;
+                if range.contains(change.key) {
+                    *(if change.deleted { &mut went } else { &mut came }) += 1;
+                }
             }
             Ok(true)
         })?;

@@ -11,16 +11,16 @@ use crate::request::{KeyRange, Retention};
 /// Values with more bytes than this are stored in rows of their own.
 pub(crate) const VALUE_INLINE_MAX: usize = 4 << 10;
 
-const ROWS_VERSION: u8 = 1;
+const ROWS_VERSION: u8 = 2;
 
 pub(crate) const META: &[u8] = b"M";
 pub(crate) const RETENTION: &[u8] = b"G";
 pub(crate) const PRESENT: u8 = b'K';
-pub(crate) const PAST: u8 = b'H';
+pub(crate) const ANCHOR: u8 = b'H';
 const VALUE: u8 = b'V';
-/// The first byte of the row of a change that creates or deletes a key.
+/// The first byte of the rows with changes that create or delete a key.
 pub(crate) const EXISTENCE: u8 = b'E';
-/// The first byte of the row of a change that replaces a value.
+/// The first byte of the rows with changes that replace a value.
 pub(crate) const UPDATE: u8 = b'U';
 pub(crate) const COUNT: u8 = b'N';
 const LEASE: u8 = b'L';
@@ -42,22 +42,25 @@ pub(crate) fn present(key: &[u8]) -> Vec<u8> {
     row(PRESENT, &[key])
 }
 
-/// Returns the key of an old version that was modified in `revision`. Older versions of the same key come after it.
-pub(crate) fn past(key: &[u8], revision: Revision) -> Vec<u8> {
-    let mut row = Vec::with_capacity(key.len() + 11);
-    row.push(PAST);
+/// Returns the row key of an anchor: an old version that can be found by its key. It was current from `modified` up to
+/// `until`. Newer anchors of the same key come after it.
+pub(crate) fn anchor(key: &[u8], until: Revision, modified: Revision) -> Vec<u8> {
+    let mut row = Vec::with_capacity(key.len() + 19);
+    row.push(ANCHOR);
     escape(&mut row, key);
-    row.extend_from_slice(&(!revision.0).to_be_bytes());
+    row.extend_from_slice(&until.0.to_be_bytes());
+    row.extend_from_slice(&modified.0.to_be_bytes());
     row
 }
 
-/// Returns a row key that comes before all old versions of `key` and of later keys.
-pub(crate) fn past_from(key: &[u8]) -> Vec<u8> {
-    let mut row = vec![PAST];
-    escape(&mut row, key);
-    // Remove the end mark, which sorts before any longer key.
-    row.truncate(row.len() - 2);
-    row
+/// Returns a row key that comes before all anchors of `key` and of later keys.
+pub(crate) fn anchors_from(key: &[u8]) -> Vec<u8> {
+    anchor(key, Revision(0), Revision(0))
+}
+
+/// Returns a row key that comes after all anchors of `key`, and before those of later keys.
+pub(crate) fn anchors_after(key: &[u8]) -> Vec<u8> {
+    anchor(key, Revision(u64::MAX), Revision(0))
 }
 
 fn escape(row: &mut Vec<u8>, key: &[u8]) {
@@ -70,11 +73,12 @@ fn escape(row: &mut Vec<u8>, key: &[u8]) {
     row.extend_from_slice(&[0, 1]);
 }
 
-/// Decodes the row key of an old version. Returns the user's key, still escaped, and the revision in which the version
-/// was modified.
-pub(crate) fn read_past(row: &[u8]) -> Result<(&[u8], Revision), Fault> {
-    let (key, revision) = row[1..].split_last_chunk().ok_or_else(|| unreadable("past version"))?;
-    Ok((key, Revision(!u64::from_be_bytes(*revision))))
+/// Decodes the row key of an anchor. Returns the user's key, still escaped, and the revision that has replaced or
+/// deleted the version.
+pub(crate) fn read_anchor(row: &[u8]) -> Result<(&[u8], Revision), Fault> {
+    let fields = row[1..].split_last_chunk::<8>().and_then(|(rest, _)| rest.split_last_chunk());
+    let (key, until) = fields.ok_or_else(|| unreadable("past version"))?;
+    Ok((key, Revision(u64::from_be_bytes(*until))))
 }
 
 /// Decodes an escaped key.
@@ -145,7 +149,10 @@ impl Meta {
     pub(crate) fn read(rows: &dyn Read) -> Result<Self, Fault> {
         let Some(row) = rows.get(META)? else { return Ok(Self::default()) };
         let Some((&ROWS_VERSION, fields)) = row.split_first() else {
-            return Err(unreadable("meta"));
+            return Err(Fault::corrupt(format!(
+                "the key-value store has format {}, and this z4 reads format {ROWS_VERSION}: use the z4 that wrote it",
+                row.first().unwrap_or(&0)
+            )));
         };
         let [revision, compacted, swept, written, granted, marked] = numbers(fields, "meta")?;
         Ok(Self {
@@ -187,6 +194,8 @@ pub(crate) struct Version<'a> {
     pub(crate) modified: Revision,
     pub(crate) created: Revision,
     pub(crate) version: u64,
+    /// Which part of the updates of `modified` has the change that made this version. 0 for the first version.
+    pub(crate) part: u32,
     /// The lease that the key is attached to. 0 if there is none.
     pub(crate) lease: LeaseId,
     pub(crate) value: Value<'a>,
@@ -211,27 +220,33 @@ impl<'a> Version<'a> {
             rest = behind;
             Some(u64::from_le_bytes(*number))
         };
-        let modified = number()?;
-        let (created, version) = if flag(flags, 0) { (number()?, number()?) } else { (modified, 1) };
-        let lease = if flag(flags, 1) { number()? } else { 0 };
-        let value = if flag(flags, 2) { Value::Apart } else { Value::Here(rest) };
+        let (modified, created, version) = (number()?, number()?, number()?);
+        let lease = if flag(flags, 0) { number()? } else { 0 };
+        let (part, rest) = rest.split_first_chunk()?;
+        let value = if flag(flags, 1) { Value::Apart } else { Value::Here(rest) };
         let (modified, created) = (Revision(modified), Revision(created));
-        Some(Self { modified, created, version, lease: LeaseId(lease), value })
+        Some(Self {
+            modified,
+            created,
+            version,
+            part: u32::from_le_bytes(*part),
+            lease: LeaseId(lease),
+            value,
+        })
     }
 
     pub(crate) fn write(&self, row: &mut Vec<u8>) {
-        let is_changed = self.version != 1;
         let is_apart = self.value == Value::Apart;
         let has_lease = self.lease != LeaseId(0);
-        row.push(flags([is_changed, has_lease, is_apart]));
+        row.push(flags([has_lease, is_apart]));
         row.extend_from_slice(&self.modified.0.to_le_bytes());
-        if is_changed {
-            row.extend_from_slice(&self.created.0.to_le_bytes());
-            row.extend_from_slice(&self.version.to_le_bytes());
-        }
+        // A first version could do without these. But then the first update would grow the row, and split its page.
+        row.extend_from_slice(&self.created.0.to_le_bytes());
+        row.extend_from_slice(&self.version.to_le_bytes());
         if has_lease {
             row.extend_from_slice(&self.lease.0.to_le_bytes());
         }
+        row.extend_from_slice(&self.part.to_le_bytes());
         if let Value::Here(value) = self.value {
             row.extend_from_slice(value);
         }
@@ -247,70 +262,6 @@ impl<'a> Version<'a> {
             }
         }
     }
-}
-
-/// Decodes the row of an old version. Returns the revision in which this version was replaced or deleted, and the
-/// version.
-pub(crate) fn read_replaced(row: &[u8]) -> Result<(Revision, Version<'_>), Fault> {
-    let (until, version) = row.split_first_chunk().ok_or_else(|| unreadable("past version"))?;
-    Ok((Revision(u64::from_le_bytes(*until)), Version::read(version)?))
-}
-
-/// A change of a key in a revision.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Change {
-    pub(crate) revision: Revision,
-    /// The number of the operation within its revision.
-    pub(crate) operation: u32,
-    pub(crate) key: Vec<u8>,
-    pub(crate) deleted: bool,
-    /// The revision in which the previous version was modified. 0 if the key is new.
-    pub(crate) before: Revision,
-    /// Whether the value of the previous version is stored in its own row.
-    pub(crate) before_apart: bool,
-}
-
-impl Change {
-    /// Returns the first byte of the row of this change. Changes that create or delete a key are stored
-    /// separately, because counting keys at an old revision needs only these.
-    pub(crate) fn letter(&self) -> u8 {
-        if self.deleted || self.before == Revision(0) { EXISTENCE } else { UPDATE }
-    }
-
-    pub(crate) fn row_key(&self) -> Vec<u8> {
-        let (revision, operation) = (self.revision.0.to_be_bytes(), self.operation.to_be_bytes());
-        row(self.letter(), &[&revision, &operation, &self.key])
-    }
-
-    pub(crate) fn row_value(&self) -> [u8; 9] {
-        let mut value = [0; 9];
-        value[0] = flags([self.deleted, self.before_apart]);
-        value[1..].copy_from_slice(&self.before.0.to_le_bytes());
-        value
-    }
-
-    pub(crate) fn read(key: &[u8], value: &[u8]) -> Result<Self, Fault> {
-        Self::read_fields(key, value).ok_or_else(|| unreadable("change"))
-    }
-
-    fn read_fields(key: &[u8], value: &[u8]) -> Option<Self> {
-        let (revision, rest) = key[1..].split_first_chunk()?;
-        let (operation, key) = rest.split_first_chunk()?;
-        let (&flags, before) = value.split_first()?;
-        Some(Self {
-            revision: Revision(u64::from_be_bytes(*revision)),
-            operation: u32::from_be_bytes(*operation),
-            key: key.to_vec(),
-            deleted: flag(flags, 0),
-            before: Revision(u64::from_le_bytes(before.try_into().ok()?)),
-            before_apart: flag(flags, 1),
-        })
-    }
-}
-
-/// Returns a row key that comes before all changes from `revision` on.
-pub(crate) fn changes(letter: u8, revision: Revision) -> Vec<u8> {
-    row(letter, &[&revision.0.to_be_bytes()])
 }
 
 pub(crate) fn unreadable(what: &str) -> Fault {
@@ -370,19 +321,20 @@ mod tests {
     proptest! {
         #![proptest_config(fixed(2_000))]
         #[test]
-        fn old_versions_are_sorted_by_key_and_then_newest_first(a in keys(), b in keys(), at in 1_u64..4, bt in 1_u64..4) {
-            let order = a.cmp(&b).then(bt.cmp(&at));
-            let (row, other) = (past(&a, Revision(at)), past(&b, Revision(bt)));
+        fn anchors_are_sorted_by_key_and_then_oldest_first(a in keys(), b in keys(), at in 1_u64..4, bt in 1_u64..4) {
+            let order = a.cmp(&b).then(at.cmp(&bt));
+            let (row, other) = (anchor(&a, Revision(at), Revision(1)), anchor(&b, Revision(bt), Revision(1)));
             prop_assert_eq!(row.cmp(&other), order);
-            prop_assert_eq!(past_from(&a) <= other, a <= b);
-            let (key, revision) = read_past(&row).expect("written above");
+            prop_assert_eq!(anchors_from(&a) <= other, a <= b);
+            prop_assert_eq!(anchors_after(&a) <= other, a < b);
+            let (key, revision) = read_anchor(&row).expect("written above");
             prop_assert_eq!((unescape(key), revision), (a, Revision(at)));
         }
 
         #[test]
         fn malformed_rows_cause_an_error_and_no_panic(key in prop::collection::vec(any::<u8>(), 1..24), value in prop::collection::vec(any::<u8>(), 0..40)) {
-            let _ = (read_past(&key), read_replaced(&value), Version::read(&value), Change::read(&key, &value));
-            if let Ok((key, _)) = read_past(&key) {
+            let _ = (Version::read(&value), crate::changes::of(&value).count());
+            if let Ok((key, _)) = read_anchor(&key) {
                 unescape(key);
             }
         }

@@ -150,8 +150,12 @@ pub(crate) fn check_put(rows: &dyn Read, put: &Put) -> Result<Result<(), Error>,
 }
 
 fn run_chosen(write: &mut Write<'_>, chosen: &Chosen<'_>) -> Result<Result<Body, Error>, Fault> {
-    let mut answers = Vec::new();
+    let mut answers = Vec::with_capacity(chosen.operations.len());
     for (operation, nested) in &chosen.operations {
+        if matches!(operation, Operation::Range(range) if range.revision > 0) {
+            // Also on replicas that skip the read, because all must have the same rows.
+            write.flush_changes();
+        }
         let body = match (operation, nested) {
             (Operation::Put(put), _)
                 if PlantedBug::TxnHalfApplied.is_on() && check_put(write.rows, put)?.is_err() =>

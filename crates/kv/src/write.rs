@@ -5,20 +5,23 @@
 //!
 //! ```text
 //! put b=2 as revision 7       current value   b=1, modified in 4     ──→     b=2, modified in 7
-//!                             old versions                                   b=1, modified in 4, until 7
-//!                             changes                                        7: b, previously modified in 4
+//!                             changes                                        7: b was 1, modified in 4
 //! ```
+
+use std::borrow::Cow;
 
 use bytes::Bytes;
 use z4_machine::{At, Fault, Store};
 
 use crate::budget::{Budget, cost};
+use crate::changes::{Change, PartWriter};
 use crate::event::EventWriter;
 use crate::machine::State;
 use crate::pair::{LeaseId, Pair, Revision};
+use crate::past::ANCHOR_EVERY;
 use crate::range::{pair, visit};
 use crate::request::{Delete, KeyRange, Put};
-use crate::rows::{self, Change, META, VALUE_INLINE_MAX, Value, Version};
+use crate::rows::{self, EXISTENCE, META, UPDATE, VALUE_INLINE_MAX, Value, Version};
 
 /// How many keys are collected in memory before they are deleted.
 const BATCH_KEYS: usize = if cfg!(test) { 3 } else { 1_000 };
@@ -34,11 +37,26 @@ pub(crate) struct Write<'m> {
     events: Option<EventWriter>,
     /// How many operations of the command have run so far, not counting those that only read.
     operation: u32,
+    /// The changes that create or delete keys, and those that replace values.
+    existence: PartWriter,
+    updates: PartWriter,
+    /// Memory that each put uses again.
+    scratch: Vec<u8>,
 }
 
 impl<'m> Write<'m> {
     pub(crate) fn new(rows: &'m mut dyn Store, state: &'m mut State, at: At) -> Self {
-        Self { rows, state, at, budget: Budget::default(), events: None, operation: 0 }
+        Self {
+            rows,
+            state,
+            at,
+            budget: Budget::default(),
+            events: None,
+            operation: 0,
+            existence: PartWriter::new(EXISTENCE),
+            updates: PartWriter::new(UPDATE),
+            scratch: Vec::new(),
+        }
     }
 
     /// Returns whether pairs are still collected for the answer.
@@ -52,11 +70,19 @@ impl<'m> Write<'m> {
         if self.events.is_some() { self.state.meta.revision.next() } else { self.state.meta.revision }
     }
 
+    /// Writes the changes so far. A read of an old revision needs them, to undo them.
+    pub(crate) fn flush_changes(&mut self) {
+        self.existence.flush(self.rows, self.state.meta.revision.next());
+        self.updates.flush(self.rows, self.state.meta.revision.next());
+    }
+
     /// Completes the new revision, if there is one, and returns its events.
     pub(crate) fn end_revision(&mut self) -> Result<Option<Bytes>, Fault> {
         self.operation = 0;
         let Some(events) = self.events.take() else { return Ok(None) };
         self.state.meta.revision = self.state.meta.revision.next();
+        self.existence.finish(self.rows, self.state.meta.revision);
+        self.updates.finish(self.rows, self.state.meta.revision);
         self.state.mark(self.rows, self.at.time.elapsed);
         self.rows.put(META, &self.state.meta.to_row());
         Ok(Some(events.finish()))
@@ -66,15 +92,16 @@ impl<'m> Write<'m> {
     pub(crate) fn put(&mut self, put: &Put) -> Result<Option<Pair>, Fault> {
         let revision = self.state.meta.revision.next();
         let row_key = rows::present(&put.key);
-        let replaced = self.rows.get(&row_key)?.map(|row| replaced_row(revision, &row));
-        let before = replaced.as_deref().map(|row| Version::read(&row[8..])).transpose()?;
+        let replaced = self.rows.get(&row_key)?.map(Cow::into_owned);
+        let before = replaced.as_deref().map(Version::read).transpose()?;
+        let part = self.note(&put.key, before.as_ref().zip(replaced.as_deref()), false);
         let old_value = match &before {
             Some(before) => Some(before.value(self.rows, &put.key)?),
             None => None,
         };
         let value = match &old_value {
-            Some(value) if put.keep_value => Bytes::copy_from_slice(value),
-            _ => put.value.clone(),
+            Some(value) if put.keep_value => Cow::Owned(value.to_vec()),
+            _ => Cow::Borrowed(&put.value[..]),
         };
         let is_apart = value.len() > VALUE_INLINE_MAX;
         let old_lease = before.map_or(LeaseId(0), |before| before.lease);
@@ -82,6 +109,7 @@ impl<'m> Write<'m> {
             modified: revision,
             created: before.map_or(revision, |before| before.created),
             version: before.map_or(0, |before| before.version) + 1,
+            part: before.map_or(0, |_| part),
             lease: if put.keep_lease { old_lease } else { put.lease.into() },
             value: if is_apart { Value::Apart } else { Value::Here(&value) },
         };
@@ -92,9 +120,15 @@ impl<'m> Write<'m> {
         let previous = previous.filter(|_| put.previous && self.is_answered());
         let previous = previous.map(|(before, value)| pair(&put.key, before, Bytes::copy_from_slice(value)));
 
-        let mut row = Vec::with_capacity(40 + if is_apart { 0 } else { value.len() });
-        version.write(&mut row);
-        self.rows.put(&row_key, &row);
+        self.scratch.clear();
+        self.scratch.reserve(40 + if is_apart { 0 } else { value.len() });
+        version.write(&mut self.scratch);
+        if before.is_some() {
+            self.rows.put(&row_key, &self.scratch);
+        } else {
+            // A checkpoint fills whole pages with such rows if they are adjacent.
+            self.rows.insert(&row_key, &self.scratch);
+        }
         if is_apart {
             self.rows.insert(&rows::value(revision, &put.key), &value);
         }
@@ -104,10 +138,8 @@ impl<'m> Write<'m> {
                 self.rows.put(&rows::attached(version.lease, &put.key), &[]);
             }
         }
-        self.note(&put.key, before.as_ref(), false);
-        match (&before, &replaced) {
-            (Some(before), Some(row)) => self.rows.insert(&rows::past(&put.key, before.modified), row),
-            _ => self.state.counts.add(self.rows, &put.key)?,
+        if before.is_none() {
+            self.state.counts.add(self.rows, &put.key)?;
         }
         self.operation += 1;
         Ok(previous.filter(|pair| self.budget.spend(cost(pair))))
@@ -164,9 +196,9 @@ impl<'m> Write<'m> {
     fn delete_key(&mut self, key: &[u8], wants_pair: bool) -> Result<Option<Pair>, Fault> {
         let revision = self.state.meta.revision.next();
         let row_key = rows::present(key);
-        let row = self.rows.get(&row_key)?.map(|row| replaced_row(revision, &row));
+        let row = self.rows.get(&row_key)?.map(Cow::into_owned);
         let row = row.ok_or_else(|| Fault::corrupt("a lease holds a key that does not exist"))?;
-        let before = Version::read(&row[8..])?;
+        let before = Version::read(&row)?;
         let value = before.value(self.rows, key)?;
         self.events.get_or_insert_with(|| EventWriter::new(revision)).delete(
             key,
@@ -177,8 +209,7 @@ impl<'m> Write<'m> {
 
         self.rows.delete(&row_key);
         self.detach(before.lease, key);
-        self.note(key, Some(&before), true);
-        self.rows.insert(&rows::past(key, before.modified), &row);
+        self.note(key, Some((&before, &row)), true);
         self.state.counts.remove(self.rows, key);
         Ok(previous.filter(|pair| self.budget.spend(cost(pair))))
     }
@@ -189,22 +220,22 @@ impl<'m> Write<'m> {
         }
     }
 
-    /// Writes a row which records that the new revision has changed a key.
-    fn note(&mut self, key: &[u8], before: Option<&Version<'_>>, deleted: bool) {
-        let change = Change {
-            revision: self.state.meta.revision.next(),
-            operation: self.operation,
-            key: key.to_vec(),
-            deleted,
-            before: before.map_or(Revision(0), |before| before.modified),
-            before_apart: before.is_some_and(|before| before.value == Value::Apart),
-        };
-        self.rows.insert(&change.row_key(), &change.row_value());
-        self.state.meta.written += 1;
+    /// Records that the new revision changes a key, and keeps the previous version, which is given with its row.
+    /// Returns the number of the part that has the change.
+    fn note(&mut self, key: &[u8], before: Option<(&Version<'_>, &[u8])>, deleted: bool) -> u32 {
+        let (revision, operation) = (self.state.meta.revision.next(), self.operation);
+        let mut change =
+            Change { operation, key, deleted, before: Revision(0), before_apart: false, previous: &[] };
+        if let Some((before, row)) = before {
+            (change.before, change.before_apart) = (before.modified, before.value == Value::Apart);
+            if deleted || before.version.is_multiple_of(ANCHOR_EVERY) {
+                self.rows.insert(&rows::anchor(key, revision, before.modified), row);
+            } else {
+                change.previous = row;
+            }
+        }
+        self.state.meta.written += change.weight();
+        let parts = if deleted || before.is_none() { &mut self.existence } else { &mut self.updates };
+        parts.add(self.rows, revision, &change)
     }
-}
-
-/// Returns the row of a version that has just been replaced or deleted.
-fn replaced_row(until: Revision, row: &[u8]) -> Vec<u8> {
-    [&until.0.to_le_bytes(), row].concat()
 }

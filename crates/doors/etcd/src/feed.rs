@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::sleep;
 use z4_grpc::Call;
 use z4_host::{News, Watch};
-use z4_kv::{Body, Events, Question};
+use z4_kv::{Body, Events, Malformed, Question};
 use z4_proto::status::Failure;
 
 use crate::STORE;
@@ -49,11 +50,7 @@ async fn follow(store: &Store, hub: &Hub) -> Result<(), Failure> {
     loop {
         match watch.next().await.map_err(|error| store.door.failure(&error))? {
             News::Events { events, .. } => {
-                for events in events.iter() {
-                    hub.distribute(
-                        Events::decode(events).map_err(|error| z4_grpc::defect(&error.to_string()))?,
-                    );
-                }
+                distribute(hub, &events).map_err(|error| z4_grpc::defect(&error.to_string()))?;
             }
             News::Missed(index) => {
                 let question = Question::Status.encode();
@@ -67,4 +64,16 @@ async fn follow(store: &Store, hub: &Hub) -> Result<(), Failure> {
             }
         }
     }
+}
+
+/// Gives the events of some revisions to the hub. They are decoded only if this host has watch streams.
+fn distribute(hub: &Hub, revisions: &[Bytes]) -> Result<(), Malformed> {
+    if let Some(last) = revisions.last()
+        && !hub.skip_unwatched(Events::revision_of(last)?)
+    {
+        for events in revisions {
+            hub.distribute(Events::decode(events)?);
+        }
+    }
+    Ok(())
 }

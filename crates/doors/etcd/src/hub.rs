@@ -85,6 +85,18 @@ impl Hub {
         self.reached.send_replace(revision);
     }
 
+    /// Skips the events up to this revision if there are no streams, and returns whether it did.
+    pub(crate) fn skip_unwatched(&self, revision: Revision) -> bool {
+        let mut state = self.lock();
+        if !state.inboxes.is_empty() {
+            return false;
+        }
+        state.revision = revision;
+        drop(state);
+        self.reached.send_replace(revision);
+        true
+    }
+
     /// Tells all streams that events up to this revision are missing, so that they have to read the history.
     pub(crate) fn miss(&self, revision: Revision) {
         let mut state = self.lock();

@@ -85,8 +85,11 @@ pub(crate) async fn range(
 ) -> Result<pb::RangeResponse, Failure> {
     let is_stale = request.serializable;
     let question = Question::Range(requests::range(request).map_err(failures::refused)?);
-    let answer =
-        if is_stale { store.ask_here(call, &question).await } else { store.ask(call, &question).await };
+    let answer = if is_stale {
+        Box::pin(store.ask_here(call, &question)).await
+    } else {
+        store.ask(call, &question).await
+    };
     match respond(&store, answer?)? {
         Body::ResponseRange(response) => Ok(response),
         _ => Err(mismatch()),

@@ -49,7 +49,8 @@ pub(crate) async fn run(call: Call<'_>, shard: ShardId, request: RunRequest) -> 
             Failure::new(Kind::Invalid, reason::REQUEST_ID_INVALID, "request_id: must have 16 bytes")
         })?;
         let request = z4_host::Request { command, grows, id: Some(RequestId(u128::from_be_bytes(id))) };
-        let answer = call.write(call.handle().propose(shard, request)).await?;
+        // This future is large. Without the box, each of the callers would copy it.
+        let answer = call.write(Box::pin(call.handle().propose(shard, request))).await?;
         Ok(Answered { answer: answer.bytes })
     };
     call.serve(shard, request, here).await
@@ -58,7 +59,7 @@ pub(crate) async fn run(call: Call<'_>, shard: ShardId, request: RunRequest) -> 
 /// Sends a read-only query to the leader of `shard`.
 pub(crate) async fn ask(call: Call<'_>, shard: ShardId, request: AskRequest) -> Result<Answered, Failure> {
     let here = async |AskRequest { question }: AskRequest| {
-        let answer = call.read(call.handle().query(shard, question)).await?;
+        let answer = call.read(Box::pin(call.handle().query(shard, question))).await?;
         Ok(Answered { answer: answer.bytes })
     };
     call.serve(shard, request, here).await

@@ -35,6 +35,18 @@ pub fn encode_answer(answer: &Result<Answer, Error>) -> Bytes {
     out.0.into()
 }
 
+/// Encodes the answer to a range from all its pairs, which are already encoded.
+pub(crate) fn encode_whole_range(revision: Revision, count: u64, pairs: &[u8]) -> Bytes {
+    let mut out = Writer(Vec::with_capacity(pairs.len() + NUMBERS_BYTES));
+    out.byte(RANGE);
+    out.number(revision.0);
+    out.number(count);
+    out.0.extend_from_slice(pairs);
+    out.byte(u8::from(false));
+    out.number(count);
+    out.0.into()
+}
+
 /// Decodes an answer.
 ///
 /// # Errors

@@ -65,6 +65,9 @@ impl Harness {
             None => self.machine.query(&self.rows, self.now(), &bytes),
         };
         let answer = answer.expect("the rows are good");
+        if let Some(short) = self.machine.short_query(&self.rows, &bytes).expect("the rows are good") {
+            assert_eq!(short, answer, "both ways to read give the same answer");
+        }
         decode_answer(&answer).expect("written by the machine")
     }
 

@@ -1,6 +1,6 @@
 //! Answers that would be too large, and sweeps that would remove too much.
 
-use z4_machine::Store as _;
+use z4_machine::{Apply as _, Store as _};
 
 use super::harness::Harness;
 use crate::budget::{ANSWER_BYTES_MAX, PAIR_BYTES};
@@ -44,6 +44,38 @@ fn a_read_is_refused_only_if_its_own_page_is_too_large() {
     assert_eq!(keys(&store, last(7)), Ok(vec![14, 13, 12, 11, 10, 9, 8]));
     for range in [all(), Range { limit: 5, ..all() }, last(8), last(0)] {
         assert_eq!(keys(&store, range), Err(Error::AnswerTooLarge));
+    }
+}
+
+#[test]
+fn only_short_ranges_are_read_on_the_thread_of_the_shards() {
+    let is_short = |sizes: &[usize]| {
+        let Harness { machine, rows, .. } = store(sizes);
+        machine.short_query(&rows, &Question::Range(all()).encode()).expect("the rows are good").is_some()
+    };
+    assert_eq!([&[1; 4][..], &[1; 5], &[QUARTER]].map(is_short), [true, false, false]);
+}
+
+#[test]
+fn every_version_of_a_busy_key_is_found_also_after_it_was_deleted() {
+    let mut store = store(&[]);
+    let delete = Command::Delete(Delete { range: all().range, previous: false });
+    let mut states = Vec::new();
+    for round in 0..40 {
+        let puts = Command::Txn(txn((1..6).map(|key| Operation::Put(put(key, round))).collect()));
+        store.run(if round == 29 { &delete } else { &puts }).expect("is done");
+        states.push(store.ask(&Question::Range(all())).expect("is read"));
+    }
+    for (compacted, oldest) in states.iter().enumerate() {
+        for state in &states[compacted..] {
+            let old = Range { revision: state.revision.0.cast_signed(), ..all() };
+            assert_eq!(store.ask(&Question::Range(old)).expect("is read").body, state.body);
+        }
+        let since =
+            Question::History { from: oldest.revision, changes_max: 1_000, ranges: vec![all().range] };
+        assert_eq!(store.history(&since).events, store.events[compacted..]);
+        store.run(&Command::Compact { revision: oldest.revision.0.cast_signed() }).expect("is done");
+        store.pass(0);
     }
 }
 

@@ -49,6 +49,11 @@ proptest! {
                     prop_assert_eq!(harness.run(&command), expected, "{:?}", command);
                 }
                 Step::Ask(range, at) => {
+                    let Range { limit, keys_only, .. } = range;
+                    let plain = Range { range: range.range.clone(), limit, keys_only, ..Range::default() };
+                    for now in [plain, range.clone()] {
+                        prop_assert_eq!(harness.ask(&Question::Range(now.clone())), model.range(&now));
+                    }
                     // Some of these revisions are compacted, and one does not exist yet.
                     let revision = at.index(model.revision() + 2).cast_signed() as i64;
                     let range = Range { revision, ..range };

@@ -183,8 +183,10 @@ impl Script {
     }
 
     fn past(&mut self) {
-        let rows = |letter: u8| self.harness.rows.rows.rows().keys().filter(|key| key[0] == letter).count();
-        let (versions, changes) = (rows(b'H'), rows(b'E') + rows(b'U'));
+        let rows = |letter: u8| self.harness.rows.rows.rows().iter().filter(move |(key, _)| key[0] == letter);
+        let all = || rows(b'E').chain(rows(b'U')).flat_map(|(_, part)| crate::changes::of(part).flatten());
+        let versions = rows(b'H').count() + all().filter(|change| !change.previous.is_empty()).count();
+        let changes = all().count();
         let Status { revision, compacted, .. } = self.status();
         writeln!(
             self.out,

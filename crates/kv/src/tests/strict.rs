@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use z4_machine::{Fault, MemoryStore, Read, Store, Visit};
 
-/// A store that panics if a key is inserted that was ever used before. Real storage would not notice this mistake,
+/// A store that panics if a key is inserted that exists. Real storage would not notice this mistake,
 /// but it could later forget to delete the key from the disk.
 #[derive(Clone, Default)]
 pub(super) struct StrictStore {
@@ -31,7 +31,8 @@ impl Read for StrictStore {
 
 impl Store for StrictStore {
     fn insert(&mut self, key: &[u8], value: &[u8]) {
-        assert!(self.used.insert(key.to_vec()), "inserted a key that was used before: {key:?}");
+        assert!(!self.rows.rows().contains_key(key), "inserted a key that exists: {key:?}");
+        self.used.insert(key.to_vec());
         self.rows.insert(key, value);
     }
 

@@ -9,7 +9,9 @@ use crate::{
 };
 
 fn key() -> impl Strategy<Value = Bytes> {
-    prop::collection::vec(prop::sample::select(vec![0, b'a', 255]), 1..4).prop_map(Bytes::from)
+    let any = prop::collection::vec(prop::sample::select(vec![0, b'a', 255]), 1..4).prop_map(Bytes::from);
+    // One key is busy, so that it gets many versions.
+    prop_oneof![3 => any, 1 => Just(Bytes::from_static(b"a"))]
 }
 
 fn value() -> impl Strategy<Value = Bytes> {
