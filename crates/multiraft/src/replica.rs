@@ -31,8 +31,8 @@ use crate::machine::{Admission, Applied, Read, Refused, StateMachine, refuse};
 /// Bytes of committed entries that are kept in memory until they are applied. The consensus engine keeps the others.
 const COMMITTED_BYTES_MAX: usize = 16 << 20;
 /// How many groups of reads can wait for a majority at the same time. More reads wait, and are then confirmed
-/// together.
-const READS_INFLIGHT_MAX: usize = 4;
+/// together. A group costs as much CPU time as several reads, so few large groups are faster than many small ones.
+const READS_INFLIGHT_MAX: usize = 1;
 /// Bytes of entries that are applied in one pass. After that, other shards, new requests and checkpoints get their
 /// turn.
 const APPLIED_BYTES_MAX: usize = 8 << 20;
