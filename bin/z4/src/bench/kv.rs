@@ -9,7 +9,7 @@
 //! | [`speed`] | puts, gets and ranges, as fast as the store answers |
 //! | [`size`] | what becomes more expensive with millions of keys |
 //! | [`beside`] | how much puts notice of compaction, of watchers, and of leases that end |
-//! | [`calls`] | the requests and answers |
+//! | [`calls`], [`unary`] | the requests and answers, and how they are sent |
 //! | [`etcd`] | starts and stops etcd |
 //!
 //! # Not here
@@ -20,6 +20,7 @@ mod calls;
 mod etcd;
 mod size;
 mod speed;
+mod unary;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -39,6 +40,9 @@ use etcd::Etcd;
 
 /// How long to wait for a leader. etcd reads all its keys when it starts.
 const START_MAX: Duration = Duration::from_secs(300);
+/// A new cluster of z4 spreads its leaders after five seconds. A measurement that began earlier would go on through a
+/// follower.
+const LEADERS_SETTLE: Duration = Duration::from_secs(7);
 /// Pause between two searches for the leader. It is short, because restarts are measured with it.
 const ASK_EVERY: Duration = Duration::from_millis(10);
 
@@ -60,6 +64,9 @@ pub(crate) async fn run(
     let data = folder(dir)?;
     let mut cluster = Cluster::start(data.path(), *hosts, cgroup.as_ref().map(Cgroup::path), program).await?;
     cluster.serving(START_MAX).await?;
+    if *hosts > 1 {
+        sleep(LEADERS_SETTLE).await;
+    }
     let ours = measure(what, plan, Store { servers: Servers::Z4(cluster), data }).await?;
     let Some(program) = &plan.etcd else { return Ok(ours) };
     let data = folder(dir)?;

@@ -42,8 +42,8 @@ const CREDIT_BYTES: u64 = z4_types::limits::CONSUMER_CREDIT_BYTES_MAX;
 /// How long a producer waits after a refusal that does not say how long to wait.
 const RETRY_DEFAULT: Duration = Duration::from_millis(10);
 /// Flow-control window of HTTP/2, bytes. Several full batches fit.
-const STREAM_WINDOW_BYTES: u32 = 8 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
+pub(super) const STREAM_WINDOW_BYTES: u32 = 8 << 20;
+pub(super) const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
 
 /// Returns the nanoseconds since the first call. Producers and consumers use this to compare times.
 pub(crate) fn now_ns() -> u64 {

@@ -11,13 +11,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
-use tonic::client::Grpc;
-use tonic::codegen::http::uri::PathAndQuery;
-use tonic::transport::Channel;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Status};
 
+use super::unary::Unary;
 use crate::bench::link::{Link, PATIENCE, connect};
-use crate::bench::wire::{Fields, Frame, Raw, Reply, Value, bytes_field, varint_field};
+use crate::bench::wire::{Fields, Frame, Reply, Value, bytes_field, varint_field};
 
 /// How long to wait before a request is repeated that a busy server has refused.
 const RETRY_AFTER: Duration = Duration::from_millis(10);
@@ -91,11 +89,11 @@ fn parts(message: &[u8], wanted: u64) -> impl Iterator<Item = &[u8]> {
 
 /// A connection to a server. Its clones share the connection.
 #[derive(Clone)]
-pub(super) struct Caller(Grpc<Channel>);
+pub(super) struct Caller(Unary);
 
 impl Caller {
     pub(super) async fn connect(address: &str) -> Result<Self> {
-        Ok(Self(Grpc::new(connect(address).await?).max_decoding_message_size(usize::MAX)))
+        Ok(Self(Unary::connect(address).await?))
     }
 
     /// Returns whether the server answers, and says that it is the leader.
@@ -161,28 +159,22 @@ impl Caller {
         let mut request = Vec::new();
         varint_field(&mut request, 1, revision);
         varint_field(&mut request, 2, 1);
-        let mut request = Request::new(frame(request.into()));
-        request.set_timeout(2 * PATIENCE);
-        self.once("/etcdserverpb.KV/Compact", request).await.context("compact").map(drop)
+        let call = self.0.call("/etcdserverpb.KV/Compact", &request, Some(2 * PATIENCE.as_secs()));
+        timeout(2 * PATIENCE, call).await.context("compact")??.context("compact").map(drop)
     }
 
     /// Makes a call, and repeats it while the server is too busy.
     async fn call(&mut self, method: &'static str, request: Vec<u8>) -> Result<Answer> {
-        let (request, begin) = (Bytes::from(request), Instant::now());
+        let begin = Instant::now();
         loop {
-            let answer = timeout(PATIENCE, self.once(method, Request::new(frame(request.clone())))).await;
-            match answer.context(method)? {
+            let answer = timeout(PATIENCE, self.0.call(method, &request, None)).await;
+            match answer.context(method)?.context(method)? {
                 Err(status) if status.code() == Code::ResourceExhausted && begin.elapsed() < PATIENCE => {
                     sleep(RETRY_AFTER).await;
                 }
-                answer => return answer.context(method),
+                answer => return answer.map(Answer).context(method),
             }
         }
-    }
-
-    async fn once(&mut self, method: &'static str, request: Request<Frame>) -> Result<Answer, Status> {
-        self.0.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-        Ok(self.0.unary(request, PathAndQuery::from_static(method), Raw::default()).await?.into_inner())
     }
 }
 
@@ -191,17 +183,13 @@ pub(super) async fn watch(address: &str, keys: Range<u64>, count: usize) -> Resu
     let mut stream = Link::<Answer>::open(connect(address).await?, "/etcdserverpb.Watch/Watch", 1);
     let mut request = Vec::new();
     bytes_field(&mut request, 1, &key_range(keys));
-    let request = frame(request.into());
+    let request = Frame { head: Vec::new(), body: request.into() };
     for _ in 0..count {
         stream.send(request.clone())?;
         let answer = stream.must_come().await.context("watch")?;
         ensure!((number(&answer.0, 3), number(&answer.0, 4)) == (1, 0), "a watcher was refused");
     }
     Ok(stream)
-}
-
-fn frame(body: Bytes) -> Frame {
-    Frame { head: Vec::new(), body }
 }
 
 fn write_put(out: &mut Vec<u8>, key: u64, value: &[u8]) {
