@@ -19,6 +19,7 @@ const VERSION: u8 = 1;
 
 /// A question from one host to another.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "a call has only one, and none is stored")]
 pub(crate) enum Question {
     /// Asks the other host who it is.
     Greet,
@@ -51,6 +52,7 @@ pub(crate) enum Question {
 
 /// An answer to another host's [`Question`].
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "a call has only one, and none is stored")]
 pub(crate) enum Answer {
     /// What the other host says about itself, in reply to `Greet`.
     Greeting(Greeting),

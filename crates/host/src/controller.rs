@@ -73,6 +73,7 @@ pub struct Announcement {
 
 /// Work that the controller leaves to its caller, because it needs the disk or another host.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "errands are rare, and live for one pass")]
 pub enum Errand {
     /// Create this replica of the shard: write its record and an empty state to disk, and then start it.
     Create(ShardId, u64),

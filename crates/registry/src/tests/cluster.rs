@@ -180,6 +180,7 @@ impl Cluster {
 }
 
 #[derive(Debug, Clone)]
+#[expect(clippy::large_enum_variant, reason = "a test has few of them")]
 enum Act {
     Command(Command),
     /// One step in the Raft group of the shard with this number. The second value says how many of the latest
