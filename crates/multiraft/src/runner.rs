@@ -11,6 +11,8 @@
 //!   never tried again. A checkpoint that finds the disk full is tried again, and the log keeps everything until one
 //!   succeeds.
 
+mod disks;
+
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::Sender;
@@ -30,7 +32,7 @@ use crate::leaders::Leaders;
 use crate::machine::{Refused, StateMachine};
 use crate::metrics::Metrics;
 use crate::replica::ReplicaStatus;
-use crate::room::{Disks, Fullness, Holding, Reserve, Room};
+use crate::room::{Disks, Fullness, Reserve, Room};
 use crate::snapshot::{SnapshotDone, SnapshotWork};
 use crate::threads::{self, CheckpointJob, FULL_RETRY, LogJob, Shared, Turn};
 use crate::worker::{MachineDone, MachineJob, Pool};
@@ -42,8 +44,6 @@ const HOUSEKEEPING_NS: u64 = 500_000_000;
 /// How often a checkpoint is written while the disk is nearly full. The checkpoint frees the space of finished
 /// tasks.
 const LOW_CHECKPOINT_NS: u64 = 5_000_000_000;
-/// How often the warning about a full disk is repeated.
-const SAY_AGAIN_NS: u64 = 60_000_000_000;
 /// How long a host that stops waits for users' state machines: once for their answers, and once for their `drop`.
 const MACHINE_PATIENCE: Duration = Duration::from_millis(500);
 
@@ -524,42 +524,6 @@ impl<M: StateMachine> Shell<'_, M> {
         self.say_fullness(now);
         self.driver.admit(fullness.admission());
         self.want_spares();
-    }
-
-    /// Checks how full the disks are. If that fails, the last state is kept.
-    fn look_at_disks(&mut self) {
-        let Ok(disks) = (self.config.disks)() else { return };
-        let metrics = &self.shared.metrics;
-        self.room.look(
-            &disks,
-            &Holding {
-                log_room: metrics.log_room_bytes.load(Relaxed),
-                base_taken: metrics.base_bytes.load(Relaxed),
-                base_live: metrics.base_live_bytes.load(Relaxed),
-                in_memory: self.driver.unwritten_bytes() as u64,
-            },
-        );
-        metrics.set_disk(self.room.fullness(), self.room.left());
-    }
-
-    /// Logs a warning when the disks fill up, and a message when there is space again. At the limit, every checkpoint
-    /// can change the level, so each warning is given once a minute at most.
-    fn say_fullness(&mut self, now: u64) {
-        let fullness = self.room.fullness();
-        let changed = std::mem::replace(&mut self.fullness_seen, fullness) != fullness;
-        let left_mib = self.room.left() >> 20;
-        let Some(warning) = fullness.warning() else {
-            if changed {
-                tracing::info!(left_mib, "the disk has room again");
-            }
-            return;
-        };
-        let said_ns = &mut self.fullness_said_ns[fullness as usize];
-        let due = said_ns.is_none_or(|said| now >= said + SAY_AGAIN_NS);
-        if due && (changed || fullness >= Fullness::Full) {
-            *said_ns = Some(now);
-            tracing::warn!(left_mib, "{warning}");
-        }
     }
 
     /// Asks for new log files, unless the disk is nearly full. The log can work without them.

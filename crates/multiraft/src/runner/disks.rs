@@ -1,0 +1,48 @@
+//! Watches the free space of the disks, and warns when it runs out. `room.rs` decides how full a disk is.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::Shell;
+use crate::machine::StateMachine;
+use crate::room::{Fullness, Holding};
+
+/// How often the warning about a full disk is repeated.
+const SAY_AGAIN_NS: u64 = 60_000_000_000;
+
+impl<M: StateMachine> Shell<'_, M> {
+    /// Checks how full the disks are. If that fails, the last state is kept.
+    pub(super) fn look_at_disks(&mut self) {
+        let Ok(disks) = (self.config.disks)() else { return };
+        let metrics = &self.shared.metrics;
+        self.room.look(
+            &disks,
+            &Holding {
+                log_room: metrics.log_room_bytes.load(Relaxed),
+                base_taken: metrics.base_bytes.load(Relaxed),
+                base_live: metrics.base_live_bytes.load(Relaxed),
+                in_memory: self.driver.unwritten_bytes() as u64,
+            },
+        );
+        metrics.set_disk(self.room.fullness(), self.room.left());
+    }
+
+    /// Logs a warning when the disks fill up, and a message when there is space again. At the limit, every checkpoint
+    /// can change the level, so each warning is given once a minute at most.
+    pub(super) fn say_fullness(&mut self, now: u64) {
+        let fullness = self.room.fullness();
+        let changed = std::mem::replace(&mut self.fullness_seen, fullness) != fullness;
+        let left_mib = self.room.left() >> 20;
+        let Some(warning) = fullness.warning() else {
+            if changed {
+                tracing::info!(left_mib, "the disk has room again");
+            }
+            return;
+        };
+        let said_ns = &mut self.fullness_said_ns[fullness as usize];
+        let due = said_ns.is_none_or(|said| now >= said + SAY_AGAIN_NS);
+        if due && (changed || fullness >= Fullness::Full) {
+            *said_ns = Some(now);
+            tracing::warn!(left_mib, "{warning}");
+        }
+    }
+}
