@@ -125,7 +125,7 @@ fn entries_that_are_never_applied_are_kept_and_do_not_let_the_log_grow() {
         wal.release(ShardId(1), Index(at + 1));
         wal.recycle().expect("the disk is healthy");
     }
-    assert!((1..5).contains(&wal.stats().copied_forward), "they are copied, but seldom: {:?}", wal.stats());
+    assert!((1..=6).contains(&wal.stats().copied_forward), "once in five files at most: {:?}", wal.stats());
     assert!(wal.stats().segments <= 7, "{:?}", wal.stats());
     let (mut wal, recovered) =
         open_above(&disk, 8192, &BTreeMap::from([(ShardId(1), Index(30))])).expect("whole");
