@@ -292,7 +292,10 @@ impl Bucket {
         }
         decrease(&mut self.queue_mut(state.queue)?.stats.blocked, "blocked")?;
         // The task is due from now on. Otherwise it would seem to be late.
-        let due = state.next_try.max(self.time().wall).min(Millis::MAX_NAMEABLE);
+        let now = self.time().wall;
+        // A task without a date or a delay does not wait for the time of its creation if the clock was set back.
+        let is_immediate = !state.is_dated && state.next_try == id.created_at();
+        let due = if is_immediate { now } else { state.next_try.max(now) }.min(Millis::MAX_NAMEABLE);
         state.is_dated &= due == state.next_try;
         (state.phase, state.next_try) = (TaskState::Waiting, due);
         self.write_state(store, id, Some(&found.state), &state, texts.as_texts());

@@ -196,6 +196,9 @@ impl Judge {
         self.change(id, |task| {
             task.waits.on.retain(|other| !heard.contains_key(other));
             if task.waits.on.is_empty() {
+                if !task.is_dated && task.due == id.created_at() {
+                    task.due = now;
+                }
                 task.is_dated &= task.due >= now;
                 (task.state, task.due) = (State::Waiting, task.due.max(now).min(Millis::MAX_NAMEABLE));
             }
