@@ -77,7 +77,6 @@ impl Cluster {
                 sleep(rest).await;
             }
         }
-        tracing::info!(%buckets, %from, %to, "buckets have moved to another shard");
     }
 
     async fn act(self: &Arc<Self>, order: Move, action: MoveAction) -> Result<MoveResult, Error> {

@@ -40,6 +40,25 @@ pub struct Freshness {
     pub now: Millis,
 }
 
+/// Where a bucket is, according to this host's registry.
+#[derive(Clone, Copy)]
+struct BucketPlace {
+    bucket: BucketId,
+    shard: ShardId,
+    /// The number of the move that has brought it there.
+    since: u64,
+}
+
+impl BucketPlace {
+    /// Checks that the rows of a replica have the bucket. They may be older than the move that has brought it, or
+    /// newer than the one that takes it away.
+    fn check(self, rows: &dyn z4_tasks::Read) -> Result<(), Error> {
+        let moves = z4_tasks::move_state(rows).map_err(storage)?;
+        let is_there = !moves.closed.contains(self.bucket) && moves.epoch() >= self.since;
+        if is_there { Ok(()) } else { Err(Error::NoReplica(self.shard)) }
+    }
+}
+
 impl Handle {
     /// Returns a task and its result, as the replica on this host knows them, or None if the task does not exist
     /// there.
@@ -50,13 +69,13 @@ impl Handle {
         &self,
         id: TaskId,
     ) -> Result<(Freshness, Option<(TaskInfo, Option<Bytes>)>), Error> {
-        let (shard, has_bucket) = self.stale_route(id.bucket())?;
+        let place @ BucketPlace { shard, .. } = self.place_of(id.bucket())?;
         let permit = self.permit(0)?;
         let (reply, answer) = reply(Some);
         self.shared.runner.look(move |driver| {
             let found = applied(driver, shard, Index(0)).and_then(|(freshness, shown)| {
                 let rows = RowsRef(shown.store);
-                has_bucket(&rows)?;
+                place.check(&rows)?;
                 let Some(info) = z4_tasks::get(&rows, id).map_err(storage)? else {
                     return Ok((freshness, None));
                 };
@@ -82,9 +101,9 @@ impl Handle {
         at_least: Index,
         wanted_at: impl Fn(Millis) -> (ListFilter, Option<Test>) + Send + Sync + 'static,
     ) -> Result<(Freshness, Option<Page>), Error> {
-        let (shard, has_bucket) = self.stale_route(BucketId::of(&request.queue))?;
+        let place @ BucketPlace { shard, .. } = self.place_of(BucketId::of(&request.queue))?;
         let read = move |freshness: Freshness, view: &View| {
-            if let Err(error) = has_bucket(&ViewRows(view)) {
+            if let Err(error) = place.check(&ViewRows(view)) {
                 return Ok(Err(error));
             }
             let (filter, test) = wanted_at(freshness.now);
@@ -94,23 +113,10 @@ impl Handle {
         Ok((freshness, page?))
     }
 
-    /// Returns the shard of a bucket, and a function that checks whether the rows of a replica have the bucket. The
-    /// replica may be older than the move that has brought it, or newer than the one that takes it away.
-    fn stale_route(
-        &self,
-        bucket: BucketId,
-    ) -> Result<(ShardId, impl Fn(&dyn z4_tasks::Read) -> Result<(), Error> + use<>), Error> {
-        let registry = self.registry();
-        let (shard, since) =
-            (registry.buckets.holder(bucket).ok_or(Error::NotJoined)?, registry.buckets.since(bucket));
-        Ok((shard, move |rows: &dyn z4_tasks::Read| {
-            let moves = z4_tasks::move_state(rows).map_err(storage)?;
-            if moves.closed.contains(bucket) || moves.epoch() < since {
-                Err(Error::NoReplica(shard))
-            } else {
-                Ok(())
-            }
-        }))
+    fn place_of(&self, bucket: BucketId) -> Result<BucketPlace, Error> {
+        let buckets = &self.registry().buckets;
+        let shard = buckets.holder(bucket).ok_or(Error::NotJoined)?;
+        Ok(BucketPlace { bucket, shard, since: buckets.since(bucket) })
     }
 
     /// Reads a frozen view of the replica on this host, on another thread.

@@ -12,6 +12,7 @@
 mod judge;
 mod movers;
 mod report;
+mod states;
 
 use std::sync::Arc;
 
@@ -28,7 +29,8 @@ use crate::checks::{Checked, Violation};
 use crate::lively::{Lively, Tap};
 use judge::Judge;
 use movers::Movers;
-pub use report::{Outcome, REACHED};
+pub use report::Outcome;
+pub use states::REACHED;
 
 const QUEUES: usize = 6;
 const SHARDS_MAX: usize = 4;

@@ -1,27 +1,9 @@
 //! The results of simulations with moving buckets.
 
+use super::states::REACHED;
 use crate::checks::Violation;
 use crate::cluster;
 use crate::report::{Reached, Seeded, Tally};
-
-/// What must have happened at least once in a batch of seeds.
-pub const REACHED: &[&str] = &[
-    "buckets adopted",
-    "leased task moved",
-    "command for a closed bucket refused",
-    "started again while copying",
-    "started again while frozen",
-    "started again after the release",
-    "started again while deleting",
-    "thawed because the target was silent",
-    "rows of an earlier attempt cleared",
-    "late or repeated step ignored",
-    "step of an earlier move ignored",
-    "other step taken",
-    "leader died",
-    "snapshot installed",
-    "wall clock jumped",
-];
 
 /// What has happened in one simulation with moving buckets.
 #[derive(Debug, Default)]
