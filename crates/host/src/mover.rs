@@ -39,6 +39,10 @@ const EMPTY_BUCKETS_MAX: usize = 128;
 const RETRY: Duration = Duration::from_millis(50);
 /// The longest rest between two chunks. A step that takes longer is waiting for a disk or the network, not working.
 const REST_MAX: Duration = Duration::from_millis(20);
+/// If steps take several times as long as this, they get as many times more rows, up to [`SCALE_MAX`]. Where commits
+/// are slow, small steps would take hours, and callers do not notice larger ones.
+const STEP_TIME: Duration = Duration::from_millis(6);
+const SCALE_MAX: u32 = 8;
 /// How long to wait for an answer. Every action can be repeated.
 const PATIENCE: Duration = Duration::from_secs(2);
 /// How long clients may have to wait for the target before the buckets are thawed. Each further round adds as much
@@ -116,8 +120,10 @@ enum Stage {
 #[derive(Debug)]
 pub struct Mover {
     order: Move,
-    /// How many rows one step copies or deletes.
+    /// How many rows one step copies or deletes, if steps are quick.
     limit: u32,
+    /// The factor for `limit`. It grows by one per step at most, so that a single slow step changes little.
+    scale: u32,
     attempt: Attempt,
     /// How many chunks the target has confirmed.
     chunks: u64,
@@ -151,17 +157,18 @@ impl Mover {
         HostWrite::Task(Write::Propose(TaskProposal::new(&Command::Move(Box::new(step)), reply, permit)))
     }
 
-    /// Creates a mover for a move that the registry has begun. Each step copies or deletes up to `limit` rows.
+    /// Creates a mover for a move that the registry has begun. A quick step copies or deletes `limit` rows.
     #[must_use]
     pub fn new(order: Move, limit: u32) -> Self {
         let attempt = Attempt { number: order.number, count: 0 };
-        Self { order, limit, attempt, chunks: 0, round: 0, is_frozen: false, stage: Stage::Start }
+        Self { order, limit, scale: 1, attempt, chunks: 0, round: 0, is_frozen: false, stage: Stage::Start }
     }
 
     /// Returns what has to be done now, or `None` if the move is over.
     #[must_use]
     pub fn action(&self) -> Option<MoveAction> {
-        let &Self { order: Move { number, from, buckets, .. }, limit, attempt, chunks, round, .. } = self;
+        let &Self { order: Move { number, from, buckets, .. }, attempt, chunks, round, .. } = self;
+        let limit = self.limit.saturating_mul(self.scale);
         let source = |step| MoveAction::Source(MoveStep { attempt, step });
         let target = |step| MoveAction::Target(MoveStep { attempt, step });
         Some(match &self.stage {
@@ -191,6 +198,9 @@ impl Mover {
 
     /// Takes the result of the action, which `took` this long. Returns how long to wait before the next one.
     pub fn done(&mut self, result: MoveResult, took: Duration) -> Duration {
+        if matches!(result, MoveResult::State(_)) {
+            self.scale = (took.div_duration_f32(STEP_TIME) as u32).clamp(1, SCALE_MAX.min(self.scale + 1));
+        }
         // Resting as long as we have worked leaves a busy shard at least half of its time.
         let rest = match (&self.stage, &result) {
             (Stage::Rows(_), _) if self.is_frozen => Duration::ZERO,

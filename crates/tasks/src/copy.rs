@@ -25,7 +25,7 @@ use crate::{Fault, Read, Store, Visit};
 /// buckets get 50,000 tasks a second.
 const CHANGED_MAX: usize = 250_000;
 /// A walk ends after this many bytes, so that large payloads do not hold up the shard.
-const WALK_BYTES: usize = 256 << 10;
+const WALK_BYTES: usize = ENTRY_BYTES_TARGET;
 
 /// Some rows for the target of a move.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -49,16 +49,27 @@ pub(crate) struct Copier {
     cursor: Option<Vec<u8>>,
     /// The changed keys behind the cursor, and whether each is certainly unknown to the target.
     changed: BTreeMap<Vec<u8>, bool>,
+    /// How many rows were written ahead of the cursor since the last chunk.
+    written_ahead: u32,
 }
 
 impl Copier {
     pub(crate) fn new(attempt: Attempt, buckets: BucketSet) -> Self {
-        Self { attempt, chunks: 0, buckets, cursor: Some(Vec::new()), changed: BTreeMap::new() }
+        Self {
+            attempt,
+            chunks: 0,
+            buckets,
+            cursor: Some(Vec::new()),
+            changed: BTreeMap::new(),
+            written_ahead: 0,
+        }
     }
 
-    /// Returns the changed rows, and up to `limit` rows from the cursor.
+    /// Returns the changed rows, and rows from the cursor: `limit` more than may have been added ahead of it. Otherwise
+    /// the cursor could chase the end of a growing queue for ever.
     pub(crate) fn next(&mut self, store: &dyn Read, limit: u32) -> Result<Chunk, Fault> {
         let is_behind = self.changed.len() > limit as usize;
+        let limit = limit.saturating_add(std::mem::take(&mut self.written_ahead));
         let (mut rows, mut bytes) = (Vec::new(), 0);
         while bytes < ENTRY_BYTES_TARGET
             && let Some((key, _)) = self.changed.pop_first()
@@ -82,8 +93,13 @@ impl Copier {
     }
 
     fn note(&mut self, key: &[u8], is_new: bool) {
-        if is_row_of(&self.buckets, key) && self.cursor.as_deref().is_none_or(|cursor| key < cursor) {
+        if !is_row_of(&self.buckets, key) {
+            return;
+        }
+        if self.cursor.as_deref().is_none_or(|cursor| key < cursor) {
             self.changed.entry(key.to_vec()).or_insert(is_new);
+        } else {
+            self.written_ahead = self.written_ahead.saturating_add(1);
         }
     }
 }

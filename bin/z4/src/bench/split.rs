@@ -61,11 +61,11 @@ pub(crate) async fn run(plan: &Plan, source: &Source, program: Option<&Path>) ->
 
     let (load, span) =
         (Load::start(plan, producers), Duration::from_secs(plan.seconds.unwrap_or(SECONDS_DEFAULT)));
-    let before = phase(&cluster, spin(0.0, span)).await?;
-    let moving = phase(&cluster, move_leader(&client, &queue)).await?;
-    let like_moving = phase(&cluster, spin(moving.cores - before.cores, span)).await?;
-    let splitting = phase(&cluster, split(&client, &queue)).await?;
-    let like_splitting = phase(&cluster, spin(splitting.cores - before.cores, span)).await?;
+    let before = phase(&cluster, "before", spin(0.0, span)).await?;
+    let moving = phase(&cluster, "a replica moves", move_leader(&client, &queue)).await?;
+    let like_moving = phase(&cluster, "a plain loop", spin(moving.cores - before.cores, span)).await?;
+    let splitting = phase(&cluster, "buckets move", split(&client, &queue)).await?;
+    let like_splitting = phase(&cluster, "a plain loop", spin(splitting.cores - before.cores, span)).await?;
     let pushes = load.stop().await?;
     cluster.check()?;
     let tasks = stored + pushes.len() as u64;
@@ -143,8 +143,9 @@ fn cpu_seconds(cluster: &Cluster) -> f64 {
     cluster.running().map(Child::cpu_seconds).sum()
 }
 
-async fn phase(cluster: &Cluster, work: impl Future<Output = Result<()>>) -> Result<Phase> {
+async fn phase(cluster: &Cluster, name: &str, work: impl Future<Output = Result<()>>) -> Result<Phase> {
     let (begin, cpu) = (Instant::now(), cpu_seconds(cluster));
+    eprintln!("split: {name} …");
     timeout(STEP_MAX, work).await.context("the shard has not settled")??;
     Ok(Phase {
         span: begin..Instant::now(),

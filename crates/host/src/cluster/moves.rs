@@ -19,8 +19,8 @@ use crate::machine_calls::ANSWER;
 use crate::mover::{MoveAction, MoveResult, Mover};
 use crate::shard::reply;
 
-/// How many rows one step copies or deletes. Other calls wait meanwhile, for less than a millisecond.
-const STEP_ROWS: u32 = 512;
+/// How many rows one step copies or deletes. Other calls wait meanwhile, for about a millisecond.
+const STEP_ROWS: u32 = 1_024;
 /// How long it usually takes until this host's copy of the registry shows a change.
 const REGISTRY_LAG: Duration = Duration::from_millis(5);
 /// How often the log says that a move is held up.

@@ -61,7 +61,7 @@ fn run(seed: u64, trace: bool) -> Outcome {
     world.lively = Lively::new(seed, &world.swarm.work, &Tap::default());
     let first = Arc::new(world.swarm.config(0).first_registry().expect("the peers can form a cluster"));
     let queues = (0..QUEUES).map(|n| QueueName::new(&format!("q{seed}-{n}")).expect("valid")).collect();
-    let (judge, movers) = (Judge::new(&first), Movers::new(4 << (seed % 5)));
+    let (judge, movers) = (Judge::new(&first), Movers::new(1 << (seed % 5)));
     let mut scenario =
         Scenario { world, judge, movers, queues, routes: first, requests: 0, last_create: None };
     let violation = scenario.live().err();

@@ -121,6 +121,16 @@ fn changes_during_the_copy_arrive_and_only_one_shard_serves_the_bucket() {
 }
 
 #[test]
+fn the_copy_catches_up_with_a_queue_that_grows_by_more_than_a_chunk_per_step() {
+    let (mut source, mut target) = started();
+    assert!((0..20).any(|_| {
+        source.run(create(10));
+        send(&mut source, &mut target)
+    }));
+    finish(&mut source, &mut target);
+}
+
+#[test]
 fn commands_in_the_entry_that_freezes_a_bucket_are_done_counted_and_copied() {
     let (mut source, mut target) = started();
     assert!((0..100).any(|_| send(&mut source, &mut target)));
