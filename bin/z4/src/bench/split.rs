@@ -8,7 +8,7 @@
 //! each operation is followed by plain loops that use as much extra CPU time as it did.
 //!
 //! # Caveats
-//! - The latencies of an operation include its pause.
+//! - The latencies in the table include the pause. The ratios leave out the longest pause of each phase.
 
 use std::ops::Range;
 use std::path::Path;
@@ -71,7 +71,7 @@ pub(crate) async fn run(plan: &Plan, source: &Source, program: Option<&Path>) ->
     let tasks = stored + pushes.len() as u64;
     check_count(&client, &queue, tasks).await?;
 
-    let p99 = |phase: &Phase| phase.latencies(&pushes).value_at_quantile(0.99) as f64;
+    let p99 = |phase: &Phase| phase.p99_outside_pause(&pushes);
     let mut samples = vec![before.sample("before", &pushes).detail("tasks_at_the_end", tasks as f64)];
     for (name, work, plain) in
         [("replica moves", moving, like_moving), ("buckets move", splitting, like_splitting)]
@@ -153,24 +153,40 @@ async fn phase(cluster: &Cluster, name: &str, work: impl Future<Output = Result<
     })
 }
 
+fn latencies<'p>(pushes: impl Iterator<Item = &'p Push>) -> Micros {
+    let mut times = micros();
+    pushes.for_each(|(_, took)| record(&mut times, *took));
+    times
+}
+
 impl Phase {
     fn pushes<'p>(&self, all: &'p [Push]) -> impl Iterator<Item = &'p Push> {
         all.iter().filter(|(planned, _)| self.span.contains(planned))
     }
 
-    fn latencies(&self, all: &[Push]) -> Micros {
-        let mut times = micros();
-        self.pushes(all).for_each(|(_, took)| record(&mut times, *took));
-        times
+    /// Returns the longest time in which no push was confirmed.
+    fn pause(&self, all: &[Push]) -> Range<Instant> {
+        let mut confirmed: Vec<Instant> = self.pushes(all).map(|(planned, took)| *planned + *took).collect();
+        confirmed.sort_unstable();
+        let gaps = confirmed.windows(2).map(|pair| pair[0]..pair[1]);
+        gaps.max_by_key(|gap| gap.end - gap.start).unwrap_or(self.span.clone())
+    }
+
+    /// Returns the p99 of the pushes that did not wait during the pause, milliseconds.
+    fn p99_outside_pause(&self, all: &[Push]) -> f64 {
+        let pause = self.pause(all);
+        let outside = self
+            .pushes(all)
+            .filter(|(planned, took)| *planned + *took <= pause.start || *planned >= pause.end);
+        latencies(outside).value_at_quantile(0.99) as f64 / 1e3
     }
 
     fn sample(&self, name: &str, all: &[Push]) -> Sample {
-        let mut confirmed: Vec<Instant> = self.pushes(all).map(|(planned, took)| *planned + *took).collect();
-        confirmed.sort_unstable();
-        let pause = confirmed.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default();
+        let pause = self.pause(all);
         Sample::new(format!("split: {name}"), (self.span.end - self.span.start).as_secs_f64() * 1e3, "ms")
-            .latency("intended send to confirmation, open loop", &self.latencies(all))
-            .detail("longest_pause_ms", pause.as_secs_f64() * 1e3)
+            .latency("intended send to confirmation, open loop", &latencies(self.pushes(all)))
+            .detail("p99_outside_pause_ms", self.p99_outside_pause(all))
+            .detail("longest_pause_ms", (pause.end - pause.start).as_secs_f64() * 1e3)
             .detail("server_cores", self.cores)
     }
 }
