@@ -433,7 +433,10 @@ impl Node {
             let entries = ready.take_entries();
             self.engine.mut_store().append(&entries);
         }
-        self.outbox.route(&mut out, promises, ready.take_messages(), ready.take_persisted_messages());
+        let (mut messages, mut after_persist) = (ready.take_messages(), ready.take_persisted_messages());
+        messages.retain(is_contiguous);
+        after_persist.retain(is_contiguous);
+        self.outbox.route(&mut out, promises, messages, after_persist);
         self.engine.advance_append_async(ready);
         if self.outbox.is_persisted() {
             // Nothing here needs the disk and no earlier write is pending, so the engine can forget this number at
@@ -534,6 +537,15 @@ fn check(id: ShardId, recovered: &Recovered) -> Result<raft::prelude::HardState,
     // index beyond the last entry means that those entries were never persisted here; the leader will send them again.
     hard_state.set_commit(found.commit.0.clamp(applied.0, last.0));
     Ok(hard_state)
+}
+
+/// Returns whether the entries of a message follow the index that it names.
+///
+/// raft-rs adds entries to an empty append that is still waiting, even if the leader has gone back in its log since. The
+/// receiver would refuse that message, and with it those of other shards in the same frame. So it is not sent, and the
+/// entries go out after the next heartbeat.
+fn is_contiguous(message: &raft::eraftpb::Message) -> bool {
+    message.entries.first().is_none_or(|first| first.index == message.index + 1)
 }
 
 fn read_state(state: &raft::ReadState) -> Option<ReadState> {

@@ -403,3 +403,24 @@ fn a_commit_by_counting_entries_of_an_earlier_term_is_caught() {
     let why = std::panic::catch_unwind(an_old_entry_on_a_quorum).expect_err("a committed entry is replaced");
     println!("{why:?}");
 }
+
+#[test]
+fn a_leader_that_goes_back_in_its_log_sends_only_messages_that_can_be_read() {
+    let (mut world, leader) = three(3);
+    let behind = others(leader)[0];
+    world.propose(leader);
+    world.call(leader, |node| {
+        let answer = message(MessageType::MsgHeartbeatResponse, behind, leader, node.term().0);
+        node.step(answer.clone()).expect("causes an empty append");
+        node.report_unreachable(behind);
+        node.step(answer).expect("causes an append of the last entry");
+        let is_mixed = |m: &RaftMessage| m.entries.first().is_some_and(|first| first.index <= m.index);
+        assert!(node.engine.raft.msgs.iter().any(is_mixed), "raft-rs has merged the two");
+        for message in node.ready().expect("there were messages").messages {
+            let mut bytes = Vec::new();
+            message.encode(&mut bytes);
+            assert_eq!(Message::decode(&mut bytes.into()), Ok(message));
+        }
+    });
+    world.settle(&[1, 2, 3]);
+}
