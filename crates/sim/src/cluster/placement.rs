@@ -140,6 +140,10 @@ fn broken_rule(registry: &Registry, shard: &Shard) -> Option<&'static str> {
             .get(&host.id)
             .is_some_and(|role| shard.on(&host.id).is_none_or(|replica| replica.role != *role))
     };
+    // Moving a voter pins it. If the operator asks for fewer voters after that, there can be more pins than voters.
+    let is_full_of_pins = voters == voters_wanted(registry, shard)
+        && rules.pinned.values().filter(|role| **role == Role::Voter).count() > voters
+        && hosts(Role::Voter).all(|host| rules.pinned.contains_key(&host.id));
     let learners: usize = rules.learners.values().map(|learners| learners.count as usize).sum();
     let broken = [
         (rules.voters.is_some_and(|wanted| voters < wanted as usize), "lacks voters"),
@@ -158,7 +162,7 @@ fn broken_rule(registry: &Registry, shard: &Shard) -> Option<&'static str> {
         ),
         (hosts(Role::Learner).count() < learners, "lacks learners"),
         (registry.active_hosts().any(is_uncovered), "does not cover a host"),
-        (registry.active_hosts().any(lacks_pin), "is not on a pinned host"),
+        (registry.active_hosts().any(lacks_pin) && !is_full_of_pins, "is not on a pinned host"),
     ];
     broken.into_iter().find_map(|(is_broken, rule)| is_broken.then_some(rule))
 }
