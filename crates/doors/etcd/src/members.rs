@@ -55,12 +55,12 @@ pub(crate) fn all(handle: &Handle) -> Vec<pb::Member> {
         name: if host.instance == 0 { String::new() } else { host.id.to_string() },
         peer_ur_ls: urls(&host.address),
         client_ur_ls: urls(host.door(DOOR).unwrap_or_default()),
-        is_learner: host.status == HostStatus::Draining,
+        is_learner: host.status == HostStatus::Learner,
     });
     let invited = registry.invited.iter().map(|invited| pb::Member {
         id: number(invited.address.as_bytes()),
         peer_ur_ls: urls(&invited.address),
-        is_learner: invited.draining,
+        is_learner: invited.learner,
         ..Default::default()
     });
     hosts.chain(invited).collect()
