@@ -40,6 +40,8 @@ const SECONDS_DEFAULT: u64 = 5;
 const GRACE: Duration = Duration::from_secs(5);
 /// How long each step may take before the benchmark fails.
 const STEP_MAX: Duration = Duration::from_secs(120);
+/// A push that takes this long has waited for more than a new leader, so the benchmark fails.
+const PUSH_MAX: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// A part of the run, with its name.
@@ -61,7 +63,7 @@ pub(crate) async fn run(plan: &Plan, source: &Source, program: Option<&Path>) ->
     let client = Client::connect(cluster.addresses())?;
     client.set_grace(GRACE).await?;
     until("every shard has one voter in each zone", async || is_spread(&client).await).await?;
-    let producers = (0..QUEUES).map(|number| client.producer(&queue(number)).build());
+    let producers = (0..QUEUES).map(|number| client.producer(queue(number)).build());
     let producers = producers.collect::<Result<Vec<_>, _>>()?;
     let stored = fill(plan, &producers).await?;
     until_quiet(|| cluster.running().map(Child::cpu_seconds).sum()).await;
@@ -74,6 +76,8 @@ pub(crate) async fn run(plan: &Plan, source: &Source, program: Option<&Path>) ->
     let pushes = load.stop().await?;
     cluster.check()?;
     check_count(&client, stored + pushes.len() as u64).await?;
+    let longest = pushes.iter().map(|push| push.1).max().unwrap_or_default();
+    ensure!(longest < PUSH_MAX, "a push took {longest:?}, which is much longer than an election");
     Ok(samples(&phases, &pushes))
 }
 
