@@ -174,7 +174,14 @@ async fn call(shard: Shard, load: Load, batch: usize, until: Instant) -> Result<
     while Instant::now() < until {
         let (began, items) = (Instant::now(), vec![ONE; batch]);
         let answers = match load {
-            Load::Propose => shard.propose_batch(items).await?,
+            Load::Propose => match shard.propose_batch(items).await {
+                // A long run can fill the shard's room for remembered answers. The wait counts against the rate.
+                Err(error) if error.kind() == z4_host::Kind::Overloaded => {
+                    sleep(LOOK_AGAIN).await;
+                    continue;
+                }
+                answers => answers?,
+            },
             Load::Query => shard.query_batch(items).await?,
             Load::QueryStale => shard.query_stale_batch(items).await?,
         };
