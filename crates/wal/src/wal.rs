@@ -257,6 +257,17 @@ impl Wal {
     }
 
     fn write(&mut self, batch: &Batch, seal: bool) -> Result<(), Error> {
+        match self.write_with_copies(batch, seal) {
+            // Copies can wait, and `room` does not count them. They must not keep out a batch that fits.
+            Err(Error::Full { .. }) if !self.to_copy.is_empty() => {
+                self.to_copy.clear();
+                self.write_with_copies(batch, seal)
+            }
+            written => written,
+        }
+    }
+
+    fn write_with_copies(&mut self, batch: &Batch, seal: bool) -> Result<(), Error> {
         self.usable()?;
         assert!(!self.pending, "a batch is written only after the last one was synced");
         self.check(batch);

@@ -39,8 +39,8 @@ const READS_MAX: usize = 8_192;
 const SLOW_TICKS: u32 = 10;
 /// A machine hangs when a single call has taken this many ticks.
 const HANG_TICKS: u32 = 50;
-/// For this many ticks, a machine that is opening is only reported as slow: ten minutes. A replica that is reported as
-/// stopped is replaced, and with a large state the next one would take just as long.
+/// For this many ticks, a machine that is opening is only reported as slow: ten minutes. Loading a large state can
+/// take that long.
 const OPEN_TICKS_MAX: u32 = 6_000;
 /// For how many ticks a stopped leader tries to hand over, before it just steps down.
 const HAND_OVER_TICKS: u32 = 10;
@@ -83,6 +83,11 @@ impl<M: StateMachine> Replica<M> {
     #[must_use]
     pub fn threaded(mut self, setup: MachineSetup, callers: fn(&mut M) -> &mut Replicated) -> Self {
         let missing = if let Factory::Missing(why) = &setup.factory { Some(why.clone()) } else { None };
+        let mut agreement = Agreement::default();
+        if self.store.meta().applied > Index(0) {
+            // The replica may have differed before the restart, and the next entry may be days away.
+            agreement.applied(self.store.meta().applied, self.store.digest());
+        }
         self.threaded = Some(Box::new(Threaded {
             setup: Arc::new(setup),
             callers,
@@ -92,7 +97,7 @@ impl<M: StateMachine> Replica<M> {
             has_run: false,
             readers: Readers::default(),
             saves: false,
-            agreement: Agreement::default(),
+            agreement,
             stop: None,
             has_failed: false,
             stopped_ticks: 0,

@@ -42,6 +42,9 @@ const BYTES_MAX: usize = 256 << 20;
 const ANSWER_BYTES_MAX: usize = 1 << 10;
 /// The longest list of answers that is remembered for the request id of a batch, bytes.
 const BATCH_ANSWER_BYTES_MAX: usize = 1 << 20;
+/// How many bytes of ids and answers one entry remembers. Beyond that it keeps only ids, because its row must fit into a
+/// chunk of a snapshot. This is part of the data format.
+const ROW_BYTES_MAX: usize = 24 << 20;
 /// Written instead of the length of an answer that was too long to be kept.
 const NOT_KEPT: u32 = u32::MAX;
 /// No request id is forgotten before this age. `z4-host` repeats a proposal for less than this time.
@@ -111,7 +114,8 @@ impl Requests {
             self.open.extend_from_slice(&now.0.to_le_bytes());
         }
         self.open.extend_from_slice(&id.0.to_le_bytes());
-        if answer.len() > if is_batch { BATCH_ANSWER_BYTES_MAX } else { ANSWER_BYTES_MAX } {
+        let answer_max = if is_batch { BATCH_ANSWER_BYTES_MAX } else { ANSWER_BYTES_MAX };
+        if answer.len() > answer_max || self.open.len() + answer.len() > ROW_BYTES_MAX {
             self.open.extend_from_slice(&NOT_KEPT.to_le_bytes());
         } else {
             self.open.extend_from_slice(&(answer.len() as u32).to_le_bytes());
@@ -196,4 +200,17 @@ fn answers(row: &[u8]) -> impl Iterator<Item = (RequestId, Option<&[u8]>)> {
         rest = behind;
         Some((id, Some(answer)))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_long_answers_in_one_entry_still_fit_into_a_snapshot() {
+        let (mut requests, long) = (Requests::default(), vec![7; BATCH_ANSWER_BYTES_MAX]);
+        (0..40).for_each(|id| requests.remember(RequestId(id), Index(2), Millis(0), &long, true));
+        assert!(requests.open.len() < z4_types::limits::FRAME_BYTES_MAX);
+        assert_eq!(answer(&requests.open, RequestId(39)), Some(None), "the id is known, its answer is not");
+    }
 }

@@ -128,8 +128,8 @@ impl<R: Deref<Target: Read>> Read for Copied<R> {
 
 impl Store for Copied<&mut (dyn Store + '_)> {
     fn insert(&mut self, key: &[u8], value: &[u8]) {
-        check_row(key, value);
-        self.0.insert(key, value);
+        // If the key did exist, a later delete would bring the old row back on some hosts, and no digest would show it.
+        self.put(key, value);
     }
 
     fn put(&mut self, key: &[u8], value: &[u8]) {

@@ -126,6 +126,17 @@ fn after_a_single_command_the_replicas_that_differ_from_the_majority_stop() {
 }
 
 #[test]
+fn a_replica_that_differs_stops_again_after_a_restart() {
+    let mut cluster = Cluster::new([0, 0, 1].map(Bug::Differs).map(rows));
+    let index = cluster.propose(1, "add").index;
+    cluster.pass(20);
+    cluster.checkpoint();
+    cluster.restart(2, rows(Bug::None));
+    cluster.pass(20);
+    assert_eq!([0, 1, 2].map(|at| cluster.stopped(at).map(|stop| stop.0)), [None, None, Some(index)]);
+}
+
+#[test]
 fn own_files_can_be_ahead_of_the_checkpoint_or_behind_it() {
     for checkpoint_after in 0..=6 {
         let mut cluster = Cluster::new([Bug::None; 3].map(files));
