@@ -119,8 +119,8 @@ mod mover;
 mod open;
 mod records;
 mod registry_shard;
-mod rows;
 mod routes;
+mod rows;
 mod running;
 mod shard;
 mod shard_call;
@@ -135,12 +135,14 @@ pub use config::{Config, Sizes};
 pub use controller::{Announcement, Controller, Errand, Replicas};
 pub use disks::HostDisk;
 pub use error::{BootError, Error};
-pub use handle::{Overview, ReplicaState, ShardHealth, ShardState,
-    Changes, Consumer, Freshness, Handle, ListRequest, Route, ScheduleChange, SchedulePause, Snapshot, Test,
-    Watch, Watcher, next_slots, preview_slots,
+pub use handle::{
+    Changes, Consumer, Freshness, Handle, ListRequest, Overview, ReplicaState, Route, ScheduleChange,
+    SchedulePause, ShardHealth, ShardState, Snapshot, Test, Watch, Watcher, next_slots, preview_slots,
 };
 pub use identity::Identity;
-pub use library::{Answers, Batch, Context, Events, Indexed, Json, Shard, ShardWatch, Table, Typed, TypedShard};
+pub use library::{
+    Answers, Batch, Context, Events, Indexed, Json, Shard, ShardWatch, Table, Typed, TypedShard,
+};
 pub use machine::{HostMachine, HostRead, HostWrite, TasksShown, read_tasks, read_view};
 pub use machine_calls::Request;
 pub use machines::Machines;
@@ -150,11 +152,13 @@ pub use records::{Origin, ReplicaRecord, ReplicaRecords};
 pub use registry_shard::{Published, change_registry};
 pub use rows::{Rows, RowsRef, ViewRows};
 pub use running::{Host, Network};
-pub use z4_machine::{Alarm, Apply, At, Files, InMemory, Lead, LongQuery, MemoryStore, Read, Store, Outcome, Value};
+pub use z4_machine::{
+    Alarm, Apply, At, Files, InMemory, Lead, LongQuery, MemoryStore, Outcome, Read, Store, Value,
+};
 pub use z4_multiraft::{Answer, Fault, Fullness, MachineRows, News};
 pub use z4_registry::{
-    BucketProgress, Change, Host as Member, HostStatus, Learners, Liveness, Placement, Refusal, Registry, Replica, Role,
-    Shard as ShardRecord, Stop, Tags, parse_tags,
+    BucketProgress, Change, Host as Member, HostStatus, Learners, Liveness, Placement, Refusal, Registry,
+    Replica, Role, Shard as ShardRecord, Stop, Tags, parse_tags,
 };
 pub use z4_store::View;
 pub use z4_tasks::{DueCounts, Owner, QueueStats, Tally};

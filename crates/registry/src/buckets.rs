@@ -149,7 +149,8 @@ impl Buckets {
         let mut progress = BucketProgress::default();
         for (bucket, place) in BucketId::all().zip(self.places.iter()) {
             let running = self.current.as_ref().filter(|current| current.buckets.contains(bucket));
-            let (from, via) = running.map_or((place.holder, place.holder), |running| (running.from, running.to));
+            let (from, via) =
+                running.map_or((place.holder, place.holder), |running| (running.from, running.to));
             let ways = [(from, via), (via, place.wanted)];
             progress.held += usize::from(place.holder == shard);
             progress.arriving += usize::from(ways.iter().any(|&(from, to)| from != shard && to == shard));
@@ -166,7 +167,9 @@ impl Buckets {
 
     /// Returns the kind and the text for the feed of changes, if a command has changed `old`.
     pub(crate) fn change_since(&self, old: &Self) -> Option<(&'static str, String)> {
-        let say = |Move { buckets, from, to, .. }, verb| format!("buckets {buckets} {verb} from shard {from} to shard {to}");
+        let say = |Move { buckets, from, to, .. }, verb| {
+            format!("buckets {buckets} {verb} from shard {from} to shard {to}")
+        };
         Some(match (old.current, self.current) {
             _ if self == old => return None,
             (None, Some(begun)) => ("buckets-moving", say(begun, "are being copied")),
@@ -195,7 +198,9 @@ impl Buckets {
         let mut shares = self.shares();
         for taken in 0..usize::from(BUCKETS) {
             let fullest = shares.values_mut().min_by_key(|share| Reverse(share.len()));
-            let Some(bucket) = fullest.filter(|share| share.len() > taken + 1).and_then(Vec::pop) else { break };
+            let Some(bucket) = fullest.filter(|share| share.len() > taken + 1).and_then(Vec::pop) else {
+                break;
+            };
             self.place_mut(bucket).wanted = new;
         }
     }
@@ -212,7 +217,8 @@ impl Buckets {
         });
         let mut heirs = Vec::new();
         for &bucket in &own {
-            let (heir, share) = shares.iter_mut().min_by_key(|(_, share)| share.len()).expect("another shard");
+            let (heir, share) =
+                shares.iter_mut().min_by_key(|(_, share)| share.len()).expect("another shard");
             share.push(bucket);
             heirs.push(*heir);
         }
@@ -231,6 +237,9 @@ impl Buckets {
     }
 
     fn matching(&self, matches: impl Fn(&Place) -> bool) -> impl Iterator<Item = BucketId> {
-        BucketId::all().zip(self.places.iter()).filter(move |(_, place)| matches(place)).map(|(bucket, _)| bucket)
+        BucketId::all()
+            .zip(self.places.iter())
+            .filter(move |(_, place)| matches(place))
+            .map(|(bucket, _)| bucket)
     }
 }

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use z4_types::{HostId, ShardId, ShardKind};
 
+use crate::buckets::BucketCommand;
 use crate::host::Liveness;
 use crate::placement::{Placement, Tags};
 use crate::plan::VoterMove;
-use crate::buckets::BucketCommand;
 use crate::refusal::Refusal;
 use crate::registry::Registry;
 use crate::role::Role;

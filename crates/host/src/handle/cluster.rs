@@ -255,10 +255,13 @@ impl Handle {
         }
         warnings.extend(self.registry().warnings());
         let (registry, host) = (self.registry(), &self.identity().host);
-        let slow = self.shared.runner.metrics().slow_machines.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let slow =
+            self.shared.runner.metrics().slow_machines.lock().unwrap_or_else(PoisonError::into_inner).clone();
         warnings.extend(slow.into_iter().filter_map(|(shard, seconds)| {
             let name = &registry.shard(shard)?.name;
-            Some(format!("shard {shard} ({name}): the state machine on host {host} is slow, and {seconds} s behind"))
+            Some(format!(
+                "shard {shard} ({name}): the state machine on host {host} is slow, and {seconds} s behind"
+            ))
         }));
         warnings.extend_from_slice(&self.shared.warnings.read().unwrap_or_else(PoisonError::into_inner));
         warnings

@@ -64,6 +64,10 @@ impl Handle {
     /// - `Peer`: an error from the host that leads the shard.
     pub async fn propose(&self, shard: ShardId, request: impl Into<Request> + Send) -> Result<Answer, Error> {
         let mut request = request.into();
+        // An entry that the registry cannot read would stop every host, and again after each restart.
+        if shard == crate::registry_shard::SHARD && z4_registry::Command::decode(&request.command).is_err() {
+            return Err(Error::BadCall("shard 0 is the registry; use Handle::change to change it".into()));
+        }
         let held = self.hold(&request)?;
         if let Some(cluster) = &self.shared.cluster {
             return cluster.propose(shard, request, held).await;

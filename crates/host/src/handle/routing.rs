@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use z4_multiraft::Answer;
-use z4_registry::{Liveness, Registry, Replica};
+use z4_registry::{Liveness, Registry, Replica, Role};
 use z4_types::{HostId, Kind, ShardId};
 
 use super::{Handle, REQUEST_OVERHEAD};
@@ -25,7 +25,7 @@ use crate::ask::{self, Question};
 use crate::budget::Permit;
 use crate::error::{Error, RETRY_AFTER};
 use crate::machine_calls::ANSWER;
-use crate::shard_call::{Call, EVENTS_WAIT};
+use crate::shard_call::{Call, EVENTS_WAIT, decode_news};
 
 /// For how long a call is tried again.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -54,6 +54,8 @@ struct Routed<'a> {
     hint: Option<HostId>,
     /// Whether a proposal may have been done without an answer.
     in_doubt: bool,
+    /// Whether a learner has had no news for a watcher, so that a voter must confirm that.
+    needs_voter: bool,
 }
 
 impl Handle {
@@ -73,12 +75,17 @@ impl Handle {
             tried: Vec::new(),
             hint: None,
             in_doubt: false,
+            needs_voter: false,
         };
         match routed.run().await {
             Err(error) if routed.in_doubt && error != Error::AnswerNotKept => Err(Error::Unknown),
             answered => answered,
         }
     }
+}
+
+fn is_learner(replica: &Replica) -> bool {
+    replica.role != Role::Voter && replica.observed != Some(Role::Voter)
 }
 
 impl Routed<'_> {
@@ -106,6 +113,7 @@ impl Routed<'_> {
             self.learn(&host, has_failed);
             match answered {
                 Err(error) if has_failed => last = error,
+                Ok(answer) if self.is_quiet_learner(&registry, &host, &answer) => self.needs_voter = true,
                 answered => return Ok((answered?, host)),
             }
             self.in_doubt |= last == Error::Unknown && matches!(self.call, Call::Propose { .. });
@@ -136,8 +144,11 @@ impl Routed<'_> {
                 return None;
             }
         }
-        let replicas =
-            registry.replicas_of(self.shard).iter().map(|replica| (&replica.host, is_healthy(replica)));
+        let replicas = registry
+            .replicas_of(self.shard)
+            .iter()
+            .filter(|replica| !self.needs_voter || !is_learner(replica))
+            .map(|replica| (&replica.host, is_healthy(replica)));
         routes.nearest(own, self.shard, replicas.filter(|(host, _)| is_new(host)), self.now_ns()).cloned()
     }
 
@@ -184,6 +195,14 @@ impl Routed<'_> {
         while expected.contains(&self.elected()) {
             sleep(LEADER_CHECK).await;
         }
+    }
+
+    /// Returns whether a learner has told a watcher that nothing has happened. That proves nothing: a learner has no
+    /// election timeout, so it does not notice when it is cut off from its leader.
+    fn is_quiet_learner(&self, registry: &Registry, host: &HostId, answer: &Answer) -> bool {
+        matches!(self.call, Call::Events { after } if after == answer.index)
+            && registry.replica_on(self.shard, host).is_some_and(is_learner)
+            && decode_news(answer.bytes.clone()).is_some_and(|news| news.is_empty())
     }
 
     /// Returns whether another replica, or the same one later, may do better than `error`.

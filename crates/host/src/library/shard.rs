@@ -233,7 +233,13 @@ impl Answers {
     }
 }
 
+/// The built-in machines trust their commands: one that they cannot read would stop all their replicas.
 fn refuse_built_in(kind: &str) -> Result<(), Error> {
+    if kind == "kv" {
+        return Err(Error::BadCall(
+            "the kind kv is z4's key-value store; use an etcd client, or choose another kind for your machine".into(),
+        ));
+    }
     if [ShardKind::REGISTRY, ShardKind::TASKS].iter().any(|own| own.as_str() == kind) {
         return Err(Error::BadCall(format!(
             "shards of the kind {kind} take no commands from programs; use the methods of Handle for them"

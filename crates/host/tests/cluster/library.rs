@@ -216,6 +216,8 @@ async fn a_typed_machine_works_and_bad_calls_harm_nothing() {
     assert!(matches!(create("count", "words").await, Err(Error::Registry(_))), "the name is taken");
     assert!(matches!(create("wrods", "other").await, Err(Error::Registry(_))), "no host has this kind");
     assert!(matches!(host.shard(&host.registry().shards[ShardId(0)].name).await, Err(Error::BadCall(_))));
+    assert!(matches!(host.propose(ShardId(0), "no command").await, Err(Error::BadCall(_))));
+    assert!(matches!(create("kv", "kv").await, Err(Error::BadCall(_))), "the kind is built in");
     assert_eq!(bytes.propose(vec![0; 5 << 20]).await.expect_err("too large").kind(), Kind::Invalid);
     assert!(bytes.propose("no JSON").await.expect("is answered").bytes.starts_with(b"{\"Err\""));
     let other = create("count", "count").await.expect("creates").typed::<Words>();

@@ -19,7 +19,10 @@ impl Output {
         self.u8(buckets.current.is_some().into());
         buckets.current.iter().for_each(|current| self.bucket_move(current));
         self.list(&buckets.retiring, |out, shard| out.u32(shard.0));
-self.list(&buckets.parents, |out, (shard, parent)| { out.u32(shard.0); out.u32(parent.0); });
+        self.list(&buckets.parents, |out, (shard, parent)| {
+            out.u32(shard.0);
+            out.u32(parent.0);
+        });
     }
 
     pub(super) fn bucket_command(&mut self, command: &BucketCommand) {
@@ -61,16 +64,23 @@ impl Input<'_> {
         let finished = self.u64()?;
         let current = if self.flag()? { Some(self.bucket_move()?) } else { None };
         let retiring = self.list(|input| input.u32().map(ShardId))?;
-let parents = self.list(|input| Ok((ShardId(input.u32()?), ShardId(input.u32()?))))?;
+        let parents = self.list(|input| Ok((ShardId(input.u32()?), ShardId(input.u32()?))))?;
         if ![0, usize::from(BUCKETS)].contains(&runs.iter().map(|run| run.0).sum())
             || runs.iter().any(|run| run.0 == 0)
             || runs.windows(2).any(|pair| pair[0].1 == pair[1].1)
-            || !retiring.is_sorted_by(|a, b| a < b) || !parents.is_sorted_by(|a, b| a.0 < b.0)
+            || !retiring.is_sorted_by(|a, b| a < b)
+            || !parents.is_sorted_by(|a, b| a.0 < b.0)
         {
             return Err(Malformed("the table of buckets is not in its short form"));
         }
         let places = runs.into_iter().flat_map(|(count, place)| std::iter::repeat_n(place, count)).collect();
-        Ok(Buckets { places: Arc::new(places), finished, current, retiring: retiring.into_iter().collect(), parents: parents.into_iter().collect() })
+        Ok(Buckets {
+            places: Arc::new(places),
+            finished,
+            current,
+            retiring: retiring.into_iter().collect(),
+            parents: parents.into_iter().collect(),
+        })
     }
 
     pub(super) fn bucket_command(&mut self) -> Result<BucketCommand, Malformed> {
@@ -85,7 +95,8 @@ let parents = self.list(|input| Ok((ShardId(input.u32()?), ShardId(input.u32()?)
 
     fn bucket_move(&mut self) -> Result<Move, Malformed> {
         let (number, from, to) = (self.u64()?, ShardId(self.u32()?), ShardId(self.u32()?));
-        let buckets = BucketSet::from_bytes(&self.bytes()?).ok_or(Malformed("this is not a set of buckets"))?;
+        let buckets =
+            BucketSet::from_bytes(&self.bytes()?).ok_or(Malformed("this is not a set of buckets"))?;
         Ok(Move { number, from, to, buckets })
     }
 }

@@ -119,7 +119,10 @@ impl Command {
                 out.u32(shard.0);
                 out.placement(placement);
             }
-Self::Buckets(command) => { out.u8(BUCKETS); out.bucket_command(command); }
+            Self::Buckets(command) => {
+                out.u8(BUCKETS);
+                out.bucket_command(command);
+            }
             Self::DeleteShard { shard } => {
                 out.u8(DELETE_SHARD);
                 out.u32(shard.0);
@@ -242,7 +245,7 @@ Self::Buckets(command) => { out.u8(BUCKETS); out.bucket_command(command); }
             INVITE => Self::Invite { address: input.text()?, learner: input.flag()? },
             WITHDRAW => Self::Withdraw { address: input.text()? },
             UPDATE_SHARD => Self::UpdateShard { shard: input.shard_id()?, placement: input.placement()? },
-BUCKETS => Self::Buckets(input.bucket_command()?),
+            BUCKETS => Self::Buckets(input.bucket_command()?),
             DELETE_SHARD => Self::DeleteShard { shard: input.shard_id()? },
             MOVE_REPLICA => {
                 Self::MoveReplica { shard: input.shard_id()?, from: input.host()?, to: input.host()? }

@@ -20,7 +20,10 @@ impl Registry {
                     (place.holder, place.since) = (current.to, current.number);
                 }
             }
-            (BucketCommand::Finish(number), Some(current)) if current.buckets.iter().all(|bucket| self.buckets.since(bucket) == *number) && current.number == *number => {
+            (BucketCommand::Finish(number), Some(current))
+                if current.buckets.iter().all(|bucket| self.buckets.since(bucket) == *number)
+                    && current.number == *number =>
+            {
                 (self.buckets.finished, self.buckets.current) = (*number, None);
                 self.remove_if_retired(current.from);
             }
@@ -48,11 +51,15 @@ impl Registry {
         let (shard, share) = (self.require_shard(id)?, self.buckets.shares().remove(&id).unwrap_or_default());
         let refuse = |why: &str| Err(Refusal::Invalid(format!("{shard} cannot be split: {why}")));
         match self.shard_named(name).map(|known| known.id) {
-            Some(new) if self.buckets.parents.get(&new) == Some(&id) && !self.buckets.is_retiring(new) => return Ok(()),
+            Some(new) if self.buckets.parents.get(&new) == Some(&id) && !self.buckets.is_retiring(new) => {
+                return Ok(());
+            }
             Some(new) => return refuse(&format!("shard {new} has the name {name:?}; choose another one")),
             None if shard.kind != ShardKind::TASKS => return refuse("only shards of kind tasks can"),
             None if self.buckets.is_retiring(id) => return refuse("it is being deleted"),
-            None if share.len() < 2 => return refuse("it has fewer than two buckets, and a bucket cannot be divided"),
+            None if share.len() < 2 => {
+                return refuse("it has fewer than two buckets, and a bucket cannot be divided");
+            }
             None => {}
         }
         let (new, placement) = (ShardId(self.next_shard), shard.placement.clone());

@@ -17,7 +17,12 @@ use crate::shard::Shard;
 
 impl Registry {
     /// Creates a shard. A new task shard also gets its share of the buckets.
-    pub(crate) fn create_shard(&mut self, kind: ShardKind, name: &str, placement: &Placement) -> Result<(), Refusal> {
+    pub(crate) fn create_shard(
+        &mut self,
+        kind: ShardKind,
+        name: &str,
+        placement: &Placement,
+    ) -> Result<(), Refusal> {
         let new = ShardId(self.next_shard);
         self.create_empty_shard(kind, name, placement)?;
         if self.has_task_shard(new) {
@@ -35,7 +40,11 @@ impl Registry {
         check::shard(kind, name)?;
         placement.check()?;
         if let Some(known) = self.shard_named(name) {
-if self.buckets.is_retiring(known.id) { return Err(Refusal::Invalid(format!("{known} is being deleted; wait for that, or choose another name"))); }
+            if self.buckets.is_retiring(known.id) {
+                return Err(Refusal::Invalid(format!(
+                    "{known} is being deleted; wait for that, or choose another name"
+                )));
+            }
             if (known.kind, &known.placement) == (kind, placement) {
                 return Ok(());
             }

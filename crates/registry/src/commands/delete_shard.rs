@@ -30,12 +30,14 @@ impl Registry {
         if shard.is_kv() {
             return refuse("it holds the key-value store; delete its keys instead");
         }
-if self.has_task_shard(id) {
-if self.buckets.shares().keys().all(|other| *other == id) { return refuse("there is no other task shard for its queues; create one first"); }
-self.buckets.retire(id);
-self.remove_if_retired(id);
-return Ok(());
-}
+        if self.has_task_shard(id) {
+            if self.buckets.shares().keys().all(|other| *other == id) {
+                return refuse("there is no other task shard for its queues; create one first");
+            }
+            self.buckets.retire(id);
+            self.remove_if_retired(id);
+            return Ok(());
+        }
         self.shards.remove(id);
         Ok(())
     }

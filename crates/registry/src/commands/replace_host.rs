@@ -22,7 +22,16 @@ use crate::command::check;
 use crate::refusal::Refusal;
 use crate::registry::Registry;
 use crate::role::Role;
-use crate::shard::Replica;
+use crate::shard::{Replica, Shard};
+
+/// Returns whether `shard` would be lost with the disk of `host`. Learners cannot elect a leader, so they do not save
+/// it. The registry is an exception: it runs this command, so it has a leader.
+fn depends_on(shard: &Shard, host: &HostId) -> bool {
+    let only_learns = |replica: &Replica| {
+        !shard.is_registry() && replica.role == Role::Learner && replica.observed != Some(Role::Voter)
+    };
+    shard.on(host).is_some() && shard.replicas.iter().all(|each| each.host == *host || only_learns(each))
+}
 
 impl Registry {
     pub(crate) fn replace_host(
@@ -55,9 +64,7 @@ impl Registry {
         if again {
             return Ok(());
         }
-        if let Some(shard) =
-            self.shards.iter().find(|shard| shard.on(host).is_some() && shard.replicas.len() == 1)
-        {
+        if let Some(shard) = self.shards.iter().find(|shard| depends_on(shard, host)) {
             return Err(Refusal::OnlyReplica { host: host.clone(), shard: shard.id });
         }
         if !never_there {

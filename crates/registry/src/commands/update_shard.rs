@@ -6,11 +6,12 @@
 
 use z4_types::ShardId;
 
-use crate::host::Host;
+use crate::host::{Host, Liveness};
 use crate::placement::Placement;
 use crate::plan::choice::Choice;
 use crate::refusal::Refusal;
 use crate::registry::Registry;
+use crate::role::Role;
 use crate::shard::Shard;
 
 impl Registry {
@@ -22,6 +23,15 @@ impl Registry {
             return Err(Refusal::Invalid(text.into()));
         }
         self.require_placeable(&shard)?;
+        // A pinned voter goes before all others, so the plan could give up working voters for one that is down.
+        let pinned = placement.pinned.iter().filter(|(_, role)| **role == Role::Voter);
+        if let Some(host) =
+            pinned.filter_map(|(id, _)| self.host(id)).find(|host| host.liveness != Liveness::Up)
+        {
+            let text =
+                format!("host {} is {}; start it before you pin a voter to it", host.id, host.liveness);
+            return Err(Refusal::Invalid(text));
+        }
         self.shards.insert(shard);
         Ok(())
     }

@@ -38,7 +38,10 @@ fn settle(registry: &mut Registry) -> (usize, Vec<usize>) {
 #[test]
 fn no_more_buckets_move_than_necessary() {
     let registry = &mut registry(3);
-    apply(registry, &Command::CreateShard { kind: ShardKind::TASKS, name: "more".into(), placement: Placement::new() });
+    apply(
+        registry,
+        &Command::CreateShard { kind: ShardKind::TASKS, name: "more".into(), placement: Placement::new() },
+    );
     assert_eq!(settle(registry), (256, vec![256; 4]));
     apply(registry, &split(1, "half"));
     assert_eq!(settle(registry), (128, vec![128, 256, 256, 256, 128]));
@@ -61,7 +64,8 @@ fn deleting_the_target_of_a_split_takes_back_only_what_has_begun_to_move() {
 fn impossible_splits_and_deletes_say_why() {
     let registry = &mut registry(2);
     apply(registry, &Command::DeleteShard { shard: ShardId(2) });
-    let again = Command::CreateShard { kind: ShardKind::TASKS, name: "tasks-2".into(), placement: Placement::new() };
+    let again =
+        Command::CreateShard { kind: ShardKind::TASKS, name: "tasks-2".into(), placement: Placement::new() };
     for (command, why) in [
         (split(0, "new"), "only shards of kind tasks"),
         (split(1, "tasks-2"), "choose another"),

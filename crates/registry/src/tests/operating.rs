@@ -28,6 +28,27 @@ fn set_liveness(registry: &mut Registry, n: u8, liveness: Liveness) {
     registry.apply(&Command::SetLiveness { hosts: vec![(host(n), liveness)] }).expect("a known host");
 }
 
+#[test]
+fn the_only_voter_of_a_shard_with_learners_is_not_replaced() {
+    let mut registry = cluster(&[0, 1, 2], 0);
+    let placement = Placement::new().voters(1).pin(host(0).0).cover(&[]);
+    registry.apply(&Command::CreateShard { kind: LOCKS, name: "one".into(), placement }).expect("fits");
+    settle(&mut registry);
+    let replace = |n| Command::ReplaceHost { host: host(n), instance: 987_654, address: address(n) };
+    assert!(matches!(registry.apply(&replace(0)), Err(crate::Refusal::OnlyReplica { .. })));
+    assert_eq!(registry.apply(&replace(1)), Ok(true));
+}
+
+#[test]
+fn working_voters_are_not_given_up_for_a_pin_on_a_missing_host() {
+    let mut registry = cluster(&[0, 1, 2], 1);
+    registry.apply(&Command::SetLiveness { hosts: vec![(host(0), Liveness::Missing)] }).expect("a member");
+    let pin =
+        |n| Command::UpdateShard { shard: ShardId(2), placement: Placement::new().voters(1).pin(host(n).0) };
+    assert!(matches!(registry.apply(&pin(0)), Err(crate::Refusal::Invalid(_))));
+    assert_eq!(registry.apply(&pin(1)), Ok(true));
+}
+
 /// Makes levelling moves until there is none left.
 fn level(registry: &mut Registry) {
     for _ in 0..200 {
@@ -134,9 +155,7 @@ fn the_replicas_of_a_lost_host_move_a_few_at_a_time_and_it_gets_its_share_back()
 fn a_command_among_a_thousand_shards_copies_only_the_one_that_it_changes() {
     let before = cluster(&[0, 1, 2], 1_000);
     let mut after = before.clone();
-    after
-        .apply(&Command::DemoteReplica { shard: ShardId(500), host: host(0) })
-        .expect("two voters are left");
+    after.apply(&Command::DemoteReplica { shard: ShardId(500), host: host(0) }).expect("two voters are left");
     assert_eq!(after.shards.changed_since(&before.shards), [ShardId(500)]);
     assert_eq!(after.shards.iter().zip(&before.shards).filter(|(a, b)| !std::ptr::eq(*a, *b)).count(), 1);
 }
