@@ -221,18 +221,21 @@ impl Session {
     /// The error that the client gets, or the fact that it has disconnected.
     async fn converse(&mut self, requests: &mut Messages<v1::PullRequest>) -> Result<Ended, Broken> {
         let refused = |what| Err(Broken::Refused(protocol(what)));
-        match timeout(CALL_DEFAULT, requests.next()).await {
+        let (bucket, since) = match timeout(CALL_DEFAULT, requests.next()).await {
             Ok(first) => match first? {
                 Some((v1::PullRequest { message: Some(In::Open(open)) }, _)) => {
+                    let bucket = BucketId::of(&queue_name(&open.queue, "open.queue")?);
+                    let since = self.door.handle().registry().buckets.since(bucket);
                     if self.begin(open, requests).await? == Served::Elsewhere {
                         return Ok(Ended::Closed);
                     }
+                    (bucket, since)
                 }
                 Some(_) => return refused("the first message of a pull stream must be `open`"),
                 None => return Ok(Ended::Closed),
             },
             Err(_) => return refused("the stream was opened, but `open` did not follow within ten seconds"),
-        }
+        };
         let door = self.door.clone();
         let gone = self.answers.clone();
         let mut stopping = pin!(door.stopping());
@@ -241,6 +244,7 @@ impl Session {
                 message = requests.next() => message?,
                 () = gone.closed() => return Ok(Ended::Lost),
                 () = &mut stopping => break,
+                why = moved(&door, bucket, since), if self.void.load(Relaxed) => return Err(Broken::Refused(why)),
             };
             let Some((request, _share)) = message else { return Ok(Ended::Closed) };
             self.take(request).await?;
@@ -403,6 +407,17 @@ impl Session {
         // If the client is gone, nobody needs the answer.
         drop(self.answers.send(Answer::Reply(answer)).await);
     }
+}
+
+/// Waits until `bucket` has moved again after the move `since`. The shard tells only consumers that still take tasks.
+/// But a draining one also has to connect to the new shard, or it loses its leases.
+async fn moved(door: &Door, bucket: BucketId, since: u64) -> Failure {
+    /// This is short compared with the time that a consumer has to connect again.
+    const LOOK_AGAIN: Duration = Duration::from_millis(100);
+    while door.handle().registry().buckets.since(bucket) == since {
+        sleep(LOOK_AGAIN).await;
+    }
+    door.failure(&z4_host::Error::BucketMoved(bucket))
 }
 
 /// Returns an error if the id of a consumer is too long, or if it lists too many leases.
