@@ -66,7 +66,7 @@ pub(crate) async fn run(plan: &Plan, source: &Source, program: Option<&Path>) ->
     let producers = (0..QUEUES).map(|number| client.producer(queue(number)).build());
     let producers = producers.collect::<Result<Vec<_>, _>>()?;
     let stored = fill(plan, &producers).await?;
-    until_quiet(|| cluster.running().map(Child::cpu_seconds).sum()).await;
+    until_quiet(|| cluster.running().map(Child::cpu_seconds).sum::<f64>() / ZONES.len() as f64).await;
 
     let load = Load::start(plan, producers);
     let span = Duration::from_secs(plan.seconds.unwrap_or(SECONDS_DEFAULT));
