@@ -169,7 +169,7 @@ impl Scenario {
                 let after = self.judge.leases(bucket).take(1).map(|(id, _)| id).collect();
                 let tasks = vec![
                     NewTask { after, ..NewTask::default() },
-                    NewTask { group: Some(format!("g{}", self.requests % 3).into()), ..NewTask::default() },
+                    NewTask { group: Some(format!("g{}", self.requests % 3)), ..NewTask::default() },
                 ];
                 self.requests += 1;
                 (bucket, Command::Create { queue, request: Some(RequestId(self.requests)), tasks })
