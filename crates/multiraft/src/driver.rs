@@ -81,6 +81,7 @@ mod members;
 mod memory;
 mod pace;
 mod peers;
+mod retention;
 mod ticks;
 
 pub use peers::LogOrder;

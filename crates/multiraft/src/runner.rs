@@ -41,6 +41,8 @@ use crate::worker::{MachineDone, MachineJob, Pool};
 const SEAL_AFTER_NS: u64 = 50_000_000;
 /// How often metrics are updated and the free disk space is checked.
 const HOUSEKEEPING_NS: u64 = 500_000_000;
+/// The log may be this many times as long as usual while a replica needs it after a snapshot. By default that is 1 GiB.
+const KEPT_LOG_FACTOR: u64 = 4;
 /// How often a checkpoint is written while the disk is nearly full. The checkpoint frees the space of finished
 /// tasks.
 const LOW_CHECKPOINT_NS: u64 = 5_000_000_000;
@@ -511,7 +513,8 @@ impl<M: StateMachine> Shell<'_, M> {
         self.housekept_ns = now + HOUSEKEEPING_NS;
         metrics.delta_bytes.store(self.driver.delta_bytes() as u64, Relaxed);
         metrics.wall_ahead_ms.store(self.driver.wall_ahead_ms().cast_unsigned(), Relaxed);
-        if metrics.log_segments.load(Relaxed) > self.config.log_segments_max {
+        let factor = if self.driver.keeps_log() { KEPT_LOG_FACTOR } else { 1 };
+        if metrics.log_segments.load(Relaxed) > self.config.log_segments_max.saturating_mul(factor) {
             self.driver.want_checkpoint();
         }
         *metrics.slow_machines.lock().unwrap_or_else(PoisonError::into_inner) = self.driver.slow().collect();

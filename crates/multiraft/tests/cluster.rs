@@ -436,3 +436,26 @@ fn a_host_that_stops_hands_its_shards_to_the_voter_that_is_furthest() {
     assert!(cluster.clock.0.load(Relaxed) - before < 5 * TICK_MS, "without waiting for an election");
     assert_eq!(cluster.host(leader).driver.hand_over(), 0);
 }
+
+#[test]
+fn a_checkpoint_keeps_the_entries_that_a_replica_needs_after_its_snapshot() {
+    let checkpoint = |cluster: &mut Cluster| {
+        cluster.clock.0.fetch_add(Settings::default().checkpoint_age_ns / 1_000_000, Relaxed);
+        cluster.round();
+        let status = &cluster.hosts[&1].driver.status()[0];
+        assert_eq!(status.durable, status.applied);
+    };
+    let mut cluster = Cluster::new(2, &[1]);
+    cluster.write("a", 10, &[1]);
+    let change = Change { add_learners: vec![2], ..Change::default() };
+    cluster.host(1).driver.change_members(SHARD, &change).expect("applies");
+    cluster.rounds_until("the snapshot has arrived", |cluster| cluster.digests().len() == 1);
+    cluster.down.insert(2);
+    cluster.write("b", 200, &[1]);
+    checkpoint(&mut cluster);
+    cluster.down.clear();
+    cluster.write("c", 1, &[1, 2]);
+    assert_eq!(cluster.hosts[&2].applied.load(Relaxed), 201, "they came as entries");
+    checkpoint(&mut cluster);
+    assert!(!cluster.hosts[&1].driver.keeps_log());
+}

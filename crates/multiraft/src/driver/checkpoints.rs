@@ -52,9 +52,16 @@ impl<M: StateMachine> Driver<M> {
     }
 
     /// Asks for a checkpoint as soon as possible, whatever the sizes: because the log is too long, or the host is
-    /// stopping.
+    /// stopping. It also drops the entries that were kept for other replicas.
     pub fn want_checkpoint(&mut self) {
         self.checkpoint_wanted = true;
+        self.peers.retention.give_up();
+    }
+
+    /// Returns whether checkpoints leave entries in the log, because a replica will need them after its snapshot.
+    #[must_use]
+    pub fn keeps_log(&self) -> bool {
+        self.peers.retention.keeps_log()
     }
 
     /// Tells the driver the result of a checkpoint. Returns the indexes up to which the log is not needed any
@@ -90,7 +97,6 @@ impl<M: StateMachine> Driver<M> {
             local.store.installed(done);
             self.memory.count(&local.store);
         }
-        let mut released = Vec::new();
         for set in done.frozen() {
             let (shard, meta) = (set.shard(), set.meta());
             // The replica may have been removed, or may have received a newer snapshot.
@@ -100,11 +106,10 @@ impl<M: StateMachine> Driver<M> {
                 && meta.applied <= local.store.meta().applied
             {
                 local.durable = meta.applied;
-                local.consensus.compact(meta.applied, meta.term);
-                released.push((shard, meta.applied));
+                self.peers.retention.checkpointed(shard, meta.applied, meta.term);
             }
         }
-        Ok(released)
+        Ok(self.peers.retention.compact(&mut self.replicas))
     }
 
     /// Returns whether the changes in memory have used up the space that they may use by now. If so, nothing is

@@ -18,6 +18,7 @@ use z4_store::{SnapshotReader, Staged};
 use z4_types::{Fault, HostId, Index, Kind, PlantedBug, ShardId};
 use z4_wal::Record;
 
+use super::retention::Retention;
 use super::{Driver, Promise};
 use crate::leaders::Leader;
 use crate::machine::StateMachine;
@@ -38,6 +39,7 @@ const BAD_FRAMES_GAP: Duration = Duration::from_secs(10);
 
 /// What the driver remembers for exchanging messages and snapshots with other hosts.
 pub(super) struct Peers {
+    pub(super) retention: Retention,
     sending: BTreeMap<(ShardId, u64), Sending>,
     receiving: BTreeMap<ShardId, Receiving>,
     /// Snapshots that are complete on disk, and that the consensus engine knows.
@@ -61,6 +63,7 @@ pub(super) struct Peers {
 impl Default for Peers {
     fn default() -> Self {
         Self {
+            retention: Retention::default(),
             sending: BTreeMap::new(),
             receiving: BTreeMap::new(),
             staged: BTreeMap::new(),
@@ -263,6 +266,7 @@ impl<M: StateMachine> Driver<M> {
         let sending = Sending::new(message.with_snapshot_mark(&mark), reader);
         self.post.put(shard, &sending.offer());
         self.peers.sending.insert((shard, to), sending);
+        self.peers.retention.offered(shard, to);
         Ok(())
     }
 

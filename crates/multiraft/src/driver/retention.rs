@@ -1,0 +1,65 @@
+//! Keeps the log for replicas that are getting a snapshot.
+//!
+//! A large snapshot takes minutes, and the replica then needs all entries that were written meanwhile. If a checkpoint
+//! has dropped them, it needs another snapshot, and under steady load this never ends. So a leader that has offered a
+//! snapshot keeps the shard's log until that replica has caught up with a checkpoint.
+//!
+//! # Caveats
+//! - If the log gets too long or the disk is full, it is dropped all the same ([`Retention::give_up`]).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use z4_types::{Index, ShardId, Term};
+
+use crate::machine::StateMachine;
+use crate::replica::Replica;
+
+#[derive(Default)]
+pub(super) struct Retention {
+    /// The replicas that were offered a snapshot and may not have caught up.
+    behind: BTreeSet<(ShardId, u64)>,
+    /// The last entry of each shard that a checkpoint has made unnecessary for this host, if it is still in the log.
+    durable: BTreeMap<ShardId, (Index, Term)>,
+}
+
+impl Retention {
+    pub(super) fn offered(&mut self, shard: ShardId, replica: u64) {
+        self.behind.insert((shard, replica));
+    }
+
+    pub(super) fn checkpointed(&mut self, shard: ShardId, index: Index, term: Term) {
+        self.durable.insert(shard, (index, term));
+    }
+
+    pub(super) fn keeps_log(&self) -> bool {
+        !self.behind.is_empty()
+    }
+
+    /// Lets the next checkpoint drop the entries of all shards.
+    pub(super) fn give_up(&mut self) {
+        self.behind.clear();
+    }
+
+    /// Compacts the logs that nobody needs. Returns up to which indexes.
+    pub(super) fn compact<M: StateMachine>(
+        &mut self,
+        replicas: &mut BTreeMap<ShardId, Replica<M>>,
+    ) -> Vec<(ShardId, Index)> {
+        self.behind.retain(|(shard, id)| {
+            let Some(local) = replicas.get(shard) else { return false };
+            local.consensus.progress().iter().any(|peer| peer.replica == *id && peer.matched < local.durable)
+        });
+        let mut released = Vec::new();
+        self.durable.retain(|&shard, &mut (index, term)| {
+            let is_needed = self.behind.range((shard, 0)..=(shard, u64::MAX)).next().is_some();
+            // The replica may have been removed since, or may have received a snapshot itself.
+            let local = replicas.get_mut(&shard).filter(|local| !local.installing && local.durable == index);
+            if let Some(local) = local.filter(|_| !is_needed) {
+                local.consensus.compact(index, term);
+                released.push((shard, index));
+            }
+            is_needed
+        });
+        released
+    }
+}
