@@ -26,8 +26,8 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
     }
     match health {
         Health::Serving => Ok(()),
-        Health::NotServing | Health::Unknown => {
-            Err(Failure::NotServing("the host answers, but does not serve; see `z4t status` and its log".to_owned()))
-        }
+        Health::NotServing | Health::Unknown => Err(Failure::NotServing(
+            "the host answers, but does not serve; see `z4t status` and its log".to_owned(),
+        )),
     }
 }
