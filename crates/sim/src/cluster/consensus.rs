@@ -158,6 +158,15 @@ impl Consensus {
             (replica.term, replica.commit, replica.applied) = (Term(0), Index(0), Index(0));
             replica.membership = None;
             (replica.recovered, replica.started) = (status.last, status.term);
+            // A single voter elects itself before its term is on disk. If it loses that term, and no other replica has
+            // heard of it, the term is free again.
+            let of_shard = self.replicas.range((status.shard, 0)..=(status.shard, u64::MAX));
+            let known = of_shard.map(|(_, each)| each.term.max(each.promised).max(each.started)).max();
+            let later = (status.shard, Term(known.unwrap_or_default().0 + 1))..(status.shard, Term(u64::MAX));
+            let lost = self.leaders.range(later).filter(|(_, leader)| **leader == status.replica);
+            for key in lost.map(|(key, _)| *key).collect::<Vec<_>>() {
+                self.leaders.remove(&key);
+            }
         }
         Ok(())
     }
