@@ -22,6 +22,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
 
+use xxhash_rust::xxh3::xxh3_64;
 use z4_env::{Clock, DirLock, Disk, Net};
 use z4_host::{
     Boot, BootError, Budget, Config, HostMachine, HostRead, HostWrite, Opener, Published, ReplicaRecords,
@@ -33,7 +34,7 @@ use z4_multiraft::{
 use z4_registry::Registry;
 use z4_store::{Done, Frozen};
 use z4_tasks::command::Command;
-use z4_tasks::decode_entry;
+use z4_tasks::{decode_entry, encode};
 use z4_types::{Entry, EntryKind, HostId, Index, Kind, Millis, PlantedBug, ShardId, Term};
 use z4_wal::{Batch, Record, SpareMaker, Wal};
 
@@ -112,6 +113,8 @@ pub struct Shell {
     room: Room,
     /// Whether the disk was already full when the last batch was written.
     wrote_full: bool,
+    /// Hashes of the commands that clients have sent while the disk had room. They may be proposed much later.
+    admitted: Vec<u64>,
     data_dir: PathBuf,
     disk: SimDisk,
     clock: SimClock,
@@ -184,6 +187,7 @@ impl Shell {
             segments_max: sizes.segments_max,
             room: Room::new(Reserve { log: sizes.reserve_bytes / 4, base: sizes.reserve_bytes }),
             wrote_full: false,
+            admitted: Vec::new(),
             data_dir: config.data_dir.clone(),
             disk: disk.clone(),
             clock: clock.clone(),
@@ -241,6 +245,9 @@ impl Shell {
 
     /// Passes a write request to the driver, which runs the replicas of the host.
     pub fn write(&mut self, shard: ShardId, write: Write) {
+        if let (Write::Propose(proposal), false) = (&write, self.is_nearly_full()) {
+            self.admitted.push(xxh3_64(&proposal.encoded));
+        }
         self.driver.input(Input::Write(shard, HostWrite::Task(write)));
     }
 
@@ -320,9 +327,8 @@ impl Shell {
         for entry in entries.filter(|entry| entry.kind == EntryKind::Normal && !entry.data.is_empty()) {
             let commands = decode_entry(&entry.data)
                 .map_err(|error| Fault { kind: Kind::Internal, what: error.to_string() })?;
-            if let Some(fire) =
-                commands.1.iter().find(|command| matches!(command, Command::Fire(_)) && command.grows())
-            {
+            let mut fires = commands.1.iter().filter(|each| matches!(each, Command::Fire(_)) && each.grows());
+            if let Some(fire) = fires.find(|fire| !self.admitted.contains(&xxh3_64(&encode(fire)))) {
                 let what = format!("a schedule created a task although the disk is full: {fire:?}");
                 return Err(Fault { kind: Kind::Internal, what });
             }
