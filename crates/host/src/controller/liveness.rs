@@ -18,7 +18,7 @@ use z4_types::{HostId, ShardId};
 
 /// After this much silence a host is missing. A restart or an election takes less.
 const MISSING_MS: u64 = 10_000;
-/// How long a new leader listens for a host before it calls it lost. Its registry may be a moment behind.
+/// How long a new leader waits before it reports a silent host as lost. The leader's registry may be a moment behind.
 const CONFIRM_MS: u64 = 2_000;
 
 /// The failure detector. See the documentation of the module.

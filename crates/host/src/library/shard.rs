@@ -233,7 +233,7 @@ impl Answers {
     }
 }
 
-/// The built-in machines trust their commands: one that they cannot read would stop all their replicas.
+/// Returns an error for the built-in kinds. A command that their machines cannot read would stop all replicas.
 fn refuse_built_in(kind: &str) -> Result<(), Error> {
     if kind == "kv" {
         return Err(Error::BadCall(

@@ -125,7 +125,7 @@ impl Scenario {
         Ok(())
     }
 
-    /// Returns the registry of its leader, if no bucket has to move.
+    /// Returns the registry as the leader of shard 0 has it, or None while buckets still have to move.
     fn settled(&mut self) -> Option<Arc<Registry>> {
         self.world.nodes.iter().find(|node| node.leads(ShardId(0)))?;
         let registry = self.world.newest_registry()?;
