@@ -154,7 +154,8 @@ impl Mover {
         };
         let reply: Reply<Outcome> = Box::new(move |outcome| reply(outcome.map(state)));
         let permit = Budget::new(0).take_always(0);
-        HostWrite::Task(Write::Propose(TaskProposal::new(&Command::Move(Box::new(step)), reply, permit)))
+        let write = if matches!(step.step, Step::Freeze(_)) { Write::Freeze } else { Write::Propose };
+        HostWrite::Task(write(TaskProposal::new(&Command::Move(Box::new(step)), reply, permit)))
     }
 
     /// Creates a mover for a move that the registry has begun. A quick step copies or deletes `limit` rows.

@@ -17,8 +17,10 @@ impl TaskShard {
                 if let Some((queue, due_now)) = due_now {
                     self.consumers.came(&queue, due_now);
                 }
-                if let Outcome::Settled(results) = &outcome {
-                    self.metrics.settled(results);
+                match &outcome {
+                    Outcome::Settled(results) => self.metrics.settled(results),
+                    Outcome::MoveState(_) => self.step_applied(),
+                    _ => {}
                 }
                 reply(match outcome {
                     Outcome::BucketMoved(bucket) => Err(Error::BucketMoved(bucket)),
@@ -68,7 +70,7 @@ impl TaskShard {
         let back = picks.split_off(if gone { 0 } else { handed });
         self.metrics.delivered(self.machine.time().wall, &picks);
         if gone {
-            self.consumers.close(asked.consumer);
+            self.consumers.drain(asked.consumer);
         }
         if !back.is_empty() {
             let release =

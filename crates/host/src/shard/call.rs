@@ -68,6 +68,8 @@ impl TaskProposal {
 pub enum Write {
     /// Proposes a command.
     Propose(TaskProposal),
+    /// Proposes the step that freezes the buckets of a move, as soon as no lease is on its way for them.
+    Freeze(TaskProposal),
     /// Adds a consumer. It has no credit yet.
     Open {
         /// The id of the consumer. The caller chooses it, and it must be unique on this host.
@@ -93,7 +95,7 @@ pub enum Write {
         bytes: u64,
     },
     /// Stops the delivery of tasks to a consumer. The consumer keeps the tasks that it has. Tasks that were leased
-    /// for it but not delivered yet go back to the queue.
+    /// for it but not delivered yet go back to the queue. Its sink is still told if it has to connect again.
     Close {
         /// The consumer.
         consumer: ConsumerId,
@@ -222,7 +224,7 @@ impl Refuse for Write {
 impl Write {
     pub(crate) fn answer(self, error: Error) {
         match self {
-            Self::Propose(proposal) => (proposal.reply)(Err(error)),
+            Self::Propose(proposal) | Self::Freeze(proposal) => (proposal.reply)(Err(error)),
             Self::Open { mut sink, .. } => sink.closed(error),
             // Nobody waits for an answer to these.
             Self::Credit { .. } | Self::Close { .. } | Self::Leave { .. } | Self::Unwatch { .. } => {}

@@ -54,7 +54,7 @@ pub struct ConsumerId(pub u64);
 pub trait Deliver: Send {
     /// Takes tasks. Returns false if the consumer is gone. The tasks are then given back at once.
     fn deliver(&mut self, tasks: Vec<Delivery>) -> bool;
-    /// Called when there will be no more tasks, with the reason.
+    /// Called when this leader stops serving the consumer, even if the consumer wants no more tasks.
     fn closed(&mut self, why: Error);
 }
 
@@ -82,6 +82,7 @@ pub(crate) struct Waiting {
 
 struct Line {
     queue: QueueName,
+    bucket: BucketId,
     /// How many consumers the queue has.
     members: usize,
     ring: VecDeque<ConsumerId>,
@@ -116,6 +117,10 @@ pub(crate) struct Backlog {
 /// All consumers of a shard.
 pub(crate) struct Consumers {
     by_id: BTreeMap<ConsumerId, Waiting>,
+    /// Consumers that take no more tasks. They are in no line, but must hear of a new leader to keep their leases.
+    draining: BTreeMap<ConsumerId, (BucketId, Waiting)>,
+    /// The buckets in which nothing is leased, because they are about to be frozen.
+    paused: BucketSet,
     lines: BTreeMap<LineId, Line>,
     names: BTreeMap<QueueName, LineId>,
     agenda: Agenda,
@@ -134,6 +139,8 @@ impl Consumers {
     pub(crate) fn new(outbox: Arc<Budget>) -> Self {
         Self {
             by_id: BTreeMap::new(),
+            draining: BTreeMap::new(),
+            paused: BucketSet::NONE,
             lines: BTreeMap::new(),
             names: BTreeMap::new(),
             agenda: Agenda::default(),
@@ -179,8 +186,28 @@ impl Consumers {
         self.by_id.insert(id, consumer);
     }
 
+    /// Stops deliveries to a consumer that stays connected.
+    pub(crate) fn drain(&mut self, id: ConsumerId) {
+        let Some(consumer) = self.by_id.get(&id) else { return };
+        let bucket = self.lines[&consumer.line].bucket;
+        let consumer = self.close(id).expect("looked at above");
+        self.draining.insert(id, (bucket, consumer));
+    }
+
+    /// Stops leasing in these buckets, and resumes it in all others.
+    pub(crate) fn pause(&mut self, buckets: &BucketSet) {
+        let resumed = std::mem::replace(&mut self.paused, *buckets).without(buckets);
+        if resumed != BucketSet::NONE {
+            for (id, _) in self.lines.iter().filter(|(_, line)| resumed.contains(line.bucket)) {
+                self.agenda.mark(*id);
+            }
+        }
+    }
+
     pub(crate) fn close(&mut self, id: ConsumerId) -> Option<Waiting> {
-        let consumer = self.by_id.remove(&id)?;
+        let Some(consumer) = self.by_id.remove(&id) else {
+            return self.draining.remove(&id).map(|(_, consumer)| consumer);
+        };
         self.sated.remove(&id);
         let line = self.lines.get_mut(&consumer.line).expect("every consumer is in a line");
         line.members -= 1;
@@ -198,14 +225,14 @@ impl Consumers {
     pub(crate) fn close_all(&mut self) -> impl Iterator<Item = Waiting> + use<> {
         let next_line = self.next_line;
         let all = std::mem::replace(self, Self { next_line, ..Self::new(Arc::clone(&self.outbox)) });
-        all.by_id.into_values()
+        all.by_id.into_values().chain(all.draining.into_values().map(|(_, consumer)| consumer))
     }
 
     /// Returns the consumers of queues in these buckets.
     pub(crate) fn in_buckets(&self, buckets: &BucketSet) -> Vec<(ConsumerId, BucketId)> {
-        let all =
-            self.by_id.iter().map(|(id, consumer)| (*id, BucketId::of(&self.lines[&consumer.line].queue)));
-        all.filter(|(_, bucket)| buckets.contains(*bucket)).collect()
+        let taking = self.by_id.iter().map(|(id, consumer)| (*id, self.lines[&consumer.line].bucket));
+        let draining = self.draining.iter().map(|(id, (bucket, _))| (*id, *bucket));
+        taking.chain(draining).filter(|(_, bucket)| buckets.contains(*bucket)).collect()
     }
 
     pub(crate) fn credit(&mut self, id: ConsumerId, tasks: u32, bytes: u64) {
@@ -275,7 +302,7 @@ impl Consumers {
         for _ in 0..self.agenda.marks() {
             let Some(id) = self.agenda.next() else { break };
             let Some(line) = self.lines.get(&id) else { continue };
-            if line.hungry == 0 {
+            if line.hungry == 0 || self.paused.contains(line.bucket) {
                 continue;
             }
             let found = backlog(&line.queue)?;
@@ -422,7 +449,16 @@ impl Consumers {
 impl Line {
     fn new(queue: QueueName) -> Self {
         let weights = Weights::default();
-        Self { queue, members: 0, ring: VecDeque::new(), hungry: 0, asked: 0, coming: 0, weights }
+        Self {
+            bucket: BucketId::of(&queue),
+            queue,
+            members: 0,
+            ring: VecDeque::new(),
+            hungry: 0,
+            asked: 0,
+            coming: 0,
+            weights,
+        }
     }
 }
 

@@ -145,6 +145,8 @@ pub struct TaskShard {
     /// Who waits for the results of the log entry that was built last. Its index is not known yet.
     packed: Vec<Waiter>,
     inflight: VecDeque<(Index, Term, Vec<Waiter>)>,
+    /// Steps that freeze buckets. Each waits until the entry with this index has been applied (`moves.rs`).
+    freezes: VecDeque<(Index, Pending)>,
     consumers: Consumers,
     owners: Owners,
     watchers: Watchers,
@@ -188,6 +190,7 @@ impl TaskShard {
             pending: VecDeque::new(),
             packed: Vec::new(),
             inflight: VecDeque::new(),
+            freezes: VecDeque::new(),
             consumers: Consumers::new(Arc::clone(&outbox)),
             owners: Owners::default(),
             watchers: Watchers::default(),
@@ -233,6 +236,7 @@ impl TaskShard {
         }
         match write {
             Write::Propose(proposal) => self.propose(proposal),
+            Write::Freeze(proposal) => self.freeze(proposal),
             Write::Open { consumer, queue, name, lease, terms, sink } => {
                 let Terms { owner, held, once } = terms;
                 let before = self.owners.came(owner, consumer, held);
@@ -242,9 +246,7 @@ impl TaskShard {
                 self.consumers.open(consumer, queue, name, lease, (owner, once), sink);
             }
             Write::Credit { consumer, tasks, bytes } => self.consumers.credit(consumer, tasks, bytes),
-            Write::Close { consumer } => {
-                self.consumers.close(consumer);
-            }
+            Write::Close { consumer } => self.consumers.drain(consumer),
             Write::Leave { consumer, in_order } => {
                 self.consumers.close(consumer);
                 self.owners.went(consumer, in_order);
@@ -318,6 +320,7 @@ impl TaskShard {
         for (waiter, outcome) in waiters.into_iter().zip(outcomes) {
             self.answer(store, waiter, outcome)?;
         }
+        self.propose_freezes(entry.index);
         if closed != self.machine.move_state().closed {
             self.buckets_changed(&closed);
         }
@@ -336,7 +339,7 @@ impl TaskShard {
             }
         }
         let refused = Error::from_refused(Refused::NotLeader, self.shard);
-        for pending in self.pending.drain(..) {
+        for pending in self.pending.drain(..).chain(self.freezes.drain(..).map(|(_, freeze)| freeze)) {
             pending.waiter.fail(&refused);
         }
         for mut consumer in self.consumers.close_all() {

@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, VecDeque};
 use z4_tasks::command::{Settlement, Verdict};
 use z4_tasks::{Fault, Lease, Owner, Read};
 use z4_types::limits::CONSUMER_ABSENCE_MS;
-use z4_types::{Duration, Millis, PlantedBug, Token};
+use z4_types::{BucketSet, Duration, Millis, PlantedBug, Token};
 
 use super::delivery::ConsumerId;
 
@@ -62,18 +62,6 @@ enum Fate {
     Back(Vec<Token>),
 }
 
-/// Consumers that were connected before this host became the leader.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum Strangers {
-    /// All these consumers have come back, or their leases have ended.
-    #[default]
-    None,
-    /// This host has just become the leader. The time that these consumers have to come back has not started yet.
-    New,
-    /// These consumers have until this time to come back.
-    Until(Millis),
-}
-
 /// A pass over all leases, which ends those of consumers that are gone.
 #[derive(Debug)]
 struct Pass {
@@ -81,8 +69,8 @@ struct Pass {
     after: Option<Lease>,
     looked_at: u64,
     wanted: BTreeMap<Owner, Wanted>,
-    /// Whether leases of consumers that were never connected to this leader end as well.
-    strangers: bool,
+    /// The buckets in which leases of consumers that were never connected to this leader end as well.
+    strangers: BucketSet,
 }
 
 /// The owners of leases. See the documentation of the module.
@@ -97,7 +85,10 @@ pub(super) struct Owners {
     just_gone: Vec<Owner>,
     /// The entries of `away`, ordered by time. Some of these consumers may have come back.
     terms: VecDeque<(Millis, Owner)>,
-    strangers: Strangers,
+    /// The buckets that this leader has begun to serve since the last tick.
+    just_arrived: Option<BucketSet>,
+    /// Until when the earlier consumers of such buckets can connect, ordered by time.
+    strangers: VecDeque<(Millis, BucketSet)>,
     /// What the next pass over all leases must do, for each owner.
     wanted: BTreeMap<Owner, Wanted>,
     pass: Option<Pass>,
@@ -108,7 +99,7 @@ pub(super) struct Owners {
 impl Owners {
     /// Notes that this host has become the leader. It does not know any consumers yet.
     pub(super) fn lead(&mut self) {
-        *self = Self { strangers: Strangers::New, ..Self::default() };
+        *self = Self { just_arrived: Some(BucketSet::ALL), ..Self::default() };
     }
 
     /// Notes that this host is not the leader any more.
@@ -117,11 +108,19 @@ impl Owners {
     }
 
     /// Notes that buckets have arrived. Their consumers get the same time to connect as with a new leader.
-    pub(super) fn expect_strangers(&mut self) {
-        self.strangers = Strangers::New;
-        if let Some(pass) = &mut self.pass {
-            pass.strangers = false;
+    pub(super) fn expect_strangers(&mut self, buckets: &BucketSet) {
+        self.just_arrived = Some(self.just_arrived.unwrap_or(BucketSet::NONE).union(buckets));
+        let passing = self.pass.as_mut().map(|pass| &mut pass.strangers);
+        for earlier in self.strangers.iter_mut().map(|(_, earlier)| earlier).chain(passing) {
+            *earlier = earlier.without(buckets);
         }
+    }
+
+    /// Returns whether a consumer that this leader does not know may have leases.
+    fn has_strangers(&self) -> bool {
+        self.just_arrived.is_some()
+            || !self.strangers.is_empty()
+            || self.pass.as_ref().is_some_and(|pass| pass.strangers != BucketSet::NONE)
     }
 
     /// Forgets a consumer whose bucket is leaving, without ending its leases.
@@ -148,7 +147,7 @@ impl Owners {
         if let Some(before) = before {
             self.streams.remove(&before);
         }
-        let holds = held.is_some() || was_away || before.is_some() || self.strangers != Strangers::None;
+        let holds = held.is_some() || was_away || before.is_some() || self.has_strangers();
         self.here.insert(owner, Here { stream, holds });
         self.streams.insert(stream, owner);
         if let Some(mut held) = held {
@@ -190,13 +189,10 @@ impl Owners {
 
     /// Returns when [`Owners::look`] should be called next.
     pub(super) fn next_look(&self) -> Option<Millis> {
-        if self.pass.is_some() || !self.just_gone.is_empty() || self.strangers == Strangers::New {
+        if self.pass.is_some() || !self.just_gone.is_empty() || self.just_arrived.is_some() {
             return Some(Millis(0));
         }
-        let strangers = match self.strangers {
-            Strangers::Until(at) => Some(at),
-            _ => None,
-        };
+        let strangers = self.strangers.front().map(|(at, _)| *at);
         let wanted = (!self.wanted.is_empty()).then_some(Millis(0));
         let first = self.terms.front().map(|(at, _)| *at);
         let next = [strangers, wanted, first].into_iter().flatten().min();
@@ -211,9 +207,9 @@ impl Owners {
                 self.terms.push_back((*until, owner));
             }
         }
-        if self.strangers == Strangers::New {
+        if let Some(buckets) = self.just_arrived.take() {
             let wait = if PlantedBug::LeaseGrantedTwice.is_on() { Duration(0) } else { ABSENCE };
-            self.strangers = Strangers::Until(now + wait);
+            self.strangers.push_back((now + wait, buckets));
         }
         while let Some(&(until, owner)) = self.terms.front()
             && until <= now
@@ -224,8 +220,10 @@ impl Owners {
                 self.wanted.insert(owner, Wanted { fate: Fate::Lost, before: None });
             }
         }
-        let strangers = matches!(self.strangers, Strangers::Until(at) if at <= now);
-        if self.pass.is_none() && now >= self.rest_until && (strangers || !self.wanted.is_empty()) {
+        let overdue = self.strangers.partition_point(|(at, _)| *at <= now);
+        if self.pass.is_none() && now >= self.rest_until && (overdue > 0 || !self.wanted.is_empty()) {
+            let strangers =
+                self.strangers.drain(..overdue).fold(BucketSet::NONE, |all, (_, more)| all.union(&more));
             let wanted = std::mem::take(&mut self.wanted);
             self.pass = Some(Pass { after: None, looked_at: 0, wanted, strangers });
         }
@@ -248,9 +246,6 @@ impl Owners {
         if after.is_some() {
             self.pass = Some(Pass { after, ..pass });
             return Ok(words);
-        }
-        if pass.strangers {
-            self.strangers = Strangers::None;
         }
         self.rest_until = now + Duration(pass.looked_at / LOOKED_PER_MS);
         Ok(words)
@@ -276,6 +271,6 @@ impl Owners {
         let is_known = self.here.contains_key(&owner)
             || self.away.contains_key(&owner)
             || self.wanted.contains_key(&owner);
-        (pass.strangers && !is_known).then_some(Verdict::Lost)
+        (pass.strangers.contains(lease.id.bucket()) && !is_known).then_some(Verdict::Lost)
     }
 }

@@ -1,9 +1,11 @@
 //! Tests of leases whose consumer is gone.
 
-use z4_tasks::Owner;
+use z4_tasks::{Attempt, MoveStep, Owner, Step};
 use z4_types::limits::CONSUMER_ABSENCE_MS;
 
 use super::*;
+use crate::machine::HostWrite;
+use crate::mover::Mover;
 
 const ABSENCE: Duration = Duration(CONSUMER_ABSENCE_MS);
 /// A moment less than the time that a consumer has to come back.
@@ -43,6 +45,28 @@ impl Rig {
         self.shard = TaskShard::open(SHARD, &self.store, Arc::default(), outbox).expect("opens");
         self.shard.lead();
         self.rest();
+    }
+
+    /// Sends a step of the first move, as the mover does.
+    fn step(&mut self, step: Step) {
+        let step = MoveStep { attempt: Attempt { number: 1, count: 1 }, step };
+        let HostWrite::Task(write) = Mover::proposal(step, Box::new(drop)) else { panic!("not for tasks") };
+        self.write(write);
+    }
+
+    fn start_moving(&mut self, queue: &str) {
+        self.step(Step::Start(BucketId::of_name(queue).into()));
+        self.rest();
+    }
+
+    /// Closes the moving bucket and opens it again. To the leader, this is as if the bucket had left and come back.
+    fn freeze_and_thaw(&mut self) {
+        for step in [Step::Freeze(0), Step::Thaw(0)] {
+            let closed = self.shard.machine().move_state().closed;
+            self.step(step);
+            self.rest();
+            assert_ne!(self.shard.machine().move_state().closed, closed);
+        }
     }
 
     fn pass(&mut self, span: Duration) {
@@ -181,5 +205,85 @@ fn many_leases_are_released_in_several_commands() {
     rig.leave(consumer, true);
     // The next pass starts after a short pause, because the first one has checked many leases.
     rig.pass(Duration(20));
+    assert_eq!(rig.shard.machine().totals().leased, 0);
+}
+
+/// A consumer that only reports why it was closed.
+struct Told(Sender<Error>);
+
+impl Deliver for Told {
+    fn deliver(&mut self, _: Vec<Delivery>) -> bool {
+        true
+    }
+    fn closed(&mut self, why: Error) {
+        self.0.send(why).expect("the test listens");
+    }
+}
+
+#[test]
+fn a_draining_consumer_is_told_when_its_leader_changes_or_its_bucket_moves() {
+    let told_after = |change: fn(&mut Rig)| {
+        let mut rig = Rig::new(48 << 20);
+        rig.create("mail", 1, &task(10));
+        rig.start_moving("mail");
+        let (consumer, (sender, told)) = (ConsumerId(0), channel());
+        let (queue, sink) = (QueueName::new("mail").expect("valid"), Box::new(Told(sender)));
+        rig.write(Write::Open {
+            consumer,
+            queue,
+            name: "c".into(),
+            lease: LEASE,
+            terms: as_who(ALICE),
+            sink,
+        });
+        rig.write(Write::Credit { consumer, tasks: 1, bytes: 100 });
+        assert!(rig.pack(), "a lease is on its way");
+        rig.write(Write::Close { consumer });
+        rig.rest();
+        change(&mut rig);
+        told.try_recv().expect("it is told")
+    };
+    assert!(matches!(told_after(Rig::change_leader), Error::NotLeader(_)));
+    assert!(matches!(told_after(Rig::freeze_and_thaw), Error::BucketMoved(_)));
+}
+
+#[test]
+fn tasks_that_nobody_has_received_do_not_stay_leased_in_a_frozen_bucket() {
+    for is_proposed in [false, true] {
+        let mut rig = Rig::new(48 << 20);
+        rig.create("mail", 2, &task(10));
+        rig.start_moving("mail");
+        drop(rig.consume("mail", 2, 100));
+        if is_proposed {
+            assert!(rig.pack());
+        }
+        rig.freeze_and_thaw();
+        assert_eq!(rig.counts(), [(0, 1), (0, 1)]);
+    }
+}
+
+#[test]
+fn deliveries_go_on_after_a_freeze_that_was_ignored() {
+    let mut rig = Rig::new(48 << 20);
+    rig.create("mail", 1, &task(10));
+    rig.start_moving("mail");
+    rig.step(Step::Freeze(9));
+    assert_eq!(rig.counts(), [(0, 1)]);
+}
+
+#[test]
+fn a_bucket_that_arrives_gives_more_time_only_to_its_own_consumers() {
+    let mut rig = Rig::new(48 << 20);
+    rig.create("mail", 1, &task(10));
+    rig.create("news", 2, &task(10));
+    let _bob = rig.consume_on(as_who(BOB), "news", 2, 100);
+    let _alice = rig.get(as_who(ALICE), 1);
+    rig.change_leader();
+    rig.pass(ALMOST);
+    rig.start_moving("news");
+    rig.freeze_and_thaw();
+    rig.pass(Duration(1));
+    assert_eq!(rig.shard.machine().totals().leased, 2, "only Alice's time is over");
+    rig.pass(ALMOST);
     assert_eq!(rig.shard.machine().totals().leased, 0);
 }
