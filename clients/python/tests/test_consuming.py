@@ -189,3 +189,16 @@ def test_it_ends_even_if_nobody_answers() -> None:
     assert world.wait is None and world.abandoned
     assert world.now <= 1000 + 5 + 2 * 10 + 1
     assert world.consumer.counts.unsettled == 1
+
+
+def test_it_reconnects_while_it_leaves_and_keeps_its_tasks() -> None:
+    world = World()
+    world.reply(opened=OPENED)
+    world.deliver(1)
+    world.take(Stop())
+    world.take(Ended(world.streams[0], Refusal(grpc.StatusCode.UNAVAILABLE, "not the leader")))
+    world.pass_time(1)
+    world.reply(opened=OPENED)
+    first, second = (stream.sent[0].open for stream in world.streams)
+    assert (second.id, list(second.held.tokens)) == (first.id, [1])
+    assert [request.WhichOneof("message") for request in world.streams[1].sent] == ["open", "drain"]

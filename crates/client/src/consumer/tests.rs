@@ -1,5 +1,7 @@
 //! Tests of the consumer, in which the test plays the server.
 
+mod draining;
+
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -12,6 +12,7 @@
 //! # Caveats
 //! - "Sent" means that HTTP/2 has taken the task. If the connection breaks after that, the consumer opens another
 //!   one and says which tasks have arrived. If it does not come back, its leases end.
+//! - If another host serves the queue by now, tasks are given back through its API. That counts a delivery, but no failure.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,7 +21,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use z4_host::{Deliver, Delivery, Error, Handle};
+use z4_grpc::{Call, Door};
+use z4_host::{Deliver, Delivery, Error};
 use z4_tasks::command::{Settlement, Verdict};
 use z4_types::Kind;
 use z4_types::limits::SETTLE_BATCH_MAX;
@@ -58,16 +60,16 @@ pub(crate) struct Sink {
 
 /// The receiving end of the channel for leased tasks. The consumer's stream takes them from here and sends them.
 pub(crate) struct Arrivals {
-    handle: Handle,
+    door: Door,
     events: UnboundedReceiver<Event>,
     /// Tasks that were taken from the channel, but not sent yet.
     rest: VecDeque<Delivery>,
 }
 
 /// Returns the two ends of a channel for leased tasks.
-pub(crate) fn arrivals(handle: Handle, unused: Arc<Unused>) -> (Sink, Arrivals) {
+pub(crate) fn arrivals(door: Door, unused: Arc<Unused>) -> (Sink, Arrivals) {
     let (sender, receiver) = unbounded_channel();
-    (Sink { events: sender, unused }, Arrivals { handle, events: receiver, rest: VecDeque::new() })
+    (Sink { events: sender, unused }, Arrivals { door, events: receiver, rest: VecDeque::new() })
 }
 
 impl Deliver for Sink {
@@ -130,10 +132,22 @@ impl Arrivals {
         self.cut(bytes, size)
     }
 
+    /// Gives back all tasks that arrive, until the shard closes the consumer. Returns the reason for that.
+    pub(crate) fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<Error> {
+        loop {
+            match ready!(self.poll_some(cx)) {
+                Some(Ok(())) => release(&self.door, std::mem::take(&mut self.rest).into()),
+                Some(Err(why)) => return Poll::Ready(why),
+                // The consumer has left by itself.
+                None => return Poll::Pending,
+            }
+        }
+    }
+
     /// Gives back all tasks that were not sent.
-    pub(crate) fn release(&mut self) {
+    fn release(&mut self) {
         let tasks = self.take(usize::MAX);
-        release(&self.handle, tasks);
+        release(&self.door, tasks);
     }
 
     /// Returns the first tasks that together fit into `bytes`, but at least one. `weight` returns the size of a task.
@@ -177,28 +191,27 @@ impl Drop for Arrivals {
     }
 }
 
-/// Gives leased tasks back to their queue in the background.
-fn release(handle: &Handle, tasks: Vec<Delivery>) {
+/// Gives leased tasks back to their queue in the background, wherever it is served now.
+fn release(door: &Door, tasks: Vec<Delivery>) {
     let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
     if tasks.is_empty() {
         return;
     }
-    let handle = handle.clone();
+    let unsent =
+        |task: Delivery| Settlement { id: task.pick.id, token: task.pick.token, verdict: Verdict::Unsent };
+    let (door, words) = (door.clone(), tasks.into_iter().map(unsent).collect::<Vec<_>>());
     runtime.spawn(async move {
-        for chunk in tasks.chunks(SETTLE_BATCH_MAX) {
+        for chunk in words.chunks(SETTLE_BATCH_MAX) {
             for _ in 0..RELEASE_TRIES {
-                let words = chunk.iter().map(|task| Settlement {
-                    id: task.pick.id,
-                    token: task.pick.token,
-                    verdict: Verdict::Unsent,
-                });
-                match handle.settle(words.collect()).await {
-                    Err(error) if error.kind() == Kind::Overloaded => tokio::time::sleep(RELEASE_RETRY).await,
+                match crate::tasks::give_back(Call::begin(&door, false), chunk.to_vec()).await {
+                    Err(error) if matches!(error.kind, Kind::Overloaded | Kind::Unavailable) => {
+                        tokio::time::sleep(RELEASE_RETRY).await;
+                    }
                     Err(error) => {
                         tracing::debug!(%error, tasks = chunk.len(), "cannot give back tasks that were not sent; they are delivered again when their leases end");
                         return;
                     }
-                    Ok(_) => break,
+                    Ok(()) => break,
                 }
             }
         }

@@ -6,6 +6,7 @@ mod watch;
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
 use z4_grpc::{Door, is_forwarded};
@@ -32,10 +33,10 @@ impl Events for EventsService {
         &self,
         request: Request<v1::ListEventsRequest>,
     ) -> Result<Response<v1::ListEventsResponse>, Status> {
+        let began = Instant::now();
+        let once = |call, request| list::once(call, request, began);
         self.door
-            .long_poll(request, list::WAIT_MAX, |call, request| {
-                crate::moves::follow(call, request, list::once)
-            })
+            .long_poll(request, list::WAIT_MAX, |call, request| crate::moves::follow(call, request, once))
             .await
     }
 

@@ -8,7 +8,9 @@
 //! - Pull streams. They end, and the consumer connects again as it does after a change of leader.
 
 use std::future::Future;
+use std::time::Duration;
 
+use tokio::time::Instant;
 use z4_grpc::{Call, Destination, Pauses};
 use z4_proto::reason;
 use z4_proto::status::Failure;
@@ -44,6 +46,13 @@ where
     Answer: Future<Output = Result<Reply, Failure>>,
 {
     follow(Call::begin(call.door, false).until(call.deadline), request, method).await
+}
+
+/// Returns how much longer a long poll may wait, so that a repeated call does not wait all over again. The call `began`
+/// with the wait `asked`, of which it gets at most `max`.
+pub(crate) fn wait_left(asked: z4_types::Duration, max: Duration, began: Instant) -> z4_types::Duration {
+    let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
+    z4_types::Duration(asked.0.min(millis(max)).saturating_sub(millis(began.elapsed())))
 }
 
 fn should_repeat(call: Call<'_>, failure: &Failure) -> bool {

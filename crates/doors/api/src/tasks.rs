@@ -21,9 +21,11 @@ mod update;
 
 pub(crate) use list::{bad_token, hex, page_size, unhex};
 pub(crate) use queues::after;
+pub(crate) use settle::give_back;
 
 use std::sync::Arc;
 
+use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 use z4_grpc::{Door, Link, Messages, is_forwarded};
 use z4_proto::v1;
@@ -83,7 +85,8 @@ impl Tasks for TasksService {
         &self,
         request: Request<v1::LeaseTasksRequest>,
     ) -> Result<Response<v1::LeaseTasksResponse>, Status> {
-        let lease = |call, request| lease::lease(call, &self.consumers, request);
+        let began = Instant::now();
+        let lease = |call, request| lease::lease(call, &self.consumers, request, began);
         self.door.long_poll(request, lease::WAIT_MAX, |call, request| follow(call, request, lease)).await
     }
 

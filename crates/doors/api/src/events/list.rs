@@ -6,15 +6,19 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
-use z4_grpc::Call;
+use z4_grpc::{Call, Destination};
 use z4_host::{EventsRequest, Watcher};
-use z4_proto::convert::{duration, event_filter, events_start, pb_event, queue_name, resume_token};
+use z4_proto::convert::{
+    duration, event_filter, events_start, pb_duration, pb_event, queue_name, resume_token,
+};
 use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_tasks::{EventPage, Events, Position, ResumeToken, Start};
 use z4_types::limits::LIST_PAGE_MAX;
 use z4_types::{BucketId, Kind, QueueName};
+
+use crate::moves::wait_left;
 
 /// How long a call can wait for the first event.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -25,8 +29,12 @@ const PAGE_DEFAULT: u32 = 100;
 /// counts towards the limit of waiting calls.
 pub(super) async fn once(
     call: Call<'_>,
-    request: v1::ListEventsRequest,
+    mut request: v1::ListEventsRequest,
+    began: Instant,
 ) -> Result<v1::ListEventsResponse, Failure> {
+    let asked = request.wait.map(|span| duration(span, "wait")).transpose()?;
+    let left = asked.map(|asked| wait_left(asked, WAIT_MAX, began));
+    request.wait = left.map(pb_duration);
     let _waiting = if request.wait.is_some() { Some(call.wait()?) } else { None };
     list(call, request).await
 }
@@ -36,7 +44,7 @@ pub(super) async fn list(
     request: v1::ListEventsRequest,
 ) -> Result<v1::ListEventsResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
-    let bucket = BucketId::of(&queue);
+    let bucket = Destination::Buckets(BucketId::of(&queue));
     call.serve(bucket, request, |request| here(call, queue, request)).await
 }
 

@@ -10,9 +10,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use z4_grpc::Call;
+use tokio::time::Instant;
+use z4_grpc::{Call, Destination};
 use z4_host::Terms;
-use z4_proto::convert::{consumer_name, duration, lease_wish, queue_name};
+use z4_proto::convert::{consumer_name, duration, lease_wish, pb_duration, queue_name};
 use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_proto::v1;
@@ -22,6 +23,7 @@ use z4_types::{BucketId, QueueName};
 use crate::arrivals::{Arrivals, MESSAGE_BYTES_TARGET, Unused, arrivals};
 use crate::consumers::Consumers;
 use crate::messages;
+use crate::moves::wait_left;
 
 /// How long a call can wait for the first task.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -37,13 +39,16 @@ const BYTES_MAX: u64 = 16 << 20;
 pub(super) async fn lease(
     call: Call<'_>,
     consumers: &Consumers,
-    request: v1::LeaseTasksRequest,
+    mut request: v1::LeaseTasksRequest,
+    began: Instant,
 ) -> Result<v1::LeaseTasksResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
-    let wait = request.wait.map(|span| duration(span, "wait")).transpose()?;
-    let wait = wait.map_or(Duration::ZERO, |span| Duration::from_millis(span.0).min(WAIT_MAX));
+    let asked = request.wait.map(|span| duration(span, "wait")).transpose()?;
+    let left = asked.map(|asked| wait_left(asked, WAIT_MAX, began));
+    request.wait = left.map(pb_duration);
+    let wait = left.map_or(Duration::ZERO, |span| Duration::from_millis(span.0));
     let _waiting = if wait.is_zero() { None } else { Some(call.wait()?) };
-    let bucket = BucketId::of(&queue);
+    let bucket = Destination::Buckets(BucketId::of(&queue));
     call.serve(bucket, request, |request| here(call, consumers, queue, request, wait)).await
 }
 
@@ -66,7 +71,7 @@ async fn here(
         return Err(z4_grpc::draining());
     }
 
-    let (sink, mut arrived) = arrivals(door.handle().clone(), Arc::new(Unused::default()));
+    let (sink, mut arrived) = arrivals(door.clone(), Arc::new(Unused::default()));
     let name = consumers.name(request.consumer);
     let consumer = door
         .handle()
@@ -85,7 +90,7 @@ async fn here(
     let tasks = arrived.take(usize::try_from(bytes).unwrap_or(usize::MAX));
     // The consumer is closed before `arrived` is dropped, so that nothing more is leased for it.
     drop(consumer);
-    // Tasks that were leased just before their bucket or its leader changed cannot be given back here.
+    // Tasks that were leased just before their bucket or its leader changed are still valid.
     if tasks.is_empty() {
         waited?;
     }

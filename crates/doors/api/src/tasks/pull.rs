@@ -10,7 +10,8 @@
 //!
 //! Leased tasks go from the driver's thread directly to the stream that HTTP/2 polls. So it is known exactly which
 //! tasks were not sent, and these are given back. If the server stops, or the client wants no more tasks or closes
-//! its side, the credit is void: `Replies` sends no more tasks, but still answers settlements.
+//! its side, the credit is void: `Replies` sends no more tasks, but still answers settlements. It also still ends
+//! the stream if the leader changes or the bucket moves, because the consumer must reconnect to keep its leases.
 //!
 //! # How a consumer leaves
 //! A client leaves properly if it closes its side of the stream and reads the answers to the end. Then its
@@ -122,7 +123,7 @@ pub(super) fn pull(
     let (answers, receiver) = mpsc::channel(SETTLES_MAX);
     let unused = Arc::new(Unused::default());
     let void = Arc::new(AtomicBool::new(false));
-    let (sink, arrivals) = arrivals(door.handle().clone(), Arc::clone(&unused));
+    let (sink, arrivals) = arrivals(door.clone(), Arc::clone(&unused));
     let session = Session {
         door: door.clone(),
         consumers: Arc::clone(consumers),
@@ -180,8 +181,13 @@ impl Stream for Replies {
             Poll::Pending => {}
         }
         if self.void.load(Relaxed) {
-            self.arrivals.release();
-            return Poll::Pending;
+            let why = ready!(self.arrivals.poll_closed(cx));
+            if self.leaving.is_some() {
+                // The client only waits for its last answers.
+                return Poll::Pending;
+            }
+            self.ended = true;
+            return Poll::Ready(Some(Err(self.door.failure(&why).into())));
         }
         match self.arrivals.poll_next(cx) {
             Poll::Pending => Poll::Pending,
@@ -221,21 +227,18 @@ impl Session {
     /// The error that the client gets, or the fact that it has disconnected.
     async fn converse(&mut self, requests: &mut Messages<v1::PullRequest>) -> Result<Ended, Broken> {
         let refused = |what| Err(Broken::Refused(protocol(what)));
-        let (bucket, since) = match timeout(CALL_DEFAULT, requests.next()).await {
+        match timeout(CALL_DEFAULT, requests.next()).await {
             Ok(first) => match first? {
                 Some((v1::PullRequest { message: Some(In::Open(open)) }, _)) => {
-                    let bucket = BucketId::of(&queue_name(&open.queue, "open.queue")?);
-                    let since = self.door.handle().registry().buckets.since(bucket);
                     if self.begin(open, requests).await? == Served::Elsewhere {
                         return Ok(Ended::Closed);
                     }
-                    (bucket, since)
                 }
                 Some(_) => return refused("the first message of a pull stream must be `open`"),
                 None => return Ok(Ended::Closed),
             },
             Err(_) => return refused("the stream was opened, but `open` did not follow within ten seconds"),
-        };
+        }
         let door = self.door.clone();
         let gone = self.answers.clone();
         let mut stopping = pin!(door.stopping());
@@ -244,7 +247,6 @@ impl Session {
                 message = requests.next() => message?,
                 () = gone.closed() => return Ok(Ended::Lost),
                 () = &mut stopping => break,
-                why = moved(&door, bucket, since), if self.void.load(Relaxed) => return Err(Broken::Refused(why)),
             };
             let Some((request, _share)) = message else { return Ok(Ended::Closed) };
             self.take(request).await?;
@@ -407,17 +409,6 @@ impl Session {
         // If the client is gone, nobody needs the answer.
         drop(self.answers.send(Answer::Reply(answer)).await);
     }
-}
-
-/// Waits until `bucket` has moved again after the move `since`. The shard tells only consumers that still take tasks.
-/// But a draining one also has to connect to the new shard, or it loses its leases.
-async fn moved(door: &Door, bucket: BucketId, since: u64) -> Failure {
-    /// This is short compared with the time that a consumer has to connect again.
-    const LOOK_AGAIN: Duration = Duration::from_millis(100);
-    while door.handle().registry().buckets.since(bucket) == since {
-        sleep(LOOK_AGAIN).await;
-    }
-    door.failure(&z4_host::Error::BucketMoved(bucket))
 }
 
 /// Returns an error if the id of a consumer is too long, or if it lists too many leases.

@@ -25,6 +25,11 @@ pub(super) async fn settle(
     Ok(v1::SettleResponse { errors, forwarded_to })
 }
 
+/// Settles leases whose tasks were never sent. It does not matter if some of them have ended already.
+pub(crate) async fn give_back(call: Call<'_>, words: Vec<Settlement>) -> Result<(), Failure> {
+    each(call, words.into_iter().map(Ok)).await.map(drop)
+}
+
 /// Returns an error if the results in a batch are together too large for one entry of the log.
 fn check_results(words: &[v1::Settlement]) -> Result<(), Failure> {
     let result = |word: &v1::Settlement| match &word.verdict {

@@ -1,5 +1,6 @@
 //! Three real hosts: each accepts any call, and clients continue when a leader dies.
 
+mod consumers;
 mod draining;
 mod embedded;
 mod events;

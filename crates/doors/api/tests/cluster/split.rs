@@ -14,7 +14,7 @@ use z4_types::{BucketId, Kind};
 use super::machines::{Cluster, NAMES, PATIENCE, until};
 
 /// Returns the names of queues that move when `tasks-2` is split.
-fn moving_queues(count: usize) -> Vec<String> {
+pub(super) fn moving_queues(count: usize) -> Vec<String> {
     (100..1_000)
         .map(|n| format!("q{n}"))
         .filter(|name| BucketId::of_name(name).number() >= 768)
@@ -28,7 +28,7 @@ fn is_settled(cluster: &Cluster, at: usize, shards: usize) -> bool {
         && registry.task_shards().all(|shard| registry.buckets.progress(shard.id).is_done())
 }
 
-async fn settled(cluster: &Cluster, at: usize, shards: usize) {
+pub(super) async fn settled(cluster: &Cluster, at: usize, shards: usize) {
     until("all buckets have moved", || async { is_settled(cluster, at, shards).then_some(()) }).await;
 }
 
@@ -201,7 +201,12 @@ async fn the_next_leader_finishes_a_move_whose_mover_has_died() {
     .await;
     cluster.kill(leader);
     settled(&cluster, other, 3).await;
-    let listed = cluster.client(other).list_queues(0, "").await.expect("lists").items;
+    // A list leaves out the shards that are still electing a leader.
+    let listed = until("the queues are listed", || async {
+        let listed = cluster.client(other).list_queues(0, "").await.expect("lists").items;
+        (!listed.is_empty()).then_some(listed)
+    })
+    .await;
     assert_eq!(listed.iter().map(|queue| (queue.shard, queue.waiting)).collect::<Vec<_>>(), [(3, 2_000); 4]);
     cluster.stop();
 }

@@ -11,7 +11,7 @@ pub enum Destination {
     /// This bucket. If another host answers BUCKET_MOVED, the call is repeated.
     Bucket(BucketId),
     /// This bucket and others that are thought to be in the same shard. BUCKET_MOVED is returned to the caller, which
-    /// has to divide the request again.
+    /// has to divide the request again. Long polls use this too, to shorten their wait before they are repeated.
     Buckets(BucketId),
 }
 
