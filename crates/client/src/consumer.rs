@@ -19,6 +19,7 @@
 //!   the task is delivered again. Use [`Task::token`] to tell the newer delivery from the older one.
 
 mod driver;
+mod leases;
 mod link;
 mod outbox;
 

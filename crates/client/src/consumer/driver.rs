@@ -8,7 +8,7 @@
 //! consumer that is not connected for two seconds loses its tasks. If the stream breaks when it holds no task any more,
 //! the last settlements are sent by single calls.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -20,9 +20,10 @@ use tokio::task::{Id, JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until};
 use z4_proto::reason;
 use z4_proto::v1::{self, pull_reply};
+use z4_types::Kind;
 use z4_types::limits::{CONSUMER_ABSENCE_MS, LEASE_MS_DEFAULT};
-use z4_types::{Kind, TaskId, Token};
 
+use super::leases::Leases;
 use super::link::{Link, receive};
 use super::outbox::{Extended, Outbox};
 use super::{ConsumerBuilder, Counts, Done, HandlerError, Manner};
@@ -56,17 +57,6 @@ const DRAIN_DEADLINES: u32 = 2;
 type Handled = Result<Option<Bytes>, HandlerError>;
 type Settling = Pin<Box<dyn Future<Output = Result<Vec<Result<(), Error>>, Error>> + Send>>;
 
-/// A task that the consumer holds. Invariant: it is in `ready` or `running` until its settlement is in the outbox.
-struct Held {
-    id: TaskId,
-    token: Token,
-    bytes: i64,
-    /// When to extend the lease of the task. `extensions` lists the task with the same time.
-    extend_at: Instant,
-    /// Whether an extension of the lease is in the outbox already.
-    extending: bool,
-}
-
 pub(super) struct Driver<H> {
     rules: ConsumerBuilder,
     handler: Arc<H>,
@@ -85,17 +75,12 @@ pub(super) struct Driver<H> {
     link: Option<Link>,
     backoff: Backoff,
     paused_until: Instant,
-    held: BTreeMap<u64, Held>,
-    /// How many payload bytes the tasks in `held` have.
-    held_bytes: i64,
-    next_key: u64,
-    /// Tasks whose handlers have not started yet, by their number in this driver. The numbers follow the order of
-    /// delivery.
+    /// Invariant: each of these tasks is in `ready` or `running` until its settlement is in the outbox.
+    held: Leases,
+    /// Tasks whose handlers have not started yet, by their key in `held`.
     ready: BTreeMap<u64, Task>,
     running: JoinSet<Handled>,
     keys: HashMap<Id, u64>,
-    /// When to extend the lease of each task. Invariant: the set has each task in `held` once, and no others.
-    extensions: BTreeSet<(Instant, u64)>,
     outbox: Outbox,
     counts: Counts,
     /// How often in a row we have left a stream for another leader.
@@ -123,13 +108,10 @@ where
             link: None,
             backoff: Backoff::default(),
             paused_until: Instant::now(),
-            held: BTreeMap::new(),
-            held_bytes: 0,
-            next_key: 0,
+            held: Leases::default(),
             ready: BTreeMap::new(),
             running: JoinSet::new(),
             keys: HashMap::new(),
-            extensions: BTreeSet::new(),
             outbox: Outbox::default(),
             counts: Counts::default(),
             hops: 0,
@@ -143,7 +125,7 @@ where
             if self.has_had_all() {
                 return Ok(self.drain().await);
             }
-            self.extend(now);
+            self.held.extend(now, self.lease, &mut self.outbox);
             self.leave_stalled(now)?;
             self.connect(now);
             self.send(now);
@@ -200,51 +182,19 @@ where
     }
 
     fn settle(&mut self, key: u64, verdict: Verdict) {
-        let Held { id, token, .. } =
-            self.let_go(key).expect("a task is held until it is settled, which happens once");
+        let (id, token) =
+            self.held.remove(key).expect("a task is held until it is settled, which happens once");
         self.outbox.push(key, Settlement { id, token, verdict });
-    }
-
-    /// Removes a task that we no longer hold, and returns it.
-    fn let_go(&mut self, key: u64) -> Option<Held> {
-        let held = self.held.remove(&key)?;
-        self.held_bytes -= held.bytes;
-        self.extensions.remove(&(held.extend_at, key));
-        Some(held)
-    }
-
-    /// Extends leases when half of their time has passed, so that there is time for a second attempt. If the
-    /// server does not answer, only one extension waits for each lease.
-    fn extend(&mut self, now: Instant) {
-        while let Some(&(at, key)) = self.extensions.first()
-            && at <= now
-        {
-            self.extensions.pop_first();
-            let held = self.held.get_mut(&key).expect("extensions are removed with their task");
-            held.extend_at = now + self.lease / 2;
-            self.extensions.insert((held.extend_at, key));
-            if !held.extending {
-                held.extending = true;
-                let verdict = Verdict::Extend { lease: self.lease };
-                self.outbox.push(key, Settlement { id: held.id, token: held.token, verdict });
-            }
-        }
     }
 
     /// Handles the server's answer to a frame (a message with several settlements).
     fn answered(&mut self, seq: u64, failure: impl FnMut(usize) -> Option<Error>) {
         for Extended { key, over } in self.outbox.answered(seq, failure, &mut self.counts) {
-            // We do not hold the task any more. Its settlement is on its way, and will get an answer of its own.
-            let Some(held) = self.held.get_mut(&key) else { continue };
-            held.extending = false;
-            if !over {
-                continue;
-            }
-            self.extensions.remove(&(held.extend_at, key));
+            self.held.extended(key, over);
             // The lease is over, so another consumer may run the task. If our handler has not begun, it does not
             // begin. If it has, its settlement will be refused.
-            if self.ready.remove(&key).is_some() {
-                self.let_go(key);
+            if over && self.ready.remove(&key).is_some() {
+                self.held.remove(key);
                 self.counts.lost += 1;
             }
         }
@@ -272,7 +222,7 @@ where
         let (address, channel) = self.rules.client.endpoints().to(About::Queue(&self.rules.queue));
         let open = |requests| async move { tasks(channel).pull(requests).await };
         let stream = Duplex::new(REQUESTS_QUEUED_MAX, Some(detach()), open);
-        let held = self.held.values().map(|held| held.token).chain(self.outbox.ending_tokens());
+        let held = self.held.tokens().chain(self.outbox.ending_tokens());
         let pull = Pull {
             queue: self.rules.queue.clone(),
             consumer: self.rules.name.clone(),
@@ -328,7 +278,7 @@ where
         let missing = max.saturating_sub(held).saturating_sub(link.tasks);
         let missing = missing.min(u32::try_from(self.left).unwrap_or(u32::MAX));
         let max_bytes = i64::try_from(self.rules.credit_bytes).expect("bounded by the builder");
-        let missing_bytes = (max_bytes - self.held_bytes - link.bytes).max(0);
+        let missing_bytes = (max_bytes - self.held.bytes() - link.bytes).max(0);
         // We ask for tasks when we send settlements anyway, or when we want many of them.
         let worth = settled || missing >= max.div_ceil(4) || link.tasks == 0 || link.bytes <= 0;
         if (missing == 0 && missing_bytes == 0) || !worth {
@@ -346,7 +296,7 @@ where
 
     fn timer(&self, now: Instant) -> Option<Instant> {
         let pause = (self.paused_until > now).then_some(self.paused_until);
-        let extension = self.extensions.first().map(|(at, _)| *at);
+        let extension = self.held.extensions().next().map(|(at, _)| at);
         let waiting = self.link.as_ref().and_then(|link| link.waiting_since(&self.outbox));
         let answer = waiting.map(|since| since + self.rules.client.timeout());
         [pause, extension, answer].into_iter().flatten().min()
@@ -405,12 +355,7 @@ where
             Err(error) => return tracing::warn!(%error, "delivery cannot be read"),
         };
         self.counts.delivered += 1;
-        let key = self.next_key;
-        self.next_key += 1;
-        let extend_at = Instant::now() + self.lease / 2;
-        self.held.insert(key, Held { id: task.id, token: task.token, bytes, extend_at, extending: false });
-        self.held_bytes += bytes;
-        self.extensions.insert((extend_at, key));
+        let key = self.held.add(&task, bytes, self.lease);
         self.ready.insert(key, task);
     }
 
@@ -500,7 +445,7 @@ where
             if now >= cut_off {
                 self.running.abort_all();
             }
-            self.extend(now);
+            self.held.extend(now, self.lease, &mut self.outbox);
             if self.leave_stalled(now).is_err() {
                 self.paused_until = now + AWAY_MAX;
             }
@@ -589,6 +534,8 @@ fn unanswered(address: &str, timeout: Duration) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use z4_types::TaskId;
+
     use super::*;
     use crate::Client;
 
@@ -603,8 +550,7 @@ mod tests {
             let id = TaskId(number).to_string();
             driver.delivered(v1::LeasedTask { id, ..Default::default() });
         }
-        let scheduled =
-            |driver: &Driver<_>| driver.extensions.iter().map(|(_, key)| *key).collect::<Vec<_>>();
+        let scheduled = |driver: &Driver<_>| driver.held.extensions().map(|(_, key)| key).collect::<Vec<_>>();
         assert_eq!(scheduled(&driver), (0..100).collect::<Vec<_>>());
         for key in 1..100 {
             driver.settle(key, Verdict::Ack);
@@ -613,7 +559,7 @@ mod tests {
         // The server never answers. So there must be only one extension in the outbox, however often half of the
         // lease passes.
         for half in 1..10 {
-            driver.extend(Instant::now() + driver.lease * half);
+            driver.held.extend(Instant::now() + driver.lease * half, driver.lease, &mut driver.outbox);
         }
         assert_eq!((scheduled(&driver), driver.outbox.waiting()), (vec![0], 99 + 1));
     }

@@ -15,12 +15,16 @@
 //! - Which task is next: the state machine decides, in the same way on every replica.
 //! - How much memory deliveries can use: `room.rs`.
 
+#[cfg(test)]
+mod tests;
+mod waiting;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use z4_tasks::Owner;
 use z4_tasks::command::Command;
-use z4_types::limits::{CONSUMER_OUTBOX_BYTES_MAX, LEASE_TASKS_MAX};
+use z4_types::limits::CONSUMER_OUTBOX_BYTES_MAX;
 use z4_types::{BucketId, BucketSet, Duration, Millis, QueueName};
 
 use super::agenda::{Agenda, LineId};
@@ -28,6 +32,7 @@ use super::call::{Delivery, Waiters};
 use super::room::{Room, Weights, room};
 use crate::budget::{Budget, Permit};
 use crate::error::Error;
+use waiting::Waiting;
 
 /// One log entry leases at most this many tasks, for all queues together. This limits the work of applying it.
 const LEASED_PER_ENTRY_MAX: u64 = 4_096;
@@ -56,28 +61,6 @@ pub trait Deliver: Send {
     fn deliver(&mut self, tasks: Vec<Delivery>) -> bool;
     /// Called when this leader stops serving the consumer, even if the consumer wants no more tasks.
     fn closed(&mut self, why: Error);
-}
-
-pub(crate) struct Waiting {
-    line: LineId,
-    name: String,
-    lease: Duration,
-    owner: Owner,
-    /// Whether the consumer wants a single delivery.
-    once: bool,
-    /// For a consumer that wants a single delivery: whether its lease is proposed, or has found tasks.
-    asked: bool,
-    tasks: u32,
-    /// How many more payload bytes the consumer can take. This is negative if the last lease found a task that was
-    /// larger than the credit. The difference counts against later credit.
-    bytes: i64,
-    /// Whether the consumer still had unread tasks when that was last checked.
-    sated: bool,
-    /// Whether the consumer could take a task now. If so, the consumer is in the queue's `ring` of waiting consumers.
-    hungry: bool,
-    /// The memory that the consumer's deliveries use, and what is reserved for its leases.
-    pub(crate) outbox: Arc<Budget>,
-    pub(crate) sink: Box<dyn Deliver>,
 }
 
 struct Line {
@@ -168,21 +151,7 @@ impl Consumers {
             line
         });
         self.lines.get_mut(&line).expect("every name in the map has a line").members += 1;
-        let outbox = self.outbox.part();
-        let consumer = Waiting {
-            line,
-            name,
-            lease,
-            owner,
-            once,
-            asked: false,
-            tasks: 0,
-            bytes: 0,
-            sated: false,
-            hungry: false,
-            outbox,
-            sink,
-        };
+        let consumer = Waiting::new(line, name, lease, (owner, once), self.outbox.part(), sink);
         self.by_id.insert(id, consumer);
     }
 
@@ -236,10 +205,7 @@ impl Consumers {
     }
 
     pub(crate) fn credit(&mut self, id: ConsumerId, tasks: u32, bytes: u64) {
-        self.change(id, |consumer| {
-            consumer.tasks = consumer.tasks.saturating_add(tasks);
-            consumer.bytes = consumer.bytes.saturating_add_unsigned(bytes);
-        });
+        self.change(id, |consumer| consumer.credit(tasks, bytes));
     }
 
     /// Returns the number of consumers of a queue, and how many of them would take a task.
@@ -389,13 +355,7 @@ impl Consumers {
         // The memory that was reserved may be free again.
         self.full_until = None;
         self.sated.remove(&asked.consumer);
-        self.change(asked.consumer, |consumer| {
-            consumer.sated = false;
-            consumer.asked &= tasks > 0;
-            consumer.tasks = consumer.tasks.saturating_add(asked.tasks.saturating_sub(tasks));
-            consumer.bytes =
-                consumer.bytes.saturating_add_unsigned(asked.bytes).saturating_sub_unsigned(bytes);
-        });
+        self.change(asked.consumer, |consumer| consumer.answered(asked, tasks, bytes));
     }
 
     /// Learns the size of tasks from a lease: its largest payload and its largest metadata, in bytes.
@@ -459,212 +419,5 @@ impl Line {
             coming: 0,
             weights,
         }
-    }
-}
-
-impl Waiting {
-    fn can_take(&self) -> bool {
-        self.tasks > 0 && self.bytes > 0 && !self.sated && !self.asked
-    }
-
-    /// Creates the command that leases at most `share` tasks to a consumer. They can use `room` bytes of memory.
-    /// Also reduces the consumer's credit, and reserves the memory.
-    fn lease(&mut self, id: ConsumerId, line: &Line, share: u64, room: usize) -> (Command, Asked) {
-        let most = u32::try_from(share).unwrap_or(u32::MAX).min(self.tasks).min(LEASE_TASKS_MAX);
-        let (tasks, fitting) = line.weights.fit(room, most, self.once);
-        // Its share of the credit in bytes. A lease finds at least one task, however large that is.
-        let credit = if self.once {
-            self.bytes.cast_unsigned()
-        } else {
-            (self.bytes.cast_unsigned() / u64::from(self.tasks)).saturating_mul(u64::from(tasks))
-        };
-        let bytes = credit.min(fitting as u64).max(1);
-        self.asked = self.once;
-        let command = Command::Lease {
-            queue: line.queue.clone(),
-            consumer: self.name.clone(),
-            owner: self.owner,
-            max: tasks,
-            max_bytes: bytes,
-            ttl: self.lease,
-        };
-        self.tasks -= tasks;
-        self.bytes = self.bytes.saturating_sub_unsigned(bytes);
-        let reserved = self.outbox.take_always(line.weights.reserve(tasks, bytes));
-        (command, Asked { consumer: id, line: self.line, tasks, bytes, reserved })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    struct Nobody;
-    impl Deliver for Nobody {
-        fn deliver(&mut self, _: Vec<Delivery>) -> bool {
-            true
-        }
-        fn closed(&mut self, _: Error) {}
-    }
-
-    fn queue() -> QueueName {
-        QueueName::new("mail").expect("valid")
-    }
-
-    fn nobody() -> Consumers {
-        Consumers::new(Budget::new(48 << 20))
-    }
-
-    fn consumers(credits: &[u32]) -> Consumers {
-        let mut all = nobody();
-        for (n, credit) in credits.iter().enumerate() {
-            let id = ConsumerId(n as u64);
-            all.open(id, queue(), format!("c{n}"), Duration(1_000), (Owner::NONE, false), Box::new(Nobody));
-            all.credit(id, *credit, 1 << 20);
-        }
-        all
-    }
-
-    /// Asks for leases when every queue has this many tasks due.
-    fn leases(consumers: &mut Consumers, expected: u64) -> Vec<Asked> {
-        let queues: Vec<_> = consumers.names.keys().cloned().collect();
-        queues.iter().for_each(|queue| consumers.touched(queue));
-        let backlog = Backlog { next_due: (expected > 0).then_some(Millis(0)), waiting: expected };
-        let asked: Result<_, ()> = consumers.ask_all(Millis(0), |_| Ok(backlog));
-        asked.expect("nothing fails here").into_iter().map(|(_, asked)| asked).collect()
-    }
-
-    fn asked(consumers: &mut Consumers, expected: u64) -> Vec<(u64, u32)> {
-        leases(consumers, expected).into_iter().map(|a| (a.consumer.0, a.tasks)).collect()
-    }
-
-    fn hungry(consumers: &Consumers) -> u64 {
-        consumers.lines.values().map(|line| line.hungry).sum()
-    }
-
-    #[test]
-    fn tasks_are_shared_evenly_and_single_ones_go_to_the_consumers_in_turn() {
-        let mut all = consumers(&[1_000, 1_000, 0, 1_000]);
-        assert_eq!(asked(&mut all, 300), [(0, 100), (1, 100), (3, 100)]);
-        let mut all = consumers(&[10, 10]);
-        assert_eq!(asked(&mut all, 1), [(0, 1)]);
-        assert_eq!(asked(&mut all, 2), [(1, 1)], "a lease for the first task is already requested");
-    }
-
-    #[test]
-    fn credit_is_never_exceeded_and_unused_credit_is_returned() {
-        let mut all = consumers(&[5]);
-        let first = leases(&mut all, 100).pop().expect("asks");
-        assert_eq!(first.tasks, 5);
-        assert!(asked(&mut all, 100).is_empty(), "no credit is left");
-        all.answered(&first, 2, 10);
-        assert_eq!(asked(&mut all, 100), [(0, 3)]);
-    }
-
-    #[test]
-    fn a_lease_is_requested_only_once_for_tasks_that_are_being_created() {
-        let mut all = consumers(&[1_000]);
-        all.coming(&queue(), 100);
-        assert_eq!(asked(&mut all, 0), [(0, 100)]);
-        all.coming(&queue(), 50);
-        assert_eq!(asked(&mut all, 0), [(0, 50)], "a lease for the first hundred is already requested");
-        all.came(&queue(), 100);
-        assert!(asked(&mut all, 100).is_empty());
-    }
-
-    #[test]
-    fn one_entry_leases_a_limited_number_of_tasks_and_all_queues_take_turns() {
-        let mut all = nobody();
-        for n in 0..8 {
-            let name = QueueName::new(&format!("q{n}")).expect("valid");
-            all.open(
-                ConsumerId(n),
-                name,
-                "c".into(),
-                Duration(1_000),
-                (Owner::NONE, false),
-                Box::new(Nobody),
-            );
-            all.credit(ConsumerId(n), 10_000, 1 << 20);
-        }
-        let first = leases(&mut all, 10_000);
-        assert_eq!(first.iter().map(|a| a.consumer.0).collect::<Vec<_>>(), [0, 1, 2, 3, 4]);
-        let second = leases(&mut all, 10_000);
-        assert_eq!(second[0].consumer.0, 5);
-        assert!(second.iter().map(|a| u64::from(a.tasks)).sum::<u64>() <= LEASED_PER_ENTRY_MAX);
-    }
-
-    #[test]
-    fn a_task_can_exceed_the_byte_credit_and_the_difference_is_deducted_later() {
-        let mut all = consumers(&[10]);
-        let asked = leases(&mut all, 1).pop().expect("asks");
-        all.answered(&asked, 1, 3 << 20);
-        assert_eq!(hungry(&all), 0, "the consumer has received two MiB more than its credit");
-        all.credit(ConsumerId(0), 0, 2 << 20);
-        assert_eq!(hungry(&all), 0, "the credit is exactly used up");
-        all.credit(ConsumerId(0), 0, 1);
-        assert_eq!(hungry(&all), 1);
-    }
-
-    #[test]
-    fn a_queue_without_consumers_leases_nothing() {
-        let mut all = consumers(&[5]);
-        all.close(ConsumerId(0));
-        assert_eq!(hungry(&all), 0);
-        assert!(asked(&mut all, 100).is_empty());
-    }
-
-    #[test]
-    fn queues_in_which_nothing_happens_are_not_checked() {
-        let mut all = nobody();
-        for n in 0..1_000 {
-            let name = QueueName::new(&format!("q{n}")).expect("valid");
-            all.open(
-                ConsumerId(n),
-                name,
-                "c".into(),
-                Duration(1_000),
-                (Owner::NONE, false),
-                Box::new(Nobody),
-            );
-            all.credit(ConsumerId(n), 10, 1 << 20);
-        }
-        let looked_at = |all: &mut Consumers, now: u64, next_due: Option<u64>| {
-            let mut looked = Vec::new();
-            let asked: Result<_, ()> = all.ask_all(Millis(now), |queue| {
-                looked.push(queue.as_str().to_owned());
-                Ok(Backlog { next_due: next_due.map(Millis), waiting: 1 })
-            });
-            (looked, asked.expect("nothing fails here").len())
-        };
-        assert_eq!(looked_at(&mut all, 0, None).0.len(), 1_000, "new credit marks the line");
-        assert_eq!((looked_at(&mut all, 0, None).0.len(), all.next_look()), (0, None));
-        all.touched(&QueueName::new("q7").expect("valid"));
-        assert_eq!(all.next_look(), Some(Millis(0)));
-        assert_eq!(looked_at(&mut all, 5, Some(50)), (vec!["q7".to_owned()], 0));
-        assert_eq!(all.next_look(), Some(Millis(50)));
-        assert_eq!(looked_at(&mut all, 49, Some(50)).0.len(), 0);
-        assert_eq!(looked_at(&mut all, 50, Some(50)), (vec!["q7".to_owned()], 1), "the next task is due now");
-        assert_eq!(all.next_look(), None, "the answer tells what is next");
-    }
-
-    #[test]
-    fn rings_do_not_grow_with_consumers_that_come_and_go() {
-        let mut all = consumers(&[5]);
-        for n in 1..1_000 {
-            all.open(
-                ConsumerId(n),
-                queue(),
-                "c".into(),
-                Duration(1_000),
-                (Owner::NONE, false),
-                Box::new(Nobody),
-            );
-            all.credit(ConsumerId(n), 1, 1);
-            all.close(ConsumerId(n));
-        }
-        let line = all.lines.values().next().expect("the line of the first");
-        assert!(line.ring.len() <= 4 + RING_SLACK, "{} names", line.ring.len());
-        assert_eq!(asked(&mut all, 3), [(0, 3)]);
     }
 }
