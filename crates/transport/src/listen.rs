@@ -45,7 +45,7 @@ pub(crate) async fn run(
     loop {
         let accepted = tokio::select! {
             biased;
-            () = stopped(&mut stop) => return,
+            () = stopped(&mut stop) => break,
             accepted = listener.accept() => accepted,
         };
         match accepted {
@@ -77,6 +77,8 @@ pub(crate) async fn run(
             }
         }
     }
+    // `Transport::shutdown` returns as soon as `alive` is dropped, and the port must be free by then.
+    drop(listener);
 }
 
 /// Waits until the transport stops or is dropped.

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::mpsc;
 use tokio::time::{interval, timeout};
 use z4_env::Frame;
@@ -59,6 +59,8 @@ pub(crate) struct Node {
     pub address: String,
     pub recorder: Arc<Recorder>,
     pub arrivals: mpsc::UnboundedReceiver<(HostId, Arrival)>,
+    /// Bound but not listening. It keeps other tests from getting the port after the transport has stopped.
+    _port: TcpSocket,
 }
 
 pub(crate) fn host(name: &str) -> HostId {
@@ -87,13 +89,16 @@ pub(crate) fn config(name: &str) -> Config {
 }
 
 pub(crate) async fn start_at(config: Config, address: &str) -> Node {
-    let listener = TcpListener::bind(address).await.expect("a port on loopback");
+    let port = TcpSocket::new_v4().expect("a socket");
+    port.set_reuseaddr(true).expect("is set");
+    port.bind(address.parse().expect("an address")).expect("a port on loopback");
+    let listener = TcpListener::bind(port.local_addr().expect("bound")).await.expect("the port is ours");
     let address = listener.local_addr().expect("a bound listener").to_string();
     let (sender, arrivals) = mpsc::unbounded_channel();
     let recorder =
         Arc::new(Recorder { arrivals: sender, refuse: Mutex::default(), refused: Mutex::default() });
     let transport = Transport::start(config, listener, recorder.clone()).expect("a good configuration");
-    Node { transport, address, recorder, arrivals }
+    Node { transport, address, recorder, arrivals, _port: port }
 }
 
 pub(crate) async fn start(name: &str) -> Node {

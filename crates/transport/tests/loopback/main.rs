@@ -5,3 +5,4 @@ mod damage;
 mod lanes;
 mod questions;
 mod refusals;
+mod stopping;
