@@ -16,7 +16,7 @@
 //!   others, and their rows stay equal.
 //!
 //! # Caveats
-//! - The shard waits while the value is saved. If that takes too long, keep the state in rows instead.
+//! - The shard waits while the value is saved, for up to ten minutes. If that is too long, keep the state in rows instead.
 //! - Replicas can only compare their values when these are saved. So a small value is saved after every entry, and a
 //!   large one also when its oldest command is a minute old.
 
@@ -149,6 +149,8 @@ impl<V: Value, N: Fn() -> V + Send + 'static> InMemory<V, N> {
     }
 
     fn save(&mut self, rows: &mut dyn Store) -> Result<(), Fault> {
+        // All replicas save at the same command. If that counted as a hang, they would all stop.
+        rows.expect_long_call();
         let mut pieces = Pieces { rows, piece: Vec::with_capacity(PIECE_BYTES), count: 0, bytes: 0 };
         let saved = self.value.save(&mut pieces);
         saved.map_err(|error| Fault {

@@ -60,7 +60,7 @@
 //! | The machine | What happens |
 //! |---|---|
 //! | is slow | Only its shard waits, and the host's health report names it. |
-//! | hangs in one call for five seconds | The replica hands over its leadership, and goes on when the call returns. |
+//! | hangs in one call for five seconds | The replica hands over its leadership, and goes on when the call returns. Saving a [`Value`] may take ten minutes. |
 //! | panics or fails in a query | That caller gets the message. |
 //! | panics or fails anywhere else | The replica stops before that entry. Restart the host with a mended machine, and it goes on from there. |
 //! | is not deterministic | The replicas that differ from the majority stop. |

@@ -41,4 +41,8 @@ pub trait Store: Read {
 
     /// Removes a row if it exists.
     fn delete(&mut self, key: &[u8]);
+
+    /// Tells the host that the current call may take minutes. The shard waits for it, and the machine counts as hanging
+    /// only after ten minutes instead of five seconds.
+    fn expect_long_call(&mut self) {}
 }

@@ -39,6 +39,8 @@ const READS_MAX: usize = 8_192;
 const SLOW_TICKS: u32 = 10;
 /// A machine hangs when a single call has taken this many ticks.
 const HANG_TICKS: u32 = 50;
+/// The same for a call that has said that it may take long, such as saving a large value: ten minutes.
+const LONG_HANG_TICKS: u32 = 6_000;
 /// For this many ticks, a machine that is opening is only reported as slow: ten minutes. Loading a large state can
 /// take that long.
 const OPEN_TICKS_MAX: u32 = 6_000;
@@ -261,13 +263,18 @@ impl<M: StateMachine> Replica<M> {
             return;
         };
         running.watchdog.tick();
-        if running.watchdog.call_ticks < HANG_TICKS || stop.is_some() {
+        let (ticks_max, time) = if running.watchdog.expects_long_call() {
+            (LONG_HANG_TICKS, "ten minutes")
+        } else {
+            (HANG_TICKS, "five seconds")
+        };
+        if running.watchdog.call_ticks < ticks_max || stop.is_some() {
             return;
         }
         let progress = &running.watchdog.progress;
         let caller = progress.caller.load(Relaxed).checked_sub(1).filter(|at| *at < running.replies.len());
         let call = if caller.is_some() { "a query" } else { "a call" };
-        let why = format!("the state machine hangs: {call} has not returned for five seconds");
+        let why = format!("the state machine hangs: {call} has not returned for {time}");
         if let Some(at) = caller {
             // This caller must not try the next replica, which would hang as well.
             running.replies.remove(at)(Err(Unasked::Failed(why.clone())));

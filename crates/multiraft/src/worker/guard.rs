@@ -37,6 +37,8 @@ pub(super) fn catch<T>(call: impl FnOnce() -> Result<T, Fault>) -> Result<T, Str
 pub(crate) struct Progress {
     /// How many calls of the machine have begun.
     calls: AtomicU64,
+    /// The number of the last call that has said that it may take long, or 0.
+    long_call: AtomicU64,
     /// The entry that is being applied, or the last one that was.
     pub(crate) index: AtomicU64,
     /// The caller whose questions are being answered, counted from 1. Otherwise 0.
@@ -72,6 +74,11 @@ impl Watchdog {
         self.call_ticks = if is_same_call { self.call_ticks.saturating_add(1) } else { 0 };
         self.ticks = self.ticks.saturating_add(1);
         self.progress.is_overdue.store(true, Relaxed);
+    }
+
+    /// Returns whether the current call has said that it may take long.
+    pub(crate) fn expects_long_call(&self) -> bool {
+        self.calls_seen > 0 && self.progress.long_call.load(Relaxed) >= self.calls_seen
     }
 
     pub(crate) fn watches(&self, progress: &Arc<Progress>) -> bool {
@@ -126,7 +133,18 @@ impl<R: Deref<Target: Read>> Read for Copied<R> {
     }
 }
 
-impl Store for Copied<&mut (dyn Store + '_)> {
+/// The rows that a call can change, and the progress of its job.
+pub(super) struct Writable<'a>(pub(super) &'a mut dyn Store, pub(super) &'a Progress);
+
+impl<'a> Deref for Writable<'a> {
+    type Target = dyn Store + 'a;
+
+    fn deref(&self) -> &Self::Target {
+        self.0
+    }
+}
+
+impl Store for Copied<Writable<'_>> {
     fn insert(&mut self, key: &[u8], value: &[u8]) {
         // If the key did exist, a later delete would bring the old row back on some hosts, and no digest would show it.
         self.put(key, value);
@@ -134,11 +152,16 @@ impl Store for Copied<&mut (dyn Store + '_)> {
 
     fn put(&mut self, key: &[u8], value: &[u8]) {
         check_row(key, value);
-        self.0.put(key, value);
+        self.0.0.put(key, value);
     }
 
     fn delete(&mut self, key: &[u8]) {
-        self.0.delete(key);
+        self.0.0.delete(key);
+    }
+
+    fn expect_long_call(&mut self) {
+        let Writable(_, progress) = self.0;
+        progress.long_call.store(progress.calls.load(Relaxed), Relaxed);
     }
 }
 
@@ -157,6 +180,28 @@ mod tests {
     use z4_machine::MemoryStore;
 
     use super::*;
+
+    #[test]
+    fn an_insert_of_a_key_that_exists_reaches_the_store_as_a_put() {
+        // This store panics at such an insert.
+        let mut rows = MemoryStore::new();
+        rows.put(b"key", b"old");
+        Copied(Writable(&mut rows, &Progress::default())).insert(b"key", b"new");
+        assert_eq!(rows.get(b"key").expect("reads").as_deref(), Some(&b"new"[..]));
+    }
+
+    #[test]
+    fn only_the_call_that_asks_for_it_gets_more_time() {
+        let mut watchdog = Watchdog::default();
+        for asks in [false, true, false] {
+            watchdog.progress.step();
+            if asks {
+                Copied(Writable(&mut MemoryStore::new(), &watchdog.progress)).expect_long_call();
+            }
+            watchdog.tick();
+            assert_eq!(watchdog.expects_long_call(), asks);
+        }
+    }
 
     #[test]
     fn copied_rows_are_the_same_rows_wherever_a_page_ends() {

@@ -12,7 +12,7 @@ use z4_store::{Attachment, Draft, ShardStore};
 use z4_types::{Entry, EntryKind, Fault, Index, Millis, ShardId, Time};
 
 use super::files::{OwnFiles, fault_in};
-use super::guard::{Copied, Progress, catch};
+use super::guard::{Copied, Progress, Writable, catch};
 use crate::replicated::{Executed, Executor, MachineRows, Report};
 
 /// A round ends after the entry that brings its changes to this many bytes. The driver cannot count them before.
@@ -277,11 +277,11 @@ impl Guarded {
         }
     }
 
-    fn call_mut(&mut self) -> &mut dyn Apply {
+    fn call_mut(&mut self) -> (&mut dyn Apply, &Progress) {
         self.progress.step();
         match &mut self.style {
-            Style::Rows(machine) => &mut **machine,
-            Style::Files(machine) => &mut **machine,
+            Style::Rows(machine) => (&mut **machine, &self.progress),
+            Style::Files(machine) => (&mut **machine, &self.progress),
         }
     }
 
@@ -295,14 +295,17 @@ impl Guarded {
 
 impl Apply for Guarded {
     fn apply(&mut self, rows: &mut dyn Store, at: &At, command: &Bytes) -> Result<Outcome, Fault> {
-        let outcome = self.call_mut().apply(&mut Copied(rows), &At { answered: true, ..*at }, command)?;
+        let (machine, progress) = self.call_mut();
+        let outcome =
+            machine.apply(&mut Copied(Writable(rows, progress)), &At { answered: true, ..*at }, command)?;
         let items = std::iter::once(&outcome.answer).chain(&outcome.events);
         self.hash = items.fold(self.hash, |hash, item| xxh3_64_with_seed(item, hash));
         Ok(outcome)
     }
 
     fn end_entry(&mut self, rows: &mut dyn Store, at: &At) -> Result<(), Fault> {
-        self.call_mut().end_entry(&mut Copied(rows), &At { answered: true, ..*at })
+        let (machine, progress) = self.call_mut();
+        machine.end_entry(&mut Copied(Writable(rows, progress)), &At { answered: true, ..*at })
     }
 
     fn query(&self, rows: &dyn Read, now: Time, question: &Bytes) -> Result<Bytes, Fault> {
@@ -310,7 +313,7 @@ impl Apply for Guarded {
     }
 
     fn reload(&mut self, rows: &dyn Read) -> Result<(), Fault> {
-        self.call_mut().reload(&Copied(rows))
+        self.call_mut().0.reload(&Copied(rows))
     }
 
     fn alarm(&self, rows: &dyn Read, lead: &Lead) -> Result<Option<Alarm>, Fault> {

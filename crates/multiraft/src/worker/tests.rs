@@ -3,9 +3,11 @@
 mod hosts;
 mod machines;
 
+use std::sync::{Arc, Barrier};
+
 use crate::{Factory, Refused, Unanswered, Unasked};
 use hosts::{Cluster, SHARD};
-use machines::{Bug, STYLES, files, rows};
+use machines::{Bug, STYLES, files, memory, rows, slow_to_save};
 
 #[test]
 fn a_leader_that_panics_hands_over_and_keeps_nothing_of_the_entry() {
@@ -90,6 +92,24 @@ fn a_machine_that_takes_a_minute_to_open_is_slow_but_has_not_failed() {
     cluster.propose(1, "add");
     assert_eq!((cluster.stopped(0), cluster.hosts[0].driver.slow().count()), (None, 1));
     cluster.hosts[0].hangs = false;
+    cluster.assert_all_count("1");
+}
+
+#[test]
+fn a_value_that_takes_a_minute_to_save_only_delays_its_callers() {
+    let gate = Arc::new(Barrier::new(2));
+    let mut cluster = Cluster::new([slow_to_save(Arc::clone(&gate)), memory(Bug::None), memory(Bug::None)]);
+    cluster.hosts[0].hangs = true;
+    let answer = cluster.send(0, 1, "add");
+    let job = cluster.until("a job", |cluster| cluster.hosts[0].jobs.pop());
+    let saving = std::thread::spawn(|| job.run());
+    gate.wait();
+    cluster.pass(600);
+    assert_eq!((cluster.stopped(0), cluster.hosts[0].driver.slow().count()), (None, 1));
+    gate.wait();
+    cluster.hosts[0].driver.machine_done(saving.join().expect("no panic")).expect("the host goes on");
+    cluster.hosts[0].hangs = false;
+    assert_eq!(cluster.until("an answer", |_| answer.try_recv().ok()).expect("is applied").bytes, "1");
     cluster.assert_all_count("1");
 }
 

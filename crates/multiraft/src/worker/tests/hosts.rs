@@ -47,7 +47,7 @@ pub(super) struct Host {
     wal: Wal,
     /// Whether the jobs are held back.
     pub(super) hangs: bool,
-    jobs: Vec<MachineJob>,
+    pub(super) jobs: Vec<MachineJob>,
 }
 
 /// Host n has replica n + 1. Host 0 is the first leader.

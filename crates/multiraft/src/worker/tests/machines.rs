@@ -2,7 +2,7 @@
 
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Barrier};
 
 use bytes::Bytes;
 use z4_machine::{Apply, At, Files, InMemory, LongQuery, Outcome, Read, Store, Value};
@@ -28,6 +28,7 @@ struct Count {
     bug: Bug,
     count: u64,
     file: PathBuf,
+    gate: Option<Arc<Barrier>>,
 }
 
 pub(super) const STYLES: [fn(Bug) -> Factory; 3] = [rows, memory, files];
@@ -36,8 +37,14 @@ pub(super) fn rows(bug: Bug) -> Factory {
     Factory::Rows(Arc::new(move |_| Box::new(Count { bug, ..Count::default() })))
 }
 
-fn memory(bug: Bug) -> Factory {
+pub(super) fn memory(bug: Bug) -> Factory {
     Factory::Rows(Arc::new(move |_| Box::new(InMemory::new(move || Count { bug, ..Count::default() }))))
+}
+
+/// Returns a machine in memory that meets the test at `gate` twice: when saving begins, and before it ends.
+pub(super) fn slow_to_save(gate: Arc<Barrier>) -> Factory {
+    let new = move || Count { gate: Some(Arc::clone(&gate)), ..Count::default() };
+    Factory::Rows(Arc::new(move |_| Box::new(InMemory::new(new.clone()))))
 }
 
 pub(super) fn files(bug: Bug) -> Factory {
@@ -59,6 +66,10 @@ impl Value for Count {
         self.count.to_string().into()
     }
     fn save(&self, to: &mut dyn io::Write) -> io::Result<()> {
+        if let Some(gate) = &self.gate {
+            gate.wait();
+            gate.wait();
+        }
         write!(to, "{} {}", self.count, self.digest())
     }
     fn load(&mut self, from: &mut dyn io::Read) -> io::Result<()> {
