@@ -9,7 +9,7 @@
 //! answers.rs    answers questions of other hosts          changes.rs   changes the registry
 //! joining.rs    finds a cluster for a new host            leaders.rs   passes calls on to the leader of a shard
 //! strangers.rs  decides which hosts may connect           clocks.rs    compares clocks
-//! invited.rs    adds hosts that were invited
+//! invited.rs    adds hosts that were invited              replicas.rs  creates and removes replicas
 //! ```
 //! # Invariants
 //! - A replica runs only after its record is on disk. Its data is deleted only after the record was removed on disk.
@@ -30,6 +30,7 @@ mod leaders;
 mod leaving;
 mod moves;
 pub(crate) mod policies;
+mod replicas;
 mod strangers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,13 +43,10 @@ use tokio::sync::oneshot;
 use z4_env::{Clock, Disk, LogLimiter};
 use z4_multiraft::Runner;
 use z4_registry::Registry;
-use z4_store::Meta;
 use z4_transport::Transport;
 use z4_types::{HostId, Kind, ShardId, ShardKind};
-use z4_wal::ShardLog;
 
 use crate::ask::{Answer, Question};
-use crate::boot::write_identity;
 use crate::clocks::Clocks;
 use crate::config::Config;
 use crate::controller::{Announcement, Controller, Errand};
@@ -80,6 +78,8 @@ const DISKS_PASSES: u32 = 30;
 /// Once in this many passes of the controller, the leader of the registry looks for hosts that were invited. That is
 /// every second, so that a host that has just started joins soon.
 const INVITED_PASSES: u32 = 10;
+/// Once in this many passes of the controller, new replicas that could not be opened are tried again.
+const REOPEN_PASSES: u32 = 10;
 /// How long to wait for another host's reply to a question that it can answer at once.
 const ASK: Duration = Duration::from_secs(2);
 
@@ -112,6 +112,8 @@ pub(crate) struct Cluster {
     records: RwLock<ReplicaRecords>,
     /// Held while the records of replicas are changed on disk. Reading them does not wait for this.
     changing_records: Mutex<()>,
+    /// The shards whose new replicas have got a record, but could not be opened yet. Only a pass changes this.
+    unopened: Mutex<BTreeSet<ShardId>>,
     controller: Mutex<Controller>,
     disk: Arc<dyn Disk>,
     clock: Arc<dyn Clock>,
@@ -175,6 +177,7 @@ impl Cluster {
             opener,
             records: RwLock::new(records),
             changing_records: Mutex::default(),
+            unopened: Mutex::default(),
             controller: Mutex::new(controller),
             disk,
             clock,
@@ -209,7 +212,7 @@ impl Cluster {
         tokio::spawn(moves::run(Weak::clone(&this)));
         for pass in 0_u32.. {
             let Some(cluster) = this.upgrade().filter(|cluster| !cluster.is_stopped()) else { return };
-            cluster.pass().await;
+            cluster.pass(pass).await;
             if pass.is_multiple_of(CLOCKS_PASSES) {
                 cluster.warn_of_leaving();
                 let (registry, now_ns) = (cluster.registry(), cluster.clock.monotonic_ns());
@@ -304,7 +307,7 @@ impl Cluster {
     }
 
     /// Runs one pass of the controller, and does the work that it returns.
-    async fn pass(self: &Arc<Self>) {
+    async fn pass(self: &Arc<Self>, number: u32) {
         self.set_peers();
         let (reply, answer) = oneshot::channel();
         let this = Arc::clone(self);
@@ -338,8 +341,9 @@ impl Cluster {
         if !remove.is_empty() {
             self.remove_replicas(remove).await;
         }
-        if !create.is_empty()
-            && let Err(error) = self.add_replicas(create, None, None).await
+        let reopens = number.is_multiple_of(REOPEN_PASSES) && !self.unopened().is_empty();
+        if (reopens || !create.is_empty())
+            && let Err(error) = self.add_replicas(create).await
         {
             tracing::warn!(%error, "replicas cannot be created; this is tried again");
         }
@@ -347,84 +351,6 @@ impl Cluster {
 
     fn records(&self) -> ReplicaRecords {
         self.records.read().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    /// Changes the records of replicas, first on disk and then in memory. Blocks the thread.
-    fn change_records(
-        &self,
-        change: impl FnOnce(&z4_store::Store, &mut ReplicaRecords) -> Result<(), z4_store::Error>,
-    ) -> Result<(), Error> {
-        let _turn = self.changing_records.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut records = self.records();
-        change(&self.opener.store, &mut records).map_err(|e| Error::Storage(e.kind(), e.to_string()))?;
-        *self.records.write().unwrap_or_else(PoisonError::into_inner) = records;
-        Ok(())
-    }
-
-    /// Creates replicas: writes their records, then the new identity of this host if it joins a cluster, and
-    /// starts them.
-    async fn add_replicas(
-        self: &Arc<Self>,
-        new_replicas: Vec<NewReplica>,
-        told: Option<Registry>,
-        becomes: Option<Identity>,
-    ) -> Result<(), Error> {
-        let this = Arc::clone(self);
-        let opened = blocking(move || {
-            let shards: Vec<_> = new_replicas.iter().map(|new| new.shard).collect();
-            this.change_records(|store, records| {
-                let taken = |new: &NewReplica| {
-                    records.get(&new.shard).is_some_and(|record| record.replica == new.replica)
-                };
-                let new = new_replicas.into_iter().filter(|new| !taken(new)).collect();
-                records::add(store, records, new, told.as_ref())
-            })?;
-            let storage = |kind, what| Error::Storage(kind, what);
-            if let Some(identity) = becomes {
-                write_identity(&this.config, &*this.disk, &identity)
-                    .map_err(|error| storage(Kind::Internal, error.to_string()))?;
-            }
-            let metas = this.opener.store.shards().map_err(|e| storage(e.kind(), e.to_string()))?;
-            let (mut opened, records) = (Vec::new(), this.records());
-            for shard in shards {
-                let meta = metas.get(&shard).cloned().unwrap_or_else(Meta::default);
-                let (replica, _) = this
-                    .opener
-                    .open(shard, records[&shard], &meta, ShardLog::default())
-                    .map_err(|fault| storage(fault.kind, fault.what))?;
-                opened.push((shard, replica));
-            }
-            Ok(opened)
-        })
-        .await?;
-        let (reply, done) = oneshot::channel();
-        self.runner.look(move |driver| {
-            for (shard, replica) in opened {
-                if driver.members(shard).is_none() {
-                    tracing::info!(%shard, "this host has a replica of the shard now");
-                    driver.add(replica);
-                }
-            }
-            let _ = reply.send(());
-        });
-        done.await.map_err(|_| Error::Stopping)
-    }
-
-    /// Removes the records of the replicas of `shards`, and then their data.
-    async fn remove_replicas(self: &Arc<Self>, shards: Vec<ShardId>) {
-        let this = Arc::clone(self);
-        let remove = move || {
-            this.change_records(|store, records| records::remove(store, records, &shards)).map(|()| shards)
-        };
-        match blocking(remove).await {
-            Ok(shards) => self.runner.look(move |driver| {
-                for shard in shards {
-                    tracing::info!(%shard, "a replica has left this host");
-                    driver.remove(shard);
-                }
-            }),
-            Err(error) => tracing::warn!(%error, "replicas cannot be removed; this is tried again"),
-        }
     }
 
     /// Makes this host a member of the cluster with this `registry`. Either it `forms` the cluster together with
@@ -458,7 +384,7 @@ impl Cluster {
         // without a cluster.
         let cluster = registry.cluster;
         let told = (!forms).then_some(registry);
-        self.add_replicas(replicas, told.clone(), Some(identity.clone())).await?;
+        self.add_first_replicas(replicas, told.clone(), identity.clone()).await?;
         if let Some(told) = told {
             let mut published = self.opener.published.write().unwrap_or_else(PoisonError::into_inner);
             if !published.is_known() {
@@ -526,10 +452,4 @@ impl Cluster {
         }
         *self.reported_leaders.write().unwrap_or_else(PoisonError::into_inner) = told;
     }
-}
-
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
-) -> Result<T, Error> {
-    tokio::task::spawn_blocking(work).await.unwrap_or(Err(Error::Stopping))
 }

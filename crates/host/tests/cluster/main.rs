@@ -5,6 +5,7 @@ mod addresses;
 mod leaving;
 mod library;
 mod machines;
+mod opening;
 mod placing;
 mod strangers;
 
@@ -14,7 +15,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tempfile::TempDir;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime;
 use tokio::time::{sleep, timeout};
 use z4_host::{Config, Error, Handle, Host, ListRequest, Network, Route, ScheduleChange, SchedulePause};
@@ -29,7 +30,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 /// A host that can be stopped and started again.
 struct Machine {
     config: Config,
-    port: u16,
+    port: TcpSocket,
     dir: PathBuf,
     host: Option<Host>,
 }
@@ -47,12 +48,13 @@ async fn machines(count: usize) -> (Machines, Vec<TcpListener>) {
     let dir = tempfile::tempdir().expect("a directory");
     let (mut all, mut listeners) = (Vec::new(), Vec::new());
     for name in ["a", "b", "c", "d", "e", "f"].into_iter().take(count) {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let port = listener.local_addr().expect("bound").port();
+        let port = reserve_port();
+        let address = port.local_addr().expect("bound");
+        let listener = TcpListener::bind(address).await.expect("the port is ours");
         let own = dir.path().join(name);
         let mut config = Config::single(name, &own);
         config.bootstrap = false;
-        config.advertise = format!("127.0.0.1:{port}");
+        config.advertise = address.to_string();
         config.doors = BTreeMap::from([("api".into(), format!("{name}:6355"))]);
         config.task_shards = 2;
         config.sizes.segment_bytes = 1 << 20;
@@ -60,6 +62,13 @@ async fn machines(count: usize) -> (Machines, Vec<TcpListener>) {
         listeners.push(listener);
     }
     (Machines { all, _dir: dir }, listeners)
+}
+
+/// Reserves a port. The socket does not listen, so a host can. While that host is down, no other test gets its port.
+fn reserve_port() -> TcpSocket {
+    let socket = TcpSocket::new_v4().expect("a socket");
+    socket.set_reuseaddr(true).and_then(|()| socket.bind(([127, 0, 0, 1], 0).into())).expect("a port");
+    socket
 }
 
 impl Machine {
@@ -70,8 +79,8 @@ impl Machine {
 
     /// Starts the host again, with the same address and the same data.
     async fn start_again(&mut self) {
-        let bound =
-            until("the port is free", || async { TcpListener::bind(("127.0.0.1", self.port)).await.ok() });
+        let address = self.port.local_addr().expect("bound");
+        let bound = until("the port is free", || async { TcpListener::bind(address).await.ok() });
         let listener = bound.await;
         self.start(listener);
     }

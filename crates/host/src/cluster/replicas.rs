@@ -1,0 +1,151 @@
+//! Creates and removes the replicas of this host.
+//!
+//! A new replica first gets its record, and is then opened. The controller only sees the record, so it does not ask
+//! again if opening fails. This module remembers such replicas and tries again. The others start without them.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, MutexGuard, PoisonError};
+
+use tokio::sync::oneshot;
+use z4_multiraft::{Fault, Replica};
+use z4_registry::Registry;
+use z4_store::Meta;
+use z4_types::{Kind, ShardId};
+use z4_wal::ShardLog;
+
+use super::Cluster;
+use crate::boot::write_identity;
+use crate::error::Error;
+use crate::identity::Identity;
+use crate::machine::HostMachine;
+use crate::records::{self, NewReplica, ReplicaRecord, ReplicaRecords};
+
+impl Cluster {
+    /// Creates the replicas with which this host joins a cluster: writes their records, then its new identity, and
+    /// starts them. After an error none of them runs, and the call can be repeated.
+    pub(super) async fn add_first_replicas(
+        self: &Arc<Self>,
+        mut replicas: Vec<NewReplica>,
+        told: Option<Registry>,
+        identity: Identity,
+    ) -> Result<(), Error> {
+        let this = Arc::clone(self);
+        let opened = blocking(move || {
+            let shards: Vec<_> = replicas.iter().map(|new| new.shard).collect();
+            this.change_records(|store, records| {
+                replicas.retain(|new| records.get(&new.shard).is_none_or(|old| old.replica != new.replica));
+                records::add(store, records, replicas, told.as_ref())
+            })?;
+            write_identity(&this.config, &*this.disk, &identity)
+                .map_err(|error| Error::Storage(Kind::Internal, error.to_string()))?;
+            let (mut metas, records) = (this.opener.store.shards().map_err(storage)?, this.records());
+            shards.into_iter().map(|shard| this.open(shard, records[&shard], metas.remove(&shard))).collect()
+        });
+        self.start(opened.await?).await
+    }
+
+    /// Writes the records of new replicas, and starts them and all that could not be opened before.
+    pub(super) async fn add_replicas(self: &Arc<Self>, mut replicas: Vec<NewReplica>) -> Result<(), Error> {
+        let this = Arc::clone(self);
+        let opened = blocking(move || {
+            // The first state of an earlier replica must be deleted before the shard gets another one.
+            replicas.retain(|new| !this.unopened().contains(&new.shard));
+            if !replicas.is_empty() {
+                let shards: Vec<_> = replicas.iter().map(|new| new.shard).collect();
+                this.change_records(|store, records| {
+                    replicas
+                        .retain(|new| records.get(&new.shard).is_none_or(|old| old.replica != new.replica));
+                    records::add(store, records, replicas, None)
+                })?;
+                this.unopened().extend(shards);
+            }
+            this.open_unopened()
+        });
+        self.start(opened.await?).await
+    }
+
+    /// Removes the records of the replicas of `shards`, and then their data.
+    pub(super) async fn remove_replicas(self: &Arc<Self>, shards: Vec<ShardId>) {
+        let this = Arc::clone(self);
+        let remove = move || {
+            this.change_records(|store, records| records::remove(store, records, &shards)).map(|()| shards)
+        };
+        match blocking(remove).await {
+            Ok(shards) => self.runner.look(move |driver| {
+                for shard in shards {
+                    tracing::info!(%shard, "a replica has left this host");
+                    driver.remove(shard);
+                }
+            }),
+            Err(error) => tracing::warn!(%error, "replicas cannot be removed; this is tried again"),
+        }
+    }
+
+    pub(super) fn unopened(&self) -> MutexGuard<'_, BTreeSet<ShardId>> {
+        self.unopened.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns those of the waiting replicas that can be opened now. Blocks the thread.
+    fn open_unopened(&self) -> Result<Vec<Opened>, Error> {
+        let (mut metas, records) = (self.opener.store.shards().map_err(storage)?, self.records());
+        let (mut waiting, mut opened) = (self.unopened().clone(), Vec::new());
+        waiting.retain(|&shard| {
+            let done = if records[&shard].replica == 0 {
+                // It was removed before the driver got it, so nobody else deletes its first state.
+                self.opener.store.delete_shard(shard).map_err(storage)
+            } else {
+                self.open(shard, records[&shard], metas.remove(&shard)).map(|replica| opened.push(replica))
+            };
+            if let Err(error) = &done {
+                tracing::warn!(%shard, %error, "a new replica cannot be opened; this is tried again");
+            }
+            done.is_err()
+        });
+        *self.unopened() = waiting;
+        Ok(opened)
+    }
+
+    fn open(&self, shard: ShardId, record: ReplicaRecord, meta: Option<Meta>) -> Result<Opened, Error> {
+        let opened = self.opener.open(shard, record, &meta.unwrap_or_default(), ShardLog::default());
+        Ok((shard, opened.map_err(storage)?.0))
+    }
+
+    async fn start(&self, opened: Vec<Opened>) -> Result<(), Error> {
+        let (reply, done) = oneshot::channel();
+        self.runner.look(move |driver| {
+            for (shard, replica) in opened {
+                if driver.members(shard).is_none() {
+                    tracing::info!(%shard, "this host has a replica of the shard now");
+                    driver.add(replica);
+                }
+            }
+            let _ = reply.send(());
+        });
+        done.await.map_err(|_| Error::Stopping)
+    }
+
+    /// Changes the records of replicas, first on disk and then in memory. Blocks the thread.
+    fn change_records(
+        &self,
+        change: impl FnOnce(&z4_store::Store, &mut ReplicaRecords) -> Result<(), z4_store::Error>,
+    ) -> Result<(), Error> {
+        let _turn = self.changing_records.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut records = self.records();
+        change(&self.opener.store, &mut records).map_err(storage)?;
+        *self.records.write().unwrap_or_else(PoisonError::into_inner) = records;
+        Ok(())
+    }
+}
+
+type Opened = (ShardId, Replica<HostMachine>);
+
+fn storage(error: impl Into<Fault>) -> Error {
+    let Fault { kind, what } = error.into();
+    Error::Storage(kind, what)
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    tokio::task::spawn_blocking(work).await.unwrap_or(Err(Error::Stopping))
+}
