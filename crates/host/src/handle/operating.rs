@@ -130,9 +130,11 @@ impl Handle {
     /// # Errors
     /// `NoSuchShard`; `Stopping`; `Peer` with what is still missing when `patience` has passed. The move goes on then.
     pub async fn wait_until_settled(&self, shard: ShardId, patience: Duration) -> Result<(), Error> {
-        self.newest_registry().await?;
-        let is_over =
-            |registry: &Registry| registry.shard(shard).is_none_or(|shard| registry.is_placed(shard));
+        // This host's copy can be far behind, and still show the shard as it was before a move began.
+        let newest = self.newest_registry().await?.sequence;
+        let is_over = |registry: &Registry| {
+            registry.sequence >= newest && registry.shard(shard).is_none_or(|shard| registry.is_placed(shard))
+        };
         let is_over = self.wait_for_registry(patience, is_over).await?;
         let registry = self.registry();
         let shard = registry.shard(shard).ok_or(Error::NoSuchShard(shard))?;
