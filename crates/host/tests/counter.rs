@@ -4,13 +4,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
 use tempfile::TempDir;
+use tokio::net::TcpSocket;
 
 /// The test fails if no host answers for this long. An election can take long on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -28,7 +28,7 @@ struct Process {
 
 struct Cluster {
     hosts: [Option<Process>; 3],
-    addresses: [String; 3],
+    ports: [TcpSocket; 3],
     /// The lines that the hosts print, and None when one has ended.
     printed: Receiver<(usize, Option<String>)>,
     sender: Sender<(usize, Option<String>)>,
@@ -43,11 +43,10 @@ struct Cluster {
 
 impl Cluster {
     fn new() -> Self {
-        let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
         let (sender, printed) = channel();
         Self {
             hosts: [None, None, None],
-            addresses: listeners.map(|listener| listener.local_addr().expect("bound").to_string()),
+            ports: [(); 3].map(|()| reserve_port()),
             printed,
             sender,
             is_loaded: true,
@@ -61,7 +60,8 @@ impl Cluster {
 
     fn start(&mut self, own: usize) {
         let mut command = Command::new(example());
-        command.arg(own.to_string()).arg(self.dir.path()).args(&self.addresses);
+        command.arg(own.to_string()).arg(self.dir.path());
+        command.args(self.ports.iter().map(|port| port.local_addr().expect("bound").to_string()));
         let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut child = child.expect("the example is built: cargo build -p z4-host --example counter");
         let (output, sender) = (BufReader::new(child.stdout.take().expect("piped")), self.sender.clone());
@@ -137,6 +137,13 @@ impl Drop for Process {
         drop(self.child.kill());
         drop(self.child.wait());
     }
+}
+
+/// Reserves a port. The socket does not listen, so a host can. While that host is down, no other test gets its port.
+fn reserve_port() -> TcpSocket {
+    let socket = TcpSocket::new_v4().expect("a socket");
+    socket.set_reuseaddr(true).and_then(|()| socket.bind(([127, 0, 0, 1], 0).into())).expect("a port");
+    socket
 }
 
 /// Returns the path of the example program. Cargo puts examples next to the directory with the tests.

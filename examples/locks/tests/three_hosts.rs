@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
@@ -17,15 +17,16 @@ struct Addresses {
     peers: [String; 3],
     http: [String; 3],
     admin: [String; 3],
+    _ports: [[TcpSocket; 3]; 3],
 }
 
 impl Addresses {
     fn new() -> Self {
-        let ports =
-            [[(); 3]; 3].map(|row| row.map(|()| std::net::TcpListener::bind("127.0.0.1:0").expect("a port")));
-        let [peers, http, admin] =
-            ports.map(|row| row.map(|port| port.local_addr().expect("bound").to_string()));
-        Self { peers, http, admin }
+        let ports = [[(); 3]; 3].map(|row| row.map(|()| reserve_port()));
+        let [peers, http, admin] = ports
+            .each_ref()
+            .map(|row| row.each_ref().map(|port| port.local_addr().expect("bound").to_string()));
+        Self { peers, http, admin, _ports: ports }
     }
 
     async fn start(&self, own: usize, dir: &Path) -> Child {
@@ -66,6 +67,13 @@ impl Addresses {
         let body = json!({ "holder": holder, "version": version, "ttl_ms": ttl_ms });
         self.send(host, "PUT /locks/door", key, &body.to_string()).await
     }
+}
+
+/// Reserves a port. The socket does not listen, so a host can. While that host is down, no other test gets its port.
+fn reserve_port() -> TcpSocket {
+    let socket = TcpSocket::new_v4().expect("a socket");
+    socket.set_reuseaddr(true).and_then(|()| socket.bind(([127, 0, 0, 1], 0).into())).expect("a port");
+    socket
 }
 
 #[tokio::test]

@@ -25,8 +25,8 @@ use rustix::termios::{OptionalActions, OutputModes, Winsize, tcgetattr, tcsetatt
 const MARK: &[u8] = b"\x01exit code ";
 /// When a program asks the user a question, the question ends with this text.
 pub(super) const QUESTION: &str = "[y/N] ";
-/// How long a command may run. After that we assume that it hangs.
-const TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a command may run. After that we assume that it hangs. Some move hundreds of buckets, one by one.
+const TIMEOUT: Duration = Duration::from_secs(180);
 const SIZE: Winsize = Winsize { ws_row: 24, ws_col: 80, ws_xpixel: 0, ws_ypixel: 0 };
 
 /// A running shell, to which we send commands like a user at a terminal.

@@ -93,6 +93,10 @@ impl Cluster {
         let host = timeout(PATIENCE, Host::start(config)).await.expect("joins").expect("starts");
         host.wait_until_settled(ShardId(0), PATIENCE).await.expect("the registry is in place");
         self.hosts.push(host);
+        super::until("the registry knows the kinds of all hosts", || async {
+            self.hosts[0].newest_registry().await.ok()?.members().all(|member| member.announced).then_some(())
+        })
+        .await;
     }
 
     /// Creates a shard with replicas on these hosts, and returns it as the last host sees it.
@@ -128,8 +132,14 @@ async fn a_host_without_a_replica_writes_reads_and_watches_while_others_fail() {
     let first = shard.propose_batch(batch.clone()).await.expect("proposes");
     assert!(first.items.iter().map(|answer| number(answer)).eq(1..=500));
     assert!(next(&mut watch).await.into_iter().eq(1..=500));
-    let leader = shard.leader().await.expect("has a leader");
-    assert_eq!(shard.query_batch(["", "where"]).await.expect("answers").items, ["500", &leader.0]);
+    // The shard can go to its preferred leader between two calls.
+    let leader = super::until("the leader is the one that answers", || async {
+        let leader = shard.leader().await.expect("has a leader");
+        let answers = shard.query_batch(["", "where"]).await.expect("answers").items;
+        assert_eq!(answers[0], "500");
+        (answers[1] == leader.0).then_some(leader)
+    })
+    .await;
 
     cluster.stop(leader.0.as_bytes());
     assert_eq!(shard.propose_batch(batch).await, Ok(first), "the next leader knows the request");
@@ -169,6 +179,24 @@ async fn a_watcher_continues_after_the_only_replica_has_moved() {
     host.delete_shard(shard.id()).await.expect("deletes");
     assert_eq!(watch.next().await, Err(Error::NoSuchShard(shard.id())));
     assert_eq!(shard.propose("add").await, Err(Error::NoSuchShard(shard.id())));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watcher_on_a_learner_that_is_cut_off_does_not_believe_that_nothing_happens() {
+    let mut cluster = Cluster::start(&["a", "b"]).await;
+    let (shard, host) = (cluster.count_on(&["a"]).await, &cluster.hosts[1]);
+    host.create_replica(shard.id(), &HostId("b".into()), true).await.expect("is created");
+    host.wait_until_settled(shard.id(), PATIENCE).await.expect("has its copy");
+    let index = shard.propose("add").await.expect("proposes").index;
+    super::until("the learner has the entry", || async {
+        host.query_stale(shard.id(), "", index).await.ok()
+    })
+    .await;
+    cluster.stop(b"a");
+    let mut watch = shard.watch(Index(0));
+    assert_eq!(next(&mut watch).await, [1], "the learner tells what it has");
+    let error = timeout(PATIENCE, watch.next()).await.expect("ends").expect_err("no voter answers");
+    assert!(matches!(error, Error::ShardUnavailable { .. }), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

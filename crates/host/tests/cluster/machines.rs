@@ -66,9 +66,8 @@ async fn start(
 /// Creates a shard for each place and calls it. Returns when the health report names the `stopped` ones with `why`.
 async fn provoke(host: &Host, stopped: &[&str], why: &str) {
     for kind in PLACES {
-        let host = host.handle().clone();
+        let shard = host.create_shard(kind, kind, Placement::new()).await.expect("creates");
         tokio::spawn(async move {
-            let shard = host.create_shard(kind, kind, Placement::new()).await?;
             shard.propose(vec![0; 300_000]).await?;
             shard.query("").await
         });

@@ -44,6 +44,9 @@ async fn with_note(zones: &[u8]) -> (Machines, ShardId) {
     })
     .await;
     until("a note is written", || async { handle.propose(shard, "kept").await.ok() }).await;
+    // Replicas may still move, because the hosts have announced their zones one after the other.
+    let is_calm = |registry: &Registry| registry.shard(shard).is_some() && is_spread(registry);
+    machines.agree("each shard has its voters in three zones", is_calm).await;
     (machines, shard)
 }
 
@@ -74,7 +77,6 @@ async fn match_the_registry(machines: &Machines, shard: ShardId) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn six_hosts_keep_one_voter_a_zone_when_a_host_is_lost_and_comes_back() {
     let (mut machines, shard) = with_note(&[1, 1, 2, 2, 3, 3]).await;
-    machines.agree("each shard has one voter in each zone", is_spread).await;
     let handle = machines.all[5].handle();
     handle.set_grace(Duration::from_secs(1)).await.expect("is set");
     let victim = usize::from(handle.registry().replica_on(shard, &machines.all[0].id()).is_none());
@@ -174,12 +176,14 @@ async fn a_deleted_shard_leaves_every_disk_also_that_of_a_host_that_was_away() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_without_a_replica_finds_the_leader_although_the_first_voter_is_down() {
     let (mut machines, _) = with_note(&[1, 2, 3, 4]).await;
-    let (shard, first, outsider) = (ShardId(1), machines.all[0].id(), machines.all[3].handle());
-    assert!(outsider.registry().replica_on(shard, &machines.all[3].id()).is_none());
-    machines.all[0].stop();
-    machines.all[3].stop();
-    machines.all[3].start_again().await;
-    let outsider = machines.all[3].handle();
+    let (shard, registry) = (ShardId(1), machines.all[0].handle().registry());
+    let first = registry.replicas_of(shard)[0].host.clone();
+    machines.all.iter_mut().find(|each| each.id() == first).expect("is a member").stop();
+    let outsider = machines.all.iter_mut().find(|each| registry.replica_on(shard, &each.id()).is_none());
+    let outsider = outsider.expect("four hosts have three replicas");
+    outsider.stop();
+    outsider.start_again().await;
+    let outsider = outsider.handle();
     until("the leader is known", || async {
         matches!(outsider.route(shard, "api"), Route::There { host, .. } if host != first).then_some(())
     })

@@ -36,6 +36,28 @@ fn a_full_disk_refuses_the_batch_and_nothing_else() {
 }
 
 #[test]
+fn copies_of_old_entries_do_not_keep_a_batch_off_a_full_disk() {
+    let disk = TestDisk::default();
+    let (mut wal, _) = open(&disk, 8192).expect("a new log");
+    commit(&mut wal, &entries(7, 1, 2, 9000));
+    for at in 1..=10 {
+        commit(&mut wal, &entries(1, at, at + 1, 3000));
+    }
+    wal.release(ShardId(1), Index(10));
+    wal.recycle().expect("picks the entry of shard 7");
+    assert_eq!(wal.to_copy.len(), 1);
+    disk.limit(disk.used() + 500);
+    commit(&mut wal, &entries(1, 11, 12, 100));
+    assert_eq!((wal.stats().copied_forward, wal.recycle().expect("needs no space")), (0, 0));
+
+    disk.limit(0);
+    commit(&mut wal, &entries(1, 12, 13, 100));
+    assert!(wal.recycle().expect("the disk is healthy") > 0, "the copy is made when there is room");
+    let (_, recovered) = open_above(&disk, 8192, &BTreeMap::from([(ShardId(1), Index(10))])).expect("whole");
+    assert_eq!((indexes(&recovered, 7), indexes(&recovered, 1)), (vec![1], vec![11, 12]));
+}
+
+#[test]
 fn a_failed_sync_ends_the_log() {
     let disk = TestDisk::default();
     let (mut wal, _) = open(&disk, 8192).expect("a new log");

@@ -39,8 +39,8 @@ async fn start(dir: &std::path::Path, gate: &Arc<OnceLock<()>>) -> (Vec<Host>, C
         let api = z4_api::Listener::bind("127.0.0.1:0", &mut config).await.expect("a port");
         addresses.push(api.address().to_owned());
         starting.push(tokio::spawn(async move {
-            drop(port);
-            let host = Host::start(config).await.expect("starts");
+            let port = port.set_nonblocking(true).and_then(|()| tokio::net::TcpListener::from_std(port));
+            let host = Host::start_on(config, port.expect("a runtime")).await.expect("starts");
             tokio::spawn(api.serve(host.handle().clone()));
             host
         }));
@@ -71,6 +71,12 @@ async fn a_machine_that_hangs_or_panics_is_named_and_the_host_stays_ready() {
     gate.set(()).expect("was closed");
     until("the machine has recovered", || in_state("ok")).await;
 
+    // A replica that is behind would never get the next entry, because the others fall silent at it.
+    let index = shard.commit("go on").await.expect("is committed");
+    for host in &hosts {
+        until("the replica has caught up", || async { host.query_stale(shard.id(), "", index).await.ok() })
+            .await;
+    }
     // The replica may stop before it answers.
     drop(shard.commit("panic").await);
     let failed = until("all replicas have stopped", || in_state("failed")).await;

@@ -58,7 +58,7 @@ async fn a_placement_that_cannot_be_met_says_why_until_a_tag_solves_it() {
     assert!(shard.state != "ok" && shard.problems.concat().contains("disk=ssd"), "{shard:?}");
     tag(&client, "c", "disk", "ssd").await;
     assert_eq!(replicas(&client, "1").await, "AC");
-    assert_eq!(client.get_shard("1").await.expect("is there").problems, Vec::<String>::new());
+    assert_eq!(client.get_newest_shard("1").await.expect("is there").problems, Vec::<String>::new());
     cluster.stop();
 }
 

@@ -101,6 +101,9 @@ fn clients_that_hoard_prepared_statements_do_not_stop_reads() {
             let id = prepare(&mut client, "SELECT ?").expect("prepares");
             client.command(&[&[0x18], &id, &[0, 0], &vec![0; 1_000_000]]).expect("sends");
         }
+        // Long data has no answer. The answer to a ping shows that the host is done with it.
+        client.command(&[&[0x0e]]).expect("sends");
+        client.receive().expect("answers");
         client
     };
     let _first = hoard(0);
