@@ -25,6 +25,8 @@
 //!   removed only according to a registry that already knows its id. An older registry says nothing about it.
 //! - If this program cannot run the kind of a shard, the shard is left alone: a newer version will be started here.
 //! - The members of a Raft group are changed only when the previous change has ended ([`Members::settled`]).
+//! - They are changed only by a leader whose copy of the registry shows its own [`Command::Claim`]. So it knows every
+//!   replica that has left, and never adds one of them again.
 //! # Not here
 //! - Deciding which replicas should exist: `z4-registry`. Running errands: `cluster.rs`, and the simulator for its
 //!   hosts.
@@ -278,6 +280,10 @@ fn lead(
         .map(|peer| peer.replica)
         .collect();
     let step = next_step(shard, &actual, &caught_up, members.replica);
+    let term = members.term;
+    if matches!(step, Step::AddLearner(_) | Step::Change { .. }) && shard.claimed != term {
+        return Some(Errand::Command(Command::Claim { shard: shard.id, term }));
+    }
     let is_at_rest = matches!(step, Step::Wait | Step::Nothing);
     let done = match step {
         Step::Wait => Ok(()),
@@ -316,7 +322,7 @@ fn lead(
         return is_at_rest.then_some(Errand::Command(Command::Observed { shard: shard.id, members }));
     }
     let left = departed(shard, &actual);
-    (!left.is_empty()).then_some(Errand::Command(Command::Left { shard: shard.id, replicas: left }))
+    (!left.is_empty()).then_some(Errand::Command(Command::Left { shard: shard.id, term, replicas: left }))
 }
 
 /// Returns the preferred leader of `shard`, as a replica id. Shard 1 prefers the first of its voters, shard 2 the

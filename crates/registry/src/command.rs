@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use z4_types::{HostId, ShardId, ShardKind};
+use z4_types::{HostId, ShardId, ShardKind, Term};
 
 use crate::buckets::BucketCommand;
 use crate::host::Liveness;
@@ -126,8 +126,17 @@ pub enum Command {
     Left {
         /// The shard that the replicas belonged to.
         shard: ShardId,
+        /// The term of the leader. The report is ignored if a later leader has claimed the shard.
+        term: Term,
         /// The ids of the replicas that have left.
         replicas: Vec<u64>,
+    },
+    /// The leader of a shard is about to change its members. It waits until its own copy of the registry shows this.
+    Claim {
+        /// The id of the shard.
+        shard: ShardId,
+        /// The term of the leader.
+        term: Term,
     },
     /// Gives a shard a new placement, and forgets the changes that were made to single replicas.
     UpdateShard {
@@ -277,7 +286,11 @@ impl Command {
                 registry.withdraw(address);
                 Ok(())
             }
-            Self::Left { shard, replicas } => registry.left(*shard, replicas),
+            Self::Left { shard, term, replicas } => registry.left(*shard, *term, replicas),
+            Self::Claim { shard, term } => {
+                registry.claim(*shard, *term);
+                Ok(())
+            }
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use z4_types::{HostId, Index, ShardId, ShardKind};
+use z4_types::{HostId, Index, ShardId, ShardKind, Term};
 
 use crate::limits::{STOP_TEXT_BYTES_MAX, shorten};
 use crate::placement::Placement;
@@ -47,6 +47,8 @@ pub struct Shard {
     /// The version of `replicas`: it grows with each change. Whoever knows only an older epoch may look for replicas
     /// at the wrong hosts.
     pub epoch: u64,
+    /// The term of the latest leader that has sent [`crate::Command::Claim`]. Only this leader changes the members.
+    pub claimed: Term,
     /// For a shard that was added to a running cluster: its first voters. Each of them starts the Raft group by itself;
     /// all later replicas join it. Empty for the shards that the cluster began with, whose replicas are created
     /// together with the data directories.
@@ -91,6 +93,7 @@ impl Shard {
             kind,
             name: name.into(),
             epoch: 1,
+            claimed: Term(0),
             founders: Vec::new(),
             placement: Placement::new(),
             adjusted: None,

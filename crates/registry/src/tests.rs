@@ -65,7 +65,7 @@ fn command() -> impl Strategy<Value = Command> {
         2 => (at(), any::<bool>()).prop_map(|(address, learner)| Command::Invite { address, learner }),
         1 => at().prop_map(|address| Command::Withdraw { address }),
         1 => (0..7u32, proptest::collection::vec(0..40u64, 0..4))
-            .prop_map(|(shard, replicas)| Command::Left { shard: z4_types::ShardId(shard), replicas }),
+            .prop_map(|(shard, replicas)| Command::Left { shard: z4_types::ShardId(shard), term: z4_types::Term(9), replicas }),
     ]
 }
 
@@ -82,11 +82,12 @@ fn any_command() -> impl Strategy<Value = Command> {
             4 => Command::MoveReplica { shard, from: host, to },
             _ => Command::Level { step: VoterMove { shard, from: host, to } },
         });
-    let others = (0..5, shard(), 0..30u32).prop_map(|(verb, shard, n)| match verb {
+    let others = (0..6, shard(), 0..30u32).prop_map(|(verb, shard, n)| match verb {
         0 => Command::DeleteShard { shard },
         1 => Command::SetGrace { grace_ms: n.into() },
         2 => Command::SetLoads { loads: vec![(shard, 100 * n)] },
         3 => Command::Observed { shard, members: vec![(n.into(), Role::Voter)] },
+        4 => Command::Claim { shard, term: z4_types::Term(n.into()) },
         _ => Command::SetStopped { shard, replica: n.into(), stop: Some(Stop::new(Index(7), "panic")) },
     });
     prop_oneof![
@@ -155,7 +156,11 @@ fn reports(registry: &Registry) -> Vec<Command> {
             shard.replicas.iter().filter(|each| each.is_wanted()).map(|each| (each.id, each.role)).collect();
         reports.push(Command::Observed { shard: shard.id, members });
         let replicas: Vec<u64> = shard.with_role(Role::Leaving).map(|replica| replica.id).collect();
-        reports.extend((!replicas.is_empty()).then_some(Command::Left { shard: shard.id, replicas }));
+        reports.extend((!replicas.is_empty()).then_some(Command::Left {
+            shard: shard.id,
+            term: shard.claimed,
+            replicas,
+        }));
     }
     reports
 }

@@ -96,6 +96,7 @@ fn with_b() -> Registry {
     registry.hosts[1].announced = true;
     for shard in [ShardId(0), ShardId(1)] {
         registry.shards.update(shard, |shard| shard.replicas[1].observed = Some(Role::Voter));
+        assert_eq!(registry.apply(&Command::Claim { shard, term: Term(2) }), Ok(true));
     }
     registry
 }
@@ -239,7 +240,7 @@ fn a_removed_host_hands_over_its_shards_and_deletes_its_replicas() {
     let observed = Command::Observed { shard: ShardId(1), members: vec![(b1, Role::Voter)] };
     assert_eq!(next.pass(&mut replicas, &registry, &records), [Errand::Command(observed.clone())]);
     assert_eq!(registry.apply(&observed), Ok(true));
-    let left = Command::Left { shard: ShardId(1), replicas: vec![2] };
+    let left = Command::Left { shard: ShardId(1), term: Term(2), replicas: vec![2] };
     assert_eq!(next.pass(&mut replicas, &registry, &records), [Errand::Command(left.clone())]);
     assert_eq!(registry.apply(&left), Ok(true));
     assert_eq!(next.pass(&mut replicas, &registry, &records), []);
@@ -248,6 +249,33 @@ fn a_removed_host_hands_over_its_shards_and_deletes_its_replicas() {
         [Errand::Remove(ShardId(1), 2)],
         "the replica of shard 0 has not left yet"
     );
+}
+
+#[test]
+fn a_replica_that_has_left_is_never_a_member_again() {
+    let (shard, old) = (ShardId(1), with_b());
+    let b1 = old.replica_on(shard, &host("b")).expect("is placed").id;
+    let (remove, claim) = (Command::RemoveHost { host: host("b") }, Command::Claim { shard, term: Term(3) });
+    let left = Command::Left { shard, term: Term(2), replicas: vec![b1] };
+    let after = |commands: &[&Command]| {
+        let mut registry = old.clone();
+        for command in commands {
+            registry.apply(command).expect("is accepted");
+        }
+        registry
+    };
+    let mut replicas = Script::default();
+    replicas
+        .members
+        .insert(shard, Members { term: Term(3), ..leading(2, Membership::single(2), 9, &[(2, 9)]) });
+    let mut leader = controller("a", 5);
+    assert_eq!(leader.pass(&mut replicas, &old, &records_of_a()), [Errand::Command(claim.clone())]);
+    leader.pass(&mut replicas, &after(&[&remove, &left, &claim]), &records_of_a());
+    assert_eq!(replicas.changes, [], "the report came first, so the new leader knows it");
+
+    leader.pass(&mut replicas, &after(&[&claim]), &records_of_a());
+    assert_eq!(replicas.changes.pop().map(|(_, change)| change.add_learners), Some(vec![b1]));
+    assert_eq!(after(&[&claim, &remove, &left]), after(&[&claim, &remove]), "the report came too late");
 }
 
 #[test]

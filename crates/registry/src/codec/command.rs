@@ -1,6 +1,6 @@
 //! The encoding of commands. Each command is one entry in the log of shard 0.
 
-use z4_types::ShardId;
+use z4_types::{ShardId, Term};
 
 use super::{Input, Malformed, Output};
 use crate::command::Command;
@@ -34,6 +34,7 @@ const OBSERVED: u8 = 25;
 const SET_STOPPED: u8 = 26;
 const SET_LOADS: u8 = 27;
 const LEVEL: u8 = 28;
+const CLAIM: u8 = 29;
 const BUCKETS: u8 = 40;
 
 impl Command {
@@ -85,9 +86,15 @@ impl Command {
                 out.u8(UNDRAIN_HOST);
                 out.text(&host.0);
             }
-            Self::Left { shard, replicas } => {
+            Self::Claim { shard, term } => {
+                out.u8(CLAIM);
+                out.u32(shard.0);
+                out.u64(term.0);
+            }
+            Self::Left { shard, term, replicas } => {
                 out.u8(LEFT);
                 out.u32(shard.0);
+                out.u64(term.0);
                 out.list(replicas, |out, replica| out.u64(*replica));
             }
             Self::SetPolicy { pattern, settings } => {
@@ -236,7 +243,12 @@ impl Command {
             SET_REPLICATION => Self::SetReplication { replication: input.u32()? },
             DRAIN_HOST => Self::DrainHost { host: input.host()? },
             UNDRAIN_HOST => Self::UndrainHost { host: input.host()? },
-            LEFT => Self::Left { shard: ShardId(input.u32()?), replicas: input.list(Input::u64)? },
+            CLAIM => Self::Claim { shard: input.shard_id()?, term: Term(input.u64()?) },
+            LEFT => Self::Left {
+                shard: ShardId(input.u32()?),
+                term: Term(input.u64()?),
+                replicas: input.list(Input::u64)?,
+            },
             SET_POLICY => Self::SetPolicy { pattern: input.text()?, settings: input.bytes()? },
             DELETE_POLICY => Self::DeletePolicy { pattern: input.text()? },
             CREATE_SHARD => {

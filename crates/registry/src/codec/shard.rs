@@ -1,6 +1,6 @@
 //! The encodings of a shard with its placement, and of a change in the feed. Each is one row of shard 0.
 
-use z4_types::{Index, Millis, ShardId};
+use z4_types::{Index, Millis, ShardId, Term};
 
 use super::{Input, Malformed, Output};
 use crate::changes::Change;
@@ -70,6 +70,7 @@ impl Output {
         self.text(shard.kind.as_str());
         self.text(&shard.name);
         self.u64(shard.epoch);
+        self.u64(shard.claimed.0);
         self.list(&shard.founders, |out, founder| out.u64(*founder));
         self.placement(&shard.placement);
         self.option(shard.adjusted.as_ref(), Self::placement);
@@ -130,6 +131,7 @@ impl Input<'_> {
             kind: self.kind()?,
             name: self.text()?,
             epoch: self.u64()?,
+            claimed: Term(self.u64()?),
             founders: self.list(Self::u64)?,
             placement: self.placement()?,
             adjusted: self.option(Self::placement)?,

@@ -149,7 +149,7 @@ impl Cluster {
                 self.registry.apply(&Command::Observed { shard: desired.id, members }).expect("a report");
         }
         let replicas = departed(desired, &consensus.members);
-        let report = Command::Left { shard: desired.id, replicas };
+        let report = Command::Left { shard: desired.id, term: desired.claimed, replicas };
         self.registry.apply(&report).expect("a replica that has left can be reported") || moved
     }
 

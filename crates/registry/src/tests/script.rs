@@ -386,7 +386,7 @@ fn command(line: &Line<'_>) -> Command {
         "left" => {
             let mut numbers = line.about.iter().map(|word| word.parse::<u64>().expect("a number"));
             let shard = ShardId(u32::try_from(numbers.next().expect("a shard")).expect("32 bits"));
-            Command::Left { shard, replicas: numbers.collect() }
+            Command::Left { shard, term: z4_types::Term(1), replicas: numbers.collect() }
         }
         verb => panic!("unknown verb {verb}"),
     }
