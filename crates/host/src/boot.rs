@@ -142,6 +142,9 @@ pub(crate) fn boot_as(
         tracing::warn!(%error, dir = %opener.machines_dir.display(), "the files of a removed replica cannot be deleted");
     }
     check_registry(config, &identity, &records, &metas, &published)?;
+    // A single voter elects itself at once, so it has to know now that there are other clocks to wait for.
+    let hosts = published.read().unwrap_or_else(PoisonError::into_inner).members().count();
+    driver.hear_clocks(Vec::new(), hosts);
     let metrics = Arc::clone(&opener.metrics);
     Ok(Boot { driver, wal, registry: published, identity, records, metrics, replayed, locks, opener })
 }

@@ -319,7 +319,7 @@ impl Cluster {
             controller.set_unfit_leaders(unfit);
             controller.set_full_hosts(crate::disks::full(&this.all_disks()));
             this.note_hanging(driver);
-            driver.hear_clocks(this.walls());
+            driver.hear_clocks(this.walls(), registry.members().count());
             let errands = controller.pass(driver, &registry, &records);
             let outdated = policies::outdated(driver, registry.policies.version);
             drop(reply.send((errands, registry, outdated)));

@@ -53,8 +53,8 @@ pub struct WallClock {
     corrected_ns: u64,
     /// The wall clocks of the other hosts, minus our monotonic clock, nanoseconds.
     others: Vec<i128>,
-    /// Whether this host asks others for their clocks at all.
-    compares: bool,
+    /// How many hosts the cluster has. 0 if this host does not ask others for their clocks.
+    hosts: usize,
     /// A large difference that is not accepted yet: when it was first seen (monotonic time), and the difference.
     /// Nanoseconds.
     doubted: Option<(u64, i128)>,
@@ -67,13 +67,13 @@ impl WallClock {
     #[must_use]
     pub fn new(clock: &dyn Clock) -> Self {
         let (offset_ns, corrected_ns) = (own_offset(clock), clock.monotonic_ns());
-        Self { offset_ns, corrected_ns, others: Vec::new(), compares: false, doubted: None, steps: (0, 0) }
+        Self { offset_ns, corrected_ns, others: Vec::new(), hosts: 0, doubted: None, steps: (0, 0) }
     }
 
     /// Sets the wall clocks of all other hosts that have answered lately. Each is the difference to our monotonic
-    /// clock, in nanoseconds.
-    pub fn hear(&mut self, others: Vec<i128>) {
-        (self.others, self.compares) = (others, true);
+    /// clock, in nanoseconds. `hosts` is the number of all hosts in the cluster.
+    pub fn hear(&mut self, others: Vec<i128>, hosts: usize) {
+        (self.others, self.hosts) = (others, hosts);
     }
 
     /// Returns the time in milliseconds. It is rounded down, so that nothing is due too early.
@@ -129,11 +129,13 @@ impl WallClock {
     /// Returns whether the time is good enough for a new leader of a shard with this many voters: no step is about to
     /// be accepted, and either most clocks agree or there are no more to hear.
     fn is_confirmed(&self, voters: usize) -> bool {
-        if !self.compares {
+        if self.hosts == 0 {
             return true;
         }
+        // Any two hosts can outvote our clock, even if they have no replica of the shard.
+        let clocks = if self.hosts >= 3 { voters.max(3) } else { voters };
         let agreeing = self.others.iter().filter(|other| (*other - self.offset_ns).abs() < STEP_NS).count();
-        self.doubted.is_none() && (agreeing >= voters / 2 || self.others.len() + 1 >= voters)
+        self.doubted.is_none() && (agreeing >= clocks / 2 || self.others.len() + 1 >= clocks)
     }
 
     /// Returns the median of all clocks. If their number is even, it returns the one of the two in the middle that is

@@ -535,9 +535,9 @@ impl<M: StateMachine> Driver<M> {
     }
 
     /// Sets the wall clocks of all other hosts that have answered lately. Each is the difference to the monotonic
-    /// clock of this host, in nanoseconds.
-    pub fn hear_clocks(&mut self, others: Vec<i128>) {
-        self.wall.hear(others);
+    /// clock of this host, in nanoseconds. `hosts` is the number of all hosts in the cluster.
+    pub fn hear_clocks(&mut self, others: Vec<i128>, hosts: usize) {
+        self.wall.hear(others, hosts);
         // A new leader must not take its time as confirmed by clocks that it was not compared with yet.
         self.advance_wall();
     }

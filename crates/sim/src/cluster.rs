@@ -365,7 +365,9 @@ impl World {
             let node = &mut self.nodes[at];
             if is_time || node.clocks_heard < Some(walls.len()) {
                 node.clocks_heard = Some(walls.len());
-                node.shell.as_mut().expect("it is up").driver.hear_clocks(walls);
+                let shell = node.shell.as_mut().expect("it is up");
+                let hosts = shell.registry().members().count();
+                shell.driver.hear_clocks(walls, hosts);
             }
         }
     }

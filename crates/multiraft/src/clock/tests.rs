@@ -83,7 +83,7 @@ fn most_hosts_are_right_and_of_two_the_own_one_counts() {
     let wrong = own_offset(&hands);
     let after = |others: &[i128]| {
         let mut clock = WallClock::new(&hands);
-        clock.hear(others.to_vec());
+        clock.hear(others.to_vec(), others.len() + 1);
         clock.now(&hands);
         hands.pass(3_000);
         (i128::from(clock.now(&hands).0) * 1_000_000 - i128::from(hands.monotonic_ns()) - right) / 1_000_000
@@ -133,11 +133,11 @@ fn after_a_restart_the_wall_tells_how_long_the_host_was_away() {
 
 #[test]
 fn a_new_leader_waits_until_other_clocks_confirm_its_time_but_not_for_ever() {
-    let waited_ms = |voters: usize, hours_ahead: &[i128]| {
+    let among = |hosts: usize, voters: usize, hours_ahead: &[i128]| {
         let hands = Hands::new();
         let (mut clock, mut confirmation) = (WallClock::new(&hands), Confirmation::Wanted);
         let other = |hours: &i128| own_offset(&hands) + hours * i128::from(HOUR) * 1_000_000;
-        clock.hear(hours_ahead.iter().map(other).collect());
+        clock.hear(hours_ahead.iter().map(other).collect(), hosts);
         (0..10_000).step_by(100).find(|_| {
             clock.now(&hands);
             confirmation.check(&clock, voters, hands.monotonic_ns());
@@ -145,6 +145,9 @@ fn a_new_leader_waits_until_other_clocks_confirm_its_time_but_not_for_ever() {
             confirmation == Confirmation::Done
         })
     };
+    assert_eq!(among(3, 1, &[]), Some(4_000), "a single voter can be elected before it hears anybody");
+    assert_eq!(among(3, 1, &[0]), Some(0));
+    let waited_ms = |voters: usize, hours_ahead: &[i128]| among(voters, voters, hours_ahead);
     assert_eq!(waited_ms(1, &[]), Some(0));
     assert_eq!(waited_ms(3, &[0]), Some(0), "a normal failover");
     assert_eq!(waited_ms(2, &[-1]), Some(0), "nobody else can be asked");
