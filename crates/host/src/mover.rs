@@ -39,10 +39,10 @@ const EMPTY_BUCKETS_MAX: usize = 128;
 const RETRY: Duration = Duration::from_millis(50);
 /// The longest rest between two chunks. A step that takes longer is waiting for a disk or the network, not working.
 const REST_MAX: Duration = Duration::from_millis(20);
-/// If steps take several times as long as this, they get as many times more rows, up to [`SCALE_MAX`]. Where commits
+/// If even the quickest step takes several times as long as this, steps get as many times more rows, up to [`SCALE_MAX`]. Where commits
 /// are slow, small steps would take hours, and callers do not notice larger ones.
 const STEP_TIME: Duration = Duration::from_millis(6);
-const SCALE_MAX: u32 = 8;
+const SCALE_MAX: u32 = 16;
 /// How long to wait for an answer. Every action can be repeated.
 const PATIENCE: Duration = Duration::from_secs(2);
 /// How long clients may have to wait for the target before the buckets are thawed. Each further round adds as much
@@ -122,7 +122,10 @@ pub struct Mover {
     order: Move,
     /// How many rows one step copies or deletes, if steps are quick.
     limit: u32,
-    /// The factor for `limit`. It grows by one per step at most, so that a single slow step changes little.
+    /// The shortest time that a step has taken. Other steps would mislead: they are slow because they are large or
+    /// because hosts are busy, and neither is a reason to make them larger.
+    quickest: Duration,
+    /// The factor for `limit`. It grows by one per step at most, so that a slow beginning changes little.
     scale: u32,
     attempt: Attempt,
     /// How many chunks the target has confirmed.
@@ -162,7 +165,17 @@ impl Mover {
     #[must_use]
     pub fn new(order: Move, limit: u32) -> Self {
         let attempt = Attempt { number: order.number, count: 0 };
-        Self { order, limit, scale: 1, attempt, chunks: 0, round: 0, is_frozen: false, stage: Stage::Start }
+        Self {
+            order,
+            limit,
+            quickest: Duration::MAX,
+            scale: 1,
+            attempt,
+            chunks: 0,
+            round: 0,
+            is_frozen: false,
+            stage: Stage::Start,
+        }
     }
 
     /// Returns what has to be done now, or `None` if the move is over.
@@ -200,7 +213,9 @@ impl Mover {
     /// Takes the result of the action, which `took` this long. Returns how long to wait before the next one.
     pub fn done(&mut self, result: MoveResult, took: Duration) -> Duration {
         if matches!(result, MoveResult::State(_)) {
-            self.scale = (took.div_duration_f32(STEP_TIME) as u32).clamp(1, SCALE_MAX.min(self.scale + 1));
+            self.quickest = self.quickest.min(took);
+            self.scale =
+                (self.quickest.div_duration_f32(STEP_TIME) as u32).clamp(1, SCALE_MAX.min(self.scale + 1));
         }
         // Resting as long as we have worked leaves a busy shard at least half of its time.
         let rest = match (&self.stage, &result) {

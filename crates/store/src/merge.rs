@@ -27,8 +27,6 @@ struct Source<'l> {
 
 /// What a checkpoint has to do with a key in the database file.
 pub(crate) enum BaseChange<'l> {
-    /// Add a row that the database file does not have.
-    Insert(&'l [u8]),
     /// Add or replace a row.
     Put(&'l [u8]),
     /// Remove the row, if it exists.
@@ -52,12 +50,8 @@ impl<'l> Iterator for MergedChanges<'l> {
                     Some((_, fresh)) => Some((slot, fresh)),
                 };
             }
-            let Some((slot, fresh)) = newest else { continue };
-            let change = match slot.value() {
-                Some(value) if fresh => BaseChange::Insert(value),
-                Some(value) => BaseChange::Put(value),
-                None => BaseChange::Remove,
-            };
+            let Some((slot, _)) = newest else { continue };
+            let change = slot.value().map_or(BaseChange::Remove, BaseChange::Put);
             return Some((key.as_slice(), change));
         }
     }

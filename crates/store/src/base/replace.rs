@@ -25,7 +25,7 @@ impl RowSink<'_, '_> {
         &mut self,
         rows: impl Iterator<Item = (&'r [u8], &'r [u8])>,
     ) -> Result<(), Error> {
-        let changes = rows.map(|(key, value)| (key, BaseChange::Insert(value)));
+        let changes = rows.map(|(key, value)| (key, BaseChange::Put(value)));
         self.writer.write_all(self.table, changes).map_err(|error| self.health.database(error))
     }
 }

@@ -2,14 +2,14 @@
 //!
 //! Every commit is two-phase and records redb's allocator state. So opening the base after a crash reads a few pages
 //! and never has to walk the whole tree. Rows arrive sorted. Where many new rows follow each other between two old ones
-//! (new task bodies at the end of the tree), a cursor builds whole leaves from them. Scattered ones (schedule rows) are
-//! inserted one by one.
+//! (new task bodies at the end of the tree), a cursor builds whole leaves from them. Neighbours that are removed go as one
+//! range. Scattered changes (schedule rows) are made one by one.
 
 use std::collections::BTreeMap;
 use std::iter::Peekable;
 use std::ops::Bound;
 
-use redb::{CursorError, Database, Durability, Table, WriteTransaction};
+use redb::{CursorError, Database, Durability, ReadableTable as _, Table, WriteTransaction};
 use z4_types::{PlantedBug, ShardId};
 
 use super::{Base, Bytes, Health, ROWS, SHARD_BYTES, SHARDS};
@@ -19,12 +19,13 @@ use crate::delta::LayerRef;
 use crate::merge::{BaseChange, merged_changes};
 use crate::meta::{Meta, Size, encode_meta};
 
-/// New rows are inserted through a cursor only if at least this many follow each other. For fewer, it is cheaper to
-/// insert them one by one.
+/// A run is a series of neighbours that are all new or all removed. Below this length it is cheaper to change them one
+/// by one.
 const RUN_MIN: usize = 8;
-/// If a cursor has inserted only a few rows, the next ones are inserted one by one: at most this many, before a
-/// cursor is tried again.
+/// After a short run, the next rows are changed one by one: at most this many, before a run is tried again.
 const PLAIN_MAX: usize = 4096;
+/// The most rows that are removed as one range. Their pages are read twice, and should still be in the cache.
+const REMOVED_RUN_MAX: usize = 512;
 /// If a checkpoint has removed this many bytes, their pages are worth an additional commit that releases them.
 const RELEASE_BYTES_MIN: u64 = 8 << 20;
 
@@ -108,7 +109,7 @@ pub(super) struct RowWriter {
     pub(super) size: Size,
     changed: u64,
     removed_bytes: u64,
-    /// How many rows to insert one by one before the next attempt with a cursor, and how many there were the last
+    /// How many rows to change one by one before the next attempt at a run, and how many there were the last
     /// time.
     plain_left: usize,
     backoff: usize,
@@ -141,14 +142,20 @@ impl RowWriter {
     ) -> Result<(), redb::Error> {
         let mut changes = sharing_cpu(changes).peekable();
         while let Some((key, change)) = changes.peek() {
-            if matches!(change, BaseChange::Insert(_)) && self.plain_left == 0 {
-                self.insert_run(table, &mut changes)?;
+            self.set_key(key);
+            if self.plain_left == 0 {
+                let run = match change {
+                    BaseChange::Remove => self.remove_run(table, &mut changes)?,
+                    BaseChange::Put(_) => self.insert_run(table, &mut changes)?,
+                };
+                self.backoff =
+                    if run < RUN_MIN { (2 * self.backoff).clamp(2 * RUN_MIN, PLAIN_MAX) } else { 0 };
+                self.plain_left = self.backoff;
                 continue;
             }
-            self.plain_left = self.plain_left.saturating_sub(1);
-            self.set_key(key);
+            self.plain_left -= 1;
             match change {
-                BaseChange::Insert(value) | BaseChange::Put(value) => self.put(table, value)?,
+                BaseChange::Put(value) => self.put(table, value)?,
                 BaseChange::Remove => self.remove(table)?,
             }
             changes.next();
@@ -173,47 +180,64 @@ impl RowWriter {
     }
 
     fn remove(&mut self, table: &mut Rows<'_>) -> Result<(), redb::Error> {
-        if let Some(old) = table.remove(self.key.as_slice())?.map(|old| old.value().len() as u64) {
-            self.changed += 1;
-            self.removed_bytes += self.key.len() as u64 + old;
-            self.size.rows -= 1;
-            self.size.bytes -= self.key.len() as u64 + old;
+        if let Some(old) = table.remove(self.key.as_slice())? {
+            self.removed(old.value().len());
         }
         Ok(())
     }
 
-    /// Inserts new rows through a cursor, as long as no existing row lies between them. If these are only a few, the
-    /// next rows are inserted one by one.
+    fn removed(&mut self, value_bytes: usize) {
+        let bytes = (self.key.len() + value_bytes) as u64;
+        self.changed += 1;
+        self.removed_bytes += bytes;
+        self.size.rows -= 1;
+        self.size.bytes -= bytes;
+    }
+
+    /// Removes rows from the current key on, as long as no other row lies between them. Returns how many.
+    fn remove_run<'l>(
+        &mut self,
+        table: &mut Rows<'_>,
+        changes: &mut Peekable<impl Iterator<Item = (&'l [u8], BaseChange<'l>)>>,
+    ) -> Result<usize, redb::Error> {
+        let (first, mut removed) = (self.key.clone(), 0);
+        for row in table.range(first.as_slice()..)?.take(REMOVED_RUN_MAX) {
+            let (stored, value) = row?;
+            let stored = stored.value().strip_prefix(&first[..SHARD_BYTES]);
+            let next =
+                changes.next_if(|(key, change)| matches!(change, BaseChange::Remove) && stored == Some(key));
+            let Some((key, _)) = next else { break };
+            self.set_key(key);
+            self.removed(value.value().len());
+            removed += 1;
+        }
+        if removed > 0 {
+            table.retain_in(first.as_slice()..=self.key.as_slice(), |_, _| false)?;
+        }
+        Ok(removed)
+    }
+
+    /// Inserts rows from the current key on, as long as they are new and no other row lies between them. Returns how many.
     fn insert_run<'l>(
         &mut self,
         table: &mut Rows<'_>,
         changes: &mut Peekable<impl Iterator<Item = (&'l [u8], BaseChange<'l>)>>,
-    ) -> Result<(), redb::Error> {
-        let mut inserted = 0;
-        {
-            let first = changes.peek().map(|(key, _)| *key).expect("the caller peeked");
-            self.set_key(first);
-            let mut cursor = table.lower_bound_mut(Bound::Included(self.key.as_slice()))?;
-            while let Some((key, BaseChange::Insert(value))) = changes.peek() {
-                self.set_key(key);
-                match cursor.insert_before(self.key.as_slice(), *value) {
-                    Ok(()) => self.added(value.len()),
-                    Err(CursorError::UnorderedKey) => break,
-                    Err(CursorError::Storage(error)) => return Err(error.into()),
-                    Err(error) => return Err(redb::Error::Corrupted(error.to_string())),
-                }
-                changes.next();
-                inserted += 1;
+    ) -> Result<usize, redb::Error> {
+        let (mut cursor, mut inserted) = (table.lower_bound_mut(Bound::Included(self.key.as_slice()))?, 0);
+        while let Some((key, BaseChange::Put(value))) = changes.peek() {
+            self.set_key(key);
+            match cursor.insert_before(self.key.as_slice(), *value) {
+                Ok(()) => self.added(value.len()),
+                // This includes a key that exists.
+                Err(CursorError::UnorderedKey) => break,
+                Err(CursorError::Storage(error)) => return Err(error.into()),
+                Err(error) => return Err(redb::Error::Corrupted(error.to_string())),
             }
-            cursor.close()?;
+            changes.next();
+            inserted += 1;
         }
-        if inserted < RUN_MIN {
-            self.backoff = (2 * self.backoff).clamp(2 * RUN_MIN, PLAIN_MAX);
-            self.plain_left = self.backoff;
-        } else {
-            self.backoff = 0;
-        }
-        Ok(())
+        cursor.close()?;
+        Ok(inserted)
     }
 }
 
