@@ -28,8 +28,9 @@ use crate::wal::{Record, Wal};
 
 /// A log file can only be reused when no shard needs it any more. So a shard that writes nothing would keep an old
 /// file in use forever. If that file is more than this many files behind the newest one, the shard's data is
-/// written again at the end of the log.
-const COPY_AFTER_SEGMENTS: u64 = 4;
+/// written again at the end of the log. So idle shards keep at most four files. A host that has more asks for
+/// one checkpoint after another, which would not help.
+const COPY_AFTER_SEGMENTS: u64 = 3;
 /// To free an old log file, the log entries of an idle shard are written again at the end of the log, unless they
 /// have more bytes than this together. If log files are tiny, the limit is a quarter of a file.
 const COPY_TAIL_BYTES_MAX: u64 = 64 << 10;

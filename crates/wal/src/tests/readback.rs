@@ -99,13 +99,19 @@ fn a_quiet_shard_is_copied_forward_and_does_not_pin_the_log() {
     let mut batch = entries(7, 1, 4, 100);
     batch.records[0].hard_state = Some(state(4, 2, 1));
     commit(&mut wal, &batch);
-    let mut next = 1;
+    let (mut next, mut before) = (1, 0);
     for _ in 0..60 {
         commit(&mut wal, &entries(1, next, next + 5, 200));
         next += 5;
         wal.release(ShardId(1), Index(next - 1));
         wal.recycle().expect("the disk is healthy");
-        assert!(wal.stats().segments <= 7, "{:?}", wal.stats());
+        let now = wal.stats().segments;
+        assert!(
+            now.min(before) <= 4,
+            "two checkpoints end a log that the host finds too long: {:?}",
+            wal.stats()
+        );
+        before = now;
     }
     assert!(wal.stats().copied_forward > 1, "more than once: {:?}", wal.stats());
     let (_, recovered) =
@@ -125,7 +131,7 @@ fn entries_that_are_never_applied_are_kept_and_do_not_let_the_log_grow() {
         wal.release(ShardId(1), Index(at + 1));
         wal.recycle().expect("the disk is healthy");
     }
-    assert!((1..=6).contains(&wal.stats().copied_forward), "once in five files at most: {:?}", wal.stats());
+    assert!((1..=7).contains(&wal.stats().copied_forward), "once in four files at most: {:?}", wal.stats());
     assert!(wal.stats().segments <= 7, "{:?}", wal.stats());
     let (mut wal, recovered) =
         open_above(&disk, 8192, &BTreeMap::from([(ShardId(1), Index(30))])).expect("whole");
