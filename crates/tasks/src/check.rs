@@ -231,6 +231,10 @@ impl Bucket {
                     let expected = Scheduled { has_state: row.is_some(), ..state.scheduled() };
                     let found = Scheduled::read(value).map_err(text)?;
                     ensure!(
+                        Scheduled::signature(value).may_have(item.signature()),
+                        "task {id} has a wrong signature"
+                    );
+                    ensure!(
                         found == expected,
                         "the schedule row of task {id} is {found:?} instead of {expected:?}"
                     );

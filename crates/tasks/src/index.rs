@@ -28,6 +28,7 @@ use crate::chunks::{self, GroupLine};
 use crate::prompt::is_prompt;
 use crate::queue::decrease;
 use crate::rows::{LeaseRow, Member, OwnedTexts, Scheduled, State, Texts, key, read_body};
+use crate::signature::Signature;
 use crate::{Fault, Owner, Read, Store};
 
 /// A task that was found by its id.
@@ -184,13 +185,13 @@ impl Bucket {
             store.put(&key::retry(id), &[]);
         }
         match found.state.member {
-            Member::None => self.schedule_as(store, id, found, None),
+            Member::None => self.schedule_as(store, id, found, None, Signature::UNKNOWN),
             Member::Named => {
                 let group = self.group_name(store, id)?;
-                self.schedule_as(store, id, found, Some(&group))
+                self.schedule_as(store, id, found, Some(&group), Signature::UNKNOWN)
             }
             // The task was leased, and its group still counts it as leased.
-            Member::Leased(_) => self.schedule_in(store, id, found, None),
+            Member::Leased(_) => self.schedule_in(store, id, found, None, Signature::UNKNOWN),
         }
     }
 
@@ -202,16 +203,17 @@ impl Bucket {
         id: TaskId,
         found: &Found,
         group: Option<&str>,
+        signature: Signature,
     ) -> Result<(), Fault> {
         if group.is_some() {
-            return self.schedule_in(store, id, found, group);
+            return self.schedule_in(store, id, found, group, signature);
         }
         let Found { state, has_state } = found;
         let key = key::schedule(state.queue, state.priority, state.next_try, id);
-        let mut value = [0; 13];
+        let mut value = [0; 21];
         let mut scheduled = state.scheduled();
         scheduled.has_state = *has_state;
-        let value = scheduled.write(&mut value);
+        let value = scheduled.write(signature, &mut value);
         if *has_state {
             store.put(&key, value);
         } else {
@@ -234,6 +236,7 @@ impl Bucket {
         id: TaskId,
         found: &Found,
         group: Option<&str>,
+        signature: Signature,
     ) -> Result<(), Fault> {
         let Found { state, has_state } = found;
         let (number, passed) = self.join_group(id, state, group)?;
@@ -247,8 +250,8 @@ impl Bucket {
         if is_prompt(id, state.next_try) {
             queue.prompt.count(id, 1);
         } else {
-            let (key, mut value) = (key::timed(state.queue, state.next_try, id), [0; 13]);
-            let value = row.write(&mut value);
+            let (key, mut value) = (key::timed(state.queue, state.next_try, id), [0; 21]);
+            let value = row.write(signature, &mut value);
             if *has_state {
                 store.put(&key, value);
             } else {

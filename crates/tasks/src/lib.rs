@@ -129,6 +129,7 @@ mod retry;
 mod rows;
 mod schedule;
 mod settings;
+mod signature;
 mod slots;
 mod stats;
 mod steps;

@@ -33,6 +33,8 @@ pub(crate) use shards::Surroundings;
 const KV: &str = "kv";
 /// The size of a scan's first page, if the statement has no smaller LIMIT.
 const FIRST_ROWS: u64 = 256;
+/// The same for a search by metadata, which passes over most rows quickly.
+const FIRST_SEARCHED_ROWS: u64 = 1_024;
 
 /// The cluster as one statement sees it.
 pub(crate) struct Cluster {
@@ -149,12 +151,13 @@ fn request(scan: &Scan) -> ReadRequest {
         Bounds::Keys { from, to } => (None, Some(Which::Keys(Keys { from, to }))),
     };
     let wanted = scan.table.columns().iter().enumerate().filter(|(at, _)| scan.wants(*at));
+    let first = if scan.metadata.is_empty() { FIRST_ROWS } else { FIRST_SEARCHED_ROWS };
     ReadRequest {
         table: scan.table.name().to_owned(),
         columns: wanted.map(|(_, (name, _))| (*name).to_owned()).collect(),
         queue,
         rows,
-        limit: scan.limit.unwrap_or(FIRST_ROWS).min(FIRST_ROWS) as u32,
+        limit: scan.limit.unwrap_or(first).min(first) as u32,
         metadata: scan.metadata.iter().cloned().map(|(name, value)| Pair { name, value }).collect(),
         ..ReadRequest::default()
     }

@@ -245,7 +245,9 @@ impl Bucket {
                 (state.phase, state.blockers) = (TaskState::Blocked, blockers.len() as u32);
                 self.block(store, id, &state, blockers, after.on_failure)?;
             }
-            None => self.schedule_as(store, id, &Found { state, has_state: false }, item.group)?,
+            None => {
+                self.schedule_as(store, id, &Found { state, has_state: false }, item.group, item.signature())?
+            }
         }
         self.queue_mut(queue)?.stats.pushed += 1;
         let name = item.key.map(|key| key.name);

@@ -101,6 +101,9 @@ impl Seen {
                 } else {
                     let key = key::timed(state.queue, state.next_try, id).to_vec();
                     let timed = self.timed.remove(&key);
+                    let fits =
+                        timed.iter().all(|value| Scheduled::signature(value).may_have(item.signature()));
+                    ensure!(fits, "task {id} has a wrong signature");
                     let timed = timed.map(|value| Scheduled::read(&value)).transpose();
                     ensure!(timed == Ok(Some(expected)), "the row by due time of task {id} is {timed:?}");
                     let first = self.first_timed.entry(state.queue).or_insert_with(|| key.clone());

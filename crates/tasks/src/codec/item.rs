@@ -5,6 +5,7 @@ use z4_types::limits::{AFTER_TASKS_MAX, GROUP_NAME_BYTES_MAX, KEY_BYTES_MAX};
 use z4_types::{Duration, Millis, Priority, RequestId, TaskId};
 
 use super::reader::{Malformed, Reader, cut, put_len, put_long_text, put_u32, put_u64, put_u128};
+use crate::signature::Signature;
 use crate::task::{Due, Key, NewTask, OnConflict, OnFailure, Retry};
 
 const DUE_AT: u8 = 1;
@@ -146,10 +147,20 @@ impl<'a> Item<'a> {
 
     /// Returns whether the metadata has this pair. It compares bytes, so it is faster than [`Self::pairs`].
     pub(crate) fn has_pair(&self, name: &str, value: &str) -> bool {
+        self.raw_pairs().any(|pair| pair == (name.as_bytes(), value.as_bytes()))
+    }
+
+    /// Returns the signature of the metadata. A task without metadata gets none, which saves space.
+    #[inline]
+    pub(crate) fn signature(&self) -> Signature {
+        if self.pairs == 0 { Signature::UNKNOWN } else { Signature::of(self.raw_pairs()) }
+    }
+
+    fn raw_pairs(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
         let mut reader = Reader::new(self.metadata);
         let mut next =
-            || reader.u32("").and_then(|len| reader.bytes(len as usize, "")).expect("checked by read");
-        (0..self.pairs).any(|_| (next(), next()) == (name.as_bytes(), value.as_bytes()))
+            move || reader.u32("").and_then(|len| reader.bytes(len as usize, "")).expect("checked by read");
+        (0..self.pairs).map(move |_| (next(), next()))
     }
 
     /// Returns when the task is first due, if it is created at `now`. A date after the year 9999 becomes the last

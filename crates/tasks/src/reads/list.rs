@@ -26,6 +26,7 @@ use super::{TaskInfo, describe, queue_number};
 use crate::codec::{Malformed, Reader};
 use crate::command::Invalid;
 use crate::rows::{Dated, QueueRecord, Scheduled, State, key};
+use crate::signature::Signature;
 use crate::{Fault, Read};
 
 /// A page of tasks ends early when its payloads and texts have this many bytes, but it has at least one task. The
@@ -125,6 +126,7 @@ pub(super) struct Row {
     /// The length of the task's payload in bytes. Only known for tasks that have not changed since they were
     /// created.
     pub(super) payload_bytes: Option<u32>,
+    pub(super) signature: Signature,
     /// False if the filter excludes the task, or if the task is found through another index.
     is_wanted: bool,
 }
@@ -132,7 +134,7 @@ pub(super) struct Row {
 impl Row {
     /// Returns the row of a wanted task, from an index that knows only one time.
     pub(super) fn new(at: (Millis, TaskId), state: TaskState, payload_bytes: Option<u32>) -> Self {
-        Self { at, state, next_try: at.0, payload_bytes, is_wanted: true }
+        Self { at, state, next_try: at.0, payload_bytes, signature: Signature::UNKNOWN, is_wanted: true }
     }
 }
 
@@ -317,6 +319,7 @@ fn gather_lines(
             let payload_bytes = Some(row.payload_bytes).filter(|_| !row.has_state);
             Ok(Row {
                 is_wanted: !untouched || !row.has_state,
+                signature: Scheduled::signature(value),
                 ..Row::new(at?, TaskState::Waiting, payload_bytes)
             })
         };

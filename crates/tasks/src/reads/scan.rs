@@ -19,6 +19,7 @@ use super::list::{Collector, ListFilter, Row, gather, read_states};
 use super::{TaskInfo, queue_number, some_time, time};
 use crate::codec::{Item, Malformed};
 use crate::rows::{State, Texts, key, read_body};
+use crate::signature::Signature;
 use crate::{Fault, Read};
 
 /// A call of [`Scan::read`] ends once the payloads and results have this many bytes.
@@ -82,6 +83,7 @@ pub struct Found {
     next_try: Millis,
     /// The length of the payload, if the task is known to have no state row.
     payload_bytes: Option<u32>,
+    signature: Signature,
 }
 
 impl Found {
@@ -95,7 +97,14 @@ impl Found {
 impl From<&TaskInfo> for Found {
     fn from(task: &TaskInfo) -> Self {
         let next_try = task.next_try().unwrap_or(task.due);
-        Self { id: task.id, deliver_at: task.deliver_at, state: task.state, next_try, payload_bytes: None }
+        Self {
+            id: task.id,
+            deliver_at: task.deliver_at,
+            state: task.state,
+            next_try,
+            payload_bytes: None,
+            signature: Signature::UNKNOWN,
+        }
     }
 }
 
@@ -151,12 +160,6 @@ impl<'a> Details<'a> {
     /// Returns the names and values of the metadata, sorted by name.
     pub fn metadata(&self) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
         self.item.pairs()
-    }
-
-    /// Returns whether the metadata has this name with this value.
-    #[must_use]
-    pub fn has_metadata(&self, name: &str, value: &str) -> bool {
-        self.item.has_pair(name, value)
     }
 }
 
@@ -221,17 +224,23 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Calls `visit` with the position and the details of the first few of `tasks`, in any order. Returns how many
-    /// these were: at least one, and fewer if the tasks are large.
+    /// Looks at the first few of `tasks`, and returns how many: at least one, and fewer if they are large. Calls `visit`,
+    /// in any order, with the position and the details of those whose metadata has all of `pairs`.
     ///
     /// # Errors
     /// If storage fails.
-    pub fn read(&self, tasks: &[Found], mut visit: impl FnMut(usize, &Details<'_>)) -> Result<usize, Fault> {
+    pub fn read(
+        &self,
+        tasks: &[Found],
+        pairs: &[(&str, &str)],
+        mut visit: impl FnMut(usize, &Details<'_>),
+    ) -> Result<usize, Fault> {
         let tasks = &tasks[..tasks.len().min(Self::READ_TASKS_MAX)];
         let changed = tasks.iter().filter(|task| task.payload_bytes.is_none());
         let states = read_states(self.store, changed.map(|task| task.id))?;
         let (mut order, mut bytes) = (Vec::with_capacity(tasks.len()), 0);
-        for (position, task) in tasks.iter().enumerate() {
+        let (wanted, mut passed) = (Signature::of(pairs.iter().copied()), tasks.len());
+        for (position, task) in tasks.iter().enumerate().filter(|(_, task)| task.signature.may_have(wanted)) {
             order.push((task.id, position));
             bytes += match states.get(&task.id) {
                 Some(row) => {
@@ -241,6 +250,7 @@ impl<'a> Scan<'a> {
                 None => task.payload_bytes.unwrap_or(0),
             } as usize;
             if bytes >= READ_BYTES_MAX {
+                passed = position + 1;
                 break;
             }
         }
@@ -249,6 +259,9 @@ impl<'a> Scan<'a> {
         let keys: Vec<&[u8]> = keys.iter().map(<[u8; 17]>::as_slice).collect();
         let mut show = |(id, position): (TaskId, usize), body: &[u8]| -> Result<(), Malformed> {
             let item = read_body(body)?;
+            if !pairs.iter().all(|(name, value)| item.has_pair(name, value)) {
+                return Ok(());
+            }
             let (state, texts) = match states.get(&id) {
                 Some(row) => State::read(id, row)?,
                 None => (State::pristine(id, &item), Texts::default()),
@@ -264,7 +277,7 @@ impl<'a> Scan<'a> {
         match malformed {
             Some(error) => Err(error.into()),
             None if shown < order.len() => Err(Fault::corrupt("an index has a task that has no body row")),
-            None => Ok(shown),
+            None => Ok(passed),
         }
     }
 }
@@ -292,8 +305,8 @@ impl First {
 
 impl Collector for First {
     #[inline]
-    fn keep(&mut self, Row { at: (deliver_at, id), state, next_try, payload_bytes, .. }: Row) {
-        self.kept.push(Found { id, deliver_at, state, next_try, payload_bytes });
+    fn keep(&mut self, Row { at: (deliver_at, id), state, next_try, payload_bytes, signature, .. }: Row) {
+        self.kept.push(Found { id, deliver_at, state, next_try, payload_bytes, signature });
         if self.kept.len() == self.sort_at {
             self.sort();
         }

@@ -6,6 +6,7 @@ use crate::codec::{Item, Malformed, Reader, put_retry, put_u32, put_u64, read_re
 use crate::command::{Due, Retry};
 use crate::fair::Number;
 use crate::rows::key;
+use crate::signature::Signature;
 
 const BODY_VERSION: u8 = 1;
 const STATE_VERSION: u8 = 1;
@@ -23,6 +24,7 @@ const HAS_STATE: u8 = 1;
 const HAS_TTL: u8 = 2;
 const HAS_KEY: u8 = 4;
 const IS_DATED: u8 = 8;
+const HAS_SIGNATURE: u8 = 16;
 
 // The flags of a state row. Most of them say that a field is present.
 const STATE_HAS_NEXT_TRY: u16 = 1;
@@ -148,7 +150,7 @@ pub(crate) struct Scheduled {
 
 impl Scheduled {
     /// Writes the stored value for a waiting task into `out`, and returns the part of `out` that is used.
-    pub(crate) fn write<'o>(&self, out: &'o mut [u8; 13]) -> &'o [u8] {
+    pub(crate) fn write<'o>(&self, signature: Signature, out: &'o mut [u8; 21]) -> &'o [u8] {
         let has_ttl = self.ttl_at != Millis::NEVER;
         out[0] = if self.has_state { HAS_STATE } else { 0 }
             | if has_ttl { HAS_TTL } else { 0 }
@@ -158,7 +160,22 @@ impl Scheduled {
         if has_ttl {
             out[5..13].copy_from_slice(&self.ttl_at.0.to_le_bytes());
         }
-        if has_ttl { &out[..] } else { &out[..5] }
+        let end = if has_ttl { 13 } else { 5 };
+        if self.has_state || signature == Signature::UNKNOWN {
+            return &out[..end];
+        }
+        out[0] |= HAS_SIGNATURE;
+        out[end..end + 8].copy_from_slice(&signature.0.to_le_bytes());
+        &out[..end + 8]
+    }
+
+    /// Returns the signature of the task's metadata from a stored value. Only searches need it.
+    #[inline]
+    pub(crate) fn signature(value: &[u8]) -> Signature {
+        match value.split_last_chunk() {
+            Some(([flags, ..], bits)) if flags & HAS_SIGNATURE != 0 => Signature(u64::from_le_bytes(*bits)),
+            _ => Signature::UNKNOWN,
+        }
     }
 
     pub(crate) fn read(value: &[u8]) -> Result<Self, Malformed> {

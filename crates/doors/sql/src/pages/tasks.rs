@@ -4,8 +4,8 @@
 //! grouping them by state reads nothing else. Any other column needs the task's stored rows, and even then the payload
 //! and the metadata are only copied if they are wanted. The result of a task is in yet another row.
 //!
-//! A request can name pairs of metadata. Nothing is copied of the tasks that lack them, so a search costs little more
-//! than reading, and a page for another host has only the tasks that were found.
+//! A request can name pairs of metadata. Nothing is copied of the tasks that lack them, and most of these are not even
+//! read (ADR-0024). So a page for another host has only the tasks that were found.
 
 use std::borrow::Cow;
 
@@ -160,13 +160,11 @@ fn read_stored(
     let (mut kept, mut cells, width) = (Vec::new(), Vec::new(), origins.len());
     // The tasks of a batch are visited in any order, so their cells wait here.
     let mut rows = vec![NULL; tasks.len().min(Scan::READ_TASKS_MAX) * width];
+    let pairs: Vec<(&str, &str)> = request.metadata.iter().map(|pair| (&*pair.name, &*pair.value)).collect();
     for batch in tasks.chunks(Scan::READ_TASKS_MAX) {
         offer_core();
         let (mut wanted, mut results) = (Vec::new(), Vec::new());
-        let read = scan.read(batch, |at, task| {
-            if !request.metadata.iter().all(|pair| task.has_metadata(&pair.name, &pair.value)) {
-                return;
-            }
+        let read = scan.read(batch, &pairs, |at, task| {
             wanted.push(at);
             for (cell, origin) in (at * width..).zip(origins) {
                 match origin {

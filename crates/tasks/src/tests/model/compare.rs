@@ -75,7 +75,7 @@ fn compare_scans(all: &[TaskInfo], store: &StrictStore, queue: &QueueName) {
     assert!(ids(earlier).eq(all[..all.len() / 2].iter().rev().take(3).map(|task| task.id)));
     let found = scan.first(start..end, 1_000).expect("reads");
     assert_eq!(found.len(), all.len());
-    let read = scan.read(&found, |at, details| {
+    let read = scan.read(&found, &[], |at, details| {
         let (found, info) = (found[at], &all[at]);
         assert_eq!(
             (found.id, found.state, found.deliver_at, found.next_try()),
@@ -91,6 +91,11 @@ fn compare_scans(all: &[TaskInfo], store: &StrictStore, queue: &QueueName) {
         );
     });
     assert_eq!(read, Ok(all.len().min(Scan::READ_TASKS_MAX)));
+    for pair in &middle.metadata {
+        let mut matches = vec![false; all.len().min(Scan::READ_TASKS_MAX)];
+        assert_eq!(scan.read(&found, &[(&pair.0, &pair.1)], |at, _| matches[at] = true), read);
+        assert!(matches.iter().zip(all).all(|(matches, task)| *matches == task.metadata.contains(pair)));
+    }
 }
 
 fn compare_due(

@@ -93,7 +93,7 @@ pub(super) fn new_task() -> BoxedStrategy<NewTask> {
             |(due, priority, size, max_attempts, retry, ttl, request, (group, key), (after, on_failure))| {
                 NewTask {
                     payload: vec![b'p'; size].into(),
-                    metadata: Vec::new(),
+                    metadata: (0..size % 3).map(|n| (format!("k{n}"), (size % 2).to_string())).collect(),
                     due,
                     priority,
                     max_attempts,
