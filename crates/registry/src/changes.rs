@@ -7,6 +7,7 @@
 //! # Not here
 //! - Storing and following the events: `z4-host`.
 //! - Measured loads. They change all the time and would push everything else out of the feed.
+//! - The claims of leaders. They only prepare changes of members, which have their own events.
 
 use z4_types::{HostId, Millis, ShardId};
 

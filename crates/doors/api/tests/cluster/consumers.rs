@@ -112,7 +112,13 @@ async fn long_polls_end_although_their_bucket_moves_again_and_again() {
             let name = format!("half-{round}");
             client.split_shard("tasks-2", &name).await.expect("splits");
             settled(&cluster, 0, 3).await;
-            client.delete_shard(&name).await.expect("deletes");
+            // The leader of the registry may change meanwhile.
+            while let Err(error) = client.delete_shard(&name).await {
+                if error.kind() == Kind::NotFound {
+                    break;
+                }
+                assert_eq!(error.kind(), Kind::OutcomeUnknown, "{error}");
+            }
             settled(&cluster, 0, 2).await;
         }
     };
