@@ -235,7 +235,12 @@ async fn everywhere<I: Item>(
 async fn at_leader<I: Item>(call: Call<'_>, items: Vec<I>) -> Result<Split, Failure> {
     let local = |request| async move {
         // This host leads the shard now. The items were valid before, so they can be converted again.
-        Ok(I::reply(I::here(call, I::items(request)?).await?))
+        let items = I::items(request)?;
+        // Or the bucket of the first item has just moved here without the others. Then the batch must be divided again.
+        if !elsewhere(call, &call.handle().registry(), &items).is_empty() {
+            return Err(status::refusal(&Refusal::BucketMoved(items[0].task().bucket())));
+        }
+        Ok(I::reply(I::here(call, items).await?))
     };
     call.serve(Destination::Buckets(items[0].task().bucket()), I::request(items), local).await.map(I::split)
 }
