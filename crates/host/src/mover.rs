@@ -39,7 +39,7 @@ const EMPTY_BUCKETS_MAX: usize = 128;
 const RETRY: Duration = Duration::from_millis(50);
 /// The longest rest between two chunks. A step that takes longer is waiting for a disk or the network, not working.
 const REST_MAX: Duration = Duration::from_millis(20);
-/// If even the quickest step takes several times as long as this, steps get as many times more rows, up to [`SCALE_MAX`]. Where commits
+/// If the quickest step takes n times this long, each step gets n times the rows, up to [`SCALE_MAX`]. Where commits
 /// are slow, small steps would take hours, and callers do not notice larger ones.
 const STEP_TIME: Duration = Duration::from_millis(6);
 const SCALE_MAX: u32 = 16;

@@ -44,7 +44,7 @@ impl Cluster {
         self.start(opened.await?).await
     }
 
-    /// Writes the records of new replicas, and starts them and all that could not be opened before.
+    /// Records new replicas and starts them. Also tries again to start those that could not be opened before.
     pub(super) async fn add_replicas(self: &Arc<Self>, mut replicas: Vec<NewReplica>) -> Result<(), Error> {
         let this = Arc::clone(self);
         let opened = blocking(move || {

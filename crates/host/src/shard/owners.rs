@@ -69,7 +69,7 @@ struct Pass {
     after: Option<Lease>,
     looked_at: u64,
     wanted: BTreeMap<Owner, Wanted>,
-    /// The buckets in which leases of consumers that were never connected to this leader end as well.
+    /// In these buckets, a lease also ends if its consumer has never connected to this leader.
     strangers: BucketSet,
 }
 

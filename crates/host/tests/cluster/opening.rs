@@ -5,7 +5,7 @@ use z4_host::{Apply, At, Bytes, Config, Fault, Host, Machines, Outcome, Placemen
 
 use super::until;
 
-/// Counts how often it has failed to open. It opens once the count is None.
+/// A machine that fails to open and counts the attempts, until the test sets the count to None.
 struct Unreadable(watch::Sender<Option<u32>>);
 
 impl Apply for Unreadable {
