@@ -6,7 +6,6 @@ mod watch;
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
-use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
 use z4_grpc::{Door, is_forwarded};
@@ -33,11 +32,7 @@ impl Events for EventsService {
         &self,
         request: Request<v1::ListEventsRequest>,
     ) -> Result<Response<v1::ListEventsResponse>, Status> {
-        let began = Instant::now();
-        let once = |call, request| list::once(call, request, began);
-        self.door
-            .long_poll(request, list::WAIT_MAX, |call, request| crate::moves::follow(call, request, once))
-            .await
+        self.door.long_poll(request, list::WAIT_MAX, list::once).await
     }
 
     async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {

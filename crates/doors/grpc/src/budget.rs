@@ -163,6 +163,12 @@ impl Budget {
         CALLS_MAX - self.calls.available_permits()
     }
 
+    /// Returns how many of the open calls and streams wait for something.
+    #[must_use]
+    pub fn waiting_calls(&self) -> usize {
+        WAITING_MAX - self.waiting.available_permits()
+    }
+
     /// Returns how many bytes of memory all messages use now.
     #[must_use]
     pub fn used(&self) -> usize {

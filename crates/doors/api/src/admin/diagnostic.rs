@@ -122,6 +122,7 @@ fn json(door: &Door, snapshot: &Snapshot) -> Value {
             "stalled_ms": threads.stalled_ns.load(Relaxed) / 1_000_000,
         },
         "calls": door.budget().calls(),
+        "waiting_calls": door.budget().waiting_calls(),
         "message_bytes": door.budget().used(),
         "request_bytes": handle.request_bytes(),
         "wall_ahead_ms": threads.wall_ahead_ms.load(Relaxed).cast_signed(),

@@ -2,6 +2,7 @@
 //!
 //! # Invariants
 //! - A call that waits registers as a watcher before it reads. So no event between the two is missed.
+//! - A call that waits has a fixed place in the events. So it misses none if it is repeated at another leader or shard.
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use z4_tasks::{EventPage, Events, Position, ResumeToken, Start};
 use z4_types::limits::LIST_PAGE_MAX;
 use z4_types::{BucketId, Kind, QueueName};
 
-use crate::moves::wait_left;
+use crate::moves::{follow, wait_left};
 
 /// How long a call can wait for the first event.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -30,13 +31,19 @@ const PAGE_DEFAULT: u32 = 100;
 pub(super) async fn once(
     call: Call<'_>,
     mut request: v1::ListEventsRequest,
-    began: Instant,
 ) -> Result<v1::ListEventsResponse, Failure> {
     let asked = request.wait.map(|span| duration(span, "wait")).transpose()?;
-    let left = asked.map(|asked| wait_left(asked, WAIT_MAX, began));
-    request.wait = left.map(pb_duration);
-    let _waiting = if request.wait.is_some() { Some(call.wait()?) } else { None };
-    list(call, request).await
+    let Some(asked) = asked else { return follow(call, request, list).await };
+    let (began, _waiting) = (Instant::now(), call.wait()?);
+    if request.from == v1::EventsFrom::Now as i32 {
+        let now = follow(call, v1::ListEventsRequest { wait: None, ..request.clone() }, list).await?;
+        (request.resume_token, request.from) = (now.resume_token, v1::EventsFrom::Unspecified as i32);
+    }
+    follow(call, request, |call, request| {
+        let wait = Some(pb_duration(wait_left(asked, WAIT_MAX, began)));
+        list(call, v1::ListEventsRequest { wait, ..request })
+    })
+    .await
 }
 
 pub(super) async fn list(

@@ -346,8 +346,7 @@ async fn p9_calls_wait_for_a_leader_as_long_as_their_deadline_allows_and_no_long
     assert_eq!((failure.kind, &*failure.reason), (Kind::Unavailable, reason::NO_LEADER), "{failure}");
 
     // The leader is dead, which is noticed at once. Then another one is elected.
-    let dead = TcpListener::bind("127.0.0.1:0").await.expect("a port").local_addr().expect("bound");
-    a.believe(Route::There { host: HostId("dead".into()), address: dead.to_string() });
+    a.believe(Route::There { host: HostId("dead".into()), address: "127.0.0.1:1".into() });
     let mut client = a.tasks();
     let waiting = tokio::spawn(async move { client.create_task(create("late")).await });
     let mut puller = Puller::open(&a).await;
@@ -479,6 +478,34 @@ async fn calls_to_a_frozen_leader_are_repeated_at_the_next_one_if_that_is_safe()
         "{failure}"
     );
     assert_eq!(b.waiting("mail").await, 2, "a call that may have been done is not repeated");
+    a.stop().await;
+    b.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_call_that_waits_for_events_from_now_misses_none_when_it_is_repeated() {
+    let (a, b) = pair().await;
+    let client = z4_client::Client::connect([b.address.as_str()]).expect("an address");
+    client.create_queue("mail", z4_client::QueuePatch::new().events_kept(10)).await.expect("made");
+    b.create("mail", task("before")).await.expect("created");
+    let request = v1::ListEventsRequest {
+        queue: "mail".into(),
+        from: v1::EventsFrom::Now as i32,
+        wait: Some(PbDuration { seconds: 30, nanos: 0 }),
+        ..Default::default()
+    };
+    let mut events = v1::events_client::EventsClient::new(a.channel.clone());
+    let waiting = tokio::spawn(async move { events.list_events(request).await });
+    let waits = async { while b.number("waiting_calls").await == 0 {} };
+    tokio::time::timeout(SOON, waits).await.expect("waits soon");
+
+    let frozen = Frozen::start().await;
+    a.believe(Route::There { host: HostId("frozen".into()), address: frozen.address.clone() });
+    frozen.until_asked("mail").await;
+    let id = b.create("mail", task("meanwhile")).await.expect("created");
+    a.believe(b.route_to());
+    let page = waiting.await.expect("no panic").expect("lists").into_inner();
+    assert_eq!(page.events.into_iter().map(|event| event.task_id).collect::<Vec<_>>(), [id]);
     a.stop().await;
     b.stop().await;
 }
