@@ -16,7 +16,7 @@
 //!   others, and their rows stay equal.
 //!
 //! # Caveats
-//! - The shard waits while the value is saved, for up to ten minutes. If that is too long, keep the state in rows instead.
+//! - The shard waits while a large value is saved, for up to ten minutes. If that is too long, keep the state in rows instead.
 //! - Replicas can only compare their values when these are saved. So a small value is saved after every entry, and a
 //!   large one also when its oldest command is a minute old.
 
@@ -149,8 +149,11 @@ impl<V: Value, N: Fn() -> V + Send + 'static> InMemory<V, N> {
     }
 
     fn save(&mut self, rows: &mut dyn Store) -> Result<(), Fault> {
-        // All replicas save at the same command. If that counted as a hang, they would all stop.
-        rows.expect_long_call();
+        // All replicas save at the same command. If a long save counted as a hang, they would all stop. But a small value
+        // has no reason to take long, so then another replica should take over.
+        if self.saved_bytes + self.commands_bytes > PIECE_BYTES {
+            rows.expect_long_call();
+        }
         let mut pieces = Pieces { rows, piece: Vec::with_capacity(PIECE_BYTES), count: 0, bytes: 0 };
         let saved = self.value.save(&mut pieces);
         saved.map_err(|error| Fault {
@@ -271,6 +274,7 @@ impl io::Write for Pieces<'_> {
         let taken = bytes.len().min(PIECE_BYTES - self.piece.len());
         self.piece.extend_from_slice(&bytes[..taken]);
         if self.piece.len() == PIECE_BYTES {
+            self.rows.expect_long_call();
             self.end_piece();
         }
         Ok(taken)
@@ -364,6 +368,47 @@ mod tests {
         last.reload(&rows).expect("reads");
         assert_eq!(last.value.0, steady.value.0);
         assert!(rows.rows().len() > 3, "the value takes several rows");
+    }
+
+    /// Rows that note whether a call has asked for more time.
+    struct Timed(MemoryStore, bool);
+
+    impl Read for Timed {
+        fn get(&self, key: &[u8]) -> Result<Option<std::borrow::Cow<'_, [u8]>>, Fault> {
+            self.0.get(key)
+        }
+
+        fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut crate::Visit<'_>) -> Result<(), Fault> {
+            self.0.scan(from, to, visit)
+        }
+    }
+
+    impl Store for Timed {
+        fn insert(&mut self, key: &[u8], value: &[u8]) {
+            self.0.insert(key, value);
+        }
+
+        fn put(&mut self, key: &[u8], value: &[u8]) {
+            self.0.put(key, value);
+        }
+
+        fn delete(&mut self, key: &[u8]) {
+            self.0.delete(key);
+        }
+
+        fn expect_long_call(&mut self) {
+            self.1 = true;
+        }
+    }
+
+    #[test]
+    fn only_a_value_that_is_or_was_large_gets_more_time_to_save() {
+        let (mut machine, mut rows) = (machine(), Timed(MemoryStore::new(), false));
+        for (bytes, asks) in [(10, false), (100_000, true), (10, true), (10, false)] {
+            machine.value.0 = "x".repeat(bytes);
+            machine.save(&mut rows).expect("saves");
+            assert_eq!(std::mem::take(&mut rows.1), asks, "{bytes}");
+        }
     }
 
     #[test]
