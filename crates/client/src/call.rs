@@ -399,7 +399,7 @@ mod tests {
 
     #[tokio::test]
     async fn p9_a_dead_port_fails_within_the_deadline_or_at_once_with_fail_fast() {
-        let address = dead_address().await;
+        let address = dead_address();
         let timeout = Duration::from_millis(300);
         for fail_fast in [true, false] {
             let client = Client::builder([address.as_str()]).timeout(timeout).fail_fast(fail_fast).build();

@@ -94,10 +94,9 @@ impl Fake {
     }
 }
 
-/// Returns an address where nobody listens.
-pub(crate) async fn dead_address() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback");
-    listener.local_addr().expect("bound").to_string()
+/// Returns an address where nobody listens. The system never gives this port to a test that asks for a free one.
+pub(crate) fn dead_address() -> String {
+    "127.0.0.1:1".into()
 }
 
 type Replies<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;

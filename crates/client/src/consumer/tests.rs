@@ -186,7 +186,7 @@ async fn an_unanswered_ack_counts_as_lost_if_the_task_still_exists() {
 #[tokio::test]
 async fn an_ack_that_could_not_be_sent_was_certainly_not_done() {
     let (mut first, mut second) = (Fake::start().await, Fake::start().await);
-    let addresses = [first.address.clone(), dead_address().await, second.address.clone()];
+    let addresses = [first.address.clone(), dead_address(), second.address.clone()];
     let client = Client::connect(addresses).expect("addresses");
     let finish = Arc::new(Notify::new());
     let may_finish = Arc::clone(&finish);

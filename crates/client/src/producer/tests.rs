@@ -122,7 +122,7 @@ async fn an_invalid_task_does_not_affect_the_others() {
 
 #[tokio::test]
 async fn p9_a_push_to_a_dead_port_fails_within_its_deadline() {
-    let address = dead_address().await;
+    let address = dead_address();
     let client = Client::connect([address.as_str()]).expect("address");
     let producer = client.producer("q").timeout(Duration::from_millis(200)).build().expect("producer");
     let start = Instant::now();
@@ -146,7 +146,7 @@ async fn a_push_without_an_answer_in_time_is_an_unknown_outcome() {
 #[tokio::test]
 async fn if_an_address_fails_the_second_one_is_used() {
     let mut fake = Fake::start().await;
-    let producer = producer(&[&dead_address().await, &fake.address]);
+    let producer = producer(&[&dead_address(), &fake.address]);
     let push = tokio::spawn(async move { producer.push(NewTask::new("x")).await });
     let mut session = fake.push().await;
     let request = next(&mut session).await;
@@ -281,7 +281,7 @@ async fn a_producer_leaves_a_forwarded_stream_for_the_leader_when_all_is_answere
 #[tokio::test]
 async fn a_leader_that_the_client_cannot_reach_is_asked_through_another_host() {
     let mut follower = Fake::start().await;
-    let elsewhere = dead_address().await;
+    let elsewhere = dead_address();
     let producer = producer(&[&follower.address]);
     let push = || {
         let producer = producer.clone();
