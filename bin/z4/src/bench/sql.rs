@@ -4,8 +4,8 @@
 //! checked. Then tasks are pushed at a fixed rate, in turns alone and while one client scans all tasks again and again.
 //!
 //! # Caveats
-//! - The tasks are created in the order of their dates. If the dates were shuffled, z4 would read the bodies of a range
-//!   from all over its file, which is slower.
+//! - The tasks are created in the order of their dates. If the dates were shuffled, `LIKE` would read the bodies of a
+//!   range from all over the file, which is slower. A search with `=` reads few bodies (ADR-0024).
 
 mod mariadb;
 
@@ -20,7 +20,7 @@ use z4_mysql::client::Client;
 
 use super::Plan;
 use super::link::{Link, PUSH, now_ns};
-use super::report::{Micros, Sample, micros, record};
+use super::report::{Micros, SERVER_CPU, Sample, micros, record};
 use super::schedule::Schedule;
 use super::target::Target;
 use super::wire::{self, PushAnswer};
@@ -51,15 +51,7 @@ pub(crate) async fn run(plan: &Plan, target: &mut Target) -> Result<Vec<Sample>>
     let address =
         target.child().context("this benchmark starts its own server; leave out --target")?.sql_address();
     let tasks = Tasks { queue: target.queue("sql").await?, count: plan.tasks.unwrap_or(TASKS_DEFAULT) };
-    let client = target.client()?;
-    for first in (0..tasks.count).step_by(plan.batch as usize) {
-        let batch = (first..tasks.count).take(plan.batch as usize).map(|n| task(n, plan));
-        client
-            .create_batch(&tasks.queue, batch.collect())
-            .await?
-            .into_iter()
-            .try_for_each(|id| id.map(drop))?;
-    }
+    let mut samples = vec![create(plan, target, &tasks).await?];
     let mut mariadb = None;
     if let (Some(program), Some(folder)) = (&plan.mariadb, target.folder()) {
         let server = MariaDb::start(program, &folder.join("mariadb")).await?;
@@ -71,10 +63,24 @@ pub(crate) async fn run(plan: &Plan, target: &mut Target) -> Result<Vec<Sample>>
     let servers: Vec<String> =
         [address.clone()].into_iter().chain(mariadb.as_ref().map(MariaDb::address)).collect();
     let asked = tasks.clone();
-    let mut samples = spawn_blocking(move || statements(&servers, &asked)).await??;
+    samples.extend(spawn_blocking(move || statements(&servers, &asked)).await??);
     drop(mariadb);
     samples.extend(pushes_and_scans(plan, target, &address, &tasks).await?);
     Ok(samples)
+}
+
+/// Creates the tasks. The other benchmarks have no metadata, so only this shows what it costs.
+async fn create(plan: &Plan, target: &Target, tasks: &Tasks) -> Result<Sample> {
+    let (client, began, cpu) = (target.client()?, Instant::now(), target.cpu_seconds());
+    for first in (0..tasks.count).step_by(plan.batch as usize) {
+        let batch = (first..tasks.count).take(plan.batch as usize).map(|n| task(n, plan));
+        let ids = client.create_batch(&tasks.queue, batch.collect()).await?;
+        ids.into_iter().try_for_each(|id| id.map(drop))?;
+    }
+    let rate = tasks.count as f64 / began.elapsed().as_secs_f64();
+    target.until_quiet().await;
+    let cpu = (target.cpu_seconds() - cpu) * 1e6 / tasks.count as f64;
+    Ok(Sample::new("sql: create with metadata", rate, "tasks/s").detail(SERVER_CPU, cpu))
 }
 
 fn task(n: u64, plan: &Plan) -> NewTask {
@@ -104,8 +110,12 @@ impl Tasks {
         Ok(())
     }
 
+    /// Reads every task. Signatures do not help with this filter, so each body goes through the engine.
     fn scan(&self, client: &mut Client) -> Result<()> {
-        self.search(client, "id, metadata", 0, self.count)
+        let filter = "JSON_UNQUOTE(JSON_EXTRACT(metadata, '$.user_id')) LIKE 'user7@%'";
+        let rows = client.query(&format!("SELECT id {} AND {filter}", self.range(0, self.count)))?;
+        ensure!(rows.len() == 1, "{} tasks were found", rows.len());
+        Ok(())
     }
 }
 
@@ -122,14 +132,10 @@ fn statements(servers: &[String], tasks: &Tasks) -> Result<Vec<Sample>> {
         compare("search the same 1,000", servers, 500, |client, _, _| {
             tasks.search(client, "*", 0, SHORT_TASKS)
         })?,
-        compare("search in all tasks", servers, 5, |client, _, _| tasks.scan(client))?,
-        // The scan cannot test this filter itself, so each task goes through the engine.
-        compare("LIKE in all tasks", servers, 5, |client, _, _| {
-            let filter = "JSON_UNQUOTE(JSON_EXTRACT(metadata, '$.user_id')) LIKE 'user7@%'";
-            let rows = client.query(&format!("SELECT id {} AND {filter}", tasks.range(0, tasks.count)))?;
-            ensure!(rows.len() == 1, "{} tasks were found", rows.len());
-            Ok(())
+        compare("search in all tasks", servers, 5, |client, _, _| {
+            tasks.search(client, "id, metadata", 0, tasks.count)
         })?,
+        compare("LIKE in all tasks", servers, 5, |client, _, _| tasks.scan(client))?,
         compare("count all tasks", servers, 5, |client, _, _| {
             let rows = client.query(&format!("SELECT COUNT(*) {}", tasks.range(0, tasks.count)))?;
             ensure!(rows == [[tasks.count.to_string()]], "the count is {rows:?}");
