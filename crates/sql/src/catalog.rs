@@ -255,6 +255,11 @@ const LISTINGS: &[Listing] = &[
         columns: "GRANTEE TABLE_CATALOG TABLE_SCHEMA TABLE_NAME COLUMN_NAME PRIVILEGE_TYPE IS_GRANTABLE",
         rows: nothing,
     },
+    Listing {
+        name: "COLUMN_STATISTICS",
+        columns: "SCHEMA_NAME TABLE_NAME COLUMN_NAME HISTOGRAM",
+        rows: nothing,
+    },
     Listing { name: "ENGINES", columns: "ENGINE SUPPORT COMMENT TRANSACTIONS XA SAVEPOINTS", rows: engines },
     Listing {
         name: "EVENTS",

@@ -23,6 +23,7 @@ mod from;
 mod pushdown;
 mod query;
 mod scope;
+mod task_keys;
 mod times;
 mod typed;
 

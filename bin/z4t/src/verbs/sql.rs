@@ -4,6 +4,7 @@
 //! that are not UTF-8 are printed as `0x…`, as the `mysql` prompt does.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use unicode_width::UnicodeWidthStr as _;
 use z4_proto::v1::QueryResponse;
@@ -72,16 +73,33 @@ fn csv(result: &QueryResponse) -> Vec<String> {
 /// The objects are written by hand, so that columns keep their order and decimals all their digits.
 fn json(result: &QueryResponse) -> Vec<String> {
     let quoted = |text: &str| serde_json::Value::from(text).to_string();
-    let member = |(column, cell): (&Column, &Cell)| {
+    let member = |((column, name), cell): ((&Column, &String), &Cell)| {
         let value = match (text(cell), column.kind()) {
             (None, _) => "null".to_owned(),
             (Some(text), Kind::Number | Kind::Json) => text.replace(['\n', '\r'], " "),
             (Some(text), _) => quoted(&text),
         };
-        format!("{}:{value}", quoted(&column.name))
+        format!("{}:{value}", quoted(name))
     };
-    let members = |cells: &[Cell]| result.columns.iter().zip(cells).map(member).collect::<Vec<_>>().join(",");
+    let names = unique_names(&result.columns);
+    let members = |cells: &[Cell]| {
+        result.columns.iter().zip(&names).zip(cells).map(member).collect::<Vec<_>>().join(",")
+    };
     result.rows.iter().map(|row| format!("{{{}}}", members(&row.cells))).collect()
+}
+
+/// Adds `_2`, `_3` and so on to repeated names. Most readers of JSON keep only one member of each name.
+fn unique_names(columns: &[Column]) -> Vec<String> {
+    let mut taken: BTreeSet<String> = columns.iter().map(|column| column.name.clone()).collect();
+    let mut seen = BTreeSet::new();
+    let names = columns.iter().map(|Column { name, .. }| {
+        if seen.insert(name) {
+            return name.clone();
+        }
+        let mut numbered = (2..).map(|number| format!("{name}_{number}"));
+        numbered.find(|name| taken.insert(name.clone())).expect("some number is free")
+    });
+    names.collect()
 }
 
 #[cfg(test)]
@@ -89,6 +107,12 @@ mod tests {
     use z4_proto::v1::query_response::Row;
 
     use super::*;
+
+    #[test]
+    fn json_loses_no_column_whose_name_is_repeated() {
+        let columns = ["a", "a", "a_2", "a"].map(|name| Column { name: name.into(), ..Column::default() });
+        assert_eq!(unique_names(&columns), ["a", "a_3", "a_2", "a_4"]);
+    }
 
     #[test]
     fn each_format_tells_null_from_empty_and_keeps_its_shape() {

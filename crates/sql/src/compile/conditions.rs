@@ -6,7 +6,7 @@
 
 use sqlparser::ast::{BinaryOperator, Expr, InTarget, Query};
 
-use super::pushdown::as_match;
+use super::pushdown::{as_match, day_bounds};
 use super::query::{Block, bare};
 use super::scope::{Compiler, Condition};
 use super::typed::{Origin, Typed, call, list};
@@ -28,7 +28,7 @@ pub(super) fn compare(left: Typed, operator: &str, right: Typed) -> Result<Typed
     {
         return Ok(condition(sql));
     }
-    Ok(condition(format!("{} {operator} {}", left.sql, right.sql)))
+    Ok(condition(format!("{} {operator} {}{}", left.sql, right.sql, day_bounds(&left, operator, &right))))
 }
 
 /// Returns the type in which MySQL compares two values.
@@ -98,10 +98,12 @@ pub(super) fn comparable(value: Typed, others: Vec<Typed>, place: &str) -> Resul
 impl Compiler<'_> {
     /// Compiles the condition of WHERE or ON.
     pub(super) fn filter(&mut self, filter: &Expr) -> Result<String> {
+        self.scope().is_testing = true;
         let sql = match self.ranges_with_subquery(filter)? {
             Some(sql) => sql,
             None => self.raw(filter)?.truth()?,
         };
+        self.scope().is_testing = false;
         if self.context.explain {
             self.note_conditions(filter);
         }
@@ -160,7 +162,8 @@ impl Compiler<'_> {
         if value.origin.is_some() {
             return Ok(condition(format!("{0} >= {1} AND {0} <= {2}", value.sql, ends[0].sql, ends[1].sql)));
         }
-        Ok(condition(format!("{} BETWEEN {} AND {}", value.sql, ends[0].sql, ends[1].sql)))
+        let bounds = day_bounds(&value, ">=", &ends[0]) + &day_bounds(&value, "<=", &ends[1]);
+        Ok(condition(format!("{} BETWEEN {} AND {}{bounds}", value.sql, ends[0].sql, ends[1].sql)))
     }
 
     pub(super) fn is_in(&mut self, value: &Expr, target: &InTarget) -> Result<Typed> {

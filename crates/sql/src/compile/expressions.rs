@@ -46,7 +46,12 @@ impl Compiler<'_> {
     fn form(&mut self, whole: &Expr) -> Result<Typed> {
         use CeilFloorKind::DateTimeField as To;
         match whole {
-            Expr::Identifier(_) | Expr::CompoundIdentifier(_) => self.name(whole),
+            Expr::Identifier(_) | Expr::CompoundIdentifier(_) => {
+                let value = self.name(whole)?;
+                let is_tested = self.scope().is_testing;
+                self.task_keys.note(&value, is_tested);
+                Ok(value)
+            }
             Expr::Value(literal) => self.literal(&literal.value),
             Expr::TypedString(literal) => {
                 typed_literal(&literal.data_type, self.literal(&literal.value.value)?)

@@ -10,6 +10,7 @@ use sqlparser::ast::{
 use super::conditions::compare;
 use super::query::{check_alias, rename, seen_as};
 use super::scope::{Compiler, Field, Fields, Scope, find, split_name};
+use super::task_keys::TaskKeys;
 use super::typed::Typed;
 use crate::catalog::{self, Definition, Listing};
 use crate::error::{Error, Result, refuse};
@@ -71,8 +72,10 @@ impl Compiler<'_> {
                 self.scopes.push(Scope { fields: combine(left.fields, right.fields)?, ..Scope::default() });
                 (self.filter(on)?, self.scopes.pop().expect("it was just pushed").fields)
             }
-            JoinConstraint::Using(names) if exchanged => using(right.fields, left.fields, names)?,
-            JoinConstraint::Using(names) => using(left.fields, right.fields, names)?,
+            JoinConstraint::Using(names) if exchanged => {
+                using(right.fields, left.fields, names, &mut self.task_keys)?
+            }
+            JoinConstraint::Using(names) => using(left.fields, right.fields, names, &mut self.task_keys)?,
             _ => return refuse(format!("{join}: use ON")),
         };
         self.spend(sql.len())?;
@@ -145,7 +148,8 @@ impl Compiler<'_> {
             } else {
                 at
             };
-            let value = Typed { origin: Some((number, at)), ..Typed::new(format!("t{number}.c{at}"), ty) };
+            let sql = self.task_keys.column(name, (number, at));
+            let value = Typed { origin: Some((number, at)), ..Typed::new(sql, ty) };
             Field { table: alias.to_owned(), name: name.to_owned(), value }
         };
         let sql = match definition {
@@ -186,13 +190,21 @@ fn combine(mut left: Fields, right: Fields) -> Result<Fields> {
 }
 
 /// Returns the condition and the columns of a join with USING. The shared columns come first, and only once.
-fn using(mut left: Fields, mut right: Fields, names: &[ObjectName]) -> Result<(String, Fields)> {
+fn using(
+    mut left: Fields,
+    mut right: Fields,
+    names: &[ObjectName],
+    task_keys: &mut TaskKeys,
+) -> Result<(String, Fields)> {
     let names = names.iter().map(|name| Ok(split_name(name)?.1)).collect::<Result<Vec<_>>>()?;
     let mut conditions = Vec::new();
     for name in &names {
         let side =
             |fields: &Fields| find(fields.visible(), name)?.cloned().ok_or_else(|| Error::no_column(name));
-        conditions.push(compare(side(&left)?, "=", side(&right)?)?.sql);
+        let (left, right) = (side(&left)?, side(&right)?);
+        task_keys.note(&left, true);
+        task_keys.note(&right, true);
+        conditions.push(compare(left, "=", right)?.sql);
     }
     let shared = |field: &Field| names.iter().any(|name| field.name.eq_ignore_ascii_case(name));
     left.visible.sort_by_key(|at| !shared(&left.all[*at]));

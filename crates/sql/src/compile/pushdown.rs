@@ -6,6 +6,8 @@
 //!
 //! For `queue = 'a' AND (range OR range)`, SQLite runs one scan for each range, and offers the queue to both. It does not
 //! do that with a condition that has a subquery. So we copy such a condition into each side of the OR ourselves.
+//!
+//! A scan cannot use a comparison with `DATE(deliver_at)`, so we add the bounds that follow from it.
 
 use sqlparser::ast::BinaryOperator::{self, And, Eq, Or};
 use sqlparser::ast::{Expr, InTarget};
@@ -13,18 +15,44 @@ use sqlparser::ast::{Expr, InTarget};
 use super::query::{bare, own_name};
 use super::scope::Compiler;
 use super::typed::Typed;
+use crate::calendar::DAY;
 use crate::error::Result;
+use crate::functions::Cell;
 use crate::json;
 
 /// Returns `member = value` as a MATCH, if it compares the text of a member of a column with a constant.
 pub(super) fn as_match(member: &Typed, value: &Typed) -> Option<String> {
     let arguments = member.sql.strip_prefix("z4__json_extract_text(")?.strip_suffix("')")?;
     let (column, path) = arguments.split_once(", '")?;
-    if path.contains('\'') || !column.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'.') {
+    if path.contains('\'') || !is_bare_column(column) {
         return None;
     }
     let pair = json::join_pair(&json::member_name(path)?, value.constant_text()?);
     Some(format!("{column} MATCH {}", Typed::text(&pair).sql))
+}
+
+/// If `left operator right` compares the day of a column with a constant, returns the bounds of the column that follow
+/// from it. Each begins with AND. They may be a day too wide, so the comparison must stay.
+pub(super) fn day_bounds(left: &Typed, operator: &str, right: &Typed) -> String {
+    let mut bounds = String::new();
+    for (day, other, later, earlier) in
+        [(left, right, [">", ">="], ["<", "<="]), (right, left, ["<", "<="], [">", ">="])]
+    {
+        let column = day.sql.strip_prefix("z4_date(").and_then(|rest| rest.strip_suffix(')'));
+        let Some(column) = column.filter(|column| is_bare_column(column)) else { continue };
+        let Some(Cell::Integer(micros)) = other.constant else { continue };
+        if operator == "=" || later.contains(&operator) {
+            bounds += &format!(" AND {column} >= {micros}");
+        }
+        if operator == "=" || earlier.contains(&operator) {
+            bounds += &format!(" AND {column} < {}", micros.saturating_add(DAY));
+        }
+    }
+    bounds
+}
+
+fn is_bare_column(sql: &str) -> bool {
+    sql.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'.')
 }
 
 impl Compiler<'_> {

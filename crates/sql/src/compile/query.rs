@@ -12,6 +12,7 @@ use sqlparser::ast::{
 use super::scope::{
     CommonTable, Compiler, Condition, Context, Field, Fields, Scope, find, refuse_any, split_name,
 };
+use super::task_keys::TaskKeys;
 use super::typed::{Typed, common_type};
 use crate::dialect::Tokens;
 use crate::error::{Error, Result, refuse};
@@ -33,8 +34,12 @@ pub(crate) struct Compiled {
 /// Compiles the query that starts at a token.
 pub(crate) fn compile(tokens: &Tokens, start: usize, context: Context<'_>) -> Result<Compiled> {
     let query = tokens.query(start)?;
-    let mut compiler = Compiler::new(context, tokens);
-    let block = compiler.query(&query)?;
+    let mut compiler = Compiler::new(context, tokens, TaskKeys::default());
+    let mut block = compiler.query(&query)?;
+    if let Some(task_keys) = compiler.task_keys.for_second_pass() {
+        compiler = Compiler::new(context, tokens, task_keys);
+        block = compiler.query(&query)?;
+    }
     let columns = block.items.iter().map(Field::column).collect();
     Ok(Compiled {
         sql: block.sql(),
@@ -228,6 +233,10 @@ impl Compiler<'_> {
                 let chained = matches!(**left, SetExpr::SetOperation { .. });
                 let (mut left, mut right) = (self.body(left, &[])?, self.body(right, &[])?);
                 let types = left.common_types(&right)?;
+                left.items
+                    .iter()
+                    .chain(&right.items)
+                    .for_each(|item| self.task_keys.note(&item.value, false));
                 // MySQL converts all parts at once. In two steps, 1 could become 1.0 and then '1.0'.
                 let twice = |(item, ty): (&Field, &Type)| {
                     matches!(
@@ -267,9 +276,9 @@ impl Compiler<'_> {
         let mut grouping =
             if keys.is_empty() { String::new() } else { format!(" GROUP BY {}", keys.join(", ")) };
         if let Some(having) = &select.having {
-            self.scope().having = Some(keys);
+            (self.scope().having, self.scope().is_testing) = (Some(keys), true);
             let having = self.raw(having)?.truth()?;
-            self.scope().having = None;
+            (self.scope().having, self.scope().is_testing) = (None, false);
             // Without groups, MySQL's HAVING is a WHERE that can use aliases.
             if self.scope().aggregated || !group_by.is_empty() {
                 grouping += &format!(" HAVING {having}");

@@ -5,6 +5,7 @@
 
 use sqlparser::ast::{Ident, NamedWindowDefinition, ObjectName};
 
+use super::task_keys::TaskKeys;
 use super::typed::{Origin, Typed};
 use crate::dialect::Tokens;
 use crate::error::{Error, Result, refuse};
@@ -78,6 +79,8 @@ pub(super) struct Scope {
     pub(super) windows: Vec<NamedWindowDefinition>,
     /// Whether an aggregate has been seen.
     pub(super) aggregated: bool,
+    /// Whether a WHERE, an ON or a HAVING is being compiled.
+    pub(super) is_testing: bool,
 }
 
 /// A table that WITH defines.
@@ -94,6 +97,7 @@ pub(super) struct Compiler<'a> {
     pub(super) scopes: Vec<Scope>,
     pub(super) common_tables: Vec<CommonTable>,
     pub(super) conditions: Vec<Condition>,
+    pub(super) task_keys: TaskKeys,
     /// How deep in an expression the compiler is.
     pub(super) depth: usize,
     tables: usize,
@@ -101,9 +105,19 @@ pub(super) struct Compiler<'a> {
 }
 
 impl<'a> Compiler<'a> {
-    pub(super) fn new(context: Context<'a>, tokens: &'a Tokens) -> Self {
+    pub(super) fn new(context: Context<'a>, tokens: &'a Tokens, task_keys: TaskKeys) -> Self {
         let (scopes, common_tables, conditions) = (vec![Scope::default()], Vec::new(), Vec::new());
-        Self { context, tokens, scopes, common_tables, conditions, depth: 0, tables: 0, output_bytes: 0 }
+        Self {
+            context,
+            tokens,
+            scopes,
+            common_tables,
+            conditions,
+            task_keys,
+            depth: 0,
+            tables: 0,
+            output_bytes: 0,
+        }
     }
 
     pub(super) fn scope(&mut self) -> &mut Scope {

@@ -101,7 +101,7 @@ impl Plan {
             1.0
         } else if let (Some(queue), Some(key), true) = (queue, first(TaskKey), range.is_empty()) {
             // This finds only the task that holds the key now. A range also finds those that held it before, so a
-            // plan with a range must always win, and half a range is an error.
+            // plan with a range must always win, and half a range is an error. See also `compile/task_keys.rs`.
             plan.terms = vec![queue, key];
             1e16
         } else if missing.is_some() {
@@ -157,7 +157,8 @@ impl Plan {
             _ => format!(
                 "a query on tasks must fix the queue and bound deliver_at on both sides: add {missing}, for example \
                  WHERE queue = 'emails' AND deliver_at BETWEEN NOW() - INTERVAL 1 DAY AND NOW(). \
-                 One task can also be read by its id, or by queue and task_key"
+                 Use no function on these columns except DATE(). In a LEFT JOIN, put the conditions in ON. \
+                 One task can also be read by its id, or by queue and task_key without a condition on deliver_at"
             ),
         };
         Err(Error::new(1235, "42000", message))

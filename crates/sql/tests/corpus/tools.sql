@@ -111,3 +111,5 @@ LOCK TABLES `queues` READ /*!32311 LOCAL */ -- nothing
 SET SESSION character_set_results = 'binary' -- nothing
 SELECT /*!40001 SQL_NO_CACHE */ `name` FROM `queues` -- idle
 SHOW TRIGGERS LIKE 'queues' -- nothing
+# mysqldump 8.4
+SELECT COLUMN_NAME, JSON_EXTRACT(HISTOGRAM, '$."number-of-buckets-specified"') FROM information_schema.COLUMN_STATISTICS WHERE SCHEMA_NAME = 'z4' AND TABLE_NAME = 'queues' -- nothing

@@ -124,6 +124,38 @@ fn a_key_with_a_range_also_finds_its_earlier_holders() {
 }
 
 #[test]
+fn a_key_with_a_condition_on_dates_is_never_only_looked_up() {
+    let keyed = "tasks WHERE queue = 'mail' AND task_key = 'k2'";
+    for from in [
+        format!("{keyed} AND YEAR(deliver_at) = 2022"),
+        format!("{keyed} HAVING YEAR(deliver_at) = 2022"),
+        format!("{keyed} AND (deliver_at > '2020-01-01' OR deliver_at < '2001-01-01')"),
+        format!("(SELECT deliver_at AS due FROM {keyed}) t WHERE YEAR(due) = 2022"),
+        format!("(SELECT YEAR(deliver_at) y FROM {keyed}) t WHERE y = 2022"),
+        format!("(SELECT * FROM {keyed} UNION ALL SELECT * FROM {keyed}) t WHERE YEAR(deliver_at) = 2022"),
+        "queues LEFT JOIN tasks ON queue = name AND task_key = 'k2' WHERE $APRIL".to_owned(),
+        "(SELECT 'mail' queue, 'k2' task_key) k JOIN tasks USING (queue, task_key) WHERE YEAR(deliver_at) = 2022".to_owned(),
+    ] {
+        let error = Client::new().error(&format!("SELECT * FROM {from}"));
+        assert!(error.message.contains("bound deliver_at on both sides"), "{from}: {error}");
+    }
+    let found = bounds(&format!("SELECT id $MAIL AND deliver_at >= (SELECT deliver_at FROM {keyed})"));
+    assert!(matches!(found[0], Bounds::TaskKey { .. }), "the dates of another table do not count");
+}
+
+#[test]
+fn a_day_is_a_range() {
+    for (days, count) in [
+        ("DATE(deliver_at) = CURDATE()", 1),
+        ("CAST(deliver_at AS DATE) BETWEEN '2022-04-16' AND '2022-04-18'", 3),
+        ("'2022-04-16' <= DATE(deliver_at) AND DATE(deliver_at) <= '2022-04-17' AND task_key = 'k2'", 2),
+    ] {
+        let found = bounds(&format!("SELECT id FROM tasks WHERE queue = 'mail' AND {days}"));
+        assert_eq!(found, [times("mail", 0, count * DAY_MS - 1)], "{days}");
+    }
+}
+
+#[test]
 fn a_key_a_prefix_or_a_range_bounds_kv() {
     for (filter, from, to) in
         [("= 'a'", "a", "a\0"), ("LIKE 'a/%'", "a/", "a0"), ("> 'a' AND `key` < 'b'", "a\0", "b")]
@@ -144,7 +176,7 @@ fn without_bounds_nothing_is_read_and_the_error_says_what_to_add() {
             "tasks WHERE namespace = 'mail' AND JSON_EXTRACT(metadata, '$.user_id') = 'x'",
             "a range of deliver_at",
         ),
-        ("tasks WHERE queue = 'mail' AND DATE(deliver_at) = '2022-04-16'", "a range of deliver_at"),
+        ("tasks WHERE queue = 'mail' AND YEAR(deliver_at) = 2022", "a range of deliver_at"),
         ("tasks WHERE queue = 'mail' AND deliver_at > NOW()", "an upper bound"),
         ("tasks WHERE queue = 'mail' AND task_key = 'k2' AND deliver_at > NOW()", "an upper bound"),
         ("tasks WHERE queue LIKE 'm%' AND $APRIL", "the queue"),
