@@ -381,6 +381,10 @@ mod tests {
         fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut crate::Visit<'_>) -> Result<(), Fault> {
             self.0.scan(from, to, visit)
         }
+
+        fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), Fault> {
+            self.0.get_many(keys, found)
+        }
     }
 
     impl Store for Timed {
