@@ -102,7 +102,8 @@ impl Client {
         Ok(reply.shards)
     }
 
-    /// Makes the replica on `host` the leader of a shard, and returns when it leads.
+    /// Makes the replica on `host` the leader of a shard, and returns when it leads. It stays the preferred leader
+    /// until the shard is updated.
     ///
     /// # Errors
     /// `Invalid` if the host has no voting replica of the shard; `OutcomeUnknown` if it did not take over in time; any

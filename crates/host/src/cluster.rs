@@ -9,7 +9,7 @@
 //! answers.rs    answers questions of other hosts          changes.rs   changes the registry
 //! joining.rs    finds a cluster for a new host            leaders.rs   passes calls on to the leader of a shard
 //! strangers.rs  decides which hosts may connect           clocks.rs    compares clocks
-//! invited.rs    adds hosts that were invited              replicas.rs  creates and removes replicas
+//! invited.rs    adds invited and emptied hosts            replicas.rs  creates and removes replicas
 //! ```
 //! # Invariants
 //! - A replica runs only after its record is on disk. Its data is deleted only after the record was removed on disk.
@@ -78,6 +78,8 @@ const DISKS_PASSES: u32 = 30;
 /// Once in this many passes of the controller, the leader of the registry looks for hosts that were invited. That is
 /// every second, so that a host that has just started joins soon.
 const INVITED_PASSES: u32 = 10;
+/// Every third time, it also looks for members that are back with an empty disk.
+const EMPTIED_PASSES: u32 = 3 * INVITED_PASSES;
 /// Once in this many passes of the controller, new replicas that could not be opened are tried again.
 const REOPEN_PASSES: u32 = 10;
 /// How long to wait for another host's reply to a question that it can answer at once.
@@ -236,13 +238,13 @@ impl Cluster {
                     cluster.asking_disks.store(false, Relaxed);
                 });
             }
-            if pass.is_multiple_of(INVITED_PASSES)
-                && !cluster.registry().invited.is_empty()
-                && !cluster.greeting_invited.swap(true, Relaxed)
-            {
+            if pass.is_multiple_of(INVITED_PASSES) && !cluster.greeting_invited.swap(true, Relaxed) {
                 let cluster = Arc::clone(&cluster);
                 tokio::spawn(async move {
                     cluster.add_invited().await;
+                    if pass.is_multiple_of(EMPTIED_PASSES) {
+                        cluster.add_emptied().await;
+                    }
                     cluster.greeting_invited.store(false, Relaxed);
                 });
             }

@@ -325,12 +325,15 @@ fn lead(
     (!left.is_empty()).then_some(Errand::Command(Command::Left { shard: shard.id, term, replicas: left }))
 }
 
-/// Returns the preferred leader of `shard`, as a replica id. Shard 1 prefers the first of its voters, shard 2 the
-/// second, and so on, in the order of their hosts. Hosts that should not lead are left out, unless that is all of them.
+/// Returns the preferred leader of `shard`, as a replica id. Unless an operator has chosen one, the shards take
+/// turns among their voters, in the order of the hosts. Hosts that should not lead are left out, unless that is all of them.
 fn home(shard: &z4_registry::Shard, unfit: &BTreeSet<HostId>) -> Option<u64> {
     let mut voters: Vec<_> = shard.voters().collect();
     if voters.iter().any(|voter| !unfit.contains(&voter.host)) {
         voters.retain(|voter| !unfit.contains(&voter.host));
+    }
+    if voters.iter().any(|voter| Some(voter.id) == shard.preferred_leader) {
+        return shard.preferred_leader;
     }
     voters.sort_by(|a, b| a.host.cmp(&b.host));
     let turn = shard.id.0 as usize % voters.len().max(1);

@@ -101,6 +101,7 @@
 
 mod ask;
 mod boot;
+mod bootstrap;
 mod budget;
 mod calls;
 mod clocks;

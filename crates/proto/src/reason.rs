@@ -148,8 +148,8 @@ reasons! {
     HOST_REMOVED
     /// Replicas are still being moved. Wait until they have arrived.
     STILL_MOVING
-    /// The host has the only replica of a shard, so it cannot be replaced.
-    ONLY_REPLICA
+    /// A shard has no majority without the host's earlier data, so an empty directory cannot replace it.
+    DISK_NEEDED
     /// The cluster cannot have more hosts.
     TOO_MANY_HOSTS
     /// The cluster cannot have more shards.

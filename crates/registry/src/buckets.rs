@@ -66,7 +66,7 @@ pub enum BucketCommand {
         /// The name of the new shard.
         name: String,
     },
-    /// Begins a move, if it is a part of [`Buckets::next_move`].
+    /// Begins a move, if it is a part of [`crate::Registry::next_move`].
     Begin(Box<Move>),
     /// The source has released the buckets of the move with this number, so hosts should ask the target.
     Switch(u64),
@@ -133,12 +133,21 @@ impl Buckets {
         self.current.as_ref().is_some_and(|current| current.buckets.contains(bucket))
     }
 
-    /// Returns the move that can begin now, with all buckets that have to go this way. The leader of the source
-    /// chooses some of them. None if a move is running, or if all buckets are where they should be.
+    /// Returns whether all buckets are where they should be, and no move is running.
     #[must_use]
-    pub fn next_move(&self) -> Option<Move> {
-        let first = self.places.iter().find(|place| place.holder != place.wanted);
-        let &Place { holder: from, wanted: to, .. } = first.filter(|_| self.current.is_none())?;
+    pub fn is_settled(&self) -> bool {
+        self.current.is_none() && self.ways().next().is_none()
+    }
+
+    /// Returns the source and the target of each bucket that has to move.
+    pub(crate) fn ways(&self) -> impl Iterator<Item = [ShardId; 2]> {
+        self.places.iter().map(|place| [place.holder, place.wanted]).filter(|[from, to]| from != to)
+    }
+
+    /// Returns the first move between two shards that both work, unless a move is running.
+    pub(crate) fn next_move(&self, works: impl Fn(ShardId) -> bool) -> Option<Move> {
+        let first = self.ways().find(|[from, to]| works(*from) && works(*to));
+        let [from, to] = first.filter(|_| self.current.is_none())?;
         let buckets = self.matching(|place| (place.holder, place.wanted) == (from, to)).collect();
         Some(Move { number: self.finished + 1, from, to, buckets })
     }
@@ -178,7 +187,7 @@ impl Buckets {
                 ("buckets-switched", say(current, "were switched"))
             }
             _ => {
-                let count = self.matching(|place| place.holder != place.wanted).count();
+                let count = self.ways().count();
                 ("buckets-planned", format!("{count} buckets have to move to other shards"))
             }
         })

@@ -153,6 +153,11 @@ fn of_shard(old: Option<&Shard>, new: &Shard) -> Found {
     if (&new.placement, &new.adjusted) != (&old.placement, &old.adjusted) {
         found.push(("shard-updated", format!("{new} has a new placement: {}", new.rules())));
     }
+    if new.preferred_leader != old.preferred_leader {
+        let preferred = new.replicas.iter().find(|replica| Some(replica.id) == new.preferred_leader);
+        let host = preferred.map_or("any voter", |replica| &replica.host.0);
+        found.push(("shard-updated", format!("{new} should be led by {host}")));
+    }
     if let Some(index) = new.failed_at().filter(|index| old.failed_at() != Some(*index)) {
         found.push(("shard-failed", format!("all replicas of {new} failed at entry {index}")));
     }

@@ -13,8 +13,8 @@ use z4_types::{HostId, ShardKind};
 
 use crate::host::Liveness;
 
-/// Versions 1 and 2 had no placements, and were never released.
-const VERSION: u8 = 4;
+/// The earlier versions were never released.
+const VERSION: u8 = 5;
 
 /// An error: these bytes are not a registry, or not a command, in a format that this version knows.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -106,7 +106,7 @@ impl<'a> Input<'a> {
     fn versioned(bytes: &'a [u8]) -> Result<Self, Malformed> {
         match bytes.split_first() {
             Some((&VERSION, rest)) => Ok(Self(rest)),
-            Some((1..=3, _)) => Err(Malformed(
+            Some((1..VERSION, _)) => Err(Malformed(
                 "written by an older version whose data cannot be upgraded; use that version, or start with empty directories",
             )),
             Some(_) => Err(Malformed("written by a newer version")),

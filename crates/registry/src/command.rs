@@ -138,6 +138,13 @@ pub enum Command {
         /// The term of the leader.
         term: Term,
     },
+    /// An operator has handed the leadership of a shard to a voter, so balancing must not take it away.
+    PreferLeader {
+        /// The id of the shard.
+        shard: ShardId,
+        /// The id of the voter.
+        replica: u64,
+    },
     /// Gives a shard a new placement, and forgets the changes that were made to single replicas.
     UpdateShard {
         /// The id of the shard.
@@ -262,6 +269,7 @@ impl Command {
             Self::DeleteReplica { shard, host } => registry.delete_replica(*shard, host),
             Self::PromoteReplica { shard, host } => registry.change_role(*shard, host, Role::Voter),
             Self::DemoteReplica { shard, host } => registry.change_role(*shard, host, Role::Learner),
+            Self::PreferLeader { shard, replica } => registry.prefer_leader(*shard, *replica),
             Self::TagHost { host, set, remove } => registry.tag_host(host, set, remove),
             Self::SetGrace { grace_ms } => registry.set_grace(*grace_ms),
             Self::SetLiveness { hosts } => registry.set_liveness(hosts),

@@ -68,6 +68,20 @@ impl Registry {
         Ok(())
     }
 
+    /// Returns an error unless most of the voters that the plan would choose are working. A replica that has begun to leave
+    /// cannot be called back, so it must not begin if it could not finish.
+    fn require_working_voters(&self, shard: &Shard) -> Result<(), Refusal> {
+        let voters = Choice::new(self, shard).voters();
+        let works =
+            |host: &Host| host.is_up() && shard.on(&host.id).is_none_or(|replica| replica.stopped.is_none());
+        if 2 * voters.iter().filter(|host| works(host)).count() > voters.len() {
+            return Ok(());
+        }
+        Err(Refusal::Invalid(format!(
+            "{shard} would have no working majority; first bring back its missing or stopped voters"
+        )))
+    }
+
     /// Returns an error if `host` is the only active host.
     fn require_another_active(&self, host: &HostId) -> Result<(), Refusal> {
         if self.active_hosts().any(|each| each.id != *host) {

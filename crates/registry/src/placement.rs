@@ -45,7 +45,7 @@ pub struct Placement {
     /// Hosts that get a voter or a learner in any case. Pinned voters count towards `voters`. While a pinned host is
     /// lost or drained, another one takes its voter.
     pub pinned: BTreeMap<HostId, Role>,
-    /// Hosts that get a new replica only if the shard lacks a voter and no other host can take it.
+    /// Hosts that have a replica only if the shard lacks a voter and no other host can take it.
     pub avoided: BTreeSet<HostId>,
 }
 
@@ -121,7 +121,7 @@ impl Placement {
         self
     }
 
-    /// Uses this host for a new replica only as a last resort.
+    /// Uses this host for a replica only as a last resort.
     #[must_use]
     pub fn avoid(mut self, host: impl Into<String>) -> Self {
         self.avoided.insert(HostId(host.into()));

@@ -49,12 +49,15 @@ pub enum Refusal {
     /// The command must wait until a replica has left its Raft group.
     #[error("replicas of shard {0} are still moving; wait until they have arrived and try again")]
     StillMoving(ShardId),
-    /// The host that should be replaced had the only copy of a shard's data.
-    #[error("host {host} holds the only replica of shard {shard}: restore its directories from a backup")]
-    OnlyReplica {
+    /// A shard has no majority without the old disk of the host that should be replaced.
+    #[error(
+        "shard {shard} has no majority without the earlier data of host {host}; start the host with that data. If it is \
+         lost, wait until the shard's other voters work, or remove the host and add it under a new name"
+    )]
+    DiskNeeded {
         /// The host that should be replaced.
         host: HostId,
-        /// A shard whose data would be lost.
+        /// A shard that could never elect a leader again.
         shard: ShardId,
     },
     /// The registry has reached the largest number of hosts that it can remember.
@@ -151,7 +154,7 @@ impl Refusal {
             Self::WrongInstance(_) => "WRONG_INSTANCE",
             Self::Removed(_) => "HOST_REMOVED",
             Self::StillMoving(_) => "STILL_MOVING",
-            Self::OnlyReplica { .. } => "ONLY_REPLICA",
+            Self::DiskNeeded { .. } => "DISK_NEEDED",
             Self::TooManyHosts(_) => "TOO_MANY_HOSTS",
             Self::TooManyShards(_) => "TOO_MANY_SHARDS",
             Self::ShardExists { .. } => "SHARD_EXISTS",
@@ -177,7 +180,7 @@ impl Refusal {
             | Self::LastVoter(_)
             | Self::WrongInstance(_)
             | Self::Removed(_)
-            | Self::OnlyReplica { .. }
+            | Self::DiskNeeded { .. }
             | Self::TooManyHosts(_)
             | Self::TooManyShards(_)
             | Self::TooManyPolicies(_)

@@ -53,10 +53,14 @@ pub struct Shard {
     /// all later replicas join it. Empty for the shards that the cluster began with, whose replicas are created
     /// together with the data directories.
     pub founders: Vec<u64>,
+    /// The placement that the shard was created with.
+    pub first_placement: Placement,
     /// The placement that the shard was created with, or last updated to.
     pub placement: Placement,
     /// The placement with the changes that operators have made to single replicas since then. None if there are none.
     pub adjusted: Option<Placement>,
+    /// The replica to which an operator has handed the leadership. It counts only while that replica is a voter.
+    pub preferred_leader: Option<u64>,
     /// How busy the shard is: how fast its log grows, KiB/s. It is 0 for a shard that is nearly idle.
     pub load: u32,
     /// The replicas, in the order of their ids. Invariant: at most one per host, and at least one voter.
@@ -95,8 +99,10 @@ impl Shard {
             epoch: 1,
             claimed: Term(0),
             founders: Vec::new(),
+            first_placement: Placement::new(),
             placement: Placement::new(),
             adjusted: None,
+            preferred_leader: None,
             load: 0,
             replicas: Vec::new(),
         }
@@ -106,6 +112,13 @@ impl Shard {
     #[must_use]
     pub fn rules(&self) -> &Placement {
         self.adjusted.as_ref().unwrap_or(&self.placement)
+    }
+
+    /// Returns whether a request to create a shard with this kind and placement means this shard. The first placement
+    /// counts too: a program creates its shards at every start, and must still start after an operator's update.
+    #[must_use]
+    pub fn is_created_by(&self, kind: &str, placement: &Placement) -> bool {
+        self.kind.as_str() == kind && [&self.first_placement, &self.placement].contains(&placement)
     }
 
     /// Returns whether every replica really has the role that it should have, and none is leaving.

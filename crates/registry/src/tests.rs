@@ -82,12 +82,13 @@ fn any_command() -> impl Strategy<Value = Command> {
             4 => Command::MoveReplica { shard, from: host, to },
             _ => Command::Level { step: VoterMove { shard, from: host, to } },
         });
-    let others = (0..6, shard(), 0..30u32).prop_map(|(verb, shard, n)| match verb {
+    let others = (0..7, shard(), 0..30u32).prop_map(|(verb, shard, n)| match verb {
         0 => Command::DeleteShard { shard },
         1 => Command::SetGrace { grace_ms: n.into() },
         2 => Command::SetLoads { loads: vec![(shard, 100 * n)] },
         3 => Command::Observed { shard, members: vec![(n.into(), Role::Voter)] },
         4 => Command::Claim { shard, term: z4_types::Term(n.into()) },
+        5 => Command::PreferLeader { shard, replica: n.into() },
         _ => Command::SetStopped { shard, replica: n.into(), stop: Some(Stop::new(Index(7), "panic")) },
     });
     prop_oneof![

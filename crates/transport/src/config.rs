@@ -48,7 +48,7 @@ pub struct Timing {
     /// How long to wait after the first failed attempt to connect.
     pub backoff_min: Duration,
     /// The longest wait between attempts to connect. A connection that lives at least this long counts as a
-    /// success.
+    /// success. Keep it shorter than the time that an empty host listens for its cluster (ADR-0025).
     pub backoff_max: Duration,
     /// How long a connection that is being closed may take to send its remaining frames.
     pub grace: Duration,
@@ -88,7 +88,7 @@ impl Default for Timing {
             beat: Duration::from_secs(1),
             silence: Duration::from_secs(5),
             backoff_min: Duration::from_millis(50),
-            backoff_max: Duration::from_secs(2),
+            backoff_max: Duration::from_millis(500),
             grace: Duration::from_secs(1),
             answer: Duration::from_secs(30),
         }

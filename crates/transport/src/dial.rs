@@ -1,7 +1,7 @@
 //! An outgoing lane: a task that keeps a connection open and sends the frames of the lane's queue over it.
 //!
 //! ```text
-//!         ┌──────────── pause (50 ms … 2 s) <───────────┐
+//!         ┌──────────── pause (50 ms … 0.5 s) <─────────┐
 //!         v                                             │ failed, refused, no answer, closed
 //!   resolve, connect, handshake ──> send queued frames, ping when idle; receive beats
 //! ```

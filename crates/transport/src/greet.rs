@@ -87,8 +87,7 @@ pub(crate) async fn accept(
     config: &Config,
     handler: &Arc<dyn Handler>,
 ) -> Result<Hello, Error> {
-    let (envelope, body) = read(&mut *stream.reader).await?;
-    let hello = Hello::decode(&envelope, &body)?;
+    let hello = read_hello(stream).await?;
     let own = &config.own();
     let (versions, verdict) = match hello::common(&VERSIONS, &hello.versions) {
         None => (VERSIONS, Err(no_common_version(&hello))),
@@ -102,6 +101,12 @@ pub(crate) async fn accept(
     stream.writer.flush().await?;
     reply.verdict.map_err(Error::Rejected)?;
     Ok(hello)
+}
+
+/// Receives the first message of a host that connected to us.
+pub(crate) async fn read_hello(stream: &mut Stream) -> Result<Hello, Error> {
+    let (envelope, body) = read(&mut *stream.reader).await?;
+    Ok(Hello::decode(&envelope, &body)?)
 }
 
 fn no_common_version(hello: &Hello) -> Refusal {

@@ -47,7 +47,7 @@ pub(crate) const KEYS: &[Key] = &[
     Key {
         name: "bootstrap_cluster",
         default: || Some("false".into()),
-        help: "Create a new cluster of one host. Has no effect if the data directories are not empty",
+        help: "Create a new cluster of one host. Has no effect if the host has data, or if a running cluster calls it as it starts",
         value_name: "BOOL",
         ..required(Kind::Bool)
     },

@@ -62,6 +62,10 @@ async fn live(mut settings: Settings, print_ports: bool) -> Result<ExitCode> {
         say_ports(service_address, metrics_address, peer_address, sql_address)?;
     }
     settings.reached_at(service_address.port(), peer_address.port());
+    // No cluster can know a port that was chosen just now.
+    if settings.peer_port != 0 {
+        settings.host.check_bootstrap(&peers).await;
+    }
     let (ended, mut fault) = oneshot::channel();
     let config = settings.host.clone();
     let network = Network { runtime: tokio::runtime::Handle::current(), listener: peers };

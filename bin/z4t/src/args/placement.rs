@@ -40,7 +40,7 @@ pub(crate) struct PlacementFlags {
     #[arg(long, value_delimiter = ',', value_name = "HOST")]
     pin: Vec<String>,
 
-    /// Keep no replica on these hosts
+    /// Keep no replica on these hosts, if others can take it
     #[arg(long, value_delimiter = ',', value_name = "HOST")]
     avoid: Vec<String>,
 }

@@ -92,7 +92,7 @@ Examples:
         wait: Wait,
     },
 
-    /// Make another host the leader of a shard. That host must have a copy of the shard
+    /// Make another host the leader of a shard, until the next `shard update`. That host must have a voting replica
     #[command(after_help = "Example:\n  z4t shard transfer-leader 1 peer2")]
     TransferLeader {
         /// Name or number of the shard

@@ -34,7 +34,7 @@ fn answers() -> Vec<Answer> {
         Refusal::WrongInstance(host.clone()),
         Refusal::Removed(host.clone()),
         Refusal::StillMoving(shard),
-        Refusal::OnlyReplica { host: host.clone(), shard },
+        Refusal::DiskNeeded { host: host.clone(), shard },
         Refusal::TooManyHosts(256),
         Refusal::NoPolicy("acme/*".into()),
         Refusal::TooManyPolicies(1_000),
@@ -71,7 +71,7 @@ fn questions_and_answers_have_their_golden_bytes() {
     assert_eq!(join.encode(), [1, 3, 3, 0, 0, 0, b'b', b':', b'1']);
     let greeting = Answer::Greeting(Greeting { member: true, your_instance: 0x0102, led: true });
     assert_eq!(greeting.encode(), [1, 1, 1, 2, 1, 0, 0, 0, 0, 0, 0, 1]);
-    let refused = Answer::Refused(Refusal::OnlyReplica { host: HostId("b".into()), shard: ShardId(3) });
+    let refused = Answer::Refused(Refusal::DiskNeeded { host: HostId("b".into()), shard: ShardId(3) });
     assert_eq!(refused.encode(), [1, 4, 9, 1, 0, 0, 0, b'b', 3, 0, 0, 0]);
     let elsewhere = Answer::Elsewhere(Some((HostId("b".into()), "c".into())));
     assert_eq!(elsewhere.encode(), [1, 5, 1, 0, 0, 0, b'b', 1, 0, 0, 0, b'c']);

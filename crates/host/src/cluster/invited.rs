@@ -1,23 +1,30 @@
-//! Adds hosts that were invited before they had started.
+//! Adds hosts that were invited before they had started, and members that are back with an empty disk.
 //!
 //! An operator who adds a member to an etcd cluster first tells the cluster its address, and then starts it. So the registry can have
 //! invitations, which consist of an address. The host that leads the registry greets these addresses every second. As soon as
-//! somebody answers, it becomes a member under the name that it gives.
+//! somebody answers, it becomes a member under the name that it gives. Missing members are greeted in the same way, because one that has
+//! lost its disk may not know whom to ask (ADR-0025).
 //!
 //! # Not here
 //! - A host that asks to join by itself uses up its invitation, too: `z4-registry`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use z4_registry::{Command, Registry};
+use tokio::task::JoinSet;
+use z4_registry::{Command, Host, Registry};
 
 use super::{ASK, Cluster};
-use crate::ask::Question;
+use crate::ask::{Answer, Greeting, Question};
 use crate::error::Error;
 use crate::registry_shard::SHARD;
 
 /// How long one attempt to add a host may take. If it fails, there will be another one.
 const PATIENCE: Duration = Duration::from_secs(5);
+
+fn is_missed(host: &Host) -> bool {
+    host.is_member() && host.instance != 0 && !host.is_up()
+}
 
 impl Cluster {
     /// Tries once to reach each invited host, and adds those that answer to the cluster. Does nothing unless this
@@ -38,6 +45,31 @@ impl Cluster {
                 Err(error) => {
                     tracing::warn!(host = %found.host, address = invited.address, %error, "an invited host cannot join");
                 }
+            }
+        }
+    }
+
+    /// Greets each missing member once, and adds those again that no longer know their cluster. Does nothing unless this
+    /// host leads the registry.
+    pub(super) async fn add_emptied(self: &Arc<Self>) {
+        if !self.leads(SHARD) {
+            return;
+        }
+        let registry = self.registry();
+        let missed = registry.hosts.iter().filter(|host| is_missed(host));
+        let mut greetings: JoinSet<()> =
+            missed.map(|host| Arc::clone(self).add_if_empty(host.clone())).collect();
+        while greetings.join_next().await.is_some() {}
+    }
+
+    async fn add_if_empty(self: Arc<Self>, Host { id: host, address, .. }: Host) {
+        let answer = self.ask(&address, Some(&host), &Question::Greet, ASK).await;
+        let is_empty = matches!(answer, Ok((_, Answer::Greeting(Greeting { member: false, .. }))));
+        // An operator may have removed the host while we waited.
+        if is_empty && self.registry().host(&host).is_some_and(is_missed) {
+            match self.add_peer(host.clone(), address, PATIENCE).await {
+                Ok(()) => tracing::info!(%host, "a host with an empty disk has joined again"),
+                Err(error) => tracing::warn!(%host, %error, "a host with an empty disk cannot join again"),
             }
         }
     }

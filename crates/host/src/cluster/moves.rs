@@ -44,7 +44,7 @@ impl Cluster {
             self.carry_out(*order).await;
             return true;
         }
-        let Some(next) = registry.buckets.next_move().filter(|next| self.leads(next.from)) else {
+        let Some(next) = registry.next_move().filter(|next| self.leads(next.from)) else {
             return false;
         };
         // A move cannot be called off, so it does not begin before the target works.

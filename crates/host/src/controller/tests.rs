@@ -315,6 +315,17 @@ fn a_leader_hands_over_to_the_preferred_leader_after_a_quiet_time() {
 }
 
 #[test]
+fn the_leader_that_an_operator_has_chosen_is_preferred_until_the_next_update() {
+    let (mut registry, shard) = (with_b(), ShardId(1));
+    let [a, b] = ["a", "b"].map(|name| registry.replica_on(shard, &host(name)).expect("is placed").id);
+    registry.apply(&Command::PreferLeader { shard, replica: a }).expect("is a voter");
+    assert_eq!(home(&registry.shards[shard], &BTreeSet::new()), Some(a));
+    assert_eq!(home(&registry.shards[shard], &[host("a")].into()), Some(b), "an unfit host does not lead");
+    registry.apply(&Command::UpdateShard { shard, placement: z4_registry::Placement::new() }).expect("fits");
+    assert_eq!(home(&registry.shards[shard], &BTreeSet::new()), Some(b));
+}
+
+#[test]
 fn a_host_with_a_wrong_clock_hands_over_its_shards_and_gets_none() {
     let registry = with_b();
     let b1 = registry.replica_on(ShardId(1), &host("b")).expect("is placed").id;

@@ -195,11 +195,25 @@ impl Handle {
     }
 
     /// Hands over the leadership of `shard` to the replica on host `to`. This host must be the leader. Returns when
-    /// the hand-over has started; [`Handle::route`] shows when it is done.
+    /// the hand-over has started; [`Handle::route`] shows when it is done. That replica stays the preferred leader until
+    /// the placement is updated, provided that the registry has a leader to record this.
     ///
     /// # Errors
     /// `NoSuchShard`; `NotLeader`; `Registry` if `to` is not a member, or has no voter of the shard that answers.
     pub async fn transfer_leader(&self, shard: ShardId, to: HostId) -> Result<(), Error> {
+        /// How long the registry may take. The hand-over itself works without it.
+        const RECORD: std::time::Duration = std::time::Duration::from_secs(2);
+        let replica = self.begin_transfer(shard, to).await?;
+        let recorded =
+            tokio::time::timeout(RECORD, self.change(Command::PreferLeader { shard, replica })).await;
+        if !matches!(recorded, Ok(Ok(_))) {
+            tracing::warn!(%shard, "the registry has not recorded the chosen leader, so it may hand over again");
+        }
+        Ok(())
+    }
+
+    /// Returns the id of the replica that is going to lead.
+    async fn begin_transfer(&self, shard: ShardId, to: HostId) -> Result<u64, Error> {
         self.refuse_if_idle()?;
         let registry = self.registry();
         if registry.shard(shard).is_none() {
@@ -211,8 +225,10 @@ impl Handle {
         if !self.leads(shard) {
             return Err(Error::NotLeader(shard));
         }
+        let no_voter = || Refusal::Invalid(format!("host {to} has no voter of shard {shard}"));
+        let replica = registry.replica_on(shard, &to).ok_or_else(no_voter)?.id;
         if to == self.identity().host {
-            return Ok(());
+            return Ok(replica);
         }
         if self.shared.cluster.as_ref().is_some_and(|cluster| cluster.has_wrong_clock(&to)) {
             let what = format!(
@@ -221,12 +237,10 @@ impl Handle {
             );
             return Err(Refusal::Invalid(what).into());
         }
-        let no_voter = || Refusal::Invalid(format!("host {to} has no voter of shard {shard}"));
-        let replica = registry.replica_on(shard, &to).ok_or_else(no_voter)?.id;
         let (reply, answer) = oneshot::channel();
         self.shared.runner.look(move |driver| drop(reply.send(driver.transfer_leader(shard, replica))));
         match answer.await.map_err(|_| Error::Stopping)? {
-            Ok(()) => Ok(()),
+            Ok(()) => Ok(replica),
             Err(z4_consensus::Error::Refused(_, why)) => {
                 Err(Refusal::Invalid(format!("shard {shard} cannot be handed to host {to}: {why}")).into())
             }

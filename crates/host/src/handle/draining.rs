@@ -21,7 +21,8 @@ impl Handle {
     /// repeated.
     ///
     /// # Errors
-    /// As [`Handle::invite`]. `Registry` if `host` is not a member, or if no other host can take its replicas.
+    /// As [`Handle::invite`]. `Registry` if `host` is not a member, if no other host can take its replicas, or if a
+    /// shard would have no working majority.
     pub async fn drain(&self, host: &HostId) -> Result<(), Error> {
         self.refuse_if_idle()?;
         let command = Command::DrainHost { host: host.clone() };

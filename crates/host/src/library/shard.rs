@@ -56,8 +56,8 @@ pub struct Answers {
 
 impl Handle {
     /// Creates a shard that runs the state machine `kind`, and returns it. If the shard exists with the same kind and
-    /// placement, nothing changes. So every host can call this at every start. It can be used at once: the first
-    /// call waits for its leader.
+    /// placement, nothing changes. So every host can call this at every start, also after an operator has updated the
+    /// placement. The shard can be used at once: the first call waits for its leader.
     ///
     /// # Errors
     /// `Registry` if the name is taken by a shard with another kind or placement, or if no host can run the shard.
@@ -66,8 +66,7 @@ impl Handle {
         refuse_built_in(kind)?;
         // If the registry has no leader, a host that restarts still gets the shards that it knows.
         let registry = self.registry();
-        let same =
-            registry.shard_named(name).filter(|old| old.kind.as_str() == kind && old.placement == placement);
+        let same = registry.shard_named(name).filter(|old| old.is_created_by(kind, &placement));
         match (self.add_shard(kind, name, placement).await, same) {
             (Err(Error::NotLeader(_) | Error::Unknown), Some(same)) => Ok(Shard::new(self, same.id)),
             (added, _) => Ok(Shard::new(self, added?)),

@@ -90,6 +90,8 @@ impl Host {
     pub async fn start_on(mut config: Config, listener: TcpListener) -> Result<Self, BootError> {
         if let (Some(name), Ok(bound)) = (config.advertise.strip_suffix(":0"), listener.local_addr()) {
             config.advertise = format!("{name}:{}", bound.port());
+        } else {
+            config.check_bootstrap(&listener).await;
         }
         let network = Network { runtime: tokio::runtime::Handle::current(), listener };
         let host =

@@ -2,6 +2,7 @@
 //! lose a disk.
 
 mod addresses;
+mod bootstrap;
 mod leaving;
 mod library;
 mod machines;

@@ -35,6 +35,7 @@ const SET_STOPPED: u8 = 26;
 const SET_LOADS: u8 = 27;
 const LEVEL: u8 = 28;
 const CLAIM: u8 = 29;
+const PREFER_LEADER: u8 = 30;
 const BUCKETS: u8 = 40;
 
 impl Command {
@@ -85,6 +86,11 @@ impl Command {
             Self::UndrainHost { host } => {
                 out.u8(UNDRAIN_HOST);
                 out.text(&host.0);
+            }
+            Self::PreferLeader { shard, replica } => {
+                out.u8(PREFER_LEADER);
+                out.u32(shard.0);
+                out.u64(*replica);
             }
             Self::Claim { shard, term } => {
                 out.u8(CLAIM);
@@ -243,6 +249,7 @@ impl Command {
             SET_REPLICATION => Self::SetReplication { replication: input.u32()? },
             DRAIN_HOST => Self::DrainHost { host: input.host()? },
             UNDRAIN_HOST => Self::UndrainHost { host: input.host()? },
+            PREFER_LEADER => Self::PreferLeader { shard: input.shard_id()?, replica: input.u64()? },
             CLAIM => Self::Claim { shard: input.shard_id()?, term: Term(input.u64()?) },
             LEFT => Self::Left {
                 shard: ShardId(input.u32()?),

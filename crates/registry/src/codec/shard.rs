@@ -72,8 +72,10 @@ impl Output {
         self.u64(shard.epoch);
         self.u64(shard.claimed.0);
         self.list(&shard.founders, |out, founder| out.u64(*founder));
+        self.placement(&shard.first_placement);
         self.placement(&shard.placement);
         self.option(shard.adjusted.as_ref(), Self::placement);
+        self.option(shard.preferred_leader, Self::u64);
         self.u32(shard.load);
         self.list(&shard.replicas, |out, replica| {
             out.u64(replica.id);
@@ -133,8 +135,10 @@ impl Input<'_> {
             epoch: self.u64()?,
             claimed: Term(self.u64()?),
             founders: self.list(Self::u64)?,
+            first_placement: self.placement()?,
             placement: self.placement()?,
             adjusted: self.option(Self::placement)?,
+            preferred_leader: self.option(Self::u64)?,
             load: self.u32()?,
             replicas: self.list(Self::replica)?,
         })

@@ -38,10 +38,16 @@ impl Registry {
         known.address = address.into();
         known.doors.clone_from(doors);
         known.kinds.clone_from(kinds);
-        known.announced = true;
         if !known.tagged_by_operator {
             known.tags.clone_from(tags);
+        } else if !known.announced {
+            // The operator has tagged the host right after adding it, and has not seen these tags.
+            let both = tags.clone().into_iter().chain(known.tags.clone()).collect();
+            if check::tags(&both).is_ok() {
+                known.tags = both;
+            }
         }
+        known.announced = true;
         Ok(())
     }
 }

@@ -10,6 +10,14 @@ use crate::refusal::Refusal;
 use crate::registry::Registry;
 
 impl Registry {
+    /// Returns the move that can begin now, with all buckets that have to go this way. The leader of the source chooses
+    /// some of them. Shards without a working majority are skipped, and nothing begins while most hosts are missing.
+    #[must_use]
+    pub fn next_move(&self) -> Option<Move> {
+        let works = |id| self.shard(id).is_some_and(|shard| self.has_majority(shard));
+        self.buckets.next_move(works).filter(|_| !self.is_majority_missing())
+    }
+
     pub(crate) fn change_buckets(&mut self, command: &BucketCommand) -> Result<(), Refusal> {
         match (command, self.buckets.current) {
             (BucketCommand::Split { shard, name }, _) => self.split(*shard, name)?,
@@ -42,7 +50,7 @@ impl Registry {
 
     fn begin_move(&mut self, begun: &Move) {
         let fits = |next: Move| *begun == Move { buckets: next.buckets.intersection(&begun.buckets), ..next };
-        if begun.buckets != BucketSet::NONE && self.buckets.next_move().is_some_and(fits) {
+        if begun.buckets != BucketSet::NONE && self.next_move().is_some_and(fits) {
             self.buckets.current = Some(*begun);
         }
     }

@@ -45,7 +45,7 @@ impl Registry {
                     "{known} is being deleted; wait for that, or choose another name"
                 )));
             }
-            if (known.kind, &known.placement) == (kind, placement) {
+            if known.is_created_by(kind.as_str(), placement) {
                 return Ok(());
             }
             let describe = |kind, placement| format!("kind {kind} and placement \"{placement}\"");
@@ -64,8 +64,11 @@ impl Registry {
             known.dedup();
             return Err(Refusal::UnknownKind { kind, known: known.join(", ") });
         }
-        let shard =
-            Shard { placement: placement.clone(), ..Shard::new(ShardId(self.next_shard), kind, name) };
+        let shard = Shard {
+            first_placement: placement.clone(),
+            placement: placement.clone(),
+            ..Shard::new(ShardId(self.next_shard), kind, name)
+        };
         self.require_placeable(&shard)?;
         self.next_shard += 1;
         self.shards.insert(shard);

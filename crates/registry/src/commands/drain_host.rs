@@ -12,6 +12,8 @@ impl Registry {
         self.member_mut(host)?;
         self.require_another_active(host)?;
         self.member_mut(host)?.status = HostStatus::Draining;
-        self.require_other_places(host)
+        self.require_other_places(host)?;
+        let mut affected = self.shards.iter().filter(|shard| shard.voters().any(|voter| voter.host == *host));
+        affected.try_for_each(|shard| self.require_working_voters(shard))
     }
 }

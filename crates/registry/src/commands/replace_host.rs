@@ -3,6 +3,8 @@
 //! An empty disk has forgotten how the old replicas voted, so it must not answer under their ids. That is why the old
 //! replicas are deleted at once, instead of leaving step by step, and new replicas with new ids take their places.
 //!
+//! The old disk may be intact and just not mounted. So it is kept while a shard has no majority without it (ADR-0025).
+//!
 //! It is harder if the member's data directory was never recorded. There are two possibilities, and the registry
 //! cannot tell which one is true:
 //! - The member has voted, and then lost its disk before its announcement was committed. Then it needs new replicas.
@@ -15,10 +17,13 @@
 //! # Caveats
 //! - Suppose that a member loses its disk before it was recorded, while most other members are not recorded
 //!   either. Then it is treated like one that has never run.
+//! - A needed disk can still be given up if another voter has died within the last ten seconds, or was replaced while it
+//!   was leaving.
 
 use z4_types::HostId;
 
 use crate::command::check;
+use crate::host::Host;
 use crate::refusal::Refusal;
 use crate::registry::Registry;
 use crate::role::Role;
@@ -64,8 +69,10 @@ impl Registry {
         if again {
             return Ok(());
         }
-        if let Some(shard) = self.shards.iter().find(|shard| depends_on(shard, host)) {
-            return Err(Refusal::OnlyReplica { host: host.clone(), shard: shard.id });
+        let needs_disk =
+            |shard: &&Shard| depends_on(shard, host) || !never_there && self.needs_vote_of(shard, host);
+        if let Some(shard) = self.shards.iter().find(needs_disk) {
+            return Err(Refusal::DiskNeeded { host: host.clone(), shard: shard.id });
         }
         if !never_there {
             self.renew_replicas(host);
@@ -86,6 +93,18 @@ impl Registry {
             let there = counts().filter(|each| each.host != *host && is_there(&each.host)).count();
             2 * there > counts().count()
         })
+    }
+
+    /// Returns whether `shard` has too few other voters to elect a leader. Those on missing hosts may never come back. One
+    /// that was replaced a moment ago still counts in the Raft group; it is no longer listed, but its successor is.
+    fn needs_vote_of(&self, shard: &Shard, host: &HostId) -> bool {
+        let voting = || shard.replicas.iter().filter(|replica| replica.observed == Some(Role::Voter));
+        let helps =
+            |replica: &&Replica| replica.host != *host && self.host(&replica.host).is_some_and(Host::is_up);
+        let all = voting().count().max(shard.voters().count());
+        !shard.is_registry()
+            && voting().any(|replica| replica.host == *host)
+            && 2 * voting().filter(helps).count() <= all
     }
 
     fn renew_replicas(&mut self, host: &HostId) {

@@ -68,6 +68,15 @@ impl Registry {
         self.adjust(shard, Some(to))
     }
 
+    pub(crate) fn prefer_leader(&mut self, id: ShardId, replica: u64) -> Result<(), Refusal> {
+        let shard = self.require_shard(id)?;
+        if shard.voters().all(|voter| voter.id != replica) {
+            return Err(Refusal::Invalid(format!("replica {replica} is not a voter of {shard}")));
+        }
+        self.shards.update(id, |shard| shard.preferred_leader = Some(replica));
+        Ok(())
+    }
+
     /// Returns copies of a shard and of its voter or learner on `host`.
     fn require_replica(&self, id: ShardId, host: &HostId) -> Result<(Shard, Replica), Refusal> {
         let shard = self.require_shard(id)?;

@@ -6,7 +6,7 @@
 
 use z4_types::ShardId;
 
-use crate::host::{Host, Liveness};
+use crate::host::Host;
 use crate::placement::Placement;
 use crate::plan::choice::Choice;
 use crate::refusal::Refusal;
@@ -17,20 +17,24 @@ use crate::shard::Shard;
 impl Registry {
     pub(crate) fn update_shard(&mut self, id: ShardId, placement: &Placement) -> Result<(), Refusal> {
         placement.check()?;
-        let shard = Shard { placement: placement.clone(), adjusted: None, ..self.require_shard(id)?.clone() };
+        let old = self.require_shard(id)?;
+        let shard =
+            Shard { placement: placement.clone(), adjusted: None, preferred_leader: None, ..old.clone() };
         if shard.is_registry() && (placement.cover.is_some() || !placement.learners.is_empty()) {
             let text = "every host has a replica of the registry already; leave out learners and cover";
             return Err(Refusal::Invalid(text.into()));
         }
         self.require_placeable(&shard)?;
-        // A pinned voter goes before all others, so the plan could give up working voters for one that is down.
-        let pinned = placement.pinned.iter().filter(|(_, role)| **role == Role::Voter);
-        if let Some(host) =
-            pinned.filter_map(|(id, _)| self.host(id)).find(|host| host.liveness != Liveness::Up)
-        {
+        // An update repeats the earlier rules, so only new pins are checked.
+        let is_pinned = |rules: &Placement, host: &Host| rules.pinned.get(&host.id) == Some(&Role::Voter);
+        let is_new_pin = |host: &&Host| is_pinned(placement, host) && !is_pinned(old.rules(), host);
+        if let Some(host) = self.hosts.iter().filter(is_new_pin).find(|host| !host.is_up()) {
             let text =
                 format!("host {} is {}; start it before you pin a voter to it", host.id, host.liveness);
             return Err(Refusal::Invalid(text));
+        }
+        if self.has_majority(old) {
+            self.require_working_voters(&shard)?;
         }
         self.shards.insert(shard);
         Ok(())
@@ -38,8 +42,14 @@ impl Registry {
 
     /// Returns an error if the placement names an unknown host, or if not even one voter can be placed.
     pub(super) fn require_placeable(&self, shard: &Shard) -> Result<(), Refusal> {
+        // Updates and splits repeat the rules of a shard, and those can name hosts that were removed since.
+        let names = |rules: &Placement, host| rules.pinned.contains_key(host) || rules.avoided.contains(host);
+        let is_known = |host| {
+            self.host(host).is_some_and(Host::is_member)
+                || self.shards.iter().any(|each| names(each.rules(), host) || names(&each.placement, host))
+        };
         let mut named = shard.placement.pinned.keys().chain(&shard.placement.avoided);
-        if let Some(unknown) = named.find(|host| !self.host(host).is_some_and(Host::is_member)) {
+        if let Some(unknown) = named.find(|host| !is_known(*host)) {
             return Err(Refusal::NotFound(unknown.clone()));
         }
         let choice = Choice::new(self, shard);

@@ -72,6 +72,8 @@ struct Rank {
 enum Tier {
     Pinned,
     Fit,
+    /// The host has a voter, but the placement avoids it.
+    Avoided,
     /// The host is avoided, or its tags are not known yet. It can fill a gap, but no working voter moves to it.
     LastResort,
     /// The host has a voter that should move if it can.
@@ -140,8 +142,10 @@ impl<'a> Choice<'a> {
             Tier::Misplaced
         } else if self.rules.pinned.contains_key(&host.id) {
             Tier::Pinned
-        } else if is_new && !self.welcomes(host) {
+        } else if is_new && !self.welcomes(host) && !self.may_take_back(host) {
             Tier::LastResort
+        } else if self.avoids(host) {
+            Tier::Avoided
         } else {
             Tier::Fit
         };
@@ -168,7 +172,7 @@ impl<'a> Choice<'a> {
             let is_free = !is_pinned && !self.rules.learners.contains_key(listed) && self.welcomes(host);
             let stays = listed == name;
             let possible = if stays {
-                is_pinned || host.has(&learners.tags)
+                is_pinned || host.has(&learners.tags) && !self.avoids(host)
             } else {
                 is_free && host.has(&learners.tags) && self.unavailable(host).is_none()
             };
@@ -205,6 +209,21 @@ impl<'a> Choice<'a> {
     /// Returns whether `host` may get a replica that the shard could do without.
     pub(super) fn welcomes(&self, host: &Host) -> bool {
         host.announced && !self.rules.avoided.contains(&host.id)
+    }
+
+    /// Returns whether the placement itself avoids `host`, and not only because a replica was taken from it by hand.
+    pub(super) fn avoids(&self, host: &Host) -> bool {
+        self.rules.avoided.contains(&host.id) && self.shard.placement.avoided.contains(&host.id)
+    }
+
+    /// Returns whether `host` is as good as any other again, because a voter was moved by hand to a host that is gone.
+    /// It may be the only host that is left in its zone.
+    fn may_take_back(&self, host: &Host) -> bool {
+        let pinned = self.shard.voters().filter(|voter| self.rules.pinned.contains_key(&voter.host));
+        let mut pinned = pinned.filter_map(|voter| self.registry.host(&voter.host));
+        host.announced
+            && !self.avoids(host)
+            && pinned.any(|other| !other.is_active() || other.liveness == Liveness::Lost)
     }
 
     pub(super) fn is_for_learners(&self, host: &Host) -> bool {

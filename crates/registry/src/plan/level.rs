@@ -181,7 +181,9 @@ impl Registry {
 
     fn can_move(&self, shard: &Shard, from: &Host, to: &Host) -> bool {
         let choice = Choice::new(self, shard);
-        let is_bound = choice.rules.pinned.contains_key(&from.id) || choice.covers(from);
+        let should_lead =
+            shard.on(&from.id).is_some_and(|replica| Some(replica.id) == shard.preferred_leader);
+        let is_bound = should_lead || choice.rules.pinned.contains_key(&from.id) || choice.covers(from);
         if is_bound || shard.on(&to.id).is_some() || !choice.welcomes(to) {
             return false;
         }

@@ -27,8 +27,25 @@ impl Registry {
         if choice.target().is_none() {
             problems.extend(choice.lack_of_learners());
             problems.extend(choice.unserved_hosts());
+            let avoided = choice.voters().into_iter().filter(|host| choice.avoids(host));
+            problems.extend(
+                avoided.map(|host| format!("{} is avoided, but no other host can take its voter", host.id)),
+            );
         }
+        problems.extend(self.held_up_buckets(shard));
         problems
+    }
+
+    /// Returns which other shard keeps buckets from moving to or from `shard`.
+    fn held_up_buckets(&self, shard: &Shard) -> Option<String> {
+        if !self.has_task_shard(shard.id) || self.buckets.progress(shard.id).is_done() {
+            return None;
+        }
+        let running = self.buckets.current_move().map(|running| [running.from, running.to]);
+        let own = self.buckets.ways().filter(|way| way.contains(&shard.id));
+        let mut needed = running.into_iter().chain(own).flatten().filter_map(|id| self.shard(id));
+        let other = needed.find(|other| other.id != shard.id && !self.has_majority(other))?;
+        Some(format!("buckets cannot move until {other} has a working majority again"))
     }
 
     /// Returns what an operator should know about hosts and shards, one sentence each.

@@ -1,9 +1,9 @@
 //! Which buckets move when task shards are added, split and deleted.
 
-use z4_types::{ShardId, ShardKind};
+use z4_types::{Index, ShardId, ShardKind};
 
 use super::registry;
-use crate::{BucketCommand, Command, Move, Placement, Registry};
+use crate::{BucketCommand, Command, Move, Placement, Registry, Stop};
 
 /// Applies a command twice, through its bytes. The second time must change nothing.
 fn apply(registry: &mut Registry, command: &Command) {
@@ -24,7 +24,7 @@ fn begin(order: Move) -> Command {
 /// Carries out all moves. Returns how many buckets have moved, and how many each task shard holds afterwards.
 fn settle(registry: &mut Registry) -> (usize, Vec<usize>) {
     let mut moved = 0;
-    while let Some(order) = registry.buckets.current_move().copied().or(registry.buckets.next_move()) {
+    while let Some(order) = registry.buckets.current_move().copied().or(registry.next_move()) {
         apply(registry, &begin(order));
         apply(registry, &Command::Buckets(BucketCommand::Switch(order.number)));
         assert!(!registry.buckets.progress(order.from).is_done(), "the old rows are still there");
@@ -54,7 +54,7 @@ fn no_more_buckets_move_than_necessary() {
 fn deleting_the_target_of_a_split_takes_back_only_what_has_begun_to_move() {
     let registry = &mut registry(1);
     apply(registry, &split(1, "half"));
-    let next = registry.buckets.next_move().expect("half of the buckets");
+    let next = registry.next_move().expect("half of the buckets");
     apply(registry, &begin(Move { buckets: next.buckets.iter().take(3).collect(), ..next }));
     apply(registry, &Command::DeleteShard { shard: next.to });
     assert_eq!(settle(registry), (6, vec![1_024]));
@@ -76,4 +76,20 @@ fn impossible_splits_and_deletes_say_why() {
         let refusal = registry.apply(&command).expect_err("is refused").to_string();
         assert!(refusal.contains(why), "{refusal}");
     }
+}
+
+#[test]
+fn a_shard_without_a_majority_holds_up_only_its_own_buckets() {
+    let registry = &mut registry(2);
+    apply(registry, &split(1, "stuck"));
+    apply(registry, &split(2, "half"));
+    let (shard, replica) = (ShardId(3), registry.replicas_of(ShardId(3))[0].id);
+    apply(registry, &Command::SetStopped { shard, replica, stop: Some(Stop::new(Index(7), "panic")) });
+    assert_eq!(settle(registry), (256, vec![512, 256, 0, 256]));
+    assert_eq!(
+        registry.problems(&registry.shards[ShardId(1)]),
+        ["buckets cannot move until shard 3 (stuck) has a working majority again"]
+    );
+    apply(registry, &Command::SetStopped { shard, replica, stop: None });
+    assert_eq!(settle(registry), (256, vec![256; 4]));
 }

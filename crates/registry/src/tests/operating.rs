@@ -35,7 +35,7 @@ fn the_only_voter_of_a_shard_with_learners_is_not_replaced() {
     registry.apply(&Command::CreateShard { kind: LOCKS, name: "one".into(), placement }).expect("fits");
     settle(&mut registry);
     let replace = |n| Command::ReplaceHost { host: host(n), instance: 987_654, address: address(n) };
-    assert!(matches!(registry.apply(&replace(0)), Err(crate::Refusal::OnlyReplica { .. })));
+    assert!(matches!(registry.apply(&replace(0)), Err(crate::Refusal::DiskNeeded { .. })));
     assert_eq!(registry.apply(&replace(1)), Ok(true));
 }
 

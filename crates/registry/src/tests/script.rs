@@ -10,7 +10,7 @@
 //! address HOST ADDRESS [doors=NAME:ADDRESS]
 //! drain HOST       undrain HOST       replication N
 //! shard KIND NAME [RULES]             update SHARD [RULES]       delete SHARD
-//! RULES: voters=N spread=KEY require=k:v forbid=k:v learners=NAME:N on=k:v cover=k:v pin=HOST
+//! RULES: voters=N spread=KEY require=k:v forbid=k:v learners=NAME:N on=k:v cover=k:v pin=HOST avoid=HOST
 //! move SHARD FROM TO                  replica create|learner|delete|promote|demote SHARD HOST
 //! tag HOST [KEY…] [tags=k:v]          missing|lost|back HOST…
 //! stop SHARD HOST [entry=N]           load SHARD N               level: the next levelling move
@@ -108,6 +108,7 @@ impl<'l> Line<'l> {
                 .map(|host| (HostId((*host).into()), Role::Voter))
                 .into_iter()
                 .collect(),
+            avoided: self.values.get("avoid").map(|host| HostId((*host).into())).into_iter().collect(),
             ..Placement::new()
         };
         let tags: Vec<_> = self.pairs("on").collect();

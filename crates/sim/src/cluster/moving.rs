@@ -129,8 +129,7 @@ impl Scenario {
     fn settled(&mut self) -> Option<Arc<Registry>> {
         self.world.nodes.iter().find(|node| node.leads(ShardId(0)))?;
         let registry = self.world.newest_registry()?;
-        (registry.buckets.current_move().is_none() && registry.buckets.next_move().is_none())
-            .then_some(registry)
+        registry.buckets.is_settled().then_some(registry)
     }
 
     fn change_shards(&mut self) {

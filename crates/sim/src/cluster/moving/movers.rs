@@ -84,8 +84,7 @@ impl Movers {
                 result: None,
             });
         }
-        let order =
-            registry.buckets.next_move().filter(|next| node.leads(next.from) && world.rng.chance(1, 3))?;
+        let order = registry.next_move().filter(|next| node.leads(next.from) && world.rng.chance(1, 3))?;
         let action = MoveAction::Registry(Mover::choose(order, &mut node.shell.as_mut()?.driver)?);
         self.send(world, Request { host, order, action, reply: channel().0 });
         None

@@ -1,0 +1,47 @@
+//! Keeps a host that has lost its disk from forming a second cluster.
+//!
+//! The first host of a cluster is told to form one if its directory is empty, and that setting usually stays. If the host
+//! later loses its disk, it would form another cluster and accept writes that the real one never sees. So it first
+//! listens whether other hosts are looking for it. If they are, it waits until they add it again (`cluster/invited.rs`).
+//!
+//! # Caveats
+//! - This cannot help if no other member reaches the host in that time.
+//!
+//! Sources: ADR-0025.
+
+use std::time::Duration;
+
+use tokio::net::TcpListener;
+use z4_env::RealDisk;
+use z4_transport::{PlainTcp, expected_by};
+
+use crate::config::Config;
+use crate::identity;
+
+/// Members try to connect at least every 500 ms.
+const LOOPBACK_WAIT: Duration = Duration::from_millis(700);
+/// Over a network, an attempt from before this host was up may have to time out first, which takes three seconds.
+const NETWORK_WAIT: Duration = Duration::from_secs(4);
+
+impl Config {
+    /// Turns [`Config::bootstrap`] off if the data directory is empty and a running cluster expects this host at its peer
+    /// port `listener`. With an empty directory this takes up to four seconds. [`crate::Host::start`] calls it for you.
+    pub async fn check_bootstrap(&mut self, listener: &TcpListener) {
+        // A directory that cannot be read is reported when the host starts.
+        let found = identity::read(&RealDisk, &self.data_dir);
+        if !self.bootstrap || !found.is_ok_and(|found| found.is_none_or(|found| !found.is_member())) {
+            return;
+        }
+        let is_loopback = listener.local_addr().is_ok_and(|address| address.ip().is_loopback());
+        let patience = if is_loopback { LOOPBACK_WAIT } else { NETWORK_WAIT };
+        if let Some(member) = expected_by(listener, &PlainTcp, &self.host, patience).await {
+            tracing::warn!(
+                "the data directory is empty, but host {} knows this host as a member of cluster {:?}; so this host forms no \
+                 new cluster and waits to be added again",
+                member.host,
+                member.cluster_name
+            );
+            self.bootstrap = false;
+        }
+    }
+}

@@ -1,0 +1,35 @@
+//! A host that is told to form a cluster does so only if it does not belong to one.
+
+use super::*;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_first_host_that_has_lost_its_disk_returns_to_its_cluster() {
+    let (mut machines, mail) = (formed().await, queue("mail"));
+    machines.push(&mail).await;
+    let first = &mut machines.all[0];
+    let old = first.handle().identity().clone();
+    first.stop();
+    std::fs::remove_dir_all(&first.dir).expect("the disk is gone");
+    let listener =
+        until("the port is free", || async { TcpListener::bind(first.address()).await.ok() }).await;
+    let alone = Config { bootstrap: true, initial_peers: Vec::new(), ..first.config.clone() };
+
+    let mut stranger = Config { host: HostId("x".into()), ..alone.clone() };
+    stranger.check_bootstrap(&listener).await;
+    assert!(stranger.bootstrap, "nobody expects a host of this name");
+    // On a busy machine, the others may need more than one turn to connect.
+    first.config = until("the others call", || async {
+        let mut config = alone.clone();
+        config.check_bootstrap(&listener).await;
+        (!config.bootstrap).then_some(config)
+    })
+    .await;
+    first.start(listener);
+    let is_back = |registry: &Registry| {
+        registry.cluster == old.cluster
+            && registry.host(&old.host).is_some_and(|host| host.instance != old.instance)
+    };
+    machines.agree("the host is added again without an operator", is_back).await;
+    machines.have_voters(3).await;
+    machines.count(&mail, 1).await;
+}

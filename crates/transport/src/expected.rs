@@ -1,0 +1,41 @@
+//! Finds out whether a cluster expects a host at this port, before that host has an identity or a transport.
+//!
+//! Members keep trying to open their lanes to each other, and name the host that they want. So it is enough to listen
+//! for a moment. Connections are closed without a reply; whoever has made them tries again.
+
+use std::time::Duration;
+
+use tokio::net::TcpListener;
+use tokio::time::{sleep, timeout};
+use z4_types::HostId;
+
+use crate::greet::read_hello;
+use crate::hello::{Hello, Identity, Purpose};
+use crate::stream::Wire;
+
+/// How long one connection has for its first message. A silent one must not use up all the time.
+const HELLO_MAX: Duration = Duration::from_millis(200);
+
+/// Returns a host that considers `host` a member of its cluster, if one connects within `patience`.
+pub async fn expected_by(
+    listener: &TcpListener,
+    wire: &dyn Wire,
+    host: &HostId,
+    patience: Duration,
+) -> Option<Identity> {
+    let wants_us =
+        |hello: &Hello| matches!(hello.purpose, Purpose::Lane(_)) && hello.expects.as_ref() == Some(host);
+    let listening = async {
+        loop {
+            let Ok((socket, _)) = listener.accept().await else {
+                sleep(HELLO_MAX).await;
+                continue;
+            };
+            let hello = async { read_hello(&mut wire.accepted(socket).await.ok()?).await.ok() };
+            if let Some(hello) = timeout(HELLO_MAX, hello).await.ok().flatten().filter(wants_us) {
+                return hello.identity;
+            }
+        }
+    };
+    timeout(patience, listening).await.ok()
+}
