@@ -96,21 +96,27 @@ fn a_machine_that_takes_a_minute_to_open_is_slow_but_has_not_failed() {
 }
 
 #[test]
-fn a_value_that_takes_a_minute_to_save_only_delays_its_callers() {
-    let gate = Arc::new(Barrier::new(2));
-    let mut cluster = Cluster::new([slow_to_save(Arc::clone(&gate)), memory(Bug::None), memory(Bug::None)]);
-    cluster.hosts[0].hangs = true;
-    let answer = cluster.send(0, 1, "add");
-    let job = cluster.until("a job", |cluster| cluster.hosts[0].jobs.pop());
-    let saving = std::thread::spawn(|| job.run());
-    gate.wait();
-    cluster.pass(600);
-    assert_eq!((cluster.stopped(0), cluster.hosts[0].driver.slow().count()), (None, 1));
-    gate.wait();
-    cluster.hosts[0].driver.machine_done(saving.join().expect("no panic")).expect("the host goes on");
-    cluster.hosts[0].hangs = false;
-    assert_eq!(cluster.until("an answer", |_| answer.try_recv().ok()).expect("is applied").bytes, "1");
-    cluster.assert_all_count("1");
+fn a_save_of_a_minute_only_delays_callers_if_the_value_is_large_and_is_a_hang_if_it_is_small() {
+    for (command_bytes, is_hang) in [(100_000, false), (3, true)] {
+        let gate = Arc::new(Barrier::new(2));
+        let mut cluster =
+            Cluster::new([slow_to_save(Arc::clone(&gate)), memory(Bug::None), memory(Bug::None)]);
+        cluster.hosts[0].hangs = true;
+        let answer = cluster.send(0, 1, &"x".repeat(command_bytes));
+        let job = cluster.until("a job", |cluster| cluster.hosts[0].jobs.pop());
+        let saving = std::thread::spawn(|| job.run());
+        gate.wait();
+        cluster.pass(600);
+        assert_eq!(cluster.hosts[0].driver.slow().count(), usize::from(!is_hang));
+        assert_eq!(cluster.stopped(0).is_some(), is_hang);
+        assert_eq!(cluster.status(1).leading || cluster.status(2).leading, is_hang);
+        gate.wait();
+        cluster.hosts[0].driver.machine_done(saving.join().expect("no panic")).expect("the host goes on");
+        cluster.hosts[0].hangs = false;
+        let answer = cluster.until("an answer", |_| answer.try_recv().ok()).map(|applied| applied.bytes);
+        assert_eq!(answer, if is_hang { Err(Unanswered::Unknown) } else { Ok("1".into()) });
+        cluster.assert_all_count("1");
+    }
 }
 
 #[test]
