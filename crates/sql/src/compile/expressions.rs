@@ -48,7 +48,7 @@ impl Compiler<'_> {
         match whole {
             Expr::Identifier(_) | Expr::CompoundIdentifier(_) => {
                 let value = self.name(whole)?;
-                let is_tested = self.scope().is_testing;
+                let is_tested = self.is_tested(&value);
                 self.task_keys.note(&value, is_tested);
                 Ok(value)
             }

@@ -124,6 +124,16 @@ impl<'a> Compiler<'a> {
         self.scopes.last_mut().expect("the outermost scope stays")
     }
 
+    /// Returns whether a condition names this column, directly or from inside a subquery.
+    pub(super) fn is_tested(&self, column: &Typed) -> bool {
+        let owns = |scope: &Scope| scope.fields.all.iter().any(|field| field.value.sql == column.sql);
+        self.scopes
+            .iter()
+            .rev()
+            .enumerate()
+            .any(|(distance, scope)| scope.is_testing && (distance == 0 || owns(scope)))
+    }
+
     /// Returns a number that no other table of the query has.
     pub(super) fn next_table(&mut self) -> usize {
         self.tables += 1;

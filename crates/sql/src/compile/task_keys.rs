@@ -16,10 +16,8 @@ use crate::tables::Table;
 pub(super) struct TaskKeys {
     /// The columns that conditions name.
     tested: BTreeSet<Origin>,
-    /// The columns that any expression or UNION uses.
+    /// The columns that any expression or UNION has used so far.
     used: BTreeSet<Origin>,
-    /// Whether a condition names a computed column. That may stand for any of the used ones.
-    tests_computed: bool,
     /// The keys that plans must not see. Empty in the first pass.
     hidden: BTreeSet<Origin>,
 }
@@ -29,14 +27,17 @@ impl TaskKeys {
         self.used.extend(value.origin);
         if is_tested {
             self.tested.extend(value.origin);
-            self.tests_computed |= value.origin.is_none() && value.constant.is_none();
+            // A computed column may stand for any column that was used before.
+            if value.origin.is_none() && value.constant.is_none() {
+                self.tested.extend(&self.used);
+            }
         }
     }
 
     /// Returns what the second pass starts with, if one is needed.
     pub(super) fn for_second_pass(&self) -> Option<Self> {
         let (key, date) = (Table::Tasks.column("task_key")?, Table::Tasks.column("deliver_at")?);
-        let tested = if self.tests_computed { &self.used } else { &self.tested };
+        let tested = &self.tested;
         let has_date = |&(table, column): &Origin| column == key && tested.contains(&(table, date));
         let hidden: BTreeSet<_> = tested.iter().copied().filter(has_date).collect();
         (!hidden.is_empty()).then(|| Self { hidden, ..Self::default() })

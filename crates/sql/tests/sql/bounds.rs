@@ -128,6 +128,7 @@ fn a_key_with_a_condition_on_dates_is_never_only_looked_up() {
     let keyed = "tasks WHERE queue = 'mail' AND task_key = 'k2'";
     for from in [
         format!("{keyed} AND YEAR(deliver_at) = 2022"),
+        format!("{keyed} AND 2022 IN (SELECT YEAR(deliver_at))"),
         format!("{keyed} HAVING YEAR(deliver_at) = 2022"),
         format!("{keyed} AND (deliver_at > '2020-01-01' OR deliver_at < '2001-01-01')"),
         format!("(SELECT deliver_at AS due FROM {keyed}) t WHERE YEAR(due) = 2022"),
@@ -141,6 +142,10 @@ fn a_key_with_a_condition_on_dates_is_never_only_looked_up() {
     }
     let found = bounds(&format!("SELECT id $MAIL AND deliver_at >= (SELECT deliver_at FROM {keyed})"));
     assert!(matches!(found[0], Bounds::TaskKey { .. }), "the dates of another table do not count");
+    let found = bounds(
+        "SELECT deliver_at FROM (SELECT 'k1' k UNION SELECT 'k2') x JOIN tasks ON queue = 'mail' AND task_key = k",
+    );
+    assert!(matches!(found[0], Bounds::TaskKey { .. }), "a date that is only selected does not count");
 }
 
 #[test]
