@@ -16,15 +16,19 @@ use crate::stream::Wire;
 /// How long one connection has for its first message. A silent one must not use up all the time.
 const HELLO_MAX: Duration = Duration::from_millis(200);
 
-/// Returns a host that considers `host` a member of its cluster, if one connects within `patience`.
+/// Returns a host that considers `host` a member of the cluster `cluster_name`, if one connects within `patience`.
 pub async fn expected_by(
     listener: &TcpListener,
     wire: &dyn Wire,
     host: &HostId,
+    cluster_name: &str,
     patience: Duration,
 ) -> Option<Identity> {
-    let wants_us =
-        |hello: &Hello| matches!(hello.purpose, Purpose::Lane(_)) && hello.expects.as_ref() == Some(host);
+    let wants_us = |hello: &Hello| {
+        matches!(hello.purpose, Purpose::Lane(_))
+            && hello.expects.as_ref() == Some(host)
+            && hello.identity.cluster_name == cluster_name
+    };
     let listening = async {
         loop {
             let Ok((socket, _)) = listener.accept().await else {
