@@ -7,14 +7,17 @@ use z4_host::{Apply, At, Bytes, Config, Fault, Host, Machines, Outcome, Read, St
 
 use crate::machines::{NAMES, PATIENCE, until};
 
-/// Panics at the command `panic`. At any other, the machine that has a gate waits until that opens.
+/// Panics at the command `panic`. The machine that has a gate writes a row of its own at `differ`, and at any other command
+/// it waits until the gate opens.
 struct Faulty(Option<Arc<OnceLock<()>>>);
 
 impl Apply for Faulty {
-    fn apply(&mut self, _: &mut dyn Store, _: &At, command: &Bytes) -> Result<Outcome, Fault> {
+    fn apply(&mut self, rows: &mut dyn Store, _: &At, command: &Bytes) -> Result<Outcome, Fault> {
         assert!(command != "panic", "a planned failure");
-        if let Some(gate) = &self.0 {
-            gate.wait();
+        match &self.0 {
+            Some(_) if command == "differ" => rows.put(b"only", b"here"),
+            Some(gate) => _ = gate.wait(),
+            None => {}
         }
         Ok("done".into())
     }
@@ -89,6 +92,27 @@ async fn a_machine_that_hangs_or_panics_is_named_and_the_host_stays_ready() {
     until("the host is ready", || async { client.health("").await.ok().filter(|is| *is == Health::Serving) })
         .await;
     client.delete_shard("mine").await.expect("a failed shard can be deleted");
+    for host in hosts {
+        host.shutdown().await.expect("stops");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_machine_that_is_not_deterministic_is_named_with_its_shard_and_host() {
+    let (dir, gate) = (tempfile::tempdir().expect("a directory"), Arc::new(OnceLock::from(())));
+    let (hosts, client) = start(dir.path(), &gate).await;
+    client.create_shard("faulty", "mine", None).await.expect("is created");
+    client.wait_for_shard("mine", |_| {}).await.expect("settles");
+    let shard = hosts[0].shard("mine").await.expect("is there");
+    shard.commit("differ").await.expect("is committed");
+    let stopped = until("a replica has stopped", || async {
+        let replicas = client.get_shard("mine").await.ok()?.replicas;
+        replicas.into_iter().find(|replica| replica.problem.contains("not deterministic"))
+    })
+    .await;
+    assert_eq!(stopped.host, "c");
+    assert!(client.ping().await.expect("answers").warnings.concat().contains("mine"));
+    shard.propose("go on").await.expect("the two that agree go on");
     for host in hosts {
         host.shutdown().await.expect("stops");
     }
