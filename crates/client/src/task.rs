@@ -100,8 +100,8 @@ impl NewTask {
         self
     }
 
-    /// Makes the task wait until all of these tasks have ended. They must be tasks of the same queue that still
-    /// exist, at most 64. Further calls add more tasks.
+    /// Makes the task wait until all of these tasks have ended. They can be in any queue, but must still
+    /// exist. At most 64. Further calls add more tasks.
     ///
     /// ```
     /// # use z4_client::{NewTask, OnFailure, TaskId};

@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use z4_multiraft::Fullness;
 use z4_registry::{Refusal, Registry};
-use z4_tasks::{MoveState, MoveStep};
+use z4_tasks::{LinkAnswer, LinkStep, MoveState, MoveStep};
 use z4_types::{HostId, Index, Kind, Millis, RequestId, ShardId, ShardKind};
 
 use crate::disks::{Hanging, HostDisk};
@@ -48,6 +48,8 @@ pub(crate) enum Question {
     HandOver(ShardId, u64),
     /// Asks the leader of a task shard to propose a step of moving buckets.
     Move(ShardId, Box<MoveStep>),
+    /// Asks the leader of a task shard to propose a step of linking tasks.
+    Link(ShardId, LinkStep),
 }
 
 /// An answer to another host's [`Question`].
@@ -77,6 +79,8 @@ pub(crate) enum Answer {
     Clock(Millis),
     /// The state of a task shard after a step of moving buckets.
     MoveState(Box<MoveState>),
+    /// The answer of a task shard to a step of linking tasks.
+    Linked(LinkAnswer),
     /// How full the host's disk is, and which of its state machines hang.
     Disk(HostDisk, Hanging),
 }
@@ -135,6 +139,11 @@ impl Question {
                 out.extend_from_slice(&shard.0.to_le_bytes());
                 step.write(&mut out);
             }
+            Self::Link(shard, step) => {
+                out.push(41);
+                out.extend_from_slice(&shard.0.to_le_bytes());
+                step.write(&mut out);
+            }
             Self::Leaders => out.push(5),
             Self::Clock => out.push(6),
             Self::Registry => out.push(7),
@@ -178,6 +187,10 @@ impl Question {
                 let (shard, step) = (ShardId(input.u32()?), MoveStep::decode(std::mem::take(&mut input.0)));
                 Self::Move(shard, Box::new(step.map_err(|_| Malformed("a step of a move"))?))
             }
+            41 => {
+                let (shard, step) = (ShardId(input.u32()?), LinkStep::decode(std::mem::take(&mut input.0)));
+                Self::Link(shard, step.map_err(|_| Malformed("a step of a link"))?)
+            }
             _ => return Err(Malformed("this question is unknown")),
         };
         input.end()?;
@@ -214,6 +227,10 @@ impl Answer {
             Self::MoveState(state) => {
                 out.push(40);
                 put(&mut out, &state.encode());
+            }
+            Self::Linked(answer) => {
+                out.push(41);
+                answer.write(&mut out);
             }
             Self::Unknown => out.push(6),
             Self::Failed(kind, text) => {
@@ -293,6 +310,10 @@ impl Answer {
             40 => Self::MoveState(Box::new(
                 MoveState::decode(input.bytes()?).map_err(|_| Malformed("the state of a move"))?,
             )),
+            41 => Self::Linked(
+                LinkAnswer::decode(std::mem::take(&mut input.0))
+                    .map_err(|_| Malformed("an answer to a link"))?,
+            ),
             _ => return Err(Malformed("this answer is unknown")),
         };
         input.end()?;

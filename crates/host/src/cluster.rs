@@ -10,6 +10,7 @@
 //! joining.rs    finds a cluster for a new host            leaders.rs   passes calls on to the leader of a shard
 //! strangers.rs  decides which hosts may connect           clocks.rs    compares clocks
 //! invited.rs    adds invited and emptied hosts            replicas.rs  creates and removes replicas
+//! moves.rs      moves buckets to other shards             links.rs     links tasks of different buckets
 //! ```
 //! # Invariants
 //! - A replica runs only after its record is on disk. Its data is deleted only after the record was removed on disk.
@@ -28,6 +29,7 @@ mod invited;
 mod joining;
 mod leaders;
 mod leaving;
+mod links;
 mod moves;
 pub(crate) mod policies;
 mod replicas;
@@ -78,8 +80,8 @@ const DISKS_PASSES: u32 = 30;
 /// Once in this many passes of the controller, the leader of the registry looks for hosts that were invited. That is
 /// every second, so that a host that has just started joins soon.
 const INVITED_PASSES: u32 = 10;
-/// Every third time, it also looks for members that are back with an empty disk.
-const EMPTIED_PASSES: u32 = 3 * INVITED_PASSES;
+/// Once in this many passes, it looks for members that are back with an empty disk.
+const EMPTIED_PASSES: u32 = 30;
 /// Once in this many passes of the controller, new replicas that could not be opened are tried again.
 const REOPEN_PASSES: u32 = 10;
 /// How long to wait for another host's reply to a question that it can answer at once.
@@ -146,6 +148,8 @@ pub(crate) struct Cluster {
     asking_disks: AtomicBool,
     /// Whether this host is looking for invited hosts now.
     greeting_invited: AtomicBool,
+    /// Whether this host is looking for missing members with an empty disk now.
+    greeting_missing: AtomicBool,
     /// Whether commands of the controller are in progress.
     commanding: AtomicBool,
     /// Held while this host joins a cluster, so that it does not join two.
@@ -197,6 +201,7 @@ impl Cluster {
             disks: Mutex::default(),
             asking_disks: AtomicBool::new(false),
             greeting_invited: AtomicBool::new(false),
+            greeting_missing: AtomicBool::new(false),
             commanding: AtomicBool::new(false),
             joining_now: tokio::sync::Mutex::new(()),
             removed: AtomicBool::new(false),
@@ -212,6 +217,7 @@ impl Cluster {
             drop(cluster);
         }
         tokio::spawn(moves::run(Weak::clone(&this)));
+        tokio::spawn(links::run(Weak::clone(&this)));
         for pass in 0_u32.. {
             let Some(cluster) = this.upgrade().filter(|cluster| !cluster.is_stopped()) else { return };
             cluster.pass(pass).await;
@@ -242,10 +248,14 @@ impl Cluster {
                 let cluster = Arc::clone(&cluster);
                 tokio::spawn(async move {
                     cluster.add_invited().await;
-                    if pass.is_multiple_of(EMPTIED_PASSES) {
-                        cluster.add_emptied().await;
-                    }
                     cluster.greeting_invited.store(false, Relaxed);
+                });
+            }
+            if pass.is_multiple_of(EMPTIED_PASSES) && !cluster.greeting_missing.swap(true, Relaxed) {
+                let cluster = Arc::clone(&cluster);
+                tokio::spawn(async move {
+                    cluster.add_emptied().await;
+                    cluster.greeting_missing.store(false, Relaxed);
                 });
             }
             if pass.is_multiple_of(LEADERS_PASSES) && !cluster.asking.swap(true, Relaxed) {

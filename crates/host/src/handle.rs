@@ -1,7 +1,7 @@
 //! The interface of a host for doors and for programs that embed it. Each call goes to the right shard, and its
 //! memory is limited.
 //!
-//! Dropping the future of a call does not cancel the call. The futures have no deadlines; doors set them.
+//! Dropping the future of a call does not undo what it has proposed. The futures have no deadlines; doors set them.
 //!
 //! # Not here
 //! - Reads through the leader: `handle/reads.rs`. Reads without it: `handle/stale.rs`. Changes of existing tasks:
@@ -16,6 +16,7 @@ mod cluster;
 mod draining;
 mod events;
 mod keys;
+mod links;
 mod machines;
 mod operating;
 mod overview;
@@ -66,7 +67,7 @@ pub(crate) use stale::applied;
 const WATCHERS_MAX: usize = 4_096;
 /// The memory that is counted for a request besides its payload, bytes.
 const REQUEST_OVERHEAD: usize = 512;
-/// The memory that is counted for each task, ack or nack of a request besides its payload, bytes.
+/// The memory that is counted for each task, predecessor, ack or nack of a request besides its payload, bytes.
 const ITEM_OVERHEAD: usize = 96;
 /// A snapshot of the host's state contains at most this many queues.
 const SNAPSHOT_QUEUES_MAX: usize = 1_000;
@@ -172,7 +173,7 @@ impl Handle {
     }
 
     /// Creates tasks in a queue. Returns an answer for each task. The tasks are encoded at once, so the future does
-    /// not borrow them.
+    /// not borrow them. If they wait for tasks of other buckets, these are asked first.
     ///
     /// # Errors
     /// `Overloaded`, `DiskFull`, `NotLeader`, `BucketMoved`, `Stopping`: nothing was done. `Unknown`: try again with the same
@@ -183,15 +184,23 @@ impl Handle {
         request: Option<RequestId>,
         tasks: &[NewTask],
     ) -> impl Future<Output = Result<Vec<Result<Made, Refusal>>, Error>> + Send + use<> {
-        let bytes = tasks.iter().map(|task| task.weight() + ITEM_OVERHEAD).sum::<usize>();
+        let bytes =
+            tasks.iter().map(|task| task.weight() + ITEM_OVERHEAD * (1 + task.after.len())).sum::<usize>();
         let prepared = self.permit(bytes).map(|permit| {
             let now = self.shared.clock.wall();
             let due_now = tasks.iter().filter(|task| task.after.is_empty() && is_due(task.due, now)).count();
             (permit, u32::try_from(due_now).unwrap_or(u32::MAX), encode_create(&queue, request, tasks))
         });
+        let elsewhere = links::predecessors_elsewhere(&queue, tasks);
         let handle = self.clone();
         async move {
             let (permit, due_now, encoded) = prepared?;
+            if let Some(cluster) = handle.shared.cluster.as_ref().filter(|_| !elsewhere.is_empty()) {
+                let created =
+                    Box::pin(handle.create_linked(cluster, (queue, due_now), &encoded, elsewhere)).await;
+                drop(permit);
+                return created;
+            }
             let shard = handle.shard_of(&queue);
             let due_now = Some((queue, due_now));
             let proposal = |reply| TaskProposal { encoded, grows: true, due_now, reply, permit };

@@ -57,9 +57,9 @@ pub(crate) fn run(names: &[String], jobs: usize) -> bool {
             | PlantedBug::LeaseLivesOn
             | PlantedBug::StaleReadFromFollower
             | PlantedBug::TxnHalfApplied => find::<cluster::Outcome>(bug, &KV, jobs),
-            PlantedBug::MoveForgetsDeletes | PlantedBug::ReleasedBucketThaws => {
-                find::<cluster::moving::Outcome>(bug, &CLUSTER, jobs)
-            }
+            PlantedBug::EarlyNoticeLost
+            | PlantedBug::MoveForgetsDeletes
+            | PlantedBug::ReleasedBucketThaws => find::<cluster::moving::Outcome>(bug, &CLUSTER, jobs),
             PlantedBug::UnknownCalledRefused => find::<cluster::Outcome>(bug, &REGISTER, jobs),
             PlantedBug::SleepsThroughSilence => find::<cluster::Outcome>(bug, &HIBERNATION, jobs),
             _ => find::<Outcome>(bug, &ONE_HOST, jobs),

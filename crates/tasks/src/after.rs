@@ -1,6 +1,6 @@
 //! Dependencies between tasks: a task can wait until others have ended.
 //!
-//! A task can name other tasks of its queue as its *predecessors* (`after`). As long as one of them is open, the
+//! A task can name other tasks as its *predecessors* (`after`). As long as one of them is open, the
 //! task is *blocked*. It is in no line and no group, and can only be found by its id and in lists. For each
 //! predecessor there is a row, an *edge* from the predecessor to its successor.
 //!
@@ -19,20 +19,24 @@
 //!
 //! # Invariants
 //! - A blocked task has at least one edge that leads to it, and counts them. Other tasks have none.
-//! - The predecessor of an edge is open, or it has an ending whose bound is above the successor.
+//! - The predecessor of an edge is open, or it has an ending whose bound is above the successor, or it is in
+//!   another bucket.
 //! - Only existing tasks can be predecessors. So there are no cycles.
 //! - In a queue whose tasks have no successors, the end of a task costs only one comparison more.
+//! # Not here
+//! - How the end of a task gets to a successor in another bucket: `link.rs`.
 //! # Caveats
 //! - A task still counts as blocked until the edges of its predecessors have been processed.
 //! - When a blocked task becomes due, its group is created even if the shard has too many groups already.
 
-use z4_types::{Millis, PlantedBug, TaskId, TaskState};
+use z4_types::{BucketId, Millis, PlantedBug, TaskId, TaskState};
 
 use crate::bucket::Bucket;
-use crate::codec::{Item, Malformed, on_failure_byte, read_on_failure};
+use crate::codec::{Item, Malformed, Reader, on_failure_byte, read_on_failure};
 use crate::command::OnFailure;
 use crate::event::{EventKind, Facts};
 use crate::index::Found;
+use crate::link::{Standing, Standings};
 use crate::outcome::Refusal;
 use crate::queue::decrease;
 use crate::rows::{State, key, read_body};
@@ -51,6 +55,21 @@ pub(crate) enum Ending {
     Done = 1,
     /// The task is dead, was cancelled or purged, or has expired.
     Failed = 2,
+}
+
+/// An open task for which a new task has to wait.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Blocker {
+    pub(crate) id: TaskId,
+    /// The number of its link, if it is in another bucket.
+    pub(crate) link: Option<u64>,
+}
+
+/// Reads the value of an edge from a task of another bucket: what happens if that task fails, and the number of the link.
+pub(crate) fn read_linked_edge(value: &[u8]) -> Result<(OnFailure, u64), Malformed> {
+    let mut reader = Reader::new(value);
+    let edge = (read_on_failure(reader.u8("failure policy")?)?, reader.u64("link")?);
+    reader.end("bytes behind an edge").map(|()| edge)
 }
 
 /// Reads the value of the row that links a task to one that waits for it: what happens to the waiting task if the
@@ -79,12 +98,26 @@ impl Bucket {
         store: &dyn Store,
         item: &Item<'_>,
         replaced: Option<TaskId>,
-    ) -> Result<Result<Vec<TaskId>, Refusal>, Fault> {
-        let mut open = Vec::new();
+        standings: &Standings,
+    ) -> Result<Result<Vec<Blocker>, Refusal>, Fault> {
+        let mut open: Vec<Blocker> = Vec::new();
         let Some(after) = &item.after else { return Ok(Ok(open)) };
         for id in after.ids() {
+            // A predecessor that is named twice has only one edge.
+            if open.iter().any(|blocker| blocker.id == id) {
+                continue;
+            }
             if id.bucket() != self.id {
-                return Ok(Err(Refusal::AfterElsewhere(id)));
+                match standings.get(&id) {
+                    None => return Ok(Err(Refusal::AfterElsewhere(id))),
+                    Some(Standing::Unknown) => return Ok(Err(Refusal::AfterUnknown(id))),
+                    Some(Standing::Failed) if after.on_failure == OnFailure::Cancel => {
+                        return Ok(Err(Refusal::AfterFailed(id)));
+                    }
+                    Some(Standing::Failed | Standing::Done) => {}
+                    Some(Standing::Open(link)) => open.push(Blocker { id, link: Some(*link) }),
+                }
+                continue;
             }
             if id.counter() >= self.meta.next_counter {
                 return Ok(Err(Refusal::AfterFuture(id)));
@@ -96,10 +129,7 @@ impl Bucket {
                 _ if replaced == Some(id) => {}
                 TaskState::Leased if PlantedBug::BlockedTaskRuns.is_on() => continue,
                 TaskState::Waiting | TaskState::Leased | TaskState::Blocked => {
-                    // A predecessor that is named twice has only one edge.
-                    if !open.contains(&id) {
-                        open.push(id);
-                    }
+                    open.push(Blocker { id, link: None });
                     continue;
                 }
                 TaskState::Done => continue,
@@ -112,25 +142,33 @@ impl Bucket {
         Ok(Ok(open))
     }
 
-    /// Adds the rows of a new task that has to wait for others: its state, and a link from each of the others.
+    /// Adds the rows of a new task that has to wait for others: its state, and an edge from each of the others.
     pub(crate) fn block(
         &mut self,
         store: &mut dyn Store,
         id: TaskId,
         state: &State,
-        blockers: &[TaskId],
+        blockers: &[Blocker],
         on_failure: OnFailure,
     ) -> Result<(), Fault> {
-        for &predecessor in blockers {
-            store.insert(&key::edge(predecessor, id), &[on_failure_byte(on_failure)]);
-            self.queue_mut(predecessor.queue())?.stats.awaited += 1;
+        let policy = [on_failure_byte(on_failure)];
+        for &Blocker { id: predecessor, link } in blockers {
+            if let Some(link) = link {
+                store.insert(
+                    &key::linked_edge(self.id, predecessor, id),
+                    &[&policy[..], &link.to_le_bytes()].concat(),
+                );
+            } else {
+                store.insert(&key::edge(predecessor, id), &policy);
+                self.queue_mut(predecessor.queue())?.stats.awaited += 1;
+            }
         }
         self.write_state(store, id, None, state, crate::rows::Texts::default());
         self.queue_mut(state.queue)?.stats.blocked += 1;
         Ok(())
     }
 
-    /// Removes the links from other tasks to a blocked task, because it no longer waits for them.
+    /// Removes the edges from other tasks to a blocked task, because it no longer waits for them.
     pub(crate) fn unblock(&mut self, store: &mut dyn Store, id: TaskId, state: &State) -> Result<(), Fault> {
         decrease(&mut self.queue_mut(state.queue)?.stats.blocked, "blocked")?;
         for predecessor in blockers_of(store, id)? {
@@ -141,18 +179,19 @@ impl Bucket {
 
     /// Deletes the row that links a task to one that waits for it, and returns its value. `None` if there is no such
     /// row.
-    fn remove_edge(
+    pub(crate) fn remove_edge(
         &mut self,
         store: &mut dyn Store,
         predecessor: TaskId,
         id: TaskId,
     ) -> Result<Option<OnFailure>, Fault> {
-        let row = key::edge(predecessor, id);
-        let Some(edge) = store.get(&row)?.map(|value| read_edge(&value)).transpose()? else {
-            return Ok(None);
-        };
-        store.delete(&row);
-        decrease(&mut self.queue_mut(predecessor.queue())?.stats.awaited, "edge")?;
+        let Some(edge) = find_edge(store, self.id, predecessor, id)? else { return Ok(None) };
+        if predecessor.bucket() == self.id {
+            store.delete(&key::edge(predecessor, id));
+            decrease(&mut self.queue_mut(predecessor.queue())?.stats.awaited, "edge")?;
+        } else {
+            store.delete(&key::linked_edge(self.id, predecessor, id));
+        }
         Ok(Some(edge))
     }
 
@@ -180,8 +219,8 @@ impl Bucket {
         })?;
         if is_awaited {
             // Tasks that are created from now on do not belong to this ending: a dead task can be redriven and end
-            // again.
-            let bound = self.next_id(id.queue());
+            // again. The bound has no time, so that the endings of a task stay in order if the clock is set back.
+            let bound = TaskId::new(Millis(0), id.queue(), self.meta.next_counter);
             store.put(&key::ending(id, bound), &[ending as u8]);
             self.endings.set(Some(true));
         }
@@ -246,7 +285,11 @@ impl Bucket {
             }
             left -= found.len() as u32;
             for successor in found {
-                self.process_edge(store, predecessor, successor, ending)?;
+                if successor.bucket() == self.id {
+                    self.process_edge(store, predecessor, successor, ending)?;
+                } else {
+                    self.end_link(store, (predecessor, successor), bound, ending)?;
+                }
             }
             if all {
                 store.delete(&key::ending(predecessor, bound));
@@ -257,7 +300,7 @@ impl Bucket {
     }
 
     /// Tells a waiting task that one of the tasks it waits for has ended.
-    fn process_edge(
+    pub(crate) fn process_edge(
         &mut self,
         store: &mut dyn Store,
         predecessor: TaskId,
@@ -304,6 +347,23 @@ impl Bucket {
     }
 }
 
+/// Returns the failure policy of the edge between two tasks, if `bucket` has that edge.
+fn find_edge(
+    store: &dyn Read,
+    bucket: BucketId,
+    predecessor: TaskId,
+    id: TaskId,
+) -> Result<Option<OnFailure>, Fault> {
+    let edge = if predecessor.bucket() == bucket {
+        store.get(&key::edge(predecessor, id))?.map(|value| read_edge(&value))
+    } else {
+        store
+            .get(&key::linked_edge(bucket, predecessor, id))?
+            .map(|value| read_linked_edge(&value).map(|edge| edge.0))
+    };
+    Ok(edge.transpose()?)
+}
+
 /// Returns the tasks that a blocked task still waits for, in the order in which its creator listed them.
 pub(crate) fn blockers_of(store: &dyn Read, id: TaskId) -> Result<Vec<TaskId>, Fault> {
     let value =
@@ -313,7 +373,7 @@ pub(crate) fn blockers_of(store: &dyn Read, id: TaskId) -> Result<Vec<TaskId>, F
     drop(value);
     let mut open = Vec::with_capacity(named.len());
     for predecessor in named {
-        if !open.contains(&predecessor) && store.get(&key::edge(predecessor, id))?.is_some() {
+        if !open.contains(&predecessor) && find_edge(store, id.bucket(), predecessor, id)?.is_some() {
             open.push(predecessor);
         }
     }

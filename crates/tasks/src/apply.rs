@@ -22,6 +22,7 @@ mod fail;
 mod fire;
 mod lease;
 mod lift;
+mod link;
 mod nack;
 mod pause;
 mod pause_schedule;
@@ -45,6 +46,7 @@ use crate::bucket::Bucket;
 use crate::codec::{EntryReader, List, Malformed, Raw};
 use crate::command::{Target, Which};
 use crate::copy::Tracked;
+use crate::link::Standings;
 use crate::machine::Machine;
 use crate::outcome::{Outcome, Refusal};
 use crate::rows::{key, write_policies};
@@ -113,9 +115,15 @@ impl Machine {
     fn apply_one(&mut self, store: &mut dyn Store, command: Raw<'_>) -> Result<Outcome, Fault> {
         let (of, named) = (BucketId::of, BucketId::of_name);
         Ok(match command {
-            Raw::Create(create) => {
-                self.one(store, named(create.queue), |bucket, store| bucket.create(store, create))?
+            Raw::Create(create) => self.one(store, named(create.queue), |bucket, store| {
+                bucket.create(store, create, &Standings::new())
+            })?,
+            Raw::CreateLinked(standings, create) => {
+                self.one(store, named(create.queue), |bucket, store| {
+                    bucket.create(store, create, &standings)
+                })?
             }
+            Raw::Link(step) => Outcome::Linked(self.link_step(store, step)?),
             Raw::Lease(lease) => {
                 self.one(store, named(lease.queue), |bucket, store| bucket.lease(store, &lease))?
             }

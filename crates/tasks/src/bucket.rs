@@ -1,8 +1,7 @@
 //! One bucket of a shard, with its queues, their tasks and its counters.
 //!
-//! A bucket is a small state machine of its own. Its rows do not refer to other buckets or to the shard, and it
-//! creates its own task ids, lease tokens and etags. So a bucket can move to another shard: copy its rows
-//! ([`key::ranges`]), and open it there.
+//! A bucket is a small state machine of its own. Its rows do not refer to the shard, and it creates its own task ids,
+//! lease tokens and etags. So a bucket can move to another shard: copy its rows ([`key::ranges`]), and open it there.
 //!
 //! All data is in rows. In memory there are only the counters, the queue records with their settings (a few words
 //! for each queue), and the position of the first row of some indexes ([`crate::head`]). Counters and records that
@@ -145,6 +144,8 @@ pub(crate) struct Bucket {
     pub(crate) streams: Streams,
     /// Whether tasks have ended and those that wait for them must still be told (see `after`). `None`: not known.
     pub(crate) endings: Cell<Option<bool>>,
+    /// Whether the current log entry has added notices for other buckets (see `link`).
+    pub(crate) has_new_notices: bool,
     /// Where to find the key of an ended task that becomes free first.
     pub(crate) key_ends: Cell<Head>,
     /// The schedules of the queues in this bucket.
@@ -205,6 +206,7 @@ impl Bucket {
             requests: Cell::new(Head::UNKNOWN),
             streams: Streams::default(),
             endings: Cell::new(None),
+            has_new_notices: false,
             key_ends: Cell::new(Head::UNKNOWN),
             slots: Slots::open(id, store)?,
             chunks: Chunks::new(),

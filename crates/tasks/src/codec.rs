@@ -13,6 +13,7 @@
 //! - Checksums: the log has them.
 
 mod item;
+mod link;
 mod queue;
 mod raw;
 mod reader;
@@ -33,6 +34,7 @@ pub(crate) use schedule::{RawSchedule, put_schedule, put_some_time, read_some_ti
 
 use crate::Fault;
 use crate::command::{Command, NewTask, Verdict};
+use crate::link::Standings;
 
 /// The version of the log entry format. This program writes and reads only this version.
 const ENTRY_VERSION: u8 = 1;
@@ -62,6 +64,18 @@ pub fn encode_create(queue: &QueueName, request: Option<RequestId>, tasks: &[New
     // Most tasks need fewer than 64 bytes for their fixed parts. If not, the buffer grows once.
     let mut out = Vec::with_capacity(300 + tasks.iter().map(|task| task.weight() + 64).sum::<usize>());
     framed(&mut out, |out| put_create(out, queue, request, tasks));
+    out.into()
+}
+
+/// Turns the result of [`encode_create`] into a `CreateLinked` command.
+#[must_use]
+pub fn with_standings(create: &[u8], standings: &Standings) -> Bytes {
+    let mut out = Vec::with_capacity(create.len() + 32 * (1 + standings.len()));
+    framed(&mut out, |out| {
+        out.push(raw::CREATE_LINKED);
+        link::put_standings(out, standings);
+        out.extend_from_slice(&create[size_of::<u32>()..]);
+    });
     out.into()
 }
 
@@ -272,6 +286,15 @@ fn put_command(out: &mut Vec<u8>, command: &Command) {
         Command::Move(step) => {
             out.push(raw::MOVE);
             step.write(out);
+        }
+        Command::Link(step) => {
+            out.push(raw::LINK);
+            step.write(out);
+        }
+        Command::CreateLinked { standings, queue, request, tasks } => {
+            out.push(raw::CREATE_LINKED);
+            link::put_standings(out, standings);
+            put_create(out, queue, *request, tasks);
         }
     });
 }

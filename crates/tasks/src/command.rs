@@ -21,6 +21,7 @@ pub use schedule::{
 use bytes::Bytes;
 use z4_types::{Duration, Priority, QueueName, RequestId, TaskId, Token};
 
+use crate::link::{LinkStep, Standings};
 use crate::owner::Owner;
 use crate::settings::{Patch, Policies};
 use crate::transfer::MoveStep;
@@ -259,4 +260,17 @@ pub enum Command {
     Fire(Fire),
     /// Takes a step of moving buckets to another shard, after all other commands of the log entry.
     Move(Box<MoveStep>),
+    /// Takes a step of linking tasks of different buckets.
+    Link(LinkStep),
+    /// Like `Create`, for tasks that wait for tasks of other buckets.
+    CreateLinked {
+        /// The answers of those buckets to [`LinkStep::Link`].
+        standings: Standings,
+        /// The queue that gets the tasks.
+        queue: QueueName,
+        /// An id that the caller gives to this batch, so that it can safely repeat the request.
+        request: Option<RequestId>,
+        /// The tasks to create.
+        tasks: Vec<NewTask>,
+    },
 }

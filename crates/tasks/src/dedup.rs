@@ -99,6 +99,9 @@ impl Bucket {
             // This can take several rounds, because a scan finds the rows before they are deleted.
             let batch = self.collect_requests(store, limit - evicted)?;
             for &(at, request, scope) in &batch {
+                if scope == Scope::Notice {
+                    self.raise_link_floor(store, TaskId(request.0))?;
+                }
                 store.delete(&key::request(self.id, scope, request));
                 self.forget_eviction(store, at, request, scope);
             }

@@ -83,6 +83,7 @@
 //!   each.
 //! - A shard has many *buckets*, and each of them has some queues with all their data: `machine.rs`, `bucket.rs`.
 //! - A bucket can move to another shard while it is in use: `transfer.rs`.
+//! - A task can wait for others: `after.rs`, and `link.rs` if they are in another bucket.
 //! - The rows are listed in `docs/FORMATS.md`, "Task rows". Their code is in `rows/`.
 //! - Choosing the next task is simple, as above, until tasks have groups that must share a queue fairly:
 //!   `fair.rs`.
@@ -114,6 +115,7 @@ mod groups;
 mod head;
 mod index;
 mod keys;
+mod link;
 mod machine;
 mod memory;
 pub mod outcome;
@@ -141,11 +143,12 @@ mod tests;
 mod transfer;
 
 pub use after::BLOCKERS_SHOWN_MAX;
-pub use codec::{EntryBuilder, decode_entry, encode, encode_create, entry_time};
+pub use codec::{EntryBuilder, decode_entry, encode, encode_create, entry_time, with_standings};
 pub use command::Invalid;
 pub use config::QueueConfig;
 pub use copy::Chunk;
 pub use event::{Event, EventKind};
+pub use link::{LinkAnswer, LinkStep, Notice, Standing, Standings};
 pub use machine::{Machine, move_state};
 pub use memory::MemoryStore;
 pub use owner::Owner;

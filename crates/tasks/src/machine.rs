@@ -59,6 +59,8 @@ pub struct Machine {
     touched: Vec<BucketId>,
     /// Buckets with queues that [`Machine::take_eventful`] has to report. A bucket can be listed more than once.
     eventful: Vec<BucketId>,
+    /// What [`Machine::take_new_notices`] has to report.
+    pub(crate) has_new_notices: bool,
     /// The buckets in which some tasks are still in the wrong place in the order by due time, because the wall
     /// clock was changed.
     pub(crate) moving: BTreeSet<BucketId>,
@@ -103,6 +105,7 @@ impl Machine {
             active: Vec::new(),
             touched: Vec::new(),
             eventful: Vec::new(),
+            has_new_notices: false,
             moving: BTreeSet::new(),
             pending: RefCell::default(),
             buffer: Vec::new(),
@@ -447,14 +450,15 @@ impl Machine {
             }
             self.pending.get_mut().changed(id);
             let place = &mut self.buckets[usize::from(id.number())];
-            let bucket = place.as_deref().expect("it has begun");
+            let bucket = place.as_deref_mut().expect("it has begun");
+            self.has_new_notices |= std::mem::take(&mut bucket.has_new_notices);
             if !bucket.touched.is_empty() {
                 self.touched.push(id);
             }
             if bucket.has_news() {
                 self.eventful.push(id);
             }
-            if bucket.meta.next_queue == 0 {
+            if bucket.meta.next_queue == 0 && bucket.meta.next_counter == Meta::NEW.next_counter {
                 // All its commands were refused, so it has no rows. A replica that opens its rows now does not have this
                 // bucket, and must go on like this one.
                 *place = None;

@@ -3,13 +3,14 @@
 use z4_types::{BucketId, Millis, QueueName, TaskId, Token};
 
 use crate::command::PurgeCursor;
+use crate::link::LinkAnswer;
 use crate::settings::GroupSettings;
 use crate::transfer::MoveState;
 
 /// The answer to one command of a log entry. The answers are in the order of the commands.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// Answer to `Create`: the result for each task.
+    /// Answer to `Create` and `CreateLinked`: the result for each task.
     Created(Vec<Result<Made, Refusal>>),
     /// Answer to `Lease`. It can contain fewer tasks than the caller asked for.
     Leased(Leased),
@@ -55,6 +56,10 @@ pub enum Outcome {
     GroupSet(Result<GroupSettings, Refusal>),
     /// Answer to `Move`: the state of the shard after the step.
     MoveState(Box<MoveState>),
+    /// Answer to `Link`.
+    Linked(LinkAnswer),
+    /// Answer to `CreateLinked` if the notice of one of its links may have arrived before it. Nothing was done.
+    LinksTooOld,
     /// Answer to any command about a single bucket that this shard does not serve. Nothing was done.
     BucketMoved(BucketId),
 }
@@ -381,10 +386,10 @@ pub enum Refusal {
         "task {0} in `after` has not been created yet; a task can only wait for tasks that already exist"
     )]
     AfterFuture(TaskId),
-    /// The new task names a task in `after` that is in another bucket.
+    /// The new task names a task in `after` that is in another bucket, and the command has no link to it.
     #[error(
-        "task {0} in `after` is stored in another bucket; a task can wait for tasks of its own queue, and \
-         of other queues only if they are in the same bucket"
+        "task {0} in `after` belongs to another queue, which a host without a peer port cannot ask; use \
+         tasks of the same queue, or run `z4 server`"
     )]
     AfterElsewhere(TaskId),
     /// The new task names a task in `after` that has already failed. According to its `on_failure` policy, the new

@@ -35,7 +35,7 @@ pub struct QueueStats {
     /// Tasks that now wait for other tasks to end.
     pub blocked: u64,
     /// How many dependencies on tasks of this queue exist now. A task that waits for three others counts three
-    /// times.
+    /// times. Tasks of another bucket that were created together count as one.
     pub awaited: u64,
 }
 

@@ -120,8 +120,7 @@ pub struct NewTask {
     pub group: Option<String>,
     /// The key of the task, which is unique among the unfinished tasks of the queue.
     pub key: Option<Box<Key>>,
-    /// Tasks that must end before this one can run. They must exist and be in the same bucket. At most
-    /// `AFTER_TASKS_MAX`.
+    /// Tasks that must end before this one can run. They must exist. At most `AFTER_TASKS_MAX`.
     pub after: Vec<TaskId>,
     /// What happens to this task if one of the tasks in `after` fails.
     pub on_failure: OnFailure,

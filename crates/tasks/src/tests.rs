@@ -2,6 +2,7 @@
 
 mod bytes;
 mod limits;
+mod links;
 mod model;
 mod moving;
 mod script;

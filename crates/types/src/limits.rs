@@ -96,6 +96,8 @@ pub const POLICIES_MAX: usize = 1_000;
 pub const PURGE_TASKS_MAX: u32 = 2_000;
 /// The largest number of other tasks that a task can wait for. More are refused as `Invalid`.
 pub const AFTER_TASKS_MAX: usize = 64;
+/// For how many different tasks of other queues the tasks of one batch can wait.
+pub const BATCH_LINKS_MAX: usize = 65_536;
 /// The longest key of a task, in bytes of UTF-8. Longer ones are refused as `Invalid`.
 pub const KEY_BYTES_MAX: usize = 255;
 /// The longest name of a schedule, in bytes of UTF-8. Longer ones are refused as `Invalid`.

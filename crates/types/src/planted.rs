@@ -88,6 +88,8 @@ planted_bugs! {
     MoveForgetsDeletes = "bug-move-forgets-deletes",
     /// A new leader serves a bucket again that its shard has handed over to another one.
     ReleasedBucketThaws = "bug-released-bucket-thaws",
+    /// A task is created with a link to another bucket whose notice has already arrived.
+    EarlyNoticeLost = "bug-early-notice-lost",
     /// A leader that steps down tells callers that their commands were refused, although some may still be applied.
     UnknownCalledRefused = "bug-unknown-called-refused",
     /// Followers go on hibernating when the host of their leader falls silent.

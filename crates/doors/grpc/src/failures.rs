@@ -41,6 +41,7 @@ pub fn failure(error: &Error) -> Failure {
         Error::Stopping => draining(),
         Error::Unknown => named(reason::OUTCOME_UNKNOWN),
         Error::NotJoined | Error::Removed => named(reason::NOT_JOINED).with_retry_after(RESTART_WAIT),
+        Error::BadCall(_) => named(reason::FIELD_INVALID),
         Error::NoPeerPort => named(reason::UNSUPPORTED),
         Error::Registry(refusal) => {
             let why = match refusal.reason() {

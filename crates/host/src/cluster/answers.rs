@@ -80,6 +80,7 @@ impl Cluster {
             | Question::Call(..)
             | Question::HandOver(..)
             | Question::Move(..)
+            | Question::Link(..)
             | Question::Registry
                 if from.cluster != self.identity().cluster =>
             {
@@ -117,6 +118,12 @@ impl Cluster {
                     .step_here(shard, *step)
                     .await
                     .map_or_else(|error| self.failed(error), Answer::MoveState),
+                Err(refusal) => Self::turned_away(from.host, &refusal),
+            },
+            Question::Link(shard, step) => match self.vet(&from) {
+                Ok(()) => {
+                    self.link_here(shard, step).await.map_or_else(|error| self.failed(error), Answer::Linked)
+                }
                 Err(refusal) => Self::turned_away(from.host, &refusal),
             },
             Question::Clock => Answer::Clock(self.clock.wall()),

@@ -11,9 +11,10 @@ use z4_multiraft::{Refuse, Refused};
 use z4_tasks::command::Command;
 use z4_tasks::outcome::Outcome;
 use z4_tasks::{
-    Body, DueCounts, EventFilter, Fields, Hold, Owner, QueueConfig, QueueStats, Start, TaskInfo, Why, encode,
+    Body, DueCounts, EventFilter, Fields, Hold, Notice, Owner, QueueConfig, QueueStats, Start, TaskInfo, Why,
+    encode,
 };
-use z4_types::{Duration, Millis, QueueName, ShardId, TaskId, Token};
+use z4_types::{BucketSet, Duration, Millis, QueueName, ShardId, TaskId, Token};
 
 use super::delivery::{ConsumerId, Deliver};
 use super::rates::Rates;
@@ -115,6 +116,14 @@ pub enum Write {
         queue: QueueName,
         /// Wakes the watcher.
         bell: Arc<Bell>,
+    },
+    /// Waits until the shard has notices for other buckets, and returns some. It replaces an earlier request of this
+    /// kind, whose reply is dropped.
+    AwaitNotices {
+        /// The buckets whose notices are not wanted now.
+        busy: Box<BucketSet>,
+        /// Receives the notices, or an error if this host does not lead the shard any more.
+        reply: Reply<Vec<Notice>>,
     },
     /// Removes a watcher.
     Unwatch {
@@ -225,6 +234,7 @@ impl Write {
     pub(crate) fn answer(self, error: Error) {
         match self {
             Self::Propose(proposal) | Self::Freeze(proposal) => (proposal.reply)(Err(error)),
+            Self::AwaitNotices { reply, .. } => reply(Err(error)),
             Self::Open { mut sink, .. } => sink.closed(error),
             // Nobody waits for an answer to these.
             Self::Credit { .. } | Self::Close { .. } | Self::Leave { .. } | Self::Unwatch { .. } => {}

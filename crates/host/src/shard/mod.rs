@@ -71,6 +71,7 @@ mod delivery;
 mod firing;
 mod metrics;
 mod moves;
+mod notices;
 mod owners;
 mod rates;
 mod reads;
@@ -96,6 +97,7 @@ use crate::budget::{Budget, Permit};
 use crate::error::Error;
 use crate::rows::{Rows, RowsRef};
 use delivery::{Asked, Backlog, Consumers};
+use notices::Courier;
 use owners::Owners;
 use rates::Activity;
 use room::{DELIVERY_OVERHEAD, metadata_weight};
@@ -150,6 +152,7 @@ pub struct TaskShard {
     consumers: Consumers,
     owners: Owners,
     watchers: Watchers,
+    courier: Courier,
     /// Whether an Advance command, which ends leases that have run out, is proposed and not applied yet. One is
     /// enough.
     advancing: bool,
@@ -194,6 +197,7 @@ impl TaskShard {
             consumers: Consumers::new(Arc::clone(&outbox)),
             owners: Owners::default(),
             watchers: Watchers::default(),
+            courier: Courier::default(),
             advancing: false,
             firing: 0,
             metrics,
@@ -252,6 +256,7 @@ impl TaskShard {
                 self.owners.went(consumer, in_order);
             }
             Write::Watch { watcher, queue, bell } => self.watchers.open(watcher, queue, bell),
+            Write::AwaitNotices { busy, reply } => self.courier.wait(*busy, reply),
             Write::Unwatch { watcher } => self.watchers.close(watcher),
         }
     }
@@ -263,6 +268,7 @@ impl TaskShard {
         );
         let rows = RowsRef(store);
         let mut entry = EntryBuilder::new(now);
+        self.courier.look(&self.machine, &rows).map_err(fault)?;
         self.activity.advance(now.elapsed, &self.machine);
         if !self.advancing && self.next_advance(&rows, now)?.is_some_and(|at| at <= now.wall) {
             entry.push(&Command::Advance { limit: ADVANCE_LIMIT });
@@ -304,6 +310,10 @@ impl TaskShard {
         }
         for queue in self.machine.take_eventful() {
             self.watchers.happened(queue);
+        }
+        if self.machine.take_new_notices() || closed != self.machine.move_state().closed {
+            self.courier.wake();
+            self.courier.look(&self.machine, &RowsRef(store)).map_err(fault)?;
         }
         let ours = leading
             && self
@@ -348,6 +358,7 @@ impl TaskShard {
         self.owners.follow();
         self.machine.stop_copying();
         self.watchers.close_all(&refused);
+        self.courier.close(&refused);
         (self.advancing, self.firing) = (false, 0);
         self.activity.clear();
     }
@@ -357,10 +368,11 @@ impl TaskShard {
             consumer.sink.closed(Error::Stopping);
         }
         self.watchers.close_all(&Error::Stopping);
+        self.courier.close(&Error::Stopping);
     }
 
     pub(crate) fn deadline(&mut self, store: &ShardStore, now: Time) -> Result<Option<Millis>, Fault> {
-        if !self.pending.is_empty() {
+        if !self.pending.is_empty() || self.courier.must_look() {
             return Ok(Some(Millis(0)));
         }
         let rows = RowsRef(store);

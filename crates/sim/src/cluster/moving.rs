@@ -1,7 +1,8 @@
 //! A cluster whose task shards are split, added and deleted all the time, under the usual faults.
 //!
 //! Every host that believes it leads the source runs a real `Mover`, whose requests can be lost, late or doubled
-//! (`moving/movers.rs`). Clients create, lease and ack tasks, and often use an old copy of the registry. On top of the
+//! (`moving/movers.rs`). Clients create, lease and ack tasks, some of which wait for tasks of other buckets
+//! (`moving/links.rs`). They often use an old copy of the registry. On top of the
 //! random faults, leaders die in the middle of moves. `moving/judge.rs` checks the logs of all shards together.
 //!
 //! When the faults end, all moves must finish, and every task must be delivered.
@@ -10,6 +11,7 @@
 //! - Consumers with streams, and repeating refused calls. These are the work of the doors, whose tests cover them.
 
 mod judge;
+mod links;
 mod movers;
 mod report;
 mod states;
@@ -17,7 +19,7 @@ mod states;
 use std::sync::Arc;
 
 use z4_env::Rng;
-use z4_host::{Budget, TaskProposal, Write};
+use z4_host::{Budget, Reply, TaskProposal, Write};
 use z4_registry::{BucketCommand, Command as Change, Placement, Registry};
 use z4_tasks::Owner;
 use z4_tasks::command::{Command, NewTask, Settlement, Verdict};
@@ -28,6 +30,7 @@ use super::swarm::{Swarm, choose};
 use crate::checks::{Checked, Violation};
 use crate::lively::{Lively, Tap};
 use judge::Judge;
+use links::Links;
 use movers::Movers;
 pub use report::Outcome;
 pub use states::REACHED;
@@ -62,8 +65,16 @@ fn run(seed: u64, trace: bool) -> Outcome {
     let first = Arc::new(world.swarm.config(0).first_registry().expect("the peers can form a cluster"));
     let queues = (0..QUEUES).map(|n| QueueName::new(&format!("q{seed}-{n}")).expect("valid")).collect();
     let (judge, movers) = (Judge::new(&first), Movers::new(1 << (seed % 5)));
-    let mut scenario =
-        Scenario { world, judge, movers, queues, routes: first, requests: 0, last_create: None };
+    let mut scenario = Scenario {
+        world,
+        judge,
+        movers,
+        links: Links::new(),
+        queues,
+        routes: first,
+        requests: 0,
+        last_create: None,
+    };
     let violation = scenario.live().err();
     Outcome(scenario.world.finish(violation))
 }
@@ -72,6 +83,7 @@ struct Scenario {
     world: World,
     judge: Judge,
     movers: Movers,
+    links: Links,
     queues: Vec<QueueName>,
     /// The copy of the registry that clients use.
     routes: Arc<Registry>,
@@ -89,6 +101,7 @@ impl Scenario {
                 0 => self.change_shards(),
                 1..=3 => self.create(),
                 4..=14 => self.consume(),
+                15..=16 => self.create_after_another_queue(),
                 _ => {}
             }
             if self.world.rng.chance(1, self.world.swarm.fault_every) {
@@ -102,6 +115,7 @@ impl Scenario {
             self.follow()?;
             self.consume();
             if self.judge.open_tasks() == 0
+                && !self.judge.has_notices()
                 && let Some(registry) = self.settled()
             {
                 self.judge.end(&registry, &self.queues)?;
@@ -115,6 +129,7 @@ impl Scenario {
     /// Checks the new log entries, lets the movers act, and sometimes updates the routes of the clients.
     fn follow(&mut self) -> Checked {
         self.movers.run(&mut self.world)?;
+        self.carry_links();
         for (shard, entry) in self.world.digests.tap.take()?.iter().filter(|(shard, _)| shard.0 > 0) {
             self.judge.apply(*shard, entry, &mut self.world.reached)?;
         }
@@ -178,6 +193,14 @@ impl Scenario {
         self.last_create = Some((bucket, command));
     }
 
+    fn create_after_another_queue(&mut self) {
+        let (queue, other) = (self.some_queue(), BucketId::of(&self.some_queue()));
+        let leased = self.judge.leases(other).next().filter(|_| other != BucketId::of(&queue));
+        if let Some((task, _)) = leased {
+            self.create_linked(queue, task);
+        }
+    }
+
     fn consume(&mut self) {
         let queue = self.some_queue();
         let bucket = BucketId::of(&queue);
@@ -202,14 +225,21 @@ impl Scenario {
         self.send(bucket, &command);
     }
 
-    /// Sends a command to a host that leads the shard which clients believe to hold the bucket.
     fn send(&mut self, bucket: BucketId, command: &Command) {
+        self.ask(bucket, command, Box::new(drop));
+    }
+
+    fn ask(&mut self, bucket: BucketId, command: &Command, reply: Reply<z4_tasks::outcome::Outcome>) {
+        let permit = Budget::new(1).take(0).expect("there is room");
+        self.write(bucket, Write::Propose(TaskProposal::new(command, reply, permit)));
+    }
+
+    /// Sends a request to a host that leads the shard which clients believe to hold the bucket.
+    fn write(&mut self, bucket: BucketId, write: Write) {
         let Some(shard) = self.routes.buckets.holder(bucket) else { return };
         let leader = self.world.nodes.iter_mut().find(|node| node.leads(shard));
         if let Some(shell) = leader.and_then(|node| node.shell.as_mut()) {
-            let proposal =
-                TaskProposal::new(command, Box::new(drop), Budget::new(1).take(0).expect("there is room"));
-            shell.write(shard, Write::Propose(proposal));
+            shell.write(shard, write);
         }
     }
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use z4_types::limits::MAX_ATTEMPTS_DEFAULT;
 use z4_types::{Duration, Priority, TaskId, TaskState};
 
+use crate::after::Blocker;
 use crate::bucket::Bucket;
 use crate::codec::{Item, List, RawCreate, Reader, put_item};
 use crate::command::{OnFailure, Retry};
@@ -16,6 +17,7 @@ use crate::dedup::EarlierRequest;
 use crate::event::{EventKind, Facts};
 use crate::index::Found;
 use crate::keys::Claim;
+use crate::link::Standings;
 use crate::outcome::{Made, Outcome, Refusal};
 use crate::rows::key::{self, Scope};
 use crate::rows::{Defaults, State, write_body};
@@ -26,7 +28,15 @@ use crate::{Fault, Store};
 const REFUSED: TaskId = TaskId(0);
 
 impl Bucket {
-    pub(super) fn create(&mut self, store: &mut dyn Store, command: RawCreate<'_>) -> Result<Outcome, Fault> {
+    pub(super) fn create(
+        &mut self,
+        store: &mut dyn Store,
+        command: RawCreate<'_>,
+        standings: &Standings,
+    ) -> Result<Outcome, Fault> {
+        if self.has_old_links(store, standings)? {
+            return Ok(Outcome::LinksTooOld);
+        }
         let (mut stale, mut known) = (None, Vec::new());
         if let Some(request) = command.request {
             match self.recall(store, Scope::Batch, request)? {
@@ -84,7 +94,7 @@ impl Bucket {
                     (number, &found.1)
                 }
             };
-            let made = match self.create_or_find(store, number, effective, item)? {
+            let made = match self.create_or_find(store, number, effective, item, standings)? {
                 Ok(made) => made,
                 Err(refusal) => {
                     created.push(Err(refusal));
@@ -119,6 +129,7 @@ impl Bucket {
         number: u32,
         effective: &Effective,
         item: Item<'_>,
+        standings: &Standings,
     ) -> Result<Result<Made, Refusal>, Fault> {
         let mut replaced = None;
         if let Some(key) = &item.key {
@@ -144,7 +155,7 @@ impl Bucket {
             }
         }
         let going = replaced.map(|(id, _)| id);
-        let blockers = match self.blockers(store, &item, going)? {
+        let blockers = match self.blockers(store, &item, going, standings)? {
             Ok(blockers) => blockers,
             Err(refusal) => return Ok(Err(refusal)),
         };
@@ -184,7 +195,7 @@ impl Bucket {
         let item = Item::read(&mut Reader::new(&bytes))?;
         let id = self.next_id(number);
         self.take_key_next(store, number, key, holder, id);
-        self.create_one(store, number, effective, item, &[holder]).map(Ok)
+        self.create_one(store, number, effective, item, &[Blocker { id: holder, link: None }]).map(Ok)
     }
 
     /// Returns a refusal if the queue is full, or if the shard has too many groups for a new one. `leaves` is set if
@@ -228,7 +239,7 @@ impl Bucket {
         queue: u32,
         effective: &Effective,
         mut item: Item<'_>,
-        blockers: &[TaskId],
+        blockers: &[Blocker],
     ) -> Result<TaskId, Fault> {
         let id = self.next_id(queue);
         self.meta.next_counter += 1;

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use z4_types::{BucketId, TaskId};
 
 use super::rows;
-use crate::after::{read_edge, read_ending};
+use crate::after::{read_edge, read_ending, read_linked_edge};
 use crate::bucket::Bucket;
 use crate::codec::Item;
 use crate::command::OnFailure;
+use crate::link::Notice;
 use crate::rows::{State, key};
 use crate::stats::QueueStats;
 use crate::{Fault, Read};
@@ -32,6 +33,15 @@ impl Seen {
         let (mut edges, mut endings) = (BTreeMap::new(), BTreeMap::new());
         for (key, value) in rows(store, b'A', bucket)? {
             edges.insert(key::read_edge(&key)?, read_edge(&value)?);
+        }
+        for (key, value) in rows(store, b'a', bucket)? {
+            edges.insert(key::read_linked_edge(&key)?, read_linked_edge(&value)?.0);
+        }
+        for (key, value) in rows(store, b'o', bucket)? {
+            let Notice { task, to, link, bound, .. } = Notice::read_row(&value)?;
+            if key != key::notice(task.bucket(), to, link) || link >= bound {
+                return Err(Fault::corrupt(format!("the notice of link {link} does not fit its row")));
+            }
         }
         for (key, value) in rows(store, b'Y', bucket)? {
             let (predecessor, bound) = key::read_ending(&key)?;
@@ -68,13 +78,13 @@ impl Seen {
     /// it waits for is either open, or recorded as ended. Adds the number of dependencies to the statistics of each
     /// queue.
     pub(super) fn check(&self, machine: &Bucket, counted: &mut [QueueStats]) -> Result<(), String> {
+        let inward = self.edges.keys().filter(|(_, successor)| successor.bucket() == machine.id).count();
         ensure!(
-            self.met == self.edges.len(),
-            "there are {} edges, but {} of them lead to blocked tasks",
-            self.edges.len(),
+            self.met == inward,
+            "there are {inward} edges, but {} of them lead to blocked tasks",
             self.met
         );
-        for &(predecessor, successor) in self.edges.keys() {
+        for &(predecessor, successor) in self.edges.keys().filter(|(from, _)| from.bucket() == machine.id) {
             let ended =
                 self.endings.get(&predecessor).is_some_and(|bound| successor.counter() < bound.counter());
             match self.open.get(&predecessor) {

@@ -6,11 +6,12 @@ use super::item::{ITEM_BYTES_MIN, Item};
 use super::reader::{Malformed, Reader};
 use bytes::Bytes;
 
-use super::{queue, schedule, update};
+use super::{link, queue, schedule, update};
 use crate::command::{
-    Command, Fire, Pause, PauseSchedule, Purge, RunSchedule, SetGroup, SetQueue, SetSchedule, Settlement,
-    Target, UpdateTask, Verdict,
+    Command, Fire, NewTask, Pause, PauseSchedule, Purge, RunSchedule, SetGroup, SetQueue, SetSchedule,
+    Settlement, Target, UpdateTask, Verdict,
 };
+use crate::link::{LinkStep, Standings};
 use crate::owner::Owner;
 use crate::settings::Policies;
 use crate::transfer::MoveStep;
@@ -36,6 +37,8 @@ pub(super) const PAUSE_SCHEDULE: u8 = 23;
 pub(super) const RUN_SCHEDULE: u8 = 24;
 pub(super) const FIRE: u8 = 25;
 pub(super) const MOVE: u8 = 26;
+pub(super) const LINK: u8 = 27;
+pub(super) const CREATE_LINKED: u8 = 28;
 
 pub(super) const ACK: u8 = 1;
 pub(super) const NACK: u8 = 2;
@@ -77,6 +80,8 @@ pub(crate) enum Raw<'a> {
     RunSchedule(Box<RunSchedule>),
     Fire(Box<Fire>),
     Move(Box<MoveStep>),
+    Link(LinkStep),
+    CreateLinked(Standings, RawCreate<'a>),
 }
 
 /// A `Create` command whose tasks are still encoded.
@@ -176,6 +181,26 @@ impl<'a> List<'a> {
     }
 }
 
+impl<'a> RawCreate<'a> {
+    fn read(mut reader: Reader<'a>) -> Result<Self, Malformed> {
+        let queue = queue_name(&mut reader)?;
+        let request = match reader.u8("create flags")? {
+            0 => None,
+            1 => Some(RequestId(reader.u128("request")?)),
+            _ => return Err(Malformed("unknown create flags")),
+        };
+        Ok(Self { queue, request, items: List::read(reader, ITEM_BYTES_MIN)? })
+    }
+
+    fn tasks(mut self) -> Result<Vec<NewTask>, Malformed> {
+        let mut tasks = Vec::with_capacity(self.items.len());
+        while let Some(item) = self.items.next_item()? {
+            tasks.push(item.to_new_task());
+        }
+        Ok(tasks)
+    }
+}
+
 impl<'a> RawSettlement<'a> {
     fn read(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
         let id = TaskId(reader.u128("task id")?);
@@ -253,15 +278,7 @@ impl<'a> Raw<'a> {
     pub(super) fn read(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(bytes);
         match reader.u8("command kind")? {
-            CREATE => {
-                let queue = queue_name(&mut reader)?;
-                let request = match reader.u8("create flags")? {
-                    0 => None,
-                    1 => Some(RequestId(reader.u128("request")?)),
-                    _ => return Err(Malformed("unknown create flags")),
-                };
-                Ok(Self::Create(RawCreate { queue, request, items: List::read(reader, ITEM_BYTES_MIN)? }))
-            }
+            CREATE => RawCreate::read(reader).map(Self::Create),
             LEASE => {
                 let lease = RawLease {
                     queue: queue_name(&mut reader)?,
@@ -302,6 +319,11 @@ impl<'a> Raw<'a> {
             RUN_SCHEDULE => schedule::read_run(reader).map(|run| Self::RunSchedule(Box::new(run))),
             FIRE => schedule::read_fire(reader).map(|fire| Self::Fire(Box::new(fire))),
             MOVE => MoveStep::read(reader).map(|step| Self::Move(Box::new(step))),
+            LINK => LinkStep::read(reader).map(Self::Link),
+            CREATE_LINKED => match (link::read_standings(&mut reader)?, reader.u8("command kind")?) {
+                (standings, CREATE) => Ok(Self::CreateLinked(standings, RawCreate::read(reader)?)),
+                _ => Err(Malformed("links without a create")),
+            },
             _ => Err(Malformed("unknown command kind")),
         }
     }
@@ -309,12 +331,16 @@ impl<'a> Raw<'a> {
     /// Copies the command into a [`Command`].
     pub(super) fn into_command(self) -> Result<Command, Malformed> {
         Ok(match self {
-            Self::Create(RawCreate { queue, request, mut items }) => {
-                let mut tasks = Vec::with_capacity(items.len());
-                while let Some(item) = items.next_item()? {
-                    tasks.push(item.to_new_task());
+            Self::Create(create @ RawCreate { queue, request, .. }) => {
+                Command::Create { queue: owned_queue(queue), request, tasks: create.tasks()? }
+            }
+            Self::CreateLinked(standings, create @ RawCreate { queue, request, .. }) => {
+                Command::CreateLinked {
+                    standings,
+                    queue: owned_queue(queue),
+                    request,
+                    tasks: create.tasks()?,
                 }
-                Command::Create { queue: owned_queue(queue), request, tasks }
             }
             Self::Lease(RawLease { queue, consumer, owner, max, max_bytes, ttl }) => Command::Lease {
                 queue: owned_queue(queue),
@@ -375,6 +401,7 @@ impl<'a> Raw<'a> {
             Self::RunSchedule(run) => Command::RunSchedule(*run),
             Self::Fire(fire) => Command::Fire(*fire),
             Self::Move(step) => Command::Move(step),
+            Self::Link(step) => Command::Link(step),
         })
     }
 }

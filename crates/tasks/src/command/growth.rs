@@ -4,6 +4,7 @@
 //! The `match` lists every command, so that whoever adds one has to decide.
 
 use super::{Command, Firing, SetMode, SetQueue, UpdateTask};
+use crate::link::LinkStep;
 use crate::settings::GroupSettings;
 use crate::transfer::Step;
 
@@ -13,9 +14,10 @@ impl Command {
     #[must_use]
     pub fn grows(&self) -> bool {
         match self {
-            Self::Create { .. } | Self::SetSchedule(_) | Self::RunSchedule(_) => true,
+            Self::Create { .. } | Self::CreateLinked { .. } | Self::SetSchedule(_) | Self::RunSchedule(_) => true,
             Self::Fire(fire) => !matches!(fire.firing, Firing::Late { .. }),
             Self::Move(step) => matches!(step.step, Step::Rows(..)),
+            Self::Link(step) => matches!(step, LinkStep::Link(..)),
             Self::UpdateTask(update) => {
                 let UpdateTask { payload, metadata, .. } = &**update;
                 payload.is_some() || metadata.is_some()

@@ -6,8 +6,10 @@
 //!
 //! For most keys there is a function that creates them and one that reads their fields.
 
+mod link;
 mod schedule;
 
+pub(crate) use link::{NOTICES, link_floor, linked_edge, notice, read_linked_edge};
 pub(crate) use schedule::{
     Waits, history, progress, read_history, read_schedule_of, read_slot, read_watch, schedule_of,
     schedules_of, slot, slots_from, watch,
@@ -25,7 +27,7 @@ pub(crate) const POLICIES: [u8; 1] = *b"O";
 pub(crate) const MOVE: [u8; 1] = *b"J";
 
 /// The first letters of all storage keys that belong to a bucket.
-pub(crate) const LETTERS: &[u8] = b"ABCDEFGHIKLNPQRSTUVWXYZdhimrstuvw";
+pub(crate) const LETTERS: &[u8] = b"ABCDEFGHIKLNPQRSTUVWXYZadhimnorstuvw";
 
 /// Storage keys start with a letter for the kind of row, and the bucket. Returns the range of keys for one letter
 /// and bucket: the first possible key, and the first one after the range.
@@ -46,6 +48,8 @@ pub(crate) fn ranges(bucket: BucketId) -> impl Iterator<Item = [[u8; 3]; 2]> {
 pub(crate) enum Scope {
     Batch = 0,
     Task = 1,
+    /// Not a request: the id is that of a task of another bucket, whose notice has arrived.
+    Notice = 2,
 }
 
 /// Builds a storage key of fixed length from its parts.
@@ -447,6 +451,7 @@ pub(crate) fn read_eviction(key: &[u8]) -> Result<(Millis, RequestId, Scope), Ma
     let scope = match take::<1>(key, 27)? {
         [0] => Scope::Batch,
         [1] => Scope::Task,
+        [2] => Scope::Notice,
         _ => return Err(Malformed("unknown request scope")),
     };
     Ok((Millis(u64::from_be_bytes(take(key, 3)?)), RequestId(u128::from_be_bytes(take(key, 11)?)), scope))
@@ -509,6 +514,9 @@ mod tests {
             lease(bucket, Millis(5), Token(1)).into(),
             ttl(Millis(5), id).into(),
             edge(id, id).into(),
+            linked_edge(bucket, TaskId(1), id),
+            notice(bucket, BucketId::of_queue(0), 1),
+            link_floor(bucket, BucketId::of_queue(0)),
             request(bucket, Scope::Task, RequestId(1)).into(),
             watch(id).into(),
             slot(Millis(5), number, Waits::Next, "nightly"),

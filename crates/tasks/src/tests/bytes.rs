@@ -10,10 +10,10 @@ use crate::command::{
     UpdateTask, Verdict, Which,
 };
 use crate::{
-    Breaker, Fields, GroupFields, GroupPatch, GroupSettings, Overlap, Owner, Patch, Policies, Rate,
-    Retention, Schedule, Settings,
+    Breaker, Fields, GroupFields, GroupPatch, GroupSettings, LinkStep, Notice, Overlap, Owner, Patch,
+    Policies, Rate, Retention, Schedule, Settings, Standing,
 };
-use crate::{EntryBuilder, Machine, MemoryStore, decode_entry, encode, encode_create};
+use crate::{EntryBuilder, Machine, MemoryStore, decode_entry, encode, encode_create, with_standings};
 
 fn due() -> impl Strategy<Value = Due> {
     prop_oneof![
@@ -296,6 +296,29 @@ fn of_tasks() -> impl Strategy<Value = Command> {
     ]
 }
 
+fn of_links() -> impl Strategy<Value = Command> {
+    use proptest::collection::{btree_map, vec};
+    let bucket = || any::<u32>().prop_map(z4_types::BucketId::of_queue);
+    let notice =
+        || {
+            (id(), bucket(), any::<(u64, u64, bool)>())
+                .prop_map(|(task, to, (link, bound, is_done))| Notice { task, to, link, bound, is_done })
+        };
+    let ended = proptest::sample::select(vec![Standing::Done, Standing::Failed, Standing::Unknown]);
+    let standings = btree_map(id(), prop_oneof![any::<u64>().prop_map(Standing::Open), ended], 0..4);
+    prop_oneof![
+        (bucket(), vec(id(), 0..4)).prop_map(|(to, tasks)| Command::Link(LinkStep::Link(to, tasks))),
+        vec(notice(), 0..4).prop_map(|notices| Command::Link(LinkStep::Notify(notices))),
+        vec(notice(), 0..4).prop_map(|notices| Command::Link(LinkStep::Forget(notices))),
+        (standings, queue(), vec(task(), 0..4)).prop_map(|(standings, queue, tasks)| Command::CreateLinked {
+            standings,
+            queue,
+            request: None,
+            tasks
+        }),
+    ]
+}
+
 fn command() -> impl Strategy<Value = Command> {
     let settlement = (id(), 0..6u64, verdict()).prop_map(|(id, token, verdict)| Settlement {
         id,
@@ -325,6 +348,7 @@ fn command() -> impl Strategy<Value = Command> {
         of_queues(),
         of_tasks(),
         of_schedules(),
+        of_links(),
     ]
 }
 
@@ -350,6 +374,9 @@ proptest! {
         for command in &commands {
             builder.push_encoded(&match command {
                 Command::Create { queue, request, tasks } => encode_create(queue, *request, tasks),
+                Command::CreateLinked { standings, queue, request, tasks } => {
+                    with_standings(&encode_create(queue, *request, tasks), standings)
+                }
                 other => encode(other),
             });
         }

@@ -149,7 +149,9 @@ impl Model {
             | Command::PauseSchedule(_)
             | Command::RunSchedule(_)
             | Command::Fire(_) => self.on_schedule(command),
-            Command::Move(_) => unreachable!("the model has a single shard"),
+            Command::Move(_) | Command::Link(_) | Command::CreateLinked { .. } => {
+                unreachable!("the model has a single bucket")
+            }
             Command::Create { queue, request, tasks } => {
                 Outcome::Created(self.answer(queue, *request, tasks))
             }

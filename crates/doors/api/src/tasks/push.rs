@@ -14,7 +14,7 @@
 //! - Batches for a shard that another host leads: each is forwarded as a call of its own (`z4-grpc`).
 //! # Caveats
 //! - Forwarded batches of one stream travel at the same time, so they can be created in another order. So can
-//!   batches that wait while their bucket moves to another shard.
+//!   batches that wait while their bucket moves to another shard, and those whose `after` names tasks of other queues.
 //! - If a client does not read the answers, its stream is not read either. It loses its connection if others need
 //!   the memory for their answers.
 

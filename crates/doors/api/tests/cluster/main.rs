@@ -4,6 +4,7 @@ mod consumers;
 mod draining;
 mod embedded;
 mod events;
+mod links;
 mod machines;
 mod operating;
 mod split;

@@ -2,6 +2,7 @@
 //!
 //! - `MOVE-OWNER`: at most one shard serves a bucket at any time, and at the end it is the one that the registry names.
 //! - `MOVE-COPY`: when the source releases buckets, the target has exactly the same rows of them.
+//! - `AFTER`: a task is leased only after those that it waits for were acked, whatever their buckets.
 //! - `P3` to `P6`, across shards: a lease stays valid and is the only one, every task is acked once, and a repeated
 //!   request creates nothing.
 
@@ -28,6 +29,8 @@ pub(super) struct Judge {
     /// The tasks that are not acked yet, with their leases.
     open: BTreeMap<TaskId, Option<Token>>,
     acked: BTreeSet<TaskId>,
+    /// The tasks that each task waits for.
+    after: BTreeMap<TaskId, Vec<TaskId>>,
 }
 
 impl Judge {
@@ -39,6 +42,12 @@ impl Judge {
 
     pub(super) fn open_tasks(&self) -> usize {
         self.open.len()
+    }
+
+    pub(super) fn has_notices(&self) -> bool {
+        self.shards
+            .values()
+            .any(|(machine, store)| machine.notices(store, &BucketSet::NONE, 1) != Ok(Vec::new()))
     }
 
     pub(super) fn leases(&self, bucket: BucketId) -> impl Iterator<Item = (TaskId, Token)> {
@@ -73,6 +82,11 @@ impl Judge {
                         "shard {shard} refuses its bucket {bucket}"
                     );
                     reached.reach("command for a closed bucket refused");
+                }
+                (_, Outcome::LinksTooOld) => reached.reach("create overtaken by a notice"),
+                (Command::CreateLinked { queue, request, tasks, .. }, outcome) => {
+                    reached.reach("create with links");
+                    self.served(shard, time.wall, Command::Create { queue, request, tasks }, outcome)?;
                 }
                 (command, outcome) => self.served(shard, time.wall, command, outcome)?,
             }
@@ -118,8 +132,13 @@ impl Judge {
 
     fn served(&mut self, shard: ShardId, now: Millis, command: Command, outcome: Outcome) -> Checked {
         match (command, outcome) {
-            (Command::Create { queue, request: Some(request), .. }, Outcome::Created(made)) => {
+            (Command::Create { queue, request: Some(request), tasks }, Outcome::Created(made)) => {
                 self.must_own(shard, BucketId::of(&queue))?;
+                let after = made
+                    .iter()
+                    .zip(tasks)
+                    .filter_map(|(made, task)| Some((made.as_ref().ok()?.id, task.after)));
+                self.after.extend(after);
                 let ids: Vec<TaskId> = made.into_iter().flatten().map(|made| made.id).collect();
                 if let Some((first, at)) = self.requests.get(&request) {
                     if *first == ids {
@@ -146,6 +165,8 @@ impl Judge {
                     let before = self.open.insert(pick.id, Some(pick.token));
                     ensure!(before.is_some(), "P5", "task {} is delivered after its ack", pick.id);
                     ensure!(before == Some(None), "P3", "task {} has two leases", pick.id);
+                    let open = self.after[&pick.id].iter().find(|other| !self.acked.contains(other));
+                    ensure!(open.is_none(), "AFTER", "task {} is leased before {open:?} has ended", pick.id);
                 }
             }
             (Command::Settle(all), Outcome::Settled(results)) => {

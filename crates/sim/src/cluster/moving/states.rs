@@ -14,6 +14,8 @@ pub const REACHED: &[&str] = &[
     "late or repeated step ignored",
     "step of an earlier move ignored",
     "other step taken",
+    "create with links",
+    "create overtaken by a notice",
     "leader died",
     "snapshot installed",
     "wall clock jumped",

@@ -175,7 +175,9 @@ impl Runner {
             | Outcome::SchedulePaused(_)
             | Outcome::ScheduleRun(_)
             | Outcome::SlotFired(_) => unreachable!("printed above"),
-            Outcome::MoveState(_) | Outcome::BucketMoved(_) => unreachable!("scripts have a single shard"),
+            Outcome::MoveState(_) | Outcome::BucketMoved(_) | Outcome::Linked(_) | Outcome::LinksTooOld => {
+                unreachable!("scripts have a single shard")
+            }
             Outcome::Purged(result) => {
                 self.say(result.as_ref().map_or_else(refused, |purged| format!("purged {}", purged.count)));
             }

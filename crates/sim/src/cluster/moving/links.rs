@@ -1,0 +1,95 @@
+//! Creates tasks that wait for tasks of other buckets, and carries the steps of their links badly: some are late, some
+//! come twice, and those for a shard without a leader are lost.
+
+use std::sync::mpsc::{Receiver, Sender, channel};
+
+use z4_env::Rng;
+use z4_host::{Reply, Write};
+use z4_tasks::command::{Command, NewTask};
+use z4_tasks::outcome::Outcome;
+use z4_tasks::{LinkAnswer, LinkStep, Notice, Standings};
+use z4_types::{BucketId, BucketSet, QueueName, RequestId, TaskId};
+
+use super::Scenario;
+
+/// How late a step can arrive, nanoseconds. This is enough for its task to end and for its bucket to move.
+const LATE_NS: u64 = 8_000_000_000;
+
+/// A command, and the bucket that it is for.
+type Step = (BucketId, Command);
+
+/// The steps that are on their way.
+pub(super) struct Links {
+    /// Each answer leads to further steps, which are put here.
+    answers: (Sender<Step>, Receiver<Step>),
+    /// Each step with the time at which it arrives.
+    steps: Vec<(u64, Step)>,
+}
+
+impl Links {
+    pub(super) fn new() -> Self {
+        Self { answers: channel(), steps: Vec::new() }
+    }
+
+    /// Returns a reply that sends the steps which `next` makes of the answer.
+    fn then<T>(&self, next: impl FnOnce(T) -> Vec<Step> + Send + 'static) -> Reply<T> {
+        let answers = self.answers.0.clone();
+        Box::new(move |answer| {
+            answer.map(next).into_iter().flatten().for_each(|step| drop(answers.send(step)));
+        })
+    }
+}
+
+impl Scenario {
+    /// Asks for a link to `task`, and then creates a task in `queue` that waits for it.
+    pub(super) fn create_linked(&mut self, queue: QueueName, task: TaskId) {
+        self.requests += 1;
+        let (to, request) = (BucketId::of(&queue), Some(RequestId(self.requests)));
+        let tasks = vec![NewTask { after: vec![task], ..NewTask::default() }];
+        let create =
+            move |standings: Standings| (to, Command::CreateLinked { standings, queue, request, tasks });
+        let reply = self.links.then(|outcome| match outcome {
+            Outcome::Linked(LinkAnswer::Standings(standings)) => vec![create(standings)],
+            _ => Vec::new(),
+        });
+        self.ask(task.bucket(), &Command::Link(LinkStep::Link(to, vec![task])), reply);
+    }
+
+    /// Sometimes asks a shard for its notices, and delivers the steps whose time has come.
+    pub(super) fn carry_links(&mut self) {
+        if self.world.rng.chance(1, 10) {
+            let reply = self.links.then(|notices| by_bucket(notices, |one| one.to, LinkStep::Notify));
+            let bucket = BucketId::of(&self.some_queue());
+            self.write(bucket, Write::AwaitNotices { busy: Box::new(BucketSet::NONE), reply });
+        }
+        let (now, is_calm) = (self.world.now(), self.world.healed);
+        for step in self.links.answers.1.try_iter() {
+            let is_late = !is_calm && self.world.rng.chance(1, 3);
+            if is_late && matches!(step.1, Command::Link(_)) {
+                self.links.steps.push((now, step.clone()));
+            }
+            self.links.steps.push((if is_late { now + self.world.rng.below(LATE_NS) } else { now }, step));
+        }
+        let due: Vec<_> = self.links.steps.extract_if(.., |(at, _)| *at <= now || is_calm).collect();
+        for (_, (bucket, command)) in due {
+            let is_notify = matches!(command, Command::Link(LinkStep::Notify(_)));
+            let reply = self.links.then(move |outcome| match outcome {
+                Outcome::Linked(LinkAnswer::Handled(notices)) if is_notify => {
+                    by_bucket(notices, |one| one.task.bucket(), LinkStep::Forget)
+                }
+                _ => Vec::new(),
+            });
+            self.ask(bucket, &command, reply);
+        }
+    }
+}
+
+/// Returns a step for each run of notices with the same bucket.
+fn by_bucket(
+    notices: Vec<Notice>,
+    bucket: fn(&Notice) -> BucketId,
+    step: fn(Vec<Notice>) -> LinkStep,
+) -> Vec<Step> {
+    let runs = notices.chunk_by(|one, next| bucket(one) == bucket(next));
+    runs.map(|run| (bucket(&run[0]), Command::Link(step(run.to_vec())))).collect()
+}

@@ -1,0 +1,161 @@
+//! Link, Notify and Forget: the steps by which a task waits for a task of another bucket. `link.rs` explains them.
+
+use std::iter::once;
+
+use z4_types::{BucketId, Millis, PlantedBug, RequestId, TaskId, TaskState};
+
+use crate::after::{Ending, read_linked_edge};
+use crate::bucket::Bucket;
+use crate::codec::{Reader, on_failure_byte};
+use crate::command::OnFailure;
+use crate::link::{LinkAnswer, LinkStep, Notice, Standing, Standings};
+use crate::machine::Machine;
+use crate::rows::key::{self, Scope};
+use crate::rows::{Meta, Remembered};
+use crate::{Fault, Read, Store};
+
+/// How many waiting tasks one `Notify` tells. This takes a few milliseconds.
+const TOLD_PER_NOTIFY: usize = 2_000;
+
+impl Machine {
+    pub(super) fn link_step(&mut self, store: &mut dyn Store, step: LinkStep) -> Result<LinkAnswer, Fault> {
+        match step {
+            LinkStep::Link(to, mut tasks) => {
+                tasks.retain(|task| self.serves(task.bucket()) && task.bucket() != to);
+                let link = |task: TaskId| {
+                    Ok((
+                        task,
+                        self.within(store, task.bucket(), |bucket, store| bucket.link(store, task, to))?,
+                    ))
+                };
+                tasks.into_iter().map(link).collect::<Result<_, _>>().map(LinkAnswer::Standings)
+            }
+            LinkStep::Notify(mut notices) => {
+                notices.retain(|notice| self.serves(notice.to));
+                let (mut handled, mut left) = (Vec::new(), TOLD_PER_NOTIFY);
+                for notice in notices {
+                    left -=
+                        self.within(store, notice.to, |bucket, store| bucket.notify(store, notice, left))?;
+                    if left == 0 {
+                        break;
+                    }
+                    handled.push(notice);
+                }
+                Ok(LinkAnswer::Handled(handled))
+            }
+            LinkStep::Forget(mut notices) => {
+                notices.retain(|notice| self.serves(notice.task.bucket()));
+                for notice in &notices {
+                    let row = key::notice(notice.task.bucket(), notice.to, notice.link);
+                    if store.get(&row)?.is_some() {
+                        store.delete(&row);
+                    }
+                }
+                Ok(LinkAnswer::Handled(notices))
+            }
+        }
+    }
+}
+
+impl Bucket {
+    fn link(&mut self, store: &mut dyn Store, task: TaskId, to: BucketId) -> Result<Standing, Fault> {
+        match self.find(store, task)?.map(|found| found.state.phase) {
+            None => return Ok(Standing::Unknown),
+            Some(TaskState::Done) => return Ok(Standing::Done),
+            Some(TaskState::Dead | TaskState::Cancelled | TaskState::Expired) => return Ok(Standing::Failed),
+            Some(TaskState::Waiting | TaskState::Leased | TaskState::Blocked) => {}
+        }
+        // Links are numbered by the counter of the task ids, so the bound of an ending applies to them too.
+        let link = self.meta.next_counter;
+        self.meta.next_counter += 1;
+        let successor = TaskId::new(Millis(0), u32::from(to.number()) << 16, link);
+        store.insert(&key::edge(task, successor), &[on_failure_byte(OnFailure::Run)]);
+        self.queue_mut(task.queue())?.stats.awaited += 1;
+        Ok(Standing::Open(link))
+    }
+
+    /// Turns a link of a task that has ended into a notice. `successor` is the other end of the link's edge.
+    pub(crate) fn end_link(
+        &mut self,
+        store: &mut dyn Store,
+        (task, successor): (TaskId, TaskId),
+        bound: TaskId,
+        ending: Ending,
+    ) -> Result<(), Fault> {
+        self.remove_edge(store, task, successor)?;
+        let (to, link) = (successor.bucket(), successor.counter());
+        let notice = Notice { task, to, link, bound: bound.counter(), is_done: ending == Ending::Done };
+        self.buffer.clear();
+        notice.write(&mut self.buffer);
+        store.insert(&key::notice(self.id, to, link), &self.buffer);
+        self.has_new_notices = true;
+        Ok(())
+    }
+
+    /// Tells up to `limit` tasks that wait for the task of a notice. Returns how many.
+    fn notify(&mut self, store: &mut dyn Store, notice: Notice, limit: usize) -> Result<usize, Fault> {
+        self.remember_notice(store, notice)?;
+        let (mut waiting, mut malformed) = (Vec::new(), None);
+        let [first, end] = [0, u128::MAX].map(|id| key::linked_edge(self.id, notice.task, TaskId(id)));
+        store.scan(&first, &end, &mut |key, value| {
+            match key::read_linked_edge(key).and_then(|(_, id)| Ok((id, read_linked_edge(value)?))) {
+                Ok((id, (_, link))) if link < notice.bound => waiting.push(id),
+                Ok(_) => {}
+                Err(error) => malformed = Some(error),
+            }
+            malformed.is_none() && waiting.len() < limit
+        })?;
+        if let Some(error) = malformed {
+            return Err(error.into());
+        }
+        let ending = if notice.is_done { Ending::Done } else { Ending::Failed };
+        waiting.iter().try_for_each(|id| self.process_edge(store, notice.task, *id, ending))?;
+        Ok(waiting.len())
+    }
+
+    /// Remembers the bound of a notice as long as a request id, and in the same rows.
+    fn remember_notice(&mut self, store: &mut dyn Store, notice: Notice) -> Result<(), Fault> {
+        let earlier = self.notice_of(store, notice.task)?;
+        if earlier.is_none_or(|(_, bound)| bound < notice.bound) {
+            let (task, bound) = (RequestId(notice.task.0), TaskId(notice.bound.into()));
+            self.remember(store, Scope::Notice, task, earlier.map(|(at, _)| at), once(bound), Some(bound));
+            // The bucket may have no queue yet. It has rows now, so its counters must be stored.
+            self.meta.next_counter = self.meta.next_counter.max(Meta::NEW.next_counter + 1);
+        }
+        Ok(())
+    }
+
+    /// Called before the notice of a task is forgotten. From then on, all links below its bound count as ended.
+    pub(crate) fn raise_link_floor(&self, store: &mut dyn Store, task: TaskId) -> Result<(), Fault> {
+        let floor = self.link_floor(store, task.bucket())?;
+        if let Some((_, bound)) = self.notice_of(store, task)?.filter(|(_, bound)| *bound > floor) {
+            store.put(&key::link_floor(self.id, task.bucket()), &bound.to_le_bytes());
+        }
+        Ok(())
+    }
+
+    /// Returns whether the notice of one of these links may have arrived already.
+    pub(super) fn has_old_links(&self, store: &dyn Read, standings: &Standings) -> Result<bool, Fault> {
+        for (&task, &standing) in standings {
+            let Standing::Open(link) = standing else { continue };
+            let bound = self.notice_of(store, task)?.map_or(0, |(_, bound)| bound);
+            if link < bound.max(self.link_floor(store, task.bucket())?) {
+                return Ok(!PlantedBug::EarlyNoticeLost.is_on());
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns when the last notice of a task has arrived, and its bound.
+    fn notice_of(&self, store: &dyn Read, task: TaskId) -> Result<Option<(Millis, u64)>, Fault> {
+        let row = store.get(&key::request(self.id, Scope::Notice, RequestId(task.0)))?;
+        let notice = row.map(|value| Remembered::read(&value)).transpose()?;
+        Ok(notice.and_then(|notice| Some((notice.at, notice.ids.first()?.0 as u64))))
+    }
+
+    /// Returns the highest bound of the forgotten notices from another bucket, or 0.
+    fn link_floor(&self, store: &dyn Read, from: BucketId) -> Result<u64, Fault> {
+        let row = store.get(&key::link_floor(self.id, from))?;
+        Ok(row.map_or(Ok(0), |value| Reader::new(&value).u64("link floor"))?)
+    }
+}

@@ -1,0 +1,145 @@
+//! The bytes of links between buckets: their steps, answers and notices (`docs/FORMATS.md`, "Links between buckets").
+
+use z4_types::{BucketId, TaskId};
+
+use super::reader::{Malformed, Reader, put_len, put_u64, put_u128};
+use crate::Fault;
+use crate::link::{LinkAnswer, LinkStep, Notice, Standing, Standings};
+
+impl LinkStep {
+    /// Appends the bytes of the step.
+    pub fn write(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Link(to, tasks) => {
+                out.push(1);
+                out.extend_from_slice(&to.number().to_le_bytes());
+                put_len(out, tasks.len());
+                tasks.iter().for_each(|task| put_u128(out, task.0));
+            }
+            Self::Notify(notices) => put_notices(out, 2, notices),
+            Self::Forget(notices) => put_notices(out, 3, notices),
+        }
+    }
+
+    /// Reads the bytes of a step.
+    ///
+    /// # Errors
+    /// If they are damaged, or if a newer version wrote them.
+    pub fn decode(bytes: &[u8]) -> Result<Self, Fault> {
+        Ok(Self::read(Reader::new(bytes))?)
+    }
+
+    pub(super) fn read(mut reader: Reader<'_>) -> Result<Self, Malformed> {
+        let reader = &mut reader;
+        let step = match reader.u8("step of a link")? {
+            1 => Self::Link(read_bucket(reader)?, read_list(reader, read_task)?),
+            2 => Self::Notify(read_list(reader, Notice::read)?),
+            3 => Self::Forget(read_list(reader, Notice::read)?),
+            _ => return Err(Malformed("unknown step of a link")),
+        };
+        reader.end("bytes behind a step of a link").map(|()| step)
+    }
+}
+
+impl LinkAnswer {
+    /// Appends the bytes of the answer.
+    pub fn write(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Standings(standings) => {
+                out.push(1);
+                put_standings(out, standings);
+            }
+            Self::Handled(notices) => put_notices(out, 2, notices),
+        }
+    }
+
+    /// Reads the bytes of an answer.
+    ///
+    /// # Errors
+    /// If they are damaged, or if a newer version wrote them.
+    pub fn decode(bytes: &[u8]) -> Result<Self, Fault> {
+        let reader = &mut Reader::new(bytes);
+        let answer = match reader.u8("answer to a link")? {
+            1 => Self::Standings(read_standings(reader)?),
+            2 => Self::Handled(read_list(reader, Notice::read)?),
+            _ => return Err(Malformed("unknown answer to a link").into()),
+        };
+        reader.end("bytes behind an answer to a link")?;
+        Ok(answer)
+    }
+}
+
+impl Notice {
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        put_u128(out, self.task.0);
+        out.extend_from_slice(&self.to.number().to_le_bytes());
+        put_u64(out, self.link);
+        put_u64(out, self.bound);
+        out.push(if self.is_done { 1 } else { 2 });
+    }
+
+    pub(crate) fn read_row(value: &[u8]) -> Result<Self, Malformed> {
+        let reader = &mut Reader::new(value);
+        let notice = Self::read(reader)?;
+        reader.end("bytes behind a notice").map(|()| notice)
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        let (task, to) = (read_task(reader)?, read_bucket(reader)?);
+        let (link, bound) = (reader.u64("link")?, reader.u64("bound of a notice")?);
+        match reader.u8("ending")? {
+            ending @ (1 | 2) => Ok(Self { task, to, link, bound, is_done: ending == 1 }),
+            _ => Err(Malformed("unknown ending")),
+        }
+    }
+}
+
+pub(super) fn put_standings(out: &mut Vec<u8>, standings: &Standings) {
+    put_len(out, standings.len());
+    for (task, standing) in standings {
+        put_u128(out, task.0);
+        match standing {
+            Standing::Open(link) => {
+                out.push(0);
+                put_u64(out, *link);
+            }
+            Standing::Done => out.push(1),
+            Standing::Failed => out.push(2),
+            Standing::Unknown => out.push(3),
+        }
+    }
+}
+
+pub(super) fn read_standings(reader: &mut Reader<'_>) -> Result<Standings, Malformed> {
+    read_list(reader, |reader| {
+        let task = read_task(reader)?;
+        match reader.u8("standing")? {
+            0 => Ok((task, Standing::Open(reader.u64("link")?))),
+            1 => Ok((task, Standing::Done)),
+            2 => Ok((task, Standing::Failed)),
+            3 => Ok((task, Standing::Unknown)),
+            _ => Err(Malformed("unknown standing")),
+        }
+    })
+}
+
+fn put_notices(out: &mut Vec<u8>, kind: u8, notices: &[Notice]) {
+    out.push(kind);
+    put_len(out, notices.len());
+    notices.iter().for_each(|notice| notice.write(out));
+}
+
+fn read_list<T, List: FromIterator<T>>(
+    reader: &mut Reader<'_>,
+    read: impl Fn(&mut Reader<'_>) -> Result<T, Malformed>,
+) -> Result<List, Malformed> {
+    (0..reader.u32("list count")?).map(|_| read(reader)).collect()
+}
+
+fn read_task(reader: &mut Reader<'_>) -> Result<TaskId, Malformed> {
+    reader.u128("task id").map(TaskId)
+}
+
+fn read_bucket(reader: &mut Reader<'_>) -> Result<BucketId, Malformed> {
+    BucketId::new(reader.u16("bucket")?).ok_or(Malformed("unknown bucket"))
+}

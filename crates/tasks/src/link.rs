@@ -1,0 +1,121 @@
+//! Links: how a task waits for a task of another bucket.
+//!
+//! # The problem
+//! Task `b` is to run after task `a`, but their queues are in different buckets. These may be in different shards, so the
+//! entry that ends `a` cannot change `b`. And once `a` is acked it is gone, so nobody can look up later how it has ended.
+//!
+//! # Our solution
+//! The bucket of `a` promises to tell. This promise is a *link*, and the message that keeps it is a *notice*.
+//! ```text
+//! bucket of a   Link: a is open, link 7 ───── ack of a: link 7 becomes a notice ───────────── Forget
+//!                          │                                   │                            ↑
+//! bucket of b              └─▶ CreateLinked: b is blocked      └─▶ Notify: b is due ────────┘
+//! ```
+//! In the bucket of `a`, a link is an ordinary edge (`after.rs`) whose successor is only a number and a bucket. So it ends
+//! like any other edge, also if `a` is redriven. Notices are rows. They are sent until they are handled, so they can
+//! arrive twice or late, which does no harm.
+//!
+//! A notice can also arrive *early*: `a` ends at once, and its notice overtakes the create of `b`. Then `b` would wait for
+//! ever. So a bucket remembers each notice for ten minutes, and creates nothing with a link that has ended. The host then
+//! asks again, and learns that `a` has ended. When a notice is forgotten, all older links from its bucket count as ended. So
+//! even a create that is hours late cannot be stuck.
+//!
+//! # Invariants
+//! - For each edge from another bucket, that bucket has the link or its notice.
+//! - The notices from one bucket to another are handled in the order of their links. So if a task fails, is redriven and
+//!   succeeds, the tasks that waited for the first attempt learn of the failure.
+//! # Not here
+//! - Applying the steps: `apply/link.rs`. Sending them: `cluster/links.rs` in `z4-host`.
+//!
+//! Sources: ADR-0026.
+
+use std::collections::BTreeMap;
+
+use z4_types::{BucketId, BucketSet, TaskId};
+
+use crate::machine::Machine;
+use crate::rows::key;
+use crate::{Fault, Read};
+
+/// A command that links tasks of different buckets.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LinkStep {
+    /// Asks how these tasks stand, and links those that are open to this other bucket.
+    Link(BucketId, Vec<TaskId>),
+    /// Tells the tasks that wait for these links. It may handle only some of the notices.
+    Notify(Vec<Notice>),
+    /// Deletes notices that were handled.
+    Forget(Vec<Notice>),
+}
+
+/// The answer to a [`LinkStep`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LinkAnswer {
+    /// Answer to `Link`. It leaves out the tasks of buckets that this shard does not serve.
+    Standings(Standings),
+    /// Answer to `Notify` and `Forget`: the notices that need not be sent here again.
+    Handled(Vec<Notice>),
+}
+
+/// How some tasks stood when their buckets were asked.
+pub type Standings = BTreeMap<TaskId, Standing>;
+
+/// How a task stands, from the view of a new task that is to wait for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Standing {
+    /// The task has not ended. The link with this number will tell when it has.
+    Open(u64),
+    /// The task was acked, and its queue keeps it.
+    Done,
+    /// The task is dead, was cancelled or has expired.
+    Failed,
+    /// The task does not exist.
+    Unknown,
+}
+
+/// A message to another bucket that a task has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Notice {
+    /// The task that has ended.
+    pub task: TaskId,
+    /// The bucket that has asked for the link.
+    pub to: BucketId,
+    pub(crate) link: u64,
+    /// All links of the task below this number have ended too. Higher ones were made after a redrive.
+    pub(crate) bound: u64,
+    /// Whether the task was acked. Otherwise it has failed.
+    pub(crate) is_done: bool,
+}
+
+impl Machine {
+    /// Returns up to `limit` notices that have to be sent, without those for the buckets `busy`. Send them in this order.
+    ///
+    /// # Errors
+    /// If storage fails.
+    pub fn notices(&self, store: &dyn Read, busy: &BucketSet, limit: usize) -> Result<Vec<Notice>, Fault> {
+        let (mut notices, mut malformed) = (Vec::new(), None);
+        let mut from = Some(key::NOTICES[0].to_vec());
+        while let Some(start) = from.take() {
+            store.scan(&start, &key::NOTICES[1], &mut |_, value| match Notice::read_row(value) {
+                Ok(notice) if self.serves(notice.task.bucket()) && !busy.contains(notice.to) => {
+                    notices.push(notice);
+                    notices.len() < limit
+                }
+                Ok(notice) => {
+                    from = Some(key::notice(notice.task.bucket(), notice.to, u64::MAX));
+                    false
+                }
+                Err(error) => {
+                    malformed = Some(error);
+                    false
+                }
+            })?;
+        }
+        malformed.map_or(Ok(notices), |error| Err(error.into()))
+    }
+
+    /// Returns whether a log entry has added notices since the last call.
+    pub fn take_new_notices(&mut self) -> bool {
+        std::mem::take(&mut self.has_new_notices)
+    }
+}
