@@ -82,32 +82,10 @@ impl Cluster {
     pub(crate) async fn link(
         self: &Arc<Self>,
         to: BucketId,
-        mut tasks: BTreeSet<TaskId>,
+        tasks: &BTreeSet<TaskId>,
     ) -> Result<Standings, Error> {
         let mut standings = Standings::new();
-        let asking = async {
-            while !tasks.is_empty() {
-                let mut asked = JoinSet::new();
-                for (shard, tasks) in self.by_holder(tasks.iter().copied(), |task| task.bucket()) {
-                    let cluster = Arc::clone(self);
-                    asked
-                        .spawn(async move { cluster.link_at_leader(shard, LinkStep::Link(to, tasks)).await });
-                }
-                while let Some(answer) = asked.join_next().await {
-                    match answer {
-                        Ok(Ok(LinkAnswer::Standings(some))) => standings.extend(some),
-                        Ok(Err(error @ (Error::DiskFull | Error::Stopping))) => return Err(error),
-                        _ => {}
-                    }
-                }
-                tasks.retain(|task| !standings.contains_key(task));
-                if !tasks.is_empty() {
-                    sleep(RETRY).await;
-                }
-            }
-            Ok(())
-        };
-        timeout(LINKS_PATIENCE, asking).await.unwrap_or(Ok(()))?;
+        timeout(LINKS_PATIENCE, self.ask_for_links(to, tasks, &mut standings)).await.unwrap_or(Ok(()))?;
         let Some(&task) = tasks.iter().find(|task| !standings.contains_key(task)) else {
             return Ok(standings);
         };
@@ -116,6 +94,34 @@ impl Cluster {
             "nothing was created: task {task} in `after` is in shard {shard}, which does not answer; retry"
         );
         Err(Error::Peer(Kind::Unavailable, why))
+    }
+
+    /// Asks all shards at the same time, and again until each task is in `standings`.
+    async fn ask_for_links(
+        self: &Arc<Self>,
+        to: BucketId,
+        tasks: &BTreeSet<TaskId>,
+        standings: &mut Standings,
+    ) -> Result<(), Error> {
+        loop {
+            let missing = tasks.iter().copied().filter(|task| !standings.contains_key(task));
+            let mut asked = JoinSet::new();
+            for (shard, tasks) in self.by_holder(missing, |task| task.bucket()) {
+                let (cluster, step) = (Arc::clone(self), LinkStep::Link(to, tasks));
+                asked.spawn(async move { cluster.link_at_leader(shard, step).await });
+            }
+            while let Some(answer) = asked.join_next().await {
+                match answer {
+                    Ok(Ok(LinkAnswer::Standings(some))) => standings.extend(some),
+                    Ok(Err(error @ (Error::DiskFull | Error::Stopping))) => return Err(error),
+                    _ => {}
+                }
+            }
+            if standings.len() == tasks.len() {
+                return Ok(());
+            }
+            sleep(RETRY).await;
+        }
     }
 
     /// Sends notices of the shard `from`, and deletes those that were handled. Returns `to`.

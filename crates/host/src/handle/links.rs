@@ -44,7 +44,7 @@ impl Handle {
             _ => None,
         };
         for _ in 0..ATTEMPTS {
-            let standings = cluster.link(BucketId::of(&due_now.0), predecessors.clone()).await?;
+            let standings = cluster.link(BucketId::of(&due_now.0), &predecessors).await?;
             let encoded = with_standings(create, &standings);
             // The batch was admitted already. So its copy is counted, but never refused.
             let (permit, shard) = (self.shared.budget.take_always(encoded.len()), self.shard_of(&due_now.0));
