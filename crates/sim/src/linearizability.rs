@@ -40,12 +40,7 @@ pub(crate) struct Operation {
 /// # Errors
 /// The operation that the longest order could not explain.
 pub(crate) fn check(history: &[Operation]) -> Result<(), Operation> {
-    // If nobody depends on the value of an unanswered call, we may assume that it never took effect.
-    let needed: BTreeSet<u64> = history.iter().filter_map(Operation::needs).collect();
-    let matters = |each: &&Operation| {
-        each.answer.is_some() || each.call.new_value().is_some_and(|value| needed.contains(&value))
-    };
-    let history: Vec<Operation> = history.iter().filter(matters).copied().collect();
+    let history = took_effect(history);
     // A state of the search is the operations that are still to be placed, and the value of the register.
     let mut states = vec![((0..history.len()).collect::<Vec<usize>>(), 0)];
     let mut visited = BTreeSet::new();
@@ -65,11 +60,24 @@ pub(crate) fn check(history: &[Operation]) -> Result<(), Operation> {
     Err(history[furthest.1])
 }
 
+/// Returns the answered operations, and the unanswered ones whose values these depend on. We may assume that the others
+/// never took effect.
+fn took_effect(history: &[Operation]) -> Vec<Operation> {
+    let (mut certain, mut open): (Vec<Operation>, Vec<_>) =
+        history.iter().partition(|each| each.answer.is_some());
+    let mut next = 0;
+    while let Some(needed) = certain.get(next).map(Operation::needs) {
+        certain.extend(open.extract_if(.., |each| needed.is_some() && each.call.new_value() == needed));
+        next += 1;
+    }
+    certain
+}
+
 /// Returns those of the operations `left` that are worth trying next. The first of them ends at `first_end`.
 fn candidates(history: &[Operation], left: &[usize], value: u64, first_end: u64) -> Vec<usize> {
     let has_begun = |at: &usize| history[*at].began < first_end;
     let changes = |at: &usize| history[*at].call.leaves(value) != value;
-    let found = |at: &usize| history[*at].answer.map(|(_, found)| found);
+    let found = |at: &usize| history[*at].needs();
     let finders = left.iter().copied().filter(|at| found(at) == Some(value));
     // The value never comes back, so those who have only seen it go first, in the order in which they began.
     match finders.min_by_key(|at| (changes(at), history[*at].began)) {
@@ -142,6 +150,19 @@ mod tests {
         assert!(check(&[lost, answered(Write(2), 4, 5, 0), answered(Read, 6, 7, 1)]).is_ok());
         assert!(check(&[lost, answered(Read, 1, 2, 1)]).is_err());
         assert!(check(&[lost, answered(Write(2), 4, 5, 1), answered(Read, 6, 7, 1)]).is_err());
+    }
+
+    #[test]
+    fn many_lost_calls_that_name_each_other_do_not_slow_the_search_down() {
+        let lost = |call| Operation { call, began: 0, answer: None };
+        let mut history = Vec::new();
+        for value in (1..200).step_by(2) {
+            history.extend([lost(Write(value)), lost(CompareAndSet { expected: value, new: value + 1 })]);
+            history.extend((value % 4 == 1).then(|| answered(Read, 2 * value, 2 * value + 1, value + 1)));
+        }
+        assert_eq!(check(&history), Ok(()));
+        history.push(answered(Read, 1_000, 1_001, 2));
+        assert_eq!(check(&history), Err(answered(Read, 1_000, 1_001, 2)));
     }
 
     /// Tries every order, without any shortcut.
