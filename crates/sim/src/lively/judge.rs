@@ -132,6 +132,7 @@ impl Judge {
         if moves || self.moving {
             self.doubt_places();
         }
+        let has_old_notices = self.open_notices() > 0;
         for (at, (command, outcome)) in commands.iter().zip(outcomes).enumerate() {
             if let Command::Purge(purge) = command {
                 let behind = &commands[at + 1..];
@@ -157,7 +158,7 @@ impl Judge {
             self.release_slots();
         }
         self.release_groups(false, reached);
-        self.notify_some(reached);
+        self.notify_some(has_old_notices, reached);
         self.adopt(machine, rows);
         self.compare(machine, rows, reached)?;
         if self.moving { Ok(()) } else { self.stay_due(reached) }

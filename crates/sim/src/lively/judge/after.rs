@@ -213,10 +213,13 @@ impl Judge {
     }
 
     /// Tells waiting tasks at the end of an entry which others have ended, if one entry can report all of these
-    /// ends. Otherwise it is uncertain which tasks were told.
-    pub(super) fn notify_some(&mut self, reached: &mut Reached) {
+    /// ends. Otherwise it is uncertain which tasks were told. That is also so if earlier entries have left some
+    /// over, because an entry only works in the buckets that it uses.
+    pub(super) fn notify_some(&mut self, has_old_notices: bool, reached: &mut Reached) {
         let edges: usize = self.blocked.iter().map(|id| self.tasks[id].waits.on.len()).sum();
-        if edges <= NOTICES_PER_ENTRY || self.doubted.is_empty() && self.open_notices() <= NOTICES_PER_ENTRY {
+        let are_few =
+            edges <= NOTICES_PER_ENTRY || self.doubted.is_empty() && self.open_notices() <= NOTICES_PER_ENTRY;
+        if are_few && !has_old_notices {
             self.notify_all(reached);
         } else {
             self.doubt_notified();
@@ -225,7 +228,7 @@ impl Judge {
 
     /// Returns how many ends of tasks must still be reported to waiting tasks, including those that follow from
     /// these reports.
-    fn open_notices(&self) -> usize {
+    pub(super) fn open_notices(&self) -> usize {
         let hears = |id: &&TaskId| !self.tasks[*id].waits.ended.is_empty();
         let mut next: Vec<TaskId> = self.blocked.iter().filter(hears).copied().collect();
         let mut count = next.iter().map(|id| self.tasks[id].waits.ended.len()).sum();
