@@ -101,7 +101,7 @@ impl NewTask {
     }
 
     /// Makes the task wait until all of these tasks have ended. They can be in any queue, but must still
-    /// exist. At most 64. Further calls add more tasks.
+    /// exist. Further calls add more tasks, up to 64 in all.
     ///
     /// ```
     /// # use z4_client::{NewTask, OnFailure, TaskId};

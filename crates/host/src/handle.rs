@@ -67,8 +67,10 @@ pub(crate) use stale::applied;
 const WATCHERS_MAX: usize = 4_096;
 /// The memory that is counted for a request besides its payload, bytes.
 const REQUEST_OVERHEAD: usize = 512;
-/// The memory that is counted for each task, predecessor, ack or nack of a request besides its payload, bytes.
+/// The memory that is counted for each task, ack or nack of a request besides its payload, bytes.
 const ITEM_OVERHEAD: usize = 96;
+/// The memory that is counted for each id in `after`, bytes. Even the largest batch must still fit into the budget.
+const AFTER_OVERHEAD: usize = 32;
 /// A snapshot of the host's state contains at most this many queues.
 const SNAPSHOT_QUEUES_MAX: usize = 1_000;
 /// For how many queues a snapshot of the host's state tells when tasks are due. Each takes some hundred rows, which
@@ -184,8 +186,8 @@ impl Handle {
         request: Option<RequestId>,
         tasks: &[NewTask],
     ) -> impl Future<Output = Result<Vec<Result<Made, Refusal>>, Error>> + Send + use<> {
-        let bytes =
-            tasks.iter().map(|task| task.weight() + ITEM_OVERHEAD * (1 + task.after.len())).sum::<usize>();
+        let weight = |task: &NewTask| task.weight() + ITEM_OVERHEAD + AFTER_OVERHEAD * task.after.len();
+        let bytes = tasks.iter().map(weight).sum::<usize>();
         let prepared = self.permit(bytes).map(|permit| {
             let now = self.shared.clock.wall();
             let due_now = tasks.iter().filter(|task| task.after.is_empty() && is_due(task.due, now)).count();

@@ -78,7 +78,8 @@ impl Cluster {
     /// have no leader, and for buckets that are moving.
     ///
     /// # Errors
-    /// `DiskFull`, `Stopping`, or `Peer` if a shard does not answer. Never `Unknown`, because a link that nobody uses does no harm.
+    /// `DiskFull`, `Stopping`, or `Peer` if a shard does not answer. Never `Unknown`, because a link that nobody
+    /// uses does no harm.
     pub(crate) async fn link(
         self: &Arc<Self>,
         to: BucketId,

@@ -16,7 +16,7 @@ const NOTICES_MAX: usize = 1_024;
 pub(super) struct Courier {
     /// The buckets that the courier is busy with, and the reply that gets notices for all others.
     waiting: Option<(BucketSet, Reply<Vec<Notice>>)>,
-    /// Whether the rows may have notices that it wants.
+    /// Whether the rows may have notices that the courier has not been given yet.
     may_have_notices: bool,
 }
 

@@ -111,7 +111,10 @@ async fn a_machine_that_is_not_deterministic_is_named_with_its_shard_and_host() 
     })
     .await;
     assert_eq!(stopped.host, "c");
-    assert!(client.ping().await.expect("answers").warnings.concat().contains("mine"));
+    until("health names the shard", || async {
+        client.ping().await.ok()?.warnings.concat().contains("mine").then_some(())
+    })
+    .await;
     shard.propose("go on").await.expect("the two that agree go on");
     for host in hosts {
         host.shutdown().await.expect("stops");
