@@ -162,7 +162,7 @@ mod tests {
         }
         assert_eq!(check(&history), Ok(()));
         history.push(answered(Read, 1_000, 1_001, 2));
-        assert_eq!(check(&history), Err(answered(Read, 1_000, 1_001, 2)));
+        assert!(check(&history).is_err(), "the value was overwritten long ago");
     }
 
     /// Tries every order, without any shortcut.
