@@ -80,7 +80,7 @@ const DISKS_PASSES: u32 = 30;
 /// Once in this many passes of the controller, the leader of the registry looks for hosts that were invited. That is
 /// every second, so that a host that has just started joins soon.
 const INVITED_PASSES: u32 = 10;
-/// Once in this many passes, it looks for members that are back with an empty disk.
+/// Once in this many passes, the leader of the registry looks for members that are back with an empty disk.
 const EMPTIED_PASSES: u32 = 30;
 /// Once in this many passes of the controller, new replicas that could not be opened are tried again.
 const REOPEN_PASSES: u32 = 10;

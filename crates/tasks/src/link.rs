@@ -1,7 +1,7 @@
 //! Links: how a task waits for a task of another bucket.
 //!
 //! # The problem
-//! Task `b` is to run after task `a`, but their queues are in different buckets. These may be in different shards, so the
+//! Task `b` must run after task `a`, but their queues are in different buckets. These may be in different shards, so the
 //! entry that ends `a` cannot change `b`. And once `a` is acked it is gone, so nobody can look up later how it has ended.
 //!
 //! # Our solution

@@ -1,4 +1,4 @@
-//! Takes the steps of links to the shards that they are for (ADR-0026). `link.rs` in `z4-tasks` explains the steps.
+//! Sends requests for links, and their notices, to other shards (ADR-0026). `link.rs` in `z4-tasks` explains both.
 //!
 //! Each task shard that this host leads has a *courier*, a tokio task that sends the shard's notices. It has one batch on
 //! its way to each shard, so a shard without a leader does not hold up the others. It keeps nothing that matters: the

@@ -234,7 +234,7 @@ impl Scenario {
         self.write(bucket, Write::Propose(TaskProposal::new(command, reply, permit)));
     }
 
-    /// Sends a request to a host that leads the shard which clients believe to hold the bucket.
+    /// Sends a request to the leader of a bucket's shard. It uses the clients' routes, which may be out of date.
     fn write(&mut self, bucket: BucketId, write: Write) {
         let Some(shard) = self.routes.buckets.holder(bucket) else { return };
         let leader = self.world.nodes.iter_mut().find(|node| node.leads(shard));

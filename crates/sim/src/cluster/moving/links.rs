@@ -1,4 +1,4 @@
-//! Creates tasks that wait for tasks of other buckets, and carries the steps of their links badly: some are late, some
+//! Creates tasks that wait for tasks of other buckets, and sends the steps of their links. Some steps are late, some
 //! come twice, and those for a shard without a leader are lost.
 
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -84,7 +84,7 @@ impl Scenario {
     }
 }
 
-/// Returns a step for each run of notices with the same bucket.
+/// Groups consecutive notices by their bucket, and returns one step for each group.
 fn by_bucket(
     notices: Vec<Notice>,
     bucket: fn(&Notice) -> BucketId,
