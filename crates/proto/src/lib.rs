@@ -1,10 +1,10 @@
-//! The gRPC API: its .proto files, the code generated from them, and conversions to and from z4's own types.
+//! The gRPC API: its .proto files, the code generated from them, and conversions of its plain values and errors.
 //!
 //! Only the doors and the client use the generated types. Everything behind the doors uses `z4-types` and `z4-tasks`.
-//! So a request is checked and converted exactly once, on its way in.
 //!
 //! # Not here
 //! - Servers and clients: `z4-api` and `z4-client`.
+//! - Conversions to the types of `z4-tasks`. They are in `z4-api`, so that clients do not compile the state machine.
 //! - The protocol between hosts and the log. They do not use protobuf; see `docs/FORMATS.md`.
 
 pub mod convert;

@@ -13,9 +13,10 @@ mod verify;
 
 use tonic::{Request, Response, Status, async_trait};
 use z4_grpc::Door;
-use z4_proto::convert::timestamp;
 use z4_proto::v1;
 use z4_proto::v1::admin_server::Admin;
+
+use crate::convert::timestamp;
 
 pub(crate) struct AdminService {
     door: Door,

@@ -9,11 +9,11 @@
 //! - Which obstacles there are, and in which order they are reported: `z4-tasks`.
 
 use z4_host::{Explained, Held, Waiters};
-use z4_proto::convert::timestamp;
 use z4_proto::v1::{self, Explanation, Obstacle};
 use z4_tasks::{AHEAD_MAX, HeldGroups, Hold, Paused, Why};
 use z4_types::Millis;
 
+use crate::convert::timestamp;
 use crate::messages::id_text;
 
 /// Returns why a task is not running at `now`.

@@ -1,6 +1,6 @@
 //! The task API: the gRPC services `z4.v1.Tasks`, `Queues`, `Schedules`, `Events`, `Admin` and `Cluster`.
 //!
-//! Each method checks its request and converts it with `z4_proto::convert`, makes a call on a [`z4_host::Handle`],
+//! Each method checks its request and converts it in `convert.rs`, makes a call on a [`z4_host::Handle`],
 //! and converts the answer back. It also says which shard the request is about; `z4-grpc` brings the request to
 //! the host that leads this shard. The door decides nothing by itself: what a task is and who gets it is decided
 //! by the crates behind the handle.
@@ -30,6 +30,7 @@ mod arrivals;
 mod batches;
 mod cluster;
 mod consumers;
+mod convert;
 mod door;
 mod events;
 mod explain;

@@ -4,11 +4,12 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 use z4_host::{Delivery, QueueCounts, QueueSetup};
-use z4_proto::convert::{etag_text, field_path, pb_effective, pb_retry, pb_settings, timestamp};
 use z4_proto::v1;
 use z4_tasks::command::OnFailure;
 use z4_tasks::{QueueStats, TaskInfo};
 use z4_types::{Millis, ShardId, TaskId, TaskState};
+
+use crate::convert::{etag_text, field_path, pb_effective, pb_retry, pb_settings, timestamp};
 
 /// Length of a task id as text.
 const ID_CHARS: usize = 26;

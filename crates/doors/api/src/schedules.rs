@@ -17,7 +17,6 @@ mod update;
 use tonic::{Request, Response, Status, async_trait};
 use z4_grpc::{Call, Door};
 use z4_host::{ScheduleChange, next_slots};
-use z4_proto::convert::pb_schedule_status;
 use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_proto::v1;
@@ -26,6 +25,7 @@ use z4_tasks::ScheduleInfo;
 use z4_tasks::outcome::Refusal;
 use z4_types::{Kind, Millis, QueueName};
 
+use crate::convert::pb_schedule_status;
 use crate::moves::{follow, read_back};
 use crate::status;
 

@@ -5,11 +5,12 @@
 use std::time::Duration;
 
 use z4_host::Error;
-use z4_proto::convert::{etag_text, schedule_out_of_limits, timestamp};
 use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_tasks::outcome::Refusal;
 use z4_types::Kind;
+
+use crate::convert::{etag_text, schedule_out_of_limits, timestamp};
 
 /// After how long a caller should try again if there are too many queues. Somebody has to delete some, which takes
 /// a while.

@@ -2,11 +2,11 @@
 
 use z4_grpc::{Call, Door};
 use z4_host::{HostStatus, Snapshot};
-use z4_proto::convert::pb_duration;
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_types::{Duration, ShardId};
 
+use crate::convert::pb_duration;
 use super::shards::leader_of;
 use crate::cluster::pb_role;
 

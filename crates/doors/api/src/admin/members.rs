@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use z4_grpc::Call;
-use z4_proto::convert::duration;
 use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_types::{HostId, Kind, ShardId};
 
+use crate::convert::duration;
 use super::shards::leader_of;
 
 /// How often we check whether there still is data on a host that is being removed.

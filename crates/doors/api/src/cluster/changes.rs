@@ -14,11 +14,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use z4_grpc::{Call, Door};
 use z4_host::Route;
-use z4_proto::convert::timestamp;
 use z4_proto::status::Failure;
 use z4_proto::{reason, v1};
 use z4_types::{Kind, ShardId};
 
+use crate::convert::timestamp;
 use super::shards::catch_up;
 
 /// How many watches can be open. Each holds at most two pages.

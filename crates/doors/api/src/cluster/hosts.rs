@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use z4_grpc::Call;
-use z4_proto::convert::duration;
 use z4_proto::status::Failure;
 use z4_proto::{reason, v1};
 
+use crate::convert::duration;
 use super::messages::host_id;
 use super::shards::catch_up;
 

@@ -9,9 +9,6 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 use z4_grpc::{Call, Destination};
 use z4_host::{EventsRequest, Watcher};
-use z4_proto::convert::{
-    duration, event_filter, events_start, pb_duration, pb_event, queue_name, resume_token,
-};
 use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_proto::v1;
@@ -19,6 +16,9 @@ use z4_tasks::{EventPage, Events, Position, ResumeToken, Start};
 use z4_types::limits::LIST_PAGE_MAX;
 use z4_types::{BucketId, Kind, QueueName};
 
+use crate::convert::{
+    duration, event_filter, events_start, pb_duration, pb_event, queue_name, resume_token,
+};
 use crate::moves::{follow, wait_left};
 
 /// How long a call can wait for the first event.

@@ -20,12 +20,12 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use z4_grpc::{Call, Door, Pauses};
-use z4_proto::convert::{duration, event_filter, events_start, pb_duration, queue_name};
 use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_types::Kind;
 
+use crate::convert::{duration, event_filter, events_start, pb_duration, queue_name};
 use super::list;
 
 /// How many watch streams can be open. Their memory is part of the limits that `budget.rs` in `z4-grpc` adds up.

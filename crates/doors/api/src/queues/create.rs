@@ -1,12 +1,12 @@
 //! Create a queue before its first task.
 
 use z4_grpc::Call;
-use z4_proto::convert::{patch, queue_name, set_queue};
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_tasks::command::SetMode;
 use z4_types::BucketId;
 
+use crate::convert::{patch, queue_name, set_queue};
 use super::set;
 
 pub(super) async fn create(

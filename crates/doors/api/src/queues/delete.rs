@@ -1,11 +1,11 @@
 //! Delete an empty queue.
 
 use z4_grpc::Call;
-use z4_proto::convert::{etag, queue_name};
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_types::BucketId;
 
+use crate::convert::{etag, queue_name};
 use super::accepted;
 
 pub(super) async fn delete(

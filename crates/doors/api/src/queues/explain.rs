@@ -1,11 +1,11 @@
 //! Explain why a queue delivers no tasks.
 
 use z4_grpc::Call;
-use z4_proto::convert::queue_name;
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_types::BucketId;
 
+use crate::convert::queue_name;
 use crate::explain;
 
 pub(super) async fn explain(

@@ -1,11 +1,11 @@
 //! Get the settings of a queue: those that were set, those that apply, and where they come from.
 
 use z4_grpc::Call;
-use z4_proto::convert::queue_name;
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_types::BucketId;
 
+use crate::convert::queue_name;
 use super::config;
 
 pub(super) async fn get(

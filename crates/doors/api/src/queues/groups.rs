@@ -1,13 +1,13 @@
 //! The groups of a queue: set the limits of one, get one, or list all.
 
 use z4_grpc::Call;
-use z4_proto::convert::{group_name, pb_group, queue_name, set_group};
 use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_tasks::GroupCursor;
 use z4_types::{BucketId, Kind, QueueName};
 
+use crate::convert::{group_name, pb_group, queue_name, set_group};
 use super::accepted;
 use crate::tasks::{bad_token, hex, page_size, unhex};
 

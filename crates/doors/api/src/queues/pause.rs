@@ -1,12 +1,12 @@
 //! Pause the deliveries of a queue, and resume them.
 
 use z4_grpc::Call;
-use z4_proto::convert::queue_name;
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_tasks::command::Pause;
 use z4_types::BucketId;
 
+use crate::convert::queue_name;
 use super::accepted;
 
 pub(super) async fn pause(

@@ -3,10 +3,11 @@
 //! They are in the registry, and the host itself sends changes to its leader. So these calls are not forwarded.
 
 use z4_grpc::Call;
-use z4_proto::convert::{pb_policy, policy};
 use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_proto::v1;
+
+use crate::convert::{pb_policy, policy};
 
 pub(super) async fn set(
     call: Call<'_>,

@@ -6,12 +6,12 @@
 
 use tokio::time::Instant;
 use z4_grpc::Call;
-use z4_proto::convert::{purge_states, queue_name};
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_tasks::command::{Purge, PurgeCursor};
 use z4_types::{BucketId, QueueName, TaskId, TaskStates};
 
+use crate::convert::{purge_states, queue_name};
 use super::accepted;
 use crate::batches::Batches;
 use crate::tasks::{bad_token, hex, unhex};

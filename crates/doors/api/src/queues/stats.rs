@@ -1,11 +1,11 @@
 //! Get the statistics of a queue. This is cheap, however many tasks it has.
 
 use z4_grpc::Call;
-use z4_proto::convert::queue_name;
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_types::BucketId;
 
+use crate::convert::queue_name;
 use crate::messages;
 
 pub(super) async fn stats(

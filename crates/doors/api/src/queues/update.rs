@@ -1,12 +1,12 @@
 //! Change the settings of a queue that are listed in a mask. With an etag, only if nobody else has changed them.
 
 use z4_grpc::Call;
-use z4_proto::convert::{etag, patch, queue_name, set_queue};
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_tasks::command::SetMode;
 use z4_types::BucketId;
 
+use crate::convert::{etag, patch, queue_name, set_queue};
 use super::set;
 
 pub(super) async fn update(

@@ -1,11 +1,11 @@
 //! Delete a schedule and its history.
 
 use z4_grpc::Call;
-use z4_proto::convert::{etag, queue_name, schedule_name};
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_types::BucketId;
 
+use crate::convert::{etag, queue_name, schedule_name};
 use super::accepted;
 
 pub(super) async fn delete(

@@ -1,11 +1,11 @@
 //! Get a schedule with its next slots.
 
 use z4_grpc::Call;
-use z4_proto::convert::{queue_name, schedule_name};
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_types::BucketId;
 
+use crate::convert::{queue_name, schedule_name};
 use super::read;
 
 pub(super) async fn get(

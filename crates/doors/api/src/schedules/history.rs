@@ -1,11 +1,12 @@
 //! List the last slots of a schedule, and what happened at each.
 
 use z4_grpc::Call;
-use z4_proto::convert::{pb_slot_record, queue_name, schedule_name};
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_types::BucketId;
 use z4_types::limits::SCHEDULE_HISTORY_MAX;
+
+use crate::convert::{pb_slot_record, queue_name, schedule_name};
 
 pub(super) async fn list(
     call: Call<'_>,

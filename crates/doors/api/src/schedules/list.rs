@@ -1,11 +1,11 @@
 //! List the schedules of a queue by name.
 
 use z4_grpc::Call;
-use z4_proto::convert::queue_name;
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_types::BucketId;
 
+use crate::convert::queue_name;
 use super::shown;
 use crate::tasks::{bad_token, hex, page_size, unhex};
 

@@ -2,11 +2,11 @@
 
 use z4_grpc::Call;
 use z4_host::SchedulePause;
-use z4_proto::convert::{etag, etag_text, queue_name, schedule_name};
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_types::BucketId;
 
+use crate::convert::{etag, etag_text, queue_name, schedule_name};
 use super::accepted;
 
 pub(super) async fn pause(

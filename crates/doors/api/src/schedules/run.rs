@@ -1,12 +1,12 @@
 //! Create the task of a schedule now, independent of its slots.
 
 use z4_grpc::Call;
-use z4_proto::convert::{queue_name, request_id, schedule_name};
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_tasks::outcome::ScheduleRun;
 use z4_types::BucketId;
 
+use crate::convert::{queue_name, request_id, schedule_name};
 use super::accepted;
 
 pub(super) async fn run(

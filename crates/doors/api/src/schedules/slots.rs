@@ -2,12 +2,12 @@
 
 use z4_grpc::Call;
 use z4_host::{next_slots, preview_slots};
-use z4_proto::convert::{queue_name, schedule_name, timestamp};
 use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_types::{BucketId, Millis};
 
+use crate::convert::{queue_name, schedule_name, timestamp};
 use super::SLOTS_SHOWN;
 
 /// An answer contains at most this many slots, which are times at which the schedule fires.

@@ -2,12 +2,12 @@
 
 use z4_grpc::Call;
 use z4_host::ScheduleChange;
-use z4_proto::convert::{etag, queue_name, schedule_name, schedule_patch};
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_tasks::command::SetMode;
 use z4_types::BucketId;
 
+use crate::convert::{etag, queue_name, schedule_name, schedule_patch};
 use super::set;
 
 pub(super) async fn update(

@@ -2,7 +2,6 @@
 //! cancelled if it has not changed.
 
 use z4_grpc::Call;
-use z4_proto::convert::{etag_text, queue_name, targets};
 use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_proto::v1;
@@ -10,6 +9,7 @@ use z4_tasks::command::Target;
 use z4_types::limits::BATCH_TASKS_MAX;
 use z4_types::{BucketId, TaskId};
 
+use crate::convert::{etag_text, queue_name, targets};
 use super::names::Names;
 use super::selection::{Action, all, either};
 use super::split::{Item, Split, check_count, each, failures};

@@ -1,12 +1,12 @@
 //! Create one task or a batch. In a batch, an invalid task fails alone.
 
 use z4_grpc::{Call, Share};
-use z4_proto::convert::{Create, create_batch, create_one, queue_name};
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_tasks::command::NewTask;
 use z4_types::{BucketId, QueueName};
 
+use crate::convert::{Create, create_batch, create_one, queue_name};
 use crate::messages::id_text;
 use crate::moves::follow;
 use crate::status;

@@ -13,13 +13,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 use z4_grpc::{Call, Destination};
 use z4_host::Terms;
-use z4_proto::convert::{consumer_name, duration, lease_wish, pb_duration, queue_name};
 use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_types::limits::LEASE_TASKS_MAX;
 use z4_types::{BucketId, QueueName};
 
+use crate::convert::{consumer_name, duration, lease_wish, pb_duration, queue_name};
 use crate::arrivals::{Arrivals, MESSAGE_BYTES_TARGET, Unused, arrivals};
 use crate::consumers::Consumers;
 use crate::messages;

@@ -9,7 +9,6 @@
 
 use z4_grpc::Call;
 use z4_host::ListRequest;
-use z4_proto::convert::{millis, queue_name};
 use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_proto::v1;
@@ -17,6 +16,7 @@ use z4_tasks::{ListFilter, PageToken};
 use z4_types::limits::LIST_PAGE_MAX;
 use z4_types::{BucketId, Duration, Millis, QueueName};
 
+use crate::convert::{millis, queue_name};
 use super::stale;
 use crate::filters::{self, Wanted};
 use crate::messages;

@@ -4,7 +4,6 @@
 //! A queue is on one shard, so tasks that are named by their keys need one call there. Ids can be of any shard:
 //! see `split.rs`.
 
-use z4_proto::convert::{queue_name, task_id};
 use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_proto::v1;
@@ -12,6 +11,7 @@ use z4_tasks::command::{Target, Which};
 use z4_types::limits::{BATCH_TASKS_MAX, KEY_BYTES_MAX};
 use z4_types::{BucketId, QueueName};
 
+use crate::convert::{queue_name, task_id};
 use super::split::check_count;
 
 /// The fields by which a request can name several tasks.

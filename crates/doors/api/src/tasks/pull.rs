@@ -38,7 +38,6 @@ use tokio_stream::Stream;
 use tonic::Status;
 use z4_grpc::{Broken, CALL_DEFAULT, Call, Door, Messages, Served, protocol};
 use z4_host::{Consumer, Owner, Terms};
-use z4_proto::convert::{consumer_name, lease_wish, pb_duration, queue_name};
 use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_proto::v1;
@@ -47,6 +46,7 @@ use z4_proto::v1::pull_request::{Credit, Detach, Message as In, Open, Settle};
 use z4_types::limits::{CONSUMER_CREDIT_BYTES_MAX, CONSUMER_CREDIT_TASKS_MAX, CONSUMER_ID_BYTES_MAX};
 use z4_types::{BucketId, QueueName, Token};
 
+use crate::convert::{consumer_name, lease_wish, pb_duration, queue_name};
 use super::settle::settle;
 use crate::arrivals::{Arrivals, Sink, Unused, arrivals};
 use crate::consumers::Consumers;

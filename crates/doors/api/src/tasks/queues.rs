@@ -1,11 +1,11 @@
 //! List the queues, and get the counters of one.
 
 use z4_grpc::Call;
-use z4_proto::convert::queue_name;
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_types::{BucketId, QueueName};
 
+use crate::convert::queue_name;
 use super::list::{bad_token, hex, page_size, unhex};
 use crate::messages;
 use crate::moves::{Part, Unread};

@@ -2,7 +2,6 @@
 //! filter. To spare the consumers, they can be spread over time.
 
 use z4_grpc::Call;
-use z4_proto::convert::{duration, pb_duration, queue_name, targets};
 use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_proto::v1;
@@ -10,6 +9,7 @@ use z4_tasks::command::Target;
 use z4_types::limits::BATCH_TASKS_MAX;
 use z4_types::{BucketId, Duration, TaskId};
 
+use crate::convert::{duration, pb_duration, queue_name, targets};
 use super::cancel::names;
 use super::names::Names;
 use super::selection::{Action, all, either};

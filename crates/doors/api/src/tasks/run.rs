@@ -1,13 +1,13 @@
 //! Make tasks due now that would have to wait. They are named by their ids, by queue and keys, or by a filter.
 
 use z4_grpc::Call;
-use z4_proto::convert::{queue_name, targets};
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_tasks::command::Target;
 use z4_types::limits::BATCH_TASKS_MAX;
 use z4_types::{BucketId, TaskId};
 
+use crate::convert::{queue_name, targets};
 use super::blocked::BlockedGroups;
 use super::cancel::names;
 use super::names::Names;

@@ -18,7 +18,6 @@
 use tokio::time::Instant;
 use z4_grpc::Call;
 use z4_host::ListRequest;
-use z4_proto::convert::Change;
 use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_proto::v1;
@@ -27,6 +26,7 @@ use z4_tasks::outcome::Refusal;
 use z4_tasks::{ListFilter, PageToken, TaskInfo};
 use z4_types::{Duration, Millis, QueueName, TaskState, TaskStates};
 
+use crate::convert::Change;
 use super::blocked::BlockedGroups;
 use super::list::{bad_token, hex, unhex};
 use super::redrive::Spread;

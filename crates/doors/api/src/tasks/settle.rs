@@ -1,7 +1,6 @@
 //! Settle leases. Each one succeeds or fails alone.
 
 use z4_grpc::Call;
-use z4_proto::convert::{pb_settlement, settlement};
 use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_proto::v1;
@@ -9,6 +8,7 @@ use z4_tasks::command::Settlement;
 use z4_types::TaskId;
 use z4_types::limits::{BATCH_BYTES_MAX, SETTLE_BATCH_MAX};
 
+use crate::convert::{pb_settlement, settlement};
 use super::split::{Item, Split, check_count, each, failures};
 
 /// Settles the valid items of a batch. Returns the errors, each with the position of its item in the batch.

@@ -14,13 +14,13 @@
 
 use z4_grpc::Call;
 use z4_host::{Freshness, ListRequest, Test};
-use z4_proto::convert::timestamp;
 use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_tasks::PageToken;
 use z4_types::{BucketId, Index, Kind, Millis, QueueName, ShardId, TaskId};
 
+use crate::convert::timestamp;
 use super::list::{Query, bad_token, hex, unhex};
 use crate::filters::{self, Wanted};
 use crate::messages;

@@ -1,12 +1,12 @@
 //! Change waiting tasks: one by its id or by queue and key, or all that match a filter.
 
 use z4_grpc::Call;
-use z4_proto::convert::{change, etag, etag_text, queue_name, timestamp};
 use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_tasks::command::Target;
 use z4_types::BucketId;
 
+use crate::convert::{change, etag, etag_text, queue_name, timestamp};
 use super::names;
 use super::selection::{Action, all, selected};
 use crate::status;

@@ -7,14 +7,14 @@
 //! # Not here
 //! - The limits of each field: [`Settings::check`]. Here, its errors only get the field names of the request.
 
-use prost_types::FieldMask;
+use z4_proto::FieldMask;
 use z4_tasks::command::{SetMode, SetQueue};
 use z4_tasks::{Breaker, Effective, Fields, Invalid, Patch, Rate, Retention, Settings, check_pattern};
 use z4_types::{Duration, Priority, QueueName, TaskState, TaskStates};
 
 use super::{duration, pb_duration, pb_retry, retry};
-use crate::status::Failure;
-use crate::{reason, v1};
+use z4_proto::status::Failure;
+use z4_proto::{reason, v1};
 
 /// All settings of a queue. Each has the path that an update mask uses for it, and its flag in `z4-tasks`.
 const PATHS: [(&str, Fields); 17] = [
@@ -50,14 +50,12 @@ const BREAKER_DEFAULT: Breaker = Breaker {
 const BILLIONTHS_MAX: f64 = 9_007_199_254_740_992.0;
 
 /// Returns the path of a field in `QueueSettings`.
-#[must_use]
-pub fn field_path(field: Fields) -> &'static str {
+pub(crate) fn field_path(field: Fields) -> &'static str {
     PATHS.iter().find(|(_, known)| *known == field).map_or("", |(path, _)| path)
 }
 
 /// Formats an etag as text.
-#[must_use]
-pub fn etag_text(etag: u64) -> String {
+pub(crate) fn etag_text(etag: u64) -> String {
     format!("{etag:016x}")
 }
 
@@ -65,7 +63,7 @@ pub fn etag_text(etag: u64) -> String {
 ///
 /// # Errors
 /// `Invalid` if it cannot come from this server.
-pub fn etag(text: &str) -> Result<Option<u64>, Failure> {
+pub(crate) fn etag(text: &str) -> Result<Option<u64>, Failure> {
     if text.is_empty() {
         return Ok(None);
     }
@@ -83,7 +81,7 @@ pub fn etag(text: &str) -> Result<Option<u64>, Failure> {
 ///
 /// # Errors
 /// `Invalid` if a state is unknown.
-pub fn purge_states(states: &[i32]) -> Result<TaskStates, Failure> {
+pub(crate) fn purge_states(states: &[i32]) -> Result<TaskStates, Failure> {
     use v1::PurgeState as Pb;
 
     // Blocked tasks count as waiting too.
@@ -107,7 +105,7 @@ pub fn purge_states(states: &[i32]) -> Result<TaskStates, Failure> {
 ///
 /// # Errors
 /// `Invalid`, which names the wrong field.
-pub fn set_queue(
+pub(crate) fn set_queue(
     queue: QueueName,
     mode: SetMode,
     etag: Option<u64>,
@@ -123,7 +121,7 @@ pub fn set_queue(
 ///
 /// # Errors
 /// `Invalid`, which names the wrong field, or the unknown path in the mask.
-pub fn patch(settings: Option<v1::QueueSettings>, mask: Option<&FieldMask>) -> Result<Patch, Failure> {
+pub(crate) fn patch(settings: Option<v1::QueueSettings>, mask: Option<&FieldMask>) -> Result<Patch, Failure> {
     let mut set = self::settings(settings.unwrap_or_default())?;
     let paths = mask.map_or(&[][..], |mask| &mask.paths);
     if paths.is_empty() {
@@ -169,7 +167,7 @@ fn named(path: &str) -> Result<Fields, Failure> {
 ///
 /// # Errors
 /// `Invalid`, which names the wrong field.
-pub fn policy(pb: Option<v1::Policy>) -> Result<(String, Settings), Failure> {
+pub(crate) fn policy(pb: Option<v1::Policy>) -> Result<(String, Settings), Failure> {
     let Some(v1::Policy { pattern, settings }) = pb else {
         let what = "is missing; set a pattern, and the settings for queues that match it";
         return Err(Failure::invalid("policy", reason::FIELD_MISSING, what));
@@ -192,8 +190,7 @@ pub fn policy(pb: Option<v1::Policy>) -> Result<(String, Settings), Failure> {
 }
 
 /// Converts a policy to a message of the API.
-#[must_use]
-pub fn pb_policy(pattern: String, settings: &Settings) -> v1::Policy {
+pub(crate) fn pb_policy(pattern: String, settings: &Settings) -> v1::Policy {
     v1::Policy { pattern, settings: Some(pb_settings(settings)) }
 }
 
@@ -201,7 +198,7 @@ pub fn pb_policy(pattern: String, settings: &Settings) -> v1::Policy {
 ///
 /// # Errors
 /// `Invalid`, which names the wrong field within `settings`.
-pub fn settings(pb: v1::QueueSettings) -> Result<Settings, Failure> {
+pub(crate) fn settings(pb: v1::QueueSettings) -> Result<Settings, Failure> {
     convert(pb).map_err(below_settings)
 }
 
@@ -296,8 +293,7 @@ fn below_settings(mut failure: Failure) -> Failure {
 }
 
 /// Converts settings to a message of the API.
-#[must_use]
-pub fn pb_settings(settings: &Settings) -> v1::QueueSettings {
+pub(crate) fn pb_settings(settings: &Settings) -> v1::QueueSettings {
     let groups = v1::GroupSettings {
         concurrency: settings.group_concurrency,
         rate: settings.group_rate.map(pb_rate),
@@ -323,8 +319,7 @@ pub fn pb_settings(settings: &Settings) -> v1::QueueSettings {
 }
 
 /// Converts the settings that apply to a queue. Every field that has a value is set.
-#[must_use]
-pub fn pb_effective(effective: &Effective) -> v1::QueueSettings {
+pub(crate) fn pb_effective(effective: &Effective) -> v1::QueueSettings {
     let reasons = &effective.non_retryable;
     pb_settings(&Settings {
         lease_duration: Some(effective.lease_duration),
@@ -377,7 +372,7 @@ mod tests {
     }
 
     fn full() -> v1::QueueSettings {
-        let span = |seconds| Some(prost_types::Duration { seconds, nanos: 0 });
+        let span = |seconds| Some(z4_proto::Duration { seconds, nanos: 0 });
         v1::QueueSettings {
             lease_duration: span(60),
             retry: Some(v1::RetryPolicy::default()),
@@ -456,7 +451,7 @@ mod tests {
             assert!(set.message.starts_with(field), "{}", set.message);
         };
         check("settings.default_priority", |pb| pb.default_priority = Some(256));
-        check("settings.default_ttl", |pb| pb.default_ttl = Some(prost_types::Duration::default()));
+        check("settings.default_ttl", |pb| pb.default_ttl = Some(z4_proto::Duration::default()));
         check("settings.groups.weight", |pb| {
             pb.groups = Some(v1::GroupSettings { weight: Some(0), ..Default::default() })
         });

@@ -4,12 +4,11 @@ use z4_tasks::{Event, EventFilter, EventKind, Position, ResumeToken, Start};
 use z4_types::QueueName;
 
 use super::{task_id, timestamp};
-use crate::status::Failure;
-use crate::{reason, v1};
+use z4_proto::status::Failure;
+use z4_proto::{reason, v1};
 
 /// Formats a resume token as text.
-#[must_use]
-pub fn resume_token(token: &ResumeToken) -> String {
+pub(crate) fn resume_token(token: &ResumeToken) -> String {
     token.to_bytes().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
@@ -17,7 +16,7 @@ pub fn resume_token(token: &ResumeToken) -> String {
 ///
 /// # Errors
 /// `Invalid` if the token is damaged or belongs to another queue, or if there are two different starting points.
-pub fn events_start(queue: &QueueName, token: &str, from: i32) -> Result<Start, Failure> {
+pub(crate) fn events_start(queue: &QueueName, token: &str, from: i32) -> Result<Start, Failure> {
     let from = v1::EventsFrom::try_from(from).map_err(|_| {
         let what = format_args!("{from} is not a value of EventsFrom; use EARLIEST or NOW");
         Failure::invalid("from", reason::FIELD_INVALID, what)
@@ -59,7 +58,7 @@ fn unhex(text: &str) -> Option<Vec<u8>> {
 ///
 /// # Errors
 /// `Invalid` if a type or the task's id is not valid.
-pub fn event_filter(types: &[i32], task: &str) -> Result<EventFilter, Failure> {
+pub(crate) fn event_filter(types: &[i32], task: &str) -> Result<EventFilter, Failure> {
     let kind = |&number: &i32| {
         let known = EventKind::ALL.into_iter().find(|kind| event_type(*kind) as i32 == number);
         known.ok_or_else(|| {
@@ -74,8 +73,7 @@ pub fn event_filter(types: &[i32], task: &str) -> Result<EventFilter, Failure> {
 }
 
 /// Converts an event type.
-#[must_use]
-pub fn event_type(kind: EventKind) -> v1::EventType {
+pub(crate) fn event_type(kind: EventKind) -> v1::EventType {
     match kind {
         EventKind::Created => v1::EventType::Created,
         EventKind::Leased => v1::EventType::Leased,
@@ -91,8 +89,7 @@ pub fn event_type(kind: EventKind) -> v1::EventType {
 }
 
 /// Converts an event. `page` is the position at which the page with this event ended.
-#[must_use]
-pub fn pb_event(queue: &QueueName, page: Position, event: Event) -> v1::Event {
+pub(crate) fn pb_event(queue: &QueueName, page: Position, event: Event) -> v1::Event {
     let token = ResumeToken { queue: queue.clone(), position: page.behind(&event) };
     v1::Event {
         resume_token: resume_token(&token),

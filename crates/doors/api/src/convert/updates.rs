@@ -1,34 +1,33 @@
 //! Converts changes of existing tasks: ids with their etags, and the new values.
 
 use bytes::Bytes;
-use prost_types::FieldMask;
+use z4_proto::FieldMask;
 use z4_tasks::command::{Due, Target, UpdateTask};
 use z4_types::{Millis, Priority, TaskId};
 
 use super::{duration, etag, millis, out_of_limits, task_id};
-use crate::status::Failure;
-use crate::{reason, v1};
+use z4_proto::status::Failure;
+use z4_proto::{reason, v1};
 
 /// The names of a task's fields that an update mask can contain.
 const PATHS: &str = "schedule, deliver_at, delay, priority, payload, metadata";
 
 /// New values for one or more tasks. Fields that are `None` stay as they are.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Change {
+pub(crate) struct Change {
     /// The new due time of the task.
-    pub due: Option<Due>,
+    pub(crate) due: Option<Due>,
     /// The new priority of the task.
-    pub priority: Option<Priority>,
+    pub(crate) priority: Option<Priority>,
     /// The new payload of the task.
-    pub payload: Option<Bytes>,
+    pub(crate) payload: Option<Bytes>,
     /// The new labels, sorted by key. They replace all old ones.
-    pub metadata: Option<Vec<(String, String)>>,
+    pub(crate) metadata: Option<Vec<(String, String)>>,
 }
 
 impl Change {
     /// Returns the command that makes this change to one task.
-    #[must_use]
-    pub fn of(&self, target: Target) -> UpdateTask {
+        pub(crate) fn of(&self, target: Target) -> UpdateTask {
         let Self { due, priority, payload, metadata } = self.clone();
         UpdateTask { target, due, priority, payload, metadata }
     }
@@ -38,7 +37,7 @@ impl Change {
 ///
 /// # Errors
 /// `Invalid` if there are etags, but not one for each id.
-pub fn targets<'a>(
+pub(crate) fn targets<'a>(
     ids: &'a [String],
     etags: &'a [String],
 ) -> Result<impl ExactSizeIterator<Item = Result<(TaskId, Option<u64>), Failure>> + use<'a>, Failure> {
@@ -63,7 +62,7 @@ pub fn targets<'a>(
 /// # Errors
 /// `Invalid`, which names the wrong field within `update`, or the unknown path in the mask. Also `Invalid` if the
 /// request changes nothing.
-pub fn change(update: Option<v1::TaskUpdate>, mask: Option<&FieldMask>) -> Result<Change, Failure> {
+pub(crate) fn change(update: Option<v1::TaskUpdate>, mask: Option<&FieldMask>) -> Result<Change, Failure> {
     use v1::task_update::Schedule;
 
     let pb = update.unwrap_or_default();

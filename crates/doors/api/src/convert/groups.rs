@@ -1,14 +1,14 @@
 //! Converts the settings of groups, and the groups themselves.
 
-use prost_types::FieldMask;
+use z4_proto::FieldMask;
 use z4_tasks::command::SetGroup;
 use z4_tasks::{GroupFields, GroupInfo, GroupPatch, GroupSettings, Invalid};
 use z4_types::QueueName;
 
 use super::queues::{pb_rate, rate};
 use super::timestamp;
-use crate::status::Failure;
-use crate::{reason, v1};
+use z4_proto::status::Failure;
+use z4_proto::{reason, v1};
 
 /// All settings of a group. Each has the name that an update mask uses for it, and its flag in `z4-tasks`.
 const PATHS: [(&str, GroupFields); 4] = [
@@ -22,7 +22,7 @@ const PATHS: [(&str, GroupFields); 4] = [
 ///
 /// # Errors
 /// `Invalid` if it is empty or too long.
-pub fn group_name(queue: &QueueName, group: &str) -> Result<String, Failure> {
+pub(crate) fn group_name(queue: &QueueName, group: &str) -> Result<String, Failure> {
     let nothing = SetGroup { queue: queue.clone(), group: group.to_owned(), patch: GroupPatch::default() };
     nothing.check().map_err(out_of_limits)?;
     Ok(nothing.group)
@@ -33,7 +33,7 @@ pub fn group_name(queue: &QueueName, group: &str) -> Result<String, Failure> {
 ///
 /// # Errors
 /// `Invalid`, which names the wrong field, or the unknown path in the mask.
-pub fn set_group(
+pub(crate) fn set_group(
     queue: QueueName,
     group: &str,
     settings: Option<v1::GroupSettings>,
@@ -76,8 +76,7 @@ fn out_of_limits(Invalid { field, problem }: Invalid) -> Failure {
 }
 
 /// Converts a group to a message of the API.
-#[must_use]
-pub fn pb_group(info: &GroupInfo) -> v1::Group {
+pub(crate) fn pb_group(info: &GroupInfo) -> v1::Group {
     v1::Group {
         name: info.name.clone(),
         waiting: info.waiting,

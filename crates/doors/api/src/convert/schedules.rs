@@ -9,7 +9,7 @@
 //!
 //! [`SetSchedule::check`]: z4_tasks::command::SetSchedule::check
 
-use prost_types::FieldMask;
+use z4_proto::FieldMask;
 use z4_tasks::command::{NewTask, Retry, check_schedule_name};
 use z4_tasks::{
     Invalid, Overlap, Schedule, ScheduleCounts, ScheduleInfo, SchedulePatch, SlotFate, SlotRecord,
@@ -19,8 +19,8 @@ use z4_types::limits::CATCH_UP_MS_DEFAULT;
 use z4_types::{Duration, Millis, QueueName};
 
 use super::{duration, etag_text, millis, new_task, pb_duration, pb_retry, timestamp};
-use crate::status::Failure;
-use crate::{reason, v1};
+use z4_proto::status::Failure;
+use z4_proto::{reason, v1};
 
 /// The time zone of schedules that do not set one.
 const ZONE_DEFAULT: &str = "UTC";
@@ -44,7 +44,7 @@ const TASK_PATHS: [(&str, TemplateField); 7] = [
 ///
 /// # Errors
 /// `Invalid`, reason `SCHEDULE_NAME_INVALID`.
-pub fn schedule_name(name: String) -> Result<String, Failure> {
+pub(crate) fn schedule_name(name: String) -> Result<String, Failure> {
     match check_schedule_name(&name) {
         Ok(()) => Ok(name),
         Err(invalid) => Err(Failure::invalid("name", reason::SCHEDULE_NAME_INVALID, invalid.problem)),
@@ -56,7 +56,7 @@ pub fn schedule_name(name: String) -> Result<String, Failure> {
 ///
 /// # Errors
 /// `Invalid`, which names the wrong field, or the unknown path in the mask.
-pub fn schedule_patch(
+pub(crate) fn schedule_patch(
     pb: Option<v1::Schedule>,
     mask: Option<&FieldMask>,
     queue: &QueueName,
@@ -138,8 +138,7 @@ fn below_schedule(mut failure: Failure) -> Failure {
 }
 
 /// Converts the state machine's error about a value beyond its limits, and names the field as the request does.
-#[must_use]
-pub fn schedule_out_of_limits(Invalid { field, problem }: &Invalid) -> Failure {
+pub(crate) fn schedule_out_of_limits(Invalid { field, problem }: &Invalid) -> Failure {
     let field = match *field {
         "etag" | "name" => return Failure::invalid(field, reason::FIELD_INVALID, problem),
         "catch_up" => "catch_up_window".to_owned(),
@@ -154,8 +153,7 @@ pub fn schedule_out_of_limits(Invalid { field, problem }: &Invalid) -> Failure {
 }
 
 /// Converts a schedule to a message of the API. `next_slots` are the next times at which it creates tasks.
-#[must_use]
-pub fn pb_schedule_status(info: &ScheduleInfo, next_slots: &[Millis]) -> v1::ScheduleStatus {
+pub(crate) fn pb_schedule_status(info: &ScheduleInfo, next_slots: &[Millis]) -> v1::ScheduleStatus {
     let ScheduleCounts { fired, overlapped, late, refused, buffered, dropped } = info.counts;
     v1::ScheduleStatus {
         queue: info.queue.as_str().to_owned(),
@@ -210,8 +208,7 @@ fn pb_template(task: &NewTask) -> v1::NewTask {
 }
 
 /// Converts a record of a schedule's history to a message of the API.
-#[must_use]
-pub fn pb_slot_record(record: &SlotRecord) -> v1::SlotRecord {
+pub(crate) fn pb_slot_record(record: &SlotRecord) -> v1::SlotRecord {
     let mut pb = v1::SlotRecord {
         number: record.number,
         slot: Some(timestamp(record.slot)),
@@ -256,7 +253,7 @@ mod tests {
     }
 
     fn full() -> v1::Schedule {
-        let span = |seconds| Some(prost_types::Duration { seconds, nanos: 0 });
+        let span = |seconds| Some(z4_proto::Duration { seconds, nanos: 0 });
         v1::Schedule {
             cron: "@daily".into(),
             time_zone: "Europe/Berlin".into(),

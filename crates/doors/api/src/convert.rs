@@ -1,0 +1,355 @@
+//! Converts requests into the commands of `z4-tasks`, with all checks that do not need the cluster, and converts answers
+//! back. So a request is checked exactly once, on its way in.
+//!
+//! Every error names the field as it is called in the request (`tasks[3].priority`). The items of a batch are converted
+//! one by one, so a wrong one fails alone.
+//!
+//! # Not here
+//! - Times, durations, names and ids. Clients need those too, so they are in [`z4_proto::convert`].
+
+mod events;
+mod groups;
+mod queues;
+mod schedules;
+mod updates;
+
+pub(crate) use events::{event_filter, event_type, events_start, pb_event, resume_token};
+pub(crate) use groups::{group_name, pb_group, set_group};
+pub(crate) use queues::{
+    etag, etag_text, field_path, patch, pb_effective, pb_policy, pb_settings, policy, purge_states,
+    set_queue, settings,
+};
+pub(crate) use updates::{Change, change, targets};
+pub(crate) use schedules::{
+    pb_schedule_status, pb_slot_record, schedule_name, schedule_out_of_limits, schedule_patch,
+};
+
+pub(crate) use z4_proto::convert::{consumer_name, duration, lease_wish, millis, pb_duration, queue_name, request_id, task_id, timestamp};
+
+use z4_proto::convert::task_bytes;
+use z4_proto::Duration as PbDuration;
+use z4_tasks::Invalid;
+use z4_tasks::command::{Due, Key, NewTask, OnConflict, OnFailure, Retry, Settlement, Verdict};
+use z4_types::limits::{
+AFTER_TASKS_MAX, BATCH_BYTES_MAX, BATCH_TASKS_MAX, PROGRESS_BYTES_MAX, REASON_BYTES_MAX,
+};
+use z4_types::{Duration, Priority, QueueName, RequestId, TaskId, Token};
+
+use z4_proto::status::Failure;
+use z4_proto::{reason, v1};
+
+/// A request to create several tasks, after conversion from its protobuf message. Each task is either valid or has
+/// an error.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Create {
+    /// The queue for all tasks.
+    pub(crate) queue: QueueName,
+    /// The request id of the whole batch. If the batch is sent again with the same id, nothing is created twice.
+    pub(crate) request: Option<RequestId>,
+    /// The tasks in the order of the request.
+    pub(crate) tasks: Vec<Result<NewTask, Failure>>,
+}
+
+/// Converts the request to create one task in `queue`, and moves its request id to the task.
+///
+/// # Errors
+/// `Invalid`, which names the wrong field.
+pub(crate) fn create_one(queue: &QueueName, request: v1::CreateTaskRequest) -> Result<NewTask, Failure> {
+    let task = request.task.ok_or_else(|| {
+        Failure::invalid("task", reason::FIELD_MISSING, "is missing; set the task to create")
+    })?;
+    let mut task = new_task(task, queue, "task")?;
+    let outer = request_id(&request.request_id, queue, "request_id")?;
+    match (outer, task.request) {
+        (Some(a), Some(b)) if a != b => Err(Failure::invalid(
+            "request_id",
+            reason::REQUEST_ID_INVALID,
+            "differs from task.request_id; set only one of them",
+        )),
+        (outer, inner) => {
+            task.request = inner.or(outer);
+            Ok(task)
+        }
+    }
+}
+
+/// Converts a request to create several tasks. It fails as a whole only for reasons that concern all tasks.
+///
+/// # Errors
+/// `Invalid` if the request id is wrong, or the batch is empty or too large.
+pub(crate) fn create_batch(queue: QueueName, tasks: Vec<v1::NewTask>, request: &str) -> Result<Create, Failure> {
+    let request = request_id(request, &queue, "request_id")?;
+    if tasks.is_empty() {
+        return Err(Failure::invalid(
+            "tasks",
+            reason::BATCH_EMPTY,
+            "the batch has no tasks; add at least one",
+        ));
+    }
+    if tasks.len() > BATCH_TASKS_MAX {
+        return Err(Failure::invalid(
+            "tasks",
+            reason::BATCH_TOO_LARGE,
+            format_args!(
+                "the batch has {} tasks; split it into batches of at most {BATCH_TASKS_MAX}",
+                tasks.len()
+            ),
+        ));
+    }
+    let bytes: usize = tasks.iter().map(task_bytes).sum();
+    // A single task is always accepted, however large it is.
+    if bytes > BATCH_BYTES_MAX && tasks.len() > 1 {
+        return Err(Failure::invalid(
+            "tasks",
+            reason::BATCH_TOO_LARGE,
+            format_args!("the batch has {bytes} bytes; split it into batches of at most {BATCH_BYTES_MAX}"),
+        ));
+    }
+    let tasks = tasks
+        .into_iter()
+        .enumerate()
+        .map(|(index, task)| new_task(task, &queue, "").map_err(|failure| within_item(failure, index)))
+        .collect();
+    Ok(Create { queue, request, tasks })
+}
+
+/// Puts the index of the task before the name of the field in an error, such as `tasks[3].priority`. This is done
+/// only for errors, so that valid tasks need no formatting.
+fn within_item(mut failure: Failure, index: usize) -> Failure {
+    failure.message = format!("tasks[{index}].{}", failure.message);
+    failure.field = failure.field.map(|field| format!("tasks[{index}].{field}"));
+    failure
+}
+
+/// Converts a task to be created in `queue`. `at` is where the task is within the request, such as `task`, or empty;
+/// it is used for the field names in errors.
+///
+/// # Errors
+/// `Invalid`, which names the wrong field.
+pub(crate) fn new_task(task: v1::NewTask, queue: &QueueName, at: &str) -> Result<NewTask, Failure> {
+    convert_new_task(task, queue).map_err(|mut failure| {
+        if !at.is_empty() {
+            failure.message = format!("{at}.{}", failure.message);
+            failure.field = failure.field.map(|field| format!("{at}.{field}"));
+        }
+        failure
+    })
+}
+
+fn convert_new_task(task: v1::NewTask, queue: &QueueName) -> Result<NewTask, Failure> {
+    let due = match task.schedule {
+        None => Due::Now,
+        Some(v1::new_task::Schedule::DeliverAt(time)) => Due::At(millis(time, "deliver_at")?),
+        Some(v1::new_task::Schedule::Delay(span)) => Due::After(duration(span, "delay")?),
+    };
+    let priority = match task.priority {
+        None => None,
+        Some(number) => Some(Priority(u8::try_from(number).map_err(|_| {
+            Failure::invalid(
+                "priority",
+                reason::FIELD_INVALID,
+                format_args!("{number} is out of range; use 0 to 255"),
+            )
+        })?)),
+    };
+    let task = NewTask {
+        payload: task.payload,
+        metadata: task.metadata.into_iter().collect(),
+        due,
+        priority,
+        max_attempts: task.max_attempts,
+        retry: task.retry.map(retry).transpose()?,
+        ttl: task.ttl.map(|span| duration(span, "ttl")).transpose()?,
+        request: request_id(&task.request_id, queue, "request_id")?,
+        key: key(task.key, task.key_policy, task.key_window)?,
+        on_failure: on_failure(task.on_failure, task.after.is_empty())?,
+        after: after(&task.after)?,
+        group: Some(task.group).filter(|group| !group.is_empty()),
+    };
+    task.check().map_err(out_of_limits)?;
+    Ok(task)
+}
+
+/// Converts the ids of the tasks that have to end before a new task is delivered.
+fn after(ids: &[String]) -> Result<Vec<TaskId>, Failure> {
+    if ids.len() > AFTER_TASKS_MAX {
+        // The length is checked first, so that a long list is not parsed for nothing.
+        let what = format_args!("has {} tasks; the limit is {AFTER_TASKS_MAX}", ids.len());
+        return Err(Failure::invalid("after", reason::FIELD_INVALID, what));
+    }
+    ids.iter().map(|id| task_id(id, "after")).collect()
+}
+
+/// Converts what should happen to a task if one of those that it waits for fails. `alone` is true if the task waits
+/// for no others.
+fn on_failure(policy: i32, alone: bool) -> Result<OnFailure, Failure> {
+    let what = match v1::OnFailure::try_from(policy) {
+        Ok(v1::OnFailure::Unspecified) => return Ok(OnFailure::Cancel),
+        _ if alone => "needs tasks in after; add them, or leave this out".to_owned(),
+        Ok(v1::OnFailure::Cancel) => return Ok(OnFailure::Cancel),
+        Ok(v1::OnFailure::Run) => return Ok(OnFailure::Run),
+        Err(_) => format!("{policy} is unknown to this server; use a value of OnFailure"),
+    };
+    Err(Failure::invalid("on_failure", reason::FIELD_INVALID, what))
+}
+
+/// Converts the key of a task, with its policy and the time for which the key stays taken after the task has ended.
+fn key(name: String, policy: i32, window: Option<PbDuration>) -> Result<Option<Box<Key>>, Failure> {
+    if name.is_empty() {
+        return match window {
+            _ if policy != 0 => Err(Failure::invalid(
+                "key_policy",
+                reason::FIELD_INVALID,
+                "needs a key; give the task a key, or leave this out",
+            )),
+            Some(_) => Err(Failure::invalid(
+                "key_window",
+                reason::FIELD_INVALID,
+                "needs a key; give the task a key, or leave this out",
+            )),
+            None => Ok(None),
+        };
+    }
+    let on_conflict = match v1::KeyPolicy::try_from(policy) {
+        Ok(v1::KeyPolicy::Unspecified | v1::KeyPolicy::Fail) => OnConflict::Fail,
+        Ok(v1::KeyPolicy::Keep) => OnConflict::Keep,
+        Ok(v1::KeyPolicy::Replace) => OnConflict::Replace,
+        Ok(v1::KeyPolicy::Debounce) => OnConflict::Debounce,
+        Ok(v1::KeyPolicy::Coalesce) => OnConflict::Coalesce,
+        Err(_) => {
+            return Err(Failure::invalid(
+                "key_policy",
+                reason::FIELD_INVALID,
+                format_args!("{policy} is unknown to this server; use a value of KeyPolicy"),
+            ));
+        }
+    };
+    let window = window.map(|span| duration(span, "key_window")).transpose()?.unwrap_or_default();
+    Ok(Some(Box::new(Key { name, on_conflict, window })))
+}
+
+/// Converts the state machine's error about a value beyond its limits. The name of the field determines the reason.
+fn out_of_limits(invalid: Invalid) -> Failure {
+    let reason = match invalid.field {
+        "payload" => reason::PAYLOAD_TOO_LARGE,
+        "metadata" => reason::METADATA_TOO_LARGE,
+        "deliver_at" => reason::TIME_OUT_OF_RANGE,
+        "delay" | "ttl" | "key_window" => reason::DURATION_OUT_OF_RANGE,
+        "ack.result" => reason::RESULT_TOO_LARGE,
+        _ => reason::FIELD_INVALID,
+    };
+    Failure::invalid(invalid.field, reason, invalid.problem)
+}
+
+/// Converts a retry policy. Unset fields get their defaults. The limits are checked later, together with those of
+/// the task.
+fn retry(policy: v1::RetryPolicy) -> Result<Retry, Failure> {
+    let usual = Retry::default();
+    let initial = policy.initial_delay.map(|span| duration(span, "retry.initial_delay")).transpose()?;
+    let cap = policy.max_delay.map(|span| duration(span, "retry.max_delay")).transpose()?;
+    let jitter = policy.jitter_percent.map(|percent| u8::try_from(percent).unwrap_or(u8::MAX));
+    Ok(Retry {
+        initial: initial.unwrap_or(usual.initial),
+        cap: cap.unwrap_or(usual.cap),
+        multiplier_percent: policy.multiplier_percent.unwrap_or(usual.multiplier_percent),
+        jitter_percent: jitter.unwrap_or(usual.jitter_percent),
+    })
+}
+
+/// Converts a retry policy to a message of the API.
+pub(crate) fn pb_retry(policy: Retry) -> v1::RetryPolicy {
+    v1::RetryPolicy {
+        initial_delay: Some(pb_duration(policy.initial)),
+        max_delay: Some(pb_duration(policy.cap)),
+        multiplier_percent: Some(policy.multiplier_percent),
+        jitter_percent: Some(u32::from(policy.jitter_percent)),
+    }
+}
+
+/// Converts a settlement. Errors name the field without the index of the settlement, because `ItemError` contains the
+/// index.
+///
+/// # Errors
+/// `Invalid` if the id, the verdict or one of its durations is missing or wrong.
+pub(crate) fn settlement(word: v1::Settlement) -> Result<Settlement, Failure> {
+    use v1::settlement::Verdict as Pb;
+
+    let id = task_id(&word.id, "id")?;
+    let verdict = match word.verdict {
+        None => {
+            let what = "is missing; set one of ack, nack, release, extend";
+            return Err(Failure::invalid("verdict", reason::FIELD_MISSING, what));
+        }
+        Some(Pb::Ack(v1::Ack { result })) if result.is_empty() => Verdict::Ack,
+        Some(Pb::Ack(v1::Ack { result })) => Verdict::AckWith { result },
+        Some(Pb::Nack(v1::Nack { delay: Some(_), dead: true, .. })) => {
+            let what = "cannot be combined with dead, because a dead task is not delivered again";
+            return Err(Failure::invalid("nack.delay", reason::FIELD_INVALID, what));
+        }
+        Some(Pb::Nack(v1::Nack { slow_group: Some(_), dead: true, .. })) => {
+            let what = "cannot be combined with dead";
+            return Err(Failure::invalid("nack.slow_group", reason::FIELD_INVALID, what));
+        }
+        Some(Pb::Nack(v1::Nack { reason, dead: true, .. })) => {
+            Verdict::NackDead { reason: cut(reason, REASON_BYTES_MAX) }
+        }
+        Some(Pb::Nack(nack)) => Verdict::Nack {
+            delay: nack.delay.map(|span| duration(span, "nack.delay")).transpose()?,
+            slow_group: nack.slow_group.map(|span| duration(span, "nack.slow_group")).transpose()?,
+            reason: cut(nack.reason, REASON_BYTES_MAX),
+        },
+        Some(Pb::Release(release)) => Verdict::Release {
+            delay: release.delay.map_or(Ok(Duration(0)), |span| duration(span, "release.delay"))?,
+        },
+        Some(Pb::Extend(extend)) => {
+            let ttl = lease_wish(extend.lease_duration, "extend.lease_duration")?;
+            match extend.progress {
+                progress if progress.is_empty() => Verdict::Extend { ttl },
+                progress => Verdict::ExtendWith { ttl, progress: cut(progress, PROGRESS_BYTES_MAX) },
+            }
+        }
+    };
+    let settlement = Settlement { id, token: Token(word.token), verdict };
+    settlement.check().map_err(out_of_limits)?;
+    Ok(settlement)
+}
+
+/// Shortens a text to `limit` bytes, without cutting a character in half. The text goes into the log, so its length
+/// must be limited here.
+fn cut(mut text: String, limit: usize) -> String {
+    if text.len() > limit {
+        let end = (0..=limit).rev().find(|&at| text.is_char_boundary(at)).unwrap_or(0);
+        text.truncate(end);
+    }
+    text
+}
+
+/// Converts a settlement to a message of the API.
+pub(crate) fn pb_settlement(settlement: Settlement) -> v1::Settlement {
+    use v1::settlement::Verdict as Pb;
+
+    let extend = |ttl: Duration, progress| {
+        let lease_duration = (ttl.0 > 0).then(|| pb_duration(ttl));
+        Pb::Extend(v1::Extend { lease_duration, progress })
+    };
+    let verdict = match settlement.verdict {
+        Verdict::Ack => Pb::Ack(v1::Ack::default()),
+        Verdict::AckWith { result } => Pb::Ack(v1::Ack { result }),
+        Verdict::Nack { delay, slow_group, reason } => Pb::Nack(v1::Nack {
+            delay: delay.map(pb_duration),
+            slow_group: slow_group.map(pb_duration),
+            reason,
+            dead: false,
+        }),
+        Verdict::NackDead { reason } => Pb::Nack(v1::Nack { reason, dead: true, ..Default::default() }),
+        Verdict::Release { delay } => Pb::Release(v1::Release { delay: Some(pb_duration(delay)) }),
+        // Only leaders use these two, so they never go through the API.
+        Verdict::Unsent | Verdict::Lost => Pb::Release(v1::Release::default()),
+        Verdict::Extend { ttl } => extend(ttl, String::new()),
+        Verdict::ExtendWith { ttl, progress } => extend(ttl, progress),
+    };
+    v1::Settlement { id: settlement.id.to_string(), token: settlement.token.0, verdict: Some(verdict) }
+}
+
+#[cfg(test)]
+mod tests;
