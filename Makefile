@@ -6,7 +6,7 @@ COMPOSE := $(shell docker compose version >/dev/null 2>&1 && echo docker compose
 
 ## Builds the programs of this checkout, and the image z4:local with them.
 image:
-	cargo build --release -p z4 -p z4t
+	cargo build --profile dist -p z4 -p z4t
 	deploy/rootfs.sh
 	docker build -t z4:local deploy
 

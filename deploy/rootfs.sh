@@ -8,10 +8,10 @@ root=deploy/rootfs
 rm -rf "$root"
 mkdir -p "$root/data/db" "$root/data/peer" "$root/tmp"
 for program in z4 z4t; do
-  install -m 0755 "$target/release/$program" "$root/$program"
+  install -m 0755 "$target/dist/$program" "$root/$program"
   strip --strip-all "$root/$program"
 done
 # The output of ldd has lines like "name => path (address)" and "path (address)".
-ldd "$target/release/z4" "$target/release/z4t" | grep -o '/[^ ]*lib[^ ]*' | sort -u | while read -r library; do
+ldd "$target/dist/z4" "$target/dist/z4t" | grep -o '/[^ ]*lib[^ ]*' | sort -u | while read -r library; do
   install -D -m 0755 "$(readlink -f "$library")" "$root$library"
 done

@@ -2,11 +2,15 @@
 
     apt-get install mariadb-client libmariadb-java default-jdk-headless
     pip install -r xtask/sql-clients/requirements.txt
-    python3 xtask/sql-clients/check.py target/release [CLIENT ...]
+    python3 xtask/sql-clients/check.py target/debug [CLIENT ...]
 """
 
+import contextlib
+
 # The C extension brings a newer OpenSSL than Debian 12 has, so it must be loaded before anything loads the older one.
-import _mysql_connector  # noqa: F401
+# If it is missing, the clients that need it fail later.
+with contextlib.suppress(ImportError):
+    import _mysql_connector  # noqa: F401
 
 import datetime
 import decimal

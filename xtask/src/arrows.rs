@@ -64,13 +64,17 @@ const ARROWS: &[(&str, Allowed)] = &[
         Only(&["z4-types", "z4-env", "z4-proto", "z4-grpc", "z4-host", "z4-tasks", "z4-kv", "z4-sql"]),
     ),
     ("z4-http", Only(&["z4-types", "z4-host"])),
+    // It knows servers only from outside, so that xtask does not have to compile one.
+    ("z4-testkit", Only(&["z4-env", "z4-proto", "z4-client"])),
+    ("z4-testkit-hosts", Only(&["z4-host", "z4-testkit"])),
+    ("z4-features", Only(&[])),
     ("z4-sim", AnythingBut(&["z4", "z4t", "xtask"])),
-    ("z4", AnythingBut(&["z4-sim", "z4t", "xtask"])),
-    ("z4t", AnythingBut(&["z4-sim", "z4-host", "z4", "xtask"])),
+    ("z4", AnythingBut(&["z4-sim", "z4-features", "z4t", "xtask"])),
+    ("z4-bench", AnythingBut(&["z4-sim", "z4-features", "z4", "z4t", "xtask"])),
+    ("z4t", AnythingBut(&["z4-sim", "z4-features", "z4-host", "z4-tasks", "z4", "xtask"])),
     ("ledger", Only(&["z4-host", "z4-api"])),
     ("locks", Only(&["z4-host", "z4-api"])),
-    // The crash test uses the server from outside, so it knows only the protocol.
-    ("xtask", Only(&["z4-types", "z4-env", "z4-proto", "z4-client"])),
+    ("xtask", Only(&["z4-env", "z4-features", "z4-testkit"])),
 ];
 
 /// External crates that only one crate of the workspace may depend on. For each: its name, and the one crate that
@@ -152,7 +156,7 @@ mod tests {
     fn with(name: &str, dependencies: &[(&str, Use)]) -> Crate {
         let dependencies =
             dependencies.iter().map(|(name, purpose)| ((*name).to_owned(), *purpose)).collect();
-        Crate { name: name.to_owned(), dependencies, binaries: Vec::new() }
+        Crate { name: name.to_owned(), has_library: true, dependencies, folder: name.into() }
     }
 
     fn complaint(subject: Crate) -> String {

@@ -5,11 +5,9 @@
 //! Random seeds practically never produce the situation that one of the bugs needs (figure 8 of the Raft paper). A test of
 //! `z4-consensus` sets it up step by step.
 
-use std::process::Command;
-
 use anyhow::{Context, Result, bail};
 
-use crate::workspace::{self, cargo};
+use crate::workspace::cargo;
 
 /// Tests activate some bugs on purpose, to see whether they are found. This is the only one that random tests
 /// hardly ever find, so a test with a fixed sequence of steps checks it.
@@ -26,11 +24,10 @@ const SCRIPT: &str = "a_commit_by_counting_entries_of_an_earlier_term_is_caught"
 pub(crate) fn run(names: &[String]) -> Result<()> {
     let is_scripted = names.is_empty() || names.iter().any(|name| name == SCRIPTED);
     let build = ["run", "--profile", "sim", "--package", "z4-sim", "--features", "planted-bugs"];
-    let status = Command::new(cargo())
+    let status = cargo()
         .args(build)
         .args(["--bin", "z4-sim", "--", "bugs"])
         .args(names)
-        .current_dir(workspace::root())
         .status()
         .context("cannot run the simulator")?;
     if !status.success() {
@@ -43,9 +40,8 @@ pub(crate) fn run(names: &[String]) -> Result<()> {
 }
 
 fn found_by_test() -> Result<()> {
-    let output = Command::new(cargo())
+    let output = cargo()
         .args(["test", "--quiet", "--package", "z4-consensus", "--features", "planted-bugs", "--lib", SCRIPT])
-        .current_dir(workspace::root())
         .output()
         .with_context(|| format!("cannot run the test for {SCRIPTED}"))?;
     let said = String::from_utf8_lossy(&output.stdout);

@@ -18,9 +18,6 @@ use anyhow::{Context, Result, bail};
 
 use crate::workspace;
 
-/// The folders that contain the crates.
-const FOLDERS: &[&str] = &["crates", "crates/doors", "bin"];
-
 /// The largest number of files that may import each other in a circle.
 const CIRCLE_MAX: usize = 8;
 
@@ -49,7 +46,7 @@ struct Module {
 /// If a circle has too many files. The message names them.
 pub(crate) fn check() -> Result<String> {
     let mut largest = (0, String::new());
-    for folder in crates()? {
+    for folder in workspace::load()?.iter().map(|each| each.folder.display().to_string()) {
         let mut modules = BTreeMap::new();
         read(&workspace::root().join(&folder).join("src"), &[], &mut modules)?;
         let circle = circles(&imports(&modules)).into_iter().max_by_key(Vec::len).unwrap_or_default();
@@ -66,22 +63,6 @@ pub(crate) fn check() -> Result<String> {
         largest = largest.max((circle.len(), folder));
     }
     Ok(format!("circles: at most {} files import each other, in {}", largest.0, largest.1))
-}
-
-/// Returns the folders of all crates.
-fn crates() -> Result<Vec<String>> {
-    let mut crates = Vec::new();
-    for folder in FOLDERS {
-        for entry in fs::read_dir(workspace::root().join(folder))? {
-            let name = entry?.file_name().to_string_lossy().into_owned();
-            let path = format!("{folder}/{name}");
-            if workspace::root().join(&path).join("src").is_dir() {
-                crates.push(path);
-            }
-        }
-    }
-    crates.sort();
-    Ok(crates)
 }
 
 /// Reads the modules in a folder and its subfolders, except for tests.

@@ -17,11 +17,11 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 
-use crate::crash::server;
+use crate::workspace::Programs;
 
 mod clients;
 mod containers;
-mod etcdctl;
+pub(crate) mod etcdctl;
 mod fleet;
 mod processes;
 mod starts;
@@ -33,9 +33,8 @@ mod walk;
 pub(crate) struct Arguments {
     #[command(subcommand)]
     test: Test,
-    /// A folder that contains `z4` and `z4t`. Default: build them.
-    #[arg(long, global = true, value_name = "DIR")]
-    binaries: Option<PathBuf>,
+    #[command(flatten)]
+    programs: Programs,
 }
 
 #[derive(clap::Subcommand)]
@@ -50,7 +49,7 @@ enum Test {
         #[arg(long)]
         containers: bool,
     },
-    /// Run every command of etcdctl against a cluster. Skipped if etcdctl is not installed. Example: cargo xtask
+    /// Run every command of etcdctl against a cluster. It has to be installed. Example: cargo xtask
     /// cluster etcdctl
     Etcdctl {
         /// Path or name of the `etcdctl` program.
@@ -86,24 +85,13 @@ enum Test {
 /// # Errors
 /// If a check fails, or a host does not start or respond.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
-    let folder = match &arguments.binaries {
-        Some(folder) => folder.clone(),
-        None => {
-            server::build("z4t", "release")?;
-            let binary = server::build("z4", "release")?;
-            binary.parent().map(PathBuf::from).unwrap_or_default()
-        }
-    };
+    let folder = arguments.programs.folder()?;
     match &arguments.test {
         Test::Walk { containers: true, .. } => walk::run(&mut containers::Containers::up(&folder)?),
-        Test::Etcdctl { etcdctl } => {
-            etcdctl::run(etcdctl, &mut processes::Processes::new(&folder, 4, processes::Forming::ByHand)?)
+        Test::Etcdctl { etcdctl } => etcdctl::run(etcdctl, &folder),
+        Test::Walk { hosts, .. } => {
+            walk::run(&mut processes::Processes::by_hand(&folder, usize::try_from(*hosts)?)?)
         }
-        Test::Walk { hosts, .. } => walk::run(&mut processes::Processes::new(
-            &folder,
-            usize::try_from(*hosts)?,
-            processes::Forming::ByHand,
-        )?),
         Test::Clients { libraries } => libraries.iter().try_for_each(|each| clients::library(&folder, *each)),
         Test::Kubernetes { minutes } => clients::kubernetes(&folder, *minutes),
         Test::Starts { times, seed } => starts::run(&folder, *times, *seed),

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 
 use crate::workspace;
 
@@ -51,15 +51,7 @@ pub(crate) fn check() -> Result<String> {
 
 /// Returns the Rust files that git tracks, relative to the root.
 fn tracked() -> Result<Vec<PathBuf>> {
-    let output = Command::new("git")
-        .args(["ls-files", "-z", "--", "*.rs"])
-        .current_dir(workspace::root())
-        .output()
-        .context("cannot run git ls-files")?;
-    if !output.status.success() {
-        bail!("git ls-files failed: {}", String::from_utf8_lossy(&output.stderr));
-    }
-    let names = String::from_utf8(output.stdout).context("git tracks a file whose name is not UTF-8")?;
+    let names = workspace::output(Command::new("git").args(["ls-files", "-z", "--", "*.rs"]))?;
     Ok(names.split_terminator('\0').map(PathBuf::from).collect())
 }
 

@@ -33,25 +33,21 @@ mod steady;
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 use shell::Shell;
+use z4_testkit::Servers;
 
-use crate::crash::server::{Server, build};
-use crate::workspace;
-
-/// The Cargo profile for building the programs. We use that of the tests, because `cargo xtask check` has already
-/// built everything with this profile.
-const PROFILE: &str = "test";
+use crate::workspace::{self, Programs};
 
 /// Options of `guide`.
 #[derive(clap::Args, Default)]
 pub(crate) struct Arguments {
     /// Pages whose examples to run, by name without `.md`. Default: all pages.
     pages: Vec<String>,
-    /// A folder that contains the programs `z4` and `z4t`. Default: build them.
-    #[arg(long)]
-    programs: Option<PathBuf>,
+    #[command(flatten)]
+    programs: Programs,
     /// Change the pages so that they show what the examples really print.
     #[arg(long)]
     write: bool,
@@ -78,16 +74,7 @@ impl Example {
 /// # Errors
 /// If an example prints something else than the page says. The message has the first such example of each page.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
-    let programs = match &arguments.programs {
-        Some(folder) => {
-            folder.canonicalize().with_context(|| format!("cannot read the folder {}", folder.display()))?
-        }
-        None => {
-            build("z4t", PROFILE)?;
-            let server = build("z4", PROFILE)?;
-            server.parent().context("the path of z4 has no folder")?.to_owned()
-        }
-    };
+    let programs = arguments.programs.folder()?;
     let folder = workspace::root().join("docs/guide");
     let mut pages: Vec<PathBuf> = fs::read_dir(&folder)
         .with_context(|| format!("cannot read the folder {}", folder.display()))?
@@ -128,22 +115,16 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
 /// the shell ends first.
 struct Place {
     shell: Shell,
-    _server: Server,
-    _folder: tempfile::TempDir,
+    _servers: Servers,
 }
 
 impl Place {
     fn new(programs: &Path) -> Result<Self> {
-        let folder = tempfile::tempdir()?;
-        let data = folder.path().join("data");
-        let work = folder.path().join("work");
-        fs::create_dir(&data)?;
+        let mut servers = Servers::new(&std::env::temp_dir(), 1, || Command::new(programs.join("z4")))?;
+        let work = servers.folder().join("work");
         fs::create_dir(&work)?;
-        let mut server = Server::start(&programs.join("z4"), &data)?;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(server.ready())?;
-        let shell = Shell::start(programs, server.address(), &work)?;
-        Ok(Self { shell, _server: server, _folder: folder })
+        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(servers.start())?;
+        Ok(Self { shell: Shell::start(programs, &servers[0].service.address(), &work)?, _servers: servers })
     }
 }
 

@@ -1,10 +1,7 @@
-//! Development tasks of the project, as Rust programs: `cargo xtask check`, `arrows`, `essays`, `circles`,
-//! `guide`, `crash`, `cluster` and `bugs`.
+//! Development tasks of the project, as Rust programs.
 //!
-//! `check` runs everything that must pass before a change is shared. `arrows`, `essays`, `circles` and
-//! `guide` are parts of it;
-//! `crash`, `cluster` and `bugs` are longer tests that it leaves out. All of them work offline and need only the Rust
-//! toolchain. If an optional tool such as cargo-deny is missing, its step is skipped and a message says so.
+//! `check` runs everything that must pass before a change is shared; `arrows`, `essays`, `circles` and `guide` are parts of
+//! it. `repeat`, `crash`, `cluster` and `bugs` are longer tests that it leaves out, and `foreign` needs other programs.
 
 use std::process::ExitCode;
 
@@ -12,12 +9,16 @@ use clap::{Parser, Subcommand};
 
 mod arrows;
 mod bugs;
+mod changed;
 mod check;
 mod circles;
 mod cluster;
 mod crash;
 mod essays;
+mod features;
+mod foreign;
 mod guide;
+mod repeat;
 mod workspace;
 
 /// Development tasks of the z4 workspace.
@@ -30,7 +31,9 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Run all checks that must pass before a change is shared: format, clippy, tests, a short simulation, licences.
+    /// Run all checks that must pass before a change is shared: format, clippy, tests, the guide, a short simulation.
+    ///
+    /// Between commits, `cargo xtask check --changed` is quicker.
     Check(check::Arguments),
     /// Check that each crate depends only on the crates that docs/ARCHITECTURE.md allows.
     Arrows,
@@ -40,6 +43,12 @@ enum Task {
     Circles,
     /// Run the examples in docs/guide against a real server and compare their output.
     Guide(guide::Arguments),
+    /// Use z4 with etcdctl, mariadb and PyMySQL, which have to be installed.
+    Foreign(workspace::Programs),
+    /// Run the tests with real hosts many times, to find those that fail by chance.
+    ///
+    /// Example: cargo xtask repeat --busy
+    Repeat(repeat::Arguments),
     /// Kill a real server at random moments under load, and check that no task was lost or came twice.
     ///
     /// Example: cargo xtask crash --cycles 50
@@ -87,6 +96,8 @@ fn run(task: Task) -> anyhow::Result<()> {
             Ok(())
         }
         Task::Guide(arguments) => guide::run(&arguments),
+        Task::Foreign(programs) => foreign::run(&programs),
+        Task::Repeat(arguments) => repeat::run(&arguments),
         Task::Crash(arguments) => crash::run(&arguments),
         Task::Cluster(arguments) => cluster::run(&arguments),
         Task::Bugs { names } => bugs::run(&names),

@@ -1,9 +1,9 @@
-//! Reads the crates of the workspace from `cargo metadata`: their names, direct dependencies and binaries.
+//! Runs cargo: reads the crates of the workspace and their direct dependencies, and builds its programs.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 /// Why a crate depends on another one: for the program itself, to build it, or for its tests.
@@ -18,8 +18,71 @@ pub(crate) enum Use {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Crate {
     pub(crate) name: String,
+    pub(crate) has_library: bool,
     pub(crate) dependencies: Vec<(String, Use)>,
-    pub(crate) binaries: Vec<String>,
+    /// The folder of the crate, relative to the root.
+    pub(crate) folder: PathBuf,
+}
+
+/// Which build of z4 a test uses.
+#[derive(clap::Args, Default)]
+pub(crate) struct Programs {
+    /// A folder that contains the programs z4 and z4t, such as target/dist. Default: those that the tests use.
+    #[arg(long, global = true, value_name = "DIR")]
+    programs: Option<PathBuf>,
+}
+
+impl Programs {
+    /// Returns the folder with `z4` and `z4t`, as an absolute path. Builds them if the user has named no folder.
+    pub(crate) fn folder(&self) -> Result<PathBuf> {
+        match &self.programs {
+            Some(folder) => {
+                folder.canonicalize().with_context(|| format!("cannot read the folder {}", folder.display()))
+            }
+            None => build(&["z4", "z4t"]),
+        }
+    }
+}
+
+/// Builds programs exactly as the tests do, and returns their folder. After the tests, there is nothing to build.
+pub(crate) fn build(programs: &[&str]) -> Result<PathBuf> {
+    // xtask depends on `z4-features`. So with it, the dependencies get the same features as in the tests.
+    let packages = ["xtask"].iter().chain(programs).flat_map(|name| ["--package", name]);
+    ensure!(
+        cargo().arg("build").args(packages).status()?.success(),
+        "cannot build {}",
+        programs.join(" and ")
+    );
+    Ok(target_dir()?.join("debug"))
+}
+
+/// Returns `seed`, or a random one that is short enough to type.
+pub(crate) fn seed_or_random(seed: Option<u64>) -> Result<u64> {
+    Ok(seed.unwrap_or(u128::from_le_bytes(z4_env::entropy()?) as u32 as u64))
+}
+
+/// Runs a command, and returns what it prints.
+pub(crate) fn output(command: &mut Command) -> Result<String> {
+    let output =
+        command.current_dir(root()).output().with_context(|| format!("cannot run {}", shown(command)))?;
+    ensure!(
+        output.status.success(),
+        "{} failed:\n{}",
+        shown(command),
+        String::from_utf8_lossy(&output.stderr)
+    );
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+/// Returns a command as a user would type it.
+pub(crate) fn shown(command: &Command) -> String {
+    let program = Path::new(command.get_program());
+    let program = program
+        .strip_prefix(root())
+        .ok()
+        .or(program.ends_with("cargo").then_some(Path::new("cargo")))
+        .unwrap_or(program);
+    command.get_args().fold(program.display().to_string(), |line, word| format!("{line} {}", word.display()))
 }
 
 /// Returns the root of the repository.
@@ -46,32 +109,31 @@ pub(crate) fn load() -> Result<Vec<Crate>> {
 }
 
 fn metadata() -> Result<Value> {
-    let output = Command::new(cargo())
-        .args(["metadata", "--no-deps", "--format-version", "1"])
-        .current_dir(root())
-        .output()
-        .context("cannot run cargo metadata")?;
-    if !output.status.success() {
-        bail!("cargo metadata failed:\n{}", String::from_utf8_lossy(&output.stderr));
-    }
-    Ok(serde_json::from_slice(&output.stdout)?)
+    Ok(serde_json::from_str(&output(cargo().args(["metadata", "--no-deps", "--format-version", "1"]))?)?)
 }
 
-/// Returns the path of the cargo that started xtask. Default: `cargo`, from PATH.
-pub(crate) fn cargo() -> String {
-    std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned())
+/// Returns a command for the cargo that has started xtask, in the root of the repository.
+pub(crate) fn cargo() -> Command {
+    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    // `cargo run` sets variables that describe xtask. Build scripts that watch them would run again.
+    for (name, _) in std::env::vars_os() {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+            command.env_remove(name);
+        }
+    }
+    command.current_dir(root());
+    command
 }
 
 fn read_crate(package: &Value) -> Result<Crate> {
     let name = package["name"].as_str().context("cargo metadata lists a package without a name")?.to_owned();
     let list = |key: &str| package[key].as_array().cloned().unwrap_or_default();
     let dependencies = list("dependencies").iter().map(read_dependency).collect::<Result<_>>()?;
-    let is_binary =
-        |target: &Value| target["kind"].as_array().is_some_and(|kinds| kinds.contains(&"bin".into()));
-    let targets = list("targets");
-    let binaries = targets.iter().filter(|target| is_binary(target));
-    let binaries = binaries.filter_map(|target| Some(target["name"].as_str()?.to_owned())).collect();
-    Ok(Crate { name, dependencies, binaries })
+    let has_library = list("targets").iter().any(|target| target["kind"][0] == "lib");
+    let manifest = Path::new(package["manifest_path"].as_str().context("cargo metadata lists no manifest")?);
+    let folder = manifest.parent().and_then(|folder| folder.strip_prefix(root()).ok());
+    let folder = folder.with_context(|| format!("{name} is outside of the repository"))?.to_owned();
+    Ok(Crate { name, has_library, dependencies, folder })
 }
 
 fn read_dependency(dependency: &Value) -> Result<(String, Use)> {

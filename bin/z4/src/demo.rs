@@ -7,55 +7,41 @@
 //!
 //! The demo kills the host that leads its queue, so that everything under way is interrupted. Half of the tasks are due
 //! at once, the others during the next seconds. They are pushed at a steady pace, so that the kill hits pushes, leases
-//! and acks alike. A push without an answer is repeated with the same request id, and an ack without an answer is
-//! repeated, too. Leases continue under the next leader, and their tasks come back if they run out. The [`ledger`]
-//! records every push, delivery and ack, and alone decides whether the run was successful. With one host (`--hosts 1`),
-//! no other host can take over, so the outage lasts until it is running again.
+//! and acks alike. With one host (`--hosts 1`), no other host can take over, so the outage lasts until it is running again.
 //!
 //! # Not here
-//! - kill -9 does not clear the page cache. So the demo tests recovery and the order of answers, but not fdatasync; the
-//!   simulator and `z4 bench` do that.
+//! - The load, and the check that nothing was lost: [`z4_testkit::crash`]. This module decides when to kill, and shows
+//!   what happens.
 //! # Caveats
-//! - The rates are those of the steady pace, not the most that the servers can do. `z4 bench` measures that.
+//! - The rates are those of the steady pace, not the most that the servers can do. `z4-bench` measures that.
 
-mod ledger;
-mod load;
 mod screen;
 
-use std::process::ExitCode;
-use std::sync::Arc;
+use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::watch;
-use tokio::task::JoinSet;
-use z4_client::{Client, Kind};
+use anyhow::{Context, Result, ensure};
+use z4_testkit::crash::{Counts, CrashTest, Load, Report, Violation};
+use z4_testkit::{PATIENCE, Servers, run_until_signal, say};
 
-use crate::cluster::Cluster;
-use crate::say::say;
-use ledger::Report;
-use load::{Load, Shared};
-use screen::{Phase, Screen};
+use screen::{Phase, Screen, thousands};
 
-/// How long to wait until a server is ready.
-const SERVE_MAX: Duration = Duration::from_secs(30);
+const QUEUE: &str = "demo";
+/// For each kill of the leader, the demo pushes tasks for this long, so that the kill happens under load.
+const PUSH_TIME: Duration = Duration::from_secs(3);
+/// Delayed tasks are due within about this time after their push. So some are due during the outage, and most after it.
+const DELAY: Duration = Duration::from_secs(5);
+const BATCH_MAX: u64 = 500;
 /// Lease duration of the consumers. It is short, so that tasks which were leased when the leader was killed come back
 /// soon.
 const LEASE: Duration = Duration::from_secs(5);
-/// How long we listen for unexpected deliveries at the end, after all leases from before the kill have run out.
-const LISTEN: Duration = Duration::from_millis(500);
-/// The demo ends after this time at the latest, plus a second for every [`TASKS_PER_SECOND_MIN`] tasks.
+/// The demo waits for the tasks for at most this time, plus a second for every [`TASKS_PER_SECOND_MIN`] tasks.
 const LIMIT: Duration = Duration::from_secs(60);
 const TASKS_PER_SECOND_MIN: u64 = 2_000;
 /// How long a killed host stays down if there are others, to show that they continue without it.
 const DOWN: Duration = Duration::from_secs(2);
-/// How long the other hosts may take to elect a new leader and continue after the leader was killed.
-const FAILOVER_MAX: Duration = Duration::from_secs(15);
-/// How many ids of lost tasks are printed. The total is always printed.
-const IDS_SHOWN: usize = 20;
-/// How often the screen is updated and the state checked.
-const TICK: Duration = Duration::from_millis(50);
+/// After this time, everything that a killed host has sent was read.
+const ANSWERS_ARRIVE: Duration = Duration::from_millis(50);
 /// Exit code after SIGINT or SIGTERM, as in shells.
 const INTERRUPTED: u8 = 130;
 
@@ -94,19 +80,7 @@ pub(crate) struct Arguments {
 /// # Errors
 /// If a server does not start. Lost tasks are not an error, but lead to exit code 1.
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    let ended = runtime.block_on(async {
-        let mut interrupt = signal(SignalKind::interrupt())?;
-        let mut terminate = signal(SignalKind::terminate())?;
-        // Whichever branch ends first, the other one is dropped, and with it the servers and then their folder.
-        tokio::select! {
-            report = play(arguments) => report.map(Some),
-            _ = interrupt.recv() => Ok(None),
-            _ = terminate.recv() => Ok(None),
-        }
-    });
-    runtime.shutdown_timeout(Duration::from_secs(1));
-    match ended? {
+    match run_until_signal(play(arguments))? {
         Some(true) => Ok(ExitCode::SUCCESS),
         Some(false) => Ok(ExitCode::FAILURE),
         None => {
@@ -118,208 +92,134 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
 
 /// Plays the whole demo. Returns whether no task was lost.
 async fn play(arguments: &Arguments) -> Result<bool> {
+    ensure!(
+        arguments.hosts != 2,
+        "two hosts have no majority once one is killed; use --hosts 1 or --hosts 3"
+    );
     let mut screen = Screen::new();
-    let mut prefix = tempfile::Builder::new();
-    prefix.prefix("z4-demo-");
-    // Declared before the servers, so that it is dropped after them.
-    let folder = match &arguments.data {
-        Some(dir) => {
-            prefix.tempdir_in(dir).with_context(|| format!("cannot create a folder in {}", dir.display()))?
-        }
-        None => {
-            prefix.tempdir().context("cannot create a temporary folder; choose another place with --data")?
-        }
-    };
-    let limit = LIMIT * arguments.kills + Duration::from_secs(arguments.tasks / TASKS_PER_SECOND_MIN);
+    let program = std::env::current_exe().context("cannot find the path of this program")?;
+    let parent = arguments.data.clone().unwrap_or_else(std::env::temp_dir);
     let hosts = usize::try_from(arguments.hosts).expect("a few");
+    let mut servers = Servers::new(&parent, hosts, || Command::new(&program))
+        .context("choose another place with --data")?;
     let what = if hosts == 1 { "one host".to_owned() } else { format!("{hosts} hosts") };
-    screen.say(&format!("{what}, data in {}; every OK comes after an fdatasync", folder.path().display()));
-
+    screen.say(&format!("{what}, data in {}; every OK comes after an fdatasync", servers.folder().display()));
     let begin = Instant::now();
-    let mut cluster = Cluster::start(folder.path(), hosts, None, None).await?;
-    cluster.serving(SERVE_MAX).await?;
-    let addresses = cluster.addresses();
-    screen.say(&format!("ready on {} after {} ms", addresses.join(", "), ms(begin.elapsed())));
+    servers.start().await?;
+    screen.say(&format!(
+        "ready on {} after {} ms",
+        servers.addresses().join(", "),
+        begin.elapsed().as_millis()
+    ));
 
-    let shared = Arc::new(Shared::new(arguments.tasks));
-    let client = Client::connect(addresses)?;
-    let (stop, stopped) = watch::channel(false);
-    let mut workers = JoinSet::new();
-    // With several hosts, a killed one is back after some seconds. The next kill should also happen under load.
-    let each = if arguments.kills > 1 { load::PUSH_TIME + DOWN + DOWN } else { load::PUSH_TIME };
-    let push_time = each * arguments.kills;
-    Load { client: client.clone(), shared: Arc::clone(&shared), lease: LEASE, limit, push_time }
-        .spawn(&mut workers, &stopped)?;
-    let begin = Instant::now();
-
-    let mut outages = Vec::new();
-    let mut last_kill = begin;
-    for kill in 0..u64::from(arguments.kills) {
-        // Half-way, or at regular distances, while tasks are being pushed, leased and acked.
-        let part = arguments.tasks * (2 * kill + 1) / (2 * u64::from(arguments.kills));
-        let there = |shared: &Shared| shared.counts().pushed >= part;
-        watch_until(&shared, &mut screen, &mut workers, &mut cluster, Phase::Running, begin + limit, there)
-            .await?;
-        last_kill = Instant::now();
-        let stage = Stage { arguments, shared: &shared, limit: begin + limit };
-        outages.push(stage.lose_the_leader(&mut screen, &mut workers, &mut cluster).await?);
-    }
-
-    let all = |shared: &Shared| shared.counts().is_complete() || shared.has_failed();
-    let until = begin + limit;
-    watch_until(&shared, &mut screen, &mut workers, &mut cluster, Phase::Running, until, all).await?;
-    let worked = begin.elapsed();
-    // If an ack was forgotten, its task comes back when the lease from before the kill runs out. Wait until then.
-    let quiet =
-        (last_kill + FAILOVER_MAX.min(outages.iter().copied().max().unwrap_or_default()) + LEASE + LISTEN)
-            .max(Instant::now() + LISTEN)
-            .min(until + LEASE);
-    let over = |_: &Shared| Instant::now() >= quiet;
-    watch_until(&shared, &mut screen, &mut workers, &mut cluster, Phase::Listening, quiet, over).await?;
-
-    let left = match client.get_queue(load::QUEUE).await {
-        Ok(queue) => queue.waiting + queue.leased + queue.dead,
-        Err(error) if error.kind() == Kind::NotFound => 0,
-        Err(error) => return Err(error).context("cannot find out how many tasks are left in the queue"),
+    // A killed host is back after some seconds. The next kill should also happen under load.
+    let push_time = arguments.kills * if arguments.kills > 1 { PUSH_TIME + 2 * DOWN } else { PUSH_TIME };
+    let load = Load {
+        queues: vec![QUEUE.to_owned()],
+        tasks: arguments.tasks,
+        rate: arguments.tasks as f64 / push_time.as_secs_f64(),
+        // With few tasks, large batches would all be sent before the kill.
+        batch_max: BATCH_MAX.min(arguments.tasks.div_ceil(100 * u64::from(arguments.kills))),
+        delay: DELAY,
+        lease: LEASE,
+        careless: false,
+        seed: 1,
     };
-    let _ = stop.send(true);
-    while let Some(ended) = workers.join_next().await {
-        ended.context("a worker of the demo panicked")?;
+    let mut test = CrashTest::start(&mut servers, load)?;
+    let limit = LIMIT + Duration::from_secs(arguments.tasks / TASKS_PER_SECOND_MIN);
+    let mut gaps = Vec::new();
+    for kill in 0..u64::from(arguments.kills) {
+        // Half-way, or at regular distances.
+        let part = arguments.tasks * (2 * kill + 1) / (2 * u64::from(arguments.kills));
+        test.watch(limit, |counts| screen.draw(Phase::Running, counts).pushed >= part).await?;
+        gaps.push(lose_the_leader(&mut test, &mut screen, arguments.gracefully).await?);
     }
-    let report = shared.report();
+    let phase = |counts: &Counts| if counts.is_complete() { Phase::Listening } else { Phase::Running };
+    let report = test.finish(limit + push_time, |counts| _ = screen.draw(phase(counts), counts)).await?;
     screen.end();
-    print_summary(&report, left, worked, &mut outages, screen.color());
-    Ok(report.is_clean() && left == 0)
+    print_summary(&report, &mut gaps, screen.color());
+    Ok(report.is_clean())
 }
 
-/// Everything that is needed to kill a leader and show what happens.
-struct Stage<'a> {
-    arguments: &'a Arguments,
-    shared: &'a Shared,
-    /// When the whole demo ends at the latest.
-    limit: Instant,
-}
-
-impl Stage<'_> {
-    /// Kills or stops the host that leads the queue, waits until the others continue, and starts it again. Returns the
-    /// longest time without a successful push.
-    async fn lose_the_leader(
-        &self,
-        screen: &mut Screen,
-        workers: &mut JoinSet<()>,
-        cluster: &mut Cluster,
-    ) -> Result<Duration> {
-        let Self { arguments, shared, .. } = self;
-        let lone = arguments.hosts == 1;
-        let leader = cluster.leader_of(load::QUEUE).await?;
-        let (name, pid) = (cluster.host(leader).id().to_owned(), cluster.host(leader).pid());
-        let lost = Instant::now();
-        shared.server_is_down();
-        let pushed = shared.counts().pushed;
-        if arguments.gracefully {
-            cluster.stop(leader)?
-        } else {
-            cluster.kill(leader)?
-        }
-        let counts = shared.counts();
-        let how = if arguments.gracefully { "SIGTERM" } else { "kill -9" };
-        screen.say(&format!(
-            "{how} {pid}, {name}, which leads the queue: {} pushed, {} acked so far",
-            screen::thousands(counts.pushed),
-            screen::thousands(counts.acked),
-        ));
-        if lone {
-            screen.draw(Phase::Down, &counts);
-            // The process has ended, so a new one can use its folder and its ports.
-            cluster.start_again(leader, SERVE_MAX).await?;
-            screen.say(&format!(
-                "{name} is ready again after {} ms, with the same data and port",
-                ms(lost.elapsed())
-            ));
-        }
-        let goes_on = |shared: &Shared| shared.counts().pushed > pushed || shared.counts().is_complete();
-        let until = (lost + FAILOVER_MAX).min(self.limit);
-        watch_until(shared, screen, workers, cluster, Phase::Failover, until, goes_on).await?;
-        let down = |_: &Shared| lone || lost.elapsed() >= DOWN;
-        watch_until(shared, screen, workers, cluster, Phase::Running, self.limit, down).await?;
-        let gap = shared.longest_gap();
-        shared.server_is_back();
-        if !lone {
-            let next = cluster.leader_of(load::QUEUE).await?;
-            let next = cluster.host(next).id().to_owned();
-            cluster.start_again(leader, SERVE_MAX).await?;
-            let text = format!(
-                "{next} is the new leader, after {} ms without a successful push; {name} is back as a follower",
-                ms(gap)
-            );
-            screen.say(&text);
-        }
-        Ok(gap)
-    }
-}
-
-/// Updates the screen until `done` returns true, or until the time is over. The caller can see from the counts
-/// which it was.
-async fn watch_until(
-    shared: &Shared,
+/// Kills or stops the host that leads the queue, waits until the others continue, and starts it again. Returns the
+/// longest time without a successful push.
+async fn lose_the_leader(
+    test: &mut CrashTest<'_>,
     screen: &mut Screen,
-    workers: &mut JoinSet<()>,
-    cluster: &mut Cluster,
-    phase: Phase,
-    until: Instant,
-    done: impl Fn(&Shared) -> bool,
-) -> Result<()> {
-    while !done(shared) && Instant::now() < until {
-        screen.draw(phase, &shared.counts());
-        tokio::time::sleep(TICK).await;
-        if let Some(Err(panic)) = workers.try_join_next() {
-            return Err(panic).context("a worker of the demo panicked");
-        }
-        cluster.check()?;
+    gracefully: bool,
+) -> Result<Duration> {
+    let (leader, lone) = (test.servers.leader_of(QUEUE).await?, test.servers.len() == 1);
+    let (name, pid) = (test.servers[leader].id.clone(), test.servers[leader].pid().unwrap_or_default());
+    let lost = Instant::now();
+    test.outage_begins();
+    if gracefully { test.servers[leader].stop() } else { test.servers[leader].kill() }?;
+    let before = test.counts();
+    let how = if gracefully { "SIGTERM" } else { "kill -9" };
+    let (pushed, acked) = (thousands(before.pushed), thousands(before.acked));
+    screen.say(&format!("{how} {pid}, {name}, which leads the queue: {pushed} pushed, {acked} acked so far"));
+    if lone {
+        screen.draw(Phase::Down, &before);
+        test.servers[leader].start()?;
+        test.servers[leader].serving(PATIENCE).await?;
+        let ms = lost.elapsed().as_millis();
+        screen.say(&format!("{name} is ready again after {ms} ms, with the same data and port"));
+    } else {
+        // Answers that the old leader sent just before its end say nothing about the new one.
+        test.watch(ANSWERS_ARRIVE, |_| false).await?;
     }
-    screen.draw(phase, &shared.counts());
-    Ok(())
+    let pushed = test.counts().pushed;
+    let goes_on = |counts: &Counts| counts.pushed > pushed || counts.pushed == counts.total;
+    let works = test.watch(PATIENCE, |counts| goes_on(screen.draw(Phase::Failover, counts))).await?;
+    ensure!(works, "no push has succeeded for {PATIENCE:?} after the leader was lost\n{}", test.so_far());
+    if lone {
+        return Ok(test.outage_ends());
+    }
+    let down = DOWN.saturating_sub(lost.elapsed());
+    test.watch(down, |counts| screen.draw(Phase::Running, counts).is_complete()).await?;
+    let next = test.servers.leader_of(QUEUE).await?;
+    let gap = test.outage_ends();
+    test.servers[leader].start()?;
+    test.servers[leader].serving(PATIENCE).await?;
+    let (next, ms) = (&test.servers[next].id, gap.as_millis());
+    screen.say(&format!(
+        "{next} is the new leader, after {ms} ms without a successful push; {name} is back as a follower"
+    ));
+    Ok(gap)
 }
 
-fn ms(time: Duration) -> u128 {
-    time.as_millis()
-}
-
-fn print_summary(report: &Report, left: u64, worked: Duration, outages: &mut [Duration], color: bool) {
-    let paint =
-        |code: &str, text: &str| if color { format!("\x1b[{code}m{text}\x1b[0m") } else { text.to_owned() };
-    let number = screen::thousands;
-    let equal =
-        if report.pushed == report.delivered && report.delivered == report.acked { "=" } else { "≠" };
+fn print_summary(report: &Report, gaps: &mut [Duration], color: bool) {
+    let Report { pushed, delivered, acked, lateness_ms, .. } = report;
+    let equal = if pushed == delivered && delivered == acked { "=" } else { "≠" };
+    let rate = |count: u64, time: Duration| thousands((count as f64 / time.as_secs_f64().max(0.001)) as u64);
     say!();
     say!(
         "  pushed {} {equal} delivered {} {equal} acked {}",
-        number(report.pushed),
-        number(report.delivered),
-        number(report.acked)
+        thousands(*pushed),
+        thousands(*delivered),
+        thousands(*acked)
     );
     say!(
         "  redelivered   {} (allowed: the crash interrupted their leases), after their ack: {}",
-        number(report.redelivered),
-        report.after_ack.len()
+        thousands(report.redelivered),
+        report.count(Violation::Redelivered)
     );
     say!(
         "  rates         {}/s pushed (steady pace), {}/s acked on average, {}/s in the best second; {:.1} s in total",
-        number(report.push_rate as u64),
-        number((report.acked as f64 / worked.as_secs_f64()) as u64),
-        number(report.best_second),
-        worked.as_secs_f64()
+        rate(*pushed, report.pushing),
+        rate(*acked, report.working),
+        thousands(report.best_second),
+        report.working.as_secs_f64()
     );
     say!(
         "  lateness      p50 {} ms, p99 {} ms for {} delayed tasks that were due while the server was up; too early: {}",
-        report.late_p50_ms,
-        report.late_p99_ms,
-        number(report.late_count),
-        report.early.len()
+        percentile(lateness_ms, 50),
+        percentile(lateness_ms, 99),
+        thousands(lateness_ms.len() as u64),
+        report.count(Violation::Early)
     );
-    outages.sort_unstable();
-    let at = |percent: usize| ms(outages[(outages.len() - 1) * percent / 100]);
-    match outages.len() {
+    gaps.sort_unstable();
+    let at = |percent| percentile(gaps, percent).as_millis();
+    match gaps.len() {
         1 => say!("  write gap     {} ms without a successful push", at(0)),
         count => say!(
             "  write gap     p50 {} ms, p99 {} ms, max {} ms for {count} lost leaders",
@@ -328,27 +228,12 @@ fn print_summary(report: &Report, left: u64, worked: Duration, outages: &mut [Du
             at(100)
         ),
     }
-    if report.is_clean() && left == 0 {
-        say!("\n  {}", paint("1;32", "nothing lost"));
-        return;
-    }
-    say!();
-    let fail = |what: &str, ids: &[String]| {
-        if !ids.is_empty() {
-            say!("  {}", paint("1;31", &format!("{} {what}:", ids.len())));
-            ids.iter().take(IDS_SHOWN).for_each(|id| say!("    {id}"));
-            if ids.len() > IDS_SHOWN {
-                say!("    … and {} more", ids.len() - IDS_SHOWN);
-            }
-        }
-    };
-    fail("tasks were pushed with OK but never acked", &report.missing);
-    fail("tasks were delivered again after their ack was confirmed", &report.after_ack);
-    fail("tasks were created twice for one request id", &report.doubled);
-    fail("tasks were delivered too early", &report.early);
-    fail("pushes never succeeded", &report.unanswered);
-    fail("other errors", &report.errors);
-    if left > 0 {
-        say!("  {}", paint("1;31", &format!("{left} tasks are left in the queue")));
-    }
+    let (code, verdict) =
+        if report.is_clean() { ("1;32", "  nothing lost".to_owned()) } else { ("1;31", report.to_string()) };
+    if color { say!("\n\x1b[{code}m{}\x1b[0m", verdict.trim_end()) } else { say!("\n{}", verdict.trim_end()) }
+}
+
+/// Returns a percentile of values in ascending order, or zero if there are none.
+fn percentile<T: Copy + Default>(sorted: &[T], percent: usize) -> T {
+    sorted.get(sorted.len().saturating_sub(1) * percent / 100).copied().unwrap_or_default()
 }

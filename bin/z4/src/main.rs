@@ -2,12 +2,8 @@
 //!
 //! Each subcommand has a file with its `Arguments` and a `run` function. This file only calls them.
 
-mod bench;
-mod child;
-mod cluster;
 mod config;
 mod demo;
-mod say;
 mod server;
 
 use std::io::Write as _;
@@ -17,12 +13,14 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 
 /// A request is allocated on one thread and freed on another. The allocator of glibc is slow at that, and keeps the
 /// memory of a burst for ever.
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// A distributed database for tasks: stored on a majority of disks before you hear OK, delivered on time.
 #[derive(Debug, Parser)]
 #[command(name = "z4", version, arg_required_else_help = true, max_term_width = 110)]
+#[command(after_help = "The command-line client is z4t, and the benchmarks are z4-bench.")]
 struct Cli {
     #[command(subcommand)]
     verb: Verb,
@@ -34,11 +32,6 @@ enum Verb {
     Server(server::Arguments),
     /// Push and consume tasks, kill the leader half-way, and show that nothing is lost
     Demo(demo::Arguments),
-    /// Measure what this machine can do, and how much of it z4 uses
-    Bench(Box<bench::Arguments>),
-    /// One process of `z4 bench machine` and `z4 bench shards`
-    #[command(hide = true)]
-    BenchHost(bench::machine::host::Arguments),
     /// Print a script for command-line completion, for example: z4 completions bash > /etc/bash_completion.d/z4
     Completions {
         /// The shell, such as bash
@@ -59,8 +52,6 @@ fn main() -> ExitCode {
     let (name, result) = match verb {
         Verb::Server(arguments) => ("server", server::run(&arguments)),
         Verb::Demo(arguments) => ("demo", demo::run(&arguments)),
-        Verb::Bench(arguments) => ("bench", bench::run(&arguments)),
-        Verb::BenchHost(arguments) => ("bench-host", bench::machine::host::run(&arguments)),
         Verb::Completions { shell } => ("completions", completions(shell)),
     };
     result.unwrap_or_else(|error| {

@@ -19,9 +19,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Result;
+use z4_testkit::say;
 
 use crate::config::{Error, Flags, Resolved, Settings, parse_file, resolve};
-use crate::say::say;
 
 /// Exit code for a wrong configuration.
 const USAGE: u8 = 2;

@@ -46,7 +46,7 @@
 //!   in both repeated hours. The price is that `*/30 2 * * *` does not run on the day without an hour 2.
 //!
 //! Temporal and Quartz only look at the clock, and say so: a nightly job at 02:30 is skipped one night in spring and
-//! may run twice one night in autumn. Kubernetes skips the one in spring, too. Tests: `tests/dst.txt`.
+//! may run twice one night in autumn. Kubernetes skips the one in spring, too. Tests: `tests/cron/dst.txt`.
 //!
 //! # Invariants
 //! - `next_after(t) > t`, and there is no slot in between. Slots depend only on expression, zone, start and zone

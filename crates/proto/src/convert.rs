@@ -12,7 +12,9 @@
 //! Sources: google.protobuf.Timestamp and Duration, for the valid ranges.
 
 use prost_types::{Duration as PbDuration, Timestamp};
-use z4_types::limits::{CONSUMER_NAME_BYTES_MAX, LEASE_MS_DEFAULT, LEASE_MS_MAX, LEASE_MS_MIN, REQUEST_ID_BYTES_MAX};
+use z4_types::limits::{
+    CONSUMER_NAME_BYTES_MAX, LEASE_MS_DEFAULT, LEASE_MS_MAX, LEASE_MS_MIN, REQUEST_ID_BYTES_MAX,
+};
 use z4_types::{Duration, Millis, QueueName, RequestId, TaskId};
 
 use crate::status::Failure;

@@ -2,55 +2,41 @@
 
 use std::cell::Cell;
 use std::path::Path;
-use std::process::Stdio;
-use std::time::Duration;
+use std::process::Command;
 
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::{TcpSocket, TcpStream};
-use tokio::process::{Child, Command};
 use tokio::time::timeout;
+use z4_testkit::{PATIENCE, Port, Process, Wait, http, until};
 
-const PATIENCE: Duration = Duration::from_secs(120);
-
-/// The addresses of the three hosts: for each other, for clients and for z4t.
-struct Addresses {
-    peers: [String; 3],
-    http: [String; 3],
-    admin: [String; 3],
-    _ports: [[TcpSocket; 3]; 3],
+/// The ports of the three hosts: for each other, for clients and for z4t.
+struct Ports {
+    peers: [Port; 3],
+    http: [Port; 3],
+    admin: [Port; 3],
 }
 
-impl Addresses {
+impl Ports {
     fn new() -> Self {
-        let ports = [[(); 3]; 3].map(|row| row.map(|()| reserve_port()));
-        let [peers, http, admin] = ports
-            .each_ref()
-            .map(|row| row.each_ref().map(|port| port.local_addr().expect("bound").to_string()));
-        Self { peers, http, admin, _ports: ports }
+        let [peers, http, admin] = [(); 3].map(|()| [(); 3].map(|()| Port::reserve()));
+        Self { peers, http, admin }
     }
 
-    async fn start(&self, own: usize, dir: &Path) -> Child {
-        let (name, [a, b, c]) = (["a", "b", "c"][own], &self.peers);
+    /// Starts a host, and waits until it prints that it serves.
+    async fn start(&self, own: usize, dir: &Path) -> Process {
+        let (name, [a, b, c]) = (["a", "b", "c"][own], self.peers.each_ref().map(Port::address));
         let mut command = Command::new(env!("CARGO_BIN_EXE_ledger"));
         command.args([name, "--peers", &format!("a={a},b={b},c={c}"), "--dir"]).arg(dir.join(name));
-        command.args(["--http", &self.http[own], "--admin", &self.admin[own]]);
-        let log = dir.join(format!("{name}.log"));
-        command.stdout(Stdio::piped()).stderr(std::fs::File::create(&log).expect("a file"));
-        let mut child = command.kill_on_drop(true).spawn().expect("starts");
-        let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines();
-        let serves = matches!(timeout(PATIENCE, lines.next_line()).await, Ok(Ok(Some(_))));
-        assert!(serves, "{}", std::fs::read_to_string(log).expect("a log"));
-        child
+        command.args(["--http", &self.http[own].address(), "--admin", &self.admin[own].address()]);
+        let mut process = Process::new(command, dir.join(format!("{name}.log")));
+        let printed = process.log().len();
+        process.start().expect("starts");
+        let serves = async |process: &Process| process.log()[printed..].contains("serves http");
+        process.until(Wait::at_most(PATIENCE), "it serves", serves).await.expect("serves");
+        process
     }
 
     async fn send(&self, host: usize, request: &str, body: &str) -> Option<String> {
-        let mut stream = TcpStream::connect(&self.http[host % 3]).await.ok()?;
-        let request = format!("{request} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-        stream.write_all(request.as_bytes()).await.ok()?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.ok()?;
-        let (head, body) = answer.split_once("\r\n\r\n")?;
-        (!head[9..].starts_with('5')).then(|| format!("{} {}", &head[9..12], body.trim()))
+        let (status, body) = http(&self.http[host % 3].address(), request, &[], body).await.ok()?;
+        (status < 500).then(|| format!("{status} {}", body.trim()))
     }
 
     /// Pays Ann 1, through any host that answers, and checks that this was done exactly once.
@@ -64,38 +50,18 @@ impl Addresses {
     }
 }
 
-async fn until<T>(what: &str, mut found: impl AsyncFnMut() -> Option<T>) -> T {
-    let mut turns = tokio::time::interval(Duration::from_millis(10));
-    let wait = async {
-        loop {
-            turns.tick().await;
-            if let Some(found) = found().await {
-                return found;
-            }
-        }
-    };
-    timeout(PATIENCE, wait).await.expect(what)
-}
-
 /// Returns how many transfers the journal on the disk of a host has.
 fn transfers_on_disk(host: &Path) -> Option<usize> {
     let replica = std::fs::read_dir(host.join("data/machines")).ok()?.next()?.ok()?;
     Some(std::fs::read_to_string(replica.path().join("files/journal")).ok()?.lines().count())
 }
 
-/// Reserves a port. The socket does not listen, so a host can. While that host is down, no other test gets its port.
-fn reserve_port() -> TcpSocket {
-    let socket = TcpSocket::new_v4().expect("a socket");
-    socket.set_reuseaddr(true).and_then(|()| socket.bind(([127, 0, 0, 1], 0).into())).expect("a port");
-    socket
-}
-
 #[tokio::test]
 async fn every_transfer_is_booked_once_whichever_host_is_killed_or_loses_its_disk() {
-    let (dir, at) = (tempfile::tempdir().expect("a directory"), Addresses::new());
+    let (dir, at) = (tempfile::tempdir().expect("a directory"), Ports::new());
     let start = |own| at.start(own, dir.path());
-    let mut hosts: [Child; 3] = tokio::join!(start(0), start(1), start(2)).into();
-    let operator = z4_client::Client::connect([&at.admin[0]]).expect("connects");
+    let mut hosts: [Process; 3] = tokio::join!(start(0), start(1), start(2)).into();
+    let operator = z4_client::Client::connect([at.admin[0].address()]).expect("connects");
     let (paid, is_over) = (Cell::new(0), Cell::new(false));
     let client = async {
         while !is_over.get() {
@@ -109,7 +75,7 @@ async fn every_transfer_is_booked_once_whichever_host_is_killed_or_loses_its_dis
                 .await
                 .expect("in time")
                 .expect("is placed");
-            hosts[own].kill().await.expect("it was running");
+            hosts[own].kill().expect("it was running");
             let (disk, goal) = (dir.path().join(name), paid.get() + 50);
             if loses_disk {
                 std::fs::remove_dir_all(&disk).expect("is wiped");
@@ -124,7 +90,7 @@ async fn every_transfer_is_booked_once_whichever_host_is_killed_or_loses_its_dis
     tokio::join!(client, faults);
 
     for host in &mut hosts {
-        host.kill().await.expect("it was running");
+        host.kill().expect("it was running");
     }
     let _hosts = tokio::join!(start(0), start(1), start(2));
     let total = paid.get() + 1;

@@ -1,59 +1,43 @@
 //! Runs the lock service as three processes, and uses it over HTTP while each of them is killed in turn.
 
 use std::path::Path;
-use std::process::Stdio;
-use std::time::Duration;
+use std::process::Command;
 
 use serde_json::{Value, json};
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::{TcpSocket, TcpStream};
-use tokio::process::{Child, Command};
 use tokio::time::timeout;
+use z4_testkit::{PATIENCE, Port, Process, Wait, http};
 
-const PATIENCE: Duration = Duration::from_secs(120);
-
-/// The addresses of the three hosts: for each other, for clients and for z4t.
-struct Addresses {
-    peers: [String; 3],
-    http: [String; 3],
-    admin: [String; 3],
-    _ports: [[TcpSocket; 3]; 3],
+/// The ports of the three hosts: for each other, for clients and for z4t.
+struct Ports {
+    peers: [Port; 3],
+    http: [Port; 3],
+    admin: [Port; 3],
 }
 
-impl Addresses {
+impl Ports {
     fn new() -> Self {
-        let ports = [[(); 3]; 3].map(|row| row.map(|()| reserve_port()));
-        let [peers, http, admin] = ports
-            .each_ref()
-            .map(|row| row.each_ref().map(|port| port.local_addr().expect("bound").to_string()));
-        Self { peers, http, admin, _ports: ports }
+        let [peers, http, admin] = [(); 3].map(|()| [(); 3].map(|()| Port::reserve()));
+        Self { peers, http, admin }
     }
 
-    async fn start(&self, own: usize, dir: &Path) -> Child {
-        let (name, [a, b, c]) = (["a", "b", "c"][own], &self.peers);
+    /// Starts a host, and waits until it prints that it serves.
+    async fn start(&self, own: usize, dir: &Path) -> Process {
+        let (name, [a, b, c]) = (["a", "b", "c"][own], self.peers.each_ref().map(Port::address));
         let mut command = Command::new(env!("CARGO_BIN_EXE_locks"));
         command.args([name, "--peers", &format!("a={a},b={b},c={c}"), "--dir"]).arg(dir.join(name));
-        command.args(["--http", &self.http[own], "--admin", &self.admin[own]]);
-        let log = dir.join(format!("{name}.log"));
-        command.stdout(Stdio::piped()).stderr(std::fs::File::create(&log).expect("a file"));
-        let mut child = command.kill_on_drop(true).spawn().expect("starts");
-        let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines();
-        let serves = matches!(timeout(PATIENCE, lines.next_line()).await, Ok(Ok(Some(_))));
-        assert!(serves, "{}", std::fs::read_to_string(log).expect("a log"));
-        child
+        command.args(["--http", &self.http[own].address(), "--admin", &self.admin[own].address()]);
+        let mut process = Process::new(command, dir.join(format!("{name}.log")));
+        let printed = process.log().len();
+        process.start().expect("starts");
+        let serves = async |process: &Process| process.log()[printed..].contains("serves http");
+        process.until(Wait::at_most(PATIENCE), "it serves", serves).await.expect("serves");
+        process
     }
 
     async fn send(&self, host: usize, request: &str, key: usize, body: &str) -> (u16, Value) {
-        let mut stream = TcpStream::connect(&self.http[host % 3]).await.expect("connects");
-        let head = format!("Idempotency-Key: {key}\r\nContent-Length: {}", body.len());
-        stream
-            .write_all(format!("{request} HTTP/1.0\r\n{head}\r\n\r\n{body}").as_bytes())
-            .await
-            .expect("sends");
-        let mut answer = String::new();
-        timeout(PATIENCE, stream.read_to_string(&mut answer)).await.expect("in time").expect("is answered");
-        let (head, body) = answer.split_once("\r\n\r\n").expect("HTTP");
-        (head[9..12].parse().expect("a status"), serde_json::from_str(body).expect("JSON"))
+        let (address, key) = (self.http[host % 3].address(), format!("Idempotency-Key: {key}"));
+        let (status, body) = http(&address, request, &[&key], body).await.expect("is answered");
+        (status, serde_json::from_str(&body).expect("JSON"))
     }
 
     async fn claim(
@@ -69,19 +53,12 @@ impl Addresses {
     }
 }
 
-/// Reserves a port. The socket does not listen, so a host can. While that host is down, no other test gets its port.
-fn reserve_port() -> TcpSocket {
-    let socket = TcpSocket::new_v4().expect("a socket");
-    socket.set_reuseaddr(true).and_then(|()| socket.bind(([127, 0, 0, 1], 0).into())).expect("a port");
-    socket
-}
-
 #[tokio::test]
 async fn one_of_the_rivals_gets_the_lock_and_tokens_grow_whichever_host_is_killed() {
-    let (dir, at) = (tempfile::tempdir().expect("a directory"), Addresses::new());
+    let (dir, at) = (tempfile::tempdir().expect("a directory"), Ports::new());
     let start = |own| at.start(own, dir.path());
-    let mut hosts: [Child; 3] = tokio::join!(start(0), start(1), start(2)).into();
-    let operator = z4_client::Client::connect([&at.admin[0]]).expect("connects");
+    let mut hosts: [Process; 3] = tokio::join!(start(0), start(1), start(2)).into();
+    let operator = z4_client::Client::connect([at.admin[0].address()]).expect("connects");
     timeout(PATIENCE, operator.wait_for_shard("locks", |_| {})).await.expect("in time").expect("is placed");
     assert_eq!(at.send(0, "PUT /locks/door", 0, "{}").await.0, 400);
 
@@ -96,7 +73,7 @@ async fn one_of_the_rivals_gets_the_lock_and_tokens_grow_whichever_host_is_kille
             assert_eq!(*answer, (if rival == winner { 200 } else { 409 }, held.clone()));
         }
 
-        process.kill().await.expect("it was running");
+        process.kill().expect("it was running");
         assert_eq!(take(own + 1, winner).await, (200, held.clone()), "the same key gets the same answer");
         assert_eq!(at.claim(own + 1, key + 3, "dan", version + 1, 0).await, (409, held.clone()));
         let free = json!({ "name": "door", "version": version + 2, "holder": null });

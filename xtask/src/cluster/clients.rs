@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 
 use super::fleet::{Fleet, FleetExt};
-use super::processes::{Forming, Processes};
+use super::processes::Processes;
 use crate::workspace;
 
 const HOSTS: usize = 3;
@@ -113,7 +113,7 @@ fn prepare(command: &mut Command, install: &str) -> Result<()> {
 }
 
 fn run(binaries: &Path, name: &str, mut program: Command, argument: &str, within: Duration) -> Result<()> {
-    let mut fleet = Processes::new(binaries, HOSTS, Forming::Together)?;
+    let mut fleet = Processes::together(binaries, HOSTS)?;
     (0..HOSTS).try_for_each(|at| fleet.start(at))?;
     for at in 0..HOSTS {
         fleet.wait("every shard has its voters", TIMEOUT, |fleet| fleet.is_placed(at, HOSTS))?;
@@ -150,7 +150,7 @@ fn follow(name: &str, child: &mut Child, fleet: &mut Processes, within: Duration
         println!("{name}: {line}");
         if line == KILL {
             lead_from_first_host(fleet)?;
-            fleet.kill(0)?;
+            fleet.servers[0].kill()?;
             was_killed = true;
             writeln!(child.stdin.as_mut().context("the input is a pipe")?, "killed")?;
         }

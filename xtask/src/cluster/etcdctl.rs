@@ -4,22 +4,23 @@
 //! `check perf`, whose result depends on the machine. The cluster grows with `member add`. At the end, its leader is killed while
 //! one client holds a lock, one waits for it, one is elected and one watches.
 //!
-//! `etcdctl` is not installed by this test. Debian has version 3.4 as `etcd-client`. If there is none, the test is skipped.
+//! `etcdctl` is not installed by this test. Debian has version 3.4 as `etcd-client`.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::Value;
+use z4_testkit::Process;
 
 use super::fleet::{Fleet, FleetExt};
 use super::processes::Processes;
 
 /// The number of hosts that are members of the cluster during the whole test.
 const HOSTS: usize = 3;
-/// Longest wait for anything. The slowest is the lease of a killed `etcdctl elect`, which lasts a minute.
+/// Longest wait for anything. The slowest is the lease of a killed `etcdctl lock`, which lasts ten seconds.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// How many keys the test sets: half of them before the leader is killed, half of them after that.
 const PUTS: usize = 40;
@@ -59,12 +60,6 @@ struct Etcdctl {
     folder: PathBuf,
 }
 
-/// A command of `etcdctl` that runs in the background until it is stopped.
-struct Running {
-    child: Child,
-    output: PathBuf,
-}
-
 impl Etcdctl {
     fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.program);
@@ -85,12 +80,10 @@ impl Etcdctl {
     }
 
     /// Starts a command of `etcdctl` in the background.
-    fn start(&self, name: &str, arguments: &[&str]) -> Result<Running> {
-        let output = self.folder.join(name);
-        let file = File::create(&output)?;
-        let mut command = self.command(arguments);
-        let child = command.stdout(file.try_clone()?).stderr(file).spawn().context("cannot run etcdctl")?;
-        Ok(Running { child, output })
+    fn start(&self, name: &str, arguments: &[&str]) -> Result<Process> {
+        let mut process = Process::new(self.command(arguments), self.folder.join(name));
+        process.start()?;
+        Ok(process)
     }
 
     /// Returns the state of each host, as `endpoint status` shows it.
@@ -108,32 +101,15 @@ impl Etcdctl {
     }
 }
 
-impl Running {
-    fn text(&self) -> String {
-        fs::read_to_string(&self.output).unwrap_or_default()
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // Fails only if the process has already ended.
-        drop(self.child.kill());
-        drop(self.child.wait());
-    }
-}
-
 /// Runs the test with the `etcdctl` at `program`.
 ///
 /// # Errors
 /// The first check that fails.
-pub(crate) fn run(program: &Path, fleet: &mut Processes) -> Result<()> {
-    if Command::new(program).arg("version").env("ETCDCTL_API", "3").output().is_err() {
-        println!(
-            "etcdctl: skipped, because there is no {}. Debian has it as `etcd-client`; or use --etcdctl PATH",
-            program.display()
-        );
-        return Ok(());
-    }
+pub(crate) fn run(program: &Path, programs: &Path) -> Result<()> {
+    Command::new(program).arg("version").env("ETCDCTL_API", "3").output().with_context(|| {
+        format!("cannot run {}; Debian has it in the package etcd-client", program.display())
+    })?;
+    let fleet = &mut Processes::by_hand(programs, HOSTS + 1)?;
     let folder = tempfile::tempdir()?;
     let mut etcdctl = Etcdctl {
         program: program.to_owned(),
@@ -249,10 +225,10 @@ fn mirror(etcdctl: &Etcdctl, fleet: &Processes) -> Result<()> {
 fn lose_leader(etcdctl: &Etcdctl, fleet: &mut Processes) -> Result<()> {
     let watch = etcdctl.start("watch", &["watch", "--prefix", "seen/"])?;
     let held = etcdctl.start("held", &["lock", "jobs"])?;
-    fleet.wait("the first client has the lock", TIMEOUT, |_| Ok(held.text().contains("jobs/")))?;
+    fleet.wait("the first client has the lock", TIMEOUT, |_| Ok(held.log().contains("jobs/")))?;
     let waiting = etcdctl.start("waiting", &["lock", "jobs"])?;
-    let elected = etcdctl.start("elected", &["elect", "boss", "one"])?;
-    fleet.wait("the first candidate leads", TIMEOUT, |_| Ok(elected.text().contains("one")))?;
+    let mut elected = etcdctl.start("elected", &["elect", "boss", "one"])?;
+    fleet.wait("the first candidate leads", TIMEOUT, |_| Ok(elected.log().contains("one")))?;
     let candidate = etcdctl.start("candidate", &["elect", "boss", "two"])?;
     let observer = etcdctl.start("observer", &["elect", "--listen", "boss"])?;
     fleet.wait("all wait", TIMEOUT, |_| {
@@ -267,19 +243,20 @@ fn lose_leader(etcdctl: &Etcdctl, fleet: &mut Processes) -> Result<()> {
     let status = etcdctl.status()?;
     let is_leader = |host: &Value| host["Status"]["leader"] == host["Status"]["header"]["member_id"];
     let leader = status.iter().position(is_leader).context("the store has a leader")?;
-    fleet.kill(leader)?;
+    fleet.servers[leader].kill()?;
     for number in PUTS / 2..PUTS {
         // etcdctl does not repeat a put whose outcome is unknown.
         fleet.wait("keys can be set again", TIMEOUT, |_| Ok(put(number).is_ok()))?;
     }
-    ensure!(!waiting.text().contains("jobs/"), "two clients have the lock");
+    ensure!(!waiting.log().contains("jobs/"), "two clients have the lock");
     drop(held);
-    fleet.wait("the second client has the lock", TIMEOUT, |_| Ok(waiting.text().contains("jobs/")))?;
-    drop(elected);
-    fleet.wait("the second candidate leads", TIMEOUT, |_| Ok(candidate.text().contains("two")))?;
-    fleet.wait("everybody hears of it", TIMEOUT, |_| Ok(observer.text().contains("two")))?;
+    fleet.wait("the second client has the lock", TIMEOUT, |_| Ok(waiting.log().contains("jobs/")))?;
+    // It resigns. If it were killed, its lease would last for a minute.
+    elected.stop()?;
+    fleet.wait("the second candidate leads", TIMEOUT, |_| Ok(candidate.log().contains("two")))?;
+    fleet.wait("everybody hears of it", TIMEOUT, |_| Ok(observer.log().contains("two")))?;
     let seen = || {
-        let text = watch.text();
+        let text = watch.log();
         let mut keys: Vec<String> =
             text.lines().filter(|line| line.starts_with("seen/")).map(str::to_owned).collect();
         // A put that was repeated is seen twice, one after the other.

@@ -1,9 +1,10 @@
 //! The hosts of a test, no matter whether they are processes or containers.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, anyhow};
 use serde_json::Value;
+use z4_testkit::Wait;
 
 use super::tool::Tool;
 
@@ -58,20 +59,11 @@ pub(crate) trait FleetExt: Fleet {
     /// Waits until `done` returns true. If `done` returns false or an error, it is called again until the time is
     /// up.
     fn wait(&self, what: &str, within: Duration, mut done: impl FnMut(&Self) -> Result<bool>) -> Result<()> {
-        let begin = Instant::now();
-        loop {
-            let last = match done(self) {
-                Ok(true) => return Ok(()),
-                Ok(false) => "no".to_owned(),
-                Err(error) => format!("{error:#}"),
-            };
-            if begin.elapsed() > within {
-                let logs: Vec<String> =
-                    (0..self.len()).map(|at| format!("{}: {}", self.id(at), self.log_tail(at))).collect();
-                bail!("{what}: not after {within:?}; last result: {last}\n{}", logs.join("\n"));
-            }
-            std::thread::sleep(CHECK_INTERVAL);
-        }
+        Wait::at_most(within).every(CHECK_INTERVAL).until_blocking(what, || done(self)).map_err(|error| {
+            let logs: Vec<_> =
+                (0..self.len()).map(|at| format!("{}: {}", self.id(at), self.log_tail(at))).collect();
+            anyhow!("{error}\n{}", logs.join("\n"))
+        })
     }
 
     /// Returns how many members of the cluster the host at `at` knows.

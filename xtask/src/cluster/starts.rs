@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use z4_env::{Rng, SeededRng};
 
 use super::fleet::{Fleet, FleetExt};
-use super::processes::{Forming, Processes};
+use super::processes::Processes;
 
 const HOSTS: usize = 3;
 /// How long forming a cluster may take: from the start of the last host until every shard has a leader.
@@ -20,15 +20,12 @@ const DELAY_MS_MAX: u64 = 1_000;
 /// # Errors
 /// If a cluster is not formed in time.
 pub(crate) fn run(binaries: &Path, times: u32, seed: Option<u64>) -> Result<()> {
-    let seed = match seed {
-        Some(seed) => seed,
-        None => u64::from(u32::from_le_bytes(z4_env::entropy()?[..4].try_into().expect("four bytes"))),
-    };
+    let seed = crate::workspace::seed_or_random(seed)?;
     println!("starts: seed {seed}");
     let mut rng = SeededRng::new(seed);
     let mut took = Vec::new();
     for round in 0..times {
-        let mut fleet = Processes::new(binaries, HOSTS, Forming::Together)?;
+        let mut fleet = Processes::together(binaries, HOSTS)?;
         let mut order: Vec<usize> = (0..HOSTS).collect();
         for last in (1..HOSTS).rev() {
             order.swap(last, usize::try_from(rng.below(last as u64 + 1))?);

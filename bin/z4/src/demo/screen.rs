@@ -5,8 +5,8 @@
 use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
-use super::ledger::Counts;
-use crate::say::say;
+use z4_testkit::crash::Counts;
+use z4_testkit::say;
 
 /// Time between two lines if the output is not a terminal.
 const PLAIN_EVERY: Duration = Duration::from_secs(1);
@@ -54,8 +54,8 @@ impl Screen {
         say!("{:>5.1} s  {text}", self.begin.elapsed().as_secs_f64());
     }
 
-    /// Updates the progress line.
-    pub(crate) fn draw(&mut self, phase: Phase, counts: &Counts) {
+    /// Updates the progress line, and returns the counts.
+    pub(crate) fn draw<'a>(&mut self, phase: Phase, counts: &'a Counts) -> &'a Counts {
         let line = line(phase, counts, self.begin.elapsed(), self.color);
         if self.terminal {
             // Turn off wrapping: a line that is too long is cut off and can still be updated. If the line cannot be
@@ -66,6 +66,7 @@ impl Screen {
             self.printed = Some(Instant::now());
             say!("{line}");
         }
+        counts
     }
 
     /// Removes the progress line.
@@ -135,7 +136,7 @@ mod tests {
 
     #[test]
     fn the_line_has_no_escape_codes_without_colour() {
-        let counts = Counts { total: 100, pushed: 60, delivered: 55, acked: 50, redelivered: 0 };
+        let counts = Counts { total: 100, pushed: 60, delivered: 55, acked: 50 };
         let plain = line(Phase::Down, &counts, Duration::from_secs(2), false);
         assert!(!plain.contains('\x1b'), "{plain}");
         assert!(plain.contains("pushed 60 · delivered 55 · acked 50 of 100 · server killed"), "{plain}");

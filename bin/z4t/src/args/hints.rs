@@ -20,7 +20,7 @@ const COMMANDS: [(&str, &str); 11] = [
     ("subscribe", "z4t consume QUEUE"),
     ("server", "the server is another program: z4 server"),
     ("demo", "z4 demo"),
-    ("bench", "z4 bench"),
+    ("bench", "z4-bench"),
     ("query", "z4t sql STATEMENT, or z4t task list QUEUE --filter FILTER"),
 ];
 

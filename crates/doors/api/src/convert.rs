@@ -13,25 +13,26 @@ mod queues;
 mod schedules;
 mod updates;
 
-pub(crate) use events::{event_filter, event_type, events_start, pb_event, resume_token};
+pub(crate) use events::{event_filter, events_start, pb_event, resume_token};
 pub(crate) use groups::{group_name, pb_group, set_group};
 pub(crate) use queues::{
-    etag, etag_text, field_path, patch, pb_effective, pb_policy, pb_settings, policy, purge_states,
-    set_queue, settings,
+    etag, etag_text, field_path, patch, pb_effective, pb_policy, pb_settings, policy, purge_states, set_queue,
 };
-pub(crate) use updates::{Change, change, targets};
 pub(crate) use schedules::{
     pb_schedule_status, pb_slot_record, schedule_name, schedule_out_of_limits, schedule_patch,
 };
+pub(crate) use updates::{Change, change, targets};
 
-pub(crate) use z4_proto::convert::{consumer_name, duration, lease_wish, millis, pb_duration, queue_name, request_id, task_id, timestamp};
+pub(crate) use z4_proto::convert::{
+    consumer_name, duration, lease_wish, millis, pb_duration, queue_name, request_id, task_id, timestamp,
+};
 
-use z4_proto::convert::task_bytes;
 use z4_proto::Duration as PbDuration;
+use z4_proto::convert::task_bytes;
 use z4_tasks::Invalid;
 use z4_tasks::command::{Due, Key, NewTask, OnConflict, OnFailure, Retry, Settlement, Verdict};
 use z4_types::limits::{
-AFTER_TASKS_MAX, BATCH_BYTES_MAX, BATCH_TASKS_MAX, PROGRESS_BYTES_MAX, REASON_BYTES_MAX,
+    AFTER_TASKS_MAX, BATCH_BYTES_MAX, BATCH_TASKS_MAX, PROGRESS_BYTES_MAX, REASON_BYTES_MAX,
 };
 use z4_types::{Duration, Priority, QueueName, RequestId, TaskId, Token};
 
@@ -77,7 +78,11 @@ pub(crate) fn create_one(queue: &QueueName, request: v1::CreateTaskRequest) -> R
 ///
 /// # Errors
 /// `Invalid` if the request id is wrong, or the batch is empty or too large.
-pub(crate) fn create_batch(queue: QueueName, tasks: Vec<v1::NewTask>, request: &str) -> Result<Create, Failure> {
+pub(crate) fn create_batch(
+    queue: QueueName,
+    tasks: Vec<v1::NewTask>,
+    request: &str,
+) -> Result<Create, Failure> {
     let request = request_id(request, &queue, "request_id")?;
     if tasks.is_empty() {
         return Err(Failure::invalid(

@@ -5,17 +5,17 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Bytes;
 use axum::routing::{get, post};
-use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::net::TcpStream;
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Request};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 use z4_grpc::Port;
-use z4_host::{Config, Host};
+use z4_testkit::until;
+use z4_testkit_hosts::{Door, Hosts, TestHost};
 
 /// A test fails after this time. It is much longer than anything here takes.
 const SOON: Duration = Duration::from_secs(30);
@@ -23,38 +23,33 @@ const SOON: Duration = Duration::from_secs(30);
 const LARGE_BYTES: usize = 8 << 20;
 
 struct Served {
-    host: Host,
-    stop: watch::Sender<bool>,
-    served: tokio::task::JoinHandle<()>,
+    /// What it keeps of the door is the task that serves the port.
+    host: TestHost<JoinHandle<()>>,
     address: String,
-    _dir: TempDir,
 }
 
 impl Served {
     /// Starts a port with a few routes, and with the services that every port has.
     async fn start(connections: usize) -> Self {
-        let dir = tempfile::tempdir().expect("a temporary folder");
-        let mut config = Config::single("a", dir.path());
-        config.sizes.segment_bytes = 1 << 20;
-        let host = Host::start_alone(&config, |_| {}).expect("starts");
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let address = listener.local_addr().expect("bound").to_string();
-        let (stop, stopping) = watch::channel(false);
-        let mut port = Port::new(host.handle().clone(), stopping);
-        port.limit_connections(connections);
-        let routes = Router::new()
-            .route("/version", get(async || "1"))
-            .route("/length", post(async |body: Bytes| body.len().to_string()))
-            .route("/large", get(async || vec![b'x'; LARGE_BYTES]));
-        port.add_routes(routes);
-        let served = tokio::spawn(port.serve(listener));
-        Self { host, stop, served, address, _dir: dir }
+        let open = move |Door { handle, listener, stopping }| {
+            let mut port = Port::new(handle, stopping);
+            port.limit_connections(connections);
+            let routes = Router::new()
+                .route("/version", get(async || "1"))
+                .route("/length", post(async |body: Bytes| body.len().to_string()))
+                .route("/large", get(async || vec![b'x'; LARGE_BYTES]));
+            port.add_routes(routes);
+            tokio::spawn(port.serve(listener))
+        };
+        let mut host = Hosts::with_doors(1, open).remove(0);
+        host.start_alone();
+        Self { address: host.address(), host }
     }
 
-    async fn stop(self) {
-        self.stop.send_replace(true);
-        self.served.await.expect("no panic");
-        self.host.stop().expect("stops properly");
+    async fn stop(mut self) {
+        self.host.close_doors();
+        until("the port has closed", async || self.host.doors().is_finished()).await;
+        self.host.stop();
     }
 
     async fn connect(&self) -> TcpStream {

@@ -1,4 +1,4 @@
-//! A very small, blocking MySQL client, for the tests of this door and for `z4 bench sql`.
+//! A very small, blocking MySQL client, for the tests of this door and for `z4-bench sql`.
 //!
 //! The benchmark uses it for both z4 and MariaDB, so the client costs the same in both figures. Tests can also send
 //! packets that no real client would.

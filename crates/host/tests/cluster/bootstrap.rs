@@ -10,8 +10,7 @@ async fn a_first_host_that_has_lost_its_disk_returns_to_its_cluster() {
     let old = first.handle().identity().clone();
     first.stop();
     std::fs::remove_dir_all(&first.dir).expect("the disk is gone");
-    let listener =
-        until("the port is free", || async { TcpListener::bind(first.address()).await.ok() }).await;
+    let listener = first.peer.listen();
     let alone = Config { bootstrap: true, initial_peers: Vec::new(), ..first.config.clone() };
 
     let mut stranger = Config { host: HostId("x".into()), ..alone.clone() };
@@ -24,7 +23,8 @@ async fn a_first_host_that_has_lost_its_disk_returns_to_its_cluster() {
         (!config.bootstrap).then_some(config)
     })
     .await;
-    first.start(listener);
+    drop(listener);
+    first.start();
     let is_back = |registry: &Registry| {
         registry.cluster == old.cluster
             && registry.host(&old.host).is_some_and(|host| host.instance != old.instance)

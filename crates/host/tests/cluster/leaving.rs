@@ -2,22 +2,22 @@
 
 use std::time::Duration;
 
+use z4_testkit::{PATIENCE, until};
+use z4_testkit_hosts::{Hosts, TestHost};
 use z4_types::{HostId, Kind};
 
-use crate::{Machines, PATIENCE, machines, queue, until};
+use crate::{Machines, queue};
 
 /// How long a host tries to hand over its shards when it stops. `z4 server` uses the same value.
 const HAND_OVER: Duration = Duration::from_millis(1_500);
 
 /// Starts a cluster of two hosts with one task.
 async fn pair() -> Machines {
-    let (mut machines, listeners) = machines(2).await;
+    let mut machines = Machines { all: Hosts::new(2) };
     machines.all[0].config.bootstrap = true;
-    for (machine, listener) in machines.all.iter_mut().zip(listeners) {
-        machine.start(listener);
-    }
+    machines.all.iter_mut().for_each(TestHost::start);
     machines.push(&queue("mail")).await;
-    let (b, at_b) = (machines.all[1].id(), machines.all[1].address());
+    let (b, at_b) = (machines.all[1].id(), machines.all[1].peer.address());
     machines.all[0]
         .handle()
         .add_peer(b, at_b, PATIENCE)
@@ -53,7 +53,7 @@ async fn a_removed_host_that_is_stopped_too_early_waits_until_it_is_not_needed()
         (!second.registry().host(&b)?.is_member()).then_some(())
     })
     .await;
-    let host = machines.all[1].host.take().expect("runs");
+    let host = machines.all[1].take();
     let stopped = tokio::task::spawn_blocking(move || {
         host.hand_over(HAND_OVER);
         host.stop()
@@ -68,7 +68,7 @@ async fn a_draining_host_that_is_stopped_too_early_waits_until_it_is_not_needed(
     let mut machines = pair().await;
     let b = machines.all[1].id();
     machines.all[1].handle().drain(&b).await.expect("begins");
-    let host = machines.all[1].host.take().expect("runs");
+    let host = machines.all[1].take();
     let stopped = tokio::task::spawn_blocking(move || {
         host.hand_over(HAND_OVER);
         host.stop()
@@ -93,7 +93,7 @@ async fn a_stopped_host_is_reported_as_silent_before_its_last_answer_has_expired
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_handle_that_outlives_its_host_does_not_write_to_the_unlocked_directory() {
     let mut machines = super::formed().await;
-    for machine in &mut machines.all {
+    for machine in machines.all.iter_mut() {
         let (handle, file) = (machine.handle(), machine.config.data_dir.join("base.redb"));
         machine.stop();
         let before = std::fs::read(&file).expect("the database");

@@ -1,22 +1,20 @@
-//! The library as a program uses it: nothing here is imported from another crate of z4.
+//! The library as a program uses it: the tests need nothing from the other crates of the server.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use tempfile::TempDir;
 use tokio::sync::RwLock;
 use tokio::time::timeout;
 use z4_host::{
-    Apply, At, Batch, Bytes, Config, Context, Error, Fault, Host, HostId, Index, Json, Kind, Lead, Machines,
-    Millis, Outcome, Placement, Read, RequestId, Shard, ShardId, ShardWatch, Store, Table, Time, Typed,
+    Apply, At, Batch, Bytes, Context, Error, Fault, HostId, Index, Json, Kind, Lead, Machines, Millis,
+    Outcome, Placement, Read, RequestId, Shard, ShardId, ShardWatch, Store, Table, Time, Typed,
 };
-
-const PATIENCE: Duration = Duration::from_secs(120);
+use z4_testkit::{PATIENCE, until};
+use z4_testkit_hosts::Hosts;
 
 /// Counts its commands. The answer and the event are the new count; a long command is its own event.
 struct Count {
     /// The name of the host, which is the answer to the question "where".
-    host: &'static str,
+    host: String,
     /// Commands wait while a test holds this.
     gate: Arc<RwLock<()>>,
 }
@@ -31,7 +29,7 @@ impl Apply for Count {
 
     fn query(&self, rows: &dyn Read, _: Time, question: &Bytes) -> Result<Bytes, Fault> {
         let count = rows.get(b"count")?.unwrap_or_default().into_owned();
-        Ok(if question == "where" { self.host.into() } else { count.into() })
+        Ok(if question == "where" { self.host.clone().into() } else { count.into() })
     }
 }
 
@@ -64,53 +62,58 @@ impl Typed for Words {
 }
 
 struct Cluster {
-    hosts: Vec<Host>,
+    hosts: Hosts,
     gate: Arc<RwLock<()>>,
-    dir: TempDir,
 }
 
 impl Cluster {
     /// Starts the first host alone, and lets the others join it.
-    async fn start(names: &[&'static str]) -> Self {
-        let _ = tracing_subscriber::fmt().with_test_writer().try_init();
-        let mut cluster =
-            Self { hosts: Vec::new(), gate: Arc::default(), dir: TempDir::new().expect("a directory") };
-        for name in names {
-            cluster.add(name).await;
+    async fn start(count: usize) -> Self {
+        let gate = Arc::<RwLock<()>>::default();
+        let mut hosts = Hosts::new(count).configure(|config| {
+            let (host, gate) = (config.host.0.clone(), Arc::clone(&gate));
+            let count = move |_| Count { host: host.clone(), gate: Arc::clone(&gate) };
+            config.machines = Machines::new().with("count", count).with("words", |_| Json(Words));
+            (config.task_shards, config.sizes.segment_bytes, config.bootstrap) = (1, 4 << 20, true);
+        });
+        // With port 0, a new host does not listen for an older cluster first.
+        hosts[0].config.advertise = "127.0.0.1:0".into();
+        for at in 0..count {
+            if at > 0 {
+                let registry = hosts[0].host().registry();
+                hosts[at].config =
+                    hosts[at].config.clone().with_join(registry.members().map(|member| &member.address));
+            }
+            hosts[at].start_as_library().await;
+            hosts[at]
+                .host()
+                .wait_until_settled(ShardId(0), PATIENCE)
+                .await
+                .expect("the registry is in place");
+            until("the registry knows the kinds of all hosts", async || {
+                hosts[0]
+                    .host()
+                    .newest_registry()
+                    .await
+                    .map(|registry| registry.members().all(|member| member.announced))
+            })
+            .await;
         }
-        cluster
-    }
-
-    async fn add(&mut self, host: &'static str) {
-        let gate = Arc::clone(&self.gate);
-        let machines = Machines::new().with("count", move |_| Count { host, gate: Arc::clone(&gate) });
-        let mut config = Config::new(host, self.dir.path().join(host), "127.0.0.1:0")
-            .with_machines(machines.with("words", |_| Json(Words)));
-        (config.task_shards, config.sizes.segment_bytes) = (1, 4 << 20);
-        if let Some(first) = self.hosts.first() {
-            config = config.with_join(first.registry().members().map(|member| &member.address));
-        }
-        let host = timeout(PATIENCE, Host::start(config)).await.expect("joins").expect("starts");
-        host.wait_until_settled(ShardId(0), PATIENCE).await.expect("the registry is in place");
-        self.hosts.push(host);
-        super::until("the registry knows the kinds of all hosts", || async {
-            self.hosts[0].newest_registry().await.ok()?.members().all(|member| member.announced).then_some(())
-        })
-        .await;
+        Self { hosts, gate }
     }
 
     /// Creates a shard with replicas on these hosts, and returns it as the last host sees it.
     async fn count_on(&self, hosts: &[&str]) -> Shard {
         let placement =
             hosts.iter().fold(Placement::new().voters(hosts.len() as u32), |all, host| all.pin(*host));
-        let created = self.hosts[0].create_shard("count", "count", placement).await.expect("creates");
-        self.hosts[0].wait_until_settled(created.id(), PATIENCE).await.expect("is placed");
-        self.hosts.last().expect("a host").shard("count").await.expect("exists")
+        let created = self.hosts[0].host().create_shard("count", "count", placement).await.expect("creates");
+        self.hosts[0].host().wait_until_settled(created.id(), PATIENCE).await.expect("is placed");
+        self.hosts.last().expect("a host").host().shard("count").await.expect("exists")
     }
 
     /// Stops a host without a hand-over.
     fn stop(&mut self, name: &[u8]) {
-        self.hosts.retain(|host| host.identity().host.0.as_bytes() != name);
+        self.hosts.iter_mut().find(|host| host.id().0.as_bytes() == name).expect("a host").stop();
     }
 }
 
@@ -125,7 +128,7 @@ async fn next(watch: &mut ShardWatch) -> Vec<u64> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_host_without_a_replica_writes_reads_and_watches_while_others_fail() {
-    let mut cluster = Cluster::start(&["a", "b", "c", "d"]).await;
+    let mut cluster = Cluster::start(4).await;
     let shard = cluster.count_on(&["a", "b", "c"]).await;
     let mut watch = shard.watch(Index(0));
     let batch = Batch::from(vec!["add"; 500]).with_id(RequestId(1));
@@ -133,7 +136,7 @@ async fn a_host_without_a_replica_writes_reads_and_watches_while_others_fail() {
     assert!(first.items.iter().map(|answer| number(answer)).eq(1..=500));
     assert!(next(&mut watch).await.into_iter().eq(1..=500));
     // The shard can go to its preferred leader between two calls.
-    let leader = super::until("the leader is the one that answers", || async {
+    let leader = until("the leader is the one that answers", || async {
         let leader = shard.leader().await.expect("has a leader");
         let answers = shard.query_batch(["", "where"]).await.expect("answers").items;
         assert_eq!(answers[0], "500");
@@ -146,11 +149,9 @@ async fn a_host_without_a_replica_writes_reads_and_watches_while_others_fail() {
     let (events, index) = tokio::join!(next(&mut watch), shard.commit("add"));
     assert_eq!(events, [501]);
     let index = index.expect("commits");
-    for host in &cluster.hosts[..2] {
-        super::until("the replica has the entry", || async {
-            host.query_stale(shard.id(), "", index).await.ok()
-        })
-        .await;
+    for host in &cluster.hosts.running()[..2] {
+        until("the replica has the entry", || async { host.query_stale(shard.id(), "", index).await.ok() })
+            .await;
         let here = host.shard("count").await.expect("exists").query_stale("where").await;
         assert_eq!(here.expect("answers").bytes, host.identity().host.0, "no replica is nearer than its own");
     }
@@ -164,8 +165,8 @@ async fn a_host_without_a_replica_writes_reads_and_watches_while_others_fail() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watcher_continues_after_the_only_replica_has_moved() {
-    let cluster = Cluster::start(&["a", "b", "c"]).await;
-    let (shard, host) = (cluster.count_on(&["a"]).await, &cluster.hosts[2]);
+    let cluster = Cluster::start(3).await;
+    let (shard, host) = (cluster.count_on(&["a"]).await, cluster.hosts[2].host());
     let mut watch = shard.watch(Index(0));
     shard.propose("add").await.expect("proposes");
     assert_eq!(next(&mut watch).await, [1]);
@@ -183,15 +184,12 @@ async fn a_watcher_continues_after_the_only_replica_has_moved() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watcher_on_a_learner_that_is_cut_off_does_not_believe_that_nothing_happens() {
-    let mut cluster = Cluster::start(&["a", "b"]).await;
-    let (shard, host) = (cluster.count_on(&["a"]).await, &cluster.hosts[1]);
+    let mut cluster = Cluster::start(2).await;
+    let (shard, host) = (cluster.count_on(&["a"]).await, cluster.hosts[1].host());
     host.create_replica(shard.id(), &HostId("b".into()), true).await.expect("is created");
     host.wait_until_settled(shard.id(), PATIENCE).await.expect("has its copy");
     let index = shard.propose("add").await.expect("proposes").index;
-    super::until("the learner has the entry", || async {
-        host.query_stale(shard.id(), "", index).await.ok()
-    })
-    .await;
+    until("the learner has the entry", || async { host.query_stale(shard.id(), "", index).await.ok() }).await;
     cluster.stop(b"a");
     let mut watch = shard.watch(Index(0));
     assert_eq!(next(&mut watch).await, [1], "the learner tells what it has");
@@ -201,16 +199,16 @@ async fn a_watcher_on_a_learner_that_is_cut_off_does_not_believe_that_nothing_ha
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watcher_beyond_the_history_is_told_so_and_the_rest_survives_a_restart() {
-    let mut cluster = Cluster::start(&["a"]).await;
+    let mut cluster = Cluster::start(1).await;
     let (shard, mut indexes) = (cluster.count_on(&["a"]).await, Vec::new());
     for _ in 0..20 {
         indexes.push(shard.propose(vec![7; 1_000_000]).await.expect("proposes").index);
     }
-    cluster.hosts.remove(0).shutdown().await.expect("stops");
+    cluster.hosts[0].take().shutdown().await.expect("stops");
     assert_eq!(shard.query("").await, Err(Error::Stopping));
     drop(shard);
-    cluster.add("a").await;
-    let shard = cluster.hosts[0].shard("count").await.expect("exists");
+    cluster.hosts[0].start_as_library().await;
+    let shard = cluster.hosts[0].host().shard("count").await.expect("exists");
     let gone = Error::EventsGone { shard: shard.id(), up_to: indexes[3] };
     assert_eq!(shard.watch(indexes[2]).next().await.err(), Some(gone));
     let mut watch = shard.watch(indexes[3]);
@@ -221,7 +219,7 @@ async fn a_watcher_beyond_the_history_is_told_so_and_the_rest_survives_a_restart
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commit_answers_while_the_machine_is_busy() {
-    let cluster = Cluster::start(&["a"]).await;
+    let cluster = Cluster::start(1).await;
     let shard = cluster.count_on(&["a"]).await;
     shard.propose("add").await.expect("proposes");
     let closed = cluster.gate.write().await;
@@ -235,8 +233,8 @@ async fn commit_answers_while_the_machine_is_busy() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_typed_machine_works_and_bad_calls_harm_nothing() {
-    let cluster = Cluster::start(&["a"]).await;
-    let host = &cluster.hosts[0];
+    let cluster = Cluster::start(1).await;
+    let host = cluster.hosts[0].host();
     assert_eq!(host.shard("words").await.err(), Some(Error::NoShardNamed("words".into())));
     let create = |kind, name| host.create_shard(kind, name, Placement::new());
     let bytes = create("words", "words").await.expect("creates");

@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use tokio::sync::RwLock;
 use z4_host::{Apply, At, Bytes, Config, Fault, Host, Machines, Outcome, Placement, Read, Store, Time};
-
-use super::until;
+use z4_testkit::until;
 
 /// The places where a user's code runs. Each is also the kind of a machine that has trouble there.
 const PLACES: [&str; 6] = ["new", "reload", "apply", "query", "alarm", "drop"];

@@ -3,6 +3,7 @@
 
 mod addresses;
 mod bootstrap;
+mod counter;
 mod leaving;
 mod library;
 mod machines;
@@ -10,102 +11,24 @@ mod opening;
 mod placing;
 mod strangers;
 
-use std::collections::BTreeMap;
-use std::future::Future;
-use std::path::PathBuf;
 use std::time::Duration;
 
-use tempfile::TempDir;
-use tokio::net::{TcpListener, TcpSocket};
-use tokio::runtime;
-use tokio::time::{sleep, timeout};
-use z4_host::{Config, Error, Handle, Host, ListRequest, Network, Route, ScheduleChange, SchedulePause};
+use z4_host::{Config, Error, Handle, ListRequest, Route, ScheduleChange, SchedulePause};
 use z4_registry::{Command, Registry};
 use z4_tasks::command::{NewTask, SetMode};
 use z4_tasks::{ListFilter, Overlap, ScheduleInfo, SchedulePatch, Settings, SlotFate};
+use z4_testkit::{PATIENCE, until};
+use z4_testkit_hosts::Hosts;
 use z4_types::{HostId, Kind, QueueName, ShardId, ShardKind};
 
-/// A test fails after this time. Elections and snapshots can take long on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
-
-/// A host that can be stopped and started again.
-struct Machine {
-    config: Config,
-    port: TcpSocket,
-    dir: PathBuf,
-    host: Option<Host>,
-}
-
+/// The hosts of a test, and what the tests wait for.
 struct Machines {
-    all: Vec<Machine>,
-    _dir: TempDir,
-}
-
-/// Returns hosts named `a`, `b`, and so on, which are not started yet, and their peer ports, which are reserved
-/// for them.
-async fn machines(count: usize) -> (Machines, Vec<TcpListener>) {
-    // The log is shown if a test fails. Another test of this process may have set this up already.
-    let _ = tracing_subscriber::fmt().with_test_writer().try_init();
-    let dir = tempfile::tempdir().expect("a directory");
-    let (mut all, mut listeners) = (Vec::new(), Vec::new());
-    for name in ["a", "b", "c", "d", "e", "f"].into_iter().take(count) {
-        let port = reserve_port();
-        let address = port.local_addr().expect("bound");
-        let listener = TcpListener::bind(address).await.expect("the port is ours");
-        let own = dir.path().join(name);
-        let mut config = Config::single(name, &own);
-        config.bootstrap = false;
-        config.advertise = address.to_string();
-        config.doors = BTreeMap::from([("api".into(), format!("{name}:6355"))]);
-        config.task_shards = 2;
-        config.sizes.segment_bytes = 1 << 20;
-        all.push(Machine { config, port, dir: own, host: None });
-        listeners.push(listener);
-    }
-    (Machines { all, _dir: dir }, listeners)
-}
-
-/// Reserves a port. The socket does not listen, so a host can. While that host is down, no other test gets its port.
-fn reserve_port() -> TcpSocket {
-    let socket = TcpSocket::new_v4().expect("a socket");
-    socket.set_reuseaddr(true).and_then(|()| socket.bind(([127, 0, 0, 1], 0).into())).expect("a port");
-    socket
-}
-
-impl Machine {
-    fn start(&mut self, listener: TcpListener) {
-        let network = Network { runtime: runtime::Handle::current(), listener };
-        self.host = Some(Host::start_with(&self.config, network, |_| {}).expect("starts"));
-    }
-
-    /// Starts the host again, with the same address and the same data.
-    async fn start_again(&mut self) {
-        let address = self.port.local_addr().expect("bound");
-        let bound = until("the port is free", || async { TcpListener::bind(address).await.ok() });
-        let listener = bound.await;
-        self.start(listener);
-    }
-
-    fn handle(&self) -> Handle {
-        self.host.as_ref().expect("runs").handle().clone()
-    }
-
-    fn stop(&mut self) {
-        self.host.take().expect("runs").stop().expect("stops properly");
-    }
-
-    fn address(&self) -> String {
-        self.config.advertise.clone()
-    }
-
-    fn id(&self) -> HostId {
-        self.config.host.clone()
-    }
+    all: Hosts,
 }
 
 impl Machines {
     fn running(&self) -> Vec<Handle> {
-        self.all.iter().filter(|machine| machine.host.is_some()).map(Machine::handle).collect()
+        self.all.running()
     }
 
     /// Waits until every running host has a registry for which `registry` returns true.
@@ -138,7 +61,7 @@ impl Machines {
     /// Pushes a task into `queue`, on any running host that accepts it. Returns the position of that host.
     async fn push(&self, queue: &QueueName) -> usize {
         until("a task is pushed", || async {
-            for (at, machine) in self.all.iter().enumerate().filter(|(_, machine)| machine.host.is_some()) {
+            for (at, machine) in self.all.iter().enumerate().filter(|(_, machine)| machine.is_alive()) {
                 let handle = machine.handle();
                 if handle.leads(handle.shard_of(queue))
                     && let Ok(created) = handle.create(queue.clone(), None, &[task()]).await
@@ -190,18 +113,6 @@ impl Machines {
     }
 }
 
-async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut holds: impl FnMut() -> F) -> T {
-    let waiting = async {
-        loop {
-            if let Some(found) = holds().await {
-                return found;
-            }
-            sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(PATIENCE, waiting).await.unwrap_or_else(|_| panic!("this did not happen in time: {what}"))
-}
-
 fn task() -> NewTask {
     NewTask { payload: vec![7; 10].into(), ..NewTask::default() }
 }
@@ -216,20 +127,8 @@ async fn formed() -> Machines {
 }
 
 async fn formed_with(change: impl Fn(&mut Config)) -> Machines {
-    let (mut machines, listeners) = machines(3).await;
-    machines.all.iter_mut().for_each(|machine| change(&mut machine.config));
-    let peers: Vec<_> = machines.all.iter().map(|machine| (machine.id(), machine.address())).collect();
-    for (machine, listener) in machines.all.iter_mut().zip(listeners) {
-        machine.config.initial_peers.clone_from(&peers);
-        machine.start(listener);
-    }
+    let machines = Machines { all: Hosts::new(3).configure(change).form() };
     machines.have_voters(3).await;
-    // Each host has told the registry its data directory and the address of its door.
-    machines
-        .agree("all have announced themselves", |registry| {
-            registry.members().filter(|host| host.instance != 0 && host.door("api").is_some()).count() == 3
-        })
-        .await;
     machines
 }
 
@@ -261,7 +160,7 @@ async fn a_shard_that_is_created_later_runs_on_all_hosts_and_survives_a_restart(
     };
     is_led(&machines).await;
     machines.all[0].stop();
-    machines.all[0].start_again().await;
+    machines.all[0].start();
     is_led(&machines).await;
 }
 
@@ -271,13 +170,13 @@ async fn three_hosts_form_a_cluster_and_continue_without_one_of_them() {
     let mail = queue("mail");
     let leader = machines.push(&mail).await;
     let shard = machines.all[leader].handle().shard_of(&mail);
-    for machine in &machines.all {
+    for machine in machines.all.iter() {
         let (handle, leader_id) = (machine.handle(), machines.all[leader].id());
         until("every host knows the leader and its door", || async {
             match handle.route(shard, "api") {
                 Route::Here => assert_eq!(handle.identity().host, leader_id),
                 Route::There { host, address } if host == leader_id => {
-                    assert_eq!(address, format!("{host}:6355"));
+                    assert_eq!(address, machines.all[leader].address());
                 }
                 _ => return None,
             }
@@ -289,7 +188,7 @@ async fn three_hosts_form_a_cluster_and_continue_without_one_of_them() {
     let next = machines.push(&mail).await;
     assert_ne!(next, leader);
     machines.count(&mail, 2).await;
-    machines.all[leader].start_again().await;
+    machines.all[leader].start();
     let handle = machines.all[leader].handle();
     until("it follows and has caught up", || async {
         let replicas = handle.replicas().await.ok()?;
@@ -312,16 +211,15 @@ async fn three_hosts_form_a_cluster_and_continue_without_one_of_them() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_grows_from_one_host_to_three_and_shrinks_again() {
-    let (mut machines, listeners) = machines(3).await;
-    let mut listeners = listeners.into_iter();
+    let mut machines = Machines { all: Hosts::new(3) };
     let mail = queue("mail");
     machines.all[0].config.bootstrap = true;
-    machines.all[0].start(listeners.next().expect("three"));
+    machines.all[0].start();
     machines.push(&mail).await;
 
-    machines.all[1].start(listeners.next().expect("three"));
+    machines.all[1].start();
     let (first, waiting) = (machines.all[0].handle(), machines.all[1].handle());
-    let (b, at_b) = (machines.all[1].id(), machines.all[1].address());
+    let (b, at_b) = (machines.all[1].id(), machines.all[1].peer.address());
     assert!(!waiting.is_joined());
     assert_eq!(waiting.create(mail.clone(), None, &[task()]).await.err(), Some(Error::NotJoined));
     assert_eq!(waiting.route(waiting.shard_of(&mail), "api"), Route::Nowhere);
@@ -337,7 +235,7 @@ async fn a_cluster_grows_from_one_host_to_three_and_shrinks_again() {
 
     // The host can ask any member. If that one does not lead the registry, it names the leader.
     machines.all[2].config.join = vec![at_b];
-    machines.all[2].start(listeners.next().expect("three"));
+    machines.all[2].start();
     machines.have_voters(3).await;
     machines.agree("all know all", |registry| registry.members().count() == 3).await;
 
@@ -357,7 +255,7 @@ async fn a_cluster_grows_from_one_host_to_three_and_shrinks_again() {
     machines.count(&mail, 3).await;
 
     machines.all[0].config.bootstrap = false;
-    machines.all[0].start_again().await;
+    machines.all[0].start();
     let removed = machines.all[0].handle();
     until("it is told that it was removed", || async { (!removed.is_joined()).then_some(()) }).await;
     assert_eq!(removed.create(mail.clone(), None, &[task()]).await.err(), Some(Error::Removed));
@@ -374,7 +272,7 @@ async fn a_host_that_has_lost_its_disk_returns_with_new_replicas() {
     let before = replica(&registry);
     machines.all[2].stop();
     std::fs::remove_dir_all(&machines.all[2].dir).expect("the disk is gone");
-    machines.all[2].start_again().await;
+    machines.all[2].start();
     machines
         .agree("the host is admitted with a new disk and new replicas", |registry| {
             registry.is_known()
@@ -459,7 +357,7 @@ async fn a_schedule_fires_each_slot_once_although_the_leader_changes() {
         let Some(at) = machines.all.iter().position(|machine| Some(machine.id()) == leader) else { continue };
         machines.all[at].stop();
         fired = machines.fired(&ticks, name, fired + 2).await.counts.fired;
-        machines.all[at].start_again().await;
+        machines.all[at].start();
     }
     // The schedule is paused, so that nothing changes while we read.
     let info = until("the schedule is paused", || async {

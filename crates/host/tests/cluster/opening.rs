@@ -2,8 +2,7 @@
 
 use tokio::sync::watch;
 use z4_host::{Apply, At, Bytes, Config, Fault, Host, Machines, Outcome, Placement, Read, Store, Time};
-
-use super::until;
+use z4_testkit::until;
 
 /// A machine that fails to open and counts the attempts, until the test sets the count to None.
 struct Unreadable(watch::Sender<Option<u32>>);

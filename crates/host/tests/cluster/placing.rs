@@ -25,19 +25,12 @@ impl Apply for Note {
 
 /// Starts hosts in these zones, and creates a shard with a note in it.
 async fn with_note(zones: &[u8]) -> (Machines, ShardId) {
-    let (mut machines, listeners) = machines(zones.len()).await;
-    let peers: Vec<_> = machines.all.iter().map(|machine| (machine.id(), machine.address())).collect();
-    for ((machine, listener), zone) in machines.all.iter_mut().zip(listeners).zip(zones) {
-        machine.config.initial_peers.clone_from(&peers);
-        machine.config.tags = parse_tags(&format!("zone={zone}")).expect("a tag");
-        machine.config.machines = z4_host::Machines::new().with("note", |_| Note);
-        machine.start(listener);
-    }
-    machines
-        .agree("all have started", |registry| {
-            registry.members().filter(|host| host.announced).count() == zones.len()
-        })
-        .await;
+    let mut zone = zones.iter();
+    let hosts = Hosts::new(zones.len()).configure(|config| {
+        config.tags = parse_tags(&format!("zone={}", zone.next().expect("one each"))).expect("a tag");
+        config.machines = z4_host::Machines::new().with("note", |_| Note);
+    });
+    let machines = Machines { all: hosts.form() };
     let handle = machines.all[0].handle();
     let shard = until("a shard is created", || async {
         handle.add_shard("note", "note", Placement::new()).await.ok()
@@ -86,7 +79,7 @@ async fn six_hosts_keep_one_voter_a_zone_when_a_host_is_lost_and_comes_back() {
         .agree("the host is replaced", |registry| registry.shards_on(&lost) == 1 && is_spread(registry))
         .await;
     match_the_registry(&machines, shard).await;
-    machines.all[victim].start_again().await;
+    machines.all[victim].start();
     machines
         .agree("the host has replicas again", |registry| registry.shards_on(&lost) > 1 && is_spread(registry))
         .await;
@@ -152,7 +145,7 @@ async fn a_deleted_shard_leaves_every_disk_also_that_of_a_host_that_was_away() {
     assert!(new > old);
     assert_eq!(until("the new shard answers", || async { handle.query(new, "").await.ok() }).await.bytes, "");
     drop(handle);
-    machines.all[2].start_again().await;
+    machines.all[2].start();
     match_the_registry(&machines, old).await;
     // A host that is stopped while it deletes the rows goes on with that at its next start.
     for at in 0..3 {
@@ -164,7 +157,7 @@ async fn a_deleted_shard_leaves_every_disk_also_that_of_a_host_that_was_away() {
                 .and_then(|store| store.shards())
                 .expect("reads");
             assert!(stored.contains_key(&ShardId(0)));
-            machines.all[at].start_again().await;
+            machines.all[at].start();
             match_the_registry(&machines, old).await;
             if !stored.contains_key(&old) {
                 break;
@@ -182,7 +175,7 @@ async fn a_host_without_a_replica_finds_the_leader_although_the_first_voter_is_d
     let outsider = machines.all.iter_mut().find(|each| registry.replica_on(shard, &each.id()).is_none());
     let outsider = outsider.expect("four hosts have three replicas");
     outsider.stop();
-    outsider.start_again().await;
+    outsider.start();
     let outsider = outsider.handle();
     until("the leader is known", || async {
         matches!(outsider.route(shard, "api"), Route::There { host, .. } if host != first).then_some(())

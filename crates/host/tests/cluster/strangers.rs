@@ -9,10 +9,11 @@ use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use z4_env::{Clock, Frame, RealClock};
+use z4_testkit::until;
 use z4_transport::{Arrival, Boxed, Handler, Identity, Purpose, Refusal, Transport};
 use z4_types::{ClusterId, HostId};
 
-use crate::{Machines, formed, queue, until};
+use crate::{Machines, formed, queue};
 
 /// The highest term that is accepted. After it, no further election would be possible. Messages with higher terms
 /// are refused.
@@ -74,7 +75,7 @@ async fn a_heartbeat_of_an_unknown_host_does_not_reach_raft() {
     let config = z4_transport::Config::new(identity, 1);
     let stranger = Transport::start(config, listener, Arc::new(Stranger)).expect("starts");
     let addresses: BTreeMap<HostId, String> =
-        machines.all.iter().map(|machine| (machine.id(), machine.address())).collect();
+        machines.all.iter().map(|machine| (machine.id(), machine.peer.address())).collect();
     stranger.set_peers(&addresses);
     let registry = machines.all[0].handle().registry();
     until("its frames have arrived, or it was turned away twice by everybody", || async {
@@ -141,7 +142,7 @@ async fn unknown_hosts_are_forgotten_however_many_names_they_use() {
     let clock = RealClock::new();
     let began = clock.monotonic_ns();
     for number in 0..NAMES {
-        let mut socket = TcpStream::connect(target.address()).await.expect("it listens");
+        let mut socket = TcpStream::connect(target.peer.address()).await.expect("it listens");
         socket.write_all(&hello(cluster, &format!("stranger{number}"), &address)).await.expect("is taken");
         let mut reply = [0; 17];
         socket.read_exact(&mut reply).await.expect("it replies");

@@ -4,7 +4,7 @@
 //! simulation, and in the end every history must be linearizable.
 //!
 //! # Not here
-//! - Random faults: normal seeds have them. CPU time: `z4 bench shards` measures it with real processes.
+//! - Random faults: normal seeds have them. CPU time: `z4-bench shards` measures it with real processes.
 
 use z4_registry::{Command, Placement};
 use z4_types::ShardKind;

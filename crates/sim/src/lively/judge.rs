@@ -22,7 +22,7 @@
 //! # Invariants
 //! - `open` of a queue holds exactly its tasks that have not ended.
 //! # Not here
-//! - Fair shares between groups: see `tests/shares.rs`. Queues without settings: see `model.rs`.
+//! - Fair shares between groups: see `tests/sim/shares.rs`. Queues without settings: see `model.rs`.
 //! # Caveats
 //! - If a queue has a circuit breaker, the judge reads from the rows whether it is open. It only checks that nothing is
 //!   delivered then.

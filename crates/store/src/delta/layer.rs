@@ -10,7 +10,7 @@ use super::{Key, Slot};
 use crate::background::sharing_cpu;
 
 /// Memory that a row takes in addition to its long keys and values, bytes: 72 for key and value in a B-tree node
-/// that is filled as usual, plus the headers of its allocations. Measured with `examples/ceiling.rs`.
+/// that is filled as usual, plus the headers of its allocations. Measured with `benches/ceiling.rs`.
 const ROW_OVERHEAD: usize = 112;
 
 /// Changes of one shard in memory: the newest value of each changed key, or a tombstone if the row was deleted. Only

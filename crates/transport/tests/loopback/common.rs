@@ -5,17 +5,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::mpsc;
-use tokio::time::{interval, timeout};
+use tokio::time::timeout;
 use z4_env::Frame;
+use z4_testkit::{PATIENCE, Port, until};
 use z4_transport::{
     Arrival, Boxed, Config, Handler, Identity, PeerStatus, Purpose, Refusal, Sizes, Timing, Transport,
 };
 use z4_types::{ClusterId, HostId};
-
-/// A test fails if a condition takes longer than this, however busy the machine is.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A handler that passes everything that it receives to the test.
 pub(crate) struct Recorder {
@@ -60,7 +57,7 @@ pub(crate) struct Node {
     pub recorder: Arc<Recorder>,
     pub arrivals: mpsc::UnboundedReceiver<(HostId, Arrival)>,
     /// Bound but not listening. It keeps other tests from getting the port after the transport has stopped.
-    _port: TcpSocket,
+    pub(crate) port: Arc<Port>,
 }
 
 pub(crate) fn host(name: &str) -> HostId {
@@ -88,21 +85,21 @@ pub(crate) fn config(name: &str) -> Config {
     Config { timing, sizes, ..Config::new(identity, 1) }
 }
 
-pub(crate) async fn start_at(config: Config, address: &str) -> Node {
-    let port = TcpSocket::new_v4().expect("a socket");
-    port.set_reuseaddr(true).expect("is set");
-    port.bind(address.parse().expect("an address")).expect("a port on loopback");
-    let listener = TcpListener::bind(port.local_addr().expect("bound")).await.expect("the port is ours");
-    let address = listener.local_addr().expect("a bound listener").to_string();
+/// Starts a host on `port`, which may have belonged to another one.
+pub(crate) fn start_on(config: Config, port: Arc<Port>) -> Node {
     let (sender, arrivals) = mpsc::unbounded_channel();
     let recorder =
         Arc::new(Recorder { arrivals: sender, refuse: Mutex::default(), refused: Mutex::default() });
-    let transport = Transport::start(config, listener, recorder.clone()).expect("a good configuration");
-    Node { transport, address, recorder, arrivals, _port: port }
+    let transport = Transport::start(config, port.listen(), recorder.clone()).expect("a good configuration");
+    Node { transport, address: port.address(), recorder, arrivals, port }
 }
 
-pub(crate) async fn start(name: &str) -> Node {
-    start_at(config(name), "127.0.0.1:0").await
+pub(crate) fn start_with(config: Config) -> Node {
+    start_on(config, Arc::new(Port::reserve()))
+}
+
+pub(crate) fn start(name: &str) -> Node {
+    start_with(config(name))
 }
 
 impl Node {
@@ -115,7 +112,8 @@ impl Node {
     /// Sends a message; if the queue is full, waits until it fits.
     pub(crate) async fn send(&self, to: &str, urgent: bool, body: &[u8]) {
         let to = host(to);
-        until("the lane has room", || self.transport.send(&to, Frame { urgent, body: body.to_vec() })).await;
+        until("the lane has room", async || self.transport.send(&to, Frame { urgent, body: body.to_vec() }))
+            .await;
     }
 
     /// Waits for the next frame that this host receives, and returns it with the name of the sender.
@@ -134,7 +132,7 @@ impl Node {
 
     /// Waits until both connections to `name` exist.
     pub(crate) async fn connected(&self, name: &str) {
-        until("both lanes are connected", || {
+        until("both lanes are connected", async || {
             let status = self.status_of(name);
             status.urgent.connected && status.bulk.connected
         })
@@ -143,18 +141,9 @@ impl Node {
 
     /// Waits until connecting to `name` has failed with an error that contains `text`.
     pub(crate) async fn fails(&self, name: &str, text: &str) {
-        until(text, || self.status_of(name).urgent.last_error.is_some_and(|error| error.contains(text)))
-            .await;
+        until(text, async || {
+            self.status_of(name).urgent.last_error.is_some_and(|error| error.contains(text))
+        })
+        .await;
     }
-}
-
-/// Waits until `condition` returns true.
-pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let mut ticks = interval(Duration::from_millis(1));
-    let held = timeout(PATIENCE, async {
-        while !condition() {
-            ticks.tick().await;
-        }
-    });
-    held.await.unwrap_or_else(|_| panic!("not in time: {what}"));
 }

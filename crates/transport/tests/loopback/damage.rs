@@ -7,9 +7,10 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
 use tokio::net::{TcpListener, TcpStream};
 use z4_env::{Rng, SeededRng};
+use z4_testkit::until;
 use z4_transport::{Config, Timing};
 
-use crate::common::{Node, config, start, start_at, until};
+use crate::common::{Node, config, start, start_with};
 
 /// Starts a proxy that forwards connections to `target`. It leaves handshakes unchanged, and passes later data
 /// through `meddle` while `active` is set.
@@ -71,15 +72,15 @@ fn quiet(name: &str) -> Config {
 
 /// Sends frames through a proxy that damages them, then through the same proxy without damage. Returns both hosts.
 async fn damaged(meddle: impl Fn(&mut Vec<u8>) + Send + Sync + 'static) -> (Node, Node) {
-    let (a, mut b) = (start_at(quiet("a"), "127.0.0.1:0").await, start_at(quiet("b"), "127.0.0.1:0").await);
+    let (a, mut b) = (start_with(quiet("a")), start_with(quiet("b")));
     let active = Arc::new(AtomicBool::new(true));
     let address = proxy(&b.address, Arc::clone(&active), meddle).await;
     a.dial(&[("b", &address)]);
     a.connected("b").await;
     a.send("b", false, b"to be damaged").await;
-    until("the damage is counted", || b.status_of("a").from_bulk.broken > 0).await;
+    until("the damage is counted", async || b.status_of("a").from_bulk.broken > 0).await;
     active.store(false, Ordering::SeqCst);
-    until("the lane was closed", || a.status_of("b").bulk.failures > 0).await;
+    until("the lane was closed", async || a.status_of("b").bulk.failures > 0).await;
     a.connected("b").await;
     a.send("b", false, b"whole").await;
     let arrived = b.body().await;
@@ -112,7 +113,7 @@ async fn a_well_formed_head_that_announces_too_much_closes_the_lane() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn half_a_frame_and_an_end_is_a_broken_lane() {
-    let (a, mut b) = (start_at(quiet("a"), "127.0.0.1:0").await, start_at(quiet("b"), "127.0.0.1:0").await);
+    let (a, mut b) = (start_with(quiet("a")), start_with(quiet("b")));
     let active = Arc::new(AtomicBool::new(true));
     let cut = Arc::new(AtomicBool::new(false));
     // The first chunk is cut in the middle, and the next one ends the connection.
@@ -125,11 +126,11 @@ async fn half_a_frame_and_an_end_is_a_broken_lane() {
     a.dial(&[("b", &address)]);
     a.connected("b").await;
     a.send("b", false, &[1; 1_000]).await;
-    until("half of it has passed", || cut.load(Ordering::SeqCst)).await;
+    until("half of it has passed", async || cut.load(Ordering::SeqCst)).await;
     a.send("b", false, &[2; 1_000]).await;
-    until("the end is counted as damage", || b.status_of("a").from_bulk.broken > 0).await;
+    until("the end is counted as damage", async || b.status_of("a").from_bulk.broken > 0).await;
     active.store(false, Ordering::SeqCst);
-    until("the lane was closed", || a.status_of("b").bulk.failures > 0).await;
+    until("the lane was closed", async || a.status_of("b").bulk.failures > 0).await;
     a.connected("b").await;
     a.send("b", false, b"whole").await;
     assert_eq!(b.body().await, b"whole");
@@ -143,8 +144,7 @@ async fn a_host_that_falls_silent_behind_an_open_connection_is_noticed_by_both()
             Timing { beat: Duration::from_millis(20), silence: Duration::from_millis(500), ..base.timing };
         Config { timing, ..base }
     };
-    let (a, b) =
-        (start_at(impatient("a"), "127.0.0.1:0").await, start_at(impatient("b"), "127.0.0.1:0").await);
+    let (a, b) = (start_with(impatient("a")), start_with(impatient("b")));
     // A proxy that loses the connection: after the handshake it forwards nothing in either direction.
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port on loopback");
     let address = listener.local_addr().expect("a bound listener").to_string();
@@ -166,7 +166,7 @@ async fn a_host_that_falls_silent_behind_an_open_connection_is_noticed_by_both()
     });
     a.dial(&[("b", &address)]);
     a.fails("b", "nothing was received for 500 ms").await;
-    until("b has noticed, too: it had lanes and lost them or saw new ones", || {
+    until("b has noticed, too: it had lanes and lost them or saw new ones", async || {
         b.transport.status().listening.lanes > 2
     })
     .await;
@@ -174,7 +174,7 @@ async fn a_host_that_falls_silent_behind_an_open_connection_is_noticed_by_both()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_bytes_at_the_peer_port_harm_nobody() {
-    let (a, mut b) = (start("a").await, start("b").await);
+    let (a, mut b) = (start("a"), start("b"));
     let mut rng = SeededRng::new(11);
     for round in 0..200 {
         let mut socket = TcpStream::connect(&b.address).await.expect("b listens");
@@ -187,7 +187,7 @@ async fn random_bytes_at_the_peer_port_harm_nobody() {
         // The other side may close the connection before we have written everything.
         let _ = socket.write_all(&bytes).await;
     }
-    until("all were told apart", || {
+    until("all were told apart", async || {
         let seen = b.transport.status().listening;
         seen.foreign + seen.broken + seen.silent + seen.failed == 200
     })

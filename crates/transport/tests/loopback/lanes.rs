@@ -1,12 +1,13 @@
 //! Frames arrive in order, urgent ones overtake bulk ones, and lanes reconnect after any failure.
 
 use z4_env::{Frame, Net};
+use z4_testkit::until;
 use z4_transport::{Arrival, Config, Lane, Sizes};
 
-use crate::common::{Node, config, host, start, start_at, until};
+use crate::common::{Node, config, host, start, start_on, start_with};
 
 async fn pair() -> (Node, Node) {
-    let (a, b) = (start("a").await, start("b").await);
+    let (a, b) = (start("a"), start("b"));
     a.dial(&[("b", &b.address)]);
     (a, b)
 }
@@ -37,7 +38,7 @@ async fn frames_arrive_whole_and_in_order_on_each_lane() {
             3
         };
     }
-    until("all is counted as sent", || {
+    until("all is counted as sent", async || {
         let status = a.status_of("b");
         status.urgent.sent.frames + status.bulk.sent.frames == 600
     })
@@ -86,7 +87,7 @@ async fn an_urgent_frame_passes_a_hundred_megabytes_of_bulk() {
         arrived += 1;
     }
     sender.join().expect("every frame was taken in the end");
-    until("the room is free again", || b.status_of("a").from_bulk.held_bytes == 0).await;
+    until("the room is free again", async || b.status_of("a").from_bulk.held_bytes == 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -98,12 +99,12 @@ async fn a_handler_that_keeps_everything_makes_the_senders_lane_full() {
         ..Sizes::default()
     };
     let small = |name| Config { sizes, ..config(name) };
-    let (a, mut b) = (start_at(small("a"), "127.0.0.1:0").await, start_at(small("b"), "127.0.0.1:0").await);
+    let (a, mut b) = (start_with(small("a")), start_with(small("b")));
     a.dial(&[("b", &b.address)]);
     a.connected("b").await;
     let body = vec![0; 60 << 10];
     // We do not know how much the two sockets can hold. Once they are full, the queue fills up and stays full.
-    until("the lane is full", || {
+    until("the lane is full", async || {
         while a.transport.send(&host("b"), Frame { urgent: false, body: body.clone() }) {}
         b.status_of("a").from_bulk.held_bytes > 900 << 10
     })
@@ -114,7 +115,7 @@ async fn a_handler_that_keeps_everything_makes_the_senders_lane_full() {
     drop(b.next().await);
     let before = b.status_of("a").from_bulk.received.frames;
     drop(b.next().await);
-    until("room makes the reader go on", || b.status_of("a").from_bulk.received.frames > before).await;
+    until("room makes the reader go on", async || b.status_of("a").from_bulk.received.frames > before).await;
     assert_eq!(a.status_of("b").bulk.connects, 1);
 }
 
@@ -123,10 +124,9 @@ async fn a_host_that_restarts_on_its_port_is_found_again() {
     let (a, mut b) = pair().await;
     a.send("b", true, b"before").await;
     assert_eq!(b.body().await, b"before");
-    let address = b.address.clone();
     b.transport.shutdown().await;
-    until("a has noticed", || !a.status_of("b").urgent.connected).await;
-    let mut b = start_at(config("b"), &address).await;
+    until("a has noticed", async || !a.status_of("b").urgent.connected).await;
+    let mut b = start_on(config("b"), b.port.clone());
     a.connected("b").await;
     a.send("b", true, b"after").await;
     assert_eq!(b.body().await, b"after");
@@ -139,9 +139,9 @@ async fn a_new_address_is_dialled_and_the_old_connection_dropped() {
     let (a, mut b) = pair().await;
     a.send("b", false, b"here").await;
     assert_eq!(b.body().await, b"here");
-    let mut elsewhere = start("b").await;
+    let mut elsewhere = start("b");
     a.dial(&[("b", &elsewhere.address)]);
-    until("the old lanes end", || !b.status_of("a").from_bulk.connected).await;
+    until("the old lanes end", async || !b.status_of("a").from_bulk.connected).await;
     a.connected("b").await;
     a.send("b", false, b"there").await;
     assert_eq!(elsewhere.body().await, b"there");
@@ -150,10 +150,10 @@ async fn a_new_address_is_dialled_and_the_old_connection_dropped() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_without_a_listener_costs_a_bounded_queue_and_no_time() {
-    let gone = start("b").await;
+    let gone = start("b");
     let address = gone.address.clone();
     gone.transport.shutdown().await;
-    let a = start("a").await;
+    let a = start("a");
     a.dial(&[("b", &address)]);
     let taken = (0..100_000)
         .filter(|_| a.transport.send(&host("b"), Frame { urgent: true, body: vec![0; 1_000] }))
@@ -162,8 +162,10 @@ async fn a_host_without_a_listener_costs_a_bounded_queue_and_no_time() {
     assert!(taken < 100_000 && status.urgent.dropped.frames > 0, "{taken} taken, {status:?}");
     assert!(status.urgent.waiting.frames <= 8_192 && status.urgent.waiting.bytes <= 8 << 20);
     a.fails("b", "cannot reach").await;
-    until("frames that waited for two attempts are dropped", || a.status_of("b").urgent.waiting.frames == 0)
-        .await;
+    until("frames that waited for two attempts are dropped", async || {
+        a.status_of("b").urgent.waiting.frames == 0
+    })
+    .await;
     assert!(!a.transport.send(&host("nobody"), Frame { urgent: true, body: Vec::new() }));
 }
 
@@ -189,8 +191,8 @@ async fn a_shutdown_sends_what_waits_and_says_goodbye() {
     for number in 0..1_000u32 {
         assert_eq!(b.body().await, number.to_le_bytes());
     }
-    until("its incoming lanes are closed", || !b.status_of("a").from_bulk.connected).await;
-    until("the goodbye is kept until the next failure", || b.status_of("a").urgent.failures > 0).await;
+    until("its incoming lanes are closed", async || !b.status_of("a").from_bulk.connected).await;
+    until("the goodbye is kept until the next failure", async || b.status_of("a").urgent.failures > 0).await;
     assert!(!b.status_of("a").urgent.connected);
 }
 
@@ -201,10 +203,10 @@ async fn a_removed_host_loses_its_lanes_in_both_directions() {
     a.connected("b").await;
     b.connected("a").await;
     a.dial(&[]);
-    until("what a dialled is closed", || !b.status_of("a").from_urgent.connected).await;
+    until("what a dialled is closed", async || !b.status_of("a").from_urgent.connected).await;
     assert!(!a.transport.send(&host("b"), Frame { urgent: true, body: Vec::new() }));
-    until("what b dialled was closed, too", || b.status_of("a").urgent.failures > 0).await;
-    until("b was told", || {
+    until("what b dialled was closed, too", async || b.status_of("a").urgent.failures > 0).await;
+    until("b was told", async || {
         b.recorder
             .refused
             .lock()
@@ -219,13 +221,8 @@ async fn a_removed_host_loses_its_lanes_in_both_directions() {
 async fn dropping_a_transport_frees_its_port_and_its_lanes() {
     let (a, b) = pair().await;
     a.connected("b").await;
-    let address = b.address.clone();
+    let port = b.port.clone();
     drop(b);
-    until("a has noticed", || !a.status_of("b").urgent.connected).await;
-    let mut bound = None;
-    let mut attempts = tokio::time::interval(std::time::Duration::from_millis(1));
-    while bound.is_none() {
-        attempts.tick().await;
-        bound = tokio::net::TcpListener::bind(&address).await.ok();
-    }
+    until("a has noticed", async || !a.status_of("b").urgent.connected).await;
+    drop(port.listen());
 }

@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use z4_testkit::{PATIENCE, until};
 use z4_transport::{Error, Reason, Refusal, ask};
 use z4_types::{ClusterId, Kind};
 
-use crate::common::{PATIENCE, config, host, start, start_at, until};
+use crate::common::{config, host, start, start_on};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_without_a_cluster_asks_and_learns_who_answers() {
-    let b = start("b").await;
+    let b = start("b");
     let mut newcomer = config("n");
     newcomer.identity.cluster = ClusterId(0);
     let answer = ask(&newcomer, &b.address, None, "who are you".into(), PATIENCE).await.expect("b answers");
@@ -20,12 +21,12 @@ async fn a_host_without_a_cluster_asks_and_learns_who_answers() {
     let long =
         ask(&newcomer, &b.address, Some(&host("b")), "long".into(), PATIENCE).await.expect("b answers");
     assert_eq!(long.body, Bytes::from(vec![7; 3 << 20]));
-    until("both are counted", || b.transport.status().listening.asks == 2).await;
+    until("both are counted", async || b.transport.status().listening.asks == 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_question_that_cannot_be_answered_says_why_and_whether_it_was_sent() {
-    let (a, b) = (start("a").await, start("b").await);
+    let (a, b) = (start("a"), start("b"));
     let brief = Duration::from_millis(50);
     let error = a.transport.ask(&b.address, None, "never".into(), brief).await.expect_err("no answer");
     // On a busy machine, the deadline may pass before the end of the handshake.
@@ -50,7 +51,7 @@ async fn a_question_that_cannot_be_answered_says_why_and_whether_it_was_sent() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_overtake_a_slow_one_and_learn_whether_they_were_sent() {
-    let (a, b) = (start("a").await, start("b").await);
+    let (a, b) = (start("a"), start("b"));
     let (name, address) = (host("b"), b.address.clone());
     let call = |question: &'static str| a.transport.call(&name, &address, question.into());
     let others = async {
@@ -62,6 +63,6 @@ async fn calls_overtake_a_slow_one_and_learn_whether_they_were_sent() {
     let (slow, ()) = tokio::join!(call("never"), others);
     assert_eq!(slow.expect_err("b has stopped").kind(), Kind::OutcomeUnknown);
     assert_eq!(call("one").await.expect_err("nobody there").kind(), Kind::Unavailable);
-    let _b = start_at(config("b"), &address).await;
+    let _b = start_on(config("b"), b.port.clone());
     assert_eq!(call("back").await.expect("connects again"), "a: back");
 }

@@ -5,13 +5,14 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
+use z4_testkit::{PATIENCE, until};
 use z4_transport::{Config, Reason, Refusal, Timing};
 use z4_types::ClusterId;
 
-use crate::common::{Node, PATIENCE, config, host, start, start_at, until};
+use crate::common::{Node, config, host, start, start_with};
 
 async fn told(node: &Node, by: &str, reason: Reason) {
-    until("the host was told that it is refused", || {
+    until("the host was told that it is refused", async || {
         let refused = node.recorder.refused.lock().expect("not poisoned");
         refused.iter().any(|(who, refusal)| *who == host(by) && refusal.reason == reason)
     })
@@ -22,31 +23,31 @@ async fn told(node: &Node, by: &str, reason: Reason) {
 async fn a_host_of_another_cluster_is_refused_with_the_reason_on_both_sides() {
     let mut other = config("b");
     (other.identity.cluster, other.identity.cluster_name) = (ClusterId(2), "other".into());
-    let (a, b) = (start("a").await, start_at(other, "127.0.0.1:0").await);
+    let (a, b) = (start("a"), start_with(other));
     a.dial(&[("b", &b.address)]);
     a.fails("b", "refused by the other host: wrong cluster: host b belongs to cluster other").await;
     told(&a, "b", Reason::WrongCluster).await;
-    until("b has counted it", || b.transport.status().listening.refused > 0).await;
+    until("b has counted it", async || b.transport.status().listening.refused > 0).await;
     assert!(!b.status_of("a").from_urgent.connected && b.transport.status().listening.lanes == 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_address_that_has_changed_hands_is_named() {
-    let (a, c) = (start("a").await, start("c").await);
+    let (a, c) = (start("a"), start("c"));
     a.dial(&[("b", &c.address)]);
     a.fails("b", "expected host b, found host c").await;
     told(&a, "b", Reason::NotForYou).await;
     // The other host has the same name, as if an operator had given it twice.
     a.dial(&[("x", &a.address)]);
     a.fails("x", "expected host x, found host a").await;
-    let double = start("c").await;
+    let double = start("c");
     double.dial(&[("c", &c.address)]);
     assert!(double.transport.status().peers.is_empty(), "nobody dials himself");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whom_the_handler_refuses_is_told_and_admitted_once_it_changes_its_mind() {
-    let (a, mut b) = (start("a").await, start("b").await);
+    let (a, mut b) = (start("a"), start("b"));
     let refusal = Refusal::new(Reason::WrongInstance, "host a has another disk; admit it as a replacement");
     b.recorder.refuse.lock().expect("not poisoned").insert(host("a"), refusal);
     a.dial(&[("b", &b.address)]);
@@ -59,18 +60,18 @@ async fn whom_the_handler_refuses_is_told_and_admitted_once_it_changes_its_mind(
     let refusal = Refusal::new(Reason::Removed, "host a was removed");
     b.recorder.refuse.lock().expect("not poisoned").insert(host("a"), refusal);
     b.dial(&[]);
-    until("its lanes are closed", || !b.status_of("a").from_urgent.connected).await;
+    until("its lanes are closed", async || !b.status_of("a").from_urgent.connected).await;
     told(&a, "b", Reason::Removed).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dialer_refuses_who_answers_and_says_so() {
-    let (a, b) = (start("a").await, start("b").await);
+    let (a, b) = (start("a"), start("b"));
     let refusal = Refusal::new(Reason::WrongInstance, "host b has another disk");
     a.recorder.refuse.lock().expect("not poisoned").insert(host("b"), refusal);
     a.dial(&[("b", &b.address)]);
     a.fails("b", "refused by this host: wrong instance: host b has another disk").await;
-    until("b had a lane and lost it", || {
+    until("b had a lane and lost it", async || {
         b.transport.status().listening.lanes > 0 && !b.status_of("a").from_urgent.connected
     })
     .await;
@@ -94,7 +95,7 @@ async fn answering(says: &'static [u8]) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_grpc_or_http_port_is_recognised_and_the_remedy_named() {
-    let a = start("a").await;
+    let a = start("a");
     let settings = answering(&[0, 0, 18, 4, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0]).await;
     a.dial(&[("b", &settings)]);
     a.fails("b", "this is a gRPC or HTTP port; use the peer port (6356 by default)").await;
@@ -111,7 +112,7 @@ async fn a_grpc_or_http_port_is_recognised_and_the_remedy_named() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_grpc_or_http_client_is_closed_and_counted() {
-    let b = start("b").await;
+    let b = start("b");
     for (number, says) in
         [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], b"GET / HTTP/1.1\r\n\r\n"].iter().enumerate()
     {
@@ -120,7 +121,7 @@ async fn a_grpc_or_http_client_is_closed_and_counted() {
         let closed = timeout(PATIENCE, socket.read(&mut [0; 16])).await.expect("closed in time");
         // There was unread data, so closing resets the connection.
         assert!(matches!(closed, Ok(0) | Err(_)));
-        until("it is counted", || b.transport.status().listening.foreign == number as u64 + 1).await;
+        until("it is counted", async || b.transport.status().listening.foreign == number as u64 + 1).await;
     }
 }
 
@@ -130,7 +131,7 @@ async fn silence_has_an_end_on_both_sides() {
         let base = config(name);
         Config { timing: Timing { handshake: Duration::from_millis(50), ..base.timing }, ..base }
     };
-    let (a, b) = (start_at(hasty("a"), "127.0.0.1:0").await, start_at(hasty("b"), "127.0.0.1:0").await);
+    let (a, b) = (start_with(hasty("a")), start_with(hasty("b")));
     let mute = answering(b"").await;
     a.dial(&[("c", &mute)]);
     a.fails("c", "nothing was received for 50 ms").await;
@@ -138,5 +139,5 @@ async fn silence_has_an_end_on_both_sides() {
     socket.write_all(b"z4pe").await.expect("a fresh connection takes four bytes");
     let closed = timeout(PATIENCE, socket.read(&mut [0; 16])).await.expect("closed in time");
     assert!(matches!(closed, Ok(0) | Err(_)));
-    until("it is counted", || b.transport.status().listening.silent == 1).await;
+    until("it is counted", async || b.transport.status().listening.silent == 1).await;
 }

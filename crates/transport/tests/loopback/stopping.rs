@@ -5,7 +5,9 @@ use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Wake, Waker};
 
-use crate::common::{start, until};
+use z4_testkit::until;
+
+use crate::common::start;
 
 /// Tries to listen at the very moment when it is woken, as a task on another thread could.
 struct Successor {
@@ -21,10 +23,10 @@ impl Wake for Successor {
 
 #[tokio::test]
 async fn the_port_is_free_as_soon_as_shutdown_returns() {
-    let a = start("a").await;
+    let a = start("a");
     let successor = Arc::new(Successor { address: a.address, got_port: OnceLock::new() });
     let (shutdown, waker) = (pin!(a.transport.shutdown()), Waker::from(Arc::clone(&successor)));
     assert!(shutdown.poll(&mut Context::from_waker(&waker)).is_pending());
-    until("the transport has ended", || successor.got_port.get().is_some()).await;
+    until("the transport has ended", async || successor.got_port.get().is_some()).await;
     assert_eq!(successor.got_port.get(), Some(&true));
 }

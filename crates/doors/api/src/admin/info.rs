@@ -6,9 +6,9 @@ use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_types::{Duration, ShardId};
 
-use crate::convert::pb_duration;
 use super::shards::leader_of;
 use crate::cluster::pb_role;
+use crate::convert::pb_duration;
 
 /// The shard that stores the registry: the hosts of the cluster and its shards.
 const REGISTRY: ShardId = ShardId(0);

@@ -15,8 +15,8 @@ use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_types::{HostId, Kind, ShardId};
 
-use crate::convert::duration;
 use super::shards::leader_of;
+use crate::convert::duration;
 
 /// How often we check whether there still is data on a host that is being removed.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);

@@ -18,8 +18,8 @@ use z4_proto::status::Failure;
 use z4_proto::{reason, v1};
 use z4_types::{Kind, ShardId};
 
-use crate::convert::timestamp;
 use super::shards::catch_up;
+use crate::convert::timestamp;
 
 /// How many watches can be open. Each holds at most two pages.
 const WATCHES_MAX: usize = 64;

@@ -6,9 +6,9 @@ use z4_grpc::Call;
 use z4_proto::status::Failure;
 use z4_proto::{reason, v1};
 
-use crate::convert::duration;
 use super::messages::host_id;
 use super::shards::catch_up;
+use crate::convert::duration;
 
 pub(super) async fn tag(call: Call<'_>, request: v1::TagHostRequest) -> Result<v1::TagHostResponse, Failure> {
     let host = host_id(request.host, "host")?;

@@ -1,14 +1,9 @@
 //! Tests what the API accepts, and how it names wrong fields.
 
 use bytes::Bytes;
-use z4_proto::Timestamp;
 use z4_types::limits::PAYLOAD_BYTES_MAX;
 
 use super::*;
-
-fn at(seconds: i64, nanos: i32) -> Timestamp {
-    Timestamp { seconds, nanos }
-}
 
 fn span(seconds: i64, nanos: i32) -> PbDuration {
     PbDuration { seconds, nanos }

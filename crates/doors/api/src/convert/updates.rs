@@ -27,7 +27,7 @@ pub(crate) struct Change {
 
 impl Change {
     /// Returns the command that makes this change to one task.
-        pub(crate) fn of(&self, target: Target) -> UpdateTask {
+    pub(crate) fn of(&self, target: Target) -> UpdateTask {
         let Self { due, priority, payload, metadata } = self.clone();
         UpdateTask { target, due, priority, payload, metadata }
     }

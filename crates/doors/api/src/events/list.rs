@@ -16,9 +16,7 @@ use z4_tasks::{EventPage, Events, Position, ResumeToken, Start};
 use z4_types::limits::LIST_PAGE_MAX;
 use z4_types::{BucketId, Kind, QueueName};
 
-use crate::convert::{
-    duration, event_filter, events_start, pb_duration, pb_event, queue_name, resume_token,
-};
+use crate::convert::{duration, event_filter, events_start, pb_duration, pb_event, queue_name, resume_token};
 use crate::moves::{follow, wait_left};
 
 /// How long a call can wait for the first event.

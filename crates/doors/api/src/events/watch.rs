@@ -25,8 +25,8 @@ use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_types::Kind;
 
-use crate::convert::{duration, event_filter, events_start, pb_duration, queue_name};
 use super::list;
+use crate::convert::{duration, event_filter, events_start, pb_duration, queue_name};
 
 /// How many watch streams can be open. Their memory is part of the limits that `budget.rs` in `z4-grpc` adds up.
 pub(super) const WATCHES_MAX: usize = 256;

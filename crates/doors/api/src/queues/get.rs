@@ -5,8 +5,8 @@ use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_types::BucketId;
 
-use crate::convert::queue_name;
 use super::config;
+use crate::convert::queue_name;
 
 pub(super) async fn get(
     call: Call<'_>,

@@ -7,8 +7,8 @@ use z4_proto::v1;
 use z4_tasks::GroupCursor;
 use z4_types::{BucketId, Kind, QueueName};
 
-use crate::convert::{group_name, pb_group, queue_name, set_group};
 use super::accepted;
+use crate::convert::{group_name, pb_group, queue_name, set_group};
 use crate::tasks::{bad_token, hex, page_size, unhex};
 
 /// In a list of groups, the first byte of the page token if the last group on the page has tasks. The number of

@@ -6,8 +6,8 @@ use z4_proto::v1;
 use z4_tasks::command::Pause;
 use z4_types::BucketId;
 
-use crate::convert::queue_name;
 use super::accepted;
+use crate::convert::queue_name;
 
 pub(super) async fn pause(
     call: Call<'_>,

@@ -11,9 +11,9 @@ use z4_proto::v1;
 use z4_tasks::command::{Purge, PurgeCursor};
 use z4_types::{BucketId, QueueName, TaskId, TaskStates};
 
-use crate::convert::{purge_states, queue_name};
 use super::accepted;
 use crate::batches::Batches;
+use crate::convert::{purge_states, queue_name};
 use crate::tasks::{bad_token, hex, unhex};
 
 /// How many tasks one batch deletes. That takes the shard about a millisecond, for which others have to wait.

@@ -6,8 +6,8 @@ use z4_proto::v1;
 use z4_tasks::command::SetMode;
 use z4_types::BucketId;
 
-use crate::convert::{etag, patch, queue_name, set_queue};
 use super::set;
+use crate::convert::{etag, patch, queue_name, set_queue};
 
 pub(super) async fn update(
     call: Call<'_>,

@@ -8,8 +8,8 @@ use z4_proto::v1;
 use z4_tasks::command::SetMode;
 use z4_types::BucketId;
 
-use crate::convert::{queue_name, schedule_name, schedule_patch};
 use super::set;
+use crate::convert::{queue_name, schedule_name, schedule_patch};
 
 pub(super) async fn create(
     call: Call<'_>,

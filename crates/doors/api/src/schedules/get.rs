@@ -5,8 +5,8 @@ use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_types::BucketId;
 
-use crate::convert::{queue_name, schedule_name};
 use super::read;
+use crate::convert::{queue_name, schedule_name};
 
 pub(super) async fn get(
     call: Call<'_>,

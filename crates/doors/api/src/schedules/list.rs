@@ -5,8 +5,8 @@ use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_types::BucketId;
 
-use crate::convert::queue_name;
 use super::shown;
+use crate::convert::queue_name;
 use crate::tasks::{bad_token, hex, page_size, unhex};
 
 pub(super) async fn list(

@@ -6,8 +6,8 @@ use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_types::BucketId;
 
-use crate::convert::{etag, etag_text, queue_name, schedule_name};
 use super::accepted;
+use crate::convert::{etag, etag_text, queue_name, schedule_name};
 
 pub(super) async fn pause(
     call: Call<'_>,

@@ -6,8 +6,8 @@ use z4_proto::v1;
 use z4_tasks::outcome::ScheduleRun;
 use z4_types::BucketId;
 
-use crate::convert::{queue_name, request_id, schedule_name};
 use super::accepted;
+use crate::convert::{queue_name, request_id, schedule_name};
 
 pub(super) async fn run(
     call: Call<'_>,

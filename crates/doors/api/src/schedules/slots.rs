@@ -7,8 +7,8 @@ use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_types::{BucketId, Millis};
 
-use crate::convert::{queue_name, schedule_name, timestamp};
 use super::SLOTS_SHOWN;
+use crate::convert::{queue_name, schedule_name, timestamp};
 
 /// An answer contains at most this many slots, which are times at which the schedule fires.
 const SLOTS_MAX: usize = 100;

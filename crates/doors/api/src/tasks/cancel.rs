@@ -9,10 +9,10 @@ use z4_tasks::command::Target;
 use z4_types::limits::BATCH_TASKS_MAX;
 use z4_types::{BucketId, TaskId};
 
-use crate::convert::{etag_text, queue_name, targets};
 use super::names::Names;
 use super::selection::{Action, all, either};
 use super::split::{Item, Split, check_count, each, failures};
+use crate::convert::{etag_text, queue_name, targets};
 use crate::messages::id_text;
 
 /// One task to cancel, and the etag it must have.

@@ -19,9 +19,9 @@ use z4_proto::v1;
 use z4_types::limits::LEASE_TASKS_MAX;
 use z4_types::{BucketId, QueueName};
 
-use crate::convert::{consumer_name, duration, lease_wish, pb_duration, queue_name};
 use crate::arrivals::{Arrivals, MESSAGE_BYTES_TARGET, Unused, arrivals};
 use crate::consumers::Consumers;
+use crate::convert::{consumer_name, duration, lease_wish, pb_duration, queue_name};
 use crate::messages;
 use crate::moves::wait_left;
 

@@ -16,8 +16,8 @@ use z4_tasks::{ListFilter, PageToken};
 use z4_types::limits::LIST_PAGE_MAX;
 use z4_types::{BucketId, Duration, Millis, QueueName};
 
-use crate::convert::{millis, queue_name};
 use super::stale;
+use crate::convert::{millis, queue_name};
 use crate::filters::{self, Wanted};
 use crate::messages;
 

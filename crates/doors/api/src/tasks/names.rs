@@ -11,8 +11,8 @@ use z4_tasks::command::{Target, Which};
 use z4_types::limits::{BATCH_TASKS_MAX, KEY_BYTES_MAX};
 use z4_types::{BucketId, QueueName};
 
-use crate::convert::{queue_name, task_id};
 use super::split::check_count;
+use crate::convert::{queue_name, task_id};
 
 /// The fields by which a request can name several tasks.
 pub(super) struct Names<'a> {

@@ -46,10 +46,10 @@ use z4_proto::v1::pull_request::{Credit, Detach, Message as In, Open, Settle};
 use z4_types::limits::{CONSUMER_CREDIT_BYTES_MAX, CONSUMER_CREDIT_TASKS_MAX, CONSUMER_ID_BYTES_MAX};
 use z4_types::{BucketId, QueueName, Token};
 
-use crate::convert::{consumer_name, lease_wish, pb_duration, queue_name};
 use super::settle::settle;
 use crate::arrivals::{Arrivals, Sink, Unused, arrivals};
 use crate::consumers::Consumers;
+use crate::convert::{consumer_name, lease_wish, pb_duration, queue_name};
 use crate::messages::leased_task;
 
 /// How many batches of settlements (acks, failures and lease extensions) of one stream can be in progress. Above

@@ -5,8 +5,8 @@ use z4_proto::status::Failure;
 use z4_proto::v1;
 use z4_types::{BucketId, QueueName};
 
-use crate::convert::queue_name;
 use super::list::{bad_token, hex, page_size, unhex};
+use crate::convert::queue_name;
 use crate::messages;
 use crate::moves::{Part, Unread};
 

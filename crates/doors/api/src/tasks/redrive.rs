@@ -9,11 +9,11 @@ use z4_tasks::command::Target;
 use z4_types::limits::BATCH_TASKS_MAX;
 use z4_types::{BucketId, Duration, TaskId};
 
-use crate::convert::{duration, pb_duration, queue_name, targets};
 use super::cancel::names;
 use super::names::Names;
 use super::selection::{Action, all, either};
 use super::split::{Item, Split, check_count, each, failures};
+use crate::convert::{duration, pb_duration, queue_name, targets};
 
 /// The rates that a caller can ask for, in tasks per second.
 const RATES: std::ops::RangeInclusive<f64> = 0.001..=1_000_000.0;

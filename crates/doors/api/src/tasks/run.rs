@@ -7,12 +7,12 @@ use z4_tasks::command::Target;
 use z4_types::limits::BATCH_TASKS_MAX;
 use z4_types::{BucketId, TaskId};
 
-use crate::convert::{queue_name, targets};
 use super::blocked::BlockedGroups;
 use super::cancel::names;
 use super::names::Names;
 use super::selection::{Action, all, either};
 use super::split::{Item, Split, check_count, each, failures};
+use crate::convert::{queue_name, targets};
 
 /// One task to run, and the etag it must have.
 #[derive(Clone)]

@@ -26,11 +26,11 @@ use z4_tasks::outcome::Refusal;
 use z4_tasks::{ListFilter, PageToken, TaskInfo};
 use z4_types::{Duration, Millis, QueueName, TaskState, TaskStates};
 
-use crate::convert::Change;
 use super::blocked::BlockedGroups;
 use super::list::{bad_token, hex, unhex};
 use super::redrive::Spread;
 use crate::batches::Batches;
+use crate::convert::Change;
 use crate::filters::{self, Wanted};
 
 /// The first byte of the page token of a call that changes all tasks that match a filter. The page tokens of lists

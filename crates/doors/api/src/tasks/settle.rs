@@ -8,8 +8,8 @@ use z4_tasks::command::Settlement;
 use z4_types::TaskId;
 use z4_types::limits::{BATCH_BYTES_MAX, SETTLE_BATCH_MAX};
 
-use crate::convert::{pb_settlement, settlement};
 use super::split::{Item, Split, check_count, each, failures};
+use crate::convert::{pb_settlement, settlement};
 
 /// Settles the valid items of a batch. Returns the errors, each with the position of its item in the batch.
 ///

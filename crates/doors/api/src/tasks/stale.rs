@@ -20,8 +20,8 @@ use z4_proto::v1;
 use z4_tasks::PageToken;
 use z4_types::{BucketId, Index, Kind, Millis, QueueName, ShardId, TaskId};
 
-use crate::convert::timestamp;
 use super::list::{Query, bad_token, hex, unhex};
+use crate::convert::timestamp;
 use crate::filters::{self, Wanted};
 use crate::messages;
 

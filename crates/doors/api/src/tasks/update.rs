@@ -6,9 +6,9 @@ use z4_proto::v1;
 use z4_tasks::command::Target;
 use z4_types::BucketId;
 
-use crate::convert::{change, etag, etag_text, queue_name, timestamp};
 use super::names;
 use super::selection::{Action, all, selected};
+use crate::convert::{change, etag, etag_text, queue_name, timestamp};
 use crate::status;
 
 pub(super) async fn one(

@@ -35,7 +35,7 @@ struct Case<'a> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_host_answers_as_etcd_does() {
     let cluster = Cluster::start(1).await;
-    replay(&Client::new(&cluster.members[0].address), 1).await;
+    replay(&Client::new(&cluster.members[0].address()), 1).await;
     cluster.stop();
 }
 
@@ -43,7 +43,7 @@ async fn a_host_answers_as_etcd_does() {
 async fn a_follower_of_three_hosts_answers_as_etcd_does() {
     let cluster = Cluster::start(3).await;
     let follower = (cluster.leader().await + 1) % 3;
-    replay(&Client::new(&cluster.members[follower].address), 3).await;
+    replay(&Client::new(&cluster.members[follower].address()), 3).await;
     cluster.stop();
 }
 

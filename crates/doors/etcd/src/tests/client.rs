@@ -10,8 +10,7 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
-
-use super::hosts::PATIENCE;
+use z4_testkit::PATIENCE;
 
 /// A gRPC codec that passes on encoded messages without decoding them.
 #[derive(Default)]

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
+use z4_testkit::{PATIENCE, until};
 
 use super::client::{Client, Talk};
-use super::hosts::{Cluster, PATIENCE, until_async};
+use super::hosts::Cluster;
 use crate::pb;
 
 const PUTS: u64 = 200;
@@ -52,7 +53,7 @@ async fn events(talk: &mut Talk, last: i64) -> Vec<(i64, Bytes)> {
 async fn a_watcher_misses_nothing_and_a_lease_keeps_its_time_when_the_leader_dies() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
-    let client = |number: usize| Client::new(&cluster.members[(leader + number) % 3].address);
+    let client = |number: usize| Client::new(&cluster.members[(leader + number) % 3].address());
     let (watching, writing) = (client(1), client(2));
     let grant = pb::LeaseGrantRequest { id: 7, ttl: 10_000 };
     writing.ask::<pb::LeaseGrantResponse>("Lease/LeaseGrant", &grant).await.expect("granted");
@@ -84,7 +85,7 @@ async fn a_watch_ends_instead_of_falling_silent_when_the_store_leaves_its_host()
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let leaving = &cluster.members[(leader + 1) % 3];
-    let client = Client::new(&leaving.address);
+    let client = Client::new(&leaving.address());
     let mut watcher = watch_from_the_start(&client).await;
     events(&mut watcher, put(&client, "key", 1).await).await;
     let mut chatty = client.talk("Watch/Watch").await;
@@ -97,9 +98,9 @@ async fn a_watch_ends_instead_of_falling_silent_when_the_store_leaves_its_host()
             ticks.tick().await;
         }
     });
-    let name = &leaving.host.handle().identity().host;
-    let staying = cluster.members[leader].host.handle();
-    until_async("the host is removed", async || staying.remove_peer(name).await.ok()).await;
+    let name = &leaving.host().identity().host;
+    let staying = cluster.members[leader].host();
+    until("the host is removed", async || staying.remove_peer(name).await.ok()).await;
     let end = watcher.next().await.expect_err("the stream ends");
     assert_eq!(end.code(), tonic::Code::Unavailable, "with this code, clients watch again: {end}");
     let ended = tokio::time::timeout(PATIENCE, async { while chatty.next().await.is_ok() {} });

@@ -23,7 +23,7 @@ fn put(key: String, value: Vec<u8>) -> pb::PutRequest {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_of_many_calls_on_one_connection_gets_its_own_answer() {
     let cluster = Cluster::start(1).await;
-    let client = Client::new(&cluster.members[0].address);
+    let client = Client::new(&cluster.members[0].address());
     for expected in [None, Some("first")] {
         let mut calls = JoinSet::new();
         for number in 0..CALLS {
@@ -45,7 +45,8 @@ async fn each_of_many_calls_on_one_connection_gets_its_own_answer() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watcher_that_does_not_read_delays_nobody_and_misses_nothing() {
     let cluster = Cluster::start(1).await;
-    let (slow, other) = (Client::new(&cluster.members[0].address), Client::new(&cluster.members[0].address));
+    let (slow, other) =
+        (Client::new(&cluster.members[0].address()), Client::new(&cluster.members[0].address()));
     let create = pb::WatchCreateRequest { key: "key".into(), range_end: "kez".into(), ..Default::default() };
     let create =
         pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
@@ -76,7 +77,7 @@ async fn a_watcher_that_does_not_read_delays_nobody_and_misses_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nonsense_is_refused_as_etcd_refuses_it_and_harms_nobody() {
     let cluster = Cluster::start(1).await;
-    let client = Client::new(&cluster.members[0].address);
+    let client = Client::new(&cluster.members[0].address());
     let schema = Schema::new(DESCRIPTORS);
     let put = json!({"request_put": {"key": "YQ=="}});
     let compare = |target, result| json!({"compare": [{"key": "YQ==", "target": target, "result": result}]});
@@ -154,7 +155,7 @@ async fn nonsense_is_refused_as_etcd_refuses_it_and_harms_nobody() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_largest_answer_reaches_the_client_of_a_follower_and_a_larger_one_is_explained() {
     let cluster = Cluster::start(3).await;
-    let client = Client::new(&cluster.members[(cluster.leader().await + 1) % 3].address);
+    let client = Client::new(&cluster.members[(cluster.leader().await + 1) % 3].address());
     for number in 0..11 {
         let request = put(format!("k{number}"), vec![0; (15 << 20) / 10 - 100]);
         client.ask::<pb::PutResponse>("KV/Put", &request).await.expect("is set");

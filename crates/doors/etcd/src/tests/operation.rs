@@ -3,9 +3,10 @@
 use prost::Message as _;
 use tonic::{Code, Request};
 use z4_kv::Retention;
+use z4_testkit::until;
 
 use super::client::Client;
-use super::hosts::{Cluster, Member, until_async};
+use super::hosts::{Cluster, Member};
 use crate::pb;
 use crate::pb::kv_client::KvClient;
 use crate::pb::request_op::Request as Operation;
@@ -21,14 +22,14 @@ fn txn(operation: Operation) -> pb::TxnRequest {
 }
 
 async fn metric(member: &Member, name: &str) -> u64 {
-    let find = async || member.upkeep.clone().metrics().await.into_iter().find(|metric| metric.0 == name);
-    until_async(name, find).await.2
+    let find = async || member.doors().clone().metrics().await.into_iter().find(|metric| metric.0 == name);
+    until(name, find).await.2
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_store_compacts_as_its_leader_is_configured_and_the_metrics_show_it() {
     let cluster = Cluster::start(1).await;
-    let (member, client) = (&cluster.members[0], Client::new(&cluster.members[0].address));
+    let (member, client) = (&cluster.members[0], Client::new(&cluster.members[0].address()));
     for key in ["a", "b", "c"].repeat(100) {
         client.ask::<pb::PutResponse>("KV/Put", &put(key)).await.expect("is set");
     }
@@ -37,16 +38,16 @@ async fn the_store_compacts_as_its_leader_is_configured_and_the_metrics_show_it(
     for (name, value) in [("revision", 301), ("compacted_revision", 0), ("keys", 3), ("leases", 1)] {
         assert_eq!(metric(member, &format!("z4_kv_{name}")).await, value, "{name}");
     }
-    tokio::spawn(member.upkeep.clone().retain(Retention { revisions: 10, age_ms: 0 }));
+    tokio::spawn(member.doors().clone().retain(Retention { revisions: 10, age_ms: 0 }));
     let compacted = async || (metric(member, "z4_kv_compacted_revision").await == 291).then_some(());
-    until_async("ten revisions are kept", compacted).await;
+    until("ten revisions are kept", compacted).await;
     cluster.stop();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_half_closed_watch_gets_its_events_and_leaves_nothing_behind() {
     let cluster = Cluster::start(1).await;
-    let (member, client) = (&cluster.members[0], Client::new(&cluster.members[0].address));
+    let (member, client) = (&cluster.members[0], Client::new(&cluster.members[0].address()));
     let create =
         RequestUnion::CreateRequest(pb::WatchCreateRequest { key: "a".into(), ..Default::default() });
     let mut watch = client.listen("Watch/Watch", &pb::WatchRequest { request_union: Some(create) }).await;
@@ -56,17 +57,15 @@ async fn a_half_closed_watch_gets_its_events_and_leaves_nothing_behind() {
     assert_eq!(response.expect("a response").events.len(), 1);
     assert_eq!(metric(member, "z4_kv_watchers").await, 1);
     drop(watch);
-    until_async("the stream is gone", async || {
-        (metric(member, "z4_kv_watch_streams").await == 0).then_some(())
-    })
-    .await;
+    until("the stream is gone", async || (metric(member, "z4_kv_watch_streams").await == 0).then_some(()))
+        .await;
     cluster.stop();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_relayed_command_that_cannot_be_decoded_does_not_reach_the_log() {
     let cluster = Cluster::start(1).await;
-    let client = Client::new(&cluster.members[0].address);
+    let client = Client::new(&cluster.members[0].address());
     let request =
         RunRequest { command: "nonsense".into(), request_id: vec![7; 16].into(), ..Default::default() };
     let refused =
@@ -84,10 +83,10 @@ async fn a_transaction_with_a_request_id_runs_once_although_the_leader_dies() {
         let attempt = async || {
             let mut request = Request::new(txn(Operation::RequestPut(put("a"))));
             request.metadata_mut().insert(z4_proto::KV_REQUEST_ID, id.repeat(32).parse().expect("ASCII"));
-            let mut client = KvClient::connect(format!("http://{}", member.address)).await.ok()?;
+            let mut client = KvClient::connect(format!("http://{}", member.address())).await.ok()?;
             client.txn(request).await.ok()?.into_inner().header
         };
-        until_async("the transaction is answered", attempt).await.revision
+        until("the transaction is answered", attempt).await.revision
     };
     assert_eq!(revision(&cluster.members[leader], "a").await, 2);
     cluster.kill(leader);
@@ -100,12 +99,12 @@ async fn a_transaction_with_a_request_id_runs_once_although_the_leader_dies() {
 async fn only_serializable_reads_work_without_a_majority() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
-    let client = Client::new(&cluster.members[(leader + 1) % 3].address);
+    let client = Client::new(&cluster.members[(leader + 1) % 3].address());
     client.ask::<pb::PutResponse>("KV/Put", &put("a")).await.expect("is set");
     let read = |serializable| pb::RangeRequest { key: "a".into(), serializable, ..Default::default() };
     let count =
         async || client.ask::<pb::RangeResponse>("KV/Range", &read(true)).await.expect("is read").count;
-    until_async("the follower has the key", async || (count().await == 1).then_some(())).await;
+    until("the follower has the key", async || (count().await == 1).then_some(())).await;
     cluster.kill(leader);
     cluster.kill((leader + 2) % 3);
     client.ask::<pb::RangeResponse>("KV/Range", &read(false)).await.expect_err("needs a majority");
@@ -121,7 +120,7 @@ async fn only_serializable_reads_work_without_a_majority() {
 async fn a_repeated_transaction_whose_answer_was_not_kept_says_that_it_was_done() {
     let cluster = Cluster::start(3).await;
     let follower = &cluster.members[(cluster.leader().await + 1) % 3];
-    let mut client = KvClient::connect(format!("http://{}", follower.address)).await.expect("connects");
+    let mut client = KvClient::connect(format!("http://{}", follower.address())).await.expect("connects");
     client.put(pb::PutRequest { value: vec![0; 2_000].into(), ..put("a") }).await.expect("is set");
     for expected in [None, Some(Code::AlreadyExists)] {
         let delete = pb::DeleteRangeRequest { key: "a".into(), prev_kv: true, ..Default::default() };

@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use prost::Message;
 use tonic::Code;
+use z4_testkit::until;
 
 use super::client::Client;
-use super::hosts::{Cluster, until_async};
+use super::hosts::Cluster;
 use crate::pb;
 use crate::proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
@@ -27,8 +28,7 @@ async fn line(client: &Client, name: &str) -> Vec<Bytes> {
 }
 
 async fn until_in_line(client: &Client, name: &str, count: usize) {
-    until_async("so many are in line", async || (line(client, name).await.len() == count).then_some(()))
-        .await;
+    until("so many are in line", async || (line(client, name).await.len() == count).then_some(())).await;
 }
 
 fn lock(client: &Client, lease: i64) -> tokio::task::JoinHandle<Result<LockResponse, tonic::Status>> {
@@ -45,7 +45,7 @@ async fn unlock(client: &Client, key: Bytes) {
 async fn a_lock_has_one_holder_also_when_the_leader_dies_and_waiting_ends_with_the_client() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
-    let client = |number: usize| Client::new(&cluster.members[(leader + number) % 3].address);
+    let client = |number: usize| Client::new(&cluster.members[(leader + number) % 3].address());
     let (one, two) = (client(1), client(2));
     for id in [0xa, 0xb, 0xc] {
         grant(&one, id).await;
@@ -84,7 +84,7 @@ async fn a_lock_has_one_holder_also_when_the_leader_dies_and_waiting_ends_with_t
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_election_has_one_leader_whom_everybody_can_observe() {
     let cluster = Cluster::start(1).await;
-    let client = Client::new(&cluster.members[0].address);
+    let client = Client::new(&cluster.members[0].address());
     let name = Bytes::from_static(b"boss");
     let who = LeaderRequest { name: name.clone() };
     let leader = async || client.ask::<LeaderResponse>("v3electionpb.Election/Leader", &who).await;

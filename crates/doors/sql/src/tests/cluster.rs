@@ -1,9 +1,10 @@
 //! Any host answers, from one view of each shard, and a statement ends properly when hosts die.
 
 use z4_sql::Table;
+use z4_testkit::until_blocking;
 use z4_types::QueueName;
 
-use super::hosts::{MAIL, Member, ask, begin, code, dated, patient, start, until};
+use super::hosts::{MAIL, Member, ask, begin, code, dated, patient, start};
 use super::tables::{all_of, fill};
 use crate::client::Client;
 
@@ -14,7 +15,7 @@ fn three() -> [Member; 3] {
     // A shard's leadership soon moves to its preferred host, and then stays there.
     let shard = hosts[0].host.handle().shard_of(&QueueName::new("mail").expect("valid"));
     hosts.swap(0, shard.0 as usize % 3);
-    until("the preferred host leads", || hosts[0].host.handle().leads(shard));
+    until_blocking("the preferred host leads", || hosts[0].host.handle().leads(shard));
     hosts
 }
 
@@ -36,7 +37,7 @@ fn every_host_gives_the_same_answers_and_returns_its_views() {
         let [a, b, c] = hosts.each_ref().map(|host| host.client().query(&all_of(table)).expect("answers"));
         assert!(!a.is_empty() && a == b && b == c, "{table:?}");
     }
-    until("no view is lent", || hosts.iter().all(|host| host.metric("lent_views") == 0));
+    until_blocking("no view is lent", || hosts.iter().all(|host| host.metric("lent_views") == 0));
 }
 
 #[test]
@@ -56,7 +57,7 @@ fn a_leader_that_dies_during_a_statement_gives_an_error_and_the_next_statement_w
     let mut client = halfway(&second);
     leader.kill();
     assert_eq!(code(client.until_eof()), 1205);
-    until("another host leads", || ask(&mut client, &format!("SELECT COUNT(*) {MAIL}")) == "2000");
+    until_blocking("another host leads", || ask(&mut client, &format!("SELECT COUNT(*) {MAIL}")) == "2000");
 }
 
 #[test]
@@ -68,7 +69,7 @@ fn a_view_expires_if_the_host_that_reads_it_dies() {
     client.until_eof().expect("the columns");
     assert_eq!(hosts[0].metric("lent_views"), 1);
     hosts[1].kill();
-    until("the view has expired", || hosts.iter().all(|host| host.metric("lent_views") == 0));
+    until_blocking("the view has expired", || hosts.iter().all(|host| host.metric("lent_views") == 0));
 }
 
 #[test]
@@ -76,10 +77,12 @@ fn stale_statements_work_without_a_majority_and_say_what_they_have_read() {
     let [mut leader, mut other, last] = three();
     let (client, count) = (&mut last.client(), format!("SELECT COUNT(*) {MAIL}"));
     assert_eq!(ask(client, "SET z4_stale = 1"), "");
-    until("the last host has the tasks", || ask(client, &count) == "2000");
+    until_blocking("the last host has the tasks", || ask(client, &count) == "2000");
     leader.kill();
     other.kill();
-    until("the others are gone", || ask(client, "SELECT COUNT(*) FROM hosts WHERE reachable") == "1");
+    until_blocking("the others are gone", || {
+        ask(client, "SELECT COUNT(*) FROM hosts WHERE reachable") == "1"
+    });
     assert_eq!(ask(client, &count), "2000");
     let freshness = ask(client, "SELECT @@z4_freshness");
     assert!(
@@ -100,10 +103,10 @@ fn statements_see_every_queue_once_while_buckets_move() {
     let mut clients = hosts.each_ref().map(Member::client);
     let count = "SELECT COUNT(*), COUNT(DISTINCT name), SUM(waiting) FROM queues";
     assert_eq!(ask(&mut clients[2], "SET z4_stale = 1"), "");
-    until("the last host has all queues", || ask(&mut clients[2], count) == "30,30,300");
+    until_blocking("the last host has all queues", || ask(&mut clients[2], count) == "30,30,300");
     let handle = hosts[0].host.handle();
     let new = hosts[0].call(handle.add_shard("tasks", "more", z4_host::Placement::new()));
-    until("all buckets have moved", || {
+    until_blocking("all buckets have moved", || {
         let is_done = handle.bucket_progress(new).is_done();
         clients.iter_mut().for_each(|client| assert_eq!(ask(client, count), "30,30,300"));
         is_done

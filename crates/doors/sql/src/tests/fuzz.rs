@@ -5,8 +5,9 @@ use std::net::{Shutdown, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use z4_env::{Rng as _, SeededRng};
+use z4_testkit::until_blocking;
 
-use super::hosts::{ask, one, until};
+use super::hosts::{ask, one};
 use crate::wire::encode::Packets;
 
 const COMMANDS: [&[u8]; 9] = [
@@ -64,7 +65,7 @@ fn damaged_packets_cause_no_panic_and_leave_nothing_behind() {
         assert!(!HAS_PANICKED.load(Relaxed), "seed {seed}");
     }
     assert!(host.metric("statements_total") > 2_000, "most conversations got beyond the login");
-    until("nothing is left", || {
+    until_blocking("nothing is left", || {
         ["connections", "busy_threads", "buffer_bytes"].map(|name| host.metric(name)) == [0; 3]
     });
     assert_eq!(ask(&mut host.client(), "SELECT 1"), "1");

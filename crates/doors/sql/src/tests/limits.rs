@@ -3,7 +3,9 @@
 use std::io::Write as _;
 use std::time::Duration;
 
-use super::hosts::{ENDLESS, MAIL, Member, ask, begin, code, dated, one, patient, start, until};
+use z4_testkit::until_blocking;
+
+use super::hosts::{ENDLESS, MAIL, Member, ask, begin, code, dated, one, patient, start};
 use super::sessions::prepare;
 use crate::Config;
 use crate::client::Client;
@@ -13,13 +15,15 @@ use crate::processes::{CONNECTIONS_MAX, Processes};
 fn busy(host: &Member) -> Client {
     let mut client = host.client();
     begin(&mut client, ENDLESS);
-    until("the statement runs", || host.metric("busy_threads") == 1);
+    until_blocking("the statement runs", || host.metric("busy_threads") == 1);
     client
 }
 
 #[track_caller]
 fn comes_to_rest(host: &Member) {
-    until("threads and buffers are free", || host.metric("busy_threads") + host.metric("buffer_bytes") == 0);
+    until_blocking("threads and buffers are free", || {
+        host.metric("busy_threads") + host.metric("buffer_bytes") == 0
+    });
 }
 
 #[test]
@@ -56,7 +60,9 @@ fn the_time_limit_ends_endless_statements_and_those_that_nobody_reads() {
     let mut deaf = host.client();
     begin(&mut deaf, &format!("SELECT REPEAT('x', 100000) {MAIL}"));
     assert_eq!(ask(&mut host.client(), ENDLESS), "error 3024");
-    until("both have ended", || host.metric("timeouts_total") == 2 && host.metric("busy_threads") == 0);
+    until_blocking("both have ended", || {
+        host.metric("timeouts_total") == 2 && host.metric("busy_threads") == 0
+    });
     assert_eq!(code(deaf.result()), 3024, "the error follows whole rows");
     comes_to_rest(&host);
 }
@@ -117,7 +123,7 @@ fn a_view_that_is_never_read_expires_long_before_its_statement_would() {
     let host = one();
     let request = OpenRequest { bucket: None, shard: 1, stale: true, keep_ms: u64::MAX };
     host.call(host.sql.views.open(tonic::Request::new(request)));
-    until("the view has expired", || host.metric("lent_views") == 0);
+    until_blocking("the view has expired", || host.metric("lent_views") == 0);
 }
 
 #[test]

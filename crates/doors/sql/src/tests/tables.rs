@@ -185,7 +185,7 @@ fn grpc_answers_like_the_mysql_port() {
     let answer = host.call(host.api.sql(&format!("SELECT payload AS p, consumer {MAIL}"), true));
     let cells: Vec<_> = answer.rows[0].cells.iter().map(|cell| cell.value.as_deref()).collect();
     assert_eq!((&*answer.columns[0].name, &cells[..]), ("p", &[Some(&b"7"[..]), None][..]));
-    assert!(answer.freshness.contains("host host0, index "), "{}", answer.freshness);
+    assert!(answer.freshness.contains("host a, index "), "{}", answer.freshness);
     let refused = host.call(async { host.api.sql("DELETE FROM tasks", false).await.err().ok_or("no error") });
     assert!(refused.message().ends_with("(MySQL error 1290)"), "{refused}");
 }

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use tokio::net::TcpListener;
-use tokio::time::{interval, timeout};
 use z4_env::{Clock, RealClock};
 use z4_tasks::command::NewTask;
+use z4_testkit::until;
 use z4_types::{Millis, QueueName, ShardId};
 
 use super::*;
@@ -15,8 +15,6 @@ use crate::config::Config;
 use crate::handle::Handle;
 use crate::running::{Host, Network};
 
-/// A test fails after this time. It normally takes seconds, but more on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
 const HOUR_MS: i64 = 3_600_000;
 /// How exact the measured differences must be, milliseconds. This is more than a round trip takes on a busy machine.
 const NEAR_MS: u64 = 1_500;
@@ -92,16 +90,6 @@ async fn cluster(dir: &Path, ahead_ms: &[i64]) -> Vec<Machine> {
         Machine { id: config.host, clock, host: host.expect("starts") }
     })
     .collect()
-}
-
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let mut ticks = interval(Duration::from_millis(20));
-    let held = timeout(PATIENCE, async {
-        while !holds().await {
-            ticks.tick().await;
-        }
-    });
-    held.await.unwrap_or_else(|_| panic!("this did not happen in time: {what}"));
 }
 
 /// Pushes a task into a queue of each shard, on the host that leads it.

@@ -1,0 +1,560 @@
+//! `z4-bench`: measures what this machine can do, and how much of it z4 uses.
+//!
+//! First it measures the limits of the machine: fdatasync with writes like those of the log, and gRPC streams with
+//! nothing behind them. Then each benchmark runs several times against a new server process (or against a running
+//! host). The printed figures are the medians. z4 always syncs before it says OK, so there is no option for that.
+//!
+//! The load generator shares the machine with the server and must use little CPU. So it encodes frames once ([`wire`])
+//! and does not fully decode answers. It is therefore faster than a client library, but that does not make the server
+//! faster.
+//!
+//! # Caveats
+//! - On a shared machine, absolute figures vary by a fifth from one minute to the next. Compare ratios within a run.
+
+mod bulk;
+mod ceilings;
+mod cgroup;
+mod comparison;
+mod echo;
+mod hardware;
+mod kv;
+mod large;
+mod link;
+mod machine;
+mod neighbour;
+mod overload;
+mod paced;
+mod report;
+mod schedule;
+mod split;
+mod sql;
+mod sustained;
+mod sync;
+mod target;
+mod throughput;
+mod usage;
+mod wire;
+mod zones;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context, Result, ensure};
+use clap::{Parser, Subcommand, ValueEnum};
+use z4_testkit::{run_until_signal, say};
+
+use comparison::compare;
+use hardware::Hardware;
+use report::{Document, Sample, figures};
+use target::{Source, Target};
+
+/// The same allocator as in the server, because the benchmarks of state machines run hosts in this program.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
+/// Version of the format in which results are printed as JSON.
+const FORMAT: u32 = 1;
+/// Exit code after SIGINT or SIGTERM, as in shells.
+const INTERRUPTED: u8 = 130;
+
+/// The benchmarks that `z4-bench` can run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub(crate) enum What {
+    /// All benchmarks. They take about twenty minutes and several GB of disk space
+    All,
+    /// The limits of this machine: how fast it writes to the disk, and answers gRPC calls that do nothing. Measured
+    /// before the benchmarks of tasks
+    Ceilings,
+    /// Tasks pushed per second, in batches through gRPC streams
+    Push,
+    /// Tasks consumed and acked per second, from those that `push` has created
+    Consume,
+    /// Tasks per second that are pushed, delivered and acked, all at the same time and with a limited backlog
+    Cycle,
+    /// Time from the push of a task to its delivery, at a fixed rate
+    E2e,
+    /// How late delayed tasks are delivered; none may be early
+    Delayed,
+    /// Calls per second that create one task each, with many callers and with a single one
+    Sync,
+    /// The same as `cycle`, once without groups, and once with a hundred groups and all limits
+    Groups,
+    /// How long the tasks of a hundred small groups wait, alone and next to a group with a million due tasks
+    Neighbour,
+    /// How long calls such as stats and pause take for a queue with ten million tasks, and pushes while tasks are
+    /// purged
+    Large,
+    /// How long it takes to change fifty thousand tasks with a filter, and to push other tasks at the same time
+    Bulk,
+    /// Create millions of tasks for next month, restart the server after kill -9, then look up and cancel some of
+    /// them
+    Sustained,
+    /// How the server survives a minute with producers that ignore all its requests to slow down
+    Overload,
+    /// Proposals and queries per second of a state machine on three hosts, called inside their processes. Each host has
+    /// --producers callers, which send --batch commands at a time
+    Machine,
+    /// How long it takes to create a thousand shards on three hosts, how much CPU they use when idle, and how they
+    /// recover from kill -9
+    Shards,
+    /// Puts, gets and ranges per second in the key-value store
+    Kv,
+    /// How long a page of 500 keys takes, in a list of a thousand keys and in one of a million
+    KvPages,
+    /// Create ten million keys, restart after kill -9, and read them all; shows the memory
+    KvLarge,
+    /// How much longer puts take while the history of the key-value store is compacted
+    KvCompaction,
+    /// How much longer puts take while ten thousand watchers get a change each second
+    KvWatchers,
+    /// How much longer puts take while ten thousand leases end in the same second
+    KvLeases,
+    /// How long SQL statements over a million tasks take, and how much longer pushes take meanwhile
+    Sql,
+    /// Six hosts in three zones: how long pushes take while a host and a zone fail, and how soon replicas are replaced
+    Zones,
+    /// How long pushes take while a task shard with a million tasks moves to another host, and while it is split
+    Split,
+}
+
+impl What {
+    /// The benchmarks that run if the user names none. Together they take only a few minutes.
+    const STANDARD: [Self; 6] =
+        [Self::Push, Self::Consume, Self::Cycle, Self::E2e, Self::Delayed, Self::Sync];
+
+    /// The benchmarks of the key-value store.
+    const KV: [Self; 6] =
+        [Self::Kv, Self::KvPages, Self::KvLarge, Self::KvCompaction, Self::KvWatchers, Self::KvLeases];
+
+    /// Returns whether the benchmark takes so long that it is run only once, even if `--runs` asks for more.
+    fn is_long(self) -> bool {
+        matches!(
+            self,
+            Self::Large | Self::Sustained | Self::Overload | Self::KvLarge | Self::Split | Self::Sql
+        )
+    }
+}
+
+/// The format in which the results are printed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Output {
+    /// A table that is easy to read.
+    Table,
+    /// A JSON document.
+    Json,
+}
+
+/// Measure what this machine can do, and how much of it z4 uses. It starts the program z4 from its own folder.
+#[derive(Debug, Parser)]
+#[command(
+    name = "z4-bench",
+    version,
+    max_term_width = 110,
+    args_conflicts_with_subcommands = true,
+    disable_help_subcommand = true
+)]
+#[command(after_help = "Examples:
+  z4-bench                                   the default benchmarks on a new server, about four minutes
+  z4-bench push consume --runs 5             only these two, median of five runs
+  z4-bench sync --against ./z4-old --runs 7  is this build faster than that one?
+  z4-bench cycle --data /mnt/nvme            use another disk
+  z4-bench e2e --rate 5000 -o json           JSON on stdout, progress on stderr
+  z4-bench push -t db1:6355                  measure a running host, in new queues
+  z4-bench sustained --tasks 1000000         one million tasks instead of five
+  z4-bench groups neighbour                  what groups cost, and what they gain
+  z4-bench kv --hosts 3 --etcd /usr/bin/etcd the key-value store, and etcd with the same load
+  z4-bench sql --mariadb /usr/sbin/mariadbd  SQL, and MariaDB with the same tasks
+  z4-bench machine --batch 100               a state machine of the library, on three hosts
+  z4-bench overload --memory 512M            limit the server's memory (needs root)
+
+Exit code: 0 success, 1 a run failed or a promise was broken (a task was early, missing or miscounted), 130 interrupted.")]
+struct Arguments {
+    #[command(subcommand)]
+    part: Option<Part>,
+    /// The benchmarks to run. Default: push consume cycle e2e delayed sync. Example: z4-bench e2e
+    #[arg(value_enum, value_name = "WHAT")]
+    what: Vec<What>,
+    /// Measure a running host instead of starting one. The tasks of sync, neighbour, large, bulk, sustained and
+    /// overload stay there, in queues named z4-bench/…. Example: -t localhost:6355
+    #[arg(short = 't', long, value_name = "HOST:PORT")]
+    target: Option<String>,
+    /// Number of hosts to start, all on this machine. Example: --hosts 3
+    #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=7), conflicts_with = "target")]
+    hosts: u64,
+    /// Compare with another build of z4: the servers of both take turns. For machine and shards, its z4-bench must be
+    /// in the same folder. Can be given several times. Example: --against ./z4-old
+    #[arg(long, value_name = "PROGRAM", value_parser = |path: &str| std::fs::canonicalize(path), conflicts_with = "target")]
+    against: Vec<PathBuf>,
+    /// Where to create the temporary folder for the servers' data. This decides which disk is measured. Example: --data
+    /// /mnt/nvme
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// Output format. Example: -o json
+    #[arg(short = 'o', long, value_enum, default_value = "table")]
+    output: Output,
+    /// How often to run each benchmark; the median of the runs is shown. Long benchmarks run only once. Example:
+    /// --runs 1
+    #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=100))]
+    runs: u64,
+    /// Duration of each benchmark in seconds. Default: cycle, groups and e2e 10, sync 5, delayed 20, overload 60, kv and
+    /// kv-pages 3, kv-watchers and machine 5, shards 20. The others have no fixed duration. Example: --seconds 30
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=3_600))]
+    seconds: Option<u64>,
+    /// Number of tasks. Default: push, consume, neighbour, split and sql 1,000,000, delayed 100,000, sustained 5,000,000, large
+    /// 10,000,000, bulk 50,000. Example: --tasks 200000
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1_000..=1_000_000_000))]
+    tasks: Option<u64>,
+    /// Number of keys, watchers or leases. Default: kv and kv-compaction 100,000, kv-pages 1,000,000, kv-large
+    /// 10,000,000, kv-watchers and kv-leases 10,000. Example: --keys 50000
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1_000..=1_000_000_000))]
+    keys: Option<u64>,
+    /// For the key-value store: also measure this etcd server, with as many hosts and the same load. Example: --etcd
+    /// /usr/bin/etcd
+    #[arg(long, value_name = "PROGRAM", conflicts_with_all = ["target", "memory"])]
+    etcd: Option<PathBuf>,
+    /// For sql: also measure this MariaDB server, with the same tasks. Example: --mariadb /usr/sbin/mariadbd
+    #[arg(long, value_name = "PROGRAM", conflicts_with = "target")]
+    mariadb: Option<PathBuf>,
+    /// For shards: how many to create. Example: --shards 5000
+    #[arg(long, value_name = "COUNT", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=16_000))]
+    shards: u32,
+    /// For e2e, zones and split: how many tasks to push per second. Example: --rate 10000
+    #[arg(long, value_name = "COUNT", default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(1..=100_000))]
+    rate: u64,
+    /// Size of each payload or value, in bytes. Example: --payload 1000
+    #[arg(long, value_name = "BYTES", default_value_t = 200, value_parser = clap::value_parser!(u64).range(16..=1_000_000))]
+    payload: u64,
+    /// Tasks per pushed batch. Example: --batch 100
+    #[arg(long, value_name = "COUNT", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=8_192))]
+    batch: u32,
+    /// Number of producers, each with its own connection. Example: --producers 1
+    #[arg(long, value_name = "COUNT", default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=1_000))]
+    producers: u64,
+    /// Number of consumers, each with its own connection. Example: --consumers 16
+    #[arg(long, value_name = "COUNT", default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=1_000))]
+    consumers: u64,
+    /// How many batches a producer may send before the first one is answered. Example: --window 2
+    #[arg(long, value_name = "COUNT", default_value_t = 8, value_parser = clap::value_parser!(u64).range(1..=1_000))]
+    window: u64,
+    /// How many tasks a consumer may hold at a time. Example: --credit 1000
+    #[arg(long, value_name = "COUNT", default_value_t = 4_000, value_parser = clap::value_parser!(u32).range(4..=10_000))]
+    credit: u32,
+    /// For sync and shards: number of callers at the same time. Example: --callers 256
+    #[arg(long, value_name = "COUNT", default_value_t = 32, value_parser = clap::value_parser!(u64).range(2..=10_000))]
+    callers: u64,
+    /// For cycle: how many tasks may be pushed but not acked yet. Example: --outstanding 5000
+    #[arg(long, value_name = "COUNT", default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
+    outstanding: u32,
+    /// Memory limit for the started server; needs Linux and root. Example: --memory 512M
+    #[arg(long, value_name = "SIZE", value_parser = cgroup::parse_size, conflicts_with = "target")]
+    memory: Option<u64>,
+}
+
+/// Processes that the benchmarks start.
+#[derive(Debug, Subcommand)]
+enum Part {
+    /// One process of `z4-bench machine` and `z4-bench shards`
+    #[command(hide = true)]
+    Host(machine::host::Arguments),
+}
+
+/// The options that all benchmarks use.
+#[derive(Debug, Clone)]
+pub(crate) struct Plan {
+    seconds: Option<u64>,
+    tasks: Option<u64>,
+    keys: Option<u64>,
+    etcd: Option<PathBuf>,
+    mariadb: Option<PathBuf>,
+    shards: u32,
+    rate: u64,
+    payload: usize,
+    batch: u32,
+    producers: usize,
+    consumers: usize,
+    window: usize,
+    credit: u32,
+    callers: usize,
+    outstanding: u32,
+}
+
+impl Plan {
+    fn new(arguments: &Arguments) -> Self {
+        let count = |value: u64| usize::try_from(value).expect("bounded by the options");
+        Self {
+            seconds: arguments.seconds,
+            tasks: arguments.tasks,
+            keys: arguments.keys,
+            etcd: arguments.etcd.clone(),
+            mariadb: arguments.mariadb.clone(),
+            shards: arguments.shards,
+            rate: arguments.rate,
+            payload: count(arguments.payload),
+            batch: arguments.batch,
+            producers: count(arguments.producers),
+            consumers: count(arguments.consumers),
+            window: count(arguments.window),
+            credit: arguments.credit,
+            callers: count(arguments.callers),
+            outstanding: arguments.outstanding,
+        }
+    }
+
+    /// Returns a value for the key-value store.
+    fn value(&self) -> bytes::Bytes {
+        vec![b'x'; self.payload].into()
+    }
+}
+
+fn main() -> ExitCode {
+    let arguments = Arguments::parse();
+    let result = match &arguments.part {
+        Some(Part::Host(arguments)) => machine::host::run(arguments),
+        None => run(&arguments),
+    };
+    result.unwrap_or_else(|error| {
+        eprintln!("z4-bench: {error:#}");
+        ExitCode::FAILURE
+    })
+}
+
+/// Runs the benchmarks. Results go to stdout, progress to stderr.
+///
+/// # Errors
+/// If a folder or a server cannot be created, or the limits cannot be measured. Errors in a benchmark are printed with
+/// its results and lead to exit code 1.
+fn run(arguments: &Arguments) -> Result<ExitCode> {
+    let Some(document) = run_until_signal(measure(arguments))? else {
+        eprintln!("interrupted; the servers are stopped and their folder is removed");
+        return Ok(ExitCode::from(INTERRUPTED));
+    };
+    match arguments.output {
+        Output::Table => say!("{}", document.table().trim_end_matches('\n')),
+        Output::Json => say!("{}", serde_json::to_string_pretty(&document)?),
+    }
+    Ok(if document.failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+async fn measure(arguments: &Arguments) -> Result<Document> {
+    let plan = Plan::new(arguments);
+    let dir = arguments.data.clone().unwrap_or_else(std::env::temp_dir);
+    let source = match &arguments.target {
+        Some(address) => Source::Running(address.clone()),
+        None => Source::Child(dir.clone(), usize::try_from(arguments.hosts)?),
+    };
+    let hardware = Hardware::read(&dir);
+    let mut warnings = Vec::new();
+    if hardware.is_memory_only() {
+        let text = "the data is on a file system in memory, where fdatasync costs nothing; choose a disk with --data";
+        warnings.push(text.to_owned());
+    }
+    if hardware.load_1min > hardware.cores as f64 / 2.0 {
+        warnings
+            .push(format!("the machine was already busy before the benchmark (load {})", hardware.load_1min));
+    }
+    let wanted = wanted(&arguments.what);
+    let program =
+        std::env::current_exe().context("cannot find the path of this program")?.with_file_name("z4");
+    ensure!(
+        arguments.target.is_some() || wanted.is_empty() || program.is_file(),
+        "the server {} is missing; build both programs: cargo build --profile dist -p z4 -p z4-bench",
+        program.display()
+    );
+    // Cargo names the folder after the profile.
+    if program.parent().is_some_and(|folder| folder.ends_with("debug") || folder.ends_with("demo")) {
+        warnings.push("this build is only partly optimised; build with --profile dist".to_owned());
+    }
+    if let Source::Running(_) = source {
+        // Check this first, so that a wrong address does not cost the user half a minute.
+        Target::open(&source, None, &program).await?;
+    }
+    let mut ceilings = Vec::new();
+    // The key-value store is compared with etcd instead, and SQL with MariaDB.
+    if arguments.what.is_empty()
+        || !arguments.what.iter().all(|what| {
+            What::KV.contains(what)
+                || [What::Sql, What::Machine, What::Shards, What::Split, What::Zones].contains(what)
+        })
+    {
+        eprintln!("ceilings …");
+        ceilings = figures(&ceilings::run(&plan, &dir).await.context("ceilings")?, &[]);
+    }
+    let (rounds, failures) = take_turns(arguments, &wanted, &plan, &source, &program).await;
+    let others = arguments.against.iter().zip(&rounds[1..]);
+    let comparisons = others.flat_map(|(path, theirs)| compare(&path.to_string_lossy(), &rounds[0], theirs));
+    Ok(Document {
+        format: FORMAT,
+        program: concat!("z4-bench ", env!("CARGO_PKG_VERSION")),
+        hardware,
+        settings: settings(arguments),
+        results: figures(&rounds[0].concat(), &ceilings),
+        comparisons: comparisons.collect(),
+        ceilings,
+        warnings,
+        failures,
+    })
+}
+
+/// Runs the benchmarks on this build and on those of `--against`. Returns the samples by build and round, with this
+/// build first, and what has failed.
+async fn take_turns(
+    arguments: &Arguments,
+    wanted: &[What],
+    plan: &Plan,
+    source: &Source,
+    ours: &Path,
+) -> (Vec<Vec<Vec<Sample>>>, Vec<String>) {
+    let others = arguments.against.iter().map(PathBuf::as_path);
+    let mut builds: Vec<_> = [ours].into_iter().chain(others).enumerate().collect();
+    let (mut rounds, mut failures) = (vec![Vec::new(); builds.len()], Vec::new());
+    for what in wanted {
+        let runs = if what.is_long() { 1 } else { arguments.runs };
+        for run in 1..=runs {
+            for &(build, program) in &builds {
+                let with = if build == 0 { String::new() } else { format!(" with {}", program.display()) };
+                let run = format!("run {run} of {runs}{with}");
+                let found =
+                    one(*what, plan, source, arguments.memory, program).await.unwrap_or_else(|error| {
+                        let failure = format!("{what:?}, {run}: {error:#}");
+                        eprintln!("{failure}");
+                        failures.push(failure);
+                        Vec::new()
+                    });
+                found.iter().for_each(|s| eprintln!("{}, {run}: {:.0} {}", s.name, s.value, s.unit));
+                failures.extend(found.iter().filter_map(broken_promise).map(|promise| promise + &with));
+                rounds[build].push(found);
+            }
+            // No build should always be the first.
+            builds.rotate_left(1);
+        }
+    }
+    (rounds, failures)
+}
+
+/// Returns the benchmarks to run, without duplicates. `consume` is a part of `push`, because it consumes the tasks
+/// that `push` has created.
+fn wanted(named: &[What]) -> Vec<What> {
+    let long = [What::Groups, What::Neighbour, What::Large, What::Bulk, What::Sustained, What::Overload];
+    let all = [
+        &What::STANDARD[..],
+        &long,
+        &What::KV,
+        &[What::Zones, What::Split, What::Sql, What::Machine, What::Shards],
+    ]
+    .concat();
+    let mut wanted = match named {
+        [] => What::STANDARD.to_vec(),
+        named if named.contains(&What::All) => all,
+        named => named.to_vec(),
+    };
+    wanted.sort_unstable();
+    wanted.dedup();
+    if wanted.contains(&What::Push) {
+        wanted.retain(|what| *what != What::Consume);
+    }
+    wanted.retain(|what| *what != What::Ceilings);
+    wanted
+}
+
+async fn one(
+    what: What,
+    plan: &Plan,
+    source: &Source,
+    memory: Option<u64>,
+    program: &Path,
+) -> Result<Vec<Sample>> {
+    let target = Target::open(source, memory, program);
+    match what {
+        What::All | What::Ceilings => Ok(Vec::new()),
+        What::Push | What::Consume => throughput::push_and_consume(plan, &target.await?).await,
+        What::Cycle => throughput::cycle(plan, &target.await?).await,
+        What::E2e => paced::e2e(plan, &target.await?).await,
+        What::Delayed => paced::delayed(plan, &target.await?).await,
+        What::Sync => sync::run(plan, &target.await?).await,
+        What::Groups => throughput::groups(plan, &target.await?).await,
+        What::Neighbour => neighbour::run(plan, &target.await?).await,
+        What::Large => large::run(plan, &mut target.await?).await,
+        What::Bulk => bulk::run(plan, &mut target.await?).await,
+        What::Sustained => sustained::run(plan, &mut target.await?).await,
+        What::Kv | What::KvPages | What::KvLarge | What::KvCompaction | What::KvWatchers | What::KvLeases => {
+            kv::run(what, plan, source, memory, program).await
+        }
+        What::Sql => sql::run(plan, &mut target.await?).await,
+        What::Split => split::run(plan, source, program).await,
+        What::Zones => zones::run(plan, source, program).await,
+        What::Machine => machine::counter(plan, source, program).await,
+        What::Shards => machine::shards(plan, source, program).await,
+        What::Overload => overload::run(plan, &mut target.await?).await,
+    }
+}
+
+/// Returns a message if the measurement shows that z4 broke a promise, such as never to deliver a task early.
+fn broken_promise(sample: &Sample) -> Option<String> {
+    let count = |name: &str| sample.details.get(name).copied().filter(|count| *count > 0.0);
+    if let Some(early) = count("early") {
+        return Some(format!("{early} tasks were delivered too early"));
+    }
+    if let Some(frames) = count("without_retry_info_frames") {
+        return Some(format!("{frames} batches were refused without a delay for the next try"));
+    }
+    count("other_refusals_frames").map(|frames| format!("{frames} refusals were not RESOURCE_EXHAUSTED"))
+}
+
+fn settings(arguments: &Arguments) -> BTreeMap<&'static str, serde_json::Value> {
+    let only_machines =
+        wanted(&arguments.what).iter().all(|what| matches!(what, What::Machine | What::Shards))
+            && !arguments.what.contains(&What::Ceilings);
+    let target = arguments.target.clone().unwrap_or_else(|| match arguments.hosts {
+        _ if arguments.what == [What::Split] => "4 child servers".to_owned(),
+        _ if only_machines => "3 hosts with their callers".to_owned(),
+        1 => "child server".to_owned(),
+        hosts => format!("{hosts} child servers"),
+    });
+    let mut settings = BTreeMap::from([
+        ("target", target.into()),
+        ("fsync_before_ok", "always".into()),
+        ("payload_bytes", arguments.payload.into()),
+        ("batch_tasks", arguments.batch.into()),
+        ("producers", arguments.producers.into()),
+        ("consumers", arguments.consumers.into()),
+        ("window_frames", arguments.window.into()),
+        ("credit_tasks", arguments.credit.into()),
+        ("outstanding_tasks", arguments.outstanding.into()),
+        ("callers", arguments.callers.into()),
+        ("rate_per_s", arguments.rate.into()),
+        ("runs", arguments.runs.into()),
+    ]);
+    let optional = [
+        ("seconds", arguments.seconds),
+        ("tasks", arguments.tasks),
+        ("keys", arguments.keys),
+        ("memory_bytes", arguments.memory),
+    ];
+    settings.extend(optional.into_iter().filter_map(|(name, value)| Some((name, value?.into()))));
+    settings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_named_is_measured_once_and_push_brings_consume() {
+        assert_eq!(wanted(&[What::Sync, What::Consume, What::Push, What::Sync]), [What::Push, What::Sync]);
+        assert_eq!(wanted(&[What::Consume]), [What::Consume]);
+        assert_eq!(wanted(&[What::Ceilings]), []);
+        assert!(!wanted(&[]).contains(&What::Overload));
+        assert!(wanted(&[What::All]).contains(&What::Overload));
+    }
+
+    #[test]
+    fn early_tasks_and_refusals_without_delay_break_a_promise() {
+        let sample = |name, count| Sample::new("x", 1.0, "/s").detail(name, count);
+        assert_eq!(broken_promise(&sample("early", 0.0)), None);
+        assert!(broken_promise(&sample("early", 2.0)).is_some());
+        assert!(broken_promise(&sample("without_retry_info_frames", 1.0)).is_some());
+        assert!(broken_promise(&sample("other_refusals_frames", 1.0)).is_some());
+        assert_eq!(broken_promise(&sample("resource_exhausted_frames", 9.0)), None);
+    }
+}

@@ -1,0 +1,170 @@
+//! The servers that are measured: either new ones with their own folder, or a host that is already running.
+//!
+//! Every benchmark gets new servers, so that none suffers from what another left behind. On a running host, each gets
+//! new queues instead. With several hosts, the load goes to the leader of the queue, as with the client library.
+//!
+//! # Invariants
+//! - The servers end before their control group is removed, because fields are dropped in this order.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use z4_client::Client;
+use z4_testkit::{PATIENCE, Server, Servers, leads};
+
+use crate::cgroup::Cgroup;
+use crate::link::connect;
+use crate::usage;
+
+/// How many queue names to try until one belongs to a shard that the measured host leads.
+const NAMES_MAX: usize = 200;
+
+/// Whether a running host is measured, or servers that we start.
+#[derive(Debug, Clone)]
+pub(crate) enum Source {
+    /// A running host at this address, `host:port`.
+    Running(String),
+    /// New servers: the folder for their data, and the number of servers.
+    Child(PathBuf, usize),
+}
+
+/// The servers that are measured.
+#[derive(Debug)]
+pub(crate) struct Target {
+    cluster: Option<Servers>,
+    /// The control group of the servers. It is removed when they have ended.
+    _cgroup: Option<Cgroup>,
+    /// The index of the server that is measured. It leads a shard.
+    measured: usize,
+    address: String,
+}
+
+impl Target {
+    /// Starts a server, or checks that the running one answers. `memory` is the limit for a new server, bytes.
+    /// `program` is the build of z4 to start.
+    ///
+    /// # Errors
+    /// If the server is not ready in time, or the memory limit cannot be set.
+    pub(crate) async fn open(source: &Source, memory: Option<u64>, program: &Path) -> Result<Self> {
+        match source {
+            Source::Running(address) => {
+                ensure!(memory.is_none(), "--memory limits a child server; leave out --target");
+                let client = Client::builder([address.clone()]).fail_fast(true).build()?;
+                client.ping().await?;
+                Ok(Self { cluster: None, _cgroup: None, measured: 0, address: address.clone() })
+            }
+            Source::Child(dir, hosts) => {
+                let cgroup = memory.map(Cgroup::with_memory).transpose()?;
+                let mut cluster = Servers::new(dir, *hosts, || command(program, cgroup.as_ref()))?;
+                cluster.start().await?;
+                let measured = cluster.leader_of(&fresh_queue("start")).await?;
+                let address = cluster.addresses().swap_remove(measured);
+                Ok(Self { cluster: Some(cluster), _cgroup: cgroup, measured, address })
+            }
+        }
+    }
+
+    /// Kills the measured server with SIGKILL and starts it again with the same data and ports. Returns when it is ready.
+    ///
+    /// # Errors
+    /// If this program has not started the server, or the server does not become ready again.
+    pub(crate) async fn kill_and_restart(&mut self) -> Result<()> {
+        let cluster = self.cluster.as_mut().context("a running host is not ours to kill")?;
+        let server = &mut cluster[self.measured];
+        server.kill()?;
+        server.start()?;
+        server.serving(PATIENCE).await
+    }
+
+    /// Returns the name of a new queue that the measured host leads.
+    ///
+    /// # Errors
+    /// If the host does not answer, or leads no shard.
+    pub(crate) async fn queue(&self, what: &str) -> Result<String> {
+        for _ in 0..NAMES_MAX {
+            let queue = fresh_queue(what);
+            if leads(&self.address, &queue).await? {
+                return Ok(queue);
+            }
+        }
+        bail!("{} leads no shard; measure another host", self.address)
+    }
+
+    /// Returns the address of the measured server, `host:port`.
+    pub(crate) fn address(&self) -> &str {
+        &self.address
+    }
+
+    /// Returns the process of the measured server, if this program has started it.
+    pub(crate) fn child(&mut self) -> Option<&mut Server> {
+        self.cluster.as_mut().map(|cluster| &mut cluster[self.measured])
+    }
+
+    /// Returns how much CPU time the servers have used, seconds. For a running host this is unknown, so it is NaN.
+    pub(crate) fn cpu_seconds(&self) -> f64 {
+        self.cluster.as_ref().map_or(f64::NAN, |cluster| cluster.pids().map(usage::cpu_seconds).sum())
+    }
+
+    /// Waits until the servers have finished earlier work, such as checkpoints: until they do almost nothing for three
+    /// seconds, but at most a minute. For a running host, this simply waits ten seconds.
+    pub(crate) async fn until_quiet(&self) {
+        until_quiet(|| self.cpu_seconds()).await;
+    }
+
+    /// Returns the folder of the server's data.
+    pub(crate) fn folder(&self) -> Option<&Path> {
+        self.cluster.as_ref().map(Servers::folder)
+    }
+
+    /// Returns a client for the measured servers.
+    ///
+    /// # Errors
+    /// If the address is not valid.
+    pub(crate) fn client(&self) -> Result<Client> {
+        Ok(Client::connect([self.address.clone()])?)
+    }
+
+    /// Opens `count` connections to the measured server.
+    ///
+    /// # Errors
+    /// If nobody is listening.
+    pub(crate) async fn channels(&self, count: usize) -> Result<Vec<tonic::transport::Channel>> {
+        let mut channels = Vec::with_capacity(count);
+        for _ in 0..count {
+            channels.push(connect(&self.address).await?);
+        }
+        Ok(channels)
+    }
+}
+
+/// Returns the command that starts `program`, in a control group if there is one.
+pub(crate) fn command(program: &Path, cgroup: Option<&Cgroup>) -> Command {
+    let Some(cgroup) = cgroup else { return Command::new(program) };
+    // The shell enters the control group and then becomes the server, so the server is in it from the beginning.
+    let mut shell = Command::new("/bin/sh");
+    shell.args(["-c", "echo $$ > \"$0\"/cgroup.procs && exec \"$@\""]).arg(cgroup.path()).arg(program);
+    shell
+}
+
+/// Waits until `cpu_seconds` hardly grows any more. See [`Target::until_quiet`].
+pub(super) async fn until_quiet(cpu_seconds: impl Fn() -> f64) {
+    const IDLE: f64 = 0.05;
+    const SECOND: Duration = Duration::from_secs(1);
+    let (mut idle, mut before) = (0, cpu_seconds());
+    for second in 0..60 {
+        tokio::time::sleep(SECOND).await;
+        let now = cpu_seconds();
+        idle = if now - before < IDLE { idle + 1 } else { 0 };
+        before = now;
+        if idle == 3 || now.is_nan() && second == 9 {
+            return;
+        }
+    }
+}
+
+/// Returns the name of a queue that does not exist yet.
+fn fresh_queue(what: &str) -> String {
+    format!("z4-bench/{what}/{}", &z4_client::request_id()[..12])
+}

@@ -1,0 +1,21 @@
+//! Runs the program `z4` as a process.
+
+mod demo;
+mod server;
+mod sql_port;
+
+use std::process::Command;
+
+use z4_testkit::Servers;
+
+const Z4: &str = env!("CARGO_BIN_EXE_z4");
+
+/// Prepares one server that is started through the command `through`, such as `env` or `nohup`.
+fn server(through: &str) -> Servers {
+    let program = || {
+        let mut command = Command::new(through);
+        command.arg(Z4);
+        command
+    };
+    Servers::new(&std::env::temp_dir(), 1, program).expect("a folder")
+}

@@ -1,0 +1,133 @@
+//! What pull streams and long polls see when their leader changes or their bucket moves.
+
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Streaming;
+use tonic::transport::Channel;
+use z4_client::{NewTask, QueuePatch};
+use z4_proto::convert::pb_duration;
+use z4_proto::reason;
+use z4_proto::status::Failure;
+use z4_proto::v1::pull_request::{Credit, Drain, Message, Open, Settle};
+use z4_proto::v1::{self, events_client::EventsClient, tasks_client::TasksClient};
+use z4_testkit::{PATIENCE, until};
+use z4_types::{Duration, Kind};
+
+use super::machines::{Cluster, NAMES};
+use super::split::{moving_queues, settled};
+
+type Stream = (mpsc::Sender<v1::PullRequest>, Streaming<v1::PullReply>);
+
+async fn connect(cluster: &Cluster, at: usize) -> Channel {
+    let endpoint = Channel::from_shared(format!("http://{}", cluster.machines[at].address())).expect("valid");
+    endpoint.initial_stream_window_size(64 << 10).connect().await.expect("connects")
+}
+
+/// Opens a stream at the leader and sends `messages`. Its leases outlast the stream and the test.
+async fn pull(cluster: &Cluster, queue: &str, messages: Vec<Message>) -> Stream {
+    let lease_duration = Some(pb_duration(Duration::from_secs(3_600)));
+    let open = Open { queue: queue.into(), keep_leases: true, lease_duration, ..Open::default() };
+    let (sender, requests) = mpsc::channel(8);
+    for message in std::iter::once(Message::Open(open)).chain(messages) {
+        sender.try_send(v1::PullRequest { message: Some(message) }).expect("there is room");
+    }
+    let mut tasks = TasksClient::new(connect(cluster, cluster.leader(queue).await).await);
+    (sender, tasks.pull(ReceiverStream::new(requests)).await.expect("opens").into_inner())
+}
+
+/// Returns a stream of which the server knows that it wants no more tasks.
+async fn draining(cluster: &Cluster, queue: &str) -> Stream {
+    until("the stream is draining", || async {
+        let messages = vec![Message::Drain(Drain {}), Message::Settle(Settle::default())];
+        let (sender, mut replies) = pull(cluster, queue, messages).await;
+        for _ in ["opened", "settled"] {
+            replies.message().await.ok()??;
+        }
+        Some((sender, replies))
+    })
+    .await
+}
+
+async fn end_of(stream: &mut Stream) -> Failure {
+    let end = timeout(PATIENCE, stream.1.message()).await.expect("the stream ends");
+    Failure::from_status(&end.expect_err("says why"))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_draining_consumer_is_told_to_reconnect_when_the_leader_changes() {
+    let (cluster, queue) = (Cluster::start().await, &moving_queues(1)[0]);
+    let mut stream = draining(&cluster, queue).await;
+    // Whoever leads now, one of these is a change.
+    for host in &NAMES[..2] {
+        until("it leads", || async { cluster.client(0).transfer_leader(2, host).await.ok() }).await;
+    }
+    assert_eq!(end_of(&mut stream).await.kind, Kind::Unavailable);
+    cluster.stop();
+}
+
+/// Shards have one replica here, so that no election can end the streams.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_a_move_draining_consumers_are_told_and_unsent_tasks_are_given_back() {
+    const COUNT: u64 = 7;
+    let (cluster, queue) = (Cluster::replicated(1).await, &moving_queues(1)[0]);
+    let client = cluster.client(0);
+    let leased = async || client.get_queue(queue).await.ok().map(|queue| queue.leased);
+    // This consumer reads nothing. So HTTP/2 takes the first tasks, and the others wait at the server.
+    let stuck = pull(&cluster, queue, vec![Message::Credit(Credit { tasks: 100, bytes: 32 << 20 })]).await;
+    for _ in 0..COUNT {
+        client.create(queue, NewTask::new(vec![1_u8; 512 << 10])).await.expect("created");
+    }
+    until("all are leased", || async { leased().await.filter(|count| *count == COUNT) }).await;
+    let mut stream = draining(&cluster, queue).await;
+
+    client.split_shard("tasks-2", "half").await.expect("splits");
+    assert_eq!(end_of(&mut stream).await.reason, reason::BUCKET_MOVED);
+    drop(stuck);
+    until("some are given back", || async { leased().await.filter(|count| *count < COUNT) }).await;
+    cluster.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn long_polls_end_although_their_bucket_moves_again_and_again() {
+    let (cluster, queue) = (Cluster::start().await, &moving_queues(1)[0]);
+    let client = cluster.client(0);
+    client.create_queue(queue, QueuePatch::new().events_kept(10)).await.expect("made");
+    let wait = Some(pb_duration(Duration::from_secs(5)));
+    let poll = async |at| {
+        let channel = connect(&cluster, at).await;
+        let (mut tasks, mut events) = (TasksClient::new(channel.clone()), EventsClient::new(channel));
+        let lease = v1::LeaseTasksRequest { queue: queue.clone(), wait, ..Default::default() };
+        let list = v1::ListEventsRequest { queue: queue.clone(), wait, ..Default::default() };
+        let (leased, listed) = tokio::join!(tasks.lease_tasks(lease), events.list_events(list));
+        // An election can end a poll as well.
+        for status in leased.err().into_iter().chain(listed.err()) {
+            assert!(
+                matches!(Failure::from_status(&status).kind, Kind::Unavailable | Kind::OutcomeUnknown),
+                "{status}"
+            );
+        }
+    };
+    let moves = async {
+        for round in 0..u32::MAX {
+            let name = format!("half-{round}");
+            client.split_shard("tasks-2", &name).await.expect("splits");
+            settled(&cluster, 0, 3).await;
+            // The leader of the registry may change meanwhile.
+            while let Err(error) = client.delete_shard(&name).await {
+                if error.kind() == Kind::NotFound {
+                    break;
+                }
+                assert_eq!(error.kind(), Kind::OutcomeUnknown, "{error}");
+            }
+            settled(&cluster, 0, 2).await;
+        }
+    };
+    // A poll that begins anew with each move lasts until the server's deadline of 70 seconds.
+    let polls = timeout(PATIENCE / 2, async { tokio::join!(poll(0), poll(1), poll(2)) });
+    tokio::select! {
+        ended = polls => assert!(ended.is_ok(), "the polls still wait"),
+        () = moves => {}
+    }
+    cluster.stop();
+}

@@ -1,0 +1,97 @@
+//! Tasks that wait for tasks of other queues, in other shards and on other hosts.
+
+use z4_client::{Client, Lease, NewTask, OnFailure, Task, TaskId, Verdict};
+use z4_proto::v1::{self, tasks_client::TasksClient};
+use z4_testkit::{PATIENCE, until};
+use z4_types::Kind;
+
+use super::machines::{Cluster, NAMES, QUEUES};
+use super::split::{moving_queues, settled};
+
+async fn next(client: &Client, queue: &str) -> Task {
+    until("a task is due", || async {
+        client.lease(Lease { wait: PATIENCE / 10, ..Lease::one(queue) }).await.ok()?.pop()
+    })
+    .await
+}
+
+async fn ack(client: &Client, task: &Task) {
+    client.settle(&[task.settle(Verdict::Ack)]).await.expect("answers").remove(0).expect("is acked");
+}
+
+async fn blockers(client: &Client, id: TaskId) -> u32 {
+    client.get(id).await.expect("exists").blockers
+}
+
+/// With one replica for each shard, all steps of a link go from host to host.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_chain_through_several_shards_runs_in_order_after_a_split() {
+    let cluster = Cluster::replicated(1).await;
+    let (client, moving) = (cluster.client(0), moving_queues(2));
+    let queues: Vec<&str> = [&*moving[0]].into_iter().chain(QUEUES).chain([&*moving[1]]).collect();
+    let mut chain: Vec<TaskId> = Vec::new();
+    for queue in &queues {
+        let task = NewTask::new("step").after(chain.last().copied()).request_id(*queue);
+        chain.push(client.create(queue, task).await.expect("created"));
+    }
+    client.split_shard("tasks-2", "half").await.expect("splits");
+    settled(&cluster, 0, 3).await;
+    for (at, queue) in queues.iter().enumerate() {
+        let task = next(&client, queue).await;
+        assert_eq!(task.id, chain[at]);
+        if let Some(following) = chain.get(at + 1) {
+            assert_eq!(blockers(&client, *following).await, 1);
+        }
+        ack(&client, &task).await;
+    }
+    let late = NewTask::new("step").after([chain[0]]);
+    let repeated = client.create(queues[1], late.clone().request_id(queues[1])).await;
+    assert_eq!(repeated.expect("is known although its predecessor is gone"), chain[1]);
+    let refused = client.create(queues[1], late).await.expect_err("its predecessor is gone");
+    assert_eq!((refused.kind(), refused.reason()), (Kind::Conflict, "AFTER_UNKNOWN"));
+    cluster.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failure_reaches_other_queues_although_the_leader_dies() {
+    let mut cluster = Cluster::start().await;
+    let leader = cluster.leader(QUEUES[0]).await;
+    let client = cluster.client((leader + 1) % NAMES.len());
+    let build = client.create(QUEUES[0], NewTask::new("build")).await.expect("created");
+    let roll_out = client.create(QUEUES[1], NewTask::new("roll out").after([build])).await.expect("created");
+    let clean_up = NewTask::new("clean up").after([roll_out]).on_failure(OnFailure::Run);
+    let clean_up = client.create(QUEUES[2], clean_up).await.expect("created");
+    client.cancel(&[build]).await.expect("answers").remove(0).expect("is cancelled");
+    cluster.kill(leader);
+    assert_eq!(next(&client, QUEUES[2]).await.id, clean_up);
+    assert_eq!(client.get(roll_out).await.expect_err("was cancelled").kind(), Kind::NotFound);
+    cluster.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shard_that_is_down_refuses_new_links_and_gets_its_notices_when_it_is_back() {
+    let mut cluster = Cluster::replicated(1).await;
+    let mut leaders = Vec::new();
+    for queue in QUEUES {
+        leaders.push((cluster.leader(queue).await, queue));
+    }
+    // The first host must stay up, because it has the only voter of the registry.
+    leaders.sort_unstable();
+    let ((up, other), (down, queue)) = (leaders[0], leaders[QUEUES.len() - 1]);
+    assert!(up < down, "the shards are on two hosts");
+    let client = cluster.client(up);
+    let first = client.create(other, NewTask::new("first")).await.expect("created");
+    let second = client.create(queue, NewTask::new("second").after([first])).await.expect("created");
+    cluster.kill(down);
+    ack(&client, &next(&client, other).await).await;
+    let mut plain =
+        TasksClient::connect(format!("http://{}", cluster.machines[up].address())).await.expect("connects");
+    let task = Some(v1::NewTask { after: vec![second.to_string()], ..Default::default() });
+    let refused =
+        plain.create_task(v1::CreateTaskRequest { queue: other.into(), task, ..Default::default() }).await;
+    let refused = refused.expect_err("the other shard is down");
+    assert!(refused.code() == tonic::Code::Unavailable && refused.message().contains("`after`"), "{refused}");
+    cluster.start_again(down);
+    assert_eq!(next(&client, queue).await.id, second);
+    cluster.stop();
+}

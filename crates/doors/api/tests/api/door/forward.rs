@@ -1,0 +1,504 @@
+//! Tests calls that another host has to answer.
+//!
+//! There are two real hosts, each in a cluster of its own. The test makes the first one believe that the second one
+//! leads all shards. So the first host forwards every call, and the test can count what arrives at the second one.
+
+use std::sync::{Arc, Mutex};
+
+use tokio::io::AsyncReadExt as _;
+use z4_grpc::FORWARDED_BY;
+use z4_host::Route;
+use z4_types::{HostId, Kind};
+
+use super::*;
+
+/// The time limit for each step of these tests, much longer than a step takes.
+const SOON: Duration = Duration::from_secs(20);
+
+/// A host that believes what the test tells it about who leads the shards.
+struct Believer {
+    z4: Served,
+    belief: Arc<Mutex<Route>>,
+}
+
+impl std::ops::Deref for Believer {
+    type Target = Served;
+
+    fn deref(&self) -> &Served {
+        &self.z4
+    }
+}
+
+impl Believer {
+    async fn start(name: &str) -> Self {
+        let belief = Arc::new(Mutex::new(Route::Here));
+        let believed = Arc::clone(&belief);
+        let routes = move |_: &z4_host::Handle, _, _: &str| believed.lock().expect("no panic").clone();
+        Self { z4: Served::start_with(name, routes).await, belief }
+    }
+
+    fn believe(&self, route: Route) {
+        *self.belief.lock().expect("no panic") = route;
+    }
+
+    fn route_to(&self) -> Route {
+        let host = self.host.handle().identity().host.clone();
+        Route::There { host, address: self.address.clone() }
+    }
+
+    async fn waiting(&self, queue: &str) -> u64 {
+        let request = v1::GetQueueRequest { queue: queue.into() };
+        let reply = self.tasks().get_queue(request).await.expect("known").into_inner();
+        reply.queue.expect("a queue").waiting
+    }
+
+    async fn stop(self) {
+        self.z4.stop().await;
+    }
+}
+
+/// Returns two hosts. The first one believes that the second one leads all shards.
+async fn pair() -> (Believer, Believer) {
+    let (a, b) = (Believer::start("a").await, Believer::start("b").await);
+    a.believe(b.route_to());
+    (a, b)
+}
+
+fn create(request_id: &str) -> v1::CreateTaskRequest {
+    v1::CreateTaskRequest { queue: "mail".into(), task: Some(task("x")), request_id: request_id.into() }
+}
+
+fn ack_of(task: &v1::LeasedTask) -> v1::Settlement {
+    ack(&task.id, task.token)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_unary_call_is_answered_by_the_leader_and_the_reply_names_it() {
+    let (a, b) = pair().await;
+    let mut client = a.tasks();
+    let created = client.create_task(create("")).await.expect("created").into_inner();
+    assert_eq!(created.forwarded_to, b.address);
+    let batch = v1::BatchCreateTasksRequest {
+        queue: "mail".into(),
+        tasks: vec![task("y"), v1::NewTask { priority: Some(256), ..task("bad") }],
+        request_id: "once".into(),
+    };
+    let first = client.batch_create_tasks(batch.clone()).await.expect("created").into_inner();
+    assert_eq!((first.ids.len(), first.errors.len(), &first.forwarded_to), (2, 1, &b.address));
+    let again = client.batch_create_tasks(batch).await.expect("answered").into_inner();
+    assert_eq!(again.ids, first.ids, "the request id is forwarded as well");
+
+    let got = client
+        .get_task(v1::GetTaskRequest { id: created.id.clone(), ..Default::default() })
+        .await
+        .expect("is there");
+    assert_eq!(got.into_inner().forwarded_to, b.address);
+    let list = v1::ListTasksRequest { queue: "mail".into(), ..Default::default() };
+    let listed = client.list_tasks(list).await.expect("lists").into_inner();
+    assert_eq!((listed.tasks.len(), &listed.forwarded_to), (2, &b.address));
+    let queue = client.get_queue(v1::GetQueueRequest { queue: "mail".into() }).await.expect("known");
+    assert_eq!(queue.into_inner().forwarded_to, b.address);
+    let sms = v1::CreateTaskRequest { queue: "sms".into(), ..create("") };
+    client.create_task(sms).await.expect("created");
+    let queues = client.list_queues(v1::ListQueuesRequest::default()).await.expect("lists").into_inner();
+    assert_eq!(queues.queues.iter().map(|q| q.name.as_str()).collect::<Vec<_>>(), ["mail", "sms"]);
+    let page = v1::ListQueuesRequest { page_size: 1, ..Default::default() };
+    let page = client.list_queues(page).await.expect("lists").into_inner();
+    assert_eq!((page.queues[0].name.as_str(), page.next_page_token.is_empty()), ("mail", false));
+
+    let lease = v1::LeaseTasksRequest {
+        queue: "mail".into(),
+        max_tasks: 2,
+        wait: Some(z4_proto::Duration { seconds: 10, nanos: 0 }),
+        ..Default::default()
+    };
+    let leased = client.lease_tasks(lease).await.expect("leases").into_inner();
+    assert_eq!((leased.tasks.len(), &leased.forwarded_to), (2, &b.address));
+    let bad = v1::Settlement { id: "nonsense".into(), ..ack_of(&leased.tasks[0]) };
+    let stale = v1::Settlement { token: 1, ..ack_of(&leased.tasks[1]) };
+    let words = vec![bad, stale, ack_of(&leased.tasks[0])];
+    let settled =
+        client.settle(v1::SettleRequest { settlements: words }).await.expect("settles").into_inner();
+    assert_eq!(
+        settled.errors.iter().map(|e| e.index).collect::<Vec<_>>(),
+        [0, 1],
+        "errors have the positions of the caller's batch"
+    );
+    assert_eq!(settled.forwarded_to, b.address);
+    let ids = vec![leased.tasks[1].id.clone(), leased.tasks[0].id.clone()];
+    let cancelled = client
+        .cancel_tasks(v1::CancelTasksRequest { ids, ..Default::default() })
+        .await
+        .expect("cancels")
+        .into_inner();
+    assert_eq!(cancelled.errors.iter().map(|e| e.index).collect::<Vec<_>>(), [1], "it was acked");
+    let refused = client
+        .get_task(v1::GetTaskRequest { id: created.id, ..Default::default() })
+        .await
+        .expect_err("is gone");
+    assert_eq!(refused.code(), Code::NotFound, "refusals are passed on to the caller: {refused:?}");
+    for z4 in [&a, &b] {
+        assert_eq!(z4.number("message_bytes").await, 0, "the memory is released");
+    }
+    a.stop().await;
+    b.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn changes_and_explanations_are_forwarded_to_the_leader_with_all_their_fields() {
+    let (a, b) = pair().await;
+    let mut client = a.tasks();
+    let mut ids = Vec::new();
+    for _ in 0..3 {
+        ids.push(client.create_task(create("")).await.expect("created").into_inner().id);
+    }
+    let update = Some(v1::TaskUpdate { priority: Some(7), ..Default::default() });
+    let update = v1::UpdateTaskRequest { id: ids[0].clone(), update, ..Default::default() };
+    let updated = client.update_task(update).await.expect("changes").into_inner();
+    assert_eq!((&*updated.etag, &updated.forwarded_to), ("0000000000000001", &b.address));
+    let explain = v1::ExplainTaskRequest { id: ids[0].clone(), ..Default::default() };
+    let said = client.explain_task(explain).await.expect("answers").into_inner();
+    assert_eq!(said.forwarded_to, b.address);
+    assert_eq!(said.explanation.expect("one").obstacle(), v1::Obstacle::NoConsumer);
+    let etags = vec![String::new(), "00000000000000ff".into(), String::new()];
+    let run = v1::RunTasksRequest { ids: ids.clone(), etags, ..Default::default() };
+    let run = client.run_tasks(run).await.expect("answers").into_inner();
+    assert_eq!(run.errors.iter().map(|error| error.index).collect::<Vec<_>>(), [1], "etags travel along");
+
+    let lease = v1::LeaseTasksRequest { queue: "mail".into(), max_tasks: 3, ..Default::default() };
+    let leased = client.lease_tasks(lease).await.expect("leases").into_inner().tasks;
+    let nack = |task: &v1::LeasedTask| {
+        let nack = v1::Nack { reason: "no".into(), dead: true, ..Default::default() };
+        v1::Settlement { verdict: Some(Verdict::Nack(nack)), ..ack_of(task) }
+    };
+    let settle = v1::SettleRequest { settlements: leased.iter().map(nack).collect() };
+    assert!(client.settle(settle).await.expect("settles").into_inner().errors.is_empty());
+    let redrive = v1::RedriveTasksRequest { ids: ids.clone(), rate: 0.001, ..Default::default() };
+    let redriven = client.redrive_tasks(redrive).await.expect("redrives").into_inner();
+    assert_eq!((redriven.errors.len(), &redriven.forwarded_to), (0, &b.address));
+    let scheduled = v1::ListTasksRequest {
+        queue: "mail".into(),
+        filter: "state = scheduled".into(),
+        ..Default::default()
+    };
+    let listed = client.list_tasks(scheduled).await.expect("lists").into_inner().tasks;
+    assert_eq!(listed.len(), 2, "the tasks are a thousand seconds apart, so the rate was forwarded as well");
+
+    let selection = |filter: &str| {
+        Some(v1::Selection { queue: "mail".into(), filter: filter.into(), ..Default::default() })
+    };
+    let update = Some(v1::TaskUpdate { priority: Some(9), ..Default::default() });
+    let update = v1::UpdateTasksRequest { selection: selection("state = due"), update, update_mask: None };
+    let updated = client.update_tasks(update).await.expect("changes").into_inner();
+    assert_eq!((updated.matched.expect("counted").changed, &updated.forwarded_to), (1, &b.address));
+    let cancel = v1::CancelTasksRequest { selection: selection("state = scheduled"), ..Default::default() };
+    let cancelled = client.cancel_tasks(cancel).await.expect("cancels").into_inner();
+    assert_eq!((cancelled.matched.expect("counted").changed, &cancelled.forwarded_to), (2, &b.address));
+    let mut gone = ids[..1].to_vec();
+    gone.push("nonsense".into());
+    let etags = vec!["0000000000000000".into(), String::new()];
+    let cancel = v1::CancelTasksRequest { ids: gone, etags, ..Default::default() };
+    let answer = client.cancel_tasks(cancel).await.expect("answers").into_inner();
+    assert_eq!(answer.errors.iter().map(|error| error.index).collect::<Vec<_>>(), [0, 1]);
+    a.stop().await;
+    b.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn push_batches_for_other_shards_are_forwarded_to_their_leader() {
+    let (a, b) = pair().await;
+    let batch = |seq| v1::PushRequest {
+        seq,
+        queue: "mail".into(),
+        tasks: vec![task("x"); 100],
+        request_id: format!("batch {}", seq % 10),
+    };
+    let mut replies =
+        a.tasks().push(tokio_stream::iter((1..=20).map(batch))).await.expect("opens").into_inner();
+    let mut seqs = Vec::new();
+    while let Some(reply) = replies.message().await.expect("no error") {
+        assert_eq!((reply.ids.len(), reply.failure, &reply.forwarded_to), (100, None, &b.address));
+        seqs.push(reply.seq);
+    }
+    seqs.sort_unstable();
+    assert_eq!(seqs, (1..=20).collect::<Vec<_>>());
+    assert_eq!(b.waiting("mail").await, 1_000, "each batch was sent twice and created once");
+    a.stop().await;
+    b.stop().await;
+}
+
+/// The client's side of a pull stream.
+struct Puller {
+    sender: tokio::sync::mpsc::Sender<v1::PullRequest>,
+    replies: tonic::Streaming<v1::PullReply>,
+}
+
+impl Puller {
+    async fn open(z4: &Served) -> Self {
+        let (sender, receiver) = tokio::sync::mpsc::channel(8);
+        let mut client = z4.tasks();
+        // `pull` returns before the first request is sent. Some clients wait for that.
+        let replies = client.pull(ReceiverStream::new(receiver)).await.expect("opens").into_inner();
+        let this = Self { sender, replies };
+        let open = pull_request::Open { queue: "mail".into(), consumer: "w".into(), ..Default::default() };
+        this.say(pull_request::Message::Open(open)).await;
+        this
+    }
+
+    async fn say(&self, message: pull_request::Message) {
+        let request = v1::PullRequest { message: Some(message) };
+        self.sender.send(request).await.expect("the stream is open");
+    }
+
+    async fn next(&mut self) -> pull_reply::Message {
+        let message = tokio::time::timeout(SOON, self.replies.message()).await.expect("soon");
+        message.expect("no error").and_then(|reply| reply.message).expect("a message")
+    }
+
+    async fn opened(&mut self) {
+        let message = self.next().await;
+        assert!(matches!(&message, pull_reply::Message::Opened(o) if o.consumer == "w"), "{message:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pull_stream_is_forwarded_to_the_leader_and_closed_properly() {
+    let (a, b) = pair().await;
+    let mut puller = Puller::open(&a).await;
+    puller.opened().await;
+    puller.say(pull_request::Message::Credit(pull_request::Credit { tasks: 100, bytes: 32 << 20 })).await;
+    let large = v1::NewTask { payload: vec![7; 512 << 10].into(), ..Default::default() };
+    let batch =
+        v1::BatchCreateTasksRequest { queue: "mail".into(), tasks: vec![large; 12], ..Default::default() };
+    b.tasks().batch_create_tasks(batch).await.expect("created");
+    let mut words = Vec::new();
+    while words.len() < 12 {
+        match puller.next().await {
+            pull_reply::Message::Tasks(batch) => words.extend(batch.tasks.iter().map(ack_of)),
+            other => panic!("expected tasks, got {other:?}"),
+        }
+    }
+    puller.say(pull_request::Message::Settle(pull_request::Settle { seq: 42, settlements: words })).await;
+    let message = puller.next().await;
+    assert!(
+        matches!(&message, pull_reply::Message::Settled(s) if s.seq == 42 && s.errors.is_empty()),
+        "{message:?}"
+    );
+    drop(puller.sender);
+    assert!(puller.replies.message().await.expect("ends properly").is_none());
+    assert_eq!(b.waiting("mail").await, 0);
+
+    // A host that stops lets its streams end properly too.
+    let mut puller = Puller::open(&a).await;
+    puller.opened().await;
+    a.host.close_doors();
+    let end = tokio::time::timeout(SOON, puller.replies.message()).await.expect("soon");
+    assert!(end.expect("ends properly").is_none());
+    a.stop().await;
+    b.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn if_the_leader_dies_forwarded_streams_end_with_a_reason() {
+    let a = Believer::start("a").await;
+    let mut b = Believer::start("b").await;
+    a.believe(b.route_to());
+    let mut puller = Puller::open(&a).await;
+    puller.opened().await;
+    b.z4.host.kill();
+    let end = tokio::time::timeout(SOON, puller.replies.message()).await.expect("soon");
+    let failure = Failure::from_status(&end.expect_err("says why"));
+    assert_eq!((failure.kind, &*failure.reason), (Kind::Unavailable, reason::NO_LEADER), "{failure}");
+    a.stop().await;
+    b.z4.host.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_call_is_forwarded_only_once_and_then_refused_with_the_name_of_the_leader() {
+    let (a, b) = pair().await;
+    let mut request = tonic::Request::new(create(""));
+    request.metadata_mut().insert(FORWARDED_BY, "c".parse().expect("a name"));
+    let failure = Failure::from_status(&a.tasks().create_task(request).await.expect_err("refused"));
+    assert_eq!((failure.kind, &*failure.reason), (Kind::Unavailable, reason::NOT_LEADER));
+    let leader = failure.leader.expect("is named");
+    assert_eq!((&*leader.host, &leader.address), ("b", &b.address));
+    assert!(failure.retry_after.is_some());
+
+    // If two hosts take each other for the leader, the call does not go in circles. It fails at its deadline.
+    b.believe(a.route_to());
+    let mut request = tonic::Request::new(create(""));
+    request.set_timeout(Duration::from_millis(500));
+    let failure = Failure::from_status(&a.tasks().create_task(request).await.expect_err("nobody leads"));
+    assert_eq!((failure.kind, &*failure.reason), (Kind::Unavailable, reason::NOT_LEADER), "{failure}");
+    a.stop().await;
+    b.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p9_calls_wait_for_a_leader_as_long_as_their_deadline_allows_and_no_longer() {
+    let (a, b) = pair().await;
+    a.believe(Route::Nowhere);
+    let mut request = tonic::Request::new(create("late"));
+    request.set_timeout(Duration::from_millis(500));
+    let failure = Failure::from_status(&a.tasks().create_task(request).await.expect_err("nobody leads"));
+    assert_eq!((failure.kind, &*failure.reason), (Kind::Unavailable, reason::NO_LEADER), "{failure}");
+
+    // The leader is dead, which is noticed at once. Then another one is elected.
+    a.believe(Route::There { host: HostId("dead".into()), address: "127.0.0.1:1".into() });
+    let mut client = a.tasks();
+    let waiting = tokio::spawn(async move { client.create_task(create("late")).await });
+    let mut puller = Puller::open(&a).await;
+    a.until_calls(2).await;
+    a.believe(b.route_to());
+    let created = waiting.await.expect("no panic").expect("an election does not cause an error").into_inner();
+    assert_eq!(created.forwarded_to, b.address);
+    puller.opened().await;
+    drop(puller);
+
+    // Now this host leads.
+    a.believe(Route::Nowhere);
+    let mut client = a.tasks();
+    let waiting = tokio::spawn(async move { client.create_task(create("late")).await });
+    a.until_calls(1).await;
+    a.believe(Route::Here);
+    let created = waiting.await.expect("no panic").expect("created").into_inner();
+    assert_eq!(created.forwarded_to, "");
+    a.stop().await;
+    b.stop().await;
+}
+
+/// A host whose process is frozen. Its operating system still accepts connections and data, but nobody answers.
+struct Frozen {
+    address: String,
+    taken: Arc<Mutex<Vec<u8>>>,
+}
+
+impl Frozen {
+    async fn start() -> Self {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = listener.local_addr().expect("bound").to_string();
+        let taken = Arc::<Mutex<Vec<u8>>>::default();
+        let theirs = Arc::clone(&taken);
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let taken = Arc::clone(&theirs);
+                tokio::spawn(async move {
+                    let mut bytes = [0; 4_096];
+                    while let Ok(count @ 1..) = stream.read(&mut bytes).await {
+                        taken.lock().expect("no panic").extend_from_slice(&bytes[..count]);
+                    }
+                });
+            }
+        });
+        Self { address, taken }
+    }
+
+    /// Waits until a request that contains the text `words` has arrived at this host.
+    async fn until_asked(&self, words: &str) {
+        let has = || {
+            let taken = self.taken.lock().expect("no panic");
+            taken.windows(words.len()).any(|part| part == words.as_bytes())
+        };
+        until("the request has arrived", async || has()).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forwarded_requests_use_no_more_memory_than_others() {
+    const CALLS: usize = 32;
+    const BYTES_MAX: u64 = 48 << 20;
+    let a = Believer::start("a").await;
+    let frozen = Frozen::start().await;
+    a.believe(Route::There { host: HostId("frozen".into()), address: frozen.address.clone() });
+    let large = v1::NewTask { payload: vec![7; 1 << 20].into(), ..Default::default() };
+    let batch =
+        v1::BatchCreateTasksRequest { queue: "mail".into(), tasks: vec![large; 7], ..Default::default() };
+    let mut calls = tokio::task::JoinSet::new();
+    for _ in 0..CALLS {
+        let (mut client, batch) = (a.tasks(), batch.clone());
+        calls.spawn(async move { client.batch_create_tasks(batch).await });
+    }
+    let (mut sent, mut refused) = (0, 0);
+    while !calls.is_empty() {
+        tokio::select! {
+            answer = calls.join_next() => {
+                let answer = answer.expect("one is left").expect("no panic");
+                match &*Failure::from_status(&answer.expect_err("nobody answers")).reason {
+                    reason::OVERLOADED => refused += 1,
+                    reason::OUTCOME_UNKNOWN => sent += 1,
+                    other => panic!("{other}"),
+                }
+            },
+            held = a.number("message_bytes") => assert!(held <= BYTES_MAX, "{held}"),
+        }
+    }
+    assert!(sent > 0 && refused > 0, "{sent} were forwarded, {refused} had no room");
+    assert_eq!(a.number("message_bytes").await, 0, "all memory is released");
+    a.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn calls_to_a_frozen_leader_are_repeated_at_the_next_one_if_that_is_safe() {
+    let (a, b) = pair().await;
+    b.tasks().create_task(create("")).await.expect("created");
+    let frozen = Frozen::start().await;
+    a.believe(Route::There { host: HostId("frozen".into()), address: frozen.address.clone() });
+
+    let mut client = a.tasks();
+    let named = tokio::spawn(async move { client.create_task(create("has-a-request-id")).await });
+    let mut client = a.tasks();
+    let read =
+        v1::ListTasksRequest { queue: "mail".into(), filter: "priority < 77".into(), ..Default::default() };
+    let read = tokio::spawn(async move { client.list_tasks(read).await });
+    let mut client = a.tasks();
+    let nameless = v1::CreateTaskRequest { task: Some(task("has-no-request-id")), ..create("") };
+    let nameless = tokio::spawn(async move { client.create_task(nameless).await });
+    for words in ["has-a-request-id", "priority < 77", "has-no-request-id"] {
+        frozen.until_asked(words).await;
+    }
+    a.believe(b.route_to());
+
+    let created = named.await.expect("no panic").expect("a failover does not cause an error").into_inner();
+    assert_eq!(created.forwarded_to, b.address);
+    let listed = read.await.expect("no panic").expect("a failover does not cause an error").into_inner();
+    assert_eq!(listed.forwarded_to, b.address);
+    let status = nameless.await.expect("no panic").expect_err("the outcome of this call is unknown");
+    let failure = Failure::from_status(&status);
+    assert_eq!((status.code(), failure.kind), (Code::Unavailable, Kind::OutcomeUnknown), "{failure}");
+    assert_eq!(failure.reason, reason::OUTCOME_UNKNOWN);
+    assert!(
+        failure.message.contains("host frozen") && failure.message.contains("outcome is unknown"),
+        "{failure}"
+    );
+    assert_eq!(b.waiting("mail").await, 2, "a call that may have been done is not repeated");
+    a.stop().await;
+    b.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_call_that_waits_for_events_from_now_misses_none_when_it_is_repeated() {
+    let (a, b) = pair().await;
+    let client = z4_client::Client::connect([b.address.as_str()]).expect("an address");
+    client.create_queue("mail", z4_client::QueuePatch::new().events_kept(10)).await.expect("made");
+    b.create("mail", task("before")).await.expect("created");
+    let request = v1::ListEventsRequest {
+        queue: "mail".into(),
+        from: v1::EventsFrom::Now as i32,
+        wait: Some(PbDuration { seconds: 30, nanos: 0 }),
+        ..Default::default()
+    };
+    let mut events = v1::events_client::EventsClient::new(a.channel.clone());
+    let waiting = tokio::spawn(async move { events.list_events(request).await });
+    let waits = async { while b.number("waiting_calls").await == 0 {} };
+    tokio::time::timeout(SOON, waits).await.expect("waits soon");
+
+    let frozen = Frozen::start().await;
+    a.believe(Route::There { host: HostId("frozen".into()), address: frozen.address.clone() });
+    frozen.until_asked("mail").await;
+    let id = b.create("mail", task("meanwhile")).await.expect("created");
+    a.believe(b.route_to());
+    let page = waiting.await.expect("no panic").expect("lists").into_inner();
+    assert_eq!(page.events.into_iter().map(|event| event.task_id).collect::<Vec<_>>(), [id]);
+    a.stop().await;
+    b.stop().await;
+}

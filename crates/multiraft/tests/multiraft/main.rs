@@ -1,0 +1,4 @@
+//! Tests the driver through its public interface.
+
+mod cluster;
+mod time;

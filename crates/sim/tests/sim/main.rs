@@ -1,0 +1,7 @@
+//! Runs the simulator: recorded seeds, and situations that random seeds hardly ever reach.
+
+mod clocks;
+mod forming;
+mod seeds;
+mod shares;
+mod shrinking;

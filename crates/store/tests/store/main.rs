@@ -1,0 +1,7 @@
+//! Tests the store through its public interface, on a disk in memory.
+
+mod crash;
+mod install;
+mod model;
+mod snapshot;
+mod support;

@@ -1,0 +1,77 @@
+//! Ports on loopback that no other test can get.
+//!
+//! The usual way to find a free port is to bind port 0, read the number and close the socket. But then the kernel may
+//! give the same number to another test, before our server has started or while it restarts. So we keep the socket. It
+//! has `SO_REUSEADDR` and never listens: the kernel does not choose its number for anybody else, a server can still
+//! listen on it, and connections are refused while no server does.
+
+use tokio::net::{TcpListener, TcpSocket};
+
+use crate::wait::until_blocking;
+
+/// A TCP port that is reserved until this is dropped.
+#[derive(Debug)]
+pub struct Port {
+    number: u16,
+    _socket: TcpSocket,
+}
+
+impl Port {
+    /// Reserves a port that the kernel chooses.
+    ///
+    /// # Panics
+    /// Panics if the system has no free port or file descriptor.
+    #[must_use]
+    pub fn reserve() -> Self {
+        let reserve = || {
+            let socket = TcpSocket::new_v4()?;
+            socket.set_reuseaddr(true)?;
+            // Not 127.0.0.1, because only Linux lets two sockets bind exactly the same address.
+            socket.bind(([0, 0, 0, 0], 0).into())?;
+            std::io::Result::Ok(Self { number: socket.local_addr()?.port(), _socket: socket })
+        };
+        reserve().expect("the system has a free port")
+    }
+
+    /// Returns the number of the port.
+    #[must_use]
+    pub fn number(&self) -> u16 {
+        self.number
+    }
+
+    /// Returns `127.0.0.1:NUMBER`.
+    #[must_use]
+    pub fn address(&self) -> String {
+        format!("127.0.0.1:{}", self.number)
+    }
+
+    /// Listens on the port. If an earlier listener is still being closed by another thread, waits for that.
+    ///
+    /// # Panics
+    /// Panics outside of a Tokio runtime, or if the earlier listener stays open.
+    #[must_use]
+    pub fn listen(&self) -> TcpListener {
+        let listener =
+            until_blocking("the port is free", || std::net::TcpListener::bind(self.address()).map(Some));
+        listener.set_nonblocking(true).and_then(|()| TcpListener::from_std(listener)).expect("a runtime")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpStream;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_port_stays_reserved_while_nobody_listens() {
+        let port = Port::reserve();
+        for _ in 0..2 {
+            assert!(TcpStream::connect(port.address()).await.is_err(), "nobody listens yet");
+            let _listener = port.listen();
+            TcpStream::connect(port.address()).await.expect("connects");
+        }
+        let stranger = TcpSocket::new_v4().expect("a socket");
+        assert!(stranger.bind(([127, 0, 0, 1], port.number()).into()).is_err());
+    }
+}

@@ -1,0 +1,238 @@
+//! `z4 server` as child processes on this machine, with their data in a temporary folder.
+//!
+//! So tests and benchmarks use the same program that a user runs. All settings come from here, whatever the user's
+//! environment says. A server keeps its data and its ports when it is started again.
+
+use std::ffi::OsStr;
+use std::ops::{Deref, DerefMut};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use tempfile::TempDir;
+use tokio::net::TcpStream;
+use z4_client::Client;
+use z4_proto::v1;
+use z4_proto::v1::tasks_client::TasksClient;
+
+use crate::port::Port;
+use crate::process::Process;
+use crate::wait::{PATIENCE, Wait};
+
+/// The pause between two checks whether a server is ready. It is short, because benchmarks measure restarts with it.
+const ASK_EVERY: Duration = Duration::from_millis(2);
+/// How long a server has to answer one question.
+const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// One `z4 server`. It has all methods of its [`Process`].
+#[derive(Debug)]
+pub struct Server {
+    process: Process,
+    /// The name of the host: `peer1`, `peer2`, and so on.
+    pub id: String,
+    /// The port for gRPC clients.
+    pub service: Port,
+    /// The port for other hosts.
+    pub peer: Port,
+    /// The port for `/metrics` and health checks.
+    pub metrics: Port,
+    /// The port for MySQL clients.
+    pub sql: Port,
+}
+
+impl Server {
+    fn new(mut command: Command, id: String, folder: &Path) -> Self {
+        for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("Z4_")) {
+            command.env_remove(name);
+        }
+        let [service, peer, metrics, sql] = [(); 4].map(|()| Port::reserve());
+        let ports = [("SERVICE", &service), ("PEER", &peer), ("METRICS", &metrics), ("SQL", &sql)];
+        command
+            .arg("server")
+            .env("Z4_PEER_ID", &id)
+            .envs(ports.map(|(name, port)| (format!("Z4_{name}_PORT"), port.number().to_string())))
+            .env("Z4_PEER_ADVERTISE_ADDR", peer.address())
+            .env("Z4_DB_DATA_DIR", folder.join(&id).join("db"))
+            .env("Z4_PEER_DATA_DIR", folder.join(&id).join("peer"));
+        Self {
+            process: Process::new(command, folder.join(format!("{id}.log"))),
+            id,
+            service,
+            peer,
+            metrics,
+            sql,
+        }
+    }
+
+    /// Sets an environment variable, such as `Z4_REPLICATION`, for the next start.
+    pub fn set(&mut self, variable: &str, value: impl AsRef<OsStr>) {
+        self.command.env(variable, value);
+    }
+
+    /// Waits until the server answers calls and all its shards have a leader.
+    ///
+    /// # Errors
+    /// If the server ends, or is not ready after `limit`. The message contains the end of its log.
+    pub async fn serving(&mut self, limit: Duration) -> Result<()> {
+        let address = self.service.address();
+        let client = Client::builder([&address]).timeout(ASK_TIMEOUT).fail_fast(true).build()?;
+        let is_ready = async |_: &Process| {
+            // The client would back off from a closed port, and notice too late that it has opened.
+            TcpStream::connect(&address).await?;
+            // This call asks every shard, so it succeeds when all of them have a leader that has applied its log.
+            client.list_queues(1, "").await?;
+            anyhow::Ok(true)
+        };
+        self.until(Wait::at_most(limit).every(ASK_EVERY), "it is ready", is_ready).await
+    }
+}
+
+impl Deref for Server {
+    type Target = Process;
+
+    fn deref(&self) -> &Process {
+        &self.process
+    }
+}
+
+impl DerefMut for Server {
+    fn deref_mut(&mut self) -> &mut Process {
+        &mut self.process
+    }
+}
+
+/// Some servers and their folder. It can be used as a slice of [`Server`]s. Dropping it kills them and removes the folder.
+#[derive(Debug)]
+pub struct Servers {
+    all: Vec<Server>,
+    /// The last field, so that it is removed after the processes have ended.
+    folder: TempDir,
+}
+
+impl Servers {
+    /// Prepares `count` servers that form a cluster by themselves once they are started. Their folder is created inside
+    /// `parent`. `program` returns the command for `z4`, without `server`.
+    ///
+    /// # Errors
+    /// If the folder cannot be created.
+    pub fn new(parent: &Path, count: usize, program: impl Fn() -> Command) -> Result<Self> {
+        let mut servers = Self::unformed(parent, count, program)?;
+        if let [only] = &mut *servers {
+            only.set("Z4_BOOTSTRAP_CLUSTER", "true");
+            // On a known port, a new host would first listen for some seconds whether an older cluster calls it.
+            only.set("Z4_PEER_PORT", "0");
+            only.command.env_remove("Z4_PEER_ADVERTISE_ADDR");
+        } else {
+            let peers: Vec<_> =
+                servers.iter().map(|each| format!("{}={}", each.id, each.peer.address())).collect();
+            servers.iter_mut().for_each(|each| each.set("Z4_INITIAL_PEERS", peers.join(",")));
+        }
+        Ok(servers)
+    }
+
+    /// Does the same as [`Servers::new`], but the servers know nothing of each other, and wait until they are added.
+    ///
+    /// # Errors
+    /// If the folder cannot be created.
+    pub fn unformed(parent: &Path, count: usize, program: impl Fn() -> Command) -> Result<Self> {
+        let folder = tempfile::Builder::new().prefix("z4-").tempdir_in(parent);
+        let folder = folder.with_context(|| format!("cannot create a folder in {}", parent.display()))?;
+        let all = (1..=count).map(|number| Server::new(program(), format!("peer{number}"), folder.path()));
+        Ok(Self { all: all.collect(), folder })
+    }
+
+    /// Starts all servers, and waits until each is ready.
+    ///
+    /// # Errors
+    /// If a server ends, or is not ready after [`PATIENCE`].
+    pub async fn start(&mut self) -> Result<()> {
+        self.iter_mut().try_for_each(|server| server.start())?;
+        for server in self.iter_mut() {
+            server.serving(PATIENCE).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the address for gRPC clients of every server, also of those that are not running.
+    #[must_use]
+    pub fn addresses(&self) -> Vec<String> {
+        self.iter().map(|server| server.service.address()).collect()
+    }
+
+    /// Returns the process ids of the running servers.
+    pub fn pids(&self) -> impl Iterator<Item = u32> {
+        self.iter().filter_map(|server| server.pid())
+    }
+
+    /// Returns the index of the running server that leads the shard of `queue`.
+    ///
+    /// # Errors
+    /// If none does within [`PATIENCE`].
+    pub async fn leader_of(&self, queue: &str) -> Result<usize> {
+        let find = async || {
+            for (at, server) in self.iter().enumerate().filter(|(_, server)| server.pid().is_some()) {
+                if let Ok(Ok(true)) =
+                    tokio::time::timeout(ASK_TIMEOUT, leads(&server.service.address(), queue)).await
+                {
+                    return Some(at);
+                }
+            }
+            None
+        };
+        Wait::at_most(PATIENCE).until(&format!("a host leads the shard of queue {queue}"), find).await
+    }
+
+    /// Checks that no server has ended by itself.
+    ///
+    /// # Errors
+    /// If one has. The message contains the end of its log.
+    pub fn check(&mut self) -> Result<()> {
+        self.iter_mut().try_for_each(|server| server.check())
+    }
+
+    /// Returns the folder with the data and the logs of all servers.
+    #[must_use]
+    pub fn folder(&self) -> &Path {
+        self.folder.path()
+    }
+
+    /// Kills the servers but keeps their folder, and returns its path.
+    #[must_use]
+    pub fn keep(self) -> PathBuf {
+        self.folder.keep()
+    }
+}
+
+impl Deref for Servers {
+    type Target = [Server];
+
+    fn deref(&self) -> &[Server] {
+        &self.all
+    }
+}
+
+impl DerefMut for Servers {
+    fn deref_mut(&mut self) -> &mut [Server] {
+        &mut self.all
+    }
+}
+
+/// Asks the host at `address` whether it leads the shard of `queue`.
+///
+/// # Errors
+/// If the host does not answer, or knows no leader.
+pub async fn leads(address: &str, queue: &str) -> Result<bool> {
+    let mut tasks = TasksClient::connect(format!("http://{address}")).await?;
+    let forwarded_to = match tasks.get_queue(v1::GetQueueRequest { queue: queue.into() }).await {
+        Ok(answer) => answer.into_inner().forwarded_to,
+        // An error does not tell which host it comes from. So lease a task instead; a queue that does not exist has
+        // none.
+        Err(status) if status.code() == tonic::Code::NotFound => {
+            let request = v1::LeaseTasksRequest { queue: queue.into(), max_tasks: 1, ..Default::default() };
+            tasks.lease_tasks(request).await?.into_inner().forwarded_to
+        }
+        Err(status) => return Err(status.into()),
+    };
+    Ok(forwarded_to.is_empty())
+}
