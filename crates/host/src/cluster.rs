@@ -384,12 +384,15 @@ impl Cluster {
             let placed = registry.replica_on(shard, own).map(|replica| replica.id);
             let placed = placed
                 .ok_or_else(|| Error::Peer(Kind::Invalid, format!("host {own} is not in the registry")))?;
-            vec![NewReplica {
+            let joined = NewReplica {
                 shard,
                 kind: ShardKind::REGISTRY,
                 replica: placed,
                 first_state: FirstState::Joined,
-            }]
+            };
+            let late =
+                self.config.first_registry().map(|first| records::late_replicas(&first, &registry, own));
+            [joined].into_iter().chain(late.unwrap_or_default()).collect()
         };
         let identity = Identity { cluster: registry.cluster, ..self.identity.clone() };
         // The records come first and the identity last. If the host crashes in between, it starts again as one

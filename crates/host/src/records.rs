@@ -158,6 +158,18 @@ pub(crate) fn first_replicas(registry: &Registry, host: &HostId) -> Vec<NewRepli
     registry.shards.iter().filter_map(replica).collect()
 }
 
+/// Returns the first replicas that an initial peer still has to start, if it comes after the others have formed the
+/// cluster of `first`. They must not begin empty: a shard whose voters are all late would never elect a leader. A host
+/// that has lost its disk has replicas with other ids `now`, and gets none. The registry is left out; it has a leader.
+pub(crate) fn late_replicas(first: &Registry, now: &Registry, host: &HostId) -> Vec<NewReplica> {
+    let mut replicas = first_replicas(first, host);
+    replicas.retain(|new| {
+        let is_kept = now.replica_on(new.shard, host).is_some_and(|replica| replica.id == new.replica);
+        first.cluster == now.cluster && new.kind != ShardKind::REGISTRY && is_kept
+    });
+    replicas
+}
+
 /// Returns how to create a replica in a running cluster. If it is one of the first voters of a new shard, it
 /// starts the Raft group together with the others; otherwise it begins empty. None if the registry has no such shard.
 pub(crate) fn new_replica(registry: &Registry, shard: ShardId, replica: u64) -> Option<NewReplica> {

@@ -7,14 +7,16 @@
 //! ids, it would have forgotten how it has voted.
 //!
 //! So the host asks the others first:
-//! - If one of them knows a leader, the cluster exists already. The host asks to join. It gets new replica ids,
-//!   and starts empty.
+//! - If one of them knows a leader, the cluster exists already. The host asks to join. If the registry knows its
+//!   old disk, it gets new replica ids and starts empty. Otherwise it is merely late, and starts its first replicas now.
 //! - If all others answer and none of them knows this host, the host starts.
 //! - After a while, it is enough if most of them have answered.
 //!
 //! # Caveats
 //! - The last rule can be wrong: perhaps the hosts that know this one are down, and those that answer have never
 //!   heard of it. But for that, two of three disks must be lost or offline at the same moment.
+//! - A host that loses its disk before the registry has recorded it looks like one that is late, and starts again under
+//!   its old replica ids. Recording takes a moment after the first start, or as long as the registry has no leader.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

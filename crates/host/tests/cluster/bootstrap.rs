@@ -1,4 +1,6 @@
-//! A host that is told to form a cluster does so only if it does not belong to one.
+//! A host that is told to form a cluster does so only if it does not belong to one, and completes it if it is late.
+
+use z4_testkit_hosts::TestHost;
 
 use super::*;
 
@@ -32,4 +34,22 @@ async fn a_first_host_that_has_lost_its_disk_returns_to_its_cluster() {
     machines.agree("the host is added again without an operator", is_back).await;
     machines.have_voters(3).await;
     machines.count(&mail, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shard_whose_voters_all_start_late_gets_a_leader() {
+    let mut hosts =
+        Hosts::new(3).configure(|config| (config.task_shards, config.replication) = (3, 1)).together();
+    hosts[..2].iter_mut().for_each(TestHost::start);
+    let registry =
+        until("two hosts have formed the cluster", async || hosts[0].handle().newest_registry().await.ok())
+            .await;
+    let is_late = |shard: &z4_registry::Shard| shard.voters().all(|voter| voter.host == hosts[2].id());
+    assert!(registry.shards.iter().any(is_late), "some shard needs the third host");
+
+    hosts[2].start();
+    for shard in registry.shards.iter() {
+        let is_led = async || hosts.running().iter().any(|handle| handle.leads(shard.id));
+        until(&format!("shard {} has a leader", shard.id), is_led).await;
+    }
 }
