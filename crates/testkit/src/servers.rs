@@ -20,7 +20,7 @@ use crate::port::Port;
 use crate::process::Process;
 use crate::wait::{PATIENCE, Wait};
 
-/// The pause between two checks whether a server is ready. It is short, because benchmarks measure restarts with it.
+/// How often we ask whether a server is ready. The pause is short, because it adds to the measured time of a restart.
 const ASK_EVERY: Duration = Duration::from_millis(2);
 /// How long a server has to answer one question.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);

@@ -104,7 +104,7 @@ impl Wait {
         }
     }
 
-    /// The first pauses are short, because most conditions hold soon. Later ones leave the cores to the hosts.
+    /// The first pauses are short, because most conditions hold soon. Later ones are longer, to save CPU time.
     fn pause_since(self, begin: Instant) -> Duration {
         self.pause.min(Duration::from_millis(1) + begin.elapsed() / 16)
     }

@@ -173,7 +173,7 @@ impl Ledger {
         Some(number)
     }
 
-    /// Records that an ack has returned OK. No later lease may exist, even if we have read of it before this answer.
+    /// Records that an ack has returned OK. If the task was already delivered with a newer token, that is a violation.
     pub(super) fn ack_ok(&mut self, number: u64, token: Token, now: Millis) {
         let record = &self.records[number as usize];
         if let Some(id) = record.id.filter(|_| record.deliveries.iter().any(|(other, _)| *other > token)) {
