@@ -10,8 +10,9 @@
 //!   have open calls that last: long polls, streams, calls for a shard without a leader. These can have three
 //!   quarters of all places. If they have more, the newest of them is closed. So a thousand long polls cannot lock
 //!   out other clients, and connections that have been there for longer stay.
-//! - **Too much memory in answers that are not read.** The connection that holds most of it is closed, if its
-//!   client has read nothing for `STUCK_AFTER`.
+//! - **Too much memory in answers that are not read.** A connection is closed if its client has read nothing for
+//!   `STUCK_AFTER`, and it holds at least half as much as the one that holds most. So a client that pauses with one
+//!   answer unread does not pay for one that has piled up a dozen.
 //!
 //! If no connection can be closed, the new one is accepted and closed at once. Its client then tries another host.
 //! If it were left in the queue of the operating system, this host would look as if it hangs.
@@ -176,10 +177,11 @@ impl Table {
         (lasting.count() >= max).then_some(newest)
     }
 
-    /// Returns the connection with the most unread bytes, among those whose clients have read nothing for a while.
+    /// Returns the connection that has to go so that memory is freed; see the module's docs.
     fn stuck(&self) -> Option<u64> {
-        let stuck =
-            self.open.iter().filter(|(_, open)| open.unread > 0 && open.moved.elapsed() >= STUCK_AFTER);
+        let most = self.open.values().map(|open| open.unread).max()?;
+        let large = self.open.iter().filter(|(_, open)| open.unread > 0 && open.unread >= most / 2);
+        let stuck = large.filter(|(_, open)| open.moved.elapsed() >= STUCK_AFTER);
         stuck.max_by_key(|(_, open)| open.unread).map(|(id, _)| *id)
     }
 }
@@ -348,5 +350,20 @@ mod tests {
         assert!(is_closed(&mut deaf_end) && !is_closed(&mut slow_end));
         drop((answer, reading));
         assert_eq!(connections.unread.load(Relaxed), 0, "a closed connection is not subtracted twice");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_pauses_does_not_pay_for_one_that_holds_the_memory() {
+        let connections = Connections::new(2);
+        let (paused, mut paused_end) = connections.enter().expect("room");
+        let (deaf, mut deaf_end) = connections.enter().expect("room");
+        let _one = paused.answer(1 << 20).expect("room");
+        tokio::time::advance(STUCK_AFTER).await;
+        let _many = deaf.answer(UNREAD_BYTES_MAX - (1 << 20)).expect("room");
+        assert!(deaf.answer(1).is_err() && !is_closed(&mut paused_end));
+
+        tokio::time::advance(STUCK_AFTER).await;
+        assert!(paused.answer(1).is_ok());
+        assert!(is_closed(&mut deaf_end) && !is_closed(&mut paused_end));
     }
 }

@@ -143,18 +143,13 @@ async fn a_client_that_does_not_read_its_answers_is_disconnected_and_others_are_
     let well = async {
         let mut answered = 0;
         while answered < 20 {
-            let asked = tokio::time::Instant::now();
             match z4.tasks().list_tasks(page()).await {
                 Ok(listed) => {
                     assert_eq!(listed.into_inner().tasks.len(), 2);
                     answered += 1;
                 }
-                // On a busy machine, this client too may read nothing for half a second. Then it counts as stuck.
-                Err(status) if status.code() != Code::ResourceExhausted => {
-                    assert!(asked.elapsed() >= Duration::from_millis(500), "{status:?}");
-                }
                 // This ends when the client that does not read is disconnected.
-                Err(_) => {}
+                Err(status) => assert_eq!(status.code(), Code::ResourceExhausted, "{status:?}"),
             }
         }
     };
