@@ -286,6 +286,13 @@ impl Client {
         Ok(reply)
     }
 
+    /// Returns how many addresses the client knows: those that it was given, and those that it has learned. It learns
+    /// them in the background, shortly after its first call.
+    #[must_use]
+    pub fn addresses_known(&self) -> usize {
+        self.endpoints().len()
+    }
+
     /// Asks for the hosts of the cluster from time to time, in the background. So the address of one host is
     /// enough, and if that host fails, the others are known.
     pub(crate) fn look_around(&self) {
@@ -297,10 +304,13 @@ impl Client {
             let rules = Rules { timeout: LOOK_TIMEOUT, fail_fast: true };
             let send = |c, r| async move { admin(c).info(r).await };
             let request = v1::InfoRequest { without_shards: true };
-            match call(client.endpoints(), rules, About::Nothing, Again::IfNotDone, request, send).await {
-                Ok(info) => client.endpoints().learn(services(&info)),
-                // This does not matter: the next call will find out whether the cluster can be reached.
-                Err(error) => tracing::debug!(%error, "the cluster's hosts are not known"),
+            let info = call(client.endpoints(), rules, About::Nothing, Again::IfNotDone, request, send).await;
+            if let Ok(info) = &info {
+                client.endpoints().learn(services(info));
+            }
+            // Hosts that have just started have no address yet.
+            if !info.is_ok_and(|info| services(&info).count() == info.members.len()) {
+                client.endpoints().look_soon();
             }
         });
     }

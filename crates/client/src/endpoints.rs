@@ -271,6 +271,12 @@ impl Endpoints {
         due
     }
 
+    /// Asks for the hosts again in a moment, because the last answer was missing or not complete.
+    pub(crate) fn look_soon(&self) {
+        let mut state = self.lock();
+        state.look_at = state.look_at.min(Instant::now() + LOOK_AGAIN);
+    }
+
     /// Replaces the addresses that we have learned from the cluster by `addresses`. The addresses that the user
     /// has given stay, and so does the one in use.
     pub(crate) fn learn<'a>(&self, addresses: impl Iterator<Item = &'a str>) {

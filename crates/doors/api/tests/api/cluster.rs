@@ -120,6 +120,10 @@ async fn p6_no_task_is_lost_or_created_twice_when_the_leader_dies() {
     let leader = cluster.leader("mail").await;
     // One address is enough, even that of the host that dies. The client learns the others from it.
     let (first, second) = (cluster.client(leader), cluster.client((leader + 1) % NAMES.len()));
+    until("the client has learned the hosts", || async {
+        first.ping().await.ok().filter(|_| first.addresses_known() == NAMES.len())
+    })
+    .await;
     let producer = first.producer("mail").frame_tasks(10).build().expect("producer");
     let seen: Arc<Mutex<BTreeMap<Vec<u8>, BTreeSet<TaskId>>>> = Arc::default();
     let handled = Arc::clone(&seen);
