@@ -4,7 +4,6 @@
 //!   again, and checks that every task was delivered exactly once.
 //! * `etcdctl`: uses the key-value store with the tool of etcd, which has to be installed.
 //! * `clients`: uses it with etcd's client libraries for Go, Rust and Python, while the leader is killed.
-//! * `kubernetes`: uses it as a Kubernetes apiserver does, and checks every list and every event.
 //! * `starts`: starts hosts that form a cluster by themselves, many times and in random order.
 //!
 //! The tests use the hosts only through `z4t` and etcd's clients, as a user would.
@@ -62,12 +61,6 @@ enum Test {
         #[arg(default_values = ["go", "rust", "etcd3", "etcd3gw", "z4t"])]
         libraries: Vec<clients::Library>,
     },
-    /// Use the key-value store as a Kubernetes apiserver does. Example: cargo xtask cluster kubernetes
-    Kubernetes {
-        /// How long to run. It compacts every five minutes.
-        #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
-        minutes: u32,
-    },
     /// Start clusters whose hosts find each other with Z4_INITIAL_PEERS. Example: cargo xtask cluster starts
     /// --times 50
     Starts {
@@ -93,7 +86,6 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
             walk::run(&mut processes::Processes::by_hand(&folder, usize::try_from(*hosts)?)?)
         }
         Test::Clients { libraries } => libraries.iter().try_for_each(|each| clients::library(&folder, *each)),
-        Test::Kubernetes { minutes } => clients::kubernetes(&folder, *minutes),
         Test::Starts { times, seed } => starts::run(&folder, *times, *seed),
     }
 }

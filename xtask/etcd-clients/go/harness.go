@@ -1,5 +1,5 @@
-// What both Go programs share: how they connect, how they fail, and how they have the leader killed.
-// xtask/src/cluster/clients.rs starts them and explains the rules.
+// How the Go program connects, how it fails, and how it has the leader killed.
+// xtask/src/cluster/clients.rs starts it and explains the rules.
 package main
 
 import (
@@ -48,16 +48,4 @@ func until(what string, holds func() bool) {
 	for end := time.Now().Add(patience); !holds(); time.Sleep(100 * time.Millisecond) {
 		check(time.Now().Before(end), "this did not happen: %s", what)
 	}
-}
-
-// Repeats a call until it succeeds. clientv3 does not repeat a write whose outcome is unknown.
-func repeat[T any](call func() (T, error)) (value T) {
-	until("the call succeeds", func() bool {
-		var err error
-		if value, err = call(); err != nil {
-			log.Printf("trying again after: %v", err)
-		}
-		return err == nil
-	})
-	return value
 }

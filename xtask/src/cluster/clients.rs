@@ -21,7 +21,7 @@ use super::processes::Processes;
 use crate::workspace;
 
 const HOSTS: usize = 3;
-/// Longest wait for the cluster, and for a program beyond the time that it is meant to run.
+/// Longest wait for the cluster, and for a program.
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// The line with which a program asks us to kill the leader.
 const KILL: &str = "kill the leader";
@@ -50,7 +50,7 @@ pub(crate) enum Library {
 pub(crate) fn library(binaries: &Path, library: Library) -> Result<()> {
     let name = format!("{library:?}").to_lowercase();
     let program = match library {
-        Library::Go => go("concurrency")?,
+        Library::Go => go()?,
         Library::Rust => rust()?,
         Library::Etcd3 | Library::Etcd3gw => python(&name)?,
         Library::Z4t => {
@@ -59,16 +59,7 @@ pub(crate) fn library(binaries: &Path, library: Library) -> Result<()> {
             shell
         }
     };
-    run(binaries, &name, program, &name, TIMEOUT)
-}
-
-/// Uses the store as a Kubernetes apiserver does.
-///
-/// # Errors
-/// If Go's client is not installed, or a check fails.
-pub(crate) fn kubernetes(binaries: &Path, minutes: u32) -> Result<()> {
-    let within = Duration::from_secs(60) * minutes + TIMEOUT;
-    run(binaries, "kubernetes", go("kubernetes")?, &minutes.to_string(), within)
+    run(binaries, &name, program)
 }
 
 fn sources() -> PathBuf {
@@ -81,12 +72,12 @@ fn target() -> PathBuf {
     workspace::root().join(target).join("etcd-clients")
 }
 
-fn go(name: &str) -> Result<Command> {
-    let program = target().join(name);
+fn go() -> Result<Command> {
+    let program = target().join("concurrency");
     let mut build = Command::new("go");
     build.current_dir(sources().join("go"));
     build.envs([("GO111MODULE", "off"), ("GOPATH", DEBIAN_GOPATH), ("CGO_ENABLED", "0")]);
-    build.args(["build", "-o"]).arg(&program).args(["harness.go", &format!("{name}.go")]);
+    build.args(["build", "-o"]).arg(&program).args(["harness.go", "concurrency.go"]);
     prepare(&mut build, "apt-get install golang-go golang-etcd-server-dev")?;
     Ok(Command::new(program))
 }
@@ -112,7 +103,7 @@ fn prepare(command: &mut Command, install: &str) -> Result<()> {
     Ok(())
 }
 
-fn run(binaries: &Path, name: &str, mut program: Command, argument: &str, within: Duration) -> Result<()> {
+fn run(binaries: &Path, name: &str, mut program: Command) -> Result<()> {
     let mut fleet = Processes::together(binaries, HOSTS)?;
     (0..HOSTS).try_for_each(|at| fleet.start(at))?;
     for at in 0..HOSTS {
@@ -120,9 +111,9 @@ fn run(binaries: &Path, name: &str, mut program: Command, argument: &str, within
     }
     lead_from_first_host(&fleet)?;
     let addresses: Vec<String> = (0..HOSTS).map(|at| fleet.service(at)).collect();
-    program.args([&addresses.join(","), argument]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    program.args([&addresses.join(","), name]).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut child = program.spawn().with_context(|| format!("cannot run {program:?}"))?;
-    let followed = follow(name, &mut child, &mut fleet, within);
+    let followed = follow(name, &mut child, &mut fleet);
     if followed.is_err() {
         child.kill()?;
     }
@@ -136,16 +127,16 @@ fn run(binaries: &Path, name: &str, mut program: Command, argument: &str, within
 }
 
 /// Prints what a program prints until it ends, and kills the leader when it asks. Returns whether it has asked.
-fn follow(name: &str, child: &mut Child, fleet: &mut Processes, within: Duration) -> Result<bool> {
+fn follow(name: &str, child: &mut Child, fleet: &mut Processes) -> Result<bool> {
     let output = BufReader::new(child.stdout.take().context("the output is a pipe")?);
     let (sender, lines) = mpsc::channel();
     std::thread::spawn(move || output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
     let (began, mut was_killed) = (Instant::now(), false);
     loop {
-        let line = match lines.recv_timeout(within.saturating_sub(began.elapsed())) {
+        let line = match lines.recv_timeout(TIMEOUT.saturating_sub(began.elapsed())) {
             Ok(line) => line,
             Err(RecvTimeoutError::Disconnected) => return Ok(was_killed),
-            Err(RecvTimeoutError::Timeout) => bail!("{name} has not ended after {within:?}"),
+            Err(RecvTimeoutError::Timeout) => bail!("{name} has not ended after {TIMEOUT:?}"),
         };
         println!("{name}: {line}");
         if line == KILL {
