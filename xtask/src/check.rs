@@ -18,6 +18,7 @@ use crate::{arrows, changed, circles, essays, features, guide};
 const LEFT_OUT: &str = "\
 left out, because they need other programs (.ci/run installs those, and runs everything):
   cargo xtask foreign     etcdctl, mariadb and PyMySQL
+  cargo xtask real gateway coredns
   cargo deny check licenses bans sources
   pytest clients/python   the Python client";
 

@@ -1,7 +1,8 @@
 //! Development tasks of the project, as Rust programs.
 //!
 //! `check` runs everything that must pass before a change is shared; `arrows`, `essays`, `circles` and `guide` are parts of
-//! it. `repeat`, `crash`, `cluster` and `bugs` are longer tests that it leaves out, and `foreign` needs other programs.
+//! it. `repeat`, `crash`, `cluster` and `bugs` are longer tests that it leaves out, and `foreign` and `real` need
+//! other programs.
 
 use std::process::ExitCode;
 
@@ -18,6 +19,7 @@ mod essays;
 mod features;
 mod foreign;
 mod guide;
+mod real;
 mod repeat;
 mod workspace;
 
@@ -45,6 +47,10 @@ enum Task {
     Guide(guide::Arguments),
     /// Use z4 with etcdctl, mariadb and PyMySQL, which have to be installed.
     Foreign(workspace::Programs),
+    /// Use z4 with Kubernetes, Patroni and CoreDNS, and compare its JSON gateway with etcd's. Installs these programs.
+    ///
+    /// Example: cargo xtask real patroni
+    Real(real::Arguments),
     /// Run the tests with real hosts many times, to find those that fail by chance.
     ///
     /// Example: cargo xtask repeat --busy
@@ -97,6 +103,7 @@ fn run(task: Task) -> anyhow::Result<()> {
         }
         Task::Guide(arguments) => guide::run(&arguments),
         Task::Foreign(programs) => foreign::run(&programs),
+        Task::Real(arguments) => real::run(&arguments),
         Task::Repeat(arguments) => repeat::run(&arguments),
         Task::Crash(arguments) => crash::run(&arguments),
         Task::Cluster(arguments) => cluster::run(&arguments),

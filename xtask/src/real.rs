@@ -1,0 +1,86 @@
+//! `cargo xtask real`: runs real programs that were written for etcd against three hosts of z4.
+//!
+//! An imitation of a program can pass where the program fails, because we write the imitation and the server from the
+//! same beliefs. So these trials use the programs themselves. Each trial does what once showed a fault in z4.
+//!
+//! A trial can be wrong too. With `--etcd` it runs against three members of a real etcd, where it must pass as well.
+//!
+//! The programs are installed on first use, by `xtask/real-programs/install`. If that fails, the trial fails.
+//!
+//! # Not here
+//! - Client libraries, and all commands of `etcdctl`: `cargo xtask cluster clients` and `cargo xtask cluster etcdctl`.
+
+use std::time::Instant;
+
+use anyhow::{Context as _, Result, ensure};
+use z4_testkit::{run_until_signal, say};
+
+use crate::workspace::Programs;
+use store::Store;
+
+mod coredns;
+mod gateway;
+mod kubernetes;
+mod patroni;
+mod store;
+mod tools;
+
+/// Options of `real`.
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
+    /// The trials to run.
+    #[arg(default_values = ["gateway", "coredns", "patroni", "kubernetes"])]
+    trials: Vec<Trial>,
+    /// Use a real etcd instead of z4, to check the trials themselves.
+    #[arg(long, conflicts_with = "programs")]
+    etcd: bool,
+    #[command(flatten)]
+    programs: Programs,
+}
+
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum Trial {
+    /// Send the same HTTP requests to z4 and to etcd, and compare the answers.
+    Gateway,
+    /// Use old Go clients: CoreDNS 1.8.4 and Debian's etcdctl.
+    Coredns,
+    /// Restart one host after the other under a PostgreSQL that Patroni manages.
+    Patroni,
+    /// Give kube-apiserver many large objects, kill the leader meanwhile, and restart the apiserver.
+    Kubernetes,
+}
+
+/// Runs the trials, each with a new cluster. A failed trial does not stop the others.
+///
+/// # Errors
+/// If a trial has failed.
+pub(crate) fn run(arguments: &Arguments) -> Result<()> {
+    let z4 = if arguments.etcd { None } else { Some(arguments.programs.folder()?) };
+    let mut failed = Vec::new();
+    for trial in &arguments.trials {
+        let (name, began) = (format!("{trial:?}").to_lowercase(), Instant::now());
+        say!("== {name}, against {}", if arguments.etcd { "etcd" } else { "z4" });
+        let work = async {
+            let mut store = match &z4 {
+                Some(programs) => Store::z4(programs).await?,
+                None => Store::etcd().await?,
+            };
+            match trial {
+                Trial::Gateway => gateway::run(&mut store).await,
+                Trial::Coredns => coredns::run(&mut store).await,
+                Trial::Patroni => patroni::run(&mut store).await,
+                Trial::Kubernetes => kubernetes::run(&mut store).await,
+            }?;
+            store.check()
+        };
+        match run_until_signal(work).transpose().context("interrupted")? {
+            Ok(()) => say!("{name}: passed in {} s", began.elapsed().as_secs()),
+            Err(error) => {
+                say!("{name}: FAILED after {} s: {error:#}", began.elapsed().as_secs());
+                failed.push(name);
+            }
+        }
+    }
+    ensure!(failed.is_empty(), "these trials have failed: {}", failed.join(", "));
+    Ok(())
+}

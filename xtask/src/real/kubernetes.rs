@@ -1,0 +1,180 @@
+//! Gives a Kubernetes apiserver many large objects, kills the leader of the store meanwhile, and restarts the apiserver.
+//!
+//! The restart is the hard part. A running apiserver learns of each object through a watch, one at a time. A new one fills
+//! its caches with ranges of 10,000 keys, however large these are, and never asks for less. So a store that limits the size
+//! of an answer seems to work, until the next restart.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use serde_json::{Value, json};
+use z4_testkit::{Port, Process, say};
+
+use super::store::{Store, WAIT};
+use super::tools;
+
+/// The objects to create: their kind, their number, and the length of their text. Each kind has more than 15 MiB in all.
+/// The text of a Secret is base64, and stands for 1 MB.
+const KINDS: [(&str, usize, usize); 2] = [("Secret", 17, 1_333_336), ("ConfigMap", 1_600, 10_000)];
+/// The leader is killed when this many objects exist.
+const KILL_AFTER: usize = 400;
+/// How often `kubectl create` is run for the objects that are still missing. Requests may fail during an election.
+const ATTEMPTS: usize = 5;
+/// The administrator's token.
+const TOKEN: &str = "trial";
+
+/// Runs the trial.
+pub(super) async fn run(store: &mut Store) -> Result<()> {
+    let kubectl = Kubectl {
+        programs: tools::install("kubernetes")?,
+        folder: store.folder().to_owned(),
+        port: Port::reserve(),
+    };
+    let mut key = Command::new(kubectl.programs.join("openssl"));
+    key.current_dir(&kubectl.folder).args(["genrsa", "-out", "accounts.key", "2048"]);
+    tools::output(key).await?;
+    std::fs::write(kubectl.folder.join("tokens.csv"), format!("{TOKEN},admin,admin,system:masters\n"))?;
+
+    let mut apiserver = start_apiserver("apiserver", store, &kubectl).await?;
+    say!("kube-apiserver is ready");
+    create_objects(store, &kubectl).await?;
+    apiserver.kill()?;
+
+    let mut apiserver = start_apiserver("restarted-apiserver", store, &kubectl).await?;
+    say!("kube-apiserver is ready again after a restart, and its caches have started");
+    for (kind, count, length) in KINDS {
+        check_lists(&kubectl, kind, &objects(kind, count, length)).await?;
+        say!("all {count} {kind}s are listed: in pages, at once, and from the cache");
+    }
+    apiserver.check()
+}
+
+/// Starts an apiserver, and waits until it is ready and has filled its caches.
+async fn start_apiserver(name: &str, store: &Store, kubectl: &Kubectl) -> Result<Process> {
+    let mut command = Command::new(kubectl.programs.join("kube-apiserver"));
+    command.current_dir(&kubectl.folder).args([
+        &format!("--etcd-servers={}", store.urls().join(",")),
+        &format!("--secure-port={}", kubectl.port.number()),
+        "--bind-address=127.0.0.1",
+        // It refuses to announce a loopback address. Nobody connects to this one.
+        "--advertise-address=192.0.2.1",
+        "--service-cluster-ip-range=10.0.0.0/24",
+        "--cert-dir=certificates",
+        "--token-auth-file=tokens.csv",
+        "--service-account-issuer=https://z4.test",
+        "--service-account-key-file=accounts.key",
+        "--service-account-signing-key-file=accounts.key",
+        // At this level it logs when a cache has started.
+        "--v=1",
+    ]);
+    let mut apiserver = Process::new(command, kubectl.folder.join(format!("{name}.log")));
+    apiserver.start()?;
+    for (kind, ..) in KINDS {
+        let started = format!(r#""cacher initialized" group="" resource="{}""#, resource(kind));
+        let failed = format!("cacher ({}): unexpected ListAndWatch error", resource(kind));
+        let news = async |process: &Process| {
+            let log = process.log();
+            log.lines().find(|line| line.contains(&started) || line.contains(&failed)).map(str::to_owned)
+        };
+        let line = apiserver.until(WAIT, &format!("its cache of {kind}s has started"), news).await?;
+        ensure!(line.contains(&started), "{name} cannot fill its cache of {kind}s: {line}");
+    }
+    // The namespace is created in the background, and may come after `/readyz`.
+    for path in ["/readyz", "/api/v1/namespaces/default"] {
+        let answers = async |_: &Process| kubectl.run(&["get", "--raw", path]).await.map(|_| true);
+        apiserver.until(WAIT, &format!("{path} succeeds"), answers).await?;
+    }
+    Ok(apiserver)
+}
+
+/// Creates all objects, and kills the leader meanwhile. An object that was confirmed is never sent again.
+async fn create_objects(store: &mut Store, kubectl: &Kubectl) -> Result<()> {
+    let mut missing = Vec::new();
+    for (kind, count, length) in KINDS {
+        let described = |(name, text)| {
+            let (metadata, data) = (json!({"name": name}), json!({"text": text}));
+            json!({"apiVersion": "v1", "kind": kind, "metadata": metadata, "data": data})
+        };
+        missing.extend(objects(kind, count, length).into_iter().map(described));
+    }
+    for attempt in 0..ATTEMPTS {
+        let file: String = missing.iter().map(Value::to_string).collect();
+        std::fs::write(kubectl.folder.join("objects.json"), file)?;
+        let command = kubectl.command(&["create", "--validate=false", "--filename=objects.json"]);
+        let mut create = Process::new(command, kubectl.folder.join(format!("create-{attempt}.log")));
+        create.start()?;
+        if attempt == 0 {
+            let is_busy = async |process: &Process| process.log().matches(" created\n").count() >= KILL_AFTER;
+            create.until(WAIT, "it has created some objects", is_busy).await?;
+            let killed = store.kill_leader().await?;
+            store.start(killed).await?;
+            say!("the leader was killed and started again while kubectl created objects");
+        }
+        WAIT.until("kubectl has ended", async || create.check().is_err()).await?;
+        let log = create.log();
+        missing.retain(|object| {
+            let name = object["metadata"]["name"].as_str().expect("we gave it a name");
+            !log.contains(&format!("/{name} created")) && !log.contains(&format!("\"{name}\" already exists"))
+        });
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let reason = log.lines().last().unwrap_or_default();
+        say!("trying again for {} of the objects, after: {reason}", missing.len());
+    }
+    bail!("kubectl cannot create all objects")
+}
+
+/// Checks that each way to list a kind returns exactly the expected objects.
+async fn check_lists(kubectl: &Kubectl, kind: &str, expected: &BTreeMap<String, String>) -> Result<()> {
+    let resource = resource(kind);
+    let path = format!("/api/v1/namespaces/default/{resource}");
+    let cached = format!("{path}?resourceVersion=0");
+    for arguments in [["get", &resource, "--output=json"], ["get", "--raw", &path], ["get", "--raw", &cached]]
+    {
+        let list: Value = serde_json::from_str(&kubectl.run(&arguments).await?)?;
+        let items = list["items"].as_array().context("the list has no items")?;
+        let command = arguments.join(" ");
+        ensure!(items.len() == expected.len(), "`{command}` lists {} of {}", items.len(), expected.len());
+        for (item, (name, text)) in items.iter().zip(expected) {
+            let is_right = item["metadata"]["name"] == *name && item["data"]["text"] == *text;
+            ensure!(is_right, "`{command}` lacks {name}, or shows it with a wrong text");
+        }
+    }
+    Ok(())
+}
+
+/// Returns the name and the text of each object of a kind. All texts are different, and valid base64.
+fn objects(kind: &str, count: usize, length: usize) -> BTreeMap<String, String> {
+    let object = |n| (format!("{}-{n:04}", kind.to_lowercase()), format!("{n:04}").repeat(length / 4));
+    (0..count).map(object).collect()
+}
+
+/// Returns the name that a kind has in paths and logs.
+fn resource(kind: &str) -> String {
+    format!("{}s", kind.to_lowercase())
+}
+
+/// Runs `kubectl` against the apiserver of this trial, whatever the user's own settings say.
+struct Kubectl {
+    programs: PathBuf,
+    folder: PathBuf,
+    /// The apiserver's port.
+    port: Port,
+}
+
+impl Kubectl {
+    fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(self.programs.join("kubectl"));
+        command.current_dir(&self.folder).env_clear().env("HOME", &self.folder).args(arguments);
+        command.arg(format!("--server=https://{}", self.port.address()));
+        command.args(["--insecure-skip-tls-verify", "--token", TOKEN]);
+        command
+    }
+
+    async fn run(&self, arguments: &[&str]) -> Result<String> {
+        tools::output(self.command(arguments)).await
+    }
+}

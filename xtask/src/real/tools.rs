@@ -1,0 +1,46 @@
+//! Installs the real programs, and runs their short commands.
+//!
+//! Each program has a folder of its own in `$Z4_TOOLS/real`, because their packages need different versions of the same
+//! libraries. `$Z4_TOOLS` has the same default as in `.ci/tools`.
+
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context as _, Result, ensure};
+use z4_testkit::PATIENCE;
+
+use crate::workspace;
+
+/// Returns the folder with the scripts of the trials.
+pub(super) fn scripts() -> PathBuf {
+    workspace::root().join("xtask/real-programs")
+}
+
+/// Installs a package unless it is there already, and returns the folder with its programs.
+pub(super) fn install(name: &str) -> Result<PathBuf> {
+    let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let cache = variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")));
+    let tools = variable("Z4_TOOLS").or_else(|| Some(cache?.join("z4-tools")));
+    let folder = std::path::absolute(tools.context("set Z4_TOOLS to a folder")?.join("real").join(name))?;
+    let status = Command::new(scripts().join("install")).arg(&folder).arg(name).status()?;
+    ensure!(status.success(), "cannot install {name} (see above)");
+    Ok(folder.join("bin"))
+}
+
+/// Runs a command and returns what it prints. Fails if the command fails, or takes longer than [`PATIENCE`].
+pub(super) async fn output(command: Command) -> Result<String> {
+    let shown = workspace::shown(&command);
+    let mut command = tokio::process::Command::from(command);
+    let ended = tokio::time::timeout(PATIENCE, command.stdin(Stdio::null()).kill_on_drop(true).output());
+    let output = ended.await.with_context(|| format!("`{shown}` does not end"))?;
+    let output = output.with_context(|| format!("cannot run `{shown}`"))?;
+    ensure!(output.status.success(), "`{shown}` failed: {}", String::from_utf8_lossy(&output.stderr).trim());
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+/// Runs Debian's `etcdctl` and returns what it prints.
+pub(super) async fn etcdctl(endpoints: &[String], arguments: &[&str]) -> Result<String> {
+    let mut command = Command::new(install("etcdctl")?.join("etcdctl"));
+    command.env_clear().env("ETCDCTL_API", "3").args(["--endpoints", &endpoints.join(",")]).args(arguments);
+    output(command).await
+}
