@@ -53,6 +53,14 @@ impl Message {
         !matches!(self.0.get_msg_type(), MessageType::MsgAppend | MessageType::MsgSnapshot)
     }
 
+    /// Returns the same message without its entries. For an append, the receiver then tells the leader how far its log
+    /// reaches, and gets nothing new.
+    #[must_use]
+    pub fn without_entries(mut self) -> Self {
+        self.0.clear_entries();
+        self
+    }
+
     /// If this message announces a snapshot, returns which state that contains. The receiver needs the snapshot's
     /// data before it may pass on this message.
     #[must_use]

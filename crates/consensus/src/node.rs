@@ -225,6 +225,11 @@ impl Node {
             );
             return Err(Error::Inconsistent(self.id, what));
         }
+        // The engine would install this older snapshot too, and drop entries that it has confirmed.
+        let requested = self.engine.raft.pending_request_snapshot;
+        if kind == MessageType::MsgSnapshot && message.get_snapshot().get_metadata().index < requested {
+            return Ok(());
+        }
         if kind == MessageType::MsgTimeoutNow && self.must_not_campaign() {
             return Ok(());
         }
@@ -386,6 +391,16 @@ impl Node {
     pub fn report_snapshot(&mut self, replica: u64, ok: bool) {
         self.engine
             .report_snapshot(replica, if ok { SnapshotStatus::Finish } else { SnapshotStatus::Failure });
+    }
+
+    /// Asks the leader for a snapshot that replaces the applied state, although the log could go on. The replica takes
+    /// no more entries until it has arrived. Does nothing unless the log has an entry that is not applied, because a
+    /// snapshot must be newer than the state that it replaces; so apply nothing from now on.
+    pub fn request_snapshot(&mut self) {
+        if self.last() > self.engine.store().mark().index && self.installing.is_empty() {
+            // It is refused if there is no leader, or if we have asked already.
+            drop(self.engine.request_snapshot());
+        }
     }
 
     /// Reports that messages to `replica` were lost. The leader then searches again for the last entry that both logs

@@ -50,10 +50,12 @@ use crate::records::ReplicaRecords;
 /// Under load a member is always a few entries behind. But a member that has never confirmed any entry has not
 /// caught up, however few entries there are. Perhaps its host is down, and then it must not become a voter.
 const CAUGHT_UP_ENTRIES: u64 = 64;
-/// If a Raft group has not changed for this many passes of the controller, its leadership goes to the preferred
-/// leader. That takes five seconds. By then a host that has come back has caught up, and a host that keeps
-/// restarting does not cause a hand-over each time.
+/// If a Raft group has not changed and its preferred leader has kept up for this many passes of the controller, the
+/// leadership goes there. That takes five seconds, so a host that keeps restarting does not cause a hand-over each time.
 const HOME_PASSES: u32 = 50;
+/// After this many passes in which the registry has shown this host's own address, a different one comes from an operator.
+/// Before that, it may be one that the host had earlier, because its copy of the registry is still catching up.
+const ANNOUNCED_PASSES: u32 = 20;
 /// A hibernating shard that has the right members is looked at only once in this many passes.
 const RESTING_PASSES: u32 = 10;
 
@@ -124,12 +126,14 @@ pub trait Replicas {
 /// Compares the registry with what this host runs. See the documentation of the module.
 pub struct Controller {
     own: Announcement,
+    /// In how many passes the registry has had a leader and has shown `own`.
+    announced_passes: u32,
     /// The state machines that this program has.
     machines: Machines,
     /// For each shard: the hosts of its replicas, as its Raft group was last told.
     routes: BTreeMap<ShardId, BTreeMap<u64, HostId>>,
     /// For each Raft group that this host leads: for how many passes of the controller its members and its leader
-    /// have not changed.
+    /// have not changed, while its preferred leader could take over.
     quiet: BTreeMap<ShardId, u32>,
     /// Hosts that should not lead, because of a wrong clock or a full disk.
     unfit: BTreeSet<HostId>,
@@ -146,6 +150,7 @@ impl Controller {
     pub fn new(own: Announcement, machines: Machines) -> Self {
         Self {
             own,
+            announced_passes: 0,
             machines,
             routes: BTreeMap::new(),
             quiet: BTreeMap::new(),
@@ -179,7 +184,8 @@ impl Controller {
         if !registry.is_known() {
             return errands;
         }
-        errands.extend(self.announce(registry));
+        let is_led = replicas.members(ShardId(0)).is_some_and(|members| members.leader != 0);
+        errands.extend(self.announce(registry, is_led));
         for errand in self.reporter.pass(replicas, registry, records) {
             if let Errand::Remove(shard, _) = &errand {
                 self.routes.remove(shard);
@@ -224,13 +230,18 @@ impl Controller {
     }
 
     /// Returns a command that updates the registry, if that is out of date about this host.
-    fn announce(&self, registry: &Registry) -> Option<Errand> {
-        let own = &self.own;
+    fn announce(&mut self, registry: &Registry, is_led: bool) -> Option<Errand> {
+        let own = &mut self.own;
         let known = registry.host(&own.host)?;
+        if self.announced_passes >= ANNOUNCED_PASSES {
+            // An operator may have set the address at which this host will be after its next start.
+            own.address.clone_from(&known.address);
+        }
         let same = (known.instance, &known.address, &known.doors) == (own.instance, &own.address, &own.doors)
             && known.announced
             && (known.tagged_by_operator || known.tags == own.tags)
             && known.kinds.iter().copied().eq(self.machines.kinds());
+        self.announced_passes = self.announced_passes.saturating_add((same && is_led).into());
         if same || registry.admit(&own.host, own.instance).is_err() {
             return None;
         }
@@ -300,7 +311,12 @@ fn lead(
             if let Some(next) = next {
                 replicas.transfer_leader(shard.id, next)
             } else {
-                *quiet = passes.saturating_add(1);
+                // Under load a member falls behind for a moment now and then, so the count does not begin anew.
+                *quiet = if home.is_some() {
+                    passes.saturating_add(1)
+                } else {
+                    passes.saturating_sub(RESTING_PASSES)
+                };
                 Ok(())
             }
         }

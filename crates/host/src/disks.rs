@@ -100,20 +100,23 @@ pub(crate) fn too_full(disks: &BTreeMap<HostId, HostDisk>) -> BTreeSet<HostId> {
     }
 }
 
-/// Returns the shards that cannot accept new tasks because the disks of most of their voters are full. A host that
-/// did not answer counts as one with room.
+/// Returns the shards that cannot accept new tasks because no majority of their voters has room. A `silent` host
+/// cannot be a part of that majority. Any other host whose disk is not known counts as one with room.
 pub(crate) fn for_most(
     registry: &Registry,
     disks: &BTreeMap<HostId, HostDisk>,
+    silent: impl FnOnce() -> BTreeSet<HostId>,
 ) -> BTreeMap<ShardId, Admission> {
     if disks.values().all(|disk| disk.fullness.admission() == Admission::All) {
         return BTreeMap::new();
     }
     let of = |host: &HostId| disks.get(host).map_or(Admission::All, |disk| disk.fullness.admission());
+    let silent = silent();
     let shards = registry.shards.iter().filter_map(|shard| {
-        let mut voters: Vec<Admission> = shard.voters().map(|voter| of(&voter.host)).collect();
+        let answering = shard.voters().filter(|voter| !silent.contains(&voter.host));
+        let mut voters: Vec<Admission> = answering.map(|voter| of(&voter.host)).collect();
         voters.sort_unstable();
-        let admission = *voters.get(voters.len() / 2)?;
+        let admission = *voters.get(shard.voters().count() / 2).or(voters.last())?;
         (admission != Admission::All).then_some((shard.id, admission))
     });
     shards.collect()
@@ -168,12 +171,14 @@ mod tests {
         let peers = ["a", "b", "c"].map(|host| (HostId(host.into()), format!("{host}:1")));
         let registry =
             Registry::form_many("z4", peers.to_vec(), &z4_registry::Layout::of_tasks(1)).expect("forms");
-        let taken = |all: &[_]| for_most(&registry, &disks(all)).get(&ShardId(1)).copied();
+        let taken = |all: &[_]| for_most(&registry, &disks(all), BTreeSet::new).get(&ShardId(1)).copied();
         use Fullness::{Ample, Full, Spent};
         assert_eq!(taken(&[("a", Ample, 9), ("b", Full, 1), ("c", Ample, 9)]), None);
         assert_eq!(taken(&[("b", Full, 1), ("c", Spent, 1)]), Some(Admission::FreeingOnly));
         assert_eq!(taken(&[("a", Spent, 1), ("c", Spent, 1)]), Some(Admission::BareOnly));
         assert_eq!(taken(&[("c", Spent, 1)]), None, "a disk that is not known counts as having space");
+        let without_b = for_most(&registry, &disks(&[("c", Spent, 1)]), || [HostId("b".into())].into());
+        assert_eq!(without_b.get(&ShardId(1)), Some(&Admission::BareOnly), "the majority needs c");
     }
 
     #[test]

@@ -158,8 +158,8 @@ pub use z4_machine::{
 };
 pub use z4_multiraft::{Answer, Fault, Fullness, MachineRows, News};
 pub use z4_registry::{
-    BucketProgress, Change, Host as Member, HostStatus, Learners, Liveness, Placement, Refusal, Registry,
-    Replica, Role, Shard as ShardRecord, Stop, Tags, parse_tags,
+    BucketProgress, Change, FOR_CLIENTS, Host as Member, HostStatus, Learners, Liveness, Placement, Refusal,
+    Registry, Replica, Role, Shard as ShardRecord, Stop, Tags, parse_tags,
 };
 pub use z4_store::View;
 pub use z4_tasks::{DueCounts, Owner, QueueStats, Tally};

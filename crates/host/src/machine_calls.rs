@@ -18,21 +18,25 @@
 
 mod serving;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use z4_env::Clock;
 use z4_machine::LongQuery;
-use z4_multiraft::{Answer, Applied, Fault, Input, MachineRows, Mode, Proposal, Replicated, Runner, Unasked};
+use z4_multiraft::{
+    Answer, Applied, Fault, Input, MachineRows, Mode, Proposal, Replicated, Runner, Unasked, unpack,
+};
 use z4_store::{ShardStore, View};
 use z4_types::{Index, Kind, RequestId, ShardId, Time};
 
 use crate::budget::Permit;
 use crate::error::Error;
 use crate::machine::{HostMachine, HostWrite};
+use crate::machines::Machines;
+use crate::registry_shard::Published;
 
 /// How long after the first attempt a call that failed may still be tried again, nanoseconds.
 const PATIENCE_NS: u64 = 10_000_000_000;
@@ -57,8 +61,8 @@ pub struct Request {
     pub command: Bytes,
     /// Whether the command takes disk space for good. If so, it is refused while the disk is full.
     pub grows: bool,
-    /// Proposals with the same id are executed once and get the same answer. Without an id, this call gets a
-    /// random one.
+    /// Proposals with the same id are executed once and get the same answer; another command with that id is
+    /// refused. Without an id, this call gets a random one.
     pub id: Option<RequestId>,
 }
 
@@ -89,6 +93,8 @@ impl<C: Into<Bytes>> From<C> for Request {
 /// Calls the state machines whose replicas are on this host.
 pub(crate) struct MachineCalls {
     runner: Arc<Runner<HostMachine>>,
+    machines: Machines,
+    registry: Published,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) views: Arc<Semaphore>,
     /// A random number in front of each request id, so that no two processes use the same ids.
@@ -113,9 +119,15 @@ enum Found {
 impl MachineCalls {
     /// Returns a caller for the state machines of this host. `process` must be a random number; it becomes part of
     /// each request id.
-    pub(crate) fn new(runner: Arc<Runner<HostMachine>>, clock: Arc<dyn Clock>, process: u64) -> Arc<Self> {
+    pub(crate) fn new(
+        runner: Arc<Runner<HostMachine>>,
+        machines: Machines,
+        registry: Published,
+        clock: Arc<dyn Clock>,
+        process: u64,
+    ) -> Arc<Self> {
         let views = Arc::new(Semaphore::new(VIEWS_MAX));
-        Arc::new(Self { runner, clock, views, process, next_request: AtomicU64::new(0) })
+        Arc::new(Self { runner, machines, registry, clock, views, process, next_request: AtomicU64::new(0) })
     }
 
     /// Returns a new request id.
@@ -143,6 +155,7 @@ impl MachineCalls {
         request: Request,
         held: Option<Arc<Permit>>,
     ) -> Result<Answer, Error> {
+        self.check(shard, &request.command, mode.batch)?;
         let (sender, answer) = oneshot::channel();
         let reply = Box::new(move |answer| {
             drop(sender.send(answer));
@@ -154,6 +167,26 @@ impl MachineCalls {
         // A host that stops drops the reply. The command may have been proposed before.
         let answer = answer.await.map_err(|_| Error::Unknown)?;
         answer.map_err(|why| Error::from_unanswered(why, shard))
+    }
+
+    /// Keeps a command that this build does not understand out of the log. One such command refuses its whole batch.
+    fn check(&self, shard: ShardId, command: &Bytes, is_batch: bool) -> Result<(), Error> {
+        let kind =
+            self.registry.read().unwrap_or_else(PoisonError::into_inner).shard(shard).map(|it| it.kind);
+        let Some(check) = kind.and_then(|kind| self.machines.check(kind)) else { return Ok(()) };
+        let checked = match is_batch {
+            true => unpack(command.clone()).ok_or_else(Error::unreadable)?.iter().try_for_each(check),
+            false => check(command),
+        };
+        checked.map_err(|why| {
+            // The leader may run a newer build.
+            match self.runner.leaders().of(shard).is_some_and(|leader| leader.here) {
+                true => Error::BadCall(format!(
+                    "the state machine has refused the command, so nothing was done: {why}"
+                )),
+                false => Error::NotLeader(shard),
+            }
+        })
     }
 
     /// Asks a shard that this host leads. The read is linearizable.

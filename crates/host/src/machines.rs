@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use z4_machine::{Apply, Files};
 use z4_multiraft::Factory;
 use z4_types::{ShardId, ShardKind};
@@ -14,6 +15,9 @@ pub(crate) enum Open {
     Inline(Arc<dyn Fn(ShardId) -> Box<dyn Apply> + Send + Sync>),
     Threaded(Factory),
 }
+
+/// Checks a command before it is proposed. See [`Apply::check`].
+pub(crate) type Check = fn(&Bytes) -> Result<(), String>;
 
 /// The state machines that a host can run besides tasks. The kind of a shard says which one it needs.
 ///
@@ -30,7 +34,7 @@ pub(crate) enum Open {
 /// ```
 #[derive(Clone, Default)]
 pub struct Machines {
-    kinds: BTreeMap<ShardKind, Open>,
+    kinds: BTreeMap<ShardKind, (Open, Check)>,
     /// The kinds of which a new cluster gets a shard.
     first_shards: BTreeSet<ShardKind>,
 }
@@ -56,7 +60,7 @@ impl Machines {
         kind: &'static str,
         new: impl Fn(ShardId) -> M + Send + Sync + 'static,
     ) -> Self {
-        self.add(kind, Open::Threaded(Factory::Rows(Arc::new(move |shard| Box::new(new(shard))))))
+        self.add(kind, M::check, Open::Threaded(Factory::Rows(Arc::new(move |shard| Box::new(new(shard))))))
     }
 
     /// Adds a state machine that keeps its state in files of its own. Otherwise the same as [`Machines::with`].
@@ -69,7 +73,7 @@ impl Machines {
         kind: &'static str,
         new: impl Fn(ShardId) -> M + Send + Sync + 'static,
     ) -> Self {
-        self.add(kind, Open::Threaded(Factory::Files(Arc::new(move |shard| Box::new(new(shard))))))
+        self.add(kind, M::check, Open::Threaded(Factory::Files(Arc::new(move |shard| Box::new(new(shard))))))
     }
 
     /// Adds a state machine that runs on the thread that all shards share, as z4's key-value store does. This saves two
@@ -85,13 +89,13 @@ impl Machines {
         kind: &'static str,
         new: impl Fn(ShardId) -> M + Send + Sync + 'static,
     ) -> Self {
-        self.add(kind, Open::Inline(Arc::new(move |shard| Box::new(new(shard)))))
+        self.add(kind, M::check, Open::Inline(Arc::new(move |shard| Box::new(new(shard)))))
     }
 
-    fn add(mut self, kind: &'static str, open: Open) -> Self {
+    fn add(mut self, kind: &'static str, check: Check, open: Open) -> Self {
         let kind = ShardKind::literal(kind);
         assert!(!self.has(kind), "there is a state machine for the kind {kind} already");
-        self.kinds.insert(kind, open);
+        self.kinds.insert(kind, (open, check));
         self
     }
 
@@ -123,9 +127,14 @@ impl Machines {
         self.kinds.keys().copied()
     }
 
+    /// Returns the function that checks the commands for a shard of `kind`, if this program has such a machine.
+    pub(crate) fn check(&self, kind: ShardKind) -> Option<Check> {
+        self.kinds.get(&kind).map(|(_, check)| *check)
+    }
+
     /// Returns how to create the state machine for a shard of `kind`.
     pub(crate) fn open(&self, kind: ShardKind) -> Open {
-        self.kinds.get(&kind).cloned().unwrap_or_else(|| {
+        self.kinds.get(&kind).map(|(open, _)| open.clone()).unwrap_or_else(|| {
             Open::Threaded(Factory::Missing(format!(
                 "the program on this host has no state machine for the kind {kind}; the data is kept, so start a \
                  program that adds it with Machines::with"

@@ -147,7 +147,13 @@ impl Host {
         let runner = Runner::start(boot.driver, boot.wal, Arc::clone(&clock), runner_config, ended)
             .map_err(|error| BootError::Io { path: "threads".into(), error })?;
         let runner = Arc::new(runner);
-        let machines = MachineCalls::new(Arc::clone(&runner), Arc::clone(&clock), (draw >> 64) as u64);
+        let machines = MachineCalls::new(
+            Arc::clone(&runner),
+            config.machines.clone(),
+            Arc::clone(&boot.registry),
+            Arc::clone(&clock),
+            (draw >> 64) as u64,
+        );
         let cluster = connected.map(|(runtime, transport, speaks)| {
             let machines = Arc::clone(&machines);
             let cluster = Arc::new(Cluster::new(Parts {

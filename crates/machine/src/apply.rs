@@ -18,6 +18,22 @@ pub trait Apply: Send + 'static {
     /// must get an answer instead: a fault would stop all replicas, and do so again after each restart.
     fn apply(&mut self, rows: &mut dyn Store, at: &At, command: &Bytes) -> Result<Outcome, Fault>;
 
+    /// Returns why `command` must not be proposed, if so. The leader asks before the command gets into the log, and
+    /// the caller gets the text as an `Invalid` error.
+    ///
+    /// Refuse here what this build does not understand. If `apply` refused it instead, it would be in the log, and a
+    /// later build that does understand it would run it after a restart. This runs on a thread that serves callers,
+    /// so it must be quick.
+    ///
+    /// # Errors
+    /// A text for the caller.
+    fn check(_command: &Bytes) -> Result<(), String>
+    where
+        Self: Sized,
+    {
+        Ok(())
+    }
+
     /// Called after the last command of each log entry, for work that is cheaper once for many commands.
     ///
     /// # Errors

@@ -36,6 +36,17 @@ pub trait Files: Send + 'static {
     /// Only if storage fails. A command that makes no sense must get an answer instead.
     fn apply(&mut self, at: &At, command: &Bytes) -> io::Result<Outcome>;
 
+    /// Returns why `command` must not be proposed, if so.
+    ///
+    /// # Errors
+    /// See [`Apply::check`](crate::Apply::check).
+    fn check(_command: &Bytes) -> Result<(), String>
+    where
+        Self: Sized,
+    {
+        Ok(())
+    }
+
     /// Answers a question about the current state, including changes that are not synced yet.
     ///
     /// # Errors

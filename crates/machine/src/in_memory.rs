@@ -48,6 +48,17 @@ pub trait Value: Send + 'static {
     /// Runs a command, as [`Apply::apply`] does. After a restart the last commands run again.
     fn apply(&mut self, at: &At, command: &Bytes) -> Outcome;
 
+    /// Returns why `command` must not be proposed, if so.
+    ///
+    /// # Errors
+    /// See [`Apply::check`].
+    fn check(_command: &Bytes) -> Result<(), String>
+    where
+        Self: Sized,
+    {
+        Ok(())
+    }
+
     /// Answers a question.
     fn query(&self, now: Time, question: &Bytes) -> Bytes;
 
@@ -174,6 +185,10 @@ impl<V: Value, N: Fn() -> V + Send + 'static> InMemory<V, N> {
 }
 
 impl<V: Value, N: Fn() -> V + Send + 'static> Apply for InMemory<V, N> {
+    fn check(command: &Bytes) -> Result<(), String> {
+        V::check(command)
+    }
+
     fn apply(&mut self, rows: &mut dyn Store, at: &At, command: &Bytes) -> Result<Outcome, Fault> {
         let outcome = self.value.apply(at, command);
         self.remember(rows, at, command);

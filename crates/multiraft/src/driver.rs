@@ -185,6 +185,8 @@ pub struct Driver<M: StateMachine> {
     admission: Admission,
     /// Which writes the other hosts of a shard accept. Shards whose hosts accept all writes are left out.
     others_admission: BTreeMap<ShardId, Admission>,
+    /// The size of the largest snapshot that the disk has room for, bytes.
+    snapshot_bytes_max: u64,
     stopping: bool,
     watch: Option<DigestWatch>,
     post: Post,
@@ -224,6 +226,7 @@ impl<M: StateMachine> Driver<M> {
             checkpointed_ns: mono_ns,
             admission: Admission::All,
             others_admission: BTreeMap::new(),
+            snapshot_bytes_max: u64::MAX,
             stopping: false,
             watch: None,
             post: Post::default(),
@@ -242,7 +245,7 @@ impl<M: StateMachine> Driver<M> {
         // If the log was opened before this replica existed, it does not know yet what the base has.
         self.peers.release(shard, replica.durable);
         self.dirty.insert(shard);
-        self.leaders.set(shard, Leader { replica: 0, here: false });
+        self.leaders.set(shard, Leader { replica: 0, here: false, term: replica.consensus.term() });
         let before = self.replicas.insert(shard, replica);
         assert!(before.is_none(), "a shard has one replica on a host");
         self.tell_admission(shard..=shard);
@@ -351,7 +354,8 @@ impl<M: StateMachine> Driver<M> {
         let Some(local) = self.replicas.get_mut(&shard) else { return Ok(()) };
         let collected = local.collect();
         let replica = local.consensus.replica();
-        let leader = Leader { replica: local.consensus.leader(), here: local.is_leading() };
+        let term = local.consensus.term();
+        let leader = Leader { replica: local.consensus.leader(), here: local.is_leading(), term };
         if self.peers.seen_leader(shard, leader) {
             self.leaders.set(shard, leader);
         }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock};
 
-use z4_types::ShardId;
+use z4_types::{ShardId, Term};
 
 /// The leader of a shard, as a replica knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -13,6 +13,8 @@ pub struct Leader {
     pub replica: u64,
     /// Whether the leader is the replica on this host.
     pub here: bool,
+    /// The term of the replica on this host.
+    pub term: Term,
 }
 
 /// The leaders of all shards that have a replica on this host.

@@ -37,8 +37,8 @@ pub(crate) enum Part {
     /// A message of the consensus engine.
     Message(Message),
     /// A snapshot is available. The message of the consensus engine says which one, and `stream` is the number under
-    /// which its rows are sent.
-    Offer { stream: u64, message: Message },
+    /// which its rows are sent. They have about `bytes`.
+    Offer { stream: u64, bytes: u64, message: Message },
     /// The receiver of a snapshot has all chunks before `next` and wants more. If `again` is set, later chunks were
     /// lost and must be sent again.
     Want { to: u64, from: u64, stream: u64, next: u32, again: bool },
@@ -46,8 +46,9 @@ pub(crate) enum Part {
     Chunk { to: u64, bytes: Bytes },
     /// The digest of the sender's state at an index.
     Digest { to: u64, index: Index, digest: u64 },
-    /// The same for a user's state machine, whose replicas all compare with each other.
-    Compare { to: u64, from: u64, index: Index, digest: u64 },
+    /// The same for a user's state machine, whose replicas all compare with each other. `is_backed` says whether
+    /// most voters agree with the sender.
+    Compare { to: u64, from: u64, index: Index, digest: u64, is_backed: bool },
     /// The heartbeat of all idle shards. It is for the host, not for one of its replicas.
     Heartbeat(Heartbeat),
 }
@@ -107,8 +108,8 @@ impl Part {
         frame.extend_from_slice(&[0; 4]);
         match self {
             Self::Message(message) => message.encode(frame),
-            Self::Offer { stream, message } => {
-                frame.extend_from_slice(&stream.to_le_bytes());
+            Self::Offer { stream, bytes, message } => {
+                frame.extend_from_slice([*stream, *bytes].map(u64::to_le_bytes).as_flattened());
                 message.encode(frame);
             }
             Self::Want { to, from, stream, next, again } => {
@@ -127,8 +128,9 @@ impl Part {
                     frame.extend_from_slice(&number.to_le_bytes());
                 }
             }
-            Self::Compare { to, from, index, digest } => {
+            Self::Compare { to, from, index, digest, is_backed } => {
                 frame.extend_from_slice([*to, *from, index.0, *digest].map(u64::to_le_bytes).as_flattened());
+                frame.push(u8::from(*is_backed));
             }
             Self::Heartbeat(Heartbeat { digest, known, claims }) => {
                 frame.extend_from_slice(&digest.to_le_bytes());
@@ -181,9 +183,9 @@ fn read(kind: u8, bytes: &mut Bytes) -> Option<Part> {
     match kind {
         MESSAGE => Some(Part::Message(Message::decode(bytes).ok()?)),
         OFFER => {
-            let stream = bytes.try_get_u64_le().ok()?;
+            let (stream, size) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?);
             let message = Message::decode(bytes).ok()?;
-            message.snapshot().is_some().then_some(Part::Offer { stream, message })
+            message.snapshot().is_some().then_some(Part::Offer { stream, bytes: size, message })
         }
         WANT => {
             let mut number = || bytes.try_get_u64_le().ok();
@@ -202,7 +204,9 @@ fn read(kind: u8, bytes: &mut Bytes) -> Option<Part> {
         }
         COMPARE => {
             let mut number = || bytes.try_get_u64_le().ok();
-            Some(Part::Compare { to: number()?, from: number()?, index: Index(number()?), digest: number()? })
+            let (to, from, index, digest) = (number()?, number()?, Index(number()?), number()?);
+            let is_backed = bytes.try_get_u8().ok()?;
+            (is_backed <= 1).then_some(Part::Compare { to, from, index, digest, is_backed: is_backed == 1 })
         }
         HEARTBEAT => {
             let (digest, known) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?);
@@ -241,6 +245,7 @@ mod tests {
             (ShardId(1), Part::Want { to: 1, from: 2, stream: 3, next: 4, again: true }),
             (ShardId(2), Part::Chunk { to: 7, bytes: Bytes::from_static(b"rows") }),
             (ShardId(0), Part::Digest { to: 9, index: Index(256), digest: u64::MAX }),
+            (ShardId(3), Part::Compare { to: 1, from: 2, index: Index(3), digest: 4, is_backed: true }),
         ]
     }
 
@@ -291,13 +296,13 @@ mod tests {
             let read: Vec<_> =
                 Parts::new(Bytes::copy_from_slice(&frame[..cut])).expect("our version").collect();
             let good = read.iter().filter(|part| part.is_ok()).count();
-            assert!(good < 3 && read.len() <= good + 1, "cut at {cut}: {read:?}");
+            assert!(good < 4 && read.len() <= good + 1, "cut at {cut}: {read:?}");
         }
         for at in 1..frame.len() {
             let mut bytes = frame.clone();
             bytes[at] ^= 0x80;
             // Whatever the bytes mean now, reading them ends.
-            assert!(Parts::new(bytes.into()).expect("our version").count() <= 3);
+            assert!(Parts::new(bytes.into()).expect("our version").count() <= 4);
         }
     }
 }

@@ -13,6 +13,8 @@
 mod agreement;
 mod threaded;
 
+pub(crate) use agreement::Heard;
+
 use std::collections::VecDeque;
 
 use z4_consensus::{

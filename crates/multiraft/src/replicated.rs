@@ -96,6 +96,8 @@ pub enum Unanswered {
     Unknown,
     /// The request id was used before. The command was applied then, but its answer was too long to be kept.
     AnswerNotKept,
+    /// The request id was used before for another command. This one was not applied.
+    IdReused,
 }
 
 impl Refuse for Proposal {

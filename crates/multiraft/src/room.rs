@@ -43,7 +43,8 @@ pub enum Fullness {
     NearlyFull,
     /// Only the reserve is left. What takes space for good is refused.
     Full,
-    /// Half of the reserve is used. Results and error texts of consumers are refused or shortened.
+    /// Half of the reserve is used. Results and error texts of consumers are refused or shortened, and followers
+    /// decline entries that the others can commit without them.
     Spent,
 }
 
@@ -86,6 +87,8 @@ pub struct Room {
     fullness: Fullness,
     /// How many bytes can still be used, not counting the reserve.
     left: u64,
+    /// How much of the reserve for the database is still free, bytes.
+    reserve_left: u64,
 }
 
 impl Fullness {
@@ -141,7 +144,7 @@ impl Room {
     /// Returns the state before the disks were checked: there is enough space.
     #[must_use]
     pub fn new(reserve: Reserve) -> Self {
-        Self { reserve, fullness: Fullness::Ample, left: u64::MAX }
+        Self { reserve, fullness: Fullness::Ample, left: u64::MAX, reserve_left: reserve.base }
     }
 
     /// Updates how full the disks are.
@@ -171,6 +174,7 @@ impl Room {
             Fullness::Ample
         };
         self.left = base_left.saturating_sub(base);
+        self.reserve_left = base_left.min(base);
     }
 
     /// Returns how full the disks are.
@@ -183,6 +187,14 @@ impl Room {
     #[must_use]
     pub fn left(&self) -> u64 {
         self.left
+    }
+
+    /// Returns the size of the largest snapshot that there is room for, bytes. For a while it is on the disk twice,
+    /// next to the rows that it replaces. It may use half of what is left of the reserve, because a small snapshot is
+    /// how a full replica learns of a purge.
+    #[must_use]
+    pub fn snapshot_bytes_max(&self) -> u64 {
+        self.left.saturating_add(self.reserve_left / 2) / 2
     }
 }
 

@@ -39,7 +39,7 @@ use crate::worker::{MachineDone, MachineJob, Pool};
 
 /// If nothing was written for this long, the log marks its last batch as complete.
 const SEAL_AFTER_NS: u64 = 50_000_000;
-/// How often metrics are updated and the free disk space is checked.
+/// How often metrics are updated.
 const HOUSEKEEPING_NS: u64 = 500_000_000;
 /// The log may be this many times as long as usual while a replica needs it after a snapshot. By default that is 1 GiB.
 const KEPT_LOG_FACTOR: u64 = 4;
@@ -64,7 +64,7 @@ pub struct RunnerConfig {
     pub log_mode: LogMode,
     /// If the log has more files than this, a checkpoint is written, so that old files can be used again.
     pub log_segments_max: u64,
-    /// Returns the free space of the disks. Called about twice a second.
+    /// Returns the free space of the disks. Called up to fifty times a second.
     pub disks: Box<dyn Fn() -> std::io::Result<Disks> + Send>,
     /// How much disk space is reserved for work that frees space.
     pub reserve: Reserve,
@@ -164,6 +164,7 @@ impl<M: StateMachine + 'static> Runner<M> {
                 machines_until_ns: 0,
                 config,
                 housekept_ns: 0,
+                disks_due_ns: 0,
                 written_ns: None,
                 stalled_since_ns: None,
                 log_is_full: false,
@@ -283,6 +284,8 @@ struct Shell<'a, M: StateMachine> {
     machines_until_ns: u64,
     config: RunnerConfig,
     housekept_ns: u64,
+    /// When the disks are checked next.
+    disks_due_ns: u64,
     /// When the last batch was written. None if it is marked as complete.
     written_ns: Option<u64>,
     stalled_since_ns: Option<u64>,
@@ -507,6 +510,7 @@ impl<M: StateMachine> Shell<'_, M> {
             _ => {}
         }
         self.hurry_checkpoints();
+        self.look_at_disks(now);
         if now < self.housekept_ns {
             return;
         }
@@ -518,14 +522,12 @@ impl<M: StateMachine> Shell<'_, M> {
             self.driver.want_checkpoint();
         }
         *metrics.slow_machines.lock().unwrap_or_else(PoisonError::into_inner) = self.driver.slow().collect();
-        self.look_at_disks();
         let fullness = self.room.fullness();
         if fullness >= Fullness::Full && now >= self.low_checkpoint_ns {
             self.low_checkpoint_ns = now + LOW_CHECKPOINT_NS;
             self.driver.want_checkpoint();
         }
         self.say_fullness(now);
-        self.driver.admit(fullness.admission());
         self.want_spares();
     }
 

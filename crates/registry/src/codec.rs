@@ -14,7 +14,7 @@ use z4_types::{HostId, ShardKind};
 use crate::host::Liveness;
 
 /// The earlier versions were never released.
-const VERSION: u8 = 5;
+const VERSION: u8 = 6;
 
 /// An error: these bytes are not a registry, or not a command, in a format that this version knows.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

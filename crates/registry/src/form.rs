@@ -109,6 +109,7 @@ impl Registry {
     pub fn unknown() -> Self {
         Self {
             cluster: ClusterId(0),
+            first_instance: 0,
             name: String::new(),
             replication: REPLICATION_DEFAULT,
             hosts: Vec::new(),
@@ -142,6 +143,7 @@ impl Registry {
             shards.iter().filter(|shard| shard.kind == ShardKind::TASKS).map(|shard| shard.id).collect();
         let mut registry = Self {
             cluster,
+            first_instance: hosts[0].instance,
             name: name.into(),
             replication: layout.replication,
             hosts,

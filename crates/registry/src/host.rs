@@ -13,6 +13,9 @@ use z4_types::{HostId, ShardKind};
 use crate::limits::FORMER_INSTANCES_MAX;
 use crate::placement::Tags;
 
+/// The name in [`Host::doors`] of the address at which clients reach all APIs, if that is not where other hosts do.
+pub const FOR_CLIENTS: &str = "clients";
+
 /// A server of the cluster, or what is remembered of a removed one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Host {
@@ -93,6 +96,13 @@ impl Host {
     #[must_use]
     pub fn door(&self, name: &str) -> Option<&str> {
         self.doors.get(name).map(String::as_str)
+    }
+
+    /// Returns the address of the same API that clients should be told. It differs if they are in another network
+    /// than the hosts; see [`FOR_CLIENTS`].
+    #[must_use]
+    pub fn door_for_clients(&self, name: &str) -> Option<&str> {
+        self.door(FOR_CLIENTS).or_else(|| self.door(name))
     }
 
     /// Returns whether the host is neither missing nor lost.

@@ -67,7 +67,7 @@ pub use changes::Change;
 pub use codec::Malformed;
 pub use command::Command;
 pub use form::Layout;
-pub use host::{Host, HostStatus, Liveness};
+pub use host::{FOR_CLIENTS, Host, HostStatus, Liveness};
 pub use limits::{
     DOORS_MAX, FORMER_INSTANCES_MAX, GRACE_MS_DEFAULT, GRACE_MS_MAX, HOSTS_MAX, INVITATIONS_MAX, KINDS_MAX,
     LEVELLING_MOVES_MAX, MOVES_MAX, PLACEMENT_BYTES_MAX, POLICIES_BYTES_MAX, POLICY_BYTES_MAX,

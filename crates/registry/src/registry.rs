@@ -16,6 +16,9 @@ use crate::shards::Shards;
 pub struct Registry {
     /// The id of the cluster. It was chosen when the cluster was formed.
     pub cluster: ClusterId,
+    /// The first instance id that any host has announced, or 0 until then. It never changes after that. Clusters that
+    /// were formed from the same list of peers have the same id, but clients can tell them apart by this.
+    pub first_instance: u64,
     /// The name that the operator gave to the cluster.
     pub name: String,
     /// How many voters a shard has by default. If there are fewer active hosts than that, each shard has one voter

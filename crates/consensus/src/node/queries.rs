@@ -26,6 +26,13 @@ impl Node {
         self.engine.raft.snap().is_some()
     }
 
+    /// Returns whether a snapshot up to `index` would be installed. Otherwise the log has all that it would bring.
+    #[must_use]
+    pub fn needs_snapshot(&self, index: Index) -> bool {
+        let requested = self.engine.raft.pending_request_snapshot;
+        index > self.commit() || requested > 0 && index.0 >= requested
+    }
+
     /// Returns whether a membership change is under way: it is proposed but not applied, or it is joint.
     #[must_use]
     pub fn is_changing(&self) -> bool {

@@ -64,7 +64,7 @@ impl Cluster {
         driver: &mut z4_multiraft::Driver<HostMachine>,
     ) -> BTreeSet<HostId> {
         let disks = self.all_disks();
-        driver.admit_for_others(for_most(&self.registry(), &disks));
+        driver.admit_for_others(for_most(&self.registry(), &disks, || self.silent_hosts()));
         too_full(&disks)
     }
 

@@ -142,6 +142,20 @@ fn leading(replica: u64, membership: Membership, commit: u64, matched: &[(u64, u
 }
 
 #[test]
+fn an_address_that_an_operator_has_set_stays_until_the_next_start() {
+    let (mut replicas, mut registry) = (Script::default(), registry());
+    replicas.members.insert(ShardId(0), leading(1, Membership::single(1), 9, &[(1, 9)]));
+    let (mut running, mut restarted) = (controller("a", 5), controller("a", 5));
+    (0..ANNOUNCED_PASSES).for_each(|_| drop(running.pass(&mut replicas, &registry, &records_of_a())));
+    let doors = registry.hosts[0].doors.clone();
+    registry
+        .apply(&Command::SetAddress { host: host("a"), address: "new:1".into(), doors })
+        .expect("is free");
+    assert_eq!(running.pass(&mut replicas, &registry, &records_of_a()), []);
+    assert_eq!(restarted.pass(&mut replicas, &registry, &records_of_a()).len(), 1);
+}
+
+#[test]
 fn a_single_host_only_announces_its_own_changes() {
     let mut replicas = Script::default();
     replicas.members.insert(ShardId(0), leading(1, Membership::single(1), 9, &[(1, 9)]));
@@ -303,13 +317,9 @@ fn a_leader_hands_over_to_the_preferred_leader_after_a_quiet_time() {
     passes(&mut controller, &mut replicas, 2 * HOME_PASSES);
     assert_eq!(replicas.transfers, [], "no other voter can lead");
     behind.progress[1].recent_active = true;
-    behind.settled = false;
-    replicas.members.insert(ShardId(1), behind.clone());
-    passes(&mut controller, &mut replicas, 1);
-    behind.settled = true;
     replicas.members.insert(ShardId(1), behind);
     passes(&mut controller, &mut replicas, HOME_PASSES);
-    assert_eq!(replicas.transfers, [], "the cluster was not quiet for long enough");
+    assert_eq!(replicas.transfers, [], "it has not been back for long enough");
     passes(&mut controller, &mut replicas, 1);
     assert_eq!(replicas.transfers, [(ShardId(1), b1)], "shard 0 has its preferred leader");
 }

@@ -40,6 +40,12 @@ impl Handle {
         self.shared.runner.leaders().of(shard).is_some_and(|leader| leader.here)
     }
 
+    /// Returns the term of this host's replica of `shard`, or None if it has none.
+    #[must_use]
+    pub fn term(&self, shard: ShardId) -> Option<z4_types::Term> {
+        self.shared.runner.leaders().of(shard).map(|leader| leader.term)
+    }
+
     /// Returns the leader of `shard` as far as this host knows, and the address of the API named `door` on its host.
     /// The leader may have changed a moment ago.
     #[must_use]

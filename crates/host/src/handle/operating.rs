@@ -59,6 +59,23 @@ impl Handle {
         self.operate(Command::UpdateShard { shard, placement }).await
     }
 
+    /// Sets how many voters the shards have whose placement names no number. Replicas follow in the background.
+    ///
+    /// # Errors
+    /// `Registry` if the number is not 1 to 7. Otherwise as [`Handle::change`].
+    pub async fn set_replication(&self, replication: u32) -> Result<(), Error> {
+        self.operate(Command::SetReplication { replication }).await
+    }
+
+    /// Changes the address at which the other hosts call `host`. At its next start, the host says itself where it is.
+    ///
+    /// # Errors
+    /// `Registry` if there is no such host, or another one has the address. Otherwise as [`Handle::change`].
+    pub async fn set_address(&self, host: &HostId, address: &str) -> Result<(), Error> {
+        let doors = self.registry().host(host).map(|known| known.doors.clone()).unwrap_or_default();
+        self.operate(Command::SetAddress { host: host.clone(), address: address.into(), doors }).await
+    }
+
     /// Deletes a shard. Its replicas stop and their data is deleted, on a host that is down when it comes back. A task
     /// shard first moves its queues to the others, in the background: see [`Handle::bucket_progress`].
     ///

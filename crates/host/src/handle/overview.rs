@@ -30,7 +30,7 @@ pub enum ShardState {
     Failed,
     /// This host knows no leader.
     Leaderless,
-    /// A replica has stopped, hangs, or is on a missing host.
+    /// A replica has stopped, hangs, or is on a host that is missing or has a full disk.
     Degraded,
     /// Replicas or buckets are on their way.
     Moving,
@@ -49,6 +49,8 @@ pub enum ReplicaState {
     Missing,
     /// A call of its state machine does not return.
     Hanging,
+    /// The disk of its host is full, so it may not get new data.
+    Full,
     /// It is being removed.
     Leaving,
     /// It does not have the data yet.
@@ -81,6 +83,7 @@ pub struct Overview<'a> {
     handle: &'a Handle,
     hanging: BTreeMap<HostId, Hanging>,
     silent: BTreeSet<HostId>,
+    full: BTreeSet<HostId>,
 }
 
 impl Handle {
@@ -88,7 +91,8 @@ impl Handle {
     #[must_use]
     pub fn overview(&self) -> Overview<'_> {
         let hanging = self.shared.cluster.as_ref().map(|cluster| cluster.all_hanging()).unwrap_or_default();
-        Overview { registry: self.registry(), handle: self, hanging, silent: self.silent_hosts() }
+        let full = crate::disks::full(&self.disks());
+        Overview { registry: self.registry(), handle: self, hanging, silent: self.silent_hosts(), full }
     }
 
     /// Returns the shards that keep this host from being ready: the built-in ones that have a working replica here, and
@@ -164,6 +168,8 @@ impl Overview<'_> {
         }
         let state = match replica.observed {
             _ if replica.role == Role::Leaving => ReplicaState::Leaving,
+            // The registry goes on whatever the disk says.
+            _ if shard != ShardId(0) && self.full.contains(&replica.host) => ReplicaState::Full,
             None => ReplicaState::Copying,
             Some(role) if role != replica.role => ReplicaState::Changing,
             Some(_) => ReplicaState::Ok,
@@ -178,13 +184,14 @@ impl Overview<'_> {
         Some(replica.host.clone())
     }
 
-    /// Returns a sentence for each replica that is missing or hangs. The registry describes those that have stopped.
+    /// Returns a sentence for each replica that is missing, hangs or is full. The registry describes those that have stopped.
     fn failures(&self, shard: &Shard) -> Vec<String> {
         let failure = |replica: &Replica| match self.replica(shard.id, replica) {
             // Every member has a copy of the registry, however long it is away. The shard does not need it.
             (ReplicaState::Missing, _) if shard.id == ShardId(0) && replica.role == Role::Learner => None,
             (ReplicaState::Missing, _) => Some(format!("host {} is missing", replica.host)),
             (ReplicaState::Hanging, details) => Some(format!("on host {}, {}", replica.host, details?)),
+            (ReplicaState::Full, _) => Some(format!("the disk of host {} is full", replica.host)),
             _ => None,
         };
         shard.replicas.iter().filter_map(failure).collect()
@@ -212,8 +219,16 @@ impl ShardState {
 
 impl ReplicaState {
     /// All states, the worst first.
-    pub const ALL: [Self; 7] =
-        [Self::Stopped, Self::Missing, Self::Hanging, Self::Leaving, Self::Copying, Self::Changing, Self::Ok];
+    pub const ALL: [Self; 8] = [
+        Self::Stopped,
+        Self::Missing,
+        Self::Hanging,
+        Self::Full,
+        Self::Leaving,
+        Self::Copying,
+        Self::Changing,
+        Self::Ok,
+    ];
 
     /// Returns the name of the state in lower case.
     #[must_use]
@@ -222,6 +237,7 @@ impl ReplicaState {
             Self::Stopped => "stopped",
             Self::Missing => "missing",
             Self::Hanging => "hanging",
+            Self::Full => "full",
             Self::Leaving => "leaving",
             Self::Copying => "copying",
             Self::Changing => "changing",

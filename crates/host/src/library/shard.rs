@@ -31,7 +31,9 @@ const CALL_BYTES_MAX: usize = 4 << 20;
 /// - `OutcomeUnknown`: the command may have been applied. Repeat it with the same request id.
 /// - `AlreadyExists`: the command was applied, but its first answer was lost, and was too long to be kept (over 1 KiB,
 ///   or 1 MiB for a batch).
-/// - `Invalid`: the call has more than 4 MiB. `NotFound`: the shard was deleted.
+/// - `Invalid`: nothing was done, because the call has more than 4 MiB, the machine has refused it, or its request id
+///   was used for another command.
+/// - `NotFound`: the shard was deleted.
 #[derive(Clone)]
 pub struct Shard {
     handle: Handle,
@@ -114,13 +116,17 @@ impl Shard {
 
     /// Puts a command on the disks of a majority, and returns its index without waiting for the state machine. The
     /// command will be applied, and every later [`Shard::query`] includes it.
+    ///
+    /// With a request id of your own it does wait, because only the machine knows whether the id is new.
     pub async fn commit(&self, request: impl Into<Request>) -> Result<Index, Error> {
-        Ok(self.send(Mode { batch: false, at_commit: true }, request.into()).await?.index)
+        let request = request.into();
+        Ok(self.send(Mode { batch: false, at_commit: request.id.is_none() }, request).await?.index)
     }
 
     /// Does the same as [`Shard::commit`] for many commands.
     pub async fn commit_batch(&self, batch: impl Into<Batch>) -> Result<Index, Error> {
-        Ok(self.send(Mode { batch: true, at_commit: true }, batch.into().0).await?.index)
+        let Batch(request) = batch.into();
+        Ok(self.send(Mode { batch: true, at_commit: request.id.is_none() }, request).await?.index)
     }
 
     /// Asks the state machine on the leader. The read is linearizable: the answer includes every command that was
@@ -223,8 +229,7 @@ impl<C: IntoIterator<Item: AsRef<[u8]>>> From<C> for Batch {
 
 impl Answers {
     fn read(Answer { index, bytes }: Answer) -> Result<Self, Error> {
-        let reused = || Error::BadCall("this request id was used for a single command; use a new one".into());
-        Ok(Self { index, items: unpack(bytes).ok_or_else(reused)? })
+        Ok(Self { index, items: unpack(bytes).ok_or_else(Error::unreadable)? })
     }
 
     fn into_only(mut self) -> Result<Answer, Error> {

@@ -5,7 +5,9 @@
 //! the speed implements [`Apply`] with an encoding of its own.
 //!
 //! # Invariants
-//! - A command or question that cannot be decoded changes nothing and stops nothing. Its caller gets the reason.
+//! - A command that the leader cannot decode never gets into the log, so no later build can run it. Its caller gets the
+//!   reason, and so does that of a question.
+//! - A replica that cannot decode a command in the log stops. The others may have run it, so it must not be skipped.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -142,14 +144,27 @@ impl<'a, E> Context<'a, E> {
 }
 
 impl<M: Typed> Apply for Json<M> {
+    fn check(command: &Bytes) -> Result<(), String> {
+        decode::<M::Command>(command).map(drop)
+    }
+
     fn apply(&mut self, rows: &mut dyn Store, at: &At, command: &Bytes) -> Result<Outcome, Fault> {
+        let command = decode(command).map_err(|why| Fault {
+            kind: Kind::Unsupported,
+            what: format!(
+                "the log has a command of another build: {why}; start a build that knows the command"
+            ),
+        })?;
         let mut context = Context::new(rows, *at);
-        let answer = answer(command, |command| self.0.apply(&mut context, command))?;
+        let answer = encode(&Ok::<_, ()>(self.0.apply(&mut context, command)?))?;
         Ok(Outcome { answer, events: context.events.iter().map(encode).collect::<Result<_, _>>()? })
     }
 
     fn query(&self, rows: &dyn Read, now: Time, question: &Bytes) -> Result<Bytes, Fault> {
-        answer(question, |query| self.0.query(&Table::new(rows, now), query))
+        encode(&match decode(question) {
+            Ok(query) => Ok(self.0.query(&Table::new(rows, now), query)?),
+            Err(why) => Err(why),
+        })
     }
 
     fn alarm(&self, rows: &dyn Read, lead: &Lead) -> Result<Option<Alarm>, Fault> {
@@ -158,16 +173,9 @@ impl<M: Typed> Apply for Json<M> {
     }
 }
 
-/// Returns `{"Ok": answer}`, or `{"Err": reason}` if `input` cannot be decoded.
-fn answer<I: DeserializeOwned, A: Serialize>(
-    input: &[u8],
-    run: impl FnOnce(I) -> Result<A, Fault>,
-) -> Result<Bytes, Fault> {
-    encode(&match serde_json::from_slice(input) {
-        Ok(input) => Ok(run(input)?),
-        // The text of the error lists the variants that this build knows. Answers are stored with their request ids,
-        // so they must be equal on old and new builds.
-        Err(_) => Err("it is not JSON of the type that the state machine expects"),
+fn decode<T: DeserializeOwned>(call: &[u8]) -> Result<T, String> {
+    serde_json::from_slice(call).map_err(|error| {
+        format!("it is not JSON of the type that the state machine expects ({:.200})", error.to_string())
     })
 }
 

@@ -245,7 +245,7 @@ async fn a_typed_machine_works_and_bad_calls_harm_nothing() {
     assert!(matches!(host.propose(ShardId(0), "no command").await, Err(Error::BadCall(_))));
     assert!(matches!(create("kv", "kv").await, Err(Error::BadCall(_))), "the kind is built in");
     assert_eq!(bytes.propose(vec![0; 5 << 20]).await.expect_err("too large").kind(), Kind::Invalid);
-    assert!(bytes.propose("no JSON").await.expect("is answered").bytes.starts_with(b"{\"Err\""));
+    assert_eq!(bytes.propose("no JSON").await.expect_err("is refused").kind(), Kind::Invalid);
     let other = create("count", "count").await.expect("creates").typed::<Words>();
     assert!(matches!(other.query(&1).await, Err(Error::BadCall(_))), "it has other types");
 

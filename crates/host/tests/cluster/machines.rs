@@ -126,3 +126,55 @@ async fn a_mended_machine_goes_on_at_the_entry_that_panicked_whatever_happened_i
     until("all replicas run", || async { is_well().then_some(()) }).await;
     assert_eq!(host.shard("apply").await.expect("exists").query("").await.expect("answers").bytes, "300000");
 }
+
+#[test]
+fn the_code_in_the_guide_is_the_whole_example() {
+    let blocks = include_str!("../../../../docs/guide/machines.md").split("```rust\n").skip(1);
+    let shown: Vec<&str> = blocks.filter_map(|block| block.split("```").next()).collect();
+    let example = include_str!("../../examples/guide.rs").split_once("\n\n").expect("it has a comment").1;
+    assert_eq!(shown.join("\n"), example);
+}
+
+/// A machine that adds its commands. The old build knows only small numbers, and the new one all.
+struct Adder<N>(std::marker::PhantomData<fn() -> N>);
+
+impl<N: serde::Serialize + serde::de::DeserializeOwned + Into<u64> + 'static> z4_host::Typed for Adder<N> {
+    type Command = N;
+    type Answer = ();
+    type Query = ();
+    type Reply = u64;
+    type Event = ();
+
+    fn apply(&self, context: &mut z4_host::Context<'_, ()>, number: N) -> Result<(), Fault> {
+        context.put("sum", &(context.get("sum")?.unwrap_or(0) + number.into()))
+    }
+
+    fn query(&self, table: &z4_host::Table<'_>, (): ()) -> Result<u64, Fault> {
+        Ok(table.get("sum")?.unwrap_or(0))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_that_is_refused_never_gets_into_the_log_and_an_id_is_for_one_command() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let old = Machines::new().with("adder", |_| z4_host::Json(Adder::<u8>(std::marker::PhantomData)));
+    let host =
+        Host::start(Config::new("a", dir.path(), "127.0.0.1:0").with_machines(old)).await.expect("starts");
+    let new =
+        host.create_shard("adder", "sum", Placement::new()).await.expect("creates").typed::<Adder<u64>>();
+    let once = new.with_id(z4_host::RequestId(7));
+    let first = once.propose(&1).await.expect("both builds know it").index;
+    let refused = [
+        new.propose(&1_000).await.err(),
+        new.propose_batch(&[1, 1_000]).await.err(),
+        new.commit(&1_000).await.err(),
+    ];
+    assert_eq!(new.query(&()).await.expect("answers").index, first, "the log has not grown");
+    let reused =
+        [once.propose(&2).await.err(), once.commit(&2).await.err(), once.propose_batch(&[1]).await.err()];
+    for error in refused.into_iter().chain(reused) {
+        assert_eq!(error.map(|error| error.kind()), Some(z4_host::Kind::Invalid));
+    }
+    assert_eq!(once.propose(&1).await.expect("is a repeat").index, first);
+    assert_eq!(new.query(&()).await.expect("answers").value, 1);
+}

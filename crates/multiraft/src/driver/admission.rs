@@ -1,8 +1,16 @@
 //! What each shard accepts: only what this host has disk space for, and most of the other voters as well.
 //!
-//! Followers write everything that their leader accepts. If one disk of three is full, that follower falls behind,
-//! and gets a snapshot when it has space again. But if two are full, nothing can be committed any more, not even
-//! acks. So the disks of the followers count like that of the leader.
+//! A follower cannot tell an entry that takes space from one that frees it. So it writes what its leader sends, and
+//! the leader has to know when most voters are full: then nothing could be committed any more, not even acks. That is
+//! why the disks of the followers count like that of the leader.
+//!
+//! If only one disk of three is full, the leader goes on. That follower must not, or it would write until the last byte
+//! is gone, and could then not even take the purge that would help it. So when half of its reserve is spent, it
+//! *declines* entries. It still votes. Once the leader has dropped the entries that it has missed, it is offered
+//! snapshots, and takes the first one that fits.
+//!
+//! # Caveats
+//! - If the others have no majority without it, the follower takes entries again, with whatever space is left.
 //!
 //! # Not here
 //! - How full a disk is: `room.rs`. How full the disks of other hosts are: `z4-host` asks them.
@@ -31,6 +39,19 @@ impl<M: StateMachine> Driver<M> {
             self.others_admission = others;
             self.tell_admission(..);
         }
+    }
+
+    /// Sets the size of the largest snapshot that this host accepts from now on, bytes.
+    pub fn admit_snapshots(&mut self, bytes_max: u64) {
+        self.snapshot_bytes_max = bytes_max;
+    }
+
+    /// Returns whether the replica of `shard` declines new entries; see the module's docs. Shard 0 never does: it is
+    /// small, and the host cannot work without it.
+    pub(super) fn declines_entries(&self, shard: ShardId) -> bool {
+        self.admission == Admission::BareOnly
+            && shard != ShardId(0)
+            && !self.others_admission.contains_key(&shard)
     }
 
     /// Tells the state machines of `shards` which writes they may accept, if that has changed.

@@ -23,6 +23,7 @@ use super::{Driver, Promise};
 use crate::leaders::Leader;
 use crate::machine::StateMachine;
 use crate::part::{BadFrame, Part, Parts};
+use crate::replica::Heard;
 use crate::snapshot::{Outcome, Received, Receiving, SENDING_MAX, Sending, SnapshotDone, SnapshotWork};
 
 /// What the log must do before it takes the next batch.
@@ -58,6 +59,8 @@ pub(super) struct Peers {
     deleting: BTreeSet<ShardId>,
     /// Limits the log messages about frames that cannot be read.
     bad_frames: LogLimiter,
+    /// Limits the log messages about snapshots that do not fit on the disk.
+    large_snapshots: LogLimiter,
 }
 
 impl Default for Peers {
@@ -76,6 +79,7 @@ impl Default for Peers {
             forgetting: Vec::new(),
             deleting: BTreeSet::new(),
             bad_frames: LogLimiter::new(BAD_FRAMES_GAP),
+            large_snapshots: LogLimiter::new(Duration::from_secs(60)),
         }
     }
 }
@@ -183,7 +187,7 @@ impl<M: StateMachine> Driver<M> {
 
     fn hear(&mut self, from: &HostId, shard: ShardId, part: Part) -> Result<(), Fault> {
         // A message alone never creates a replica. Only the registry decides where replicas are.
-        let to = part.to();
+        let (to, declines) = (part.to(), self.declines_entries(shard));
         let Some(local) = self.replicas.get_mut(&shard).filter(|local| local.consensus.replica() == to)
         else {
             return Ok(());
@@ -199,8 +203,9 @@ impl<M: StateMachine> Driver<M> {
             // A snapshot must come as an offer. Without the rows, the engine must not see it.
             Part::Message(message) if message.snapshot().is_some() => {}
             Part::Heartbeat(_) => {}
+            Part::Message(message) if declines => local.step(message.without_entries())?,
             Part::Message(message) => local.step(message)?,
-            Part::Offer { stream, message } => self.offered(shard, stream, message)?,
+            Part::Offer { stream, bytes, message } => self.offered(shard, stream, bytes, message)?,
             Part::Want { from, stream, next, again, .. } => {
                 if let Some(sending) = self.peers.sending.get_mut(&(shard, from)) {
                     self.peers.work.extend(sending.wanted(shard, stream, next, again));
@@ -211,7 +216,9 @@ impl<M: StateMachine> Driver<M> {
                     self.peers.work.extend(receiving.chunk(shard, bytes));
                 }
             }
-            Part::Compare { from, index, digest, .. } => local.hear_digest(from, index, digest),
+            Part::Compare { from, index, digest, is_backed, .. } => {
+                local.hear_digest(from, Heard { index, digest, is_backed });
+            }
             Part::Digest { index, digest, .. } => {
                 if !local.is_leading() {
                     local.compare(index, digest)?;
@@ -270,10 +277,10 @@ impl<M: StateMachine> Driver<M> {
         Ok(())
     }
 
-    fn offered(&mut self, shard: ShardId, stream: u64, message: Message) -> Result<(), Fault> {
+    fn offered(&mut self, shard: ShardId, stream: u64, bytes: u64, message: Message) -> Result<(), Fault> {
         let Some(local) = self.replicas.get_mut(&shard) else { return Ok(()) };
         let mark = message.snapshot().expect("an offer has a mark");
-        if mark.index <= local.consensus.commit() {
+        if !local.consensus.needs_snapshot(mark.index) {
             // There is nothing to install. The engine answers which entries it has.
             return local.step(message);
         }
@@ -283,6 +290,13 @@ impl<M: StateMachine> Driver<M> {
             if let Some(want) = receiving.offered(message) {
                 self.post.put(shard, &want);
             }
+            return Ok(());
+        }
+        if bytes > self.snapshot_bytes_max && shard != ShardId(0) {
+            if self.peers.large_snapshots.allow(self.mono_ns).is_some() {
+                tracing::warn!(%shard, bytes, "the disk has no room for a snapshot, so the replica stays behind");
+            }
+            // The leader gives up after a while, and offers a newer one.
             return Ok(());
         }
         tracing::info!(%shard, index = %mark.index, "receiving a snapshot");
@@ -415,14 +429,12 @@ impl<M: StateMachine> Driver<M> {
         self.peers.work.append(&mut self.peers.retries);
         let mut given_up = Vec::new();
         for ((shard, to), sending) in &mut self.peers.sending {
-            let (goes_on, offer) = sending.tick();
-            let wanted = self.replicas.get(shard).is_some_and(|local| {
-                let waits = |peer: &z4_consensus::PeerProgress| {
-                    peer.replica == *to && peer.state == Replication::Snapshot
-                };
-                local.consensus.progress().iter().any(waits)
-            });
-            if !goes_on || !wanted {
+            let progress =
+                self.replicas.get(shard).map(|local| local.consensus.progress()).unwrap_or_default();
+            let waiting =
+                progress.iter().find(|peer| peer.replica == *to && peer.state == Replication::Snapshot);
+            let (goes_on, offer) = sending.tick(waiting.is_some_and(|peer| peer.recent_active));
+            if !goes_on || waiting.is_none() {
                 given_up.push((*shard, *to));
             } else if let Some(offer) = offer {
                 self.post.put(*shard, &offer);

@@ -4,7 +4,8 @@
 //! A replica *stops* when its machine fails or differs from the others, and while a single call of it takes longer than
 //! five seconds. It then refuses callers and hands over its leadership. After that it is silent, like a replica on a
 //! host that is down. Raft knows how to deal with that, and a silent replica collects no more entries. Its log and its
-//! rows stay as they are, so a restart with a mended machine goes on at the entry that failed.
+//! rows stay as they are, so a restart with a mended machine goes on at the entry that failed. A replica that
+//! waits for a copy of the leader's state (`agreement.rs`) has stopped too, but is not silent.
 //!
 //! # Invariants
 //! - An entry stays in `committed` until its changes are in the rows.
@@ -17,7 +18,7 @@ use z4_store::SnapshotReader;
 use z4_types::{Entry, EntryKind, Fault, Index, Millis, ShardId, Time};
 
 use super::Replica;
-use super::agreement::Agreement;
+use super::agreement::{Agreement, Heard, Verdict};
 use crate::machine::{Refused, StateMachine};
 use crate::part::Part;
 use crate::replicated::{Answers, Replicated, Unasked};
@@ -66,6 +67,8 @@ pub(super) struct Threaded<M> {
     /// At which entry and why the replica has stopped. Unless `has_failed` is set, it goes on when the machine does.
     stop: Option<(Index, String)>,
     has_failed: bool,
+    /// Whether the replica has failed, but goes on when a snapshot has replaced its state.
+    awaits_copy: bool,
     stopped_ticks: u32,
     /// A committed entry that is not applied yet, and for how many ticks it has waited.
     waited: (Index, u32),
@@ -85,7 +88,8 @@ impl<M: StateMachine> Replica<M> {
     #[must_use]
     pub fn threaded(mut self, setup: MachineSetup, callers: fn(&mut M) -> &mut Replicated) -> Self {
         let missing = if let Factory::Missing(why) = &setup.factory { Some(why.clone()) } else { None };
-        let mut agreement = Agreement::default();
+        // A new shard begins with entry 1.
+        let mut agreement = Agreement::new(self.consensus.last() > Index(1));
         if self.store.meta().applied > Index(0) {
             // The replica may have differed before the restart, and the next entry may be days away.
             agreement.applied(self.store.meta().applied, self.store.digest());
@@ -102,6 +106,7 @@ impl<M: StateMachine> Replica<M> {
             agreement,
             stop: None,
             has_failed: false,
+            awaits_copy: false,
             stopped_ticks: 0,
             waited: (Index(0), 0),
         }));
@@ -238,23 +243,43 @@ impl<M: StateMachine> Replica<M> {
         let (applied, (entry, ticks)) = (self.store.meta().applied, this.waited);
         let newest = self.committed.back().map_or(applied, |entry| entry.index);
         this.waited = if entry > applied { (entry, ticks.saturating_add(1)) } else { (newest, 0) };
-        let sends = this.agreement.tick(self.consensus.leader());
-        let outvoted =
-            this.agreement.outvoted_at(&self.consensus.membership().voters).filter(|_| !this.has_failed);
-        if let Some(index) = outvoted {
-            let why = "its digest differs from that of other replicas, so the state machine is not deterministic or \
-                the hosts run different versions of it; fix that, then delete this replica so that it is copied again";
-            self.fail(index, why.into());
-        }
+        let sends = self.tick_agreement();
         self.watch_round();
         self.give_up_leading();
-        if !sends && outvoted.is_none() {
-            return Vec::new();
-        }
+        let is_backed = self.threaded.as_ref().is_some_and(|this| this.agreement.is_backed);
         let (from, digest, members) =
             (self.consensus.replica(), self.store.digest(), self.consensus.membership());
-        let others = members.voters.iter().chain(&members.learners).filter(|to| **to != from);
-        others.map(|&to| Part::Compare { to, from, index: applied, digest }).collect()
+        let others = members.voters.iter().chain(&members.learners).filter(|to| sends && **to != from);
+        others.map(|&to| Part::Compare { to, from, index: applied, digest, is_backed }).collect()
+    }
+
+    /// Acts on differences between the replicas. Returns whether to send our digest now.
+    fn tick_agreement(&mut self) -> bool {
+        let (Some(this), node) = (&mut self.threaded, &mut self.consensus) else { return false };
+        let voters = &node.membership().voters;
+        let sends = this.agreement.tick(node.replica(), node.leader(), voters);
+        let verdict = this.agreement.verdict(voters).filter(|_| !this.has_failed);
+        let answers = |id| node.progress().iter().any(|peer| peer.replica == id && peer.recent_active);
+        if this.awaits_copy {
+            node.request_snapshot();
+        } else if this.agreement.copying().any(answers) {
+            // A snapshot must be newer than the state that it replaces. If this is refused, it is tried again.
+            drop(node.propose_nothing());
+        }
+        let Some((verdict, index)) = verdict else { return sends };
+        this.awaits_copy = verdict == Verdict::Copy;
+        let why = match verdict {
+            Verdict::Copy => {
+                "its state has differed from that of other replicas since before the restart; it is being \
+                replaced with a copy of the leader's"
+            }
+            Verdict::Stop => {
+                "its digest differs from that of other replicas, so the state machine is not deterministic or \
+                the hosts run different versions of it; fix that and restart the host, which then copies the leader's state"
+            }
+        };
+        self.fail(index, why.into());
+        true
     }
 
     /// Stops the replica while its machine hangs.
@@ -314,6 +339,9 @@ impl<M: StateMachine> Replica<M> {
         let Some(this) = self.threaded.as_mut().filter(|this| this.stop.is_some()) else { return };
         this.stopped_ticks = this.stopped_ticks.saturating_add(1);
         let node = &mut self.consensus;
+        if this.awaits_copy && !node.is_leader() {
+            return;
+        }
         if !node.is_leader() || this.stopped_ticks > HAND_OVER_TICKS {
             return node.step_down();
         }
@@ -333,9 +361,9 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Notes the digest of another replica.
-    pub(crate) fn hear_digest(&mut self, from: u64, index: Index, digest: u64) {
+    pub(crate) fn hear_digest(&mut self, from: u64, theirs: Heard) {
         if let Some(this) = &mut self.threaded {
-            this.agreement.heard(from, index, digest);
+            this.agreement.heard(from, theirs);
         }
     }
 
@@ -379,7 +407,8 @@ impl<M: StateMachine> Replica<M> {
 
     /// Returns whether the replica takes no part in Raft at the moment.
     pub(crate) fn is_silent(&self) -> bool {
-        self.stopped().is_some() && !self.consensus.is_leader()
+        let is_out = |this: &Threaded<M>| this.stop.is_some() && !this.awaits_copy;
+        self.threaded.as_deref().is_some_and(is_out) && !self.consensus.is_leader()
     }
 
     /// Returns whether the replica drops `part`: because it is silent, or has too many entries already.
@@ -428,7 +457,10 @@ impl<M: StateMachine> Replica<M> {
 impl<M> Threaded<M> {
     /// Notes that a snapshot has replaced the rows with those at `index`.
     pub(super) fn replaced(&mut self, index: Index, digest: u64) {
-        (self.opens, self.agreement) = (true, Agreement::default());
+        (self.opens, self.agreement) = (true, Agreement::new(self.agreement.is_inherited));
+        if std::mem::take(&mut self.awaits_copy) {
+            (self.stop, self.has_failed) = (None, false);
+        }
         self.agreement.applied(index, digest);
     }
 

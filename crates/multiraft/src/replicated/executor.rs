@@ -11,7 +11,7 @@ use z4_store::ShardStore;
 use z4_types::{Entry, Fault, Millis, Time};
 
 use super::entry::{Commands, Logged};
-use super::requests::Requests;
+use super::requests::{Request, Requests};
 use super::rows::{MachineRows, SHARED};
 use super::{Answer, Unanswered, batch, history};
 
@@ -93,16 +93,17 @@ impl Executor {
         Logged { request, is_batch, command }: Logged,
         events: &mut Vec<Bytes>,
     ) -> Result<Result<Answer, Unanswered>, Fault> {
-        if let Some(id) = request
-            && let Some(known) = self.requests.find(store, id)?
+        let request = request.map(|id| Request::new(id, is_batch, &command));
+        if let Some(request) = request
+            && let Some(known) = self.requests.find(store, request)?
         {
             return Ok(known);
         }
         let at = At { answered: at.answered || request.is_some(), ..at };
         let mut run = |command: &Bytes| machine.apply(&mut MachineRows(&mut *store), &at, command);
         let outcome = if is_batch { batch::apply(&command, run)? } else { run(&command)? };
-        if let Some(id) = request {
-            self.requests.remember(id, at.index, at.time.elapsed, &outcome.answer, is_batch);
+        if let Some(request) = request {
+            self.requests.remember(request, at.index, at.time.elapsed, &outcome.answer, is_batch);
         }
         events.extend(outcome.events);
         Ok(Ok(Answer { index: at.index, bytes: outcome.answer }))

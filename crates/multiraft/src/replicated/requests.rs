@@ -5,6 +5,9 @@
 //! shard remembers the ids that it has seen, and their answers. It stores them in rows when it applies the entry, so every
 //! later leader knows them too.
 //!
+//! A hash of the command is kept too. A caller that uses an id for a second command has made a mistake, and must not
+//! take the answer to the first one for its own.
+//!
 //! The ids must be forgotten at some time, or they would fill the disk. A row for each id, and a second one to find the
 //! oldest, would cost more than many commands do. But an entry has many commands, and their ids grow old together. So there
 //! is one row per entry, and an index in memory that says which entry an id came with.
@@ -22,6 +25,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Buf as _, Bytes};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 use z4_store::ShardStore;
 use z4_types::limits::REQUEST_WINDOW_MS;
 use z4_types::{Duration, Fault, Index, Millis, PlantedBug, RequestId};
@@ -53,6 +57,19 @@ const KEPT_MIN: Duration = Duration(20_000);
 /// whole burst.
 const FORGOTTEN_MIN: usize = 64;
 
+/// A request id, with the hash of the command that it came with.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Request {
+    id: RequestId,
+    hash: u64,
+}
+
+impl Request {
+    pub(super) fn new(id: RequestId, is_batch: bool, command: &[u8]) -> Self {
+        Self { id, hash: xxh3_64_with_seed(command, is_batch.into()) }
+    }
+}
+
 /// The request ids that a shard remembers. See the documentation of the module.
 #[derive(Debug, Default)]
 pub(super) struct Requests {
@@ -75,7 +92,7 @@ impl Requests {
                 malformed = true;
                 return false;
             };
-            requests.entries.extend(answers(row).map(|(id, _)| (id, index)));
+            requests.entries.extend(answers(row).map(|(request, _)| (request.id, index)));
             requests.rows.push_back((index, at, row.len()));
             requests.bytes += row.len();
             true
@@ -83,28 +100,29 @@ impl Requests {
         if malformed { Err(Fault::corrupt("a row of request ids cannot be read")) } else { Ok(requests) }
     }
 
-    /// Returns the answer to request `id`, if it is remembered.
+    /// Returns the answer to a request, if its id is remembered.
     pub(super) fn find(
         &self,
         store: &ShardStore,
-        id: RequestId,
+        request: Request,
     ) -> Result<Option<Result<Answer, Unanswered>>, Fault> {
+        let id = request.id;
         let Some(index) = self.entries.get(&id) else { return Ok(None) };
         let is_open = !self.open.is_empty() && self.rows.back().is_none_or(|(last, ..)| last < index);
         let found = if is_open {
-            answer(&self.open, id)
+            answer(&self.open, request)
         } else {
-            store.get(&key(*index))?.and_then(|row| answer(&row, id))
+            store.get(&key(*index))?.and_then(|row| answer(&row, request))
         };
         let found =
             found.ok_or_else(|| Fault::corrupt(format!("the answer to request {:x} is missing", id.0)))?;
-        Ok(Some(found.map(|bytes| Answer { index: *index, bytes }).ok_or(Unanswered::AnswerNotKept)))
+        Ok(Some(found.map(|bytes| Answer { index: *index, bytes })))
     }
 
     /// Remembers the answer to a request in the entry that is being applied.
     pub(super) fn remember(
         &mut self,
-        id: RequestId,
+        Request { id, hash }: Request,
         index: Index,
         now: Millis,
         answer: &[u8],
@@ -114,6 +132,7 @@ impl Requests {
             self.open.extend_from_slice(&now.0.to_le_bytes());
         }
         self.open.extend_from_slice(&id.0.to_le_bytes());
+        self.open.extend_from_slice(&hash.to_le_bytes());
         let answer_max = if is_batch { BATCH_ANSWER_BYTES_MAX } else { ANSWER_BYTES_MAX };
         if answer.len() > answer_max || self.open.len() + answer.len() > ROW_BYTES_MAX {
             self.open.extend_from_slice(&NOT_KEPT.to_le_bytes());
@@ -144,8 +163,8 @@ impl Requests {
             && left > 0
         {
             let key = key(oldest);
-            for (id, _) in store.get(&key)?.iter().flat_map(|row| answers(row)) {
-                self.entries.remove(&id);
+            for (request, _) in store.get(&key)?.iter().flat_map(|row| answers(row)) {
+                self.entries.remove(&request.id);
                 left = left.saturating_sub(1);
             }
             store.delete(&key);
@@ -181,24 +200,27 @@ fn key(index: Index) -> [u8; 10] {
     key
 }
 
-/// Returns the answer to `id` in a row, `Some(None)` if it was too long to be kept, or None if the id is not in the row.
-fn answer(row: &[u8], id: RequestId) -> Option<Option<Bytes>> {
-    let (_, answer) = answers(row).find(|(each, _)| *each == id)?;
-    Some(answer.map(Bytes::copy_from_slice))
+/// Returns the answer to a request from a row, or None if its id is not in the row.
+fn answer(row: &[u8], request: Request) -> Option<Result<Bytes, Unanswered>> {
+    Some(match answers(row).find(|(each, _)| each.id == request.id)? {
+        (first, _) if first != request => Err(Unanswered::IdReused),
+        (_, answer) => answer.map(Bytes::copy_from_slice).ok_or(Unanswered::AnswerNotKept),
+    })
 }
 
-/// Iterates over the ids in a row and their answers. Answers that were too long are None.
-fn answers(row: &[u8]) -> impl Iterator<Item = (RequestId, Option<&[u8]>)> {
+/// Iterates over the requests in a row and their answers. Answers that were too long are None.
+fn answers(row: &[u8]) -> impl Iterator<Item = (Request, Option<&[u8]>)> {
     let mut rest = row.get(8..).unwrap_or_default();
     std::iter::from_fn(move || {
-        let id = RequestId(rest.try_get_u128_le().ok()?);
+        let request =
+            Request { id: RequestId(rest.try_get_u128_le().ok()?), hash: rest.try_get_u64_le().ok()? };
         let length = rest.try_get_u32_le().ok()?;
         if length == NOT_KEPT {
-            return Some((id, None));
+            return Some((request, None));
         }
         let (answer, behind) = rest.split_at_checked(length as usize)?;
         rest = behind;
-        Some((id, Some(answer)))
+        Some((request, Some(answer)))
     })
 }
 
@@ -209,8 +231,9 @@ mod tests {
     #[test]
     fn many_long_answers_in_one_entry_still_fit_into_a_snapshot() {
         let (mut requests, long) = (Requests::default(), vec![7; BATCH_ANSWER_BYTES_MAX]);
-        (0..40).for_each(|id| requests.remember(RequestId(id), Index(2), Millis(0), &long, true));
+        let request = |id| Request::new(RequestId(id), true, b"");
+        (0..40).for_each(|id| requests.remember(request(id), Index(2), Millis(0), &long, true));
         assert!(requests.open.len() < z4_types::limits::FRAME_BYTES_MAX);
-        assert_eq!(answer(&requests.open, RequestId(39)), Some(None), "the id is known, its answer is not");
+        assert_eq!(answer(&requests.open, request(39)), Some(Err(Unanswered::AnswerNotKept)));
     }
 }

@@ -6,12 +6,19 @@ use super::Shell;
 use crate::machine::StateMachine;
 use crate::room::{Fullness, Holding};
 
+/// How often the disks are checked while the driver has work. The reserve of a small disk can be written in a tenth
+/// of a second.
+const LOOK_NS: u64 = 20_000_000;
 /// How often the warning about a full disk is repeated.
 const SAY_AGAIN_NS: u64 = 60_000_000_000;
 
 impl<M: StateMachine> Shell<'_, M> {
-    /// Checks how full the disks are. If that fails, the last state is kept.
-    pub(super) fn look_at_disks(&mut self) {
+    /// Checks how full the disks are, unless that was just done. If it fails, the last state is kept.
+    pub(super) fn look_at_disks(&mut self, now: u64) {
+        if now < self.disks_due_ns {
+            return;
+        }
+        self.disks_due_ns = now + LOOK_NS;
         let Ok(disks) = (self.config.disks)() else { return };
         let metrics = &self.shared.metrics;
         self.room.look(
@@ -24,6 +31,8 @@ impl<M: StateMachine> Shell<'_, M> {
             },
         );
         metrics.set_disk(self.room.fullness(), self.room.left());
+        self.driver.admit(self.room.fullness().admission());
+        self.driver.admit_snapshots(self.room.snapshot_bytes_max());
     }
 
     /// Logs a warning when the disks fill up, and a message when there is space again. At the limit, every checkpoint

@@ -41,3 +41,5 @@ pub(crate) const SENDING_MAX: usize = 4;
 const AGAIN_TICKS: u32 = 10;
 /// After this many ticks without a message, both sides give up.
 const GIVE_UP_TICKS: u32 = 150;
+/// How many ticks the sender waits for a receiver that has all chunks and is silent: ten minutes.
+const INSTALL_TICKS_MAX: u32 = 6_000;

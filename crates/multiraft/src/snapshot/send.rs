@@ -5,12 +5,14 @@ use z4_consensus::Message;
 use z4_store::SnapshotReader;
 use z4_types::ShardId;
 
-use super::{AGAIN_TICKS, GIVE_UP_TICKS, SnapshotWork, WINDOW_CHUNKS};
+use super::{AGAIN_TICKS, GIVE_UP_TICKS, INSTALL_TICKS_MAX, SnapshotWork, WINDOW_CHUNKS};
 use crate::part::Part;
 
 /// A snapshot that is being sent. The parent module explains how.
 pub(crate) struct Sending {
     stream: u64,
+    /// About how large the rows are.
+    bytes: u64,
     offer: Message,
     /// Reads the rows of the snapshot from a frozen view. None while another thread uses it.
     reader: Option<SnapshotReader>,
@@ -23,6 +25,8 @@ pub(crate) struct Sending {
     /// Whether all chunks were read once.
     at_end: bool,
     idle_ticks: u32,
+    /// For how many ticks the receiver has been silent after the last chunk.
+    installing_ticks: u32,
 }
 
 impl Sending {
@@ -32,6 +36,7 @@ impl Sending {
         let stream = reader.stream();
         Self {
             stream,
+            bytes: reader.bytes_about(),
             offer,
             reader: Some(reader),
             next: 0,
@@ -39,6 +44,7 @@ impl Sending {
             rewind: None,
             at_end: false,
             idle_ticks: 0,
+            installing_ticks: 0,
         }
     }
 
@@ -54,7 +60,7 @@ impl Sending {
 
     /// Returns the message that offers the snapshot to its receiver.
     pub(crate) fn offer(&self) -> Part {
-        Part::Offer { stream: self.stream, message: self.offer.clone() }
+        Part::Offer { stream: self.stream, bytes: self.bytes, message: self.offer.clone() }
     }
 
     /// Takes a request of the receiver, and returns what to read for it.
@@ -101,7 +107,14 @@ impl Sending {
     }
 
     /// Called at every tick. Returns false if the snapshot must be given up, and a message to send, if one is due.
-    pub(crate) fn tick(&mut self) -> (bool, Option<Part>) {
+    /// `answers` says whether the receiver answers heartbeats.
+    pub(crate) fn tick(&mut self, answers: bool) -> (bool, Option<Part>) {
+        if self.at_end && !answers {
+            // It is silent while it installs the rows. If we gave up, its first word afterwards would get it a new
+            // snapshot.
+            self.installing_ticks += 1;
+            return (self.installing_ticks < INSTALL_TICKS_MAX, None);
+        }
         self.idle_ticks += 1;
         // Nobody has asked for the snapshot yet, so perhaps the offer was lost.
         let offer = (self.until == 0 && self.idle_ticks.is_multiple_of(AGAIN_TICKS)).then(|| self.offer());

@@ -5,7 +5,7 @@ mod machines;
 
 use std::sync::{Arc, Barrier};
 
-use crate::{Factory, Refused, Unanswered, Unasked};
+use crate::{Admission, Factory, Refused, Unanswered, Unasked};
 use hosts::{Cluster, SHARD};
 use machines::{Bug, STYLES, files, memory, rows, slow_to_save};
 
@@ -152,14 +152,84 @@ fn after_a_single_command_the_replicas_that_differ_from_the_majority_stop() {
 }
 
 #[test]
-fn a_replica_that_differs_stops_again_after_a_restart() {
+fn after_a_restart_replicas_that_differ_copy_the_state_of_the_others() {
+    for style in STYLES {
+        for numbers in [[1, 0, 0], [0, 0, 1], [1, 2, 3]] {
+            let mut cluster = Cluster::new(numbers.map(Bug::Differs).map(style));
+            cluster.propose(1, "add");
+            cluster.pass(20);
+            cluster.checkpoint();
+            (0..3).for_each(|at| cluster.restart(at, style(Bug::None)));
+            cluster.pass(150);
+            assert_eq!([0, 1, 2].map(|at| cluster.stopped(at)), [None, None, None], "{numbers:?}");
+            let copies = [0, 1, 2].map(|at| cluster.hosts[at].snapshots as u64);
+            assert!(numbers[1] != 0 || copies == numbers, "only the odd one copies: {numbers:?}");
+            cluster.propose(2, "add");
+            cluster.assert_all_count("2");
+        }
+    }
+}
+
+#[test]
+fn a_restart_without_a_correction_stops_the_replica_again_at_its_next_difference() {
     let mut cluster = Cluster::new([0, 0, 1].map(Bug::Differs).map(rows));
-    let index = cluster.propose(1, "add").index;
+    cluster.propose(1, "add");
     cluster.pass(20);
     cluster.checkpoint();
-    cluster.restart(2, rows(Bug::None));
-    cluster.pass(20);
+    cluster.restart(2, rows(Bug::Differs(1)));
+    cluster.pass(150);
+    let index = cluster.propose(2, "add").index;
+    cluster.pass(150);
     assert_eq!([0, 1, 2].map(|at| cluster.stopped(at).map(|stop| stop.0)), [None, None, Some(index)]);
+}
+
+#[test]
+fn a_request_id_that_comes_with_another_command_is_refused() {
+    let mut cluster = Cluster::new([Bug::None; 3].map(rows));
+    let first = cluster.propose(1, "add");
+    let other = cluster.send(0, 1, "add more");
+    assert_eq!(cluster.until("an answer", |_| other.try_recv().ok()), Err(Unanswered::IdReused));
+    assert_eq!(cluster.propose(1, "add"), first);
+    cluster.assert_all_count("1");
+}
+
+#[test]
+fn a_follower_without_disk_space_stays_behind_until_a_snapshot_fits_or_it_is_needed() {
+    let mut cluster = Cluster::new([Bug::None; 3].map(rows));
+    let before = cluster.propose(1, "add").index;
+    cluster.pass(5);
+    cluster.hosts[2].driver.admit(Admission::BareOnly);
+    cluster.hosts[2].driver.admit_snapshots(0);
+    cluster.propose(2, &"x".repeat(1 << 20));
+    cluster.checkpoint();
+    cluster.pass(300);
+    assert_eq!((cluster.status(2).last, cluster.status(2).leader), (before, cluster.status(0).replica));
+    cluster.hosts[2].driver.admit_snapshots(1 << 20);
+    cluster.assert_all_count("2");
+
+    cluster.hosts[2].driver.admit_for_others([(SHARD, Admission::BareOnly)].into());
+    cluster.propose(3, "add");
+    cluster.assert_all_count("3");
+    assert_eq!(cluster.hosts[2].snapshots, 1);
+}
+
+#[test]
+fn a_snapshot_that_takes_minutes_to_install_is_sent_once() {
+    let mut cluster = Cluster::new([Bug::None; 3].map(rows));
+    cluster.restart(2, Factory::Missing("is away".into()));
+    cluster.propose(0, &"x".repeat(1 << 20));
+    cluster.checkpoint();
+    cluster.restart(2, rows(Bug::None));
+    cluster.hosts[2].installs_slowly = true;
+    for id in 1..=4 {
+        cluster.pass(300);
+        cluster.propose(id, "add");
+    }
+    let sending = cluster.status(0).progress[2].state;
+    assert_eq!(sending, z4_consensus::Replication::Snapshot, "the leader has not given up");
+    cluster.hosts[2].installs_slowly = false;
+    cluster.assert_all_count("5");
+    assert_eq!(cluster.hosts[2].snapshots, 1);
 }
 
 #[test]

@@ -28,6 +28,7 @@ impl Registry {
     fn encode_with(&self, shards: &Shards) -> Vec<u8> {
         let mut out = Output::versioned();
         out.u128(self.cluster.0);
+        out.u64(self.first_instance);
         out.text(&self.name);
         out.u32(self.replication);
         out.list(&self.hosts, put_host);
@@ -58,6 +59,7 @@ impl Registry {
     pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
         let mut input = Input::versioned(bytes)?;
         let cluster = ClusterId(input.u128()?);
+        let first_instance = input.u64()?;
         let name = input.text()?;
         let replication = input.u32()?;
         let hosts = input.list(host)?;
@@ -71,6 +73,7 @@ impl Registry {
         input.end()?;
         Ok(Self {
             cluster,
+            first_instance,
             name,
             replication,
             hosts,

@@ -48,6 +48,9 @@ impl Registry {
             }
         }
         known.announced = true;
+        if self.first_instance == 0 {
+            self.first_instance = instance;
+        }
         Ok(())
     }
 }

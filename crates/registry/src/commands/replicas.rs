@@ -8,6 +8,7 @@
 
 use z4_types::{HostId, ShardId};
 
+use crate::host::HostStatus;
 use crate::limits::{MOVES_MAX, REPLICATION_MAX};
 use crate::placement::Placement;
 use crate::plan::choice::Choice;
@@ -134,7 +135,15 @@ impl Registry {
                 .crowding(host, &choice.voters_besides(&host.id))
                 .filter(|_| replica.role == Role::Voter);
             if let Some(obstacle) = choice.obstacle(host, replica.role).or(crowding) {
-                let why = format!("{} {obstacle}", host.id);
+                let why = match host.status {
+                    HostStatus::Learner => {
+                        format!("{0} {obstacle}; run `z4t host promote {0}` first", host.id)
+                    }
+                    HostStatus::Draining => {
+                        format!("{0} {obstacle}; run `z4t host undrain {0}` first", host.id)
+                    }
+                    _ => format!("{} {obstacle}", host.id),
+                };
                 return Err(Refusal::Unplaceable { name: shard.name.clone(), why });
             }
         }

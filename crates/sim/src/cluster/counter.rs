@@ -207,8 +207,9 @@ impl CounterClients {
                     continue;
                 }
                 Err(Unanswered::Refused(_)) => continue,
-                Err(Unanswered::AnswerNotKept) => {
-                    let what = format!("the answer to {asked:?} was not kept, although it is short");
+                Err(why @ (Unanswered::AnswerNotKept | Unanswered::IdReused)) => {
+                    let what =
+                        format!("{asked:?} got {why:?}, although it has a short answer and an id of its own");
                     return Err(Violation::new("P6", what));
                 }
             };

@@ -14,7 +14,7 @@ use z4_wal::Wal;
 
 use crate::{
     Answer, Driver, Factory, Input, MachineJob, MachineSetup, Mode, Proposal, Replica, ReplicaConfig,
-    ReplicaStatus, Replicated, Settings, Unanswered, Unasked,
+    ReplicaStatus, Replicated, Settings, SnapshotWork, Unanswered, Unasked,
 };
 
 pub(super) const SHARD: ShardId = ShardId(1);
@@ -48,6 +48,11 @@ pub(super) struct Host {
     /// Whether the jobs are held back.
     pub(super) hangs: bool,
     pub(super) jobs: Vec<MachineJob>,
+    /// Whether installing a snapshot takes until this is reset.
+    pub(super) installs_slowly: bool,
+    installing: Vec<SnapshotWork>,
+    /// How many snapshots the host has installed since its start.
+    pub(super) snapshots: usize,
 }
 
 /// Host n has replica n + 1. Host 0 is the first leader.
@@ -100,7 +105,15 @@ impl Cluster {
         let setup = MachineSetup { factory, store, dir: dir.join("machine") };
         driver.add(Replica::open(config, rows, callers).expect("opens").threaded(setup, |callers| callers));
         driver.set_routes(SHARD, &(0..3).map(|at| (at + 1, HostId(at.to_string()))).collect());
-        Host { driver, wal, hangs: false, jobs: Vec::new() }
+        Host {
+            driver,
+            wal,
+            hangs: false,
+            jobs: Vec::new(),
+            installs_slowly: false,
+            installing: Vec::new(),
+            snapshots: 0,
+        }
     }
 
     /// Lets the hosts work and talk for some ticks.
@@ -208,7 +221,14 @@ impl Host {
         {
             driver.machine_done(job.run()).expect("the host goes on");
         }
-        for work in driver.snapshot_work() {
+        for work in std::mem::take(&mut self.installing).into_iter().chain(driver.snapshot_work()) {
+            if matches!(work, SnapshotWork::Install(_)) {
+                if self.installs_slowly {
+                    self.installing.push(work);
+                    continue;
+                }
+                self.snapshots += 1;
+            }
             driver.snapshot_done(work.run(&store)).expect("goes on");
         }
         if let Some(frozen) = driver.checkpoint_due() {
