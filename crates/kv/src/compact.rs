@@ -31,6 +31,7 @@ use crate::answer::Body;
 use crate::changes;
 use crate::machine::State;
 use crate::pair::Revision;
+use crate::quiet::Forgotten;
 use crate::request::Retention;
 use crate::rows::{self, EXISTENCE, MARK, Meta, RETENTION, SWEEP, UPDATE, scan};
 use crate::write::Write;
@@ -84,17 +85,20 @@ impl Meta {
 }
 
 impl Write<'_> {
-    pub(crate) fn compact(&mut self, revision: i64) -> Result<Body, Error> {
+    pub(crate) fn compact(&mut self, revision: i64) -> Result<Result<Body, Error>, Fault> {
         let meta = &mut self.state.meta;
-        match u64::try_from(revision) {
+        Ok(match u64::try_from(revision) {
             Ok(revision) if revision > meta.revision.0 => Err(Error::FutureRevision),
             Ok(revision) if revision > meta.compacted.0 => {
                 meta.compact_to(Revision(revision));
                 self.save_meta();
+                let mut forgotten = Forgotten::read(self.rows)?;
+                forgotten.requested = Revision(revision);
+                forgotten.write(self.rows);
                 Ok(Body::Done)
             }
             _ => Err(Error::Compacted),
-        }
+        })
     }
 
     pub(crate) fn retain(&mut self, retention: Retention) {
@@ -156,6 +160,11 @@ impl Write<'_> {
         let (from, compacted) = (self.state.meta.swept, self.state.meta.compacted);
         let step = Step::read(self.rows, &changes::row_key(letter, from, 0), compacted, compacted, max)?;
         step.parts.iter().chain(&step.replaced).for_each(|row| self.rows.delete(row));
+        if !step.deleted.is_empty() {
+            let mut forgotten = Forgotten::read(self.rows)?;
+            step.deleted.iter().for_each(|(key, revision)| forgotten.add(key, *revision));
+            forgotten.write(self.rows);
+        }
         Ok(step.stopped_in.unwrap_or(compacted))
     }
 
@@ -188,6 +197,8 @@ struct Step {
     parts: Vec<Vec<u8>>,
     /// The row keys of the anchors and large values that these changes have replaced or deleted.
     replaced: Vec<Vec<u8>>,
+    /// The keys that these changes have deleted, each with its revision.
+    deleted: Vec<(Vec<u8>, Revision)>,
     /// The revision of the last part, if there may be more parts.
     stopped_in: Option<Revision>,
 }
@@ -206,6 +217,7 @@ impl Step {
             for change in changes::of(part) {
                 let change = change?;
                 seen += change.weight();
+                step.deleted.extend(change.deleted.then(|| (change.key.to_vec(), revision)));
                 // A version that the compacted revision has both made and deleted is still needed for its event.
                 if change.before < compacted {
                     step.replaced.extend(change.anchor(revision));

@@ -12,10 +12,10 @@ use z4_machine::{Fault, Read};
 use crate::changes::{self, Change};
 use crate::event::{Event, Events};
 use crate::pair::{Pair, Revision};
-use crate::past;
 use crate::range::pair;
 use crate::request::KeyRange;
 use crate::rows::{EXISTENCE, Meta, UPDATE, Version};
+use crate::{past, quiet};
 
 /// An answer about the history ends after the revision in which its values exceed this many bytes.
 const HISTORY_BYTES_MAX: usize = 1 << 20;
@@ -32,6 +32,9 @@ pub struct History {
     pub events: Vec<Events>,
     /// The first revision that was not read. The next call should begin there.
     pub next: Revision,
+    /// If the history was requested from before `oldest`: for each range, a revision from which on its keys have not
+    /// changed until `oldest`. A watcher that has come that far has missed nothing.
+    pub quiet: Vec<(KeyRange, Revision)>,
 }
 
 /// Returns the events of some keys from a revision on. It reads at least one revision, and stops after about
@@ -45,7 +48,13 @@ pub(crate) fn read(
 ) -> Result<History, Fault> {
     let (revision, oldest) = (meta.revision, meta.compacted);
     if from < oldest {
-        return Ok(History { revision, oldest, events: Vec::new(), next: from });
+        let mut quiet: Vec<(KeyRange, Revision)> = Vec::new();
+        for range in ranges {
+            if quiet.iter().all(|(known, _)| known != range) {
+                quiet.push((range.clone(), quiet::since(rows, meta, range)?));
+            }
+        }
+        return Ok(History { revision, oldest, events: Vec::new(), next: from, quiet });
     }
     let mut next = revision.next().max(from);
     let parts = parts(rows, from, &mut next, changes_max, ranges)?;
@@ -68,7 +77,7 @@ pub(crate) fn read(
         bytes += pairs.map(|pair| pair.value.len()).sum::<usize>();
         events.push(Events { revision, events: Some(all) });
     }
-    Ok(History { revision, oldest, events, next })
+    Ok(History { revision, oldest, events, next, quiet: Vec::new() })
 }
 
 /// Returns the parts that have changes of the wanted keys. If it stops early, it lowers `next`. Some of the parts may

@@ -58,6 +58,7 @@ mod lease;
 mod machine;
 mod pair;
 mod past;
+mod quiet;
 mod range;
 mod request;
 mod rows;

@@ -96,7 +96,7 @@ impl Apply for Machine {
             Question::Txn(_) | Question::Leases => true,
             Question::Lease { with_keys, .. } => with_keys,
             Question::Status => false,
-            Question::History { .. } | Question::Hash { .. } => true,
+            Question::Part { .. } | Question::History { .. } | Question::Hash { .. } => true,
         };
         let question = question.clone();
         is_long
@@ -130,6 +130,7 @@ fn answer(rows: &dyn Read, meta: &Meta, now: Time, question: &Bytes) -> Result<B
     };
     let answer = match question {
         Question::Range(range) => range::read(rows, meta, &range, &mut Budget::default())?,
+        Question::Part { range, after } => range::part(rows, meta, &range, after.as_ref())?,
         Question::Txn(txn) => txn::read(rows, meta, &txn)?,
         Question::Lease { id, with_keys } => lease::look(rows, meta, now, id.into(), with_keys)?,
         Question::Leases => Ok(lease::all(rows, meta)?),
@@ -165,7 +166,7 @@ fn run(write: &mut Write<'_>, command: &Command) -> Result<Done, Fault> {
             Ok(Body::Deleted { count, previous })
         }
         Command::Txn(txn) => txn::run(write, txn)?,
-        Command::Compact { revision } => write.compact(*revision),
+        Command::Compact { revision } => write.compact(*revision)?,
         Command::Grant { id, seconds } => write.grant((*id).into(), *seconds)?,
         Command::Renew { id } => Ok(write.renew((*id).into())?),
         Command::Revoke { id } => write.revoke((*id).into())?,

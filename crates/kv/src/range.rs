@@ -19,6 +19,9 @@ use crate::request::{KeyRange, Order, Range, Target};
 use crate::rows::{self, EXISTENCE, Meta, Span, Version, scan};
 use crate::{changes, counts};
 
+/// A part of a long answer ends with the pair that makes it larger than this.
+const PART_BYTES: usize = if cfg!(test) { 200 } else { 2 << 20 };
+
 /// Reads a range. The answer is as fresh as the rows.
 ///
 /// # Errors
@@ -39,7 +42,7 @@ pub(crate) fn read(
     Ok(match revision_of(meta, request.revision) {
         Err(error) => Err(error),
         Ok(revision) => {
-            let body = find(rows, request, revision, budget)?;
+            let body = find(rows, request, revision, None, budget)?;
             if budget.is_exceeded() {
                 Err(Error::AnswerTooLarge)
             } else {
@@ -47,6 +50,29 @@ pub(crate) fn read(
             }
         }
     })
+}
+
+/// Reads the pairs of a range that follow `after`, as many as fit into a part. See [`Question::Part`].
+///
+/// [`Question::Part`]: crate::Question::Part
+pub(crate) fn part(
+    rows: &dyn Read,
+    meta: &Meta,
+    request: &Range,
+    after: Option<&Pair>,
+) -> Result<Result<Answer, Error>, Fault> {
+    let revision = match request.range.check().and_then(|()| revision_of(meta, request.revision)) {
+        Ok(revision) => revision,
+        Err(error) => return Ok(Err(error)),
+    };
+    let mut rest = request.clone();
+    if let Some(after) = after.filter(|_| is_by_key(request) && !request.range.end.is_empty()) {
+        rest.range.key = after.key.clone();
+    }
+    // The pair that exceeds the budget is kept, and the page says that there are more.
+    let mut budget = Budget::default();
+    budget.spend(ANSWER_BYTES_MAX - PART_BYTES);
+    Ok(Ok(Answer { revision: meta.revision, body: find(rows, &rest, revision, after, &mut budget)? }))
 }
 
 /// Returns a hash of all pairs at a revision. It is the same on every replica, even if one of them has compacted more.
@@ -102,11 +128,12 @@ pub(crate) fn visit(
     }
 }
 
-/// Collects the answer. It is incomplete if `budget` is exceeded afterwards.
+/// Collects the pairs that follow `after` in the order of the request. The answer is incomplete if `budget` is exceeded afterwards.
 fn find(
     rows: &dyn Read,
     request: &Range,
     revision: Option<Revision>,
+    after: Option<&Pair>,
     budget: &mut Budget,
 ) -> Result<Body, Fault> {
     if request.count_only {
@@ -122,7 +149,10 @@ fn find(
         }
         let needs_value = !request.keys_only || request.target == Target::Value;
         let value = if needs_value { version.value(rows, key)? } else { [][..].into() };
-        page.add(pair(key, version, Bytes::copy_from_slice(&value)));
+        let pair = pair(key, version, Bytes::copy_from_slice(&value));
+        if after.is_none_or(|after| compare(after, &pair, request.target, request.order).is_lt()) {
+            page.add(pair);
+        }
         if page.is_full() {
             last = key.to_vec();
         }
@@ -206,15 +236,11 @@ impl<'r> Page<'r> {
         Self { request, limit, pairs: Vec::new(), bytes: 0, budget, dropped: false }
     }
 
-    fn is_by_key(&self) -> bool {
-        self.request.target == Target::Key && self.request.order == Order::Ascending
-    }
-
-    /// Returns whether the scan can stop, because the page has one pair more than the limit and the pairs come in
-    /// the right order, or because it is clear that the answer is too large.
+    /// Returns whether the scan can stop, because the pairs come in the right order and the page has one more than it
+    /// can keep.
     fn is_full(&self) -> bool {
-        let are_final = self.is_by_key() || self.limit == usize::MAX;
-        are_final && (self.pairs.len() > self.limit || !self.budget.has_room_for(self.bytes))
+        let before_last = self.bytes - self.pairs.last().map_or(0, cost);
+        is_by_key(self.request) && (self.pairs.len() > self.limit || !self.budget.has_room_for(before_last))
     }
 
     fn add(&mut self, pair: Pair) {
@@ -222,13 +248,13 @@ impl<'r> Page<'r> {
         self.pairs.push(pair);
         // From time to time, the pairs are sorted and those over the limit are dropped. So memory stays limited.
         let are_many = self.pairs.len() >= self.limit.saturating_mul(2).max(64);
-        if !self.is_by_key() && (are_many || self.bytes > 2 * ANSWER_BYTES_MAX) {
+        if !is_by_key(self.request) && (are_many || self.bytes > 2 * ANSWER_BYTES_MAX) {
             self.cut();
         }
     }
 
     fn cut(&mut self) {
-        if !self.is_by_key() {
+        if !is_by_key(self.request) {
             let Range { target, order, .. } = *self.request;
             self.pairs.sort_by(|a, b| compare(a, b, target, order));
         }
@@ -248,6 +274,10 @@ impl<'r> Page<'r> {
         self.cut();
         (self.pairs, self.dropped)
     }
+}
+
+fn is_by_key(request: &Range) -> bool {
+    request.target == Target::Key && request.order == Order::Ascending
 }
 
 fn compare(a: &Pair, b: &Pair, target: Target, order: Order) -> Ordering {

@@ -62,6 +62,14 @@ pub enum Command {
 pub enum Question {
     /// Reads keys.
     Range(Range),
+    /// Reads the next part of a range whose answer is too large for one. A part has a few MiB, and `more` says whether
+    /// another follows. Read all parts at the same revision.
+    Part {
+        /// The range. Its limit counts from `after`.
+        range: Range,
+        /// The last pair of the part before. It needs its value only if the range is sorted by that.
+        after: Option<crate::Pair>,
+    },
     /// A transaction that only reads.
     Txn(Txn),
     /// Reads the state of a lease.

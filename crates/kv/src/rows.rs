@@ -15,6 +15,8 @@ const ROWS_VERSION: u8 = 2;
 
 pub(crate) const META: &[u8] = b"M";
 pub(crate) const RETENTION: &[u8] = b"G";
+/// What compaction has forgotten: see `quiet.rs`.
+pub(crate) const FORGOTTEN: &[u8] = b"F";
 pub(crate) const PRESENT: u8 = b'K';
 pub(crate) const ANCHOR: u8 = b'H';
 const VALUE: u8 = b'V';

@@ -268,6 +268,12 @@ impl Watchers {
     pub fn catch_up(&mut self, history: &History) -> Vec<Notice> {
         let mut notices = Vec::new();
         self.watchers.retain(|id, watcher| {
+            let has_missed_nothing = |(range, since): &(KeyRange, Revision)| {
+                *range == watcher.watch.range && *since <= watcher.next
+            };
+            if watcher.place == Place::Reading && history.quiet.iter().any(has_missed_nothing) {
+                watcher.next = watcher.next.max(history.oldest);
+            }
             let is_too_late = watcher.place == Place::Reading && watcher.next < history.oldest;
             if is_too_late {
                 let kind = NoticeKind::Compacted(history.oldest);

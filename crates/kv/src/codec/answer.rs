@@ -119,6 +119,10 @@ impl Writer {
                 self.number(history.oldest.0);
                 self.number(history.next.0);
                 self.list(&history.events, Self::events);
+                self.list(&history.quiet, |out, (range, since)| {
+                    out.key_range(range);
+                    out.number(since.0);
+                });
             }
             Body::Hash { hash, revision, compacted } => {
                 self.number((*hash).into());
@@ -159,7 +163,9 @@ impl Reader {
             }),
             HISTORY => {
                 let (oldest, next) = (Revision(self.number()?), Revision(self.number()?));
-                Body::History(History { revision, oldest, events: self.list(Self::events)?, next })
+                let events = self.list(Self::events)?;
+                let quiet = self.list(|input| Ok((input.key_range()?, Revision(input.number()?))))?;
+                Body::History(History { revision, oldest, events, next, quiet })
             }
             HASH => {
                 let hash = u32::try_from(self.number()?).map_err(|_| self.malformed())?;

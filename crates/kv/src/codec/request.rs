@@ -25,6 +25,7 @@ const LEASES: u8 = 13;
 const STATUS: u8 = 14;
 const HISTORY: u8 = 15;
 const HASH: u8 = 16;
+const PART: u8 = 17;
 
 const ORDERS: [Order; 2] = [Order::Ascending, Order::Descending];
 const TARGETS: [Target; 5] = [Target::Key, Target::Version, Target::Created, Target::Modified, Target::Value];
@@ -86,6 +87,11 @@ impl Question {
         let mut out = Writer::default();
         match self {
             Self::Range(range) => out.range(range),
+            Self::Part { range, after } => {
+                out.byte(PART);
+                out.list(after.as_slice(), Writer::pair);
+                out.range(range);
+            }
             Self::Txn(txn) => out.kind_and_txn(txn),
             Self::Lease { id, with_keys } => {
                 out.signed_fields(LEASE, &[*id]);
@@ -114,6 +120,10 @@ impl Question {
             RANGE => Self::Range(reader.range()?),
             TXN => Self::Txn(reader.txn(0)?),
             LEASE => Self::Lease { id: reader.signed()?, with_keys: reader.byte()? != 0 },
+            PART => match (reader.list(Reader::pair)?.pop(), reader.byte()?) {
+                (after, RANGE) => Self::Part { range: reader.range()?, after },
+                _ => return Err(reader.malformed()),
+            },
             LEASES => Self::Leases,
             STATUS => Self::Status,
             HISTORY => Self::History {
@@ -135,7 +145,7 @@ impl Writer {
         fields.iter().for_each(|field| self.signed(*field));
     }
 
-    fn key_range(&mut self, range: &KeyRange) {
+    pub(super) fn key_range(&mut self, range: &KeyRange) {
         self.bytes(&range.key);
         self.bytes(&range.end);
     }
@@ -202,7 +212,7 @@ impl Writer {
 }
 
 impl Reader {
-    fn key_range(&mut self) -> Result<KeyRange, Malformed> {
+    pub(super) fn key_range(&mut self) -> Result<KeyRange, Malformed> {
         Ok(KeyRange { key: self.bytes()?, end: self.bytes()? })
     }
 

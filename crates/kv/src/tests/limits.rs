@@ -127,3 +127,41 @@ fn a_sweep_stays_small_whatever_pace_the_meta_row_asks_for() {
         assert_eq!(store.machine.state.meta.swept, Revision(swept));
     }
 }
+
+#[test]
+fn a_watcher_continues_from_a_revision_that_has_aged_out_unless_it_has_missed_something() {
+    let mut store = Harness::new(true);
+    let put = |key: &'static str| Command::Put(crate::Put { key: key.into(), ..Default::default() });
+    let delete =
+        |key: &'static str| Command::Delete(crate::Delete { range: KeyRange::key(key), previous: false });
+    let retain = Command::Retain(crate::Retention { revisions: 0, age_ms: 60_000 });
+    let before =
+        [retain, put("quiet/a"), put("changed/a"), put("deleted/a"), put("quiet/b"), delete("quiet/b")];
+    let start = before
+        .iter()
+        .map(|command| store.run(command).expect("runs").revision)
+        .max()
+        .expect("has some")
+        .next();
+    for command in [put("changed/a"), delete("deleted/a"), put("busy"), put("busy")] {
+        store.run(&command).expect("runs");
+    }
+    (0..3).for_each(|_| store.pass(60_000));
+    let continues = |store: &Harness, prefix: &[u8]| {
+        let mut watchers = crate::Watchers::new(store.ask(&Question::Status).expect("is read").revision);
+        watchers.create(crate::Watch {
+            start: start.0.cast_signed(),
+            ..crate::Watch::new(KeyRange::prefix(prefix))
+        });
+        while let Some(question) = watchers.missing(10) {
+            watchers.catch_up(&store.history(&question));
+        }
+        !watchers.is_empty()
+    };
+    let prefixes = ["quiet/", "nothing/", "changed/", "deleted/"];
+    assert_eq!(prefixes.map(|prefix| continues(&store, prefix.as_bytes())), [true, true, false, false]);
+
+    let revision = store.run(&put("busy")).expect("runs").revision.0.cast_signed();
+    store.run(&Command::Compact { revision }).expect("runs");
+    assert!(!continues(&store, b"quiet/"), "a compaction by a client acts as in etcd");
+}

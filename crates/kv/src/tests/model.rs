@@ -37,6 +37,23 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
+/// Returns the pairs of a range without a limit, as the parts bring them.
+fn in_parts(harness: &Harness, range: Range) -> Vec<crate::Pair> {
+    let mut all: Vec<crate::Pair> = Vec::new();
+    loop {
+        let question =
+            Question::Part { range: Range { keys_only: false, ..range.clone() }, after: all.last().cloned() };
+        let Ok(Body::Range { pairs, more, .. }) = harness.ask(&question).map(|part| part.body) else {
+            panic!("no part")
+        };
+        all.extend(pairs);
+        if !more {
+            all.iter_mut().filter(|_| range.keys_only).for_each(|pair| pair.value.clear());
+            return all;
+        }
+    }
+}
+
 proptest! {
     #![proptest_config(fixed(300))]
     #[test]
@@ -58,6 +75,9 @@ proptest! {
                     let revision = at.index(model.revision() + 2).cast_signed() as i64;
                     let range = Range { revision, ..range };
                     prop_assert_eq!(harness.ask(&Question::Range(range.clone())), model.range(&range), "{:?}", range);
+                    if let (Ok(Body::Range { pairs, .. }), 0) = (model.range(&range).map(|all| all.body), range.limit) {
+                        prop_assert_eq!(in_parts(&harness, range), pairs);
+                    }
                 }
                 Step::History(range, at, max) => {
                     let mut from = Revision(at.index(model.revision() + 2) as u64);
@@ -67,6 +87,8 @@ proptest! {
                         let question = Question::History { from, changes_max: max as u64, ranges };
                         let part = harness.history(&question);
                         if part.oldest > from {
+                            let since = part.quiet[0].1;
+                            prop_assert!(model.is_quiet(&range, since), "{:?} has changed since {:?}", range, since);
                             break Err(Error::Compacted);
                         }
                         prop_assert!(part.next > from || part.next > part.revision);

@@ -248,6 +248,12 @@ impl Model {
         Ok(Answer { revision: Revision(self.revision() as u64), body: find(pairs, range) })
     }
 
+    /// Returns whether no key of `range` has changed from `since` up to the oldest revision that can be read.
+    pub(super) fn is_quiet(&self, range: &KeyRange, since: Revision) -> bool {
+        let compacted = self.states.iter().take(self.compacted as usize).skip(since.0 as usize);
+        compacted.flat_map(|state| &state.events).all(|event| !range.contains(&event.pair.key))
+    }
+
     /// Returns the events of some keys from a revision on.
     pub(super) fn history(&self, range: &KeyRange, from: Revision) -> Result<Vec<Events>, Error> {
         if from.0 < self.compacted {
