@@ -13,6 +13,7 @@ services:
     environment:
       Z4_PEER_ID: peer1
       Z4_PEER_ADVERTISE_ADDR: peer1:6356
+      Z4_CLIENT_ADVERTISE_ADDR: 127.0.0.1:6355
       Z4_BOOTSTRAP_CLUSTER: "true"
     ports: ["127.0.0.1:6355:6355", "127.0.0.1:2112:2112", "127.0.0.1:3306:3306"]
     volumes: ["peer1:/data"]
@@ -21,6 +22,7 @@ services:
     environment:
       Z4_PEER_ID: peer2
       Z4_PEER_ADVERTISE_ADDR: peer2:6356
+      Z4_CLIENT_ADVERTISE_ADDR: 127.0.0.1:6455
     ports: ["127.0.0.1:6455:6355", "127.0.0.1:2113:2112", "127.0.0.1:3307:3306"]
     volumes: ["peer2:/data"]
   peer3:
@@ -28,6 +30,7 @@ services:
     environment:
       Z4_PEER_ID: peer3
       Z4_PEER_ADVERTISE_ADDR: peer3:6356
+      Z4_CLIENT_ADVERTISE_ADDR: 127.0.0.1:6555
     ports: ["127.0.0.1:6555:6355", "127.0.0.1:2114:2112", "127.0.0.1:3308:3306"]
     volumes: ["peer3:/data"]
 

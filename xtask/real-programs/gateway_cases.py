@@ -157,7 +157,7 @@ STREAMED = [
     post("watch", WATCH + '{"cancel_request":{"watch_id":0}}'),
     post("watch", WATCH + '{"progress_request":{}}'),
     post("watch", WATCH + '{"create_request":7}' + WATCH),
-    post("watch", '{"progress_request":{}}'),
+    # Not a progress request alone: etcd 3.5.1 answers it, but 3.5.30 does not, and z4 follows that.
     post("watch", '{"cancel_request":{"watch_id":7}}'),
     post("watch", '{"create_request":{"key":"!"}}'),
     post("watch", '{"create_request":{"key":"Yg==","range_end":"YQ=="}}'),

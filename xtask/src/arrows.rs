@@ -63,7 +63,7 @@ const ARROWS: &[(&str, Allowed)] = &[
         "z4-mysql",
         Only(&["z4-types", "z4-env", "z4-proto", "z4-grpc", "z4-host", "z4-tasks", "z4-kv", "z4-sql"]),
     ),
-    ("z4-http", Only(&["z4-types", "z4-host"])),
+    ("z4-http", Only(&["z4-types", "z4-grpc", "z4-host"])),
     // It knows servers only from outside, so that xtask does not have to compile one.
     ("z4-testkit", Only(&["z4-env", "z4-proto", "z4-client"])),
     ("z4-testkit-hosts", Only(&["z4-host", "z4-testkit"])),

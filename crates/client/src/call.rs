@@ -12,13 +12,13 @@ use std::future::Future;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
-use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 use z4_proto::reason;
 use z4_types::Kind;
 
 use crate::Error;
 use crate::backoff::Backoff;
+use crate::channel::Channel;
 use crate::endpoints::{About, Endpoints};
 
 /// The server is told a deadline that is this much later than ours. Otherwise the timer of the gRPC library would end

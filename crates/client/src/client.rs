@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tonic::transport::Channel;
 use tonic_health::pb::health_client::HealthClient;
 use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus};
 use z4_proto::MESSAGE_BYTES_MAX;
@@ -18,6 +17,7 @@ use z4_proto::{reason, v1};
 use z4_types::{Kind, Millis, TaskId};
 
 use crate::call::{Again, Rules, SPAN_MAX, call};
+use crate::channel::Channel;
 use crate::endpoints::{About, Endpoints};
 use crate::task::pb_duration;
 use crate::{

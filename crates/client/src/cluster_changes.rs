@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Streaming;
-use tonic::transport::Channel;
 use z4_proto::{reason, v1};
 use z4_types::Kind;
 
 use crate::backoff::Backoff;
 use crate::call::{Again, deadline, named};
+use crate::channel::Channel;
 use crate::endpoints::About;
 use crate::shards::cluster;
 use crate::{Client, ClusterChanges, Error};

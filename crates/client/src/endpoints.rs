@@ -15,11 +15,12 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
 use z4_proto::{gather, reason};
 use z4_types::{BucketId, Kind, ShardId, TaskId};
 
 use crate::Error;
+use crate::channel::{Channel, Cluster};
 
 /// The port of an address that does not have one.
 const DEFAULT_PORT: u16 = 6355;
@@ -46,6 +47,7 @@ const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
 #[derive(Debug)]
 pub(crate) struct Endpoints {
     state: Mutex<State>,
+    cluster: Cluster,
 }
 
 /// What a call is about. This tells us which host is the leader for it.
@@ -183,7 +185,10 @@ impl Endpoints {
             return Err(Error::new(Kind::Invalid, reason::FIELD_MISSING, what));
         }
         let (leaders, look_at) = (HashMap::new(), Instant::now());
-        Ok(Self { state: Mutex::new(State { list, current: 0, leaders, look_at }) })
+        Ok(Self {
+            state: Mutex::new(State { list, current: 0, leaders, look_at }),
+            cluster: Cluster::default(),
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -207,7 +212,8 @@ impl Endpoints {
         let mut state = self.lock();
         let at = state.leader(about, Instant::now()).unwrap_or(state.current);
         let address = &mut state.list[at];
-        let channel = address.channel.get_or_insert_with(|| gather::channel(&address.endpoint)).clone();
+        let connect = || Channel { inner: gather::channel(&address.endpoint), cluster: self.cluster.clone() };
+        let channel = address.channel.get_or_insert_with(connect).clone();
         (address.text.clone(), channel)
     }
 

@@ -92,6 +92,7 @@ impl Error {
             reason::DRAINING,
             reason::STARTING,
             reason::NOT_JOINED,
+            reason::OTHER_CLUSTER,
             reason::NO_REPLICA,
             reason::DEADLINE_EXCEEDED,
         ];

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Streaming;
-use tonic::transport::Channel;
 use z4_proto::MESSAGE_BYTES_MAX;
 use z4_proto::convert;
 use z4_proto::v1::events_client::EventsClient;
@@ -20,6 +19,7 @@ use z4_types::{Kind, Millis, TaskId, Token};
 
 use crate::backoff::Backoff;
 use crate::call::{Again, deadline, learn, named};
+use crate::channel::Channel;
 use crate::client::incomplete;
 use crate::endpoints::About;
 use crate::task::pb_duration;

@@ -12,7 +12,6 @@
 
 mod watch;
 
-use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use z4_proto::etcd::cluster_client::ClusterClient;
 use z4_proto::etcd::kv_client::KvClient;
@@ -22,6 +21,7 @@ use z4_proto::{KV_REQUEST_ID, reason};
 use z4_types::Kind;
 
 use crate::call::Again;
+use crate::channel::Channel;
 use crate::endpoints::About;
 use crate::{Client, Error, request_id};
 
@@ -32,7 +32,7 @@ impl Client {
     ///
     /// # Errors
     /// `Conflict` with reason `REVISION_COMPACTED` if the revision is not kept any more; `Invalid` with reason
-    /// `BATCH_TOO_LARGE` if the answer would be larger than 15 MiB; any other kind.
+    /// `BATCH_TOO_LARGE` if the answer would be larger than 2 GiB; any other kind.
     pub async fn kv_range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
         let send = |c, r| async move { kv(c).range(r).await.map_err(translated) };
         self.call(About::Nothing, Again::Always, request, send).await

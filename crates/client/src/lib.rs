@@ -44,6 +44,7 @@
 mod backoff;
 mod call;
 mod changes;
+mod channel;
 mod client;
 mod cluster_changes;
 mod consumer;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use tonic::transport::Channel;
 use z4_proto::v1;
 use z4_proto::v1::queues_client::QueuesClient;
 
 use crate::call::Again;
+use crate::channel::Channel;
 use crate::client::incomplete;
 use crate::endpoints::About;
 use crate::task::{RetryPolicy, pb_duration};

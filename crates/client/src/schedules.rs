@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tonic::transport::Channel;
 use z4_proto::convert::{self, timestamp};
 use z4_proto::v1;
 use z4_proto::v1::schedules_client::SchedulesClient;
 use z4_types::{Millis, TaskId};
 
 use crate::call::Again;
+use crate::channel::Channel;
 use crate::client::incomplete;
 use crate::endpoints::About;
 use crate::task::{NewTask, RetryPolicy, pb_duration};

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use tonic::transport::Channel;
 use z4_proto::v1::cluster_client::ClusterClient;
 use z4_proto::{MESSAGE_BYTES_MAX, reason, v1};
 use z4_types::Kind;
 
 use crate::call::Again;
+use crate::channel::Channel;
 use crate::endpoints::About;
 use crate::task::pb_duration;
 use crate::{Client, Error, Placement, ShardPlacement};
@@ -102,6 +102,15 @@ impl Client {
         let request = v1::UpdateShardRequest { shard: shard.into(), placement: Some(placement) };
         let send = |c, r| async move { cluster(c).update_shard(r).await };
         self.call(About::Nothing, Again::Always, request, send).await
+    }
+
+    /// Sets how many voters the shards have whose placement names no number. Replicas follow in the background.
+    ///
+    /// # Errors
+    /// `Invalid` if the number is not 1 to 7; any other kind.
+    pub async fn set_replication(&self, voters: u32) -> Result<(), Error> {
+        let send = |c, r| async move { cluster(c).set_replication(r).await };
+        self.call(About::Nothing, Again::Always, v1::SetReplicationRequest { voters }, send).await.map(drop)
     }
 
     /// Creates the task shard `name`, which gets half of the buckets of `shard`. Returns the new shard.

@@ -31,6 +31,10 @@ pub mod etcd {
 /// is repeated with the same id runs only once. etcd has no such thing.
 pub const KV_REQUEST_ID: &str = "z4-request-id";
 
+/// The name of the gRPC metadata that identifies a cluster. Answers carry it. A client sends back the first value that it
+/// has seen, and hosts of other clusters then refuse its calls (ADR-0028).
+pub const CLUSTER: &str = "z4-cluster";
+
 /// The descriptors of the package `z4.v1`, as an encoded `google.protobuf.FileDescriptorSet`. Used for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/z4.v1.bin"));
 

@@ -126,6 +126,8 @@ reasons! {
     BUCKET_MOVED
     /// The host is starting up.
     STARTING
+    /// The host belongs to another cluster than the one that the client met first. Nothing was done.
+    OTHER_CLUSTER
     /// The host is stopping. Use another one.
     DRAINING
     /// No host could be reached.

@@ -117,10 +117,24 @@ pub(crate) const KEYS: &[Key] = &[
     },
     Key {
         name: "service_advertise_addr",
-        help: "host:port at which other hosts and clients reach the gRPC port of this one. If not set: the host of \
+        help: "host:port at which other hosts reach the gRPC port of this one. If not set: the host of \
                peer_advertise_addr with the service port",
         value_name: "ADDR",
         ..required(Kind::Address)
+    },
+    Key {
+        name: "client_advertise_addr",
+        help: "host:port at which clients reach the gRPC port of this host, if they are in another network than the \
+               hosts. If not set: service_advertise_addr",
+        value_name: "ADDR",
+        ..required(Kind::Address)
+    },
+    Key {
+        name: "http_names",
+        help: "name,…: more names under which HTTP requests are answered, such as that of a load balancer; *.example.com \
+               and * work too. IP addresses, localhost and the names that the host advertises always work",
+        value_name: "NAMES",
+        ..required(Kind::Name)
     },
     Key {
         name: "initial_peers",

@@ -3,7 +3,8 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
-use z4_host::{Config, Machines};
+use z4_grpc::HostNames;
+use z4_host::{Config, FOR_CLIENTS, Machines};
 use z4_kv::Retention;
 use z4_multiraft::LogMode;
 use z4_types::HostId;
@@ -27,6 +28,8 @@ pub(crate) struct Settings {
     pub(crate) service_port: u16,
     /// Port for HTTP: metrics and health checks.
     pub(crate) metrics_port: u16,
+    /// More names under which HTTP requests are answered, separated by commas.
+    http_names: Option<String>,
     /// Port for other hosts.
     pub(crate) peer_port: u16,
     /// Port for MySQL clients.
@@ -72,6 +75,8 @@ impl Settings {
         if let Some(address) = read.optional("service_advertise_addr") {
             host.doors.extend(DOORS.map(|door| (door.to_owned(), address.clone())));
         }
+        host.doors
+            .extend(read.optional("client_advertise_addr").map(|address| (FOR_CLIENTS.to_owned(), address)));
         let own = host.initial_peers.iter().find(|(id, _)| *id == host.host);
         let mut advertise_open = resolved.is_default("peer_advertise_addr");
         if advertise_open && let Some((_, address)) = own {
@@ -100,6 +105,7 @@ impl Settings {
             bind: read.text("bind_addr")?.parse().unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)),
             service_port: read.port("service_port")?,
             metrics_port: read.port("metrics_port")?,
+            http_names: read.optional("http_names"),
             peer_port: read.port("peer_port")?,
             sql_port: read.port("sql_port")?,
             needs_sql_port: !resolved.is_default("sql_port"),
@@ -119,6 +125,7 @@ impl Settings {
             },
         };
         settings.check()?;
+        settings.check_advertised_ports(resolved)?;
         Ok(settings)
     }
 
@@ -166,6 +173,34 @@ impl Settings {
             host.first_registry().map_err(|error| Error::Together(error.to_string()))?;
         }
         Ok(())
+    }
+
+    /// Checks that the host does not send others to a port on which it does not listen, unless somebody has said so.
+    fn check_advertised_ports(&self, resolved: &Resolved) -> Result<(), Error> {
+        let peers = Some(&self.host.advertise).filter(|_| !self.advertise_open);
+        let source =
+            if resolved.is_default("peer_advertise_addr") { "INITIAL_PEERS" } else { "PEER_ADVERTISE_ADDR" };
+        let advertised = [
+            (source, peers, "peer_port", self.peer_port),
+            ("SERVICE_ADVERTISE_ADDR", self.host.doors.get(DOORS[0]), "service_port", self.service_port),
+        ];
+        for (source, address, key, port) in advertised {
+            let named = address.and_then(|address| address.rsplit_once(':')?.1.parse::<u16>().ok());
+            if let Some(named) = named.filter(|named| *named != port && resolved.is_default(key)) {
+                let key = key.to_ascii_uppercase();
+                return Err(Error::Together(format!(
+                    "Z4_{source} names port {named} for this host, but it would listen on {port}; set Z4_{key}={named}, \
+                     or Z4_{key}={port} if something forwards the one port to the other"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the names under which HTTP requests are answered.
+    pub(crate) fn host_names(&self) -> HostNames {
+        let advertised = self.host.doors.values().chain([&self.host.advertise]).map(String::as_str);
+        HostNames::new(advertised.chain(self.http_names.iter().flat_map(|names| names.split(','))))
     }
 
     /// Completes the addresses that were not configured, now that the ports are known.

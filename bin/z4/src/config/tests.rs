@@ -141,7 +141,8 @@ fn each_mistake_is_one_line_that_names_source_and_key() {
 #[test]
 fn other_hosts_are_told_where_this_one_is_reached() {
     let reached = |environment: &[(&str, &str)]| {
-        let resolved = load(&[], environment, "peer_id = \"a\"").expect("is fine");
+        let resolved =
+            load(&[], environment, "peer_id = \"a\"\npeer_port = 0\nservice_port = 0").expect("is fine");
         let mut settings = Settings::new(&resolved).expect("is fine");
         settings.reached_at(7, 8);
         (settings.host.advertise, settings.host.doors["api"].clone())
@@ -152,6 +153,19 @@ fn other_hosts_are_told_where_this_one_is_reached() {
     assert_eq!(reached(&[("Z4_INITIAL_PEERS", "a=h:1, b=i:1")]), both("h:1", "h:7"));
     let given = [("Z4_PEER_ADVERTISE_ADDR", "h:1"), ("Z4_SERVICE_ADVERTISE_ADDR", "s:2")];
     assert_eq!(reached(&given), both("h:1", "s:2"));
+}
+
+#[test]
+fn a_host_does_not_advertise_a_port_on_which_it_does_not_listen() {
+    let listed = [("Z4_PEER_ID", "a"), ("Z4_INITIAL_PEERS", "a=h:5254,b=h:5255")];
+    assert!(line(&[], &listed, "").contains("names port 5254 for this host, but it would listen on 6356"));
+    assert!(
+        line(&[], &[listed[0], ("Z4_SERVICE_ADVERTISE_ADDR", "h:1")], "").contains("set Z4_SERVICE_PORT=1")
+    );
+    for port in ["5254", "6356"] {
+        let resolved = load(&[], &[listed[0], listed[1], ("Z4_PEER_PORT", port)], "").expect("is valid");
+        assert!(Settings::new(&resolved).is_ok());
+    }
 }
 
 #[test]

@@ -77,6 +77,7 @@ async fn live(mut settings: Settings, print_ports: bool) -> Result<ExitCode> {
 
     let (stop, stopping) = watch::channel(false);
     let mut port = Port::new(host.handle().clone(), stopping.clone());
+    port.answer_to(settings.host_names());
     z4_api::open(&mut port);
     let store = z4_etcd::open(&mut port);
     tokio::spawn(store.clone().retain(settings.retention));
@@ -96,7 +97,8 @@ async fn live(mut settings: Settings, print_ports: bool) -> Result<ExitCode> {
     });
     port.add_routes(z4_http::metrics_route(host.handle().clone(), Arc::clone(&more)));
     let api = tokio::spawn(port.serve(service));
-    let http = tokio::spawn(z4_http::serve(host.handle().clone(), more, metrics, stopping));
+    let http =
+        tokio::spawn(z4_http::serve(host.handle().clone(), more, settings.host_names(), metrics, stopping));
     let identity = host.handle().identity();
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),

@@ -1,8 +1,10 @@
 //! Runs the program `z4` as a process.
 
 mod demo;
+mod etcd;
 mod server;
 mod sql_port;
+mod strangers;
 
 use std::process::Command;
 

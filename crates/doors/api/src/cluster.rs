@@ -49,6 +49,13 @@ impl Cluster for ClusterService {
         self.door.unary(request, shards::update).await
     }
 
+    async fn set_replication(
+        &self,
+        request: Request<v1::SetReplicationRequest>,
+    ) -> Reply<v1::SetReplicationResponse> {
+        self.door.unary(request, shards::set_replication).await
+    }
+
     async fn split_shard(&self, request: Request<v1::SplitShardRequest>) -> Reply<v1::ShardPlacement> {
         self.door.unary(request, shards::split).await
     }

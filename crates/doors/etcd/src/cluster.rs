@@ -4,6 +4,8 @@
 //! can also join without one, see `Z4_JOIN`. A *learner* is a host that has a copy of the store, but no
 //! vote and no other data until it is promoted.
 
+use std::time::Duration;
+
 use tokio::time::timeout_at;
 use tonic::{Request, Response, Status, async_trait};
 use z4_grpc::{Call, Pauses};
@@ -98,6 +100,9 @@ pub(crate) async fn list(
     if request.linearizable {
         // Without a majority, the list could be old.
         store.status(call).await?;
+    } else if store.is_led() && !store.is_here()? {
+        // Only the leader can tell this host the term for the header. The list is worth having without it.
+        drop(store.status(call.until(call.deadline.sooner(Duration::from_secs(1)))).await);
     }
     let members = members::all(store.door.handle());
     Ok(pb::MemberListResponse { header: store.headers().without_revision(), members })
@@ -146,8 +151,7 @@ async fn remove(
     Ok(pb::MemberRemoveResponse { header: store.headers().without_revision(), members })
 }
 
-/// Changes the address of a host that was invited and has not started yet. Running hosts report their address
-/// themselves.
+/// Changes the address at which other hosts call a member. As in etcd, it must then be started with that address.
 async fn update(
     store: Store,
     call: Call<'_>,
@@ -157,11 +161,8 @@ async fn update(
     match find(&store, request.id)? {
         Found::Host(host) if host.address == address => {}
         Found::Host(host) => {
-            let what = format!(
-                "host {} tells the cluster its address by itself: set its Z4_PEER_ADVERTISE_ADDR and restart it",
-                host.id
-            );
-            return Err(failures::failure(Kind::Unsupported, &what));
+            let set = timeout_at(call.deadline.at(), handle.set_address(&host.id, address)).await;
+            set.map_err(|_| z4_grpc::write_expired())?.map_err(|error| refused(&store, &error))?;
         }
         Found::Invited(old) if old == address => {}
         Found::Invited(old) => {

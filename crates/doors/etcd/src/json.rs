@@ -7,116 +7,184 @@
 //! ```text
 //!   POST /v3/kv/range {"key":"Zm9v"} ──► RangeRequest ──► KV.Range ──► RangeResponse ──► {"header":{…},"kvs":[…]}
 //! ```
-//! Streams are sent as one line of JSON for each message.
+//! Where a program can tell, this acts as the gateway of etcd 3.5 does. `cargo xtask real gateway` compares the two.
+//!
+//! # Not here
+//! - Streams: `json/streams.rs`. WebSocket, and the headers that let other web sites in (CORS): z4 has neither.
 
 mod routes;
+mod streams;
 mod transcode;
 
-use std::convert::Infallible;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::header;
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, post};
 use bytes::Bytes;
+use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use prost::Name;
-use serde_json::json;
-use tokio_stream::{Stream, StreamExt};
+use serde_json::Value;
+use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Status};
 use z4_grpc::http_error;
 
-pub(crate) use routes::routes;
+use crate::store::Store;
+use crate::{failures, kv, pb};
+
+pub(crate) use routes::open;
 pub(crate) use transcode::Schema;
 
 type Answering<'a, A> = Pin<Box<dyn Future<Output = Result<tonic::Response<A>, Status>> + Send + 'a>>;
 
-/// Returns the HTTP route for a gRPC method with one request and one answer.
-fn unary<S, R, A>(
+/// What all routes need. Cheap to clone.
+#[derive(Clone)]
+struct Gateway {
     schema: Arc<Schema>,
-    service: Arc<S>,
-    method: for<'a> fn(&'a S, Request<R>) -> Answering<'a, A>,
-) -> MethodRouter
-where
-    S: Send + Sync + 'static,
-    R: Name + Default + 'static,
-    A: Name + 'static,
-{
-    let answer = move |body: Bytes| {
-        let (schema, service) = (Arc::clone(&schema), Arc::clone(&service));
-        async move {
-            let request = match read::<R>(&schema, &body) {
-                Ok(request) => Request::new(request),
-                Err(status) => return http_error(&status),
-            };
-            match method(&service, request).await {
-                Ok(answer) => text(write(&schema, &answer.into_inner())),
-                Err(status) => http_error(&status),
-            }
-        }
-    };
-    post(answer).fallback(not_allowed)
+    store: Store,
 }
 
-/// Returns the HTTP route for a gRPC method whose answer is a stream.
-fn streamed<R, A, Answers>(
-    schema: Arc<Schema>,
-    method: impl Fn(R) -> Result<Answers, Status> + Clone + Send + Sync + 'static,
-) -> MethodRouter
-where
-    R: Name + Default + 'static,
-    A: Name + 'static,
-    Answers: Stream<Item = Result<A, Status>> + Send + 'static,
-{
-    let answer = move |body: Bytes| {
-        let (schema, method) = (Arc::clone(&schema), method.clone());
-        async move {
-            let answers = match read::<R>(&schema, &body).and_then(&method) {
-                Ok(answers) => answers,
-                Err(status) => return http_error(&status),
-            };
-            // Each message is a line, and a chunk of its own: some clients parse chunk by chunk.
-            let lines = answers.map(move |answer| {
-                let line = match answer {
-                    Ok(answer) => format!("{{\"result\":{}}}\n", write(&schema, &answer)),
-                    Err(status) => {
-                        let (code, http) = (status.code() as i32, http_error(&status).status());
-                        let message = status.message();
-                        let error = json!({
-                            "grpc_code": code, "http_code": http.as_u16(), "message": message, "http_status": http.canonical_reason(),
-                        });
-                        format!("{}\n", json!({ "error": error }))
-                    }
+/// What the headers of a request ask for.
+#[derive(Clone, Copy)]
+struct Options {
+    /// From `Grpc-Timeout`.
+    deadline: Option<Instant>,
+    /// From `Grpc-Metadata-Hasleader`: whether the call fails if there is no leader, instead of waiting for one.
+    needs_leader: bool,
+}
+
+impl Gateway {
+    /// Returns the HTTP route for a gRPC method with one request and one answer.
+    fn unary<S, R, A>(
+        &self,
+        service: &Arc<S>,
+        method: for<'a> fn(&'a S, Request<R>) -> Answering<'a, A>,
+    ) -> MethodRouter
+    where
+        S: Send + Sync + 'static,
+        R: Name + Default + 'static,
+        A: Name + 'static,
+    {
+        let (this, service) = (self.clone(), Arc::clone(service));
+        let answer = async move |headers: HeaderMap, body: Bytes| {
+            let answer = this.call(&headers, &body, |request| method(&service, request)).await;
+            answer.map_or_else(|status| http_error(&status), |answer| text(this.write(&answer)))
+        };
+        post(answer).fallback(not_allowed)
+    }
+
+    /// Returns the route for `KV/Range`, whose answer can be too large to keep in memory.
+    fn range(&self) -> MethodRouter {
+        let this = self.clone();
+        let answer = async move |headers: HeaderMap, body: Bytes| {
+            let (head, rest) =
+                match this.call(&headers, &body, |request| this.store.unary(request, kv::range)).await {
+                    Ok((whole, None)) => return text(this.write(&whole)),
+                    Ok((head, Some(rest))) => (this.write(&head), rest),
+                    Err(status) => return http_error(&status),
                 };
-                Ok::<_, Infallible>(Bytes::from(line))
+            let head = format!("{},\"kvs\":[", head.strip_suffix('}').expect("it is an object"));
+            let mut separator = "";
+            let parts = rest.parts().map_ok(move |pb::RangeResponse { kvs, more, .. }| {
+                let pairs: Vec<String> = kvs.iter().map(|pair| this.write(pair)).collect();
+                (std::mem::replace(&mut separator, ",").to_owned() + &pairs.join(","), more)
             });
-            ([(header::CONTENT_TYPE, "application/json")], Body::from_stream(lines)).into_response()
+            // The end of the list follows the part that has `more`, or the last one.
+            let mut is_closed = false;
+            let parts = parts.map_ok(Some).chain(stream::iter([Ok(None)])).map_ok(move |part| match part {
+                Some((pairs, false)) => pairs,
+                Some((pairs, true)) => {
+                    is_closed = true;
+                    pairs + "],\"more\":true}"
+                }
+                None => if is_closed { "" } else { "]}" }.to_owned(),
+            });
+            // An error breaks the connection, so that nobody takes half of the list for all of it.
+            text(Body::from_stream(stream::iter([Ok(head)]).chain(parts).map_err(failures::status)))
+        };
+        post(answer).fallback(not_allowed)
+    }
+
+    /// Calls `method` with the request in `body`, within the limits that the headers set.
+    async fn call<R: Name + Default, A, Called: Future<Output = Result<tonic::Response<A>, Status>>>(
+        &self,
+        headers: &HeaderMap,
+        body: &[u8],
+        method: impl FnOnce(Request<R>) -> Called,
+    ) -> Result<A, Status> {
+        let options = Options::of(headers)?;
+        let request = Request::new(self.read(body)?);
+        self.require_leader(options)?;
+        options.in_time(method(request)).await?.map(tonic::Response::into_inner)
+    }
+
+    fn require_leader(&self, options: Options) -> Result<(), Status> {
+        if options.needs_leader && !self.store.is_led() {
+            Err(failures::status(failures::no_leader()))
+        } else {
+            Ok(())
         }
-    };
-    post(answer).fallback(not_allowed)
+    }
+
+    /// Reads the first value of `body` as a request. What follows it is ignored.
+    fn read<R: Name + Default>(&self, body: &[u8]) -> Result<R, Status> {
+        let value = serde_json::Deserializer::from_slice(body).into_iter().next().unwrap_or(Ok(Value::Null));
+        value
+            .map_err(|error| error.to_string())
+            .and_then(|value| self.convert(&value))
+            .map_err(Status::invalid_argument)
+    }
+
+    fn convert<R: Name + Default>(&self, value: &Value) -> Result<R, String> {
+        R::decode(&self.schema.to_protobuf(&R::full_name(), value)?[..]).map_err(|error| error.to_string())
+    }
+
+    fn write<A: Name>(&self, answer: &A) -> String {
+        self.schema.to_json(&A::full_name(), &answer.encode_to_vec())
+    }
 }
 
-async fn not_allowed() -> Response {
-    http_error(&Status::unimplemented("Method Not Allowed"))
+impl Options {
+    fn of(headers: &HeaderMap) -> Result<Self, Status> {
+        let needs_leader = headers.get("grpc-metadata-hasleader").is_some_and(|value| value == "true");
+        let Some(timeout) = headers.get("grpc-timeout") else {
+            return Ok(Self { deadline: None, needs_leader });
+        };
+        let timeout = timeout.to_str().unwrap_or("?");
+        let units = [('H', 3.6e3), ('M', 60.0), ('S', 1.0), ('m', 1e-3), ('u', 1e-6), ('n', 1e-9)];
+        let seconds =
+            |(unit, seconds)| Some(timeout.strip_suffix(unit)?.parse::<i64>().ok()? as f64 * seconds);
+        let deadline = match units.into_iter().find_map(seconds) {
+            None => return Err(Status::invalid_argument(format!("invalid grpc-timeout: {timeout}"))),
+            Some(0.0 | 1e9..) => None,
+            Some(..1e-5) => return Err(too_late()),
+            Some(seconds) => Some(Instant::now() + Duration::from_secs_f64(seconds)),
+        };
+        Ok(Self { deadline, needs_leader })
+    }
+
+    /// Waits for `work` until the deadline.
+    async fn in_time<T>(self, work: impl Future<Output = T>) -> Result<T, Status> {
+        match self.deadline {
+            Some(deadline) => timeout_at(deadline, work).await.map_err(|_| too_late()),
+            None => Ok(work.await),
+        }
+    }
 }
 
-fn read<R: Name + Default>(schema: &Schema, body: &[u8]) -> Result<R, Status> {
-    let invalid = |what: String| Status::invalid_argument(what);
-    let value = if body.is_empty() {
-        json!({})
-    } else {
-        serde_json::from_slice(body).map_err(|error| invalid(error.to_string()))?
-    };
-    let bytes = schema.to_protobuf(&R::full_name(), &value).map_err(invalid)?;
-    R::decode(&bytes[..]).map_err(|error| invalid(error.to_string()))
+fn too_late() -> Status {
+    Status::deadline_exceeded("context deadline exceeded")
 }
 
-fn write<A: Name>(schema: &Schema, answer: &A) -> String {
-    schema.to_json(&A::full_name(), &answer.encode_to_vec())
+pub(crate) async fn not_allowed() -> Response {
+    (StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n").into_response()
 }
 
-fn text(json: String) -> Response {
-    ([(header::CONTENT_TYPE, "application/json")], json).into_response()
+/// Returns an answer with this JSON.
+pub(crate) fn text(json: impl Into<Body>) -> Response {
+    ([(header::CONTENT_TYPE, "application/json")], json.into()).into_response()
 }

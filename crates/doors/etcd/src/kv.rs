@@ -3,11 +3,12 @@
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, async_trait};
 use z4_grpc::{Call, Pauses};
-use z4_kv::{Answer, Command, Question};
+use z4_kv::{Answer, Command, Question, Range};
 use z4_proto::status::Failure;
 use z4_proto::{KV_REQUEST_ID, reason};
 use z4_types::{Kind, RequestId};
 
+use crate::long_range::LongRange;
 use crate::pb::kv_server::Kv;
 use crate::pb::request_op::Request as Operation;
 use crate::pb::response_op::Response as Body;
@@ -19,7 +20,16 @@ pub(crate) struct KvService(pub(crate) Store);
 #[async_trait]
 impl Kv for KvService {
     async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
-        self.0.unary(request, range).await
+        let answer = self.0.unary(request, async |store, call, request| {
+            let (head, rest) = range(store, call, request).await?;
+            let mut response = Response::new(head);
+            if let Some(rest) = rest {
+                let long = Box::pin(rest.answer(response.get_ref())).await?;
+                response.extensions_mut().insert(long);
+            }
+            Ok(response)
+        });
+        answer.await.map(Response::into_inner)
     }
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
@@ -78,19 +88,38 @@ fn mismatch() -> Failure {
     z4_grpc::defect("the store has given the answer to another request")
 }
 
+/// Reads a range. If it is too large for one answer, the response has no pairs, and a reader for them follows.
 pub(crate) async fn range(
     store: Store,
     call: Call<'_>,
     request: pb::RangeRequest,
-) -> Result<pb::RangeResponse, Failure> {
+) -> Result<(pb::RangeResponse, Option<LongRange>), Failure> {
     let is_stale = request.serializable;
-    let question = Question::Range(requests::range(request).map_err(failures::refused)?);
+    let range = requests::range(request).map_err(failures::refused)?;
+    match read(&store, call, range.clone(), is_stale).await {
+        Err(failure) if failure.reason == failures::TOO_LARGE => {
+            let head =
+                Box::pin(read(&store, call, Range { count_only: true, ..range.clone() }, is_stale)).await?;
+            let revision = head.header.map_or(0, |header| header.revision);
+            Ok((head, Some(LongRange::new(store, range, is_stale, revision))))
+        }
+        response => Ok((response?, None)),
+    }
+}
+
+async fn read(
+    store: &Store,
+    call: Call<'_>,
+    range: Range,
+    is_stale: bool,
+) -> Result<pb::RangeResponse, Failure> {
+    let question = Question::Range(range);
     let answer = if is_stale {
         Box::pin(store.ask_here(call, &question)).await
     } else {
         store.ask(call, &question).await
     };
-    match respond(&store, answer?)? {
+    match respond(store, answer?)? {
         Body::ResponseRange(response) => Ok(response),
         _ => Err(mismatch()),
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::stream::{BoxStream, StreamExt as _};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
@@ -11,7 +12,7 @@ use z4_proto::status::Failure;
 
 use crate::pb::lease_server::Lease;
 use crate::store::{Store, unexpected};
-use crate::{answers, pb};
+use crate::{answers, failures, pb};
 
 /// How many lease renewals of one stream can be in progress. Above that, the stream is not read until one of them
 /// is done.
@@ -122,7 +123,22 @@ async fn keep_alive(
     }
 }
 
-pub(crate) async fn renew(
+/// Renews leases one after the other, for a client that does not speak gRPC.
+pub(crate) fn renew_all(
+    store: &Store,
+    requests: BoxStream<'static, pb::LeaseKeepAliveRequest>,
+) -> BoxStream<'static, Renewed> {
+    let (store, door) = (store.clone(), store.door.clone());
+    let renewed = requests.take_until(async move { door.stopping().await }).then(move |request| {
+        let store = store.clone();
+        async move {
+            renew(store.clone(), Call::begin(&store.door, false), request).await.map_err(failures::status)
+        }
+    });
+    renewed.boxed()
+}
+
+async fn renew(
     store: Store,
     call: Call<'_>,
     request: pb::LeaseKeepAliveRequest,

@@ -20,12 +20,14 @@ mod concurrency;
 mod election;
 mod failures;
 mod feed;
+mod health;
 mod hub;
 mod interest;
 mod json;
 mod kv;
 mod lease;
 mod lock;
+mod long_range;
 mod maintenance;
 mod members;
 mod relay;
@@ -92,7 +94,8 @@ pub fn open(port: &mut Port) -> Upkeep {
     });
     let (store, hub) = (Store::new(door), Arc::new(Hub::default()));
     tokio::spawn(feed::run(store.clone(), Arc::clone(&hub)));
-    port.add_routes(json::routes(&store, &hub));
+    json::open(port, &store, &hub);
+    port.add_routes(health::routes(&store));
     let kv = pb::kv_server::KvServer::new(kv::KvService(store.clone()));
     // Lists can be long, and clients decide how much they accept.
     port.add(kv.max_decoding_message_size(REQUEST_BYTES_MAX).max_encoding_message_size(usize::MAX));

@@ -86,28 +86,29 @@ pub(crate) async fn status(
     let revision = store.ask_here(call, &Question::Status).await?.revision;
     let replicas = call.read(handle.replicas()).await?;
     let replica = replicas.into_iter().find(|status| status.shard == shard);
-    // A host without a replica only knows who leads.
-    let (term, commit, applied) =
-        replica.map_or((1, 0, 0), |replica| (replica.term.0, replica.commit.0, replica.applied.0));
-    store.set_term(term);
+    // A host without a replica has just asked the leader.
+    let (commit, applied) =
+        replica.map_or((store.index_seen(), store.index_seen()), |own| (own.commit, own.applied));
     let leader = match store.door.route(shard) {
         Route::Here => Some(members::member_id(&handle.identity().host)),
         Route::There { host, .. } => Some(members::member_id(&host)),
         Route::Nowhere => None,
     };
+    let metrics = handle.runner_metrics();
     // Clients divide by it.
-    let size = handle.runner_metrics().base_bytes.load(Relaxed).max(1).cast_signed();
-    let errors = if leader.is_none() { vec!["etcdserver: no leader".to_owned()] } else { Vec::new() };
+    let size = metrics.base_bytes.load(Relaxed).max(1);
+    let no_leader = leader.is_none().then(|| "etcdserver: no leader".to_owned());
+    let alarms = full_members(&store).map(|member| format!("memberID:{member} alarm:NOSPACE "));
     Ok(pb::StatusResponse {
         header: store.headers().at(revision),
         version: VERSION.to_owned(),
-        db_size: size,
+        db_size: size.cast_signed(),
         leader: leader.unwrap_or(0),
-        raft_index: commit,
-        raft_term: term,
-        raft_applied_index: applied,
-        errors,
-        db_size_in_use: size,
+        raft_index: commit.0,
+        raft_term: store.headers().term,
+        raft_applied_index: applied.0,
+        errors: no_leader.into_iter().chain(alarms).collect(),
+        db_size_in_use: metrics.base_live_bytes.load(Relaxed).clamp(1, size).cast_signed(),
         is_learner: members::all(handle)
             .iter()
             .any(|each| each.is_learner && each.id == store.headers().member),
@@ -125,13 +126,15 @@ pub(crate) async fn alarm(
     }
     let revision = store.status(call).await?.revision;
     let is_asked = request.action == pb::alarm_request::AlarmAction::Get as i32;
-    let disks = store.door.handle().disks();
-    let full = disks.into_iter().filter(|(_, disk)| is_asked && disk.fullness >= Fullness::Full);
-    let alarms = full.map(|(host, _)| pb::AlarmMember {
-        member_id: members::member_id(&host),
-        alarm: pb::AlarmType::Nospace.into(),
-    });
+    let alarm = |member_id| pb::AlarmMember { member_id, alarm: pb::AlarmType::Nospace.into() };
+    let alarms = full_members(&store).filter(|_| is_asked).map(alarm);
     Ok(pb::AlarmResponse { header: store.headers().at(revision), alarms: alarms.collect() })
+}
+
+/// Returns the members whose disks are full.
+fn full_members(store: &Store) -> impl Iterator<Item = u64> {
+    let full = store.door.handle().disks().into_iter().filter(|(_, disk)| disk.fullness >= Fullness::Full);
+    full.map(|(host, _)| members::member_id(&host))
 }
 
 async fn read_hash(store: &Store, call: Call<'_>, revision: i64) -> Result<pb::HashKvResponse, Failure> {

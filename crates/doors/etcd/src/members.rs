@@ -54,7 +54,7 @@ pub(crate) fn all(handle: &Handle) -> Vec<pb::Member> {
         // A member without a name has not started yet.
         name: if host.instance == 0 { String::new() } else { host.id.to_string() },
         peer_ur_ls: urls(&host.address),
-        client_ur_ls: urls(host.door(DOOR).unwrap_or_default()),
+        client_ur_ls: urls(host.door_for_clients(DOOR).unwrap_or_default()),
         is_learner: host.status == HostStatus::Learner,
     });
     let invited = registry.invited.iter().map(|invited| pb::Member {

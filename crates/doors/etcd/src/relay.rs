@@ -51,7 +51,7 @@ pub(crate) async fn run(call: Call<'_>, shard: ShardId, request: RunRequest) -> 
         let request = z4_host::Request { command, grows, id: Some(RequestId(u128::from_be_bytes(id))) };
         // This future is large. Without the box, each of the callers would copy it.
         let answer = call.write(Box::pin(call.handle().propose(shard, request))).await?;
-        Ok(Answered { answer: answer.bytes })
+        Ok(answered(call, shard, answer))
     };
     call.serve(shard, request, here).await
 }
@@ -60,9 +60,17 @@ pub(crate) async fn run(call: Call<'_>, shard: ShardId, request: RunRequest) -> 
 pub(crate) async fn ask(call: Call<'_>, shard: ShardId, request: AskRequest) -> Result<Answered, Failure> {
     let here = async |AskRequest { question }: AskRequest| {
         let answer = call.read(Box::pin(call.handle().query(shard, question))).await?;
-        Ok(Answered { answer: answer.bytes })
+        Ok(answered(call, shard, answer))
     };
     call.serve(shard, request, here).await
+}
+
+fn answered(call: Call<'_>, shard: ShardId, answer: z4_host::Answer) -> Answered {
+    Answered {
+        answer: answer.bytes,
+        term: call.handle().term(shard).unwrap_or_default().0,
+        index: answer.index.0,
+    }
 }
 
 /// Returns a request to run this command once.

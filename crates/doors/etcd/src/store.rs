@@ -10,14 +10,14 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tonic::{Request, Response, Status};
 use z4_grpc::{Call, Door};
-use z4_host::Error;
+use z4_host::{Error, Route};
 use z4_kv::{Answer, Body, Command, Question, decode_answer};
 use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_types::{Index, Kind, RequestId, ShardId};
 
 use crate::answers::Headers;
-use crate::proto::z4kv::AskRequest;
+use crate::proto::z4kv::{Answered, AskRequest};
 use crate::{STORE, failures, members, relay};
 
 /// The largest size of a command in bytes. etcd accepts 1.5 MiB.
@@ -39,18 +39,19 @@ pub(crate) struct Store {
 }
 
 /// What this host knows about the key-value store from the answers that it has passed on.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Seen {
-    /// The last known term of the store's shard.
+    /// The highest term in an answer of the leader, or 0. A replica on this host may know a higher one.
     term: AtomicU64,
+    /// The highest index in an answer of the leader.
+    index: AtomicU64,
     /// The newest revision that was created by a change through this host.
     changed: AtomicU64,
 }
 
 impl Store {
     pub(crate) fn new(door: Door) -> Self {
-        let seen = Seen { term: AtomicU64::new(1), changed: AtomicU64::new(0) };
-        Self { door, seen: Arc::new(seen) }
+        Self { door, seen: Arc::default() }
     }
 
     /// Handles a gRPC call with one request and one response: calls `method` and converts its result.
@@ -87,16 +88,30 @@ impl Store {
     /// Returns the fields that are the same in every response header of this host.
     pub(crate) fn headers(&self) -> Headers {
         let identity = self.door.handle().identity();
+        // Patroni refuses a member whose term is lower than one that it has seen.
+        let own = self.shard().ok().and_then(|shard| self.door.handle().term(shard)).unwrap_or_default();
         Headers {
             cluster: members::cluster_id(identity.cluster),
             member: members::member_id(&identity.host),
-            term: self.seen.term.load(Relaxed),
+            term: self.seen.term.load(Relaxed).max(own.0),
         }
     }
 
-    /// Remembers the term of the store's shard, which is in the header of every response.
-    pub(crate) fn set_term(&self, term: u64) {
-        self.seen.term.fetch_max(term, Relaxed);
+    /// Returns whether this host knows a leader of the store.
+    pub(crate) fn is_led(&self) -> bool {
+        self.shard().is_ok_and(|shard| self.door.route(shard) != Route::Nowhere)
+    }
+
+    /// Returns the highest index of the log that the leader has named in an answer.
+    pub(crate) fn index_seen(&self) -> Index {
+        Index(self.seen.index.load(Relaxed))
+    }
+
+    /// Decodes an answer of the leader, and notes its term and its index.
+    fn read(&self, answered: &Answered) -> Result<Answer, Failure> {
+        self.seen.term.fetch_max(answered.term, Relaxed);
+        self.seen.index.fetch_max(answered.index, Relaxed);
+        decode(&answered.answer)
     }
 
     /// Runs a command (a change of the key-value store) on the leader.
@@ -119,7 +134,7 @@ impl Store {
         }
         let request =
             relay::once(bytes, command.grows(), id.unwrap_or_else(|| self.door.handle().request_id()));
-        let answer = decode(&relay::run(call, self.shard()?, request).await?.answer)?;
+        let answer = self.read(&relay::run(call, self.shard()?, request).await?)?;
         self.seen.changed.fetch_max(answer.revision.0, Relaxed);
         Ok(answer)
     }
@@ -127,7 +142,7 @@ impl Store {
     /// Runs a read-only query on the leader. The answer includes every change that was confirmed before.
     pub(crate) async fn ask(&self, call: Call<'_>, question: &Question) -> Result<Answer, Failure> {
         let question = AskRequest { question: question.encode() };
-        decode(&relay::ask(call, self.shard()?, question).await?.answer)
+        self.read(&relay::ask(call, self.shard()?, question).await?)
     }
 
     /// Runs a read-only query on the leader. As long as there is no leader, tries again.

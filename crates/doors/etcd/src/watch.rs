@@ -20,13 +20,14 @@ mod stream;
 
 use std::sync::Arc;
 
+use futures_util::stream::{BoxStream, StreamExt as _, TryStreamExt as _, once};
 use tonic::{Request, Response, Status, Streaming, async_trait};
-use z4_grpc::{Messages, is_forwarded};
+use z4_grpc::{Call, Messages, is_forwarded, open_at_leader};
 
 use crate::hub::Hub;
-use crate::pb;
 use crate::pb::watch_server::Watch;
 use crate::store::Store;
+use crate::{failures, pb};
 use outbox::Responses;
 use stream::{Requests, Stream};
 
@@ -38,13 +39,30 @@ pub(crate) struct WatchService {
     pub(crate) hub: Arc<Hub>,
 }
 
-/// Serves a stream whose client has sent one request and only reads from then on.
-pub(crate) fn watch_once(store: &Store, hub: &Arc<Hub>, request: pb::WatchRequest) -> Responses {
+/// Serves a stream of a client that does not speak gRPC.
+pub(crate) fn watch_decoded(
+    store: &Store,
+    hub: &Arc<Hub>,
+    requests: BoxStream<'static, pb::WatchRequest>,
+    needs_leader: bool,
+) -> BoxStream<'static, Result<pb::WatchResponse, Status>> {
+    if let (Ok(shard), Ok(false)) = (store.shard(), store.is_here()) {
+        let door = store.door.clone();
+        let stopping = store.door.clone();
+        // The leader takes the end of the requests for the end of the client.
+        let requests = requests.chain(futures_util::stream::pending());
+        let opened = once(async move { open_at_leader(Call::begin(&door, false), shard, requests).await });
+        return opened
+            .try_flatten()
+            .map_err(failures::status)
+            .take_until(async move { stopping.stopping().await })
+            .boxed();
+    }
     let (responses, stream) = outbox::channel();
     tokio::spawn(
-        Stream::new(store.clone(), hub, responses, (false, false)).run(Requests::Single(Some(request))),
+        Stream::new(store.clone(), hub, responses, (false, needs_leader)).run(Requests::Decoded(requests)),
     );
-    stream
+    stream.boxed()
 }
 
 #[async_trait]

@@ -17,7 +17,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::body::Incoming;
 use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::codegen::http::header::CONTENT_TYPE;
@@ -35,7 +34,9 @@ use crate::call::FORWARDED_BY;
 use crate::connections::Link;
 use crate::counts::End;
 use crate::deadline::CALL_MAX;
+use crate::door::Shared;
 use crate::failures;
+use crate::long::LongAnswer;
 use crate::meter::{MESSAGE_MAX, Meter};
 use crate::plain::Plain;
 use crate::schema::{Method, Schema};
@@ -47,6 +48,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(CALL_MAX.as_secs() + MESSAGE_MA
 
 /// Everything that is served on a port.
 pub(crate) struct Calls {
+    pub(crate) shared: Arc<Shared>,
     pub(crate) handle: Handle,
     pub(crate) budget: Budget,
     /// All gRPC methods, by their paths.
@@ -94,11 +96,15 @@ where
 
 impl Calls {
     /// Answers a request. `link` is the connection that it came over.
-    pub(crate) async fn answer(&self, link: Link, request: Request<Incoming>) -> Response<Answer> {
+    pub(crate) async fn answer(&self, link: Link, request: Request<Body>) -> Response<Answer> {
         if !is_grpc(&request) {
             return self.plain.answer(self, link, request).await;
         }
-        match self.methods.get(request.uri().path()) {
+        if let Err(failure) = self.shared.cluster.admit(&self.handle, request.headers()) {
+            // Only z4's own clients get here, so they get the original form at every door.
+            return refused(failure.into(), link, End::new(&self.handle, None));
+        }
+        let mut answer = match self.methods.get(request.uri().path()) {
             Some(served) => self.call(served, link, request).await,
             None => {
                 let what = format!(
@@ -108,10 +114,12 @@ impl Calls {
                 let failure = Failure::new(Kind::Unsupported, reason::UNSUPPORTED, what);
                 refused(failure.into(), link, End::new(&self.handle, None))
             }
-        }
+        };
+        self.shared.cluster.tell(&self.handle, answer.headers_mut());
+        answer
     }
 
-    async fn call(&self, served: &Served, link: Link, request: Request<Incoming>) -> Response<Answer> {
+    async fn call(&self, served: &Served, link: Link, request: Request<Body>) -> Response<Answer> {
         let Served { method, schema, .. } = served;
         // Other hosts expect failures in their original form.
         let forwarded = request.headers().contains_key(FORWARDED_BY);
@@ -123,7 +131,7 @@ impl Calls {
             Err(failure) => return refused(status(failure), link, end),
         };
         let (mut parts, body) = request.into_parts();
-        let meter = Meter::new(Body::new(body), self.budget.clone(), served.purpose).of(schema, *method);
+        let meter = Meter::new(body, self.budget.clone(), served.purpose).of(schema, *method);
         let shares = meter.shares();
         let mut splice = None;
         let body = if method.client_streams {
@@ -139,7 +147,7 @@ impl Calls {
         };
         let answering = self.services[served.service].serve(Request::from_parts(parts, body));
         let answered = if served.waits { Ok(answering.await) } else { timeout(ANSWER_MAX, answering).await };
-        let Ok(Ok(answer)) = answered else {
+        let Ok(Ok(mut answer)) = answered else {
             return refused(status(failures::write_expired()), link, end);
         };
         // A unary call has ended here, so its memory is free again. A stream has taken the shares itself.
@@ -148,8 +156,11 @@ impl Calls {
             return refused(status(failure), link, end);
         }
         end.see(answer.headers());
-        answer
-            .map(|body| Answer::new(body, method.server_streams, link, end, Some(places)).with_splice(splice))
+        let mut streams = method.server_streams;
+        if let Some(long) = answer.extensions_mut().remove::<LongAnswer>() {
+            (*answer.body_mut(), streams) = (long.into_body(), true);
+        }
+        answer.map(|body| Answer::new(body, streams, link, end, Some(places)).with_splice(splice))
     }
 
     /// Takes a place for a call, on the port and on its connection.
@@ -164,7 +175,7 @@ impl Calls {
 }
 
 /// Returns whether a request is a gRPC call. A gRPC call needs HTTP/2.
-fn is_grpc(request: &Request<Incoming>) -> bool {
+fn is_grpc(request: &Request<Body>) -> bool {
     let kind = request.headers().get(CONTENT_TYPE);
     request.version() == Version::HTTP_2
         && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))

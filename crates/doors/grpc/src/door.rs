@@ -7,12 +7,13 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
-use z4_host::{Error, Handle, Route};
+use z4_host::{Error, FOR_CLIENTS, Handle, Route};
 use z4_proto::status::Failure;
-use z4_types::{Millis, ShardId};
+use z4_types::{HostId, Millis, ShardId};
 
 use crate::budget::Budget;
 use crate::call::Call;
+use crate::cluster::Membership;
 use crate::deadline::Deadline;
 use crate::failures;
 use crate::forward::Peers;
@@ -60,6 +61,7 @@ pub(crate) struct Shared {
     pub(crate) routes: Routes,
     pub(crate) peers: Peers,
     pub(crate) budget: Budget,
+    pub(crate) cluster: Membership,
     pub(crate) stopping: watch::Receiver<bool>,
     pub(crate) started: Instant,
 }
@@ -114,9 +116,28 @@ impl Door {
     #[must_use]
     pub fn failure(&self, error: &Error) -> Failure {
         match error {
-            Error::NotLeader(shard) => failures::not_leader(*shard, &self.route(*shard)),
+            Error::NotLeader(shard) => self.not_leader(*shard, self.route(*shard)),
             error => (self.inner.config.failure)(error),
         }
+    }
+
+    /// Returns the failure of a call that belongs to the leader of `shard`, which is where `route` says.
+    pub(crate) fn not_leader(&self, shard: ShardId, mut route: Route) -> Failure {
+        if let Route::There { host, address } = &mut route {
+            *address = self.for_clients(host, address);
+        }
+        failures::not_leader(shard, &route)
+    }
+
+    /// Returns the address at which clients reach `host`, which other hosts reach at `address`.
+    #[must_use]
+    pub fn for_clients(&self, host: &HostId, address: &str) -> String {
+        self.handle()
+            .registry()
+            .host(host)
+            .and_then(|host| host.door(FOR_CLIENTS))
+            .unwrap_or(address)
+            .to_owned()
     }
 
     /// Returns the name of this API in the registry of the cluster, which stores its address on each host.
@@ -143,7 +164,7 @@ impl Door {
         !self.handle().registry().shards.is_empty()
     }
 
-    /// Returns the address of this API, as other hosts and clients know it. Empty if it has none yet.
+    /// Returns the address of this API, as other hosts know it. Empty if it has none yet.
     #[must_use]
     pub fn address(&self) -> String {
         let handle = self.handle();
@@ -180,6 +201,11 @@ impl Door {
     #[must_use]
     pub fn uptime(&self) -> Duration {
         self.inner.shared.started.elapsed()
+    }
+
+    /// Adds the name of the cluster to the headers of a call to another host.
+    pub(crate) fn name_cluster(&self, headers: &mut tonic::codegen::http::HeaderMap) {
+        self.inner.shared.cluster.tell(self.handle(), headers);
     }
 
     pub(crate) fn peers(&self) -> &Peers {

@@ -41,6 +41,7 @@ mod wire;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::stream::{BoxStream, Stream, StreamExt as _};
 use prost::{Message, Name};
 use tokio::time::{sleep, timeout_at};
 use z4_host::{Error, Route};
@@ -48,8 +49,11 @@ use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_types::{HostId, Kind, ShardId};
 
+use crate::budget::Purpose;
 use crate::call::Call;
 use crate::failures;
+use crate::messages::Messages;
+use crate::meter::Meter;
 use crate::schema::{Method, Repeat};
 
 pub use destination::Destination;
@@ -161,6 +165,40 @@ pub(crate) async fn to_host<R: Name, Reply: Message + Default>(
     ask(call, (host, address), &Outgoing::new(call, request), |failure| failure).await
 }
 
+/// Opens a stream at the leader of `shard`, for a client that does not speak gRPC, so that its answers cannot simply be
+/// passed on. Returns them decoded. They end with an error if the leader is lost.
+///
+/// # Errors
+/// `Unavailable` if no other host leads the shard, or it cannot be reached.
+pub async fn open_at_leader<R: Name + 'static, Reply: Message + Default + 'static>(
+    call: Call<'_>,
+    shard: ShardId,
+    requests: impl Stream<Item = R> + Send + 'static,
+) -> Result<BoxStream<'static, Result<Reply, Failure>>, Failure> {
+    let Leader::At(host, address) = leader(call, shard)? else {
+        return Err(failures::not_leader(shard, &Route::Nowhere));
+    };
+    let channel = call.door.peers().stream(&host, &address)?;
+    let frames = requests.map(|request| Ok::<_, std::convert::Infallible>(wire::frame(&request)));
+    let body = tonic::body::Body::new(axum::body::Body::from_stream(frames));
+    let request = wire::request(call, call.door.schema().method_for::<R>().0, body);
+    let answer = timeout_at(call.deadline.at(), wire::send(&channel, request))
+        .await
+        .map_err(|_| failures::read_expired())?;
+    let answer = answer.map_err(|status| named(true, Failure::from_status(&status), &host, &address))?;
+    let answers = Messages::new(Meter::new(answer.into_body(), call.door.budget().clone(), Purpose::Other));
+    let next = async |open: Option<(Messages<Reply>, _)>| {
+        let (mut answers, channel) = open?;
+        if let Ok(Some((reply, _))) = answers.next().await {
+            return Some((Ok(reply), Some((answers, channel))));
+        }
+        let status = answers.trailers().and_then(|trailers| tonic::Status::from_header_map(&trailers));
+        let lost = || silent(true, "the stream from the leader broke".to_owned());
+        Some((Err(status.map_or_else(lost, |status| Failure::from_status(&status))), None))
+    };
+    Ok(futures_util::stream::unfold(Some((answers, channel)), next).boxed())
+}
+
 /// Asks the leader of `shard`. If another host takes over before the leader has answered, we stop waiting, unless this
 /// answer is the only way to know whether the call was done.
 async fn ask_leader<Reply: Message + Default>(
@@ -222,7 +260,7 @@ fn leader(call: Call<'_>, shard: ShardId) -> Result<Leader, Failure> {
         // The registry of this host is no longer updated, so it does not know the leaders.
         _ if call.handle().is_removed() => Err(call.door.failure(&Error::Removed)),
         _ if !call.door.is_joined() => Err(call.door.failure(&Error::NotJoined)),
-        route if call.forwarded => Err(failures::not_leader(shard, &route)),
+        route if call.forwarded => Err(call.door.not_leader(shard, route)),
         Route::There { host, address } => Ok(Leader::At(host, address)),
         Route::Nowhere => Ok(Leader::Nobody(failures::not_leader(shard, &Route::Nowhere))),
     }
@@ -276,7 +314,7 @@ async fn ask<Reply: Message + Default>(
     };
     let mut reply: Reply = answer.map_err(named)?;
     if let Some(field) = outgoing.method.forwarded_to {
-        wire::set_text(&mut reply, field, address);
+        wire::set_text(&mut reply, field, &call.door.for_clients(host, address));
     }
     Ok(reply)
 }

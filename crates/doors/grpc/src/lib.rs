@@ -78,6 +78,9 @@
 //! | does not read its answers | the end of its connection, if others need the memory | `answer.rs` |
 //! | opens many connections and sends nothing | the end of idle ones, if others need the place | `connections.rs` |
 //! | keeps thousands of long polls or streams open | a refusal; some places are only for short calls | `budget.rs`, `connections.rs` |
+//! | sends small messages faster than they are handled | back-pressure | `inbound.rs` |
+//! | is a web page of another origin | a refusal | `origin.rs` |
+//! | wants another cluster | a refusal | `cluster.rs` |
 //!
 //! # Not here
 //! - What the methods of an API do, and which errors they have.
@@ -86,22 +89,26 @@ mod answer;
 mod budget;
 mod call;
 mod calls;
+mod cluster;
 mod connections;
 mod counts;
 mod deadline;
 mod door;
 mod failures;
 mod forward;
-mod handlers;
+mod frames;
 mod health;
+mod http2;
+mod inbound;
+mod long;
 mod messages;
 mod meter;
+mod origin;
 mod plain;
 mod port;
 mod schema;
 mod socket;
 mod streams;
-mod turns;
 
 pub use budget::{Budget, REQUEST_BYTES_MAX, Share, Waiting};
 pub use call::{Call, FORWARDED_BY, is_forwarded};
@@ -112,8 +119,10 @@ pub use door::{Door, DoorConfig};
 pub use failures::{
     ELECTION_WAIT, defect, draining, failure, not_leader, protocol, read_expired, write_expired,
 };
-pub use forward::{Destination, Pauses, Served};
+pub use forward::{Destination, Pauses, Served, open_at_leader};
+pub use long::LongAnswer;
 pub use messages::{Messages, Next};
 pub use meter::Broken;
+pub use origin::HostNames;
 pub use plain::http_error;
 pub use port::Port;

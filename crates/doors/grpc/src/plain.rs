@@ -1,7 +1,7 @@
 //! Plain HTTP on the same port, for clients without gRPC: JSON over HTTP/1.1, such as the etcd API offers.
 //!
 //! A door adds its routes as an [`axum::Router`]. They have the same limits as gRPC calls. A request is read completely
-//! before its route gets it, which JSON needs anyway. An answer can be complete or a stream.
+//! before its route gets it, unless the route has asked for a stream. An answer can be complete or a stream.
 //!
 //! # Not here
 //! - Metrics and health checks. They have a port of their own, which answers even if this one is busy: `z4-http`.
@@ -11,7 +11,6 @@ use std::time::Duration;
 use axum::Router;
 use bytes::{Bytes, BytesMut};
 use http_body::Body as _;
-use hyper::body::Incoming;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::body::Body;
 use tonic::codegen::Service as _;
@@ -30,18 +29,19 @@ use crate::counts::{End, code_of};
 use crate::deadline::CALL_MAX;
 use crate::failures;
 use crate::meter::{MESSAGE_MAX, PIECE_MAX, too_slow};
+use crate::origin::HostNames;
 
 /// The plain HTTP routes of all APIs on a port.
-pub(crate) struct Plain(pub(crate) Router);
+pub(crate) struct Plain {
+    pub(crate) routes: Router,
+    /// The paths of the routes that get their requests while they arrive.
+    pub(crate) streams: Vec<String>,
+    pub(crate) host_names: HostNames,
+}
 
 impl Plain {
     /// Answers a request that is not a gRPC call, with the same limits as for gRPC calls.
-    pub(crate) async fn answer(
-        &self,
-        calls: &Calls,
-        link: Link,
-        request: Request<Incoming>,
-    ) -> Response<Answer> {
+    pub(crate) async fn answer(&self, calls: &Calls, link: Link, request: Request<Body>) -> Response<Answer> {
         let path = request.uri().path().into();
         let mut places = None;
         let answer = match calls.places(&link, false) {
@@ -78,12 +78,21 @@ impl Plain {
     async fn routed(
         &self,
         budget: &Budget,
-        request: Request<Incoming>,
+        request: Request<Body>,
     ) -> Result<Response<axum::body::Body>, Failure> {
         let (parts, body) = request.into_parts();
+        if let Err(why) = self.host_names.admit(&parts.uri, &parts.headers) {
+            return Ok(http_error(&Status::permission_denied(why)));
+        }
+        if self.streams.iter().any(|path| path == parts.uri.path()) {
+            // Its answer may begin only with an event.
+            let _waiting = budget.wait()?;
+            let Ok(answer) = self.routes.clone().call(Request::from_parts(parts, body)).await;
+            return Ok(answer);
+        }
         let (body, _share) = read(body, budget).await?;
         let request = Request::from_parts(parts, axum::body::Body::from(body));
-        let Ok(answer) = timeout(CALL_MAX, self.0.clone().call(request)).await else {
+        let Ok(answer) = timeout(CALL_MAX, self.routes.clone().call(request)).await else {
             return Err(failures::write_expired());
         };
         let Ok(answer) = answer;
@@ -92,7 +101,7 @@ impl Plain {
 }
 
 /// Reads the whole body of a request. Its bytes count as used memory until the returned share is dropped.
-async fn read(mut body: Incoming, budget: &Budget) -> Result<(Bytes, Share), Failure> {
+async fn read(mut body: Body, budget: &Budget) -> Result<(Bytes, Share), Failure> {
     // If the request announces no length, it counts as one of the largest size.
     let length = body.size_hint().exact().map_or(REQUEST_BYTES_MAX, |length| length as usize);
     let mut share = budget.announce(length, Purpose::Other)?;

@@ -15,44 +15,32 @@ use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::http::StatusCode;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::server::conn::auto::Builder;
+use hyper_util::rt::TokioIo;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
+use tonic::body::Body;
 use tonic::server::NamedService;
 use z4_host::{Handle, Route};
 use z4_types::ShardId;
 
-use crate::budget::{Budget, CALLS_MAX, Purpose};
+use crate::budget::{Budget, Purpose};
 use crate::calls::{Calls, Serve, Served};
+use crate::cluster::Membership;
 use crate::connections::{CONNECTIONS_MAX, Connections};
 use crate::door::{Door, DoorConfig, Shared, stopping};
 use crate::forward::Peers;
-use crate::handlers::Handlers;
 use crate::health::Health;
+use crate::http2;
+use crate::origin::HostNames;
 use crate::plain::Plain;
 use crate::schema::Schema;
 use crate::socket::Socket;
 
-/// How many bytes a client can send ahead on one stream. That is half of what it can send on a connection, so a
-/// stream that is not read does not stop the others. With a round trip of 0.2 ms, this allows 320 MB/s.
-const STREAM_WINDOW_BYTES: u32 = 64 << 10;
-/// How many bytes a client can send ahead on one connection. HTTP/2 must not adapt this value to the connection,
-/// because `budget.rs` counts this much memory for each of the `CONNECTIONS_MAX` connections.
-const CONNECTION_WINDOW_BYTES: u32 = 128 << 10;
 /// How many bytes a client can send ahead on an HTTP/1 connection.
 const HTTP1_BUFFER_BYTES: usize = 128 << 10;
-/// The largest frame of HTTP/2, bytes. With more than the default of 16 KiB, a batch needs fewer frames. A frame
-/// must fit into a window.
-const HTTP2_FRAME_BYTES: u32 = 64 << 10;
-/// How many calls can be open on one connection: as many as on all connections together. With fewer, calls could
-/// have to wait in the client behind its long polls, without an error, and an ack could come too late.
-const STREAMS_PER_CONNECTION_MAX: u32 = CALLS_MAX as u32;
-/// How often idle connections are tested. If a client loses its network or power, we notice it after this time
-/// plus `KEEP_ALIVE_TIMEOUT`.
-const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(20);
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long calls may take to end when the host stops. Pull streams end by themselves after five seconds.
 const DRAIN_MAX: Duration = Duration::from_millis(6_500);
 /// How long to wait after a connection could not be accepted, for example because there are no file descriptors
@@ -69,6 +57,8 @@ pub struct Port {
     /// The gRPC services of all APIs on the port, by name.
     services: Vec<(&'static str, Box<dyn Serve>)>,
     routes: Router,
+    streams: Vec<String>,
+    host_names: HostNames,
     connections_max: usize,
 }
 
@@ -92,6 +82,7 @@ impl Port {
             routes: Box::new(routes),
             peers: Peers::new(),
             budget: Budget::new(),
+            cluster: Membership::default(),
             stopping,
             started: Instant::now(),
         };
@@ -100,6 +91,8 @@ impl Port {
             doors: Vec::new(),
             services: Vec::new(),
             routes: Router::new().fallback(async || (StatusCode::NOT_FOUND, NOT_FOUND)),
+            streams: Vec::new(),
+            host_names: HostNames::default(),
             connections_max: CONNECTIONS_MAX,
         }
     }
@@ -107,6 +100,11 @@ impl Port {
     /// Sets how many connections the port accepts. The default is 1,024.
     pub fn limit_connections(&mut self, max: usize) {
         self.connections_max = max.min(CONNECTIONS_MAX);
+    }
+
+    /// Sets the names under which plain HTTP is answered. By default, these are only `localhost` and IP addresses.
+    pub fn answer_to(&mut self, names: HostNames) {
+        self.host_names = names;
     }
 
     /// Adds an API. Its gRPC services need the returned [`Door`].
@@ -126,6 +124,12 @@ impl Port {
     /// requests.
     pub fn add_routes(&mut self, routes: Router) {
         self.routes = std::mem::take(&mut self.routes).merge(routes);
+    }
+
+    /// Lets the routes with these paths read their requests while they arrive, and answer meanwhile. They must limit
+    /// what they keep of them.
+    pub fn stream_requests(&mut self, paths: impl IntoIterator<Item = String>) {
+        self.streams.extend(paths);
     }
 
     /// Serves clients until the host stops and all calls have ended. Must be awaited in a tokio runtime with time
@@ -204,52 +208,59 @@ impl Port {
             assert!(methods.len() > before, "the descriptors of no door have the service {name}");
         }
         Calls {
+            shared: Arc::clone(&self.shared),
             handle: self.shared.handle.clone(),
             budget: self.shared.budget.clone(),
             methods,
             services: self.services.into_iter().map(|(_, service)| service).collect(),
-            plain: Plain(self.routes),
+            plain: Plain { routes: self.routes, streams: self.streams, host_names: self.host_names },
         }
     }
 }
 
 /// Serves one connection until it is closed. Then `_open` is dropped, which tells the port that the connection has
 /// ended.
-async fn serve(socket: Socket, calls: Arc<Calls>, stop: impl Future<Output = ()>, _open: mpsc::Sender<()>) {
+async fn serve(
+    mut socket: Socket,
+    calls: Arc<Calls>,
+    stop: impl Future<Output = ()>,
+    _open: mpsc::Sender<()>,
+) {
+    let mut stop = pin!(stop);
+    let speaks_http2 = tokio::select! {
+        speaks_http2 = socket.speaks_http2() => speaks_http2,
+        () = &mut stop => return,
+    };
+    let ended = match speaks_http2 {
+        Ok(true) => http2::serve(socket, &calls, stop).await.map_err(|error| error.to_string()),
+        Ok(false) => serve_http1(socket, &calls, stop).await.map_err(|error| error.to_string()),
+        Err(error) => Err(error.to_string()),
+    };
+    if let Err(error) = ended {
+        tracing::debug!(error, "a connection has ended early");
+    }
+}
+
+async fn serve_http1(
+    socket: Socket,
+    calls: &Arc<Calls>,
+    stop: impl Future<Output = ()>,
+) -> hyper::Result<()> {
     let link = socket.link().clone();
-    let service = service_fn(move |request| {
-        let (calls, link) = (Arc::clone(&calls), link.clone());
-        async move { Ok::<_, std::convert::Infallible>(calls.answer(link, request).await) }
+    let service = service_fn(|request: hyper::Request<Incoming>| {
+        let (calls, link) = (Arc::clone(calls), link.clone());
+        async move { Ok::<_, std::convert::Infallible>(calls.answer(link, request.map(Body::new)).await) }
     });
-    let builder = protocols(socket.handlers().clone());
+    // There is no time limit for headers. A connection without a complete request is idle, and is closed when its
+    // place is needed.
+    let mut builder = http1::Builder::new();
+    builder.header_read_timeout(None).max_buf_size(HTTP1_BUFFER_BYTES);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(socket), service));
-    let ended = tokio::select! {
+    tokio::select! {
         ended = connection.as_mut() => ended,
         () = stop => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }
-    };
-    if let Err(error) = ended {
-        tracing::debug!(%error, "a connection has ended early");
     }
-}
-
-/// Returns the settings of HTTP/2 and HTTP/1.
-fn protocols(handlers: Handlers) -> Builder<Handlers> {
-    let mut builder = Builder::new(handlers);
-    builder
-        .http2()
-        .timer(TokioTimer::new())
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .adaptive_window(false)
-        .max_frame_size(HTTP2_FRAME_BYTES)
-        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
-        .keep_alive_interval(KEEP_ALIVE_EVERY)
-        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
-    // There is no time limit for headers. A connection without a complete request is idle, and is closed when its
-    // place is needed.
-    builder.http1().header_read_timeout(None).max_buf_size(HTTP1_BUFFER_BYTES);
-    builder
 }

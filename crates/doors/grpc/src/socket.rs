@@ -3,28 +3,41 @@
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::task::{Context, Poll};
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use bytes::{Buf as _, BytesMut};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
-use tokio::task::yield_now;
 use z4_proto::gather::Gather;
 
 use crate::connections::{Connections, Link};
-use crate::handlers::Handlers;
-use crate::turns::Turns;
+use crate::frames::{Frames, PREFACE};
 
 /// An accepted connection. When it is dropped, another one can take its place.
 pub(crate) struct Socket {
     stream: Gather<TcpStream>,
     link: Link,
-    turns: Turns,
-    handlers: Handlers,
-    /// Ends when the handlers of earlier requests have run.
-    pause: Option<oneshot::Receiver<()>>,
+    /// The bytes that were read to find out the protocol. They are read again.
+    first: BytesMut,
+    /// Set if the client speaks HTTP/2.
+    frames: Option<Frames>,
+    turn: Turn,
     /// Ends when this connection has to be closed.
     end: oneshot::Receiver<()>,
+}
+
+/// Whether a socket has paused for the frames that it has read to be taken. See `frames.rs`.
+#[derive(Clone, Default)]
+pub(crate) struct Turn(Arc<AtomicBool>);
+
+impl Turn {
+    /// Ends the pause of the socket, and returns whether there was one. Nothing else wakes its task then.
+    pub(crate) fn begin_next(&self) -> bool {
+        self.0.swap(false, Relaxed)
+    }
 }
 
 impl Socket {
@@ -35,22 +48,30 @@ impl Socket {
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "cannot set TCP_NODELAY");
         }
-        Some(Self {
-            stream: Gather::new(stream),
-            link,
-            turns: Turns::default(),
-            handlers: Handlers::default(),
-            pause: None,
-            end,
-        })
+        let (stream, first) = (Gather::new(stream), BytesMut::new());
+        Some(Self { stream, link, first, frames: None, turn: Turn::default(), end })
+    }
+
+    /// Waits until the first bytes show whether the client speaks HTTP/2, which begins with a fixed text.
+    pub(crate) async fn speaks_http2(&mut self) -> io::Result<bool> {
+        let (mut first, mut count) = ([0; PREFACE.len()], 0);
+        while count < PREFACE.len() && PREFACE.starts_with(&first[..count]) {
+            match self.read(&mut first[count..]).await? {
+                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                more => count += more,
+            }
+        }
+        self.first.extend_from_slice(&first[..count]);
+        self.frames = (first == PREFACE).then(Frames::new);
+        Ok(self.frames.is_some())
     }
 
     pub(crate) fn link(&self) -> &Link {
         &self.link
     }
 
-    pub(crate) fn handlers(&self) -> &Handlers {
-        &self.handlers
+    pub(crate) fn turn(&self) -> &Turn {
+        &self.turn
     }
 
     /// Returns `poll`. But if that is pending and the connection has to be closed, returns an error.
@@ -74,25 +95,17 @@ impl AsyncRead for Socket {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.turns.is_over() {
-            // The HTTP/2 library may ask again at once, so it is not enough to wake our own task.
-            let (over, pause) = oneshot::channel();
-            self.pause = Some(pause);
-            let handlers = self.handlers.clone();
-            tokio::spawn(async move {
-                // Goes on after the tasks that are waiting now. Those are usually all of the handlers.
-                yield_now().await;
-                handlers.caught_up().await;
-                drop::<oneshot::Sender<()>>(over);
-            });
+        if self.frames.as_mut().is_some_and(Frames::is_over) || self.turn.0.load(Relaxed) {
+            self.turn.0.store(true, Relaxed);
+            return Poll::Pending;
         }
-        if let Some(pause) = &mut self.pause {
-            // It ends with an error, because nothing is ever sent.
-            drop(ready!(Pin::new(pause).poll(cx)));
-            self.pause = None;
-        }
-        let (room, before) = (self.turns.room(), buf.filled().len());
-        let poll = if room >= buf.remaining() {
+        let (room, before) = (self.frames.as_ref().map_or(usize::MAX, Frames::room), buf.filled().len());
+        let poll = if !self.first.is_empty() {
+            let count = self.first.len().min(buf.remaining());
+            buf.put_slice(&self.first[..count]);
+            self.first.advance(count);
+            Poll::Ready(Ok(()))
+        } else if room >= buf.remaining() {
             Pin::new(&mut self.stream).poll_read(cx, buf)
         } else {
             let mut part = ReadBuf::new(buf.initialize_unfilled_to(room));
@@ -101,7 +114,9 @@ impl AsyncRead for Socket {
             buf.advance(count);
             poll
         };
-        self.turns.follow(&buf.filled()[before..]);
+        if let Some(frames) = &mut self.frames {
+            frames.follow(&mut buf.filled_mut()[before..]);
+        }
         self.unless_closed(cx, poll)
     }
 }

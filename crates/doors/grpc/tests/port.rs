@@ -73,12 +73,12 @@ impl Served {
 }
 
 fn post_of(length: usize, body: &str) -> Vec<u8> {
-    let head = "POST /length HTTP/1.1\r\nhost: z4\r\nconnection: close\r\ncontent-length:";
+    let head = "POST /length HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ncontent-length:";
     format!("{head} {length}\r\n\r\n{body}").into_bytes()
 }
 
 fn get_of(path: &str) -> Vec<u8> {
-    format!("GET {path} HTTP/1.1\r\nhost: z4\r\nconnection: close\r\n\r\n").into_bytes()
+    format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").into_bytes()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -141,7 +141,7 @@ async fn connections_without_a_complete_request_make_room_for_others() {
     let mut clients = Vec::new();
     for _ in 0..2 {
         let mut client = z4.connect().await;
-        client.write_all(b"GET /version HTTP/1.1\r\nhost: z4\r\n\r\n").await.expect("writes");
+        client.write_all(b"GET /version HTTP/1.1\r\nhost: localhost\r\n\r\n").await.expect("writes");
         assert_eq!(timeout(SOON, client.read_u8()).await.expect("soon").expect("is answered"), b'H');
         clients.push(client);
     }

@@ -9,14 +9,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::State;
+use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::timeout;
+use z4_grpc::HostNames;
 use z4_host::{Handle, Snapshot};
 
 use crate::listener::{CONNECTIONS_MAX, Limited, PATIENCE};
@@ -45,6 +47,7 @@ struct Door {
 pub async fn serve(
     handle: Handle,
     more: MoreMetrics,
+    names: HostNames,
     listener: TcpListener,
     stopping: watch::Receiver<bool>,
 ) {
@@ -54,6 +57,7 @@ pub async fn serve(
         .route("/healthz", get(async || "ok\n"))
         .route("/readyz", get(ready))
         .fallback(async || (StatusCode::NOT_FOUND, "not found; there are /metrics, /healthz and /readyz\n"))
+        .layer(from_fn_with_state(names, admit))
         .with_state(Door { handle, more, stopping });
     let end = async move { while ended.changed().await.is_ok() {} };
     let (cut, cutting) = tokio::sync::oneshot::channel::<()>();
@@ -73,6 +77,14 @@ pub async fn serve(
 /// Returns a route with the same metrics for another port. Tools of etcd look for `/metrics` on the port for clients.
 pub fn metrics_route(handle: Handle, more: MoreMetrics) -> Router {
     Router::new().route("/metrics", get(async move || page(&handle, &more).await))
+}
+
+/// Refuses the requests of foreign web pages.
+async fn admit(State(names): State<HostNames>, request: Request, next: Next) -> Response {
+    match names.admit(request.uri(), request.headers()) {
+        Ok(()) => next.run(request).await,
+        Err(why) => (StatusCode::FORBIDDEN, why + "\n").into_response(),
+    }
 }
 
 async fn show_metrics(State(door): State<Door>) -> Response {

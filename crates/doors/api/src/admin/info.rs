@@ -32,7 +32,7 @@ pub(super) fn of(door: &Door, snapshot: Option<&Snapshot>) -> v1::InfoResponse {
     let members = registry.members().map(|host| v1::Member {
         id: host.id.to_string(),
         address: host.address.clone(),
-        service_address: host.door(door.name()).unwrap_or_default().to_owned(),
+        service_address: host.door_for_clients(door.name()).unwrap_or_default().to_owned(),
         role: registry
             .replica_on(REGISTRY, &host.id)
             .map_or(v1::ReplicaRole::Unspecified, |replica| pb_role(replica.role))

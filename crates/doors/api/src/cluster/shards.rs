@@ -43,6 +43,15 @@ pub(super) async fn update(
     show(call, shard)
 }
 
+pub(super) async fn set_replication(
+    call: Call<'_>,
+    request: v1::SetReplicationRequest,
+) -> Result<v1::SetReplicationResponse, Failure> {
+    catch_up(call).await?;
+    call.write(call.handle().set_replication(request.voters)).await?;
+    Ok(v1::SetReplicationResponse {})
+}
+
 pub(super) async fn split(
     call: Call<'_>,
     request: v1::SplitShardRequest,

@@ -304,7 +304,11 @@ impl Session {
             lease_duration: Some(pb_duration(lease)),
             id,
             // The host that has forwarded the stream does not look into our answers.
-            forwarded_to: if self.forwarded { self.door.address() } else { String::new() },
+            forwarded_to: if self.forwarded {
+                self.door.for_clients(&self.door.handle().identity().host, &self.door.address())
+            } else {
+                String::new()
+            },
         };
         // This is sent before the consumer exists, so that no task arrives before `opened`.
         self.answer(Ok(reply(Out::Opened(opened)))).await;

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::{GeneralPurpose, PAD, STANDARD};
 use bytes::{Buf, Bytes};
 use prost::Message as _;
 use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint};
@@ -18,6 +18,9 @@ use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
 use serde_json::Value;
 
+/// Base64 as Go reads it.
+const LENIENT: GeneralPurpose =
+    GeneralPurpose::new(&base64::alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true));
 /// How deep messages can be nested. Deeper ones are refused, as by the decoder of protobuf.
 const DEPTH_MAX: usize = 100;
 
@@ -131,22 +134,23 @@ impl Schema {
         out: &mut Vec<u8>,
         depth: usize,
     ) -> Result<(), String> {
+        if value.is_null() {
+            return Ok(());
+        }
         let Value::Object(values) = value else { return Err(format!("expected an object, got {value}")) };
         if depth > DEPTH_MAX {
             return Err("the request is nested too deeply".to_owned());
         }
-        let fields = &self.messages[message];
-        for (name, value) in values {
-            let Some(field) = fields.iter().find(|field| field.name == *name || field.camel_name == *name)
-            else {
-                continue;
-            };
-            match value {
-                Value::Null => {}
-                Value::Array(items) if field.repeated => {
+        for field in &self.messages[message] {
+            match values.get(&field.camel_name).or_else(|| values.get(&field.name)) {
+                None | Some(Value::Null) => {}
+                Some(Value::Array(items)) if field.repeated => {
                     items.iter().try_for_each(|item| self.write_field(field, item, out, depth))?;
                 }
-                value => self.write_field(field, value, out, depth)?,
+                Some(value) if field.repeated => {
+                    return Err(format!("{} must be a list: {value}", field.name));
+                }
+                Some(value) => self.write_field(field, value, out, depth)?,
             }
         }
         Ok(())
@@ -167,9 +171,11 @@ impl Schema {
                 bytes
             }
             Type::String => value.as_str().ok_or_else(wrong)?.as_bytes().to_vec(),
+            Type::Bytes if value.is_array() => serde_json::from_value(value.clone()).map_err(|_| wrong())?,
             Type::Bytes => {
-                let text = value.as_str().ok_or_else(wrong)?.replace('-', "+").replace('_', "/");
-                STANDARD.decode(text).map_err(|error| format!("{} is not base64: {error}", field.name))?
+                // The program `base64` breaks long lines.
+                let text = value.as_str().ok_or_else(wrong)?.replace(['\r', '\n'], "");
+                LENIENT.decode(text).map_err(|error| format!("{} is not base64: {error}", field.name))?
             }
             _ => {
                 let number = self.number(field, value).ok_or_else(wrong)?;
@@ -186,14 +192,18 @@ impl Schema {
 
     /// Returns a number, bool or enum value as its varint.
     fn number(&self, field: &Field, value: &Value) -> Option<u64> {
-        match value {
-            Value::Bool(value) => Some(u64::from(*value)),
-            Value::String(text) if field.kind == Type::Enum => {
+        match (field.kind, value) {
+            (Type::Bool, value) => value.as_bool().map(u64::from),
+            (Type::Enum, Value::String(text)) => {
                 let named = self.enums[&field.of].iter().find(|(_, name)| name == text);
                 named.map(|(number, _)| i64::from(*number).cast_unsigned())
             }
-            Value::String(text) => text.parse().ok().or_else(|| text.parse().ok().map(i64::cast_unsigned)),
-            value => value.as_u64().or_else(|| value.as_i64().map(i64::cast_unsigned)),
+            (_, Value::String(text)) => match serde_json::from_str(text).ok()? {
+                Value::Null => Some(0),
+                number => self.number(field, &Value::Number(number.as_number()?.clone())),
+            },
+            (Type::Uint64 | Type::Uint32, value) => value.as_u64(),
+            (_, value) => value.as_i64().map(i64::cast_unsigned),
         }
     }
 
@@ -292,7 +302,7 @@ mod tests {
     #[test]
     fn requests_can_be_written_in_both_styles_and_with_numbers_as_texts() {
         let compare = json!({"key": "YQ==", "target": "CREATE", "createRevision": "7"});
-        let put = json!({"requestPut": {"key": "YQ==", "value": "/-8_", "lease": "-3", "unknown": 1}});
+        let put = json!({"requestPut": {"key": "YQ==", "value": "/+\n8/", "lease": "-3", "unknown": 1}});
         let range =
             json!({"request_range": {"key": "YQ==", "limit": 5, "sort_order": 2, "serializable": true}});
         let txn: pb::TxnRequest =
@@ -316,6 +326,8 @@ mod tests {
             json!({"key": 7}),
             json!({"key": "*"}),
             json!({"limit": {}}),
+            json!({"limit": "9223372036854775808"}),
+            json!({"keys_only": 1}),
             json!({"sort_order": "UP"}),
         ] {
             assert!(read::<pb::RangeRequest>(&value).is_err(), "{value}");

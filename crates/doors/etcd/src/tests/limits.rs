@@ -153,18 +153,33 @@ async fn nonsense_is_refused_as_etcd_refuses_it_and_harms_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_largest_answer_reaches_the_client_of_a_follower_and_a_larger_one_is_explained() {
+async fn a_range_of_any_size_reaches_the_client_of_a_follower_and_other_large_answers_are_explained() {
     let cluster = Cluster::start(3).await;
     let client = Client::new(&cluster.members[(cluster.leader().await + 1) % 3].address());
-    for number in 0..11 {
+    for number in 10..23 {
         let request = put(format!("k{number}"), vec![0; (15 << 20) / 10 - 100]);
         client.ask::<pb::PutResponse>("KV/Put", &request).await.expect("is set");
     }
     let range =
         |limit| pb::RangeRequest { key: "k".into(), range_end: "l".into(), limit, ..Default::default() };
     assert_eq!(client.ask::<pb::RangeResponse>("KV/Range", &range(10)).await.expect("fits").kvs.len(), 10);
-    let refused =
-        client.ask::<pb::RangeResponse>("KV/Range", &range(0)).await.map(drop).expect_err("too large");
+    let descending = pb::RangeRequest { sort_order: 2, sort_target: 3, serializable: true, ..range(12) };
+    for (request, keys) in [(range(0), Vec::from_iter(10..23)), (descending, (11..23).rev().collect())] {
+        let long = client.ask::<pb::RangeResponse>("KV/Range", &request).await.expect("comes in parts");
+        assert!(
+            long.kvs
+                .iter()
+                .map(|pair| &pair.key)
+                .eq(&Vec::from_iter(keys.iter().map(|key| format!("k{key}"))))
+        );
+        assert_eq!(
+            (long.count, long.more, long.kvs[11].value.len()),
+            (13, keys.len() < 13, (15 << 20) / 10 - 100)
+        );
+    }
+    let read = pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(range(0))) };
+    let txn = pb::TxnRequest { success: vec![read], ..Default::default() };
+    let refused = client.call("KV/Txn", txn.encode_to_vec().into()).await.map(drop).expect_err("too large");
     assert_eq!(refused.code(), Code::ResourceExhausted);
     assert!(refused.message().contains("in pages"), "{refused}");
     let mut snapshot = client.listen("Maintenance/Snapshot", &pb::SnapshotRequest::default()).await;

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::stream::{BoxStream, StreamExt as _};
 use prost::Message as _;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use z4_grpc::{Broken, Call, Messages, Served};
-use z4_host::Route;
 use z4_kv::{Body, History, KeyRange, Notice, NoticeKind, Question, Revision, Watchers};
 use z4_proto::status::Failure;
 use z4_types::Kind;
@@ -65,20 +65,17 @@ struct Wishes {
 
 /// Where the requests of a watch stream come from.
 pub(super) enum Requests {
-    /// A stream of requests.
+    /// A stream of gRPC.
     Stream(Box<Messages<pb::WatchRequest>>),
-    /// A single request. The client then only reads the responses.
-    Single(Option<pb::WatchRequest>),
+    /// The requests of a client that sends JSON.
+    Decoded(BoxStream<'static, pb::WatchRequest>),
 }
 
 impl Requests {
     async fn next(&mut self) -> Result<Option<pb::WatchRequest>, Broken> {
         match self {
             Self::Stream(requests) => Ok(requests.next().await?.map(|(request, _)| request)),
-            Self::Single(request) => match request.take() {
-                Some(request) => Ok(Some(request)),
-                None => std::future::pending().await,
-            },
+            Self::Decoded(requests) => Ok(requests.next().await),
         }
     }
 }
@@ -177,10 +174,8 @@ impl Stream {
 
     /// Forwards the stream to the leader until it ends. This host has no replica of the store, and so no events.
     async fn forward(&self, requests: &mut Requests) -> Result<(), End> {
-        let Requests::Stream(messages) = requests else {
-            let what = "this host has no replica of the store, so it cannot watch it; use another host of the cluster";
-            return Err(failures::failure(Kind::Unavailable, what).into());
-        };
+        // For other clients, the replica was here a moment ago. They have to begin again.
+        let Requests::Stream(messages) = requests else { return Err(failures::no_leader().into()) };
         let call = Call::begin(&self.store.door, self.forwarded);
         let Some((first, _)) = messages.next().await? else { return Err(End::Gone) };
         // The leader needs no goodbye. It ignores an empty request.
@@ -341,7 +336,7 @@ impl Stream {
         let now = Instant::now();
         self.looked = now;
         if self.needs_leader {
-            if self.store.door.route(self.store.shard()?) != Route::Nowhere {
+            if self.store.is_led() {
                 self.led = now;
             } else if now - self.led > LEADER_PATIENCE {
                 return Err(failures::no_leader().into());

@@ -103,7 +103,9 @@ async fn pipe<R: Name + Default>(
 ) -> Result<(), Piped> {
     let splice = requests.splice().cloned();
     let splice = splice.ok_or_else(|| Piped::Refused(failures::defect("a stream cannot be spliced")))?;
-    let channel = call.door.peers().stream(host, address).map_err(Piped::Refused)?;
+    let channel = call.door.peers().stream(host, address).map_err(|full| {
+        Piped::Refused(full.with_leader(host.0.clone(), call.door.for_clients(host, address)))
+    })?;
     let (frames, body) = mpsc::channel(FRAMES_MAX);
     let in_order = Arc::new(AtomicBool::new(false));
     let goodbye = Some(wire::frame(goodbye));

@@ -94,6 +94,7 @@ pub(super) fn request(call: Call<'_>, path: &str, body: Body) -> Request<Body> {
     // matters.
     let name = HeaderValue::from_str(&call.handle().identity().host.0);
     headers.insert(FORWARDED_BY, name.unwrap_or(HeaderValue::from_static("?")));
+    call.door.name_cluster(headers);
     request
 }
 

@@ -15,7 +15,7 @@ pub(super) fn hosts(door: &Door, page: &mut Builder<'_>) {
             ("name", &host.id.0),
             ("address", &host.address),
             ("state", &host.status.to_string()),
-            ("service_address", &host.door(door.name())),
+            ("service_address", &host.door_for_clients(door.name())),
             ("reachable", &!silent.contains(&host.id)),
             ("disk_left_bytes", &disks.get(&host.id).map(|disk| disk.left)),
             ("liveness", &host.liveness.to_string()),

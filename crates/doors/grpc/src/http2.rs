@@ -1,0 +1,153 @@
+//! Serves one connection of HTTP/2: accepts its calls, runs each in a task, and sends the answers.
+//!
+//! ```text
+//!   socket ──► h2 ──► the connection's task ──► Inbound ──► the call's task ──answer──► h2 ──► socket
+//!                     takes every frame at once             reads when it is ready
+//! ```
+//! hyper would do all this for us, except for what `inbound.rs` is about (ADR-0028).
+//!
+//! # Invariants
+//! - Between two turns of the socket (`frames.rs`), every frame of a request is taken out of the library.
+
+use std::future::{Future, poll_fn};
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use h2::server::{Builder, SendResponse};
+use h2::{Ping, PingPong, Reason, SendStream};
+use http_body::Body as _;
+use tokio::time::{sleep, timeout};
+use tonic::body::Body;
+use tonic::codegen::http::{Request, Response};
+
+use crate::answer::Answer;
+use crate::budget::CALLS_MAX;
+use crate::calls::Calls;
+use crate::connections::Link;
+use crate::inbound::Inbound;
+use crate::socket::Socket;
+
+/// How many bytes a client can send ahead on one stream. That is half of what it can send on a connection, so a
+/// stream that is not read does not stop the others. With a round trip of 0.2 ms, this allows 320 MB/s.
+const STREAM_WINDOW_BYTES: u32 = 64 << 10;
+/// How many bytes a client can send ahead on one connection. `budget.rs` counts this much memory for each of the
+/// `CONNECTIONS_MAX` connections.
+const CONNECTION_WINDOW_BYTES: u32 = 128 << 10;
+/// The largest frame, bytes. With more than the default of 16 KiB, a batch needs fewer frames. A frame must fit into
+/// a window.
+const FRAME_BYTES: u32 = 64 << 10;
+/// How many bytes the headers of a request can have.
+const HEADER_BYTES_MAX: u32 = 16 << 10;
+/// How many calls can be open on one connection: as many as on all connections together. With fewer, calls could
+/// have to wait in the client behind its long polls, without an error, and an ack could come too late.
+const STREAMS_MAX: u32 = CALLS_MAX as u32;
+/// How often a connection is tested. If a client loses its network or power, we notice it after this time plus
+/// `KEEP_ALIVE_TIMEOUT`.
+const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(20);
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Serves a connection until it is closed. After `stop` it takes no new calls, and closes when the others have ended.
+pub(crate) async fn serve(
+    socket: Socket,
+    calls: &Arc<Calls>,
+    stop: impl Future<Output = ()>,
+) -> Result<(), h2::Error> {
+    let (link, turn, mut stop) = (socket.link().clone(), socket.turn().clone(), pin!(stop));
+    let mut builder = Builder::new();
+    builder
+        .initial_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_frame_size(FRAME_BYTES)
+        .max_header_list_size(HEADER_BYTES_MAX)
+        .max_concurrent_streams(STREAMS_MAX);
+    let mut connection = tokio::select! {
+        connection = builder.handshake::<_, Bytes>(socket) => connection?,
+        () = &mut stop => return Ok(()),
+    };
+    let mut silence = pin!(silence(connection.ping_pong().expect("it is taken only here")));
+    let (mut requests, mut is_stopping) = (FuturesUnordered::new(), false);
+    poll_fn(|cx| {
+        if !is_stopping && stop.as_mut().poll(cx).is_ready() {
+            is_stopping = true;
+            connection.graceful_shutdown();
+        }
+        while let Poll::Ready(accepted) = connection.poll_accept(cx)? {
+            let Some((request, respond)) = accepted else { return Poll::Ready(Ok(())) };
+            let request = request.map(|frames| {
+                let (body, filling) = Inbound::new(frames);
+                requests.extend(filling);
+                Body::new(body)
+            });
+            tokio::spawn(call(Arc::clone(calls), link.clone(), request, respond));
+        }
+        while requests.poll_next_unpin(cx) == Poll::Ready(Some(())) {}
+        if turn.begin_next() {
+            cx.waker().wake_by_ref();
+        }
+        silence.as_mut().poll(cx).map(Ok)
+    })
+    .await
+}
+
+/// Returns when the client has not answered a ping in time.
+async fn silence(mut pings: PingPong) {
+    loop {
+        sleep(KEEP_ALIVE_EVERY).await;
+        if !matches!(timeout(KEEP_ALIVE_TIMEOUT, pings.ping(Ping::opaque())).await, Ok(Ok(_))) {
+            return;
+        }
+    }
+}
+
+/// Answers one call. It is dropped as soon as its client cancels it.
+async fn call(calls: Arc<Calls>, link: Link, request: Request<Body>, mut respond: SendResponse<Bytes>) {
+    let (head, mut body) = tokio::select! {
+        biased;
+        answer = calls.answer(link, request) => answer.into_parts(),
+        _ = poll_fn(|cx| respond.poll_reset(cx)) => return,
+    };
+    let is_empty = body.is_end_stream();
+    let sent = match respond.send_response(Response::from_parts(head, ()), is_empty) {
+        Ok(mut stream) if !is_empty => send(&mut body, &mut stream).await,
+        sent => sent.map(drop),
+    };
+    if let Err(error) = sent {
+        tracing::debug!(%error, "an answer was not sent completely");
+    }
+}
+
+/// Sends the body of an answer, as fast as the client reads it.
+async fn send(body: &mut Answer, stream: &mut SendStream<Bytes>) -> Result<(), h2::Error> {
+    loop {
+        let frame = poll_fn(|cx| match Pin::new(&mut *body).poll_frame(cx) {
+            Poll::Ready(frame) => Poll::Ready(Ok(frame)),
+            Poll::Pending => stream.poll_reset(cx).map(|reset| Err(h2::Error::from(reset?))),
+        });
+        let data = match frame.await? {
+            None => return stream.send_data(Bytes::new(), true),
+            Some(Err(_)) => {
+                stream.send_reset(Reason::INTERNAL_ERROR);
+                return Ok(());
+            }
+            Some(Ok(frame)) => match frame.into_data() {
+                Ok(data) => data,
+                Err(frame) => return stream.send_trailers(frame.into_trailers().unwrap_or_default()),
+            },
+        };
+        // Room for one byte shows that all earlier data has gone out. So the library keeps one frame at most.
+        stream.reserve_capacity(1);
+        while stream.capacity() == 0 {
+            poll_fn(|cx| stream.poll_capacity(cx)).await.ok_or(Reason::CANCEL)??;
+        }
+        let is_last = body.is_end_stream();
+        stream.send_data(data, is_last)?;
+        if is_last {
+            return Ok(());
+        }
+    }
+}
