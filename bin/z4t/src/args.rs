@@ -229,7 +229,9 @@ fn with_template(command: Command) -> Command {
 /// Returns the error of clap, with a tip if we know what the user meant. clap also treats `--help` as an error.
 pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, clap::Error> {
     let command = command();
-    let args = words::arrange(args.into_iter().collect(), &command);
+    let args: Vec<OsString> = args.into_iter().collect();
+    hints::refuse_h_for_host(&command, &args)?;
+    let args = words::arrange(args, &command);
     let parsed = command.clone().try_get_matches_from(&args);
     let parsed = parsed.and_then(|matches| Cli::from_arg_matches(&matches));
     parsed.map_err(|error| hints::explain(error, &command, &args))

@@ -73,7 +73,7 @@ fn current_step(shard: &ShardPlacement) -> String {
 pub(crate) fn state(word: &str) -> Text {
     match word {
         "ok" => Text::good(word),
-        "failed" | "leaderless" | "stopped" | "missing" | "hanging" => Text::bad(word),
+        "failed" | "leaderless" | "stopped" | "missing" | "hanging" | "full" => Text::bad(word),
         _ => Text::warn(word),
     }
 }

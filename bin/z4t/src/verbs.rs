@@ -186,6 +186,7 @@ async fn shard(z4: &Session, verb: ShardVerb) -> Result<(), Failure> {
         ShardVerb::Update { shard, reset, wait, placement } => {
             shard_change::update(z4, &shard, &reset, *placement, wait).await
         }
+        ShardVerb::Voters { count } => shard_change::voters(z4, count).await,
         ShardVerb::Move { shard, from, to, wait } => {
             shard_change::move_replica(z4, &shard, &from, &to, wait).await
         }

@@ -53,6 +53,7 @@ Cluster
   shard list | show | verify    show leaders and problems; compare all copies
   shard create | split | delete add a shard; divide a task shard; delete one
   shard update | move SHARD     set the rules for its copies; move one copy
+  shard voters COUNT            let more hosts fail: 5 voters tolerate two
   shard transfer-leader         make another host the leader
   replica list                  show each copy of each shard
   replica create | delete       add a copy on a host; remove one

@@ -25,7 +25,9 @@ const COMMANDS: [(&str, &str); 11] = [
 ];
 
 /// Options that users may try but that do not exist, and which option to use instead.
-const OPTIONS: [(&str, &str); 9] = [
+const OPTIONS: [(&str, &str); 11] = [
+    ("--host", "-t HOST:PORT names the server"),
+    ("--endpoints", "-t HOST:PORT,HOST:PORT names the servers"),
     ("--file", "write @FILE in place of the payload"),
     ("-f", "write @FILE in place of the payload"),
     ("--watch", "z4t queue top shows queues live; z4t task tail QUEUE shows what happens to tasks"),
@@ -54,6 +56,26 @@ const VALUES: [(&str, &str); 14] = [
     ("timeout", "expired"),
     ("yaml", "json"),
 ];
+
+/// Refuses `-h HOST`, which names the server in `mysql` and `redis-cli`. Here it would print the help and end with 0,
+/// so that a script takes its command for done.
+pub(super) fn refuse_h_for_host(command: &Command, args: &[OsString]) -> Result<(), Error> {
+    let words: Vec<_> =
+        args.iter().map(|arg| arg.to_string_lossy()).take_while(|word| word != "--").collect();
+    let names_host = |(at, word): (usize, &std::borrow::Cow<'_, str>)| match &words[at + 1..] {
+        // Only before the command: later it can be a payload.
+        _ if word != "-h" => at == 1 && word.starts_with("-h") && word != "-help",
+        [] => false,
+        [only] if command.find_subcommand(&**only).is_some() => false,
+        [next, ..] => !next.starts_with('-'),
+    };
+    if !words.iter().enumerate().any(names_host) {
+        return Ok(());
+    }
+    let what =
+        "-h shows the help and takes no value, so nothing was done; name the server with -t HOST:PORT\n";
+    Err(Error::raw(ErrorKind::UnknownArgument, what).with_cmd(command))
+}
 
 /// Adds the correct command, option or value to an error message, if we know what the user meant.
 pub(super) fn explain(error: Error, command: &Command, args: &[OsString]) -> Error {

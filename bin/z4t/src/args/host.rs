@@ -67,7 +67,11 @@ its work over to the others.")]
     Drain(HostDrain),
 
     /// Let a drained host hold data again, or promote a host that was added with --learner
-    #[command(alias = "uncordon", after_help = "Example:\n  z4t host undrain peer2")]
+    #[command(
+        visible_alias = "promote",
+        alias = "uncordon",
+        after_help = "Example:\n  z4t host undrain peer2"
+    )]
     Undrain {
         /// Name of the drained host
         #[arg(value_name = "HOST")]

@@ -65,6 +65,14 @@ Examples:
         placement: Box<PlacementFlags>,
     },
 
+    /// Set how many voters the shards have, unless they have a number of their own. With 5, two hosts can fail
+    #[command(after_help = "Example:\n  z4t shard voters 3")]
+    Voters {
+        /// The number of voters, 1 to 7. With fewer hosts than that, each host has one
+        #[arg(value_parser = clap::value_parser!(u32).range(1..=7))]
+        count: u32,
+    },
+
     /// Move a replica to another host. The shard stays in use
     #[command(after_help = "Example:\n  z4t shard move kv --from peer1 --to peer4")]
     Move {

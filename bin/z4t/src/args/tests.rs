@@ -276,3 +276,17 @@ fn an_error_names_the_right_word() {
     let usage = said("z4t -t h:1 queue stats");
     assert!(usage.contains("Usage: z4t queue stats <QUEUE>\n"), "{usage}");
 }
+
+#[test]
+fn h_with_a_host_is_an_error_and_not_the_help() {
+    let code =
+        |line: &str| super::parse(line.split(' ').map(Into::into)).expect_err("does nothing").exit_code();
+    for line in
+        ["z4t -h db1 set a b", "z4t -hdb1 set a b", "z4t set a b -h db1", "z4t -h host set a b", "z4t -h db1"]
+    {
+        assert_eq!(code(line), 2, "{line}");
+    }
+    for line in ["z4t -h", "z4t -h task", "z4t task push -h", "z4t set a -h -o json"] {
+        assert_eq!(code(line), 0, "{line}");
+    }
+}

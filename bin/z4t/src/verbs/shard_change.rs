@@ -128,3 +128,14 @@ async fn unused_name(z4: &Session) -> Result<String, Failure> {
         .find(|name| shards.iter().all(|shard| shard.name != *name))
         .expect("there are more numbers than shards"))
 }
+
+pub(super) async fn voters(z4: &Session, count: u32) -> Result<(), Failure> {
+    z4.client.set_replication(count).await?;
+    if z4.is_json() {
+        return output::json(&serde_json::json!({ "voters": count }));
+    }
+    let voters = output::things(count.into(), "voter");
+    output::line(format_args!(
+        "shards now get up to {voters}; `z4t status` shows when their replicas are in place"
+    ))
+}

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::json;
-use z4_client::{Member, ScheduleStatus, ShardPlacement};
+use z4_client::{Member, ReplicaRole, ScheduleStatus, ShardPlacement};
 
 use super::queue_list::{Queues, lateness, why_late};
 use super::schedule_list;
@@ -20,6 +20,9 @@ use crate::time::Clock;
 const PROBLEMS_MAX: usize = 20;
 /// Finding paused schedules takes a request for each queue. With more queues than this, `status` would be slow.
 const SCHEDULE_QUEUES_MAX: usize = 1_000;
+
+/// A shard can have this many voters.
+const VOTERS_MAX: usize = 7;
 
 /// A problem that `z4t status` reports.
 #[derive(Debug)]
@@ -76,7 +79,7 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
             .map(|each| json!({ "place": each.place, "trouble": each.trouble.text, "next": each.next }))
             .collect();
         return output::json(&json!({
-            "cluster_name": info.cluster_name, "hosts": info.members.len(), "shards": shards.len(),
+            "cluster_name": info.cluster_name, "hosts": info.members.len(), "failures_tolerated": tolerated(&shards), "shards": shards.len(),
             "queues": queues.list.len(), "waiting": waiting, "leased": leased, "dead": dead,
             "problems": problems, "warnings": warnings,
         }));
@@ -94,6 +97,7 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
         output::count(leased),
         output::count(dead)
     ))?;
+    output::line(tolerance(&info.members, &shards))?;
     output::line("")?;
     if problems.is_empty() && warnings.is_empty() {
         return output::text(&Text::good("everything is all right"));
@@ -114,6 +118,39 @@ fn print(z4: &Session, problems: Vec<Problem>) -> Result<(), Failure> {
         output::talk(format_args!("and {} more: see `z4t queue list`", all - PROBLEMS_MAX));
     }
     Ok(())
+}
+
+/// Returns how many more hosts can fail, whichever they are, without any shard losing its majority.
+fn tolerated(shards: &[ShardPlacement]) -> usize {
+    let spare = |shard: &ShardPlacement| {
+        let voters = shard.replicas.iter().filter(|replica| replica.role() == ReplicaRole::Voter);
+        // These get their votes later.
+        let voters = voters.filter(|replica| !["copying", "changing"].contains(&replica.state.as_str()));
+        let working = voters.clone().filter(|replica| replica.state == "ok").count();
+        working.saturating_sub(voters.count() / 2 + 1)
+    };
+    shards.iter().map(spare).min().unwrap_or(0)
+}
+
+/// Says what the cluster tolerates, and how to raise that if it has the hosts for more.
+fn tolerance(hosts: &[Member], shards: &[ShardPlacement]) -> String {
+    let (now, active) =
+        (tolerated(shards), hosts.iter().filter(|host| !host.draining && !host.learner).count());
+    let possible = active.clamp(1, VOTERS_MAX).saturating_sub(1) / 2;
+    let said = match now {
+        0 => "tolerates no failure of a host".to_owned(),
+        _ => format!("tolerates the failure of {}", things(now as u64, "host")),
+    };
+    if possible <= now || shards.iter().any(|shard| shard.state != "ok") {
+        return said;
+    }
+    let spare = |shard: &&ShardPlacement| tolerated(std::slice::from_ref(shard)) == now;
+    let own = shards
+        .iter()
+        .filter(spare)
+        .find(|shard| shard.placement.as_ref().is_some_and(|it| it.voters.is_some()));
+    let command = own.map_or("voters".to_owned(), |shard| format!("update {} --voters", shard.name));
+    format!("{said}; for {possible}, run `z4t shard {command} {}`", 2 * possible + 1)
 }
 
 /// Returns a warning if some queues could not be counted. Without it, "0 tasks" would look like lost data.
@@ -139,7 +176,7 @@ fn of_host(host: &Member) -> Option<Problem> {
         "missing" => (Text::bad("missing: it is down or cut off"), "z4t host list".to_owned()),
         _ if host.silent => (Text::bad("silent: it is down or cut off"), "z4t host list".to_owned()),
         _ if host.draining => (Text::warn("drained: it gets no data"), format!("z4t host undrain {id}")),
-        _ if host.learner => (Text::warn("learner: it has no vote yet"), format!("z4t host undrain {id}")),
+        _ if host.learner => (Text::warn("learner: it has no vote yet"), format!("z4t host promote {id}")),
         _ => return None,
     };
     Some(Problem::new(id, trouble, next))
@@ -169,6 +206,7 @@ fn trouble_of(shard: &ShardPlacement) -> Text {
         _ if any("stopped") => Text::bad("a replica has stopped"),
         _ if any("hanging") => Text::bad("the state machine hangs"),
         "leaderless" => Text::bad("no leader: start the hosts that are down"),
+        _ if any("full") => Text::bad("a replica is on a full disk: free some space, or purge tasks"),
         "degraded" => Text::warn("a replica is on a missing host"),
         "misplaced" => Text::warn("the placement cannot be met"),
         other => Text::warn(other),
@@ -216,5 +254,26 @@ mod tests {
         assert_eq!(incomplete(&Queues::default()), None);
         let queues = Queues { list: Vec::new(), shards_without_leader: vec![1, 3] };
         assert!(incomplete(&queues).expect("a warning").contains("2 shards without a leader"));
+    }
+
+    #[test]
+    fn five_hosts_with_three_voters_are_told_what_they_tolerate_and_how_to_raise_it() {
+        let said = |hosts: usize, states: &[&str]| {
+            let role = ReplicaRole::Voter.into();
+            let voter = |state: &&str| z4_client::ReplicaPlacement {
+                role,
+                state: (*state).into(),
+                ..Default::default()
+            };
+            let state = if states.contains(&"missing") { "degraded" } else { "ok" }.into();
+            let shard =
+                ShardPlacement { replicas: states.iter().map(voter).collect(), state, ..Default::default() };
+            tolerance(&vec![Member::default(); hosts], &[shard])
+        };
+        assert_eq!(said(1, &["ok"]), "tolerates no failure of a host");
+        assert_eq!(said(4, &["ok"; 3]), "tolerates the failure of 1 host");
+        assert_eq!(said(5, &["ok"; 3]), "tolerates the failure of 1 host; for 2, run `z4t shard voters 5`");
+        assert_eq!(said(5, &["ok"; 5]), "tolerates the failure of 2 hosts");
+        assert_eq!(said(5, &["ok", "ok", "missing"]), "tolerates no failure of a host");
     }
 }
