@@ -36,7 +36,7 @@ def until(condition: Callable[[], object], what: str) -> None:
 class Server:
     """A server process with its data in a folder of its own."""
 
-    def __init__(self, program: Path, folder: Path, name: str, join: Optional[Server] = None) -> None:
+    def __init__(self, program: Path, folder: Path, name: str, join: Optional[Server] = None, **more: str) -> None:
         folder.mkdir()
         clean = {key: value for key, value in os.environ.items() if not key.startswith("Z4_")}
         settings = {
@@ -56,7 +56,7 @@ class Server:
             self.process = subprocess.Popen(
                 [program, "server", "--print-ports"],
                 cwd=folder,
-                env={**clean, **settings},
+                env={**clean, **settings, **more},
                 stdout=subprocess.PIPE,
                 stderr=log,
             )

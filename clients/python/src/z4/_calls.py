@@ -40,6 +40,8 @@ OPTIONS = [
     ("grpc.min_reconnect_backoff_ms", 2000),
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.max_reconnect_backoff_ms", 2000),
+    # The same for a name, such as one that only the hosts can resolve. Otherwise it could use up the time of a call.
+    ("grpc.dns_ares_query_timeout", 2000),
     # A host that has lost its power cannot close its connections, so we have to notice.
     ("grpc.keepalive_time_ms", 5000),
     ("grpc.keepalive_timeout_ms", 5000),
@@ -215,9 +217,15 @@ class Cluster:
 
     def send(self, step: Send) -> Any:
         """Makes one attempt. Returns the answer or the error."""
+        method, metadata = self._method(step.address, step.method), self.endpoints.metadata
         try:
-            return self._method(step.address, step.method)(step.request, timeout=step.timeout)
+            if metadata:
+                return method(step.request, timeout=step.timeout, metadata=metadata)
+            answer, call = method.with_call(step.request, timeout=step.timeout)
+            self.endpoints.met(call.initial_metadata())
+            return answer
         except grpc.RpcError as error:
+            self.endpoints.met(error.initial_metadata(), error.trailing_metadata())
             return error
 
     def channel(self, address: str) -> grpc.Channel:
@@ -271,9 +279,15 @@ class AsyncCluster:
 
     async def send(self, step: Send) -> Any:
         """Makes one attempt. Returns the answer or the error."""
+        method, metadata = _unary(self.channel(step.address), step.method), self.endpoints.metadata
         try:
-            return await _unary(self.channel(step.address), step.method)(step.request, timeout=step.timeout)
+            call = method(step.request, timeout=step.timeout, metadata=metadata)
+            answer = await call
+            if not metadata:
+                self.endpoints.met(await call.initial_metadata())
+            return answer
         except grpc.RpcError as error:
+            self.endpoints.met(error.initial_metadata(), error.trailing_metadata())
             return error
 
     def channel(self, address: str) -> grpc.aio.Channel:

@@ -16,9 +16,11 @@ Invariants:
 
 from __future__ import annotations
 
+import inspect
 import logging
 import uuid
-from collections import deque
+from collections import abc, deque
+from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import Any, Callable, Deque, Dict, List, Optional, Protocol, Tuple, Union
 
@@ -117,6 +119,8 @@ class Finished:
 
     key: int
     verdict: pb.Settlement
+    #: Why this function must get no more tasks.
+    error: Optional[Error] = None
 
 
 @dataclass(frozen=True)
@@ -188,7 +192,7 @@ class Consumer:
     ) -> None:
         self.rules = rules
         self.counts = Counts()
-        #: Why the server will never serve this consumer.
+        #: Why this consumer can never work.
         self.error: Optional[Error] = None
         self._endpoints = endpoints
         self._connect, self._start, self._abandon, self._look_around = connect, start, abandon, look_around
@@ -222,6 +226,9 @@ class Consumer:
             if event.key in self._running:
                 del self._running[event.key]
                 self._settle(event.key, event.verdict)
+            if event.error:
+                self.error = self.error or event.error
+                self._leave(now)
         elif self._link is None or event.stream is not self._link.stream:
             pass  # From a stream that we have given up.
         elif isinstance(event, Ended):
@@ -486,8 +493,22 @@ class Consumer:
         return min(times)
 
 
-def returned(task: Task, result: Any) -> pb.Settlement:
-    """Returns the verdict for a function that has returned."""
+def returned(key: int, task: Task, result: Any) -> Finished:
+    """Returns the event for a function that has returned."""
+    if not isinstance(result, (abc.Awaitable, abc.Iterator, abc.AsyncIterator, Future)):
+        return Finished(key, _ack(task, result))
+    # The work is still to be done. That is not the fault of the task, and the next one would go the same way.
+    if inspect.iscoroutine(result):
+        result.close()
+    what = (
+        f"the consumer of queue {task.queue} has returned an object of type {type(result).__name__}, so its work may not"
+        " be done. The task was given back; make the function finish its work before it returns"
+    )
+    log.error("%s", what)
+    return Finished(key, pb.Settlement(release=pb.Release()), FixRequest(what, "FIELD_INVALID"))
+
+
+def _ack(task: Task, result: Any) -> pb.Settlement:
     if result is None:
         return pb.Settlement(ack=pb.Ack())
     try:

@@ -6,6 +6,10 @@ so a wrong guess takes a little longer and does no harm.
 
 We know the addresses that the caller gave us, and those that the hosts announce. The latter may not work from here,
 because a host can have other names in other networks. If one of them fails, we leave it alone for a while.
+
+An address can lead to another cluster from one moment to the next, as when a tunnel breaks and a local server has the
+same port. So we keep the name of the cluster from the first answer, and send it with each call. Hosts of other
+clusters refuse such calls before they do anything.
 """
 
 from __future__ import annotations
@@ -13,11 +17,13 @@ from __future__ import annotations
 import os
 import threading
 import time
-from typing import Dict, Iterable, List, Optional
+from typing import Any, Dict, Iterable, List, Optional, Tuple, Union
 
 from z4.errors import FixRequest
 
 DEFAULT_PORT = 6355
+CLUSTER = "z4-cluster"
+"""The name of the gRPC metadata that identifies a cluster."""
 ADDRESSES_MAX = 64
 LEADERS_MAX = 4096
 LEFT_ALONE = 30.0
@@ -35,21 +41,29 @@ class _Address:
         self.alone_until = 0.0
 
 
-def parse(text: str) -> str:
+Addresses = Union[str, Iterable[str]]
+"""An address, several of them separated by commas, or a list."""
+
+
+def parse(text: str, default_port: int = DEFAULT_PORT) -> str:
     """Returns an address as host:port, with the default port if it has none."""
     rest = text.split("://", 1)[-1].rstrip("/")
     host, colon, port = rest.rpartition(":")
     if not colon or rest.endswith("]"):
-        host, port = rest, str(DEFAULT_PORT)
+        host, port = rest, str(default_port)
     valid = host and not set(host) & set(" /") and (":" not in host or host.startswith("["))
     if not valid or not port.isdecimal() or int(port) > 65535:
         raise FixRequest(f"{text!r} is not an address; give host:port", "FIELD_INVALID")
     return f"{host}:{port}"
 
 
-def default_addresses() -> List[str]:
-    """Returns the addresses in the environment variable `Z4_TARGET`, which `z4t` uses, too. Without it: localhost."""
-    return (os.environ.get("Z4_TARGET") or "localhost").split(",")
+def listed(*addresses: Addresses) -> List[str]:
+    """Returns the single addresses. Without arguments, those in the variable `Z4_TARGET`, as for `z4t`, or localhost."""
+    given = addresses or (os.environ.get("Z4_TARGET") or "localhost",)
+    texts = [text for each in given for text in ([each] if isinstance(each, str) else each)]
+    if not all(isinstance(text, str) for text in texts):
+        raise FixRequest(f"{texts!r} is not a list of addresses; give each as 'host:port'", "FIELD_INVALID")
+    return [address.strip() for text in texts for address in text.split(",")]
 
 
 class Endpoints:
@@ -63,6 +77,14 @@ class Endpoints:
         self._current = self._list[0]
         self._leaders: Dict[str, str] = {}
         self._look_at = 0.0
+        #: The metadata for each call. It is empty until we have met a cluster.
+        self.metadata: Tuple[Tuple[str, str], ...] = ()
+
+    def met(self, *metadata: Any) -> None:
+        """Remembers the cluster that the metadata of an answer names, if it is the first."""
+        named = [(key, value) for each in metadata for key, value in each or () if key == CLUSTER]
+        with self._lock:
+            self.metadata = self.metadata or tuple(named[:1])
 
     def address(self, queue: str = "") -> str:
         """Returns the address to ask about `queue`, or about anything if it is empty."""

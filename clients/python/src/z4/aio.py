@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 from datetime import datetime
 from typing import Any, AsyncIterator, Awaitable, Callable, Iterable, List, Optional, Tuple
 
@@ -11,7 +10,7 @@ from z4 import consumers
 from z4._calls import AsyncCluster
 from z4._consuming import Rules
 from z4._convert import Seconds, seconds
-from z4._endpoints import default_addresses
+from z4._endpoints import Addresses, listed
 from z4.consumers import AsyncRunning, Counts, Function
 from z4.errors import FixRequest
 from z4.schedules import Schedule
@@ -28,11 +27,12 @@ class AsyncClient:
     Without an address, it uses those in the environment variable `Z4_TARGET`, or `localhost:6355`. One address is
     enough, such as `AsyncClient("localhost:6355")`: the client learns the other hosts from the first one that
     answers. Each call is repeated, also at other hosts, as long as that is safe and `timeout` seconds have not
-    passed. All calls must come from one event loop.
+    passed. You can also give several addresses, or a list. The client talks only to the cluster that it meets
+    first. All calls must come from one event loop.
     """
 
-    def __init__(self, *addresses: str, timeout: Seconds = 10) -> None:
-        self._cluster = AsyncCluster(addresses or default_addresses(), seconds(timeout))
+    def __init__(self, *addresses: Addresses, timeout: Seconds = 10) -> None:
+        self._cluster = AsyncCluster(listed(*addresses), seconds(timeout))
         self._consumers: List[Tuple[Rules, Callable[[Task], Awaitable[Any]]]] = []
 
     async def close(self) -> None:
@@ -187,8 +187,7 @@ class AsyncClient:
         )
 
         def register(function: Function) -> Function:
-            if not inspect.iscoroutinefunction(function):
-                raise TypeError(f"{function!r} is not an async function; use z4.Client for others")
+            consumers.refuse_lazy(function, awaited=True)
             self._consumers.append((checked, function))
             return function
 

@@ -10,7 +10,7 @@ from z4 import consumers
 from z4._calls import Cluster
 from z4._consuming import Rules
 from z4._convert import Seconds, seconds
-from z4._endpoints import default_addresses
+from z4._endpoints import Addresses, listed
 from z4.consumers import Counts, Function, Running
 from z4.errors import FixRequest
 from z4.schedules import Schedule
@@ -27,11 +27,12 @@ class Client:
     Without an address, it uses those in the environment variable `Z4_TARGET`, or `localhost:6355`. One address is
     enough, such as `Client("localhost:6355")`: the client learns the other hosts from the first one that answers.
     Each call is repeated, also at other hosts, as long as that is safe and `timeout` seconds have not passed.
+    You can also give several addresses, or a list. The client talks only to the cluster that it meets first.
     Several threads may use one client. A process that was forked needs a client of its own.
     """
 
-    def __init__(self, *addresses: str, timeout: Seconds = 10) -> None:
-        self._cluster = Cluster(addresses or default_addresses(), seconds(timeout))
+    def __init__(self, *addresses: Addresses, timeout: Seconds = 10) -> None:
+        self._cluster = Cluster(listed(*addresses), seconds(timeout))
         self._consumers: List[Tuple[Rules, Callable[[Task], Any]]] = []
 
     def close(self) -> None:
@@ -184,6 +185,7 @@ class Client:
         )
 
         def register(function: Function) -> Function:
+            consumers.refuse_lazy(function, awaited=False)
             self._consumers.append((checked, function))
             return function
 

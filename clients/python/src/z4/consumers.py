@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
+import inspect
 import logging
 import queue
 import signal
@@ -72,6 +74,23 @@ def raised(task: Task, error: BaseException) -> pb.Settlement:
     return nack(f"{type(error).__name__}: {said}" if said else type(error).__name__)
 
 
+def refuse_lazy(function: Any, *, awaited: bool) -> None:
+    """Refuses a function whose body would not run. Others can only be found out by what they return."""
+    inner = function
+    while isinstance(inner, functools.partial):
+        inner = inner.func
+    if not callable(inner):
+        raise TypeError(f"{function!r} is not a function")
+    if not inspect.isroutine(inner):
+        inner = type(inner).__call__
+    if inspect.isgeneratorfunction(inner) or inspect.isasyncgenfunction(inner):
+        raise TypeError(f"{function!r} is a generator, so calling it would not run it; remove the `yield`")
+    if inspect.iscoroutinefunction(inner) and not awaited:
+        raise TypeError(f"{function!r} is an async function, so calling it would not run it; use z4.AsyncClient")
+    if not inspect.iscoroutinefunction(inner) and awaited:
+        raise TypeError(f"{function!r} is not an async function; use z4.Client for others")
+
+
 def rules(
     queue: str,
     timeout: float,
@@ -94,15 +113,17 @@ def rules(
 class _Stream:
     """A stream with a thread that reads it."""
 
-    def __init__(self, channel: grpc.Channel, first: pb.PullRequest, events: queue.SimpleQueue[Event]) -> None:
+    def __init__(self, cluster: Cluster, address: str, first: pb.PullRequest, events: queue.SimpleQueue[Event]) -> None:
+        self._endpoints = cluster.endpoints
         self._requests: queue.SimpleQueue[Optional[pb.PullRequest]] = queue.SimpleQueue()
         self._requests.put(first)
         self._events = events
-        self._call = _pull(channel)(iter(self._requests.get, None))
+        self._call = _pull(cluster.channel(address))(iter(self._requests.get, None), metadata=self._endpoints.metadata)
         threading.Thread(target=self._read, name="z4-stream", daemon=True).start()
 
     def _read(self) -> None:
         try:
+            self._endpoints.met(self._call.initial_metadata())
             for reply in self._call:
                 self._events.put(Replied(self, reply))
             self._events.put(Ended(self, None))
@@ -130,7 +151,7 @@ class _Worker:
         self.consumer = Consumer(
             rules,
             cluster.endpoints,
-            lambda address, first: _Stream(cluster.channel(address), first, self.events),
+            lambda address, first: _Stream(cluster, address, first, self.events),
             self._start,
             lambda: None,  # Python cannot end a thread. It ends with the process.
             self._look_around,
@@ -180,11 +201,11 @@ class _Worker:
     def _work(self) -> None:
         for key, task in iter(self._jobs.get, None):
             try:
-                verdict = returned(task, self._function(task))
+                finished = returned(key, task, self._function(task))
             except BaseException as error:  # Also SystemExit: it is the task that has failed, not this thread.
-                verdict = raised(task, error)
+                finished = Finished(key, raised(task, error))
             self._idle.release()
-            self.events.put(Finished(key, verdict))
+            self.events.put(finished)
 
 
 class Running:
@@ -203,7 +224,7 @@ class Running:
     def wait(self) -> List[Counts]:
         """Waits until all consumers have ended, and returns what each of them has done.
 
-        If the server will never serve one of them, all are stopped and its error is raised.
+        If one of them can never work, all are stopped and its error is raised.
         """
         for worker in self._workers:
             worker.thread.join()
@@ -250,15 +271,17 @@ def run(start: Callable[[], Running]) -> List[Counts]:
 class _AsyncStream:
     """A stream with a task that reads it and one that writes it."""
 
-    def __init__(self, channel: grpc.aio.Channel, first: pb.PullRequest, events: asyncio.Queue[Event]) -> None:
+    def __init__(self, cluster: AsyncCluster, address: str, first: pb.PullRequest, events: asyncio.Queue[Event]) -> None:
+        self._endpoints = cluster.endpoints
         self._requests: asyncio.Queue[Optional[pb.PullRequest]] = asyncio.Queue()
         self._requests.put_nowait(first)
         self._events = events
-        self._call = _pull(channel)()
+        self._call = _pull(cluster.channel(address))(metadata=self._endpoints.metadata)
         self._tasks = [asyncio.ensure_future(self._read()), asyncio.ensure_future(self._write())]
 
     async def _read(self) -> None:
         try:
+            self._endpoints.met(await self._call.initial_metadata())
             async for reply in self._call:
                 self._events.put_nowait(Replied(self, reply))
             self._events.put_nowait(Ended(self, None))
@@ -295,7 +318,7 @@ class _AsyncWorker:
         self.consumer = Consumer(
             rules,
             cluster.endpoints,
-            lambda address, first: _AsyncStream(cluster.channel(address), first, self.events),
+            lambda address, first: _AsyncStream(cluster, address, first, self.events),
             self._start,
             self._abandon,
             self._look_around,
@@ -326,14 +349,14 @@ class _AsyncWorker:
 
     async def _work(self, key: int, task: Task) -> None:
         try:
-            verdict = returned(task, await self._function(task))
+            finished = returned(key, task, await self._function(task))
         except asyncio.CancelledError:
             # It did not end in time, and was given back.
-            verdict = pb.Settlement(release=pb.Release())
+            finished = Finished(key, pb.Settlement(release=pb.Release()))
         except Exception as error:
-            verdict = raised(task, error)
+            finished = Finished(key, raised(task, error))
         del self._jobs[key]
-        self.events.put_nowait(Finished(key, verdict))
+        self.events.put_nowait(finished)
 
     def _abandon(self) -> None:
         for job in self._jobs.values():
@@ -356,7 +379,7 @@ class AsyncRunning:
     async def wait(self) -> List[Counts]:
         """Waits until all consumers have ended, and returns what each of them has done.
 
-        If the server will never serve one of them, all are stopped and its error is raised.
+        If one of them can never work, all are stopped and its error is raised.
         """
         pending = {worker.task for worker in self._workers}
         while pending:

@@ -25,6 +25,7 @@ from urllib.parse import quote
 from z4 import wire_pb2 as wire
 from z4._calls import Call, Cluster, Effect, Method
 from z4._convert import Seconds, seconds
+from z4._endpoints import Addresses, listed, parse
 from z4._values import Value, dump, load
 from z4.errors import CheckFirst, Error, FixRequest
 
@@ -58,8 +59,9 @@ class DistributedDict(MutableMapping[str, Value]):
 
     Reading returns a copy. If you change it, such as with `d["list"].append(1)`, nothing is stored. Assign it again.
 
-    One address is enough: the other hosts are learned from the first one that answers. If a host dies during an
-    assignment, it is repeated. Several threads may use one `DistributedDict`.
+    One address is enough: the other hosts are learned from the first one that answers. `host` can also be a
+    list, such as `["a:6355", "b:6355"]`; `port` is for those that have none. If a host dies during an assignment, it is
+    repeated. Several threads may use one `DistributedDict`.
 
     `refresh` says how recent reads are:
 
@@ -73,7 +75,7 @@ class DistributedDict(MutableMapping[str, Value]):
 
     def __init__(
         self,
-        host: str = "localhost",
+        host: Addresses = "localhost",
         port: int = 6355,
         name: str = "default",
         *,
@@ -83,8 +85,9 @@ class DistributedDict(MutableMapping[str, Value]):
     ) -> None:
         if refresh not in ("always", "on_request", "reads", "seconds"):
             raise FixRequest(f"refresh cannot be {refresh!r}; it can be always, on_request, reads or seconds")
-        address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-        self._cluster = Cluster([address], seconds(timeout))
+        # Only an IPv6 address has several colons, and it has no port then.
+        bare = (f"[{each}]" if each.count(":") > 1 and not set(each) & set("[/") else each for each in listed(host))
+        self._cluster = Cluster([parse(each, port) for each in bare], seconds(timeout))
         self._prefix = f"/z4/dict/{quote(name, safe='')}/".encode()
         # The first key that does not begin with the prefix: `0` comes after `/`.
         self._end = self._prefix[:-1] + b"0"

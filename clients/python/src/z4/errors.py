@@ -118,11 +118,12 @@ _NOT_SENT = (
     "failed to connect",
     "DNS resolution failed",
     "Name resolution",
+    "errors resolving",
     "connections to all backends failing",
 )
 """How gRPC says that there was no connection, so that the call was not sent."""
 
-_ABOUT_HOST = {"UNREACHABLE", "DRAINING", "STARTING", "NOT_JOINED", "NO_REPLICA", "DEADLINE_EXCEEDED"}
+_ABOUT_HOST = {"UNREACHABLE", "DRAINING", "STARTING", "NOT_JOINED", "OTHER_CLUSTER", "NO_REPLICA", "DEADLINE_EXCEEDED"}
 """Reasons that speak of one host. Another one may do better."""
 
 
