@@ -163,11 +163,12 @@ impl<'a> Details<'a> {
     }
 }
 
-/// Reads the tasks of one queue, in all states.
+/// Reads the tasks of one queue.
 pub struct Scan<'a> {
     store: &'a dyn Read,
     queue: u32,
     time: Time,
+    states: TaskStates,
 }
 
 impl<'a> Scan<'a> {
@@ -180,7 +181,18 @@ impl<'a> Scan<'a> {
     /// If storage fails.
     pub fn of(store: &'a dyn Read, queue: &QueueName) -> Result<Option<Self>, Fault> {
         let Some(number) = queue_number(store, queue)? else { return Ok(None) };
-        Ok(Some(Self { store, queue: number, time: time(store, BucketId::of(queue))? }))
+        Ok(Some(Self {
+            store,
+            queue: number,
+            time: time(store, BucketId::of(queue))?,
+            states: TaskStates::ALL,
+        }))
+    }
+
+    /// Returns a scan that finds only the tasks in these states. It does not read the indexes of the others.
+    #[must_use]
+    pub fn only(self, states: TaskStates) -> Self {
+        Self { states, ..self }
     }
 
     /// Returns the first `limit` tasks of a range, in order.
@@ -195,7 +207,7 @@ impl<'a> Scan<'a> {
         let mut first =
             First { limit, end, kept: Vec::with_capacity(limit), sort_at: limit, malformed: None };
         let until = Millis(end.0.0.saturating_add(u64::from(range.end.rank > 0)));
-        let all = ListFilter { states: TaskStates::ALL, ..ListFilter::OPEN };
+        let all = ListFilter { states: self.states, ..ListFilter::OPEN };
         gather(self.store, self.queue, &all, range.start.in_queue(self.queue), until, self.time, &mut first)?;
         first.sort();
         Ok(first.kept)
