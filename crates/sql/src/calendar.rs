@@ -3,10 +3,10 @@
 //! Inside the engine a time is a number of microseconds since 1970, so SQLite compares and sorts times as integers.
 //!
 //! # Caveats
-//! - MySQL reads almost anything as a date, such as `22@4@16` or `2022-00-00`. We read the usual forms and refuse
-//!   the others, because guessing differently from MySQL would give a wrong answer.
+//! - MySQL reads almost anything as a date, such as `22@4@16` or `2022-00-00`. We read only the usual forms.
+//!   Any other is an error in a statement, and NULL in a row.
 
-use crate::error::{Error, Result, refuse};
+use crate::error::{Error, Result};
 
 pub(crate) const SECOND: i64 = 1_000_000;
 pub(crate) const MINUTE: i64 = 60 * SECOND;
@@ -173,15 +173,42 @@ pub(crate) fn week(micros: i64, mode: i64) -> (i64, i64) {
     (year, (days - first_week(year, mode)).div_euclid(7) + 1)
 }
 
-/// Reads a date with or without a time. Returns `None` if MySQL would not accept it either.
+/// Reads a date with or without a time, and converts it to UTC if it has an offset. Returns `None` if MySQL would not
+/// accept it either.
 pub(crate) fn parse(text: &str) -> Result<Option<i64>> {
     if !text.contains(|c: char| c.is_ascii_digit()) {
         return Ok(None);
     }
-    match parse_civil(text.trim_matches(' ')) {
-        Some(civil) if civil.year > 0 && civil.month > 0 && civil.day > 0 => Ok(civil.to_micros()),
-        _ => refuse(format!("the date '{text}': write it as '2022-04-16 06:00:00', in UTC")),
+    let (local, offset) = split_offset(text.trim_ascii());
+    match parse_civil(local) {
+        Some(civil) if civil.year > 0 && civil.month > 0 && civil.day > 0 => {
+            let years = new_year(1) * DAY..new_year(10_000) * DAY;
+            Ok(civil.to_micros().map(|micros| micros - offset).filter(|utc| years.contains(utc)))
+        }
+        _ => Err(Error::unreadable(format!("the date '{text:.100}': write it as '2022-04-16 06:00:00'"))),
     }
+}
+
+/// Takes `Z`, `UTC`, `+02:00`, `+0200` or `+02` off the end of a time, and returns how far that is ahead of UTC.
+fn split_offset(text: &str) -> (&str, i64) {
+    let text = text.strip_suffix(['Z', 'z']).or(text.strip_suffix(" UTC")).unwrap_or(text);
+    let split = || {
+        let (local, offset) = text.split_at(text.rfind(['+', '-'])?);
+        let offset = match offset.len() {
+            3 => format!("{offset}:00"),
+            5 => format!("{}:{}", offset.get(..3)?, offset.get(3..)?),
+            _ => offset.to_owned(),
+        };
+        Some((local.trim_end(), parse_offset(&offset).filter(|_| local.contains(':'))?))
+    };
+    split().unwrap_or((text, 0))
+}
+
+/// Reads an offset such as `+02:00`, and returns how far it is ahead of UTC.
+pub(crate) fn parse_offset(text: &str) -> Option<i64> {
+    let offset = parse_duration(text.strip_prefix('+').unwrap_or(text))?;
+    (text.starts_with(['+', '-']) && text.len() <= 6 && (1 - 14 * HOUR..=14 * HOUR).contains(&offset))
+        .then_some(offset)
 }
 
 fn parse_civil(text: &str) -> Option<Civil> {
@@ -191,7 +218,6 @@ fn parse_civil(text: &str) -> Option<Civil> {
         return Some(Civil { year, month, day, hour: part(8), minute: part(10), second: part(12), micro: 0 });
     }
     let (date, time) = text.split_once([' ', 'T']).unwrap_or((text, "0"));
-    let time = time.strip_suffix('Z').or(time.strip_suffix("+00:00")).unwrap_or(time);
     let mut parts = date.splitn(3, ['-', '/']);
     let year = digits(parts.next().filter(|year| year.len() == 4)?, 4)?;
     Some(Civil {
@@ -221,27 +247,10 @@ pub(crate) fn parse_duration(text: &str) -> Option<i64> {
 
 /// Reads a duration, or the time of day of a date with a time.
 pub(crate) fn parse_time(text: &str) -> Result<i64> {
-    let of_day = || Some(parse_civil(text).filter(|_| text.contains(':'))?.to_micros()?.rem_euclid(DAY));
+    let of_day = || Some(parse(text).ok()?.filter(|_| text.contains(':'))?.rem_euclid(DAY));
     parse_duration(text)
         .or_else(of_day)
-        .ok_or_else(|| Error::unsupported(format!("the time '{text}': write it as '06:30:00'")))
-}
-
-/// Returns how far a time zone is ahead of UTC.
-pub(crate) fn zone_offset(zone: &str) -> Result<i64> {
-    if ["SYSTEM", "UTC", "GMT", "Etc/UTC"].iter().any(|name| name.eq_ignore_ascii_case(zone)) {
-        return Ok(0);
-    }
-    match parse_duration(zone.strip_prefix('+').unwrap_or(zone)) {
-        Some(offset)
-            if zone.starts_with(['+', '-'])
-                && zone.len() <= 6
-                && (1 - 13 * HOUR..=13 * HOUR).contains(&offset) =>
-        {
-            Ok(offset)
-        }
-        _ => refuse(format!("the time zone '{zone}': use an offset such as '+02:00'")),
-    }
+        .ok_or_else(|| Error::unreadable(format!("the time '{text:.100}': write it as '06:30:00'")))
 }
 
 fn digits(text: &str, length_max: usize) -> Option<i64> {

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::collation;
 use crate::error::{Error, Result};
 use crate::session::{INFORMATION_SCHEMA, Session, Z4};
 use crate::tables::Table;
@@ -170,10 +171,11 @@ fn columns(_: &Session) -> Vec<Row> {
     rows
 }
 
+/// We do not know the cardinality, but Oracle's ODBC driver crashes on NULL.
 fn keys(_: &Session) -> Vec<Row> {
     let fixed = "CONSTRAINT_CATALOG=def CONSTRAINT_SCHEMA=z4 CONSTRAINT_NAME=PRIMARY ORDINAL_POSITION=1 \
         ENFORCED=YES NON_UNIQUE=0 INDEX_SCHEMA=z4 INDEX_NAME=PRIMARY SEQ_IN_INDEX=1 COLLATION=A NULLABLE= \
-        INDEX_TYPE=BTREE COMMENT= INDEX_COMMENT= IS_VISIBLE=YES";
+        CARDINALITY=0 INDEX_TYPE=BTREE COMMENT= INDEX_COMMENT= IS_VISIBLE=YES";
     all()
         .filter_map(|table| {
             Some(table.row(fixed, &[("COLUMN_NAME", table.key()?), ("CONSTRAINT_TYPE", "PRIMARY KEY")]))
@@ -181,7 +183,8 @@ fn keys(_: &Session) -> Vec<Row> {
         .collect()
 }
 
-fn collations(_: &Session) -> Vec<Row> {
+/// Returns the character sets, each with its default collation.
+fn character_sets(_: &Session) -> Vec<Row> {
     let sets = [
         ("binary", "CHARACTER_SET_NAME=binary ID=63 MAXLEN=1 DESCRIPTION=Bytes"),
         ("utf8mb4_bin", "CHARACTER_SET_NAME=utf8mb4 ID=46 MAXLEN=4 DESCRIPTION=UTF-8"),
@@ -191,6 +194,15 @@ fn collations(_: &Session) -> Vec<Row> {
         [row(fixed, &[("COLLATION_NAME", name), ("DEFAULT_COLLATE_NAME", name)]), common.clone()].concat()
     })
     .into()
+}
+
+fn collations(session: &Session) -> Vec<Row> {
+    let others = collation::NAMES.map(|(name, id)| {
+        let padding = if name.contains("0900") { "NO PAD" } else { "PAD SPACE" };
+        let values = [("COLLATION_NAME", name), ("ID", &id.to_string()), ("PAD_ATTRIBUTE", padding)];
+        row("CHARACTER_SET_NAME=utf8mb4 IS_DEFAULT= IS_COMPILED=Yes SORTLEN=1", &values)
+    });
+    character_sets(session).into_iter().chain(others).collect()
 }
 
 fn engines(_: &Session) -> Vec<Row> {
@@ -225,7 +237,7 @@ const LISTINGS: &[Listing] = &[
     Listing {
         name: "CHARACTER_SETS",
         columns: "CHARACTER_SET_NAME DEFAULT_COLLATE_NAME DESCRIPTION MAXLEN#",
-        rows: collations,
+        rows: character_sets,
     },
     Listing {
         name: "CHECK_CONSTRAINTS",

@@ -16,16 +16,21 @@
 
 mod aggregates;
 mod arithmetic;
+mod assignments;
 mod calls;
 mod conditions;
 mod expressions;
 mod from;
+mod preview;
 mod pushdown;
 mod query;
+mod rollup;
 mod scope;
+mod select;
 mod task_keys;
 mod times;
 mod typed;
 
+pub(crate) use preview::PREVIEW_ROWS_MAX;
 pub(crate) use query::{Compiled, compile};
 pub(crate) use scope::Context;

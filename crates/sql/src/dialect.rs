@@ -75,7 +75,11 @@ impl Tokens {
                 Token::Comma | Token::Number(..) | Token::SingleQuotedString(_) | Token::Placeholder(_)
             ));
             *token = match &*token {
-                Token::SemiColon => return refuse("several statements in one query: send them one by one"),
+                Token::SemiColon => {
+                    return refuse(
+                        "several statements here: turn on the driver's option for that, and do not prepare them",
+                    );
+                }
                 Token::StringConcat if session.has_mode("PIPES_AS_CONCAT") => {
                     return refuse("|| under PIPES_AS_CONCAT: use CONCAT()");
                 }

@@ -8,6 +8,9 @@ use std::fmt::Display;
 /// The result of anything in this crate that can fail.
 pub type Result<T> = std::result::Result<T, Error>;
 
+/// The number of [`Error::unreadable`].
+pub(crate) const UNREADABLE: u16 = 1292;
+
 /// Why a statement failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
@@ -40,6 +43,13 @@ impl Error {
     pub(crate) fn unsupported(what: impl Display) -> Self {
         let what: String = what.to_string().chars().take(400).collect();
         Self::new(1235, "42000", format!("z4 does not support {what}"))
+    }
+
+    /// Says that a function cannot read a value. If the value is a constant, it is a mistake in the statement, and the
+    /// statement fails. If it comes from a row, the function returns NULL, so that one odd task spoils no search.
+    pub(crate) fn unreadable(what: impl Display) -> Self {
+        let what: String = what.to_string().chars().take(400).collect();
+        Self::new(UNREADABLE, "22007", format!("z4 cannot read {what}"))
     }
 
     pub(crate) fn syntax(what: impl Display) -> Self {

@@ -12,7 +12,8 @@ use crate::compile::Compiled;
 use crate::error::Result;
 use crate::running;
 use crate::source::{Bounds, Order, Scan};
-use crate::sqlite::{Plan, READS, Reads};
+use crate::sqlite::{NO_END_MS, Plan, READS, Reads};
+use crate::tables::Table;
 use crate::value::{Column, Type, Value};
 
 /// One row of the answer.
@@ -39,8 +40,7 @@ pub(crate) fn explain(connection: &Connection, query: &Compiled, rows_max: u64) 
         plan.check(&reads.plans)?;
         bounded.extend(plan.bounded_columns().into_iter().map(|column| (table, column)));
         let scans = reads.explained.iter().flatten().filter(|(of, _)| *of == index);
-        let mut found: Vec<_> =
-            scans.map(|(_, scan)| (running::source().shards(scan), describe(scan))).collect();
+        let mut found: Vec<_> = scans.map(|(_, scan)| (shards(scan), describe(scan))).collect();
         found.dedup();
         if found.is_empty() {
             found.push((String::new(), unreached(plan)));
@@ -82,6 +82,12 @@ fn unreached(plan: &Plan) -> String {
     }
 }
 
+fn shards(scan: &Scan) -> String {
+    let has_no_queue = matches!(&scan.bounds, Bounds::Times { queue, .. } if queue.is_empty());
+    let everywhere = Scan { table: Table::Queues, bounds: Bounds::All, ..scan.clone() };
+    running::source().shards(if has_no_queue { &everywhere } else { scan })
+}
+
 fn describe(scan: &Scan) -> String {
     let time = |ms: u64| {
         let mut text = Vec::new();
@@ -92,11 +98,17 @@ fn describe(scan: &Scan) -> String {
         Bounds::All => "all rows".to_owned(),
         Bounds::Queue(queue) => format!("queue '{queue}'"),
         Bounds::Times { queue, from_ms, to_ms } => {
-            format!("queue '{queue}', deliver_at from {} to {}", time(*from_ms), time(*to_ms))
+            let queue = if queue.is_empty() { "every queue".to_owned() } else { format!("queue '{queue}'") };
+            match (*from_ms, *to_ms) {
+                (0, NO_END_MS) => queue,
+                (from_ms, NO_END_MS) => format!("{queue}, deliver_at from {}", time(from_ms)),
+                (from_ms, to_ms) => format!("{queue}, deliver_at from {} to {}", time(from_ms), time(to_ms)),
+            }
         }
         Bounds::Id(id) => format!("id '{id}'"),
         Bounds::TaskKey { queue, key } => format!("queue '{queue}', task_key '{key}'"),
-        Bounds::Keys { from, to } => {
+        Bounds::Keys { from, to: None } => format!("keys from '{}'", from.escape_ascii()),
+        Bounds::Keys { from, to: Some(to) } => {
             format!("keys from '{}' to before '{}'", from.escape_ascii(), to.escape_ascii())
         }
     };
@@ -107,7 +119,10 @@ fn describe(scan: &Scan) -> String {
     };
     let pairs: Vec<_> =
         scan.metadata.iter().map(|(name, text)| format!(", metadata '{name}' is '{text}'")).collect();
+    let states =
+        if scan.states.is_empty() { String::new() } else { format!(", only {}", scan.states.join(" and ")) };
     bounds
+        + &states
         + &pairs.concat()
         + order
         + &scan.limit.map(|limit| format!(", at most {limit} rows")).unwrap_or_default()

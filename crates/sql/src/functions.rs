@@ -4,6 +4,8 @@
 //! never looks at a type. It never sees a NULL either: if an argument is NULL, so is the result. Functions are pure,
 //! and the compiler calls them itself when all arguments are constants.
 //!
+//! A function that cannot read a value says so with `Error::unreadable`. For a value from a row, that means NULL.
+//!
 //! To add one of MySQL's functions, add a line to the table of its topic and some statements to the corpus. A name that
 //! starts with `_` is a building block for the compiler, and statements cannot call it.
 
@@ -13,6 +15,7 @@ mod documents;
 mod formats;
 mod numbers;
 mod patterns;
+mod regexes;
 mod texts;
 
 use std::collections::BTreeMap;
@@ -24,6 +27,7 @@ pub(crate) use texts::hex;
 
 /// All functions, by their names in lower case.
 pub(crate) static FUNCTIONS: LazyLock<BTreeMap<&str, &Function>> = LazyLock::new(|| {
-    let topics = [dates::ALL, documents::ALL, formats::ALL, numbers::ALL, patterns::ALL, texts::ALL];
+    let topics =
+        [dates::ALL, documents::ALL, formats::ALL, numbers::ALL, patterns::ALL, regexes::ALL, texts::ALL];
     topics.into_iter().flatten().map(|function| (function.name, function)).collect()
 });

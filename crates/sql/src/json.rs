@@ -2,14 +2,20 @@
 //!
 //! A filter on metadata looks at a million documents, so we build no trees. A value is a slice of its document's text.
 //! That is only simple because an expression of type JSON is always valid: metadata is written by z4, and any other
-//! text passes through [`normalize`] first.
+//! text passes through [`normalize`] first, which also writes it as MySQL would.
+
+mod normal;
+mod order;
 
 use std::borrow::Cow;
 
+pub(crate) use normal::{normalize, show_double, sort_members};
+pub(crate) use order::sort_key;
+
 use crate::error::{Error, Result, refuse};
 
-/// How deep arrays and objects may nest. MariaDB has the same limit.
-const DEPTH_MAX: usize = 31;
+/// How deep arrays and objects may nest. MySQL has the same limit.
+const DEPTH_MAX: usize = 100;
 
 /// Appends a text as a JSON string, with its quotes.
 pub fn write_json_string(text: &str, out: &mut String) {
@@ -25,7 +31,7 @@ pub fn write_json_string(text: &str, out: &mut String) {
             b'\t' => out.push_str("\\t"),
             8 => out.push_str("\\b"),
             12 => out.push_str("\\f"),
-            other => out.push_str(&format!("\\u{other:04X}")),
+            other => out.push_str(&format!("\\u{other:04x}")),
         }
         rest = &rest[at + 1..];
     }
@@ -33,56 +39,12 @@ pub fn write_json_string(text: &str, out: &mut String) {
     out.push('"');
 }
 
-/// Returns the document with one space after each comma and colon, or `None` if it is not JSON.
-pub(crate) fn normalize(text: &str) -> Option<String> {
-    let mut out = String::with_capacity(text.len() + 16);
-    copy_value(text, 0, &mut out)?.is_empty().then_some(out)
-}
-
-/// Checks and copies the first value. Returns what follows it.
-fn copy_value<'a>(text: &'a str, depth: usize, out: &mut String) -> Option<&'a str> {
-    let text = text.trim_ascii_start();
-    let close = match text.bytes().next()? {
-        b'[' | b'{' if depth == DEPTH_MAX => return None,
-        b'[' => ']',
-        b'{' => '}',
-        _ => {
-            let (scalar, rest) = text.split_at_checked(value_length(text.as_bytes()))?;
-            out.push_str(scalar);
-            return is_scalar(scalar).then_some(rest.trim_ascii_start());
-        }
-    };
-    out.push_str(&text[..1]);
-    let mut rest = text[1..].trim_ascii_start();
-    let mut more = !rest.starts_with(close);
-    while more {
-        if close == '}' {
-            rest.trim_ascii_start().strip_prefix('"')?;
-            rest = copy_value(rest, depth + 1, out)?.strip_prefix(':')?;
-            out.push_str(": ");
-        }
-        rest = copy_value(rest, depth + 1, out)?;
-        more = rest.starts_with(',');
-        if more {
-            rest = &rest[1..];
-            out.push_str(", ");
-        }
+/// Returns the depth of the children of a value. A recursive query can build documents of any depth.
+pub(crate) fn deeper(depth: usize) -> Result<usize> {
+    if depth > DEPTH_MAX {
+        return Err(Error::new(3157, "22032", "The JSON document exceeds the maximum depth"));
     }
-    out.push(close);
-    Some(rest.strip_prefix(close)?.trim_ascii_start())
-}
-
-fn is_scalar(text: &str) -> bool {
-    if text.starts_with('"') {
-        return text.bytes().all(|byte| byte >= 0x20) && string(text).is_some();
-    }
-    let digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
-    let number = text.strip_prefix('-').unwrap_or(text);
-    let (number, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
-    let parts = [whole, fraction, exponent.strip_prefix(['+', '-']).unwrap_or(exponent)];
-    matches!(text, "true" | "false" | "null")
-        || parts.into_iter().all(digits) && (whole == "0" || !whole.starts_with('0'))
+    Ok(depth + 1)
 }
 
 /// Returns the length of the first string with its quotes. It exceeds the text if the string does not end.

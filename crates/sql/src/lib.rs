@@ -13,14 +13,15 @@
 //! ```
 //!
 //! # Invariants
-//! - An answer equals MariaDB's, apart from the differences listed in docs/guide/sql-dialect.md. The tests compare
+//! - An answer equals MySQL 8's, apart from the differences listed in docs/guide/sql-dialect.md. The tests compare
 //!   the two on a corpus of statements.
-//! - `tasks` and `kv` are never read without bounds.
+//! - `tasks` is read without bounds only for a preview or a count. Anything else must ask for `all_tasks`.
 //! # Not here
 //! - The wire protocol, threads, clocks and shards. The SQL door has them, and passes a [`Source`] in.
 
 mod calendar;
 mod catalog;
+mod collation;
 mod compile;
 mod dialect;
 mod engine;
@@ -30,6 +31,7 @@ mod functions;
 mod json;
 mod number;
 mod running;
+mod script;
 mod session;
 mod show;
 mod source;
@@ -37,14 +39,16 @@ mod sqlite;
 mod statement;
 mod tables;
 mod value;
+mod zone;
 
 pub use calendar::Civil;
 pub use dialect::STATEMENT_BYTES_MAX;
 pub use engine::{Engine, Limits, Outcome, Prepared, STACK_BYTES};
 pub use error::{Error, Result};
 pub use json::write_json_string;
+pub use script::split_statements;
 pub use session::{SERVER_VERSION, Session};
-pub use source::{Bounds, Order, RowBudget, Rows, Scan, Sink, Source};
+pub use source::{Bounds, Order, RowBudget, Rows, Scan, Sink, Source, TASK_STATES};
 pub use sqlite::{METADATA_PAIRS_MAX, limit_memory};
 pub use tables::Table;
 pub use value::{Column, Type, Value};

@@ -145,3 +145,27 @@ pub(crate) fn numeric_prefix(text: &str) -> &str {
     }
     &text[..end]
 }
+
+/// Appends bytes that sort as the number in a text does, however many digits it has. Doubles would not do for this:
+/// they have 16 digits, so thousands of ids of 19 digits are the same double.
+pub(crate) fn write_sort_key(number: &str, key: &mut Vec<u8>) {
+    let unsigned = number.trim_start_matches(['+', '-']);
+    let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let digits = [whole, fraction].concat();
+    let significant = digits.trim_start_matches('0');
+    if significant.is_empty() {
+        return key.push(1);
+    }
+    let exponent = exponent.parse().unwrap_or(if exponent.starts_with('-') { i32::MIN } else { i32::MAX });
+    let magnitude = i64::from(exponent) + significant.len() as i64 - fraction.len() as i64;
+    let size = (magnitude ^ i64::MIN).to_be_bytes().into_iter();
+    let size = size.chain(significant.trim_end_matches('0').bytes()).chain([0]);
+    if number.starts_with('-') {
+        key.push(0);
+        key.extend(size.map(|byte| !byte));
+    } else {
+        key.push(2);
+        key.extend(size);
+    }
+}

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::calendar::zone_offset;
 use crate::error::{Error, Result, refuse};
 use crate::functions::{Cell, borrow};
 use crate::value::Type;
+use crate::zone::is_utc;
 
 /// The version that we announce. Clients choose their statements by it.
 pub const SERVER_VERSION: &str = "8.0.36-z4";
@@ -37,8 +37,9 @@ const FIXED: &str = "auto_increment_increment=1 auto_increment_offset=1 characte
     collation_database=utf8mb4_bin collation_server=utf8mb4_bin default_storage_engine=z4 default_week_format=0 \
     div_precision_increment=4 error_count=0 gtid_mode=OFF have_ssl=NO hostname= init_connect= lc_time_names=en_US \
     license=MIT/Apache-2.0 log_bin=OFF lower_case_table_names=2 max_allowed_packet=16777216 net_buffer_length=16384 \
-    performance_schema=OFF protocol_version=10 query_cache_size=0 query_cache_type=OFF read_only=ON server_id=1 \
-    socket= system_time_zone=UTC version= version_comment=z4 version_compile_os=Linux warning_count=0 z4_freshness=";
+    max_connections=2000 performance_schema=OFF protocol_version=10 query_cache_size=0 query_cache_type=OFF \
+    read_only=ON server_id=1 socket= system_time_zone=UTC version= version_comment=z4 version_compile_os=Linux \
+    warning_count=0 z4_freshness=";
 
 /// The parts of `sql_mode` that we obey, or that do not change what a query returns.
 const MODES: &str = "ANSI_QUOTES ERROR_FOR_DIVISION_BY_ZERO IGNORE_SPACE NO_AUTO_CREATE_USER NO_AUTO_VALUE_ON_ZERO \
@@ -202,7 +203,8 @@ impl Session {
             }
             // Drivers always ask for some collation. The variable goes on telling which one holds.
             ("collation_connection", ..) => default.to_owned(),
-            ("time_zone", ..) if zone_offset(value) != Ok(0) => {
+            // The columns would stay in UTC, so `deliver_at < NOW()` would be wrong by some hours.
+            ("time_zone", ..) if !is_utc(value) => {
                 return refuse(format!("the time zone '{value}': times are in UTC, use CONVERT_TZ()"));
             }
             ("sql_mode", ..) => modes(&upper)?,

@@ -57,6 +57,10 @@ impl RowBudget {
     }
 }
 
+/// The states that a task can have.
+pub const TASK_STATES: [&str; 8] =
+    ["scheduled", "due", "blocked", "leased", "dead", "done", "cancelled", "expired"];
+
 /// Which rows and columns of a table to read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Scan {
@@ -72,6 +76,8 @@ pub struct Scan {
     pub limit: Option<u64>,
     /// Names with values. The source may skip a task whose metadata lacks one of them. The engine checks them again.
     pub metadata: Rc<[(String, String)]>,
+    /// Unless this is empty, the source may skip a task whose state is none of these. The engine checks it again.
+    pub states: Rc<[String]>,
 }
 
 impl Scan {
@@ -103,7 +109,7 @@ pub enum Bounds {
         queue: String,
         /// The first millisecond since 1970.
         from_ms: u64,
-        /// The last millisecond.
+        /// The last millisecond. It may be later than any date.
         to_ms: u64,
     },
     /// The task with this id. The text may be anything.
@@ -119,8 +125,8 @@ pub enum Bounds {
     Keys {
         /// The first key.
         from: Vec<u8>,
-        /// The first key after the range.
-        to: Vec<u8>,
+        /// The first key after the range, or `None` if it has no end.
+        to: Option<Vec<u8>>,
     },
 }
 

@@ -20,10 +20,10 @@ use rusqlite::{Connection, OpenFlags};
 
 pub(crate) use cursor::{READS, Reads};
 pub use plan::METADATA_PAIRS_MAX;
-pub(crate) use plan::Plan;
+pub(crate) use plan::{NO_END_MS, Plan};
 
-use crate::error::Result;
-use crate::functions::{FUNCTIONS, VALUE_BYTES_MAX};
+use crate::error::{Result, UNREADABLE};
+use crate::functions::{Cell, FUNCTIONS, VALUE_BYTES_MAX};
 use crate::running;
 
 /// How many instructions SQLite runs before it asks whether to go on: some tens of microseconds.
@@ -51,12 +51,16 @@ pub(crate) fn open() -> Result<Connection> {
         connection.create_scalar_function(name.as_str(), arguments, flags, move |context| {
             let values = (0..context.len()).map(|at| context.get_raw(at));
             let mut few = [ValueRef::Null; 3];
-            running::callback(|| match few.get_mut(..values.len()) {
+            let call = || match few.get_mut(..values.len()) {
                 Some(few) => {
                     few.iter_mut().zip(values).for_each(|(slot, value)| *slot = value);
                     function.call(few)
                 }
                 None => function.call(&values.collect::<Vec<_>>()),
+            };
+            running::callback(|| match call() {
+                Err(error) if error.code == UNREADABLE => Ok(Cell::Null),
+                result => result,
             })
         })?;
     }

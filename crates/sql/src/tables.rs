@@ -13,6 +13,8 @@ const TIME: Type = Type::DateTime(3);
 pub enum Table {
     /// Tasks, including the finished ones that are kept.
     Tasks,
+    /// The same rows, but a query needs no bounds. A source is asked for `Tasks` instead, queue by queue.
+    AllTasks,
     /// Queues, with their counters and effective settings.
     Queues,
     /// The groups of each queue.
@@ -37,8 +39,9 @@ pub enum Table {
 
 impl Table {
     /// The tables of the database `z4`. The list of connections is in `information_schema` instead.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Tasks,
+        Self::AllTasks,
         Self::Queues,
         Self::Groups,
         Self::Schedules,
@@ -54,6 +57,7 @@ impl Table {
     pub fn name(self) -> &'static str {
         match self {
             Self::Tasks => "tasks",
+            Self::AllTasks => "all_tasks",
             Self::Queues => "queues",
             Self::Groups => "groups",
             Self::Schedules => "schedules",
@@ -70,7 +74,7 @@ impl Table {
     /// Returns the names and types of the columns. There are at most 63.
     pub fn columns(self) -> &'static [(&'static str, Type)] {
         match self {
-            Self::Tasks => TASKS,
+            Self::Tasks | Self::AllTasks => TASKS,
             Self::Queues => QUEUES,
             Self::Groups => GROUPS,
             Self::Schedules => SCHEDULES,
@@ -89,10 +93,15 @@ impl Table {
         self.columns().iter().position(|column| column.0 == name)
     }
 
-    /// Returns the column that identifies a row, for the two tables that are too large to read whole.
+    /// Returns the table that a source is asked for.
+    pub(crate) fn stored(self) -> Self {
+        if self == Self::AllTasks { Self::Tasks } else { self }
+    }
+
+    /// Returns the column that identifies a row, for the tables that can be very large.
     pub(crate) fn primary_key(self) -> Option<usize> {
         match self {
-            Self::Tasks => self.column("id"),
+            Self::Tasks | Self::AllTasks => self.column("id"),
             Self::Kv => self.column("key"),
             _ => None,
         }
@@ -101,7 +110,10 @@ impl Table {
     /// Returns the comment that tools show beside the table.
     pub(crate) fn comment(self) -> &'static str {
         match self {
-            Self::Tasks => "Tasks, including the finished ones that are kept",
+            Self::Tasks => {
+                "Tasks, including the finished ones that are kept. A query must name queues and dates"
+            }
+            Self::AllTasks => "The same rows as in tasks, for queries that name no queues or dates",
             Self::Queues => "Queues, with their counters and effective settings",
             Self::Groups => "The groups of each queue",
             Self::Schedules => "Schedules that create tasks",

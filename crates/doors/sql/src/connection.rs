@@ -3,6 +3,9 @@
 //! Commands are answered one after the other. If a command fails, the client gets an error packet and can go on. If a
 //! login fails or packets can no longer be told apart, it gets the error and the connection is closed.
 //!
+//! A query can have several statements if the client has asked for that. Drivers leave it off to make SQL injection
+//! harder. Each statement has its own result and its own limits, and the first error ends the query.
+//!
 //! While a statement runs on its thread, the connection passes its rows on and watches the socket. If the client
 //! leaves, the statement is stopped.
 
@@ -14,16 +17,16 @@ use std::time::Duration;
 
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use z4_sql::{Error, Outcome, Result, STATEMENT_BYTES_MAX, Session};
+use z4_sql::{Error, Outcome, Result, STATEMENT_BYTES_MAX, Session, split_statements};
 
 use crate::memory::Memory;
 use crate::prepared::{Bound, Prepared};
 use crate::processes::Process;
-use crate::results::{Form, Results};
+use crate::results::{Form, Results, for_client};
 use crate::statements::Statements;
 use crate::users::Users;
 use crate::wire::decode::{self, Command, Login};
-use crate::wire::encode::status;
+use crate::wire::encode::{STATUS_MORE_RESULTS, status};
 use crate::wire::socket::Socket;
 use crate::{errno, login};
 
@@ -53,6 +56,8 @@ pub(crate) async fn serve(
             socket: &mut socket,
             session,
             prepared,
+            multi_statements: false,
+            json_as_text: false,
         };
         process.killed.unless(connection.talk()).await?
     };
@@ -71,6 +76,10 @@ struct Connection<'a> {
     socket: &'a mut Socket,
     session: Session,
     prepared: Prepared,
+    /// Whether a query may have several statements.
+    multi_statements: bool,
+    /// Whether columns of JSON are announced as text.
+    json_as_text: bool,
 }
 
 impl Connection<'_> {
@@ -98,7 +107,9 @@ impl Connection<'_> {
         let (challenge, answer) = login::greet(self.socket, self.process.id).await?;
         let bad =
             || Error::new(1043, "08S01", "Bad handshake: use MySQL's protocol 4.1 or later, without TLS");
-        self.log_in(&decode::login(&answer).ok_or_else(bad)?, Some(challenge)).await
+        let login = decode::login(&answer).ok_or_else(bad)?;
+        (self.multi_statements, self.json_as_text) = (login.multi_statements, login.is_libmariadb);
+        self.log_in(&login, Some(challenge)).await
     }
 
     async fn log_in(&mut self, login: &Login<'_>, challenge: Option<[u8; 20]>) -> Result<()> {
@@ -116,11 +127,12 @@ impl Connection<'_> {
 
     async fn answer(&mut self, command: Command<'_>) -> Result<()> {
         match command {
-            Command::Query(text) => self.run(Bound::plain(statement(text)?), Form::Text).await?,
+            Command::Query(text) if self.multi_statements => self.run_each(&statement(text)?).await?,
+            Command::Query(text) => self.run(Bound::plain(statement(text)?), Form::Text, 0).await?,
             Command::Prepare(text) => self.prepare(statement(text)?).await?,
             Command::Execute { id, parameters } => {
                 let bound = self.prepared.bind(id, parameters, self.memory)?;
-                self.run(bound, Form::Binary).await?;
+                self.run(bound, Form::Binary, 0).await?;
             }
             // These two have no answer.
             Command::LongData { id, parameter, data } => self.prepared.add_piece(id, parameter, data),
@@ -148,8 +160,10 @@ impl Connection<'_> {
                 );
                 self.socket.say(|out| out.parts(&[text.as_bytes()]));
             }
-            // The only option allows several statements in one packet. Such a packet is refused when it comes.
-            Command::SetOption => self.socket.say(|out| out.eof(status(&self.session))),
+            Command::SetOption { multi_statements } => {
+                self.multi_statements = multi_statements;
+                self.socket.say(|out| out.eof(status(&self.session)));
+            }
             Command::Unknown(code) => {
                 return Err(Error::new(
                     1047,
@@ -169,9 +183,26 @@ impl Connection<'_> {
         self.socket.say(|out| out.ok(status(&self.session)));
     }
 
-    async fn run(&mut self, bound: Bound, form: Form) -> Result<()> {
-        let (mut results, mut parts) =
-            Results::new(form, status(&self.session), self.socket.next_packets(), self.memory.clone());
+    async fn run_each(&mut self, text: &str) -> Result<()> {
+        let mut statements = split_statements(text).peekable();
+        while let Some(statement) = statements.next() {
+            // Results must not pile up while the client does not read.
+            self.socket.flush_in_time().await.map_err(|_| errno::disconnected())?;
+            let more = if statements.peek().is_some() { STATUS_MORE_RESULTS } else { 0 };
+            self.run(Bound::plain(statement.into()), Form::Text, more).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs one statement. `flags` are added to the status in its answer.
+    async fn run(&mut self, bound: Bound, form: Form, flags: u8) -> Result<()> {
+        let (mut results, mut parts) = Results::new(
+            form,
+            self.json_as_text,
+            status(&self.session) | flags,
+            self.socket.next_packets(),
+            self.memory.clone(),
+        );
         let text = Arc::clone(&bound.text);
         let (outcome, rest) = {
             let running = self.statements.run(
@@ -199,10 +230,10 @@ impl Connection<'_> {
                 self.socket.queue(part);
             }
             let mut rest = rest.rest();
-            rest.eof(status(&self.session));
+            rest.eof(status(&self.session) | flags);
             return self.socket.send(rest);
         }
-        self.ok();
+        self.socket.say(|out| out.ok(status(&self.session) | flags));
         Ok(())
     }
 
@@ -222,7 +253,8 @@ impl Connection<'_> {
             self.statements.run(self.process, &mut self.session, &shown, move |engine, session, source| {
                 engine.prepare(session, &text, source)
             });
-        Ok(described.await?.value)
+        let prepared = described.await?.value;
+        Ok(z4_sql::Prepared { columns: for_client(&prepared.columns, self.json_as_text), ..prepared })
     }
 }
 

@@ -1,7 +1,7 @@
 //! The call `z4.v1.Sql/Query`, with which `z4t sql` runs a statement.
 //!
 //! Each call is like a short connection: it has a new session, shows up in the list of processes, and can be killed.
-//! The whole result is one message, so its size is limited.
+//! The whole result is one message, so its size is limited, and of several statements only the last may return rows.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status, async_trait};
 use z4_grpc::{Call, Door};
 use z4_proto::v1::query_response::{self, Cell, Kind, Row};
 use z4_proto::v1::{QueryRequest, QueryResponse, sql_server};
-use z4_sql::{Column, Result, Sink, Type, Value};
+use z4_sql::{Column, Error, Result, Sink, Type, Value, split_statements};
 
 use crate::errno;
 use crate::statements::Statements;
@@ -43,10 +43,15 @@ impl Queries {
         let (stale, left_ms) = (u8::from(request.stale), call.deadline.left().as_millis().max(1));
         let settings = format!("SET z4_stale = {stale}, max_execution_time = {left_ms}");
         let mut response = QueryResponse::default();
-        for statement in [settings, request.statement] {
-            let text = statement.clone();
+        for statement in [&*settings].into_iter().chain(split_statements(&request.statement)) {
+            if !response.columns.is_empty() {
+                let message =
+                    "only the last statement may return rows: send them one by one, or use the MySQL port";
+                return Err(Error::new(1235, "42000", message));
+            }
+            let text = statement.to_owned();
             let running =
-                self.statements.run(&process, &mut session, &statement, move |engine, session, source| {
+                self.statements.run(&process, &mut session, statement, move |engine, session, source| {
                     let mut result = Collected::default();
                     Ok((engine.run(session, &text, &[], source, &mut result)?, result.response))
                 });

@@ -19,8 +19,16 @@ pub(crate) enum Form {
     Binary,
 }
 
+/// Returns the columns as a client is told about them. MariaDB's server has no type for JSON, so some programs that use
+/// its library cannot read such a column. Its ODBC driver is one of them. They get text.
+pub(crate) fn for_client(columns: &[Column], json_as_text: bool) -> Vec<Column> {
+    let ty = |column: &Column| if json_as_text && column.ty == Type::Json { Type::Text } else { column.ty };
+    columns.iter().map(|column| Column { name: column.name.clone(), ty: ty(column) }).collect()
+}
+
 pub(crate) struct Results {
     form: Form,
+    json_as_text: bool,
     status: u8,
     types: Vec<Type>,
     packets: Packets,
@@ -32,12 +40,13 @@ impl Results {
     /// Returns a sink, and the receiver of all its parts but the last. Dropping the receiver ends the statement.
     pub(crate) fn new(
         form: Form,
+        json_as_text: bool,
         status: u8,
         packets: Packets,
         memory: Memory,
     ) -> (Self, mpsc::Receiver<(Packets, Share)>) {
         let (parts, receiver) = mpsc::channel(1);
-        (Self { form, status, types: Vec::new(), packets, memory, parts }, receiver)
+        (Self { form, json_as_text, status, types: Vec::new(), packets, memory, parts }, receiver)
     }
 
     /// Returns the last part.
@@ -49,7 +58,7 @@ impl Results {
 impl Sink for Results {
     fn columns(&mut self, columns: &[Column]) -> Result<()> {
         self.types = columns.iter().map(|column| column.ty).collect();
-        self.packets.head(columns, self.status);
+        self.packets.head(&for_client(columns, self.json_as_text), self.status);
         Ok(())
     }
 

@@ -148,7 +148,7 @@ fn request(scan: &Scan) -> ReadRequest {
         }
         Bounds::Id(id) => (None, Some(Which::TaskId(id))),
         Bounds::TaskKey { queue, key } => (Some(queue), Some(Which::TaskKey(key))),
-        Bounds::Keys { from, to } => (None, Some(Which::Keys(Keys { from, to }))),
+        Bounds::Keys { from, to } => (None, Some(Which::Keys(Keys { from, to: to.unwrap_or_default() }))),
     };
     let wanted = scan.table.columns().iter().enumerate().filter(|(at, _)| scan.wants(*at));
     let first = if scan.metadata.is_empty() { FIRST_ROWS } else { FIRST_SEARCHED_ROWS };
@@ -159,6 +159,7 @@ fn request(scan: &Scan) -> ReadRequest {
         rows,
         limit: scan.limit.unwrap_or(first).min(first) as u32,
         metadata: scan.metadata.iter().cloned().map(|(name, value)| Pair { name, value }).collect(),
+        states: scan.states.to_vec(),
         ..ReadRequest::default()
     }
 }

@@ -1,7 +1,8 @@
 //! Compiles aggregates and window functions.
 //!
 //! SQLite's COUNT, MIN, MAX and its window functions mean what MySQL's do, once all values of an expression have one
-//! type. SUM is ours, and AVG is a SUM divided by a COUNT.
+//! type. SUM and the variance are ours, and AVG is a SUM divided by a COUNT. JSON_ARRAYAGG is a GROUP_CONCAT in
+//! brackets.
 
 use sqlparser::ast::{
     Expr, FunctionArgumentClause, Ident, NamedWindowExpr, WindowFrameBound, WindowFrameUnits, WindowSpec,
@@ -9,6 +10,7 @@ use sqlparser::ast::{
 };
 
 use super::arithmetic::{arithmetic, is_exact};
+use super::calls::joined;
 use super::query::position;
 use super::scope::Compiler;
 use super::typed::{Typed, call, one_of, scale, unknown_function};
@@ -27,19 +29,28 @@ pub(super) struct Call<'a> {
 
 impl Call<'_> {
     pub(super) fn is_aggregate(&self) -> bool {
-        self.over.is_some() || matches!(self.name, "count" | "sum" | "avg" | "min" | "max" | "group_concat")
+        const NAMES: &str = "count sum avg min max group_concat json_arrayagg json_objectagg \
+                             std stddev stddev_pop stddev_samp variance var_pop var_samp";
+        self.over.is_some() || NAMES.split(' ').any(|name| name == self.name)
     }
 }
 
 impl Compiler<'_> {
     pub(super) fn aggregate(&mut self, call: &Call<'_>) -> Result<Typed> {
         self.scope().aggregated |= call.over.is_none();
+        self.scope().has_windows |= call.over.is_some();
         let having = self.scope().having.take();
+        // An aggregate sees the rows as they are, but a window sees the rows that ROLLUP has made.
+        let rollup = self.scope().rollup.take_if(|_| call.over.is_none());
         let result = match (call.name, call.clauses, call.over) {
             ("group_concat", _, None) => self.group_concat(call)?,
             (_, [clause, ..], _) => return refuse(format!("{clause} in {}", call.name.to_uppercase())),
+            ("json_arrayagg" | "json_objectagg", ..) => self.json_aggregate(call)?,
             _ => self.plain_aggregate(call)?,
         };
+        if rollup.is_some() {
+            self.scope().rollup = rollup;
+        }
         self.scope().having = having;
         Ok(result)
     }
@@ -51,23 +62,35 @@ impl Compiler<'_> {
         let apply =
             |name: &str, arguments: &str, ty| Typed::new(format!("{name}({distinct}{arguments}){over}"), ty);
         let mut arguments = self.raws(aggregate.arguments.iter().copied())?;
-        if aggregate.distinct || !matches!(name, "sum" | "avg") {
+        if aggregate.distinct || !["sum", "avg", "std", "var"].iter().any(|start| name.starts_with(start)) {
             arguments = arguments.into_iter().map(Typed::settled).collect::<Result<_>>()?;
         }
         let count = |value, least| self.known_int(value, least..=i32::MAX.into(), "a number of rows");
         Ok(match (name, &arguments[..]) {
             ("count" | "row_number" | "rank" | "dense_rank", []) => apply(name, "", Type::Int),
             ("percent_rank" | "cume_dist", []) => apply(name, "", Type::Double),
-            ("count", [value]) => apply(name, &value.sql, Type::Int),
+            ("count", [value]) => apply(name, &value.clone().comparable()?.sql, Type::Int),
             ("count", _) if aggregate.distinct => {
                 let parts = arguments
                     .iter()
-                    .map(|value| Ok(call("_hex", [value.clone()])?.sql))
+                    .map(|value| Ok(call("_hex", [value.clone().comparable()?])?.sql))
                     .collect::<Result<Vec<_>>>()?;
                 apply(name, &parts.join(" || ',' || "), Type::Int)
             }
+            ("min" | "max", [value]) if value.needs_key() => {
+                let keyed = call("_behind_key", [value.clone().comparable()?, value.clone()])?;
+                value.passed_on(call("_without_key", [apply(name, &keyed.sql, Type::Blob)])?.sql)
+            }
             ("min" | "max" | "first_value" | "last_value" | "lag" | "lead", [value]) => {
-                apply(name, &value.sql, value.ty)
+                value.passed_on(apply(name, &value.sql, value.ty).sql)
+            }
+            (
+                "std" | "stddev" | "stddev_pop" | "stddev_samp" | "variance" | "var_pop" | "var_samp",
+                [value],
+            ) if !aggregate.distinct => {
+                let function = if name.ends_with("samp") { "z4_var_samp" } else { "z4_var_pop" };
+                let variance = apply(function, &value.clone().to(Type::Double)?.sql, Type::Double);
+                if name.starts_with("std") { call("sqrt", [variance])? } else { variance }
             }
             ("sum" | "avg", [value]) => {
                 let (value, ty) = match value.ty {
@@ -83,7 +106,7 @@ impl Compiler<'_> {
             }
             ("ntile", [groups]) => apply(name, &count(groups, 1)?.to_string(), Type::Int),
             ("nth_value" | "lag" | "lead", [value, rows]) => {
-                apply(name, &format!("{}, {}", value.sql, count(rows, 0)?), value.ty)
+                value.passed_on(apply(name, &format!("{}, {}", value.sql, count(rows, 0)?), value.ty).sql)
             }
             ("lag" | "lead", [value, rows, default]) => {
                 let rows = count(rows, 0)?;
@@ -96,6 +119,23 @@ impl Compiler<'_> {
             }
             _ => return Err(unknown_function(name, arguments.len())),
         })
+    }
+
+    fn json_aggregate(&mut self, aggregate: &Call<'_>) -> Result<Typed> {
+        let over = aggregate.over.map(|window| self.window(window)).transpose()?.unwrap_or_default();
+        let enclose = |open, part, close| {
+            Typed::new(format!("('{open}' || group_concat({part}, ', '){over} || '{close}')"), Type::Json)
+        };
+        match (aggregate.name, &aggregate.arguments[..]) {
+            _ if aggregate.distinct => {
+                refuse(format!("DISTINCT in {}: use a subquery", aggregate.name.to_uppercase()))
+            }
+            ("json_arrayagg", [value]) => Ok(enclose('[', self.json_item(value)?, ']')),
+            ("json_objectagg", pair @ [_, _]) => {
+                call("_sort_members", [enclose('{', self.json_member(pair, false)?, '}')])
+            }
+            (name, others) => Err(unknown_function(name, others.len())),
+        }
     }
 
     fn group_concat(&mut self, aggregate: &Call<'_>) -> Result<Typed> {
@@ -123,15 +163,20 @@ impl Compiler<'_> {
                 other => return refuse(format!("{other} in GROUP_CONCAT")),
             }
         }
-        let value = value.to(Type::Text)?;
         if !aggregate.distinct {
-            return Typed::new(format!("group_concat({}, {}{order})", value.sql, separator.sql), Type::Text)
-                .to(ty);
+            return Ok(joined(
+                format!("group_concat({}, {}{order})", value.sql, separator.sql),
+                ty,
+                &[value],
+            ));
+        }
+        if value.needs_key() {
+            return refuse("GROUP_CONCAT(DISTINCT …) together with COLLATE: use LOWER()");
         }
         // With DISTINCT, SQLite always separates by commas. In hexadecimal the values have none of their own.
-        let joined =
+        let all =
             Typed::new(format!("group_concat(DISTINCT {}{order})", call("_hex", [value])?.sql), Type::Text);
-        call("_rejoin", [joined, separator])?.to(ty)
+        call("_rejoin", [all, separator])?.to(ty)
     }
 
     /// Returns an OVER clause.
@@ -151,7 +196,7 @@ impl Compiler<'_> {
             None => compiler.expr(key).inspect(|key| last_type = key.ty),
         };
         let partitions =
-            partition_by.iter().map(|expr| Ok(key(self, expr)?.key())).collect::<Result<Vec<_>>>()?;
+            partition_by.iter().map(|expr| key(self, expr)?.key()).collect::<Result<Vec<_>>>()?;
         let mut sql = if partitions.is_empty() {
             String::new()
         } else {

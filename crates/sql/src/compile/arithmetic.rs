@@ -60,6 +60,8 @@ pub(super) fn unary(operation: &str, value: Typed) -> Result<Typed> {
 /// Compiles `round` or `truncate`.
 pub(super) fn round(operation: &str, value: Typed, places: i64) -> Result<Typed> {
     let ty = value.ty;
+    // MySQL never shows more digits than the value has.
+    let places = if is_exact(ty) { places.min(scale(ty).into()) } else { places };
     let name = format!("_{operation}_{}", if is_exact(ty) { "decimal" } else { "double" });
     let rounded = call(&name, [value, Typed::int(places)])?;
     match ty {

@@ -8,9 +8,8 @@ use sqlparser::ast::{DuplicateTreatment, Expr, Function, FunctionArg, FunctionAr
 use super::aggregates::Call;
 use super::arithmetic::{arithmetic, round, unary};
 use super::conditions::{comparable, condition, no_json};
-use super::query::position;
 use super::scope::{Compiler, split_name};
-use super::typed::{Typed, call, list, one_of, type_name, unknown_function};
+use super::typed::{Typed, call, collation_of, list, one_of, type_name, unknown_function};
 use crate::error::{Result, refuse};
 use crate::functions::{Cell, FUNCTIONS};
 use crate::session::SERVER_VERSION;
@@ -94,16 +93,15 @@ impl Compiler<'_> {
             ("timestampdiff", [Expr::Identifier(unit), from, to]) => {
                 self.timestamp_diff(&unit.value, from, to)
             }
-            ("json_array", _) => Ok(enclose(
-                '[',
-                &arguments.iter().map(|item| self.json_item(item)).collect::<Result<Vec<_>>>()?,
-                ']',
-            )),
-            ("json_object", _) => Ok(enclose(
-                '{',
-                &arguments.chunks(2).map(|pair| self.json_member(pair)).collect::<Result<Vec<_>>>()?,
-                '}',
-            )),
+            ("json_array", _) => {
+                let items = arguments.iter().map(|item| self.json_item(item));
+                Ok(enclose('[', &items.collect::<Result<Vec<_>>>()?, ']'))
+            }
+            ("json_object", _) => {
+                let members = arguments.chunks(2).map(|pair| self.json_member(pair, true));
+                call("_sort_members", [enclose('{', &members.collect::<Result<Vec<_>>>()?, '}')])
+            }
+            ("grouping", [_, ..]) => self.grouping(arguments),
             _ => {
                 let arguments = self.raws(arguments.iter().copied())?;
                 self.scalar(name, arguments)
@@ -118,6 +116,23 @@ impl Compiler<'_> {
         let session = self.context.session;
         let binary = arguments.iter().any(|argument| argument.ty == Type::Blob);
         match (name, arguments.len()) {
+            ("locate" | "instr" | "find_in_set" | "strcmp" | "field" | "greatest" | "least", _)
+                if collation_of(&arguments).is_some() =>
+            {
+                refuse(format!("{} together with COLLATE: use LOWER()", name.to_uppercase()))
+            }
+            ("regexp_like" | "regexp_substr" | "regexp_instr" | "regexp_replace", _) => {
+                regexp(name, arguments)
+            }
+            ("json_valid", 1)
+                if !matches!(arguments[0].ty, Type::Null | Type::Text | Type::Blob | Type::Json) =>
+            {
+                refuse("JSON_VALID of a number or a date")
+            }
+            ("json_valid" | "json_contains" | "json_contains_path", _) => {
+                Ok(call(name, arguments)?.boolean())
+            }
+            ("any_value", 1) => Ok(arguments.remove(0)),
             ("version", 0) => Ok(Typed::text(SERVER_VERSION)),
             ("database" | "schema", 0) => Ok(Typed::text(session.database())),
             ("user" | "current_user" | "session_user" | "system_user", 0) => {
@@ -139,10 +154,9 @@ impl Compiler<'_> {
             ("nullif", 2) => {
                 let value = arguments.remove(0);
                 let (left, right) = comparable(value.clone(), arguments, "NULLIF")?;
-                Ok(Typed::new(
-                    format!("(CASE WHEN {} = {} THEN NULL ELSE {} END)", left.sql, right[0].sql, value.sql),
-                    value.ty,
-                ))
+                let sql =
+                    format!("(CASE WHEN {} = {} THEN NULL ELSE {} END)", left.sql, right[0].sql, value.sql);
+                Ok(Typed { kept: value.kept, ..value.passed_on(sql) })
             }
             ("field", 2..) => {
                 same_kind(name, &arguments)?;
@@ -174,48 +188,32 @@ impl Compiler<'_> {
                 _ => call("_hex", arguments),
             },
             ("concat_ws", 2..) => {
-                let texts = arguments
-                    .into_iter()
-                    .map(|argument| argument.to(Type::Text))
-                    .collect::<Result<Vec<_>>>()?;
-                Typed::new(format!("concat_ws({})", list(&texts)), Type::Text).to(if binary {
-                    Type::Blob
-                } else {
-                    Type::Text
-                })
+                let ty = if binary { Type::Blob } else { Type::Text };
+                let parts =
+                    arguments.into_iter().map(|argument| argument.to(ty)).collect::<Result<Vec<_>>>()?;
+                Ok(joined(format!("concat_ws({})", list(&parts)), ty, &parts))
             }
             ("json_unquote", 1) => arguments.remove(0).unquoted(),
             ("json_quote", 1) if !matches!(arguments[0].ty, Type::Text | Type::Null) => {
                 refuse("JSON_QUOTE of anything but text")
             }
-            // These two find the same places in text and in its bytes.
-            ("replace" | "substring_index", _) if binary => call(name, arguments)?.to(Type::Blob),
+            ("replace", 3) | ("substring_index", 3) | ("locate" | "instr", 2..) if binary => {
+                on_bytes(name, arguments)
+            }
             _ if binary => binary_call(name, arguments),
             _ => call(name, arguments),
         }
     }
 
     /// Returns an expression for the JSON text of a value.
-    fn json_item(&mut self, expr: &Expr) -> Result<String> {
-        let value = self.expr(expr)?;
-        // MySQL writes the value of a condition as true or false, but to us it is an integer like any other.
-        let counted = matches!(expr, Expr::Function(function) if function.name.to_string().eq_ignore_ascii_case("count"));
-        let number = counted
-            || value.origin.is_some()
-            || position(expr).is_some()
-            || matches!(expr, Expr::Cast { .. });
-        let text = match value.ty {
-            Type::Int if !number => return refuse(format!("{expr} as a JSON value: use CAST(… AS SIGNED)")),
-            Type::Blob => return refuse("bytes as a JSON value: use CAST(… AS CHAR)"),
-            Type::Int | Type::Double | Type::Decimal(_) | Type::Json => value.to(Type::Text)?,
-            _ => call("json_quote", [value])?,
-        };
-        Ok(format!("coalesce({}, 'null')", text.sql))
+    pub(super) fn json_item(&mut self, expr: &Expr) -> Result<String> {
+        Ok(format!("coalesce({}, 'null')", self.expr(expr)?.into_json()?.sql))
     }
 
-    fn json_member(&mut self, pair: &[&Expr]) -> Result<String> {
-        match (self.expr(pair[0])?, pair.get(1)) {
-            (key, Some(value)) if key.constant_text().is_some() => {
+    /// Returns an expression for the JSON text of a name and a value. It is NULL if the name is.
+    pub(super) fn json_member(&mut self, pair: &[&Expr], needs_constant: bool) -> Result<String> {
+        match (self.expr(pair[0])?.to(Type::Text)?, pair.get(1)) {
+            (key, Some(value)) if !needs_constant || key.constant_text().is_some() => {
                 Ok(format!("{} || ': ' || {}", call("json_quote", [key])?.sql, self.json_item(value)?))
             }
             _ => refuse("JSON_OBJECT with anything but pairs of a constant name and a value"),
@@ -223,12 +221,54 @@ impl Compiler<'_> {
     }
 }
 
+/// Returns what a function of SQLite has joined from these parts. It calls its result text, even if the parts are bytes.
+pub(super) fn joined(sql: String, ty: Type, parts: &[Typed]) -> Typed {
+    let sql = if ty == Type::Blob { format!("CAST({sql} AS BLOB)") } else { sql };
+    Typed { collation: collation_of(parts), ..Typed::new(sql, ty) }
+}
+
+/// Calls a function of regular expressions, with the defaults for the arguments that are missing.
+fn regexp(name: &str, mut arguments: Vec<Typed>) -> Result<Typed> {
+    let (required, defaults): (usize, &[i64]) = match name {
+        "regexp_like" => (2, &[]),
+        "regexp_substr" => (2, &[1, 1]),
+        "regexp_instr" => (2, &[1, 1, 0]),
+        _ => (3, &[1, 0]),
+    };
+    let (given, flags_at) = (arguments.len(), required + defaults.len());
+    if !(required..=flags_at + 1).contains(&given) {
+        return Err(unknown_function(name, given));
+    }
+    if arguments.iter().any(|argument| argument.ty == Type::Blob) {
+        return refuse("REGEXP of bytes: use CAST(… AS CHAR)");
+    }
+    let mut flags = vec![Typed::text(if collation_of(&arguments).is_some() { "i" } else { "c" })];
+    flags.extend(arguments.split_off(flags_at.min(given)));
+    arguments.extend(defaults.iter().skip(given - required).map(|default| Typed::int(*default)));
+    let flags = call("concat", flags)?;
+    // A wrong pattern is an error even if no row has a text for it.
+    if let (Some(pattern), Some(flags)) = (arguments[1].constant_text(), flags.constant_text()) {
+        FUNCTIONS["_regexp_like"].call(&["", pattern, flags].map(Into::into))?;
+    }
+    arguments.push(flags);
+    Ok(Typed { is_boolean: name == "regexp_like", ..call(&format!("_{name}"), arguments)? })
+}
+
+/// Calls a function of text with bytes, each of which counts as one character.
+fn on_bytes(name: &str, arguments: Vec<Typed>) -> Result<Typed> {
+    let spell = |(at, argument)| {
+        if at < 2 || name == "replace" { call("_spell_bytes", [argument]) } else { Ok(argument) }
+    };
+    let result = call(name, arguments.into_iter().enumerate().map(spell).collect::<Result<Vec<_>>>()?)?;
+    if result.ty == Type::Text { call("_unspell_bytes", [result]) } else { Ok(result) }
+}
+
 fn enclose(open: char, parts: &[String], close: char) -> Typed {
     let inside = if parts.is_empty() { "''".to_owned() } else { parts.join(" || ', ' || ") };
     Typed::new(format!("('{open}' || {inside} || '{close}')"), Type::Json)
 }
 
-/// MySQL and MariaDB have different rules for mixed arguments of these functions.
+/// MySQL has rules of their own for mixed arguments of these functions.
 fn same_kind(name: &str, arguments: &[Typed]) -> Result<()> {
     let name = name.to_uppercase();
     arguments.iter().try_for_each(|argument| no_json(argument, &name))?;

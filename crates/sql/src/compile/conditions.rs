@@ -2,14 +2,19 @@
 //!
 //! MySQL compares values of different types by converting them: text beside a number is a number, and text beside a
 //! date is a date. We write those conversions out. A column that already has the right type stays bare, so SQLite can
-//! offer the condition to the scan as a bound.
+//! offer the condition to the scan as a bound. JSON and texts with a collation are compared by keys that we make of
+//! them.
+//!
+//! We differ from MySQL in one point. It compares a text with an integer as two doubles, so a search for a long id finds
+//! all ids that begin with the same 16 digits. We compare all digits.
 
 use sqlparser::ast::{BinaryOperator, Expr, InTarget, Query};
 
-use super::pushdown::{as_match, day_bounds};
+use super::pushdown::{as_match, day_bounds, implied_match};
 use super::query::{Block, bare};
 use super::scope::{Compiler, Condition};
 use super::typed::{Origin, Typed, call, list};
+use crate::collation::Collation;
 use crate::error::{Error, Result, refuse};
 use crate::functions::{Cell, like_prefix};
 use crate::number::SCALE;
@@ -17,51 +22,73 @@ use crate::value::Type;
 
 /// Returns a condition, whose value is 1, 0 or NULL.
 pub(super) fn condition(sql: String) -> Typed {
-    Typed::new(format!("({sql})"), Type::Int)
+    Typed::new(format!("({sql})"), Type::Int).boolean()
+}
+
+/// How two values are compared.
+#[derive(Clone, Copy, PartialEq)]
+enum Basis {
+    /// As values of this type.
+    Plain(Type),
+    /// As numbers with any number of digits.
+    Digits,
+    Json,
+    Collated(Collation),
 }
 
 pub(super) fn compare(left: Typed, operator: &str, right: Typed) -> Result<Typed> {
-    let ty = compared_as(&left, &right)?;
-    let (left, right) = (operand(left, ty)?, operand(right, ty)?);
+    let basis = compared_as(&left, &right)?;
+    let implied = implied_match(&left, &right).or_else(|| implied_match(&right, &left));
+    let implied = implied.filter(|_| operator == "=").unwrap_or_default();
+    let (left, right) = (operand(left, basis)?, operand(right, basis)?);
     if operator == "="
         && let Some(sql) = as_match(&left, &right).or_else(|| as_match(&right, &left))
     {
         return Ok(condition(sql));
     }
-    Ok(condition(format!("{} {operator} {}{}", left.sql, right.sql, day_bounds(&left, operator, &right))))
+    let bounds = day_bounds(&left, operator, &right);
+    Ok(condition(format!("{implied}{} {operator} {}{bounds}", left.sql, right.sql)))
 }
 
-/// Returns the type in which MySQL compares two values.
-fn compared_as(left: &Typed, right: &Typed) -> Result<Type> {
+fn compared_as(left: &Typed, right: &Typed) -> Result<Basis> {
     use Type::{Blob, Date, DateTime, Decimal, Double, Int, Json, Null, Text, Time};
-    // As doubles, two large integers could be equal although they differ.
     let integer = |value: &Typed| value.constant_text().is_some_and(|text| text.parse::<i64>().is_ok());
-    Ok(match (left.ty, right.ty) {
-        (Json, Json | Blob) | (Blob, Json) => {
-            return refuse("comparing JSON with JSON or with bytes: use ->> or JSON_CONTAINS()");
+    Ok(Basis::Plain(match (left.ty, right.ty) {
+        (Json, Blob) | (Blob, Json) => {
+            return refuse("comparing JSON with bytes: use ->> or CAST(… AS JSON)");
         }
         (Date | DateTime(_), _) | (_, Date | DateTime(_)) => DateTime(6),
         (Time(_), _) | (_, Time(_)) => Time(6),
+        (Json, _) | (_, Json) => return Ok(Basis::Json),
         (Int | Null, Int | Null) => Int,
         (Int, Text) | (Text, Int) if integer(left) || integer(right) => Int,
+        (Int | Decimal(0), Text) | (Text, Int | Decimal(0)) => return Ok(Basis::Digits),
         (Int | Decimal(_) | Null, Int | Decimal(_) | Null) => Decimal(SCALE),
-        (Text | Json | Null, Text | Json | Null) => Text,
+        (Text | Null, Text | Null) => {
+            return Ok(left.collation.or(right.collation).map_or(Basis::Plain(Text), Basis::Collated));
+        }
         (Text | Blob | Null, Text | Blob | Null) => Blob,
         _ => Double,
-    })
+    }))
 }
 
-fn operand(value: Typed, ty: Type) -> Result<Typed> {
-    match (value.ty, ty) {
-        (Type::Json, Type::Text) => value.unquoted(),
+fn operand(value: Typed, basis: Basis) -> Result<Typed> {
+    match (value.ty, basis) {
+        (_, Basis::Json) => value.into_json()?.comparable(),
+        (_, Basis::Digits) => call("_number_key", [value]),
+        (_, Basis::Collated(collation)) => Typed { collation: Some(collation), ..value }.comparable(),
         // A mistyped date should be an error, not an empty result.
-        (Type::Text | Type::Int, Type::DateTime(_)) => call("_require_datetime", [value]),
-        (Type::Decimal(_), Type::Decimal(_)) => value.settled()?.to(ty),
-        _ => value.to(ty),
+        (Type::Text | Type::Int, Basis::Plain(Type::DateTime(_))) if value.constant.is_some() => {
+            call("_require_datetime", [value])
+        }
+        (Type::Int, Basis::Plain(Type::DateTime(_))) => {
+            refuse("comparing a number with a date: use FROM_UNIXTIME() or CAST")
+        }
+        (_, Basis::Plain(ty)) => value.to(ty),
     }
 }
 
-/// Only the plain comparisons look inside a JSON string. Elsewhere MySQL would compare with the quotes, which nobody means.
+/// Only the comparisons and IN compare JSON as JSON. Elsewhere MySQL would compare with the quotes, which nobody means.
 pub(super) fn no_json(value: &Typed, place: &str) -> Result<()> {
     if value.ty == Type::Json {
         refuse(format!("JSON in {place}: use ->> or JSON_UNQUOTE()"))
@@ -72,27 +99,30 @@ pub(super) fn no_json(value: &Typed, place: &str) -> Result<()> {
 
 /// Converts a value and all that it is compared with to one type.
 pub(super) fn comparable(value: Typed, others: Vec<Typed>, place: &str) -> Result<(Typed, Vec<Typed>)> {
-    use Type::{Decimal, Double, Int};
+    use Basis::{Collated, Digits, Plain};
+    use Type::{Decimal, Double, Int, Text};
     let mut common = None;
-    for each in others.iter().chain([&value]) {
-        no_json(each, place)?;
-        if matches!(each.ty, Decimal(scale) if each.kept > scale) {
-            return refuse(format!(
-                "a quotient in {place}, where MySQL compares digits that it does not show: use ROUND()"
-            ));
-        }
+    if place != "IN" {
+        others.iter().chain([&value]).try_for_each(|each| no_json(each, place))?;
     }
     for other in others.iter().filter(|other| other.ty != Type::Null) {
-        let ty = compared_as(&value, other)?;
-        common = Some(match (common.unwrap_or(ty), ty) {
-            (before, _) if before == ty => ty,
-            (Int | Decimal(_), Int | Decimal(_)) => Decimal(SCALE),
-            (Int | Decimal(_) | Double, Int | Decimal(_) | Double) => Double,
+        let basis = compared_as(&value, other)?;
+        common = Some(match (common.unwrap_or(basis), basis) {
+            (before, _) if before == basis => basis,
+            (Plain(Text), collated @ Collated(_)) | (collated @ Collated(_), Plain(Text)) => collated,
+            (Plain(Int | Decimal(_)), Plain(Int | Decimal(_))) => Plain(Decimal(SCALE)),
+            (Plain(Int | Decimal(_)) | Digits, Plain(Int | Decimal(_)) | Digits) => Digits,
+            (Plain(Int | Decimal(_) | Double) | Digits, Plain(Int | Decimal(_) | Double) | Digits) => {
+                Plain(Double)
+            }
             _ => return refuse(format!("values of different types in {place}: use CAST")),
         });
     }
-    let ty = common.unwrap_or(value.ty);
-    Ok((operand(value, ty)?, others.into_iter().map(|other| operand(other, ty)).collect::<Result<_>>()?))
+    let basis = common.unwrap_or(Plain(value.ty));
+    Ok((
+        operand(value, basis)?,
+        others.into_iter().map(|other| operand(other, basis)).collect::<Result<_>>()?,
+    ))
 }
 
 impl Compiler<'_> {
@@ -200,7 +230,13 @@ impl Compiler<'_> {
         };
         let (value, pattern) = (self.subject(value)?, self.expr(pattern)?);
         if value.ty != Type::Blob && pattern.ty != Type::Blob {
-            return call("_like", [value, pattern, Typed::int(escape)]);
+            let collation = value.collation.or(pattern.collation);
+            let letters = |text| match collation {
+                Some(_) if escape.is_ascii_alphabetic() => refuse("a letter as ESCAPE together with COLLATE"),
+                Some(collation) => call("_collation_letters", [text, Typed::int(collation as u8)]),
+                None => Ok(text),
+            };
+            return Ok(call("_like", [letters(value)?, letters(pattern)?, Typed::int(escape)])?.boolean());
         }
         let (value, pattern) = (value.to(Type::Blob)?, pattern.to(Type::Blob)?);
         let from = if let Some(Cell::Blob(pattern)) = &pattern.constant {
@@ -208,7 +244,7 @@ impl Compiler<'_> {
         } else {
             Vec::new()
         };
-        let like = call("_like_bytes", [value.clone(), pattern, Typed::int(escape)])?;
+        let like = call("_like_bytes", [value.clone(), pattern, Typed::int(escape)])?.boolean();
         // The range says nothing new, but a scan of keys can use it.
         let Some(last) = from.iter().rposition(|byte| *byte < u8::MAX) else { return Ok(like) };
         let to = [&from[..last], &[from[last] + 1]].concat();

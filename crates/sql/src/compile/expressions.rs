@@ -6,10 +6,11 @@ use sqlparser::ast::{
 };
 
 use super::arithmetic::{arithmetic, is_exact, unary};
-use super::conditions::{comparable, compare, condition, no_json};
-use super::scope::Compiler;
+use super::conditions::{comparable, compare, condition};
+use super::scope::{Compiler, split_name};
 use super::times::{as_moment, as_time};
 use super::typed::{Typed, call, one_of};
+use crate::collation::Collation;
 use crate::error::{Error, Result, refuse};
 use crate::functions::IntoCell;
 use crate::number::{Decimal, SCALE, too_long};
@@ -33,7 +34,10 @@ impl Compiler<'_> {
             )));
         }
         self.depth += 1;
-        let typed = self.form(expr)?;
+        let typed = match self.rolled_up(expr)? {
+            Some(key) => key,
+            None => self.form(expr)?,
+        };
         self.depth -= 1;
         self.spend(typed.sql.len())?;
         Ok(typed)
@@ -47,6 +51,9 @@ impl Compiler<'_> {
         use CeilFloorKind::DateTimeField as To;
         match whole {
             Expr::Identifier(_) | Expr::CompoundIdentifier(_) => {
+                if let Some(value) = self.assignments.read(whole)? {
+                    return Ok(value);
+                }
                 let value = self.name(whole)?;
                 let is_tested = self.is_tested(&value);
                 self.task_keys.note(&value, is_tested);
@@ -87,7 +94,7 @@ impl Compiler<'_> {
             Expr::Subquery(query) => {
                 let mut block = self.one_column(query)?;
                 block.items[0].value.sql = format!("z4_only({})", block.items[0].value.sql);
-                Ok(Typed::new(format!("({})", block.sql()), block.items[0].value.ty))
+                Ok(block.items[0].value.passed_on(format!("({})", block.sql())))
             }
             Expr::Case { operand, conditions, else_result, .. } => {
                 self.case(operand.as_deref(), conditions, else_result.as_deref())
@@ -102,11 +109,12 @@ impl Compiler<'_> {
             Expr::Prefixed { prefix, value } => {
                 in_charset(self.raw(value)?, prefix.value.trim_start_matches('_'))
             }
-            Expr::Collate { expr, collation } => match collation.to_string().to_lowercase().as_str() {
-                "utf8mb4_bin" | "utf8mb4_0900_bin" | "utf8mb3_bin" | "utf8_bin" => {
-                    self.raw(expr)?.to(Type::Text)
-                }
-                other => refuse(format!("the collation {other}: compare LOWER() of both sides")),
+            Expr::Collate { expr, collation } => match self.raw(expr)? {
+                Typed { ty: Type::Blob, .. } => refuse("COLLATE of bytes: use CAST(… AS CHAR)"),
+                value => Ok(Typed {
+                    collation: Collation::named(split_name(collation)?.1)?,
+                    ..value.to(Type::Text)?
+                }),
             },
             Expr::Function(function) => self.function(function),
             Expr::Extract { field, expr, .. } => self.extract(field, expr),
@@ -153,7 +161,7 @@ impl Compiler<'_> {
     pub(super) fn literal(&self, literal: &Value) -> Result<Typed> {
         match literal {
             Value::Null => Ok(Typed::null()),
-            Value::Boolean(truth) => Ok(Typed::int(*truth)),
+            Value::Boolean(truth) => Ok(Typed::int(*truth).boolean()),
             Value::Number(digits, false) => number(digits),
             Value::SingleQuotedString(text) | Value::DoubleQuotedString(text) => Ok(Typed::text(text)),
             Value::HexStringLiteral(hex) if hex.bytes().all(|digit| digit.is_ascii_hexdigit()) => {
@@ -179,6 +187,9 @@ impl Compiler<'_> {
             (time, Op::Plus, interval @ Expr::Interval(_))
             | (interval @ Expr::Interval(_), Op::Plus, time) => return self.add_interval(time, interval, 1),
             (time, Op::Minus, interval @ Expr::Interval(_)) => return self.add_interval(time, interval, -1),
+            (_, Op::Assignment, value) => {
+                return self.assignments.check(value).and_then(|()| self.raw(value));
+            }
             // SQLAlchemy makes a double of JSON by adding a zero with more digits than our decimals have.
             (_, Op::Plus, Expr::Value(zero)) if zero.to_string() == "0.0000000000000000000000" => {
                 let left = self.raw(left)?;
@@ -197,9 +208,7 @@ impl Compiler<'_> {
             Op::Eq | Op::NotEq | Op::Lt | Op::LtEq | Op::Gt | Op::GtEq => {
                 compare(left, &operator.to_string(), right)
             }
-            Op::Spaceship => {
-                no_json(&left, "<=>").and(no_json(&right, "<=>")).and_then(|()| compare(left, "IS", right))
-            }
+            Op::Spaceship => compare(left, "IS", right),
             Op::Plus => arithmetic(left, "add", right),
             Op::Minus => arithmetic(left, "subtract", right),
             Op::Multiply => arithmetic(left, "multiply", right),
@@ -296,6 +305,7 @@ fn typed_literal(ty: &DataType, text: Typed) -> Result<Typed> {
 }
 
 fn in_charset(value: Typed, charset: &str) -> Result<Typed> {
+    let value = Typed { collation: None, ..value };
     match charset.to_lowercase().as_str() {
         "binary" => value.to(Type::Blob),
         name if is_utf8(name) => value.to(Type::Text),
@@ -308,23 +318,36 @@ fn cast(value: Typed, target: &DataType) -> Result<Typed> {
     let (name, sizes) = shown.trim_end_matches(')').split_once('(').unwrap_or((&shown, ""));
     let sizes: Vec<i64> = sizes.split_terminator(',').map(|size| size.trim().parse().unwrap_or(-1)).collect();
     let size = |at: usize, default| sizes.get(at).copied().unwrap_or(default);
+    let value = Typed { collation: None, is_boolean: value.is_boolean && name == "JSON", ..value };
     match (name, &sizes[..]) {
         ("SIGNED" | "SIGNED INTEGER" | "INT" | "INTEGER", []) => value.to(Type::Int),
+        // An id in a document may need all 64 bits, and our integers have a sign.
+        ("UNSIGNED" | "UNSIGNED INTEGER", []) if matches!(value.ty, Type::Text | Type::Json) => {
+            let text = if value.ty == Type::Json { call("_json_to_whole", [value])? } else { value };
+            Ok(call("_text_to_unsigned", [text])?.with_type(Type::Decimal(0)))
+        }
         ("UNSIGNED" | "UNSIGNED INTEGER", []) => call("_unsigned", [value]),
         ("DOUBLE", []) => value.to(Type::Double),
         ("DECIMAL", [] | [1..=65] | [1..=65, 0..18]) if size(1, 0) <= size(0, 10) => {
+            let value = match value.ty {
+                _ if size(0, 10) - size(1, 0) > 20 => value,
+                Type::Json => call("_at_most_20_digits", [call("_json_to_number", [value])?])?,
+                Type::Text => call("_at_most_20_digits", [value])?,
+                _ => value,
+            };
             let fitted = call("_fit_decimal", [value, Typed::int(size(0, 10)), Typed::int(size(1, 0))])?;
             Ok(fitted.with_type(Type::Decimal(size(1, 0) as u8)))
         }
         ("CHAR", []) => value.to(Type::Text),
         ("CHAR", [length @ (0..)]) => call("left", [value, Typed::int(*length)]),
         ("BINARY", []) => value.to(Type::Blob),
-        ("JSON", []) => value.to(Type::Json),
+        ("JSON", []) if matches!(value.ty, Type::Text | Type::Blob) => value.to(Type::Json),
+        ("JSON", []) => value.into_json(),
         ("DATE", []) => call("date", [value]),
-        ("DATETIME", [] | [0..=6]) => Ok(call("_cut_datetime", [value, Typed::int(size(0, 0))])?
+        ("DATETIME", [] | [0..=6]) => Ok(call("_round_datetime", [value, Typed::int(size(0, 0))])?
             .with_type(Type::DateTime(size(0, 0) as u8))),
         ("TIME", [] | [0..=6]) => {
-            Ok(call("_cut_time", [value, Typed::int(size(0, 0))])?.with_type(Type::Time(size(0, 0) as u8)))
+            Ok(call("_round_time", [value, Typed::int(size(0, 0))])?.with_type(Type::Time(size(0, 0) as u8)))
         }
         _ => refuse(format!("CAST AS {shown}")),
     }

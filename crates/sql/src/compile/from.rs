@@ -154,7 +154,10 @@ impl Compiler<'_> {
         };
         let sql = match definition {
             Definition::Source(table) => format!("z4_{}", table.name()),
-            Definition::Listing(listing) => self.listing(listing, &columns)?,
+            Definition::Listing(listing) => {
+                self.assignments.allow();
+                self.listing(listing, &columns)?
+            }
         };
         Ok(Relation::new(&sql, number, columns.iter().enumerate().map(field).collect()))
     }

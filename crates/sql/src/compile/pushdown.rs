@@ -4,8 +4,8 @@
 //! `metadata MATCH '"user"ann'`, where MATCH is a function of ours. The scan can then skip all other tasks before it
 //! copies anything of them.
 //!
-//! For `queue = 'a' AND (range OR range)`, SQLite runs one scan for each range, and offers the queue to both. It does not
-//! do that with a condition that has a subquery. So we copy such a condition into each side of the OR ourselves.
+//! For `queue = 'a' AND (range OR range)`, SQLite runs one scan for each range, and offers the queue to both. It does
+//! not do that with a condition that has a subquery. So we copy such a condition into each side of the OR ourselves.
 //!
 //! A scan cannot use a comparison with `DATE(deliver_at)`, so we add the bounds that follow from it.
 
@@ -19,15 +19,31 @@ use crate::calendar::DAY;
 use crate::error::Result;
 use crate::functions::Cell;
 use crate::json;
+use crate::value::Type;
 
 /// Returns `member = value` as a MATCH, if it compares the text of a member of a column with a constant.
 pub(super) fn as_match(member: &Typed, value: &Typed) -> Option<String> {
-    let arguments = member.sql.strip_prefix("z4__json_extract_text(")?.strip_suffix("')")?;
+    match_of(member.sql.strip_prefix("z4__json_extract_text(")?, value.constant_text()?)
+}
+
+/// If `member = value` compares a member as JSON with a constant string, returns the MATCH that follows from it, and an
+/// AND. The comparison must stay, because MATCH does not tell the string `"5"` from the number.
+pub(super) fn implied_match(member: &Typed, value: &Typed) -> Option<String> {
+    let text = value.constant_text()?;
+    let text = if value.ty == Type::Json { json::string(text)? } else { text.into() };
+    Some(
+        match_of(member.sql.strip_prefix("z4_json_extract(").filter(|_| member.ty == Type::Json)?, &text)?
+            + " AND ",
+    )
+}
+
+fn match_of(arguments: &str, text: &str) -> Option<String> {
+    let arguments = arguments.strip_suffix("')")?;
     let (column, path) = arguments.split_once(", '")?;
     if path.contains('\'') || !is_bare_column(column) {
         return None;
     }
-    let pair = json::join_pair(&json::member_name(path)?, value.constant_text()?);
+    let pair = json::join_pair(&json::member_name(path)?, text);
     Some(format!("{column} MATCH {}", Typed::text(&pair).sql))
 }
 

@@ -1,27 +1,22 @@
-//! Compiles queries: WITH, SELECT, UNION, GROUP BY, HAVING, ORDER BY and LIMIT.
+//! Compiles queries: WITH, UNION, ORDER BY and LIMIT around their SELECTs.
 //!
 //! A compiled query keeps its select list apart from the rest until it is printed. So whoever uses it, a UNION for
 //! example, can still convert its columns to other types.
 
 use sqlparser::ast::{
-    Cte, Distinct, Expr, GroupByExpr, LimitClause, OrderBy, OrderByExpr, OrderByKind, OrderBySort, Query,
-    Select, SelectFlavor, SelectItem, SelectItemQualifiedWildcardKind, SetExpr, SetOperator, SetQuantifier,
-    TableAlias, Value,
+    Cte, Expr, LimitClause, OrderBy, OrderByExpr, OrderByKind, OrderBySort, Query, SetExpr, SetOperator,
+    SetQuantifier, TableAlias, Value,
 };
 
-use super::scope::{
-    CommonTable, Compiler, Condition, Context, Field, Fields, Scope, find, refuse_any, split_name,
-};
+use super::scope::{CommonTable, Compiler, Condition, Context, Field, Scope, find, refuse_any};
 use super::task_keys::TaskKeys;
 use super::typed::{Typed, common_type};
 use crate::dialect::Tokens;
 use crate::error::{Error, Result, refuse};
 use crate::value::{Column, Type};
 
-/// How many columns a SELECT may have.
-const COLUMNS_MAX: usize = 1000;
 /// MySQL cuts the names of result columns to so many characters.
-const LABEL_MAX: usize = 255;
+pub(super) const LABEL_MAX: usize = 255;
 
 pub(crate) struct Compiled {
     pub(crate) sql: String,
@@ -35,10 +30,11 @@ pub(crate) struct Compiled {
 pub(crate) fn compile(tokens: &Tokens, start: usize, context: Context<'_>) -> Result<Compiled> {
     let query = tokens.query(start)?;
     let mut compiler = Compiler::new(context, tokens, TaskKeys::default());
-    let mut block = compiler.query(&query)?;
+    let default_limit = context.session.select_limit().map(|rows| rows as i64);
+    let mut block = compiler.limited_query(&query, default_limit)?;
     if let Some(task_keys) = compiler.task_keys.for_second_pass() {
         compiler = Compiler::new(context, tokens, task_keys);
-        block = compiler.query(&query)?;
+        block = compiler.limited_query(&query, default_limit)?;
     }
     let columns = block.items.iter().map(Field::column).collect();
     Ok(Compiled {
@@ -51,9 +47,9 @@ pub(crate) fn compile(tokens: &Tokens, start: usize, context: Context<'_>) -> Re
 
 /// A compiled query: what comes before the select list, the list, and what follows it.
 pub(super) struct Block {
-    head: String,
+    pub(super) head: String,
     pub(super) items: Vec<Field>,
-    tail: String,
+    pub(super) tail: String,
 }
 
 impl Block {
@@ -91,7 +87,7 @@ pub(super) fn seen_as(number: usize, table: &str, items: &[Field]) -> Vec<Field>
     let field = |(at, item): (usize, &Field)| Field {
         table: table.to_owned(),
         name: item.name.clone(),
-        value: Typed { origin: item.value.origin, ..Typed::new(format!("t{number}.c{at}"), item.value.ty) },
+        value: Typed { origin: item.value.origin, ..item.value.passed_on(format!("t{number}.c{at}")) },
     };
     items.iter().enumerate().map(field).collect()
 }
@@ -123,6 +119,11 @@ pub(super) fn rename(mut items: Vec<Field>, alias: &TableAlias) -> Result<Vec<Fi
 
 impl Compiler<'_> {
     pub(super) fn query(&mut self, query: &Query) -> Result<Block> {
+        self.limited_query(query, None)
+    }
+
+    /// Compiles a query to which the caller adds `default_limit` if it has no LIMIT of its own.
+    fn limited_query(&mut self, query: &Query, default_limit: Option<i64>) -> Result<Block> {
         let Query {
             with,
             body,
@@ -156,13 +157,19 @@ impl Compiler<'_> {
         let tables = tables
             .map(|(table, recursive)| self.common_table(table, recursive))
             .collect::<Result<Vec<_>>>()?;
-        let mut block = self.body(body, order)?;
+        let limit = limit_clause.as_ref().map(|clause| self.limit(clause)).transpose()?;
+        let mut block = match &**body {
+            SetExpr::Select(select) => {
+                self.select(select, order, limit.as_ref().map(|limit| limit.0).or(default_limit))?
+            }
+            other => self.body(other, order)?,
+        };
         self.common_tables.truncate(known);
         if !tables.is_empty() {
             block.head = format!("WITH {} {}", tables.join(", "), block.head);
         }
-        if let Some(limit) = limit_clause {
-            block.tail += &self.limit(limit)?;
+        if let Some((_, clause)) = limit {
+            block.tail += &clause;
         }
         self.spend(block.head.len() + block.tail.len())?;
         Ok(block)
@@ -224,7 +231,7 @@ impl Compiler<'_> {
 
     fn body(&mut self, body: &SetExpr, order: &[OrderByExpr]) -> Result<Block> {
         let mut block = match body {
-            SetExpr::Select(select) => return self.select(select, order),
+            SetExpr::Select(select) => return self.select(select, order, None),
             SetExpr::Query(query) => {
                 let inner = self.query(query)?;
                 self.wrap(&inner.sql(), &inner.items)?
@@ -252,6 +259,12 @@ impl Compiler<'_> {
                 }
                 left.convert(&types)?;
                 right.convert(&types)?;
+                for (item, other) in left.items.iter_mut().zip(&right.items) {
+                    item.value.collation = item.value.collation.or(other.value.collation);
+                    if item.value.collation.is_some() && *set_quantifier != SetQuantifier::All {
+                        return refuse(format!("{op} together with COLLATE: use UNION ALL, or LOWER()"));
+                    }
+                }
                 self.wrap(
                     &format!("{} {} {}", left.sql(), set_operator(op, set_quantifier)?, right.sql()),
                     &left.items,
@@ -265,78 +278,8 @@ impl Compiler<'_> {
         Ok(block)
     }
 
-    fn select(&mut self, select: &Select, order: &[OrderByExpr]) -> Result<Block> {
-        let group_by = check_clauses(select)?;
-        let (mut tail, fields) = self.tables(&select.from)?;
-        self.scopes.push(Scope { fields, windows: select.named_window.clone(), ..Scope::default() });
-        let mut filters =
-            Vec::from_iter(select.selection.as_ref().map(|filter| self.filter(filter)).transpose()?);
-        self.scope().items = self.items(select)?;
-        let keys = group_by.iter().map(|key| Ok(self.group_key(key)?.key())).collect::<Result<Vec<_>>>()?;
-        let mut grouping =
-            if keys.is_empty() { String::new() } else { format!(" GROUP BY {}", keys.join(", ")) };
-        if let Some(having) = &select.having {
-            (self.scope().having, self.scope().is_testing) = (Some(keys), true);
-            let having = self.raw(having)?.truth()?;
-            (self.scope().having, self.scope().is_testing) = (None, false);
-            // Without groups, MySQL's HAVING is a WHERE that can use aliases.
-            if self.scope().aggregated || !group_by.is_empty() {
-                grouping += &format!(" HAVING {having}");
-            } else {
-                filters.push(having);
-            }
-        }
-        if !filters.is_empty() {
-            tail += &format!(" WHERE {}", filters.join(" AND "));
-        }
-        tail += &(grouping + &self.order_by(order, Self::sort_key)?);
-        let head = if select.distinct == Some(Distinct::Distinct) { "SELECT DISTINCT" } else { "SELECT" };
-        Ok(Block {
-            head: head.to_owned(),
-            items: self.scopes.pop().expect("it was pushed above").items,
-            tail,
-        })
-    }
-
-    fn items(&mut self, select: &Select) -> Result<Vec<Field>> {
-        let mut items = Vec::new();
-        for (item, text) in select.projection.iter().zip(self.tokens.labels(select)) {
-            let named = |name: &str, value| Field {
-                table: String::new(),
-                name: name.chars().take(LABEL_MAX).collect(),
-                value,
-            };
-            match item {
-                SelectItem::UnnamedExpr(expr) => {
-                    items.push(named(own_name(expr).unwrap_or(text), self.expr(expr)?))
-                }
-                SelectItem::ExprWithAlias { expr, alias } => {
-                    items.push(named(&alias.value, self.expr(expr)?))
-                }
-                wildcard => items.extend(expand(wildcard, &self.scope().fields)?),
-            }
-            if items.len() > COLUMNS_MAX {
-                return Err(Error::limit(format!("a SELECT may have at most {COLUMNS_MAX} columns")));
-            }
-        }
-        Ok(items)
-    }
-
-    fn group_key(&mut self, key: &Expr) -> Result<Typed> {
-        let Some(position) = position(key) else { return self.expr(key) };
-        let item = self
-            .scope()
-            .items
-            .get(position.wrapping_sub(1))
-            .ok_or_else(|| Error::no_column(position))?
-            .value
-            .clone();
-        self.spend(item.sql.len())?;
-        Ok(item)
-    }
-
     /// Unlike in GROUP BY, an alias comes before a column of the same name.
-    fn sort_key(&mut self, key: &Expr) -> Result<Typed> {
+    pub(super) fn sort_key(&mut self, key: &Expr) -> Result<Typed> {
         if let Expr::Identifier(name) = bare(key)
             && let Some(item) = find(self.scope().items.iter(), &name.value)?.cloned()
         {
@@ -360,12 +303,13 @@ impl Compiler<'_> {
                 _ => return refuse(format!("ORDER BY {key}")),
             };
             sql += if sql.is_empty() { " ORDER BY " } else { ", " };
-            sql += &(compile(self, &key.expr)?.key() + direction);
+            sql += &(compile(self, &key.expr)?.key()? + direction);
         }
         Ok(sql)
     }
 
-    fn limit(&mut self, clause: &LimitClause) -> Result<String> {
+    /// Returns the number of rows, and the clause.
+    fn limit(&mut self, clause: &LimitClause) -> Result<(i64, String)> {
         let (limit, offset) = match clause {
             LimitClause::OffsetCommaLimit { offset, limit } => (limit, Some(offset)),
             LimitClause::LimitOffset { limit: Some(limit), offset, limit_by } if limit_by.is_empty() => {
@@ -378,58 +322,11 @@ impl Compiler<'_> {
             Some(count) => Ok(count.min(1 << 60) as i64),
             None => self.expr(expr).and_then(|count| self.known_int(&count, 0..=i64::MAX, "a LIMIT")),
         };
+        let rows = count(limit)?;
         Ok(match offset {
-            Some(offset) => format!(" LIMIT {} OFFSET {}", count(limit)?, count(offset)?),
-            None => format!(" LIMIT {}", count(limit)?),
+            Some(offset) => (rows, format!(" LIMIT {rows} OFFSET {}", count(offset)?)),
+            None => (rows, format!(" LIMIT {rows}")),
         })
-    }
-}
-
-/// Refuses the clauses that we do not compile, and returns the keys of GROUP BY. The pattern names every field, so a
-/// clause that sqlparser learns later cannot be ignored by accident.
-fn check_clauses(select: &Select) -> Result<&[Expr]> {
-    let Select {
-        select_token: _,
-        optimizer_hints: _,
-        distinct,
-        select_modifiers,
-        top,
-        top_before_distinct: _,
-        projection: _,
-        exclude,
-        into,
-        from: _,
-        lateral_views,
-        prewhere,
-        selection: _,
-        connect_by,
-        group_by,
-        cluster_by,
-        distribute_by,
-        sort_by,
-        having: _,
-        named_window: _,
-        qualify,
-        window_before_qualify: _,
-        value_table_mode,
-        flavor,
-    } = select;
-    refuse_any(&[
-        (matches!(distinct, Some(Distinct::On(_))), "DISTINCT ON"),
-        (
-            select_modifiers.as_ref().is_some_and(|all| all.sql_calc_found_rows),
-            "SQL_CALC_FOUND_ROWS: use COUNT(*)",
-        ),
-        (top.is_some(), "TOP: use LIMIT"),
-        (into.is_some(), "SELECT INTO"),
-        (qualify.is_some() || prewhere.is_some() || exclude.is_some(), "QUALIFY, PREWHERE and EXCLUDE"),
-        (lateral_views.len() + connect_by.len() > 0, "LATERAL VIEW and CONNECT BY"),
-        (cluster_by.len() + distribute_by.len() + sort_by.len() > 0, "CLUSTER BY, DISTRIBUTE BY and SORT BY"),
-        (value_table_mode.is_some() || *flavor != SelectFlavor::Standard, "this form of SELECT"),
-    ])?;
-    match group_by {
-        GroupByExpr::Expressions(keys, modifiers) if modifiers.is_empty() => Ok(keys),
-        other => refuse(other),
     }
 }
 
@@ -441,21 +338,6 @@ fn set_operator(operator: &SetOperator, quantifier: &SetQuantifier) -> Result<St
             SetQuantifier::None | SetQuantifier::Distinct,
         ) => Ok(operator.to_string()),
         _ => refuse(format!("{operator} {quantifier}")),
-    }
-}
-
-fn expand(wildcard: &SelectItem, fields: &Fields) -> Result<Vec<Field>> {
-    let found: Vec<_> = match wildcard {
-        SelectItem::Wildcard(_) => fields.visible().cloned().collect(),
-        SelectItem::QualifiedWildcard(SelectItemQualifiedWildcardKind::ObjectName(table), _) => {
-            fields.of(split_name(table)?.1).cloned().collect()
-        }
-        other => return refuse(other),
-    };
-    if found.is_empty() {
-        Err(Error::new(1051, "42S02", format!("There is no table for {wildcard}")))
-    } else {
-        Ok(found)
     }
 }
 

@@ -5,6 +5,8 @@
 
 use sqlparser::ast::{Ident, NamedWindowDefinition, ObjectName};
 
+use super::assignments::Assignments;
+use super::rollup::Rollup;
 use super::task_keys::TaskKeys;
 use super::typed::{Origin, Typed};
 use crate::dialect::Tokens;
@@ -79,6 +81,10 @@ pub(super) struct Scope {
     pub(super) windows: Vec<NamedWindowDefinition>,
     /// Whether an aggregate has been seen.
     pub(super) aggregated: bool,
+    /// Whether a function with OVER has been seen.
+    pub(super) has_windows: bool,
+    /// The keys of WITH ROLLUP, wherever they can be NULL: after the grouping, and outside of aggregates.
+    pub(super) rollup: Option<Rollup>,
     /// Whether a WHERE, an ON or a HAVING is being compiled.
     pub(super) is_testing: bool,
 }
@@ -98,6 +104,7 @@ pub(super) struct Compiler<'a> {
     pub(super) common_tables: Vec<CommonTable>,
     pub(super) conditions: Vec<Condition>,
     pub(super) task_keys: TaskKeys,
+    pub(super) assignments: Assignments,
     /// How deep in an expression the compiler is.
     pub(super) depth: usize,
     tables: usize,
@@ -114,6 +121,7 @@ impl<'a> Compiler<'a> {
             common_tables,
             conditions,
             task_keys,
+            assignments: Assignments::default(),
             depth: 0,
             tables: 0,
             output_bytes: 0,
@@ -152,6 +160,12 @@ impl<'a> Compiler<'a> {
     pub(super) fn column(&self, table: Option<&Ident>, name: &Ident) -> Result<Typed> {
         let name = name.value.as_str();
         for (distance, scope) in self.scopes.iter().rev().enumerate() {
+            if distance > 0
+                && scope.rollup.is_some()
+                && scope.fields.all.iter().any(|field| field.name.eq_ignore_ascii_case(name))
+            {
+                return refuse(format!("the column {name} of a query WITH ROLLUP inside a subquery"));
+            }
             if let Some(table) = table {
                 match find(scope.fields.of(&table.value), name)? {
                     Some(column) => return Ok(column.clone()),

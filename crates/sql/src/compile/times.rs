@@ -12,6 +12,7 @@ use crate::calendar::{DAY, HOUR, MINUTE, SECOND, parse_duration, resolution};
 use crate::error::{Result, refuse};
 use crate::functions::Cell;
 use crate::value::Type::{self, Date, DateTime, Decimal, Int, Null, Text, Time};
+use crate::zone::Zone;
 
 #[derive(Clone, Copy)]
 enum Unit {
@@ -54,6 +55,11 @@ pub(super) fn as_moment(value: Typed) -> Result<Typed> {
     Ok(value.to(DateTime(6))?.with_type(ty))
 }
 
+/// As [`as_moment`], for the functions in which MySQL gives six digits of a second to a text from a row.
+fn with_any_digits(value: Typed) -> Result<Typed> {
+    if value.ty == Text && value.constant.is_none() { value.to(DateTime(6)) } else { as_moment(value) }
+}
+
 pub(super) fn as_time(value: Typed) -> Result<Typed> {
     let digits = match (value.ty, value.constant_text()) {
         (Text, Some(text)) => fraction_digits(text),
@@ -78,11 +84,14 @@ fn to_seconds(micros: Typed, digits: u8) -> Result<Typed> {
 }
 
 fn duration(micros: Typed, digits: u8) -> Result<Typed> {
-    Ok(call("_time_range", [micros, Typed::int(digits)])?.with_type(Time(digits)))
+    Ok(call("_time_range", [micros])?.with_type(Time(digits)))
 }
 
 fn shift(time: Typed, amount: Typed, unit: Unit, sign: i64) -> Result<Typed> {
+    // Of a text with a fraction of a second, MySQL shows all six digits.
+    let has_fraction = time.constant_text().is_some_and(|text| fraction_digits(text) > 0);
     let time = as_moment(time)?;
+    let time = if has_fraction { time.with_type(DateTime(6)) } else { time };
     let whole = matches!(amount.ty, Int | Null | Decimal(0))
         || amount.constant_text().is_some_and(|text| text.parse::<i64>().is_ok());
     let at_least = |digits| DateTime(scale(time.ty).max(digits));
@@ -159,7 +168,7 @@ impl Compiler<'_> {
         unit(&name)?;
         match self.raw(time)? {
             Typed { ty: Int, .. } => refuse("EXTRACT from a number: use CAST(… AS DATETIME)"),
-            time => call(&name, [as_moment(time)?]),
+            time => call(&name, [with_any_digits(time)?]),
         }
     }
 
@@ -178,13 +187,13 @@ impl Compiler<'_> {
             ("curtime" | "current_time" | "utc_time", 0 | 1) => as_time(now()?)?,
             ("unix_timestamp", 0) => Typed::int(self.context.now_micros / SECOND),
             ("unix_timestamp", 1) => {
-                let time = as_moment(at(0))?;
+                let time = with_any_digits(at(0))?;
                 let digits = scale(time.ty);
                 to_seconds(call("_unix_range", [time.with_type(Int)])?, digits)?
             }
             ("from_unixtime", count @ (1 | 2)) => {
                 let (micros, digits) = match arguments[0].constant_text().map(str::parse::<i64>) {
-                    Some(Ok(seconds)) => to_micros(Typed::int(seconds))?,
+                    Some(Ok(seconds)) => (to_micros(Typed::int(seconds))?.0, 6),
                     _ if matches!(arguments[0].ty, Text | Type::Json) => {
                         return refuse("FROM_UNIXTIME of text: use CAST(… AS SIGNED)");
                     }
@@ -194,7 +203,11 @@ impl Compiler<'_> {
                 if count == 1 { time } else { call("date_format", [time, at(1)])? }
             }
             ("timestamp", 1) | ("convert_tz", 3) => {
-                let time = as_moment(at(0))?;
+                arguments[1..]
+                    .iter()
+                    .filter_map(Typed::constant_text)
+                    .try_for_each(|zone| Zone::named(zone).map(drop))?;
+                let time = with_any_digits(at(0))?;
                 let ty = DateTime(scale(time.ty));
                 if name == "timestamp" { time } else { call("_convert_tz", [time, at(1), at(2)])? }
                     .with_type(ty)
@@ -203,11 +216,7 @@ impl Compiler<'_> {
                 call(name, [at(0), Typed::int(self.known_int(&arguments[1], 0..=7, "a mode")?)])?
             }
             ("time", 1) => as_time(at(0))?,
-            ("time_to_sec", 1) => {
-                let time = as_time(at(0))?;
-                let digits = scale(time.ty);
-                to_seconds(time.with_type(Int), digits)?
-            }
+            ("time_to_sec", 1) => to_seconds(at(0).to(Time(6))?.with_type(Int), 0)?,
             ("sec_to_time", 1) => to_micros(at(0)).and_then(|(micros, digits)| duration(micros, digits))?,
             ("timediff", 2) => time_difference(at(0), at(1))?,
             ("str_to_date", 2) => call("_str_to_date", arguments)?.with_type(parsed_type(&arguments[1])),

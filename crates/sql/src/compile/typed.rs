@@ -3,7 +3,8 @@
 use rusqlite::types::ValueRef;
 
 use crate::calendar::SECOND;
-use crate::error::{Error, Result, refuse};
+use crate::collation::Collation;
+use crate::error::{Error, Result, UNREADABLE, refuse};
 use crate::functions::{Cell, FUNCTIONS, IntoCell, borrow, hex};
 use crate::json;
 use crate::number::Decimal;
@@ -27,11 +28,24 @@ pub(super) struct Typed {
     pub(super) constant: Option<Cell>,
     /// The column, if the expression is nothing else.
     pub(super) origin: Option<Origin>,
+    /// For a text, how it compares if not by its bytes. What is made of such a text has its collation too.
+    pub(super) collation: Option<Collation>,
+    /// Whether this integer is TRUE, FALSE or a condition. As JSON, it is then `true` or `false`.
+    pub(super) is_boolean: bool,
 }
 
 impl Typed {
     pub(super) fn new(sql: String, ty: Type) -> Self {
-        Self { sql, ty, kept: scale(ty), constant: None, origin: None }
+        Self { sql, ty, kept: scale(ty), constant: None, origin: None, collation: None, is_boolean: false }
+    }
+
+    /// Returns another expression whose values are taken from those of this one.
+    pub(super) fn passed_on(&self, sql: String) -> Self {
+        Self { collation: self.collation, ..Self::new(sql, self.ty) }
+    }
+
+    pub(super) fn boolean(self) -> Self {
+        Self { is_boolean: true, ..self }
     }
 
     pub(super) fn constant(cell: Cell, ty: Type) -> Self {
@@ -129,7 +143,8 @@ impl Typed {
                 ));
             }
             (Text | Blob, Json) => "_to_json",
-            (Json, Int | Double | Decimal(_)) => return call("_json_to_number", [self])?.to(ty),
+            (Json, Int) => return call("_json_to_whole", [self])?.to(ty),
+            (Json, Double | Decimal(_)) => return call("_json_to_number", [self])?.to(ty),
             (Blob, Text) => "_blob_to_text",
             (Date, Text) => "_date_to_text",
             (DateTime(digits), Text) => return call("_datetime_to_text", [self, Self::int(digits)]),
@@ -150,12 +165,42 @@ impl Typed {
         Ok(call(function, [self])?.with_type(ty))
     }
 
+    /// Returns the value as JSON. Unlike in a conversion, a text is not parsed but becomes a string.
+    pub(super) fn into_json(self) -> Result<Self> {
+        let text = match self.ty {
+            Type::Int if self.is_boolean => call("_boolean_to_json", [self])?,
+            Type::Null | Type::Int | Type::Decimal(_) | Type::Json => self.settled()?.to(Type::Text)?,
+            Type::Double => call("_double_to_json", [self])?,
+            Type::Text | Type::Date => call("json_quote", [self])?,
+            Type::DateTime(_) => call("json_quote", [self.with_type(Type::DateTime(6))])?,
+            Type::Time(_) => call("json_quote", [self.with_type(Type::Time(6))])?,
+            Type::Blob => return refuse("bytes as a JSON value: use CAST(… AS CHAR)"),
+        };
+        Ok(Self { collation: None, ..text.with_type(Type::Json) })
+    }
+
+    /// Returns whether SQLite would compare the values wrongly, so that it must get [`Self::comparable`] instead.
+    pub(super) fn needs_key(&self) -> bool {
+        self.ty == Type::Json || self.ty == Type::Text && self.collation.is_some()
+    }
+
+    /// Returns something that SQLite compares as MySQL compares the values.
+    pub(super) fn comparable(self) -> Result<Self> {
+        match (self.ty, self.collation) {
+            (Type::Json, _) => call("_json_key", [self]),
+            (Type::Text, Some(collation)) => call("_collation_key", [self, Self::int(collation as u8)]),
+            _ => Ok(self),
+        }
+    }
+
     /// Returns an integer that is 0 if the value counts as false.
     pub(super) fn truth(self) -> Result<String> {
         match self.ty {
             // SQLite's parser replaces `bounds AND 0` by 0, and the scan would then lack its bounds.
             Type::Int if self.sql == "0" => Ok("(0 = 1)".to_owned()),
             Type::Int | Type::Null => Ok(self.sql),
+            // In MySQL's WHERE even the JSON `false` counts as true, which nobody means.
+            Type::Json => refuse("JSON as a condition: compare it, for example with = TRUE"),
             _ => Ok(format!("({} <> 0.0)", self.to(Type::Double)?.sql)),
         }
     }
@@ -170,13 +215,14 @@ impl Typed {
     }
 
     /// Returns the expression as a key to sort or group by. There SQLite would take a number for a column's position.
-    pub(super) fn key(self) -> String {
-        match self.constant {
+    pub(super) fn key(self) -> Result<String> {
+        let key = self.comparable()?;
+        Ok(match key.constant {
             Some(_) => "NULL".to_owned(),
             // Its parser also turns conditions such as `'a' IS NOT NULL` into numbers.
-            None if self.sql.starts_with('(') => format!("coalesce({}, NULL)", self.sql),
-            None => self.sql,
-        }
+            None if key.sql.starts_with('(') => format!("coalesce({}, NULL)", key.sql),
+            None => key.sql,
+        })
     }
 }
 
@@ -194,13 +240,20 @@ pub(super) fn call(name: &str, arguments: impl Into<Vec<Typed>>) -> Result<Typed
     let arguments = arguments.into_iter().enumerate().map(convert).collect::<Result<Vec<_>>>()?;
     let constants: Option<Vec<ValueRef<'_>>> =
         arguments.iter().map(|argument| argument.constant.as_ref().map(borrow)).collect();
-    // An error must wait until the call runs: it may be in a branch that is never taken.
-    if let Some(Ok(result)) = constants.map(|values| function.call(&values))
-        && borrow(&result).as_bytes().map_or(0, <[u8]>::len) <= FOLDED_BYTES_MAX
-    {
-        return Ok(Typed::constant(result, function.gives));
-    }
-    Ok(Typed::new(format!("z4_{name}({})", list(&arguments)), function.gives))
+    let result = match constants.map(|values| function.call(&values)) {
+        Some(Ok(result)) if borrow(&result).as_bytes().map_or(0, <[u8]>::len) <= FOLDED_BYTES_MAX => {
+            Typed::constant(result, function.gives)
+        }
+        Some(Err(error)) if error.code == UNREADABLE => return Err(error),
+        // Any other error must wait until the call runs: it may be in a branch that is never taken.
+        _ => Typed::new(format!("z4_{name}({})", list(&arguments)), function.gives),
+    };
+    Ok(Typed { collation: collation_of(&arguments).filter(|_| result.ty == Type::Text), ..result })
+}
+
+/// Returns the collation that one of the values asks for.
+pub(super) fn collation_of(values: &[Typed]) -> Option<Collation> {
+    values.iter().find_map(|value| value.collation)
 }
 
 pub(super) fn unknown_function(name: &str, arguments: usize) -> Error {
@@ -256,5 +309,5 @@ pub(super) fn one_of(values: Vec<Typed>, build: impl FnOnce(&[Typed]) -> String)
     let ty = values.iter().map(|value| value.ty).try_fold(Type::Null, common_type)?;
     let kept = values.iter().map(|value| value.kept).max().unwrap_or(0);
     let values = values.into_iter().map(|value| value.to(ty)).collect::<Result<Vec<_>>>()?;
-    Ok(Typed { kept, ..Typed::new(build(&values), ty) })
+    Ok(Typed { kept, collation: collation_of(&values), ..Typed::new(build(&values), ty) })
 }

@@ -4,17 +4,19 @@
 //! which is the compiler's business. A result after the year 9999 is NULL, as in MySQL.
 
 use super::call::{Arguments, Cell, DATETIME, DECIMAL, Function, IntoCell, TIME, function, typed_value};
-use crate::calendar::{
-    self, Civil, DAY, HOUR, SECOND, month_days, new_year, resolution, week, weekday, zone_offset,
-};
-use crate::error::{Error, Result, refuse};
+use crate::calendar::{self, Civil, DAY, HOUR, SECOND, month_days, new_year, resolution, week, weekday};
+use crate::error::{Error, Result};
 use crate::number::Decimal;
 use crate::value::Type::{self, Date, Int, Text};
+use crate::zone::Zone;
 
 /// What `TO_DAYS` gives for 1970-01-01.
 const EPOCH_TO_DAYS: i64 = 719_528;
 /// Where MySQL's Unix times end: in January of the year 3001.
 const UNIX_END: i64 = 32_536_771_200 * SECOND;
+
+/// The longest TIME: 838:59:59.
+const TIME_MAX: i64 = 839 * HOUR - SECOND;
 
 pub(super) const ALL: &[Function] = &[
     function("year", &[DATETIME], Int, |a| civil(a).year.cell()),
@@ -40,12 +42,18 @@ pub(super) const ALL: &[Function] = &[
         let Civil { year, month, day, .. } = civil(a);
         ((days(a, 0) - day + month_days(year, month)) * DAY).cell()
     }),
-    function("makedate", &[Int, Int], Date, |a| match (a.int(0), a.int(1)) {
-        (0..100, _) => refuse("years with two digits"),
-        (year @ 100..10_000, day @ 1..) => {
-            moment((i128::from(new_year(year) - 1) + i128::from(day)) * i128::from(DAY))
+    function("makedate", &[Int, Int], Date, |a| {
+        let year = match a.int(0) {
+            short @ 0..70 => short + 2000,
+            short @ 70..100 => short + 1900,
+            year => year,
+        };
+        match (year, a.int(1)) {
+            (100..10_000, day @ 1..) => {
+                moment((i128::from(new_year(year) - 1) + i128::from(day)) * i128::from(DAY))
+            }
+            _ => Ok(Cell::Null),
         }
-        _ => Ok(Cell::Null),
     }),
     function("to_days", &[DATETIME], Int, |a| (days(a, 0) + EPOCH_TO_DAYS).cell()),
     function("datediff", &[DATETIME, DATETIME], Int, |a| (days(a, 0) - days(a, 1)).cell()),
@@ -60,18 +68,20 @@ pub(super) const ALL: &[Function] = &[
         (months_between(a.int(0), a.int(1)) / a.int(2)).cell()
     }),
     function("_convert_tz", &[DATETIME, Text, Text], DATETIME, |a| {
-        let (utc, ahead) = (a.int(0) - zone_offset(a.text(1))?, zone_offset(a.text(2))?);
-        if (0..UNIX_END).contains(&utc) { utc + ahead } else { a.int(0) }.cell()
+        let (utc, to) = (Zone::named(a.text(1))?.utc(a.int(0)), Zone::named(a.text(2))?);
+        if (SECOND..UNIX_END).contains(&utc) { to.local(utc) } else { a.int(0) }.cell()
     }),
     function("_unix_range", &[Int], Int, |a| (0..UNIX_END).contains(&a.int(0)).then(|| a.int(0)).cell()),
-    function("_time_range", &[Int, Int], TIME, |a| {
-        let longest = 839 * HOUR - resolution(a.int(1) as u8);
-        a.int(0).clamp(-longest, longest).cell()
-    }),
+    function("_time_range", &[Int], TIME, |a| a.int(0).clamp(-TIME_MAX, TIME_MAX).cell()),
     function("_micros_to_seconds", &[Int], DECIMAL, |a| Decimal::new(a.int(0).into(), 6).cell()),
     function("_seconds_to_micros", &[DECIMAL], Int, |a| a.decimal(0).digits(6).cell()),
-    function("_cut_datetime", &[DATETIME, Int], DATETIME, |a| {
-        (a.int(0) - a.int(0).rem_euclid(resolution(a.int(1) as u8))).cell()
+    function("_round_datetime", &[DATETIME, Int], DATETIME, |a| {
+        let unit = resolution(a.int(1) as u8);
+        moment(((a.int(0) + unit / 2).div_euclid(unit) * unit).into())
+    }),
+    function("_round_time", &[TIME, Int], TIME, |a| {
+        let unit = resolution(a.int(1) as u8);
+        ((a.int(0) + unit / 2 * a.int(0).signum()) / unit * unit).cell()
     }),
     function("_cut_time", &[TIME, Int], TIME, |a| (a.int(0) - a.int(0) % resolution(a.int(1) as u8)).cell()),
     function("_time_of_day", &[DATETIME], TIME, |a| a.int(0).rem_euclid(DAY).cell()),
@@ -100,7 +110,7 @@ fn days(a: Arguments<'_>, at: usize) -> i64 {
 
 fn moment(micros: i128) -> Result<Cell> {
     if micros < i128::from(new_year(1) * DAY) {
-        return refuse("dates before the year 1");
+        return Err(Error::unreadable("dates before the year 1"));
     }
     (micros < i128::from(new_year(10_000) * DAY)).then_some(micros).cell()
 }
@@ -111,7 +121,7 @@ fn add_months(a: Arguments<'_>) -> Result<Cell> {
     let months = old.year * 12 + old.month - 1 + a.int(1).clamp(-1_000_000, 1_000_000) * a.int(2);
     let (year, month) = (months / 12, months % 12 + 1);
     if year < 1 {
-        return refuse("dates before the year 1");
+        return Err(Error::unreadable("dates before the year 1"));
     }
     Civil { year, month, day: old.day.min(month_days(year, month)), ..old }.to_micros().cell()
 }

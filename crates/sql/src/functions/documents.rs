@@ -1,15 +1,17 @@
 //! The JSON functions.
 //!
-//! A text that is not JSON becomes NULL where a document is needed, as in MariaDB. So one task with another kind of
-//! payload does not fail a query over a whole queue.
+//! A text that is not JSON becomes NULL where a document is needed, where MySQL would fail. So one task with another
+//! kind of payload does not fail a query over a whole queue.
 
 use std::borrow::Cow;
 
 use super::call::{Arguments, Cell, Function, IntoCell, function};
-use crate::error::{Result, refuse};
-use crate::json::{children, extract, member, normalize, split_pair, string, unquote, write_json_string};
+use crate::error::{Error, Result, refuse};
+use crate::json::{
+    self, children, deeper, extract, member, normalize, split_pair, unquote, write_json_string,
+};
 use crate::running;
-use crate::value::Type::{Blob, Int, Json, Text};
+use crate::value::Type::{Blob, Double, Int, Json, Text};
 
 pub(super) const ALL: &[Function] = &[
     function("_to_json", &[Blob], Json, |a| document(a).cell()),
@@ -22,19 +24,29 @@ pub(super) const ALL: &[Function] = &[
         let (name, text) = split_pair(a.text(0));
         member(a.text(1), &name).map(|value| unquote(value) == text).cell()
     }),
-    function("json_unquote", &[Text], Text, |a| match document(a) {
-        Some(value) if value.starts_with('"') => unquote(&value).cell(),
-        None if a.text(0).trim_ascii_start().starts_with('"') => refuse("JSON_UNQUOTE of a malformed string"),
-        _ => a.text(0).cell(),
+    function("json_unquote", &[Text], Text, |a| match a.text(0) {
+        text if text.len() < 2 || !text.starts_with('"') || !text.ends_with('"') => text.cell(),
+        text => document(a)
+            .ok_or_else(|| Error::unreadable(format!("{text} as a JSON string")))
+            .and_then(|value| unquote(&value).cell()),
     }),
     function("_json_to_number", &[Json], Text, |a| {
         if a.text(0) == "true" { "1".cell() } else { unquote(a.text(0)).cell() }
     }),
-    function("json_value", &[Json, Text], Text, |a| match one(a, 1)?.as_deref() {
-        Some("true" | "false") => {
-            refuse("JSON_VALUE of true or false, on which MySQL and MariaDB disagree: use ->>")
+    // A number is rounded, but a string is cut at its point like any text.
+    function("_json_to_whole", &[Json], Text, |a| match (type_name(a.text(0)), a.text(0)) {
+        ("DOUBLE", number) => {
+            number.parse::<f64>().ok().map(|double| double.round_ties_even().to_string()).cell()
         }
-        value => value.filter(|value| !value.starts_with(['{', '[', 'n'])).map(unquote).cell(),
+        (_, "true") => "1".cell(),
+        (_, other) => unquote(other).cell(),
+    }),
+    function("_boolean_to_json", &[Int], Json, |a| (a.int(0) != 0).to_string().cell()),
+    function("_double_to_json", &[Double], Json, |a| json::show_double(a.double(0)).cell()),
+    function("_json_key", &[Json], Blob, |a| json::sort_key(a.text(0)).cell()),
+    function("_sort_members", &[Json], Json, |a| json::sort_members(a.text(0)).cell()),
+    function("json_value", &[Json, Text], Text, |a| {
+        one(a, 1)?.as_deref().filter(|value| *value != "null").map(unquote).cell()
     }),
     function("json_quote", &[Text], Text, |a| {
         let mut quoted = String::new();
@@ -54,7 +66,7 @@ pub(super) const ALL: &[Function] = &[
     })
     .optional(),
     function("json_contains", &[Json, Json, Text], Int, |a| {
-        one(a, 2)?.map(|value| contains(&value, a.text(1))).cell()
+        one(a, 2)?.map(|value| contains(&value, a.text(1), 0)).cell()
     })
     .optional(),
     function("json_contains_path", &[Json, Text, Text], Int, contains_path).repeated(),
@@ -80,11 +92,13 @@ fn type_name(value: &str) -> &'static str {
         Some(b't' | b'f') => "BOOLEAN",
         Some(b'n') => "NULL",
         _ if value.contains(['.', 'e', 'E']) => "DOUBLE",
+        _ if value.parse::<u64>().is_ok_and(|int| int > u32::MAX.into()) => "UNSIGNED INTEGER",
         _ => "INTEGER",
     }
 }
 
-fn contains(value: &str, part: &str) -> Result<bool> {
+fn contains(value: &str, part: &str, depth: usize) -> Result<bool> {
+    let contains = |value: &str, part: &str| contains(value, part, deeper(depth)?);
     // Returns true if some child gives this answer.
     let some = |parent, answer: bool, test: &dyn Fn(&str, &str) -> Result<bool>| -> Result<bool> {
         for (key, child) in children(parent) {
@@ -96,19 +110,15 @@ fn contains(value: &str, part: &str) -> Result<bool> {
         Ok(false)
     };
     Ok(match (type_name(value), type_name(part)) {
-        ("ARRAY", "ARRAY") if children(value).chain(children(part)).any(|child| child.1.starts_with('[')) => {
-            return refuse("JSON_CONTAINS of arrays within arrays");
+        ("ARRAY", "ARRAY") => {
+            !some(part, false, &|_, wanted| some(value, true, &|_, element| contains(element, wanted)))?
         }
-        ("ARRAY", "ARRAY") => !some(part, false, &|_, element| contains(value, element))?,
         ("ARRAY", _) => some(value, true, &|_, element| contains(element, part))?,
         ("OBJECT", "OBJECT") => !some(part, false, &|key, wanted| {
             member(value, &unquote(key)).map_or(Ok(false), |found| contains(found, wanted))
         })?,
-        ("STRING", "STRING") => string(value) == string(part),
-        ("DOUBLE", "DOUBLE" | "INTEGER") | ("INTEGER", "DOUBLE") => {
-            value.parse::<f64>() == part.parse::<f64>()
-        }
-        _ => value == part,
+        ("OBJECT", _) | (_, "OBJECT" | "ARRAY") => false,
+        _ => json::sort_key(value)? == json::sort_key(part)?,
     })
 }
 

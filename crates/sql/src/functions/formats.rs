@@ -4,7 +4,7 @@
 
 use super::call::{Arguments, Cell, DATETIME, Function, IntoCell, TIME, fits, function};
 use crate::calendar::{Civil, DAY, first_week, resolution, week, weekday, write_digits};
-use crate::error::{Result, refuse};
+use crate::error::{Error, Result, refuse};
 use crate::value::Type::Text;
 
 const MONTHS: [&str; 12] = [
@@ -138,7 +138,10 @@ fn str_to_date(a: Arguments<'_>) -> Result<Cell> {
             Civil { year, month, day, ..civil }.to_micros().cell()
         }
         (None, None, _) if civil.year >= 100 && civil.month > 0 && civil.day > 0 => civil.to_micros().cell(),
-        _ => refuse(format!("STR_TO_DATE of '{}', which does not give a complete date", a.text(0))),
+        _ => Err(Error::unreadable(format!(
+            "'{:.100}' with STR_TO_DATE: it does not give a complete date",
+            a.text(0)
+        ))),
     }
 }
 

@@ -4,9 +4,9 @@
 //! error. Most operations exist three times, for integers, decimals and doubles. The compiler picks one by its suffix.
 
 use super::call::{Arguments, Cell, DECIMAL, Function, IntoCell, function};
-use crate::error::{Error, Result, refuse};
-use crate::number::{Decimal, ONE, numeric_prefix, show_decimal, show_double};
-use crate::value::Type::{Double, Int, Text};
+use crate::error::{Result, refuse};
+use crate::number::{Decimal, ONE, numeric_prefix, show_decimal, show_double, write_sort_key};
+use crate::value::Type::{Blob, Double, Int, Text};
 
 pub(super) const ALL: &[Function] = &[
     function("_add_int", &[Int, Int], Int, |a| (wide(a, 0) + wide(a, 1)).cell()),
@@ -67,7 +67,21 @@ pub(super) const ALL: &[Function] = &[
     function("_double_to_int", &[Double], Int, |a| (a.double(0).round_ties_even() as i128).cell()),
     function("_double_to_decimal", &[Double], DECIMAL, |a| Decimal::parse(&a.double(0).to_string()).cell()),
     function("_double_to_text", &[Double], Text, |a| show_double(a.double(0)).cell()),
-    function("_text_to_int", &[Text], Int, text_to_int),
+    function("_text_to_int", &[Text], Int, |a| (whole_part(a.text(0)) as i64).cell()),
+    function("_text_to_unsigned", &[Text], DECIMAL, |a| {
+        Decimal::new((whole_part(a.text(0)) as u64).into(), 0).cell()
+    }),
+    function("_number_key", &[Text], Blob, |a| {
+        let mut key = Vec::new();
+        write_sort_key(numeric_prefix(a.text(0)), &mut key);
+        key.cell()
+    }),
+    // A CAST to DECIMAL makes the largest number that fits of one that is too large, even for our decimals.
+    function("_at_most_20_digits", &[Text], Text, |a| match text_to_double(a.text(0)) {
+        1e20.. => "1e20".cell(),
+        ..=-1e20 => "-1e20".cell(),
+        _ => a.text(0).cell(),
+    }),
     function("_text_to_double", &[Text], Double, |a| text_to_double(a.text(0)).cell()),
     function("_text_to_decimal", &[Text], DECIMAL, |a| match numeric_prefix(a.text(0)) {
         number if number.contains(['e', 'E']) => Decimal::parse(&text_to_double(number).to_string()).cell(),
@@ -129,9 +143,13 @@ fn text_to_double(text: &str) -> f64 {
     numeric_prefix(text).parse::<f64>().expect("the prefix is a number").clamp(f64::MIN, f64::MAX)
 }
 
-fn text_to_int(a: Arguments<'_>) -> Result<Cell> {
-    match numeric_prefix(a.text(0)).split(['.', 'e', 'E']).next() {
-        None | Some("" | "+" | "-") => 0_i64.cell(),
-        Some(whole) => whole.parse::<i64>().map_err(|_| Error::out_of_range("BIGINT")).cell(),
+/// Returns the integer at the start of a text. As in MySQL, one of more than 64 bits becomes the nearest that has 64.
+fn whole_part(text: &str) -> i128 {
+    match numeric_prefix(text).split(['.', 'e', 'E']).next() {
+        None | Some("" | "+" | "-") => 0,
+        Some(whole) => {
+            let nearest = if whole.starts_with('-') { i128::MIN } else { i128::MAX };
+            whole.parse().unwrap_or(nearest).clamp(i64::MIN.into(), u64::MAX.into())
+        }
     }
 }

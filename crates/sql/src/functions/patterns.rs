@@ -1,31 +1,15 @@
-//! LIKE and REGEXP. Both tell upper case from lower case, as `=` does.
-//!
-//! MySQL, MariaDB and we use three different libraries for regular expressions. We accept what means the same in all
-//! of them. Ours never backtracks, so its time is at most the size of the pattern times the size of the text.
+//! LIKE, for text and for bytes. It tells upper case from lower case, as `=` does.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
-
-use regex_lite::{Regex, RegexBuilder};
-
-use super::call::{Arguments, Cell, Function, IntoCell, function};
-use crate::error::{Error, Result, refuse};
+use super::call::{Arguments, Function, IntoCell, function};
+use crate::error::Result;
 use crate::running;
 use crate::value::Type::{Blob, Int, Text};
-
-/// A match cannot be interrupted, so the bytes of the compiled pattern times those of the text have a limit.
-const REGEX_WORK_MAX: usize = 1 << 27;
-/// Shorter texts count as this long, so that they share one compiled pattern.
-const REGEX_TEXT_MIN: usize = 2048;
-/// How many compiled patterns a thread keeps.
-const REGEXES_KEPT: usize = 16;
 
 pub(super) const ALL: &[Function] = &[
     function("_like", &[Text, Text, Int], Int, |a| {
         like(a, |first| first.leading_ones().max(1) as usize).cell()
     }),
     function("_like_bytes", &[Blob, Blob, Int], Int, |a| like(a, |_| 1).cell()),
-    function("regexp_like", &[Text, Text], Int, regexp),
 ];
 
 /// `width` returns the length of the character that starts with a byte.
@@ -68,55 +52,4 @@ pub(crate) fn like_prefix(pattern: &[u8], escape: u8) -> Vec<u8> {
         byte => Some(byte),
     };
     std::iter::from_fn(next).collect()
-}
-
-fn regexp(a: Arguments<'_>) -> Result<Cell> {
-    thread_local! {
-        static COMPILED: RefCell<BTreeMap<(String, usize), Regex>> = const { RefCell::new(BTreeMap::new()) };
-    }
-    let (text, pattern) = (a.text(0), a.text(1));
-    if !text.is_ascii()
-        && (escaped(pattern).any(|letter| letter.is_ascii_alphabetic())
-            || pattern.contains("[:")
-            || pattern.contains("(?i"))
-    {
-        return refuse(
-            "REGEXP with classes such as \\w or with (?i) on text that is not ASCII: list the characters",
-        );
-    }
-    if text.ends_with('\n') && pattern.contains('$') {
-        return refuse("REGEXP with $ on text that ends in a line break: remove it with TRIM()");
-    }
-    running::check()?;
-    let key = (pattern.to_owned(), REGEX_WORK_MAX / text.len().max(REGEX_TEXT_MIN).next_power_of_two());
-    COMPILED.with_borrow_mut(|compiled| {
-        if !compiled.contains_key(&key) {
-            if compiled.len() == REGEXES_KEPT {
-                compiled.clear();
-            }
-            compiled.insert(key.clone(), compile(pattern, key.1)?);
-        }
-        compiled[&key].is_match(text).cell()
-    })
-}
-
-/// Returns the characters that follow a backslash.
-fn escaped(pattern: &str) -> impl Iterator<Item = char> {
-    let mut characters = pattern.chars();
-    std::iter::from_fn(move || characters.find(|c| *c == '\\').and_then(|_| characters.next()))
-}
-
-fn compile(pattern: &str, bytes_max: usize) -> Result<Regex> {
-    let refusal = |why: &str| Error::unsupported(format!("this REGEXP ({why}): '{pattern}'"));
-    if pattern.len() > REGEX_TEXT_MIN {
-        return Err(refusal("it is too long"));
-    }
-    if escaped(pattern).any(|c| (c.is_alphanumeric() || "<>".contains(c)) && !"dDwWsSbBnrt".contains(c)) {
-        return Err(refusal("of the escapes with letters, use only \\d \\w \\s \\b \\n \\r \\t"));
-    }
-    let flags = pattern.split("(?").skip(1).any(|group| !group.starts_with(':') && !group.starts_with("i)"));
-    if flags || ["++", "*+", "?+", "}+"].iter().any(|possessive| pattern.contains(possessive)) {
-        return Err(refusal("it has flags, look-around or possessive repeats"));
-    }
-    RegexBuilder::new(pattern).size_limit(bytes_max).build().map_err(|error| refusal(&error.to_string()))
 }

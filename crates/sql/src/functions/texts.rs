@@ -6,6 +6,7 @@
 use std::ops::Range;
 
 use super::call::{Arguments, Cell, Function, IntoCell, fits, function};
+use crate::collation::Collation;
 use crate::error::{Error, Result, refuse};
 use crate::value::Type::{Blob, Int, Text};
 
@@ -52,10 +53,35 @@ pub(super) const ALL: &[Function] = &[
     function("_text_to_blob", &[Text], Blob, |a| a.bytes(0).to_vec().cell()),
     function("_blob_to_text", &[Blob], Text, |a| {
         str::from_utf8(a.bytes(0))
-            .or_else(|_| refuse("reading bytes as text when they are not UTF-8: use HEX()"))
+            .map_err(|_| Error::unreadable("bytes as text when they are not UTF-8: use HEX()"))
             .cell()
     }),
-    function("_rejoin", &[Text, Text], Text, rejoin),
+    // With one character for each byte, the functions of text work on any bytes.
+    function("_spell_bytes", &[Blob], Text, |a| {
+        a.bytes(0).iter().copied().map(char::from).collect::<String>().cell()
+    }),
+    function("_unspell_bytes", &[Text], Blob, |a| {
+        a.text(0).chars().map(|c| c as u8).collect::<Vec<_>>().cell()
+    }),
+    function("char", &[Int], Blob, |a| {
+        let bytes = (a.int(0) as u32).to_be_bytes();
+        bytes[bytes.iter().position(|byte| *byte != 0).unwrap_or(3)..].to_vec().cell()
+    }),
+    function("_rejoin", &[Text, Blob], Blob, rejoin),
+    function("_collation_key", &[Text, Int], Blob, |a| {
+        Collation::ALL[a.int(1) as usize].sort_key(a.text(0)).cell()
+    }),
+    function("_collation_letters", &[Text, Int], Text, |a| {
+        Collation::ALL[a.int(1) as usize].letters(a.text(0)).cell()
+    }),
+    // MIN and MAX compare the key in front, and the text behind it is their result.
+    function("_behind_key", &[Blob, Text], Blob, |a| {
+        [a.bytes(0), a.bytes(1), &a.bytes(0).len().to_be_bytes()].concat().cell()
+    }),
+    function("_without_key", &[Blob], Text, |a| {
+        let (both, length) = a.bytes(0).split_last_chunk().expect("it ends with the length of the key");
+        str::from_utf8(&both[usize::from_be_bytes(*length)..]).map_err(Error::internal).cell()
+    }),
 ];
 
 pub(crate) fn hex(bytes: &[u8]) -> String {
@@ -74,7 +100,7 @@ fn unhex(digits: &[u8]) -> Option<Vec<u8>> {
 fn rejoin(a: Arguments<'_>) -> Result<Cell> {
     let items: Vec<_> = a.text(0).split(',').filter_map(|item| unhex(item.as_bytes())).collect();
     fits(items.len() * a.bytes(1).len())?;
-    String::from_utf8(items.join(a.bytes(1))).map_err(Error::internal).cell()
+    items.join(a.bytes(1)).cell()
 }
 
 /// MySQL maps one character to one character, so `ß` stays as it is.
@@ -165,7 +191,8 @@ fn pad(a: Arguments<'_>, join: fn(String, String) -> String) -> Result<Cell> {
     let Ok(length) = usize::try_from(a.int(1)) else { return Ok(Cell::Null) };
     let text: String = a.text(0).chars().take(fits(length)?).collect();
     let missing = length - text.chars().count();
-    (missing == 0 || !a.text(2).is_empty())
-        .then(|| join(text, a.text(2).chars().cycle().take(missing).collect()))
-        .cell()
+    if missing > 0 && a.text(2).is_empty() {
+        return "".cell();
+    }
+    join(text, a.text(2).chars().cycle().take(missing).collect()).cell()
 }

@@ -2,6 +2,7 @@
 //!
 //! SQLite's SUM of integers overflows, and it corrects the rounding errors of doubles, which MySQL does not. And where
 //! a subquery stands for one value, SQLite takes its first row, while MySQL fails if there is a second.
+//! SQLite has no variance at all.
 
 use rusqlite::Connection;
 use rusqlite::functions::{Aggregate, Context, FunctionFlags, WindowAggregate};
@@ -14,6 +15,8 @@ use crate::running::callback;
 
 pub(super) fn register(connection: &Connection, flags: FunctionFlags) -> rusqlite::Result<()> {
     connection.create_window_function("z4_sum", 1, flags, Sum)?;
+    connection.create_window_function("z4_var_pop", 1, flags, Variance { spared: 0.0 })?;
+    connection.create_window_function("z4_var_samp", 1, flags, Variance { spared: 1.0 })?;
     connection.create_aggregate_function("z4_only", 1, flags, Only)
 }
 
@@ -78,6 +81,51 @@ impl WindowAggregate<Total, Cell> for Sum {
 
     fn inverse(&self, context: &mut Context<'_>, total: &mut Total) -> rusqlite::Result<()> {
         callback(|| total.add(context.get_raw(0), -1))
+    }
+}
+
+/// Computes the variance of doubles in one pass, by Welford's method. MySQL does too, so it rounds in the same way.
+struct Variance {
+    /// How much less than the number of values the sum of squares is divided by: 1 for a sample.
+    spared: f64,
+}
+
+#[derive(Default)]
+struct Spread {
+    count: f64,
+    mean: f64,
+    /// The sum of the squared distances from the mean.
+    squares: f64,
+}
+
+impl Aggregate<Spread, Cell> for Variance {
+    fn init(&self, _: &mut Context<'_>) -> rusqlite::Result<Spread> {
+        Ok(Spread::default())
+    }
+
+    fn step(&self, context: &mut Context<'_>, spread: &mut Spread) -> rusqlite::Result<()> {
+        if let ValueRef::Real(value) = context.get_raw(0) {
+            let distance = value - spread.mean;
+            spread.count += 1.0;
+            spread.mean += distance / spread.count;
+            spread.squares += distance * (value - spread.mean);
+        }
+        Ok(())
+    }
+
+    fn finalize(&self, _: &mut Context<'_>, mut spread: Option<Spread>) -> rusqlite::Result<Cell> {
+        self.value(spread.as_mut())
+    }
+}
+
+impl WindowAggregate<Spread, Cell> for Variance {
+    fn value(&self, spread: Option<&mut Spread>) -> rusqlite::Result<Cell> {
+        let spread = spread.filter(|spread| spread.count > self.spared);
+        callback(|| spread.map(|spread| spread.squares / (spread.count - self.spared)).cell())
+    }
+
+    fn inverse(&self, _: &mut Context<'_>, _: &mut Spread) -> rusqlite::Result<()> {
+        callback(|| refuse("STDDEV or VARIANCE over a moving window"))
     }
 }
 

@@ -2,6 +2,8 @@
 //!
 //! `queue IN ('a', 'b')` gives a scan for each queue. Without an order we open them one after the other, so a LIMIT may
 //! spare us the later ones. With ORDER BY deliver_at we open all of them and always take the earliest row.
+//!
+//! A query of `all_tasks` may name no queue. Then we read the names from `queues` as we need them.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BinaryHeap};
@@ -70,8 +72,51 @@ impl Open {
 /// Returns a copy for EXPLAIN, which shows only the start of long keys.
 fn abridged(scan: &Scan) -> Scan {
     let Bounds::Keys { from, to } = &scan.bounds else { return scan.clone() };
-    let [from, to] = [from, to].map(|key| key[..key.len().min(NAME_BYTES_MAX)].to_vec());
-    Scan { bounds: Bounds::Keys { from, to }, metadata: scan.metadata.clone(), ..*scan }
+    let start = |key: &Vec<u8>| key[..key.len().min(NAME_BYTES_MAX)].to_vec();
+    with_bounds(scan, Bounds::Keys { from: start(from), to: to.as_ref().map(start) })
+}
+
+fn with_bounds(scan: &Scan, bounds: Bounds) -> Scan {
+    Scan { bounds, metadata: scan.metadata.clone(), states: scan.states.clone(), ..*scan }
+}
+
+/// Repeats a scan of tasks for each queue.
+struct EveryQueue {
+    names: Open,
+    pattern: Scan,
+}
+
+impl EveryQueue {
+    fn new(pattern: Scan) -> Result<Self> {
+        let (table, metadata, states) = (Table::Queues, [].into(), [].into());
+        let columns = 1 << Self::name_column();
+        let names = Open::new(Scan {
+            table,
+            bounds: Bounds::All,
+            columns,
+            order: None,
+            limit: None,
+            metadata,
+            states,
+        })?;
+        Ok(Self { names, pattern })
+    }
+
+    fn name_column() -> usize {
+        queue_column(Table::Queues).expect("queues have names")
+    }
+
+    fn next_scan(&mut self) -> Result<Option<Scan>> {
+        if !self.names.advance()? {
+            return Ok(None);
+        }
+        match (self.names.rows.value(Self::name_column())?, &self.pattern.bounds) {
+            (Value::Text(name), &Bounds::Times { from_ms, to_ms, .. }) => {
+                Ok(Some(with_bounds(&self.pattern, Bounds::Times { queue: name.to_owned(), from_ms, to_ms })))
+            }
+            _ => Err(Error::internal("a scan of all queues lacks a name or a range")),
+        }
+    }
 }
 
 fn queue(scan: &Scan) -> Option<&str> {
@@ -86,6 +131,8 @@ pub(super) struct Cursor {
     columns: &'static [(&'static str, Type)],
     queue_column: Option<usize>,
     waiting: std::vec::IntoIter<Scan>,
+    /// Where further scans come from, if the plan names no queue.
+    every_queue: Option<EveryQueue>,
     open: Vec<Open>,
     /// Which of the open scans has the current row. `None` at the end.
     current: Option<usize>,
@@ -120,6 +167,9 @@ impl Cursor {
                     cursor.line_up(at, column)?;
                 }
             }
+            None if plan.reads_every_queue() => {
+                cursor.every_queue = scans.pop().map(EveryQueue::new).transpose()?
+            }
             None => cursor.waiting = scans.into_iter(),
         }
         cursor.advance()?;
@@ -137,7 +187,11 @@ impl Cursor {
         }
         while !self.open.first_mut().map_or(Ok(false), Open::advance)? {
             self.open.clear();
-            let Some(scan) = self.waiting.next() else { return Ok(()) };
+            let next = match &mut self.every_queue {
+                Some(queues) => queues.next_scan()?,
+                None => self.waiting.next(),
+            };
+            let Some(scan) = next else { return Ok(()) };
             self.open.push(Open::new(scan)?);
         }
         self.current = Some(0);

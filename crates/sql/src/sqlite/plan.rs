@@ -4,9 +4,10 @@
 //! for each order of joins that it considers. We pick those that a scan can use and name a cost: that is a [`Plan`].
 //! While SQLite runs, it passes the values for the plan that it chose, and we make [`Scan`]s of them.
 //!
-//! A plan without the bounds that `tasks` or `kv` need is not an error at once. It only has a huge cost, so SQLite
+//! A plan without the bounds that `tasks` needs is not an error at once. It only has a huge cost, so SQLite
 //! looks for a join order that provides them. It fails when it runs. So `WHERE 1 = 0` and `LIMIT 0`, with which tools
-//! ask for the columns of a table, succeed.
+//! ask for the columns of a table, succeed. `all_tasks` and `kv` take whatever bounds they get. The fewer they are,
+//! the higher is the cost.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -15,9 +16,10 @@ use rusqlite::fallible_streaming_iterator::FallibleStreamingIterator;
 use rusqlite::types::ValueRef;
 use rusqlite::vtab::{Filters, IndexConstraintOp, IndexInfo};
 
+use crate::compile::PREVIEW_ROWS_MAX;
 use crate::error::{Error, Result};
 use crate::json;
-use crate::source::{Bounds, Order, Scan};
+use crate::source::{Bounds, Order, Scan, TASK_STATES};
 use crate::tables::Table;
 
 /// No queue, id or task key is longer. A longer one matches nothing, and is not copied into scans.
@@ -28,6 +30,9 @@ const QUEUE_NAMES_BYTES_MAX: usize = 16 << 20;
 pub const METADATA_PAIRS_MAX: usize = 8;
 /// The same holds for a longer condition.
 const PAIR_BYTES_MAX: usize = 1_024;
+
+/// The end of a range of times that has none. In microseconds, it still fits into 63 bits.
+pub(crate) const NO_END_MS: u64 = 1 << 52;
 
 /// What the value of a condition means for a scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,9 +52,12 @@ enum Role {
     Count,
     /// A name and a value that the metadata must have.
     Pair,
+    State,
+    /// A whole list of states, from IN.
+    States,
 }
 
-use Role::{After, At, Before, Count, From, Id, Pair, Queue, Queues, TaskKey, To};
+use Role::{After, At, Before, Count, From, Id, Pair, Queue, Queues, State, States, TaskKey, To};
 
 /// A condition that a scan could use.
 #[derive(Debug, Clone, Copy)]
@@ -87,12 +95,8 @@ impl Plan {
         };
         let queue = first(Queue).or(first(Queues));
         let range = all(&[At, From, After, To, Before]);
-        let missing = missing(
-            table,
-            queue.is_some(),
-            !all(&[At, From, After]).is_empty(),
-            !all(&[At, To, Before]).is_empty(),
-        );
+        let (lower, upper) = (!all(&[At, From, After]).is_empty(), !all(&[At, To, Before]).is_empty());
+        let missing = missing(queue.is_some(), lower, upper).filter(|_| table == Table::Tasks);
 
         let mut plan =
             Self { table, terms: Vec::new(), columns: info.col_used(), order: None, missing: None };
@@ -107,29 +111,34 @@ impl Plan {
         } else if missing.is_some() {
             plan.missing = missing;
             1e60
-        } else if range.is_empty() {
+        } else if table.primary_key().is_none() {
             plan.terms.extend(queue);
             if queue.is_some() { 10.0 } else { 100.0 }
         } else {
             plan.terms.extend(queue.iter().chain(&range));
-            plan.order = order(table, range[0].column, info);
+            // Only a few queues can be merged, and without their names we do not know how many there are.
+            plan.order = order(table, info).filter(|_| table == Table::Kv || queue.is_some());
             let counts = all(&[Count]);
             let sorted = plan.order.is_some() || info.num_of_order_by() == 0;
             if sorted && plan.terms.len() + counts.len() == info.constraints().count() {
                 plan.terms.extend(counts);
             }
             plan.terms.extend(all(&[Pair]).into_iter().take(METADATA_PAIRS_MAX));
-            if first(At).is_some() { 10.0 } else { 10_000.0 }
+            plan.terms.extend(first(State).or(first(States)));
+            let open_sides =
+                [lower, upper, table == Table::Kv || queue.is_some()].into_iter().filter(|has| !has);
+            let rows = if first(At).is_some() { 10.0 } else { 10_000.0 };
+            open_sides.fold(rows, |rows, _| rows * 30.0)
         };
 
         for (number, term) in (1..).zip(&plan.terms) {
-            if term.role == Queues {
+            if matches!(term.role, Queues | States) {
                 info.set_in_constraint(term.index, true)?;
             }
             let mut usage = info.constraint_usage(term.index);
             usage.set_argv_index(number);
-            // SQLite skips the OFFSET itself. It also checks point reads and metadata again, which costs little.
-            usage.set_omit(!matches!(term.role, Count | Id | TaskKey | Pair));
+            // SQLite skips the OFFSET itself. It also checks point reads, metadata and states again, which costs little.
+            usage.set_omit(!matches!(term.role, Count | Id | TaskKey | Pair | State | States));
         }
         info.set_order_by_consumed(plan.order.is_some());
         info.set_estimated_cost(rows * 10.0);
@@ -139,39 +148,54 @@ impl Plan {
 
     /// Returns the columns whose conditions become bounds.
     pub(crate) fn bounded_columns(&self) -> BTreeSet<usize> {
-        self.terms.iter().filter(|term| !matches!(term.role, Count | Pair)).map(|term| term.column).collect()
+        self.terms
+            .iter()
+            .filter(|term| !matches!(term.role, Count | Pair | State | States))
+            .map(|term| term.column)
+            .collect()
     }
 
     /// Returns the error that says what to add, if the plan lacks bounds. `considered` are all plans of the query.
     pub(crate) fn check(&self, considered: &[Self]) -> Result<()> {
         let Some(missing) = self.missing else { return Ok(()) };
-        let message = match self.table {
-            Table::Kv => format!(
-                "a query on kv must fix a key, a prefix or a range: add {missing}, for example WHERE `key` LIKE 'config/%'"
-            ),
-            // The query does have bounds, so asking for them again would only confuse.
-            _ if considered.iter().any(|plan| plan.table == self.table && plan.missing.is_none()) => format!(
+        // If the query does have bounds, asking for them again would only confuse.
+        let message = if considered.iter().any(|plan| plan.table == self.table && plan.missing.is_none()) {
+            format!(
                 "one part of this query reads tasks without {missing}: name the queue and both bounds of deliver_at \
-                 inside each side of an OR, and for each use of tasks in a join or a subquery"
-            ),
-            _ => format!(
+                 inside each side of an OR, and for each use of tasks in a join or a subquery. Or use all_tasks, \
+                 which needs no bounds"
+            )
+        } else {
+            format!(
                 "a query on tasks must fix the queue and bound deliver_at on both sides: add {missing}, for example \
-                 WHERE queue = 'emails' AND deliver_at BETWEEN NOW() - INTERVAL 1 DAY AND NOW(). \
-                 Use no function on these columns except DATE(). In a LEFT JOIN, put the conditions in ON. \
-                 One task can also be read by its id, or by queue and task_key without a condition on deliver_at"
-            ),
+                 WHERE queue = 'emails' AND deliver_at BETWEEN '2022-04-16' AND '2022-04-17'. To search all dates \
+                 or all queues, use the table all_tasks instead. On tasks, use no function on these columns except \
+                 DATE(), and put the conditions of a LEFT JOIN in ON. No bounds are needed for an id, for a queue \
+                 and a task_key, or for a LIMIT of up to {PREVIEW_ROWS_MAX} without conditions"
+            )
         };
         Err(Error::new(1235, "42000", message))
     }
 
+    /// Returns true if the cursor must list the queues, and repeat the scan for each.
+    pub(super) fn reads_every_queue(&self) -> bool {
+        self.table == Table::AllTasks
+            && !self.terms.iter().any(|term| matches!(term.role, Queue | Queues | Id))
+    }
+
     /// Returns one scan for each queue, or none if no row can match. The plan must have passed [`Self::check`].
+    /// If it [reads every queue](Self::reads_every_queue), the one scan has an empty name for them.
     pub(super) fn scans(&self, values: &Filters<'_>) -> Result<Vec<Scan>> {
         let (mut queues, mut id, mut key, mut limit) = (None, None, None, None);
         let (mut times, mut keys) = (Range::default(), Range::default());
-        let mut metadata = Vec::new();
+        let (mut metadata, mut states) = (Vec::new(), None);
+        if self.reads_every_queue() {
+            queues = Some(BTreeSet::from([String::new()]));
+        }
         for (at, (term, value)) in self.terms.iter().zip(values.iter()).enumerate() {
             match (term.role, value) {
-                (Queues, _) => queues = Some(queue_list(values, at)?),
+                (Queues, _) => queues = Some(name_list(values, at)?),
+                (States, _) => states = Some(name_list(values, at)?),
                 (Pair, ValueRef::Text(pair)) if pair.len() > PAIR_BYTES_MAX => {}
                 (Pair, _) => {
                     let (name, text) = json::split_pair(value.as_str().map_err(Error::internal)?);
@@ -180,6 +204,7 @@ impl Plan {
                 (_, ValueRef::Null) => return Ok(Vec::new()),
                 (_, ValueRef::Text(name)) if name.len() > NAME_BYTES_MAX => return Ok(Vec::new()),
                 (Queue, _) => queues = Some(BTreeSet::from([values.get(at)?])),
+                (State, _) => states = Some(BTreeSet::from([values.get(at)?])),
                 (Id, _) => id = Some(values.get(at)?),
                 (TaskKey, _) => key = Some(values.get::<String>(at)?),
                 (Count, ValueRef::Integer(count)) => {
@@ -190,34 +215,44 @@ impl Plan {
                 (role, _) => return Err(Error::internal(format!("the bound {role:?} has the wrong type"))),
             }
         }
+        let is_known = |state: &String| TASK_STATES.contains(&state.as_str());
+        let states: Rc<[String]> = match states {
+            Some(states) if !states.iter().any(is_known) => return Ok(Vec::new()),
+            states => states.into_iter().flatten().filter(is_known).collect(),
+        };
         let (mut columns, metadata) = (self.columns, Rc::from(metadata));
         if let (Some(_), Some(column)) = (&queues, queue_column(self.table)) {
             // The cursor knows the queue without asking.
             columns &= !(1 << column);
         }
-        let of_queue = |queue| match (&key, times.from.zip(times.end)) {
+        let to_ms = |micros: i64| (micros.max(0) as u64).div_ceil(1000);
+        let (from_ms, end_ms) = (times.from.map_or(0, to_ms), times.end.map_or(NO_END_MS + 1, to_ms));
+        let of_queue = |queue| match (&key, self.table.stored()) {
             (Some(key), _) => Some(Bounds::TaskKey { queue, key: key.clone() }),
-            (None, Some((from, end))) => {
-                let [from_ms, end_ms] = [from, end].map(|micros| (micros.max(0) as u64).div_ceil(1000));
+            (None, Table::Tasks) => {
                 (from_ms < end_ms).then(|| Bounds::Times { queue, from_ms, to_ms: end_ms - 1 })
             }
-            (None, None) => Some(Bounds::Queue(queue)),
+            (None, _) => Some(Bounds::Queue(queue)),
         };
-        let bounds = match (id, queues, keys.from.zip(keys.end)) {
-            (Some(id), ..) => vec![Bounds::Id(id)],
-            (_, Some(queues), _) => queues.into_iter().filter_map(of_queue).collect(),
-            (.., Some((from, to))) => Vec::from_iter((from < to).then_some(Bounds::Keys { from, to })),
+        let bounds = match (id, queues) {
+            (Some(id), _) => vec![Bounds::Id(id)],
+            (_, Some(queues)) => queues.into_iter().filter_map(of_queue).collect(),
+            _ if self.table == Table::Kv => {
+                let (from, to) = (keys.from.unwrap_or_default(), keys.end);
+                Vec::from_iter(to.as_ref().is_none_or(|to| from < *to).then_some(Bounds::Keys { from, to }))
+            }
             _ => vec![Bounds::All],
         };
         Ok(bounds
             .into_iter()
             .map(|bounds| Scan {
-                table: self.table,
+                table: self.table.stored(),
                 bounds,
                 columns,
                 order: self.order,
                 limit,
                 metadata: Rc::clone(&metadata),
+                states: Rc::clone(&states),
             })
             .collect())
     }
@@ -229,15 +264,19 @@ fn offered(table: Table, info: &IndexInfo) -> Result<Vec<Term>> {
     for (index, condition) in info.constraints().enumerate().filter(|(_, condition)| condition.is_usable()) {
         let column = condition.column() as usize;
         let name = table.columns().get(column).map_or("", |column| column.0);
-        let ordered = matches!((table, name), (Table::Tasks, "deliver_at") | (Table::Kv, "key"));
+        let (ordered, of_tasks) = (Some(column) == ordered_column(table), table.stored() == Table::Tasks);
         let role = match condition.operator() {
             Op::SQLITE_INDEX_CONSTRAINT_LIMIT | Op::SQLITE_INDEX_CONSTRAINT_OFFSET => Count,
             Op::SQLITE_INDEX_CONSTRAINT_EQ if Some(column) == queue_column(table) => {
                 if info.is_in_constraint(index)? { Queues } else { Queue }
             }
-            Op::SQLITE_INDEX_CONSTRAINT_EQ if (table, name) == (Table::Tasks, "id") => Id,
+            Op::SQLITE_INDEX_CONSTRAINT_EQ if of_tasks && name == "id" => Id,
+            Op::SQLITE_INDEX_CONSTRAINT_EQ if of_tasks && name == "state" => {
+                if info.is_in_constraint(index)? { States } else { State }
+            }
+            // In `all_tasks`, a key also finds the tasks that had it before.
             Op::SQLITE_INDEX_CONSTRAINT_EQ if (table, name) == (Table::Tasks, "task_key") => TaskKey,
-            Op::SQLITE_INDEX_CONSTRAINT_MATCH if (table, name) == (Table::Tasks, "metadata") => Pair,
+            Op::SQLITE_INDEX_CONSTRAINT_MATCH if of_tasks && name == "metadata" => Pair,
             Op::SQLITE_INDEX_CONSTRAINT_EQ if ordered => At,
             Op::SQLITE_INDEX_CONSTRAINT_GE if ordered => From,
             Op::SQLITE_INDEX_CONSTRAINT_GT if ordered => After,
@@ -250,30 +289,34 @@ fn offered(table: Table, info: &IndexInfo) -> Result<Vec<Term>> {
     Ok(terms)
 }
 
-fn missing(table: Table, queue: bool, lower: bool, upper: bool) -> Option<&'static str> {
-    match (table, queue, lower, upper) {
-        (Table::Tasks, false, true, true) => Some("the queue"),
-        (Table::Tasks, false, ..) => Some("the queue and a range of deliver_at"),
-        (Table::Tasks, true, false, false) => Some("a range of deliver_at"),
-        (Table::Kv, _, false, false) => Some("a condition on `key`"),
-        (Table::Tasks | Table::Kv, _, false, true) => Some("a lower bound"),
-        (Table::Tasks | Table::Kv, _, true, false) => Some("an upper bound"),
-        _ => None,
+fn ordered_column(table: Table) -> Option<usize> {
+    table.column(if table == Table::Kv { "key" } else { "deliver_at" })
+}
+
+fn missing(queue: bool, lower: bool, upper: bool) -> Option<&'static str> {
+    match (queue, lower, upper) {
+        (false, true, true) => Some("the queue"),
+        (false, ..) => Some("the queue and a range of deliver_at"),
+        (true, false, false) => Some("a range of deliver_at"),
+        (true, false, true) => Some("a lower bound"),
+        (true, true, false) => Some("an upper bound"),
+        (true, true, true) => None,
     }
 }
 
 /// Returns the order that SQLite wants, if a scan can deliver it.
-fn order(table: Table, column: usize, info: &IndexInfo) -> Option<Order> {
+fn order(table: Table, info: &IndexInfo) -> Option<Order> {
+    let column = ordered_column(table)?;
     let only =
         info.order_bys().next().filter(|by| info.num_of_order_by() == 1 && by.column() as usize == column)?;
     if only.is_order_by_desc() {
-        (table == Table::Tasks).then_some(Order::Descending)
+        (table != Table::Kv).then_some(Order::Descending)
     } else {
         Some(Order::Ascending)
     }
 }
 
-fn queue_list(values: &Filters<'_>, at: usize) -> Result<BTreeSet<String>> {
+fn name_list(values: &Filters<'_>, at: usize) -> Result<BTreeSet<String>> {
     let (mut list, mut queues, mut bytes) = (values.in_values(at)?, BTreeSet::new(), 0);
     while let Some(value) = list.next()? {
         if let ValueRef::Text(name) = value.into()

@@ -1,4 +1,4 @@
-# Statements whose answers equal MariaDB's, one a line. After a change, run `make sql_corpus`.
+# Statements whose answers equal MySQL's, one a line. After a change, run `make sql_corpus`.
 # $MAIL, $ALL and $APRIL stand for the bounds that a query on tasks needs: see `expand` in ../sql/fixture.rs.
 
 # Filters
@@ -117,7 +117,7 @@ SELECT id $ALL AND (created_at < DATE '2022-01-01')
 SELECT id $ALL AND (created_at > TIMESTAMP '2022-04-01 10:00:00')
 SELECT id $ALL AND (lease_until > deliver_at)
 SELECT id $ALL AND (deliver_at LIKE '2022-04-17%')
-SELECT id $ALL AND (TIME(deliver_at) > '12:00:00')
+SELECT id $ALL AND (TIME(deliver_at) > '12:00:01')
 SELECT id $ALL AND (HOUR(deliver_at) BETWEEN 3 AND 9)
 SELECT id $ALL AND (deliver_at < '2022-04-16T12:00:00Z')
 SELECT id $ALL AND (deliver_at > '1960-01-01')
@@ -522,7 +522,7 @@ SELECT shard + 1 value, 2 status, 3 date, name AS `from` FROM queues
 SELECT 1e1abc, 2 - +1 * 3, +2 ^ 3 * 2
 SELECT UPPER('ǆµÿıſдω'), LOWER('İΣДǄ')
 SELECT JSON_EXTRACT('{"a":1,"a":2}', '$.a'), JSON_EXTRACT('{"a":1.50,"b":1E2}', '$.*'), JSON_EXTRACT('[{"a":1}]', '$.a')
-SELECT JSON_EXTRACT('{"a-b":1}', '$.a-b'), JSON_EXTRACT('[[1,2],[3]]', '$[*][*]'), JSON_EXTRACT('{"a":1}', '$[0].a')
+SELECT JSON_EXTRACT('[[1,2],[3]]', '$[*][*]'), JSON_EXTRACT('{"a":1}', '$[0].a')
 SELECT name, id FROM queues LEFT JOIN tasks ON queue = name AND $APRIL AND FALSE
 
 # How SQLAlchemy reads a member of a JSON column
@@ -531,8 +531,8 @@ SELECT CASE JSON_EXTRACT(metadata, '$."n"') WHEN 'null' THEN NULL ELSE JSON_EXTR
 SELECT CASE JSON_EXTRACT('[null]', '$[0]') WHEN 'null' THEN 1 END, CASE JSON_EXTRACT('["null"]', '$[0]') WHEN 'null' THEN 1 END
 
 # Names in information_schema ignore case
-SELECT COUNT(*) FROM information_schema.schemata WHERE 'INFORMATION_SCHEMA' = schema_name
-SELECT COUNT(*) FROM information_schema.schemata WHERE schema_name LIKE 'inf%schema' AND schema_name NOT IN ('INFORMATION_SCHEMA', 'x')
+SELECT COUNT(*) FROM information_schema.schemata WHERE 'information_schema' = schema_name
+SELECT COUNT(*) FROM information_schema.schemata WHERE schema_name LIKE 'inf%schema' AND schema_name NOT IN ('information_schema', 'x')
 
 # Conditions that are rewritten to reach the scan
 SELECT id $ALL AND JSON_EXTRACT(metadata, '$.user_id') = 'zoë' AND '0' = JSON_UNQUOTE(JSON_EXTRACT(metadata, '$."a b"'))
@@ -547,3 +547,101 @@ SELECT name, id FROM tasks LEFT JOIN queues ON queue = name AND JSON_EXTRACT(met
 SELECT id FROM tasks WHERE queue IN (SELECT name FROM queues) AND (deliver_at BETWEEN '2022-04-16' AND '2022-04-17' OR deliver_at > '2022-04-16 12:00' AND deliver_at < '2022-04-18') AND priority > 0
 SELECT id FROM tasks WHERE (deliver_at = '2022-04-16' OR deliver_at BETWEEN '2022-04-17' AND '2022-04-18') AND queue = (SELECT MAX(name) FROM queues) ORDER BY deliver_at DESC LIMIT 2
 SELECT id FROM tasks WHERE (queue = 'mail' AND priority > 1 OR queue = 'sms' AND failures = 0) AND $APRIL
+
+# JSON compares and sorts by its type, and then by its value
+SELECT JSON_EXTRACT('{"a":9007199254740993}', '$.a') = 9007199254740992, JSON_EXTRACT('{"a":9007199254740993}', '$.a') = 9007199254740993
+SELECT JSON_EXTRACT('[18446744073709551615]', '$[0]') = 18446744073709551614, JSON_EXTRACT('[1234567890123456789]', '$[0]') IN (1234567890123456788, 5)
+SELECT JSON_CONTAINS('[9007199254740993]', '9007199254740992.0'), CAST(JSON_EXTRACT('[18446744073709551615]', '$[0]') AS UNSIGNED)
+SELECT JSON_EXTRACT('{"c":null}', '$.c') = FALSE, JSON_EXTRACT('{"c":false}', '$.c') = FALSE, JSON_EXTRACT('{"c":0}', '$.c') = FALSE, JSON_EXTRACT('{"c":true}', '$.c') = 1
+SELECT id $ALL AND JSON_VALID(payload) ORDER BY payload->'$.n' DESC, id
+SELECT id, payload->'$.n' = '12', payload->'$.n' = 12.0, payload->'$.n' <=> NULL $MAIL
+SELECT MIN(payload->'$.n'), MAX(payload->'$.n'), COUNT(DISTINCT payload->'$.n') $ALL
+SELECT id, RANK() OVER (ORDER BY payload->'$.n'), MAX(payload->'$.n') OVER (ORDER BY id) $ALL
+SELECT id $ALL AND metadata->'$.n' IN ('0', '18')
+SELECT id $ALL AND metadata->'$.n' = metadata->'$."a b"'
+SELECT id $ALL AND metadata->'$.user_id' = JSON_EXTRACT('"Ann"', '$')
+SELECT id $ALL AND metadata = CAST('{"user_id":"Ann","a b":"1","n":"9"}' AS JSON)
+SELECT j FROM (SELECT CAST('true' AS JSON) j UNION ALL SELECT CAST('"a"' AS JSON) UNION ALL SELECT CAST('149' AS JSON) UNION ALL SELECT CAST('99' AS JSON) UNION ALL SELECT CAST('-0.5' AS JSON) UNION ALL SELECT CAST('-10' AS JSON) UNION ALL SELECT CAST('null' AS JSON) UNION ALL SELECT CAST('[1]' AS JSON) UNION ALL SELECT CAST('{}' AS JSON) UNION ALL SELECT CAST('1e-3' AS JSON)) t ORDER BY j
+SELECT COUNT(*) FROM (SELECT DISTINCT j FROM (SELECT CAST('1' AS JSON) j UNION ALL SELECT CAST('1.0' AS JSON)) a) b
+SELECT COUNT(*) FROM (SELECT CAST('1' AS JSON) j UNION ALL SELECT CAST('1.0' AS JSON)) a GROUP BY j
+SELECT j->'$.a' = '5', j->>'$.a' = '5' FROM (SELECT CAST('{"a":5}' AS JSON) j FROM queues) t
+SELECT CAST('[1,2]' AS JSON) < CAST('[1,10]' AS JSON), CAST('[1]' AS JSON) < CAST('[1,0]' AS JSON), CAST('{"a":1,"b":2}' AS JSON) = CAST('{"b":2.0,"a":1}' AS JSON)
+SELECT CAST('{"b":1,"aa":{"z":1,"y":2},"a":1.50,"a":1E2,"c":"\\u00e9\\u001f\\/","d":-0,"e":-0.0,"f":1e20,"g":1e-7}' AS JSON) AS j
+SELECT JSON_ARRAY(1 = 1, TRUE, 1 + 1, 1e0, NOW(), CURDATE(), 'a' LIKE 'b'), JSON_OBJECT('b', 1, 'a', 2, 'b', 3), CAST(TRUE AS JSON), CAST(5 AS JSON)
+SELECT JSON_VALUE('{"a":true}', '$.a'), JSON_VALUE('{"a":[1]}', '$.a'), JSON_VALUE('{"a":null}', '$.a'), JSON_TYPE('4294967296')
+SELECT JSON_CONTAINS('[[1,2],3]', '[[1]]'), JSON_CONTAINS('[[1,2],3]', '1'), JSON_CONTAINS('[[1,2],3]', '[1,3]'), JSON_CONTAINS('[{"a":1,"b":2}]', '{"a":1}'), JSON_CONTAINS('[1]', '[[1]]')
+SELECT CAST(JSON_EXTRACT('[3.5]', '$[0]') AS SIGNED), CAST(JSON_EXTRACT('["3.5"]', '$[0]') AS SIGNED), CAST(JSON_EXTRACT('[1e30]', '$[0]') AS DECIMAL(10, 2))
+SELECT queue, JSON_LENGTH(JSON_ARRAYAGG(consumer)), JSON_OBJECTAGG(id, priority) $ALL GROUP BY queue
+SELECT JSON_ARRAYAGG(metadata->'$.n'), JSON_ARRAYAGG(consumer), JSON_ARRAYAGG(priority > 1) FROM tasks WHERE id = 't07'
+SELECT JSON_ARRAYAGG(id), JSON_OBJECTAGG(id, 1) $MAIL AND FALSE
+SELECT id, JSON_ARRAYAGG(priority) OVER (ORDER BY id ROWS 1 PRECEDING) $MAIL
+
+# One odd row does not fail a statement
+SELECT id $ALL AND last_error REGEXP '^\\w+ \\S$'
+SELECT id $MAIL AND CAST(IF(priority = 1, x'ff', payload) AS CHAR) LIKE '%n%'
+SELECT HEX(GROUP_CONCAT(IF(priority = 1, x'ff', x'00') ORDER BY id)), HEX(GROUP_CONCAT(DISTINCT IF(priority = 1, x'ff', x'00') ORDER BY 1)) $MAIL
+SELECT HEX(CONCAT_WS('é', x'ff', NULL, 'a')), HEX(REPLACE(x'ff61', 'a', 'é')), HEX(SUBSTRING_INDEX(x'ff2c61', ',', 1)), LOCATE('a', x'ffc3a961'), HEX(CHAR(39))
+SELECT DATE('2022-04-16T01:00:00+02:00'), CAST('2022-04-16 01:00:00.5-05:30' AS DATETIME(3)), UNIX_TIMESTAMP(CAST('2022-04-16T01:00:00+02:00' AS DATETIME))
+SELECT id, DATE(CONCAT('2022-04-16T0', priority, ':00:00+02:00')), DATE(last_error), YEAR(consumer) $MAIL
+SELECT id, STR_TO_DATE(consumer, '%Y'), JSON_UNQUOTE(CONCAT('"', id)) $MAIL
+SELECT CAST(CONCAT(id, '') AS UNSIGNED), CAST(CONCAT('9999999999999999999999', id) AS SIGNED), CAST(CONCAT('1e30', id) AS DECIMAL(5, 1)) $MAIL
+SELECT 'a\n' REGEXP 'a$', 'a\r\n' REGEXP 'a$', 'a\nb' REGEXP 'a$', 'a\rb' REGEXP 'a.b', 'é' REGEXP '^[[:alpha:]]$', 'éa' REGEXP '\\ba', 'É' REGEXP '(?i)é', 'é' REGEXP '^\\p{L}+$' AS letters
+
+# Regular expressions
+SELECT REGEXP_REPLACE('abc', '(b)', '[$1\\$$0]'), REGEXP_REPLACE('abc', 'x*', '-'), REGEXP_REPLACE('baac', 'a*', '-'), REGEXP_REPLACE('', 'x*', '-')
+SELECT REGEXP_REPLACE('abab', 'b', 'X', 3), REGEXP_REPLACE('abab', 'b', 'X', 1, 2), REGEXP_REPLACE('abab', 'B', 'X', 1, 0, 'i'), REGEXP_REPLACE('ab', '(a)(x)?', '$11$2')
+SELECT REGEXP_REPLACE('a\n', '(a$)', '<$1>') AS a, REGEXP_REPLACE('a \n', '\\s+$', '') AS b, REGEXP_REPLACE('a\n', '$', '!') AS c, REGEXP_REPLACE('a\nb', '^', '>', 1, 0, 'm') AS d
+SELECT REGEXP_SUBSTR('abab', 'b.?', 1, 2), REGEXP_SUBSTR('abab', '^a', 3), REGEXP_SUBSTR('abc', 'b', 4), REGEXP_SUBSTR('a]b', '[]x]'), REGEXP_SUBSTR('a$.', '[$.]+')
+SELECT REGEXP_INSTR('éab', 'b'), REGEXP_INSTR('abab', 'ab', 1, 2, 1), REGEXP_INSTR('a', 'b'), REGEXP_LIKE('A', 'a', 'i'), REGEXP_LIKE('A', 'a', 'ic'), REGEXP_LIKE('\n', '.', 'n') AS n
+SELECT REGEXP_REPLACE(last_error, '\\d+', 'N') AS kind, REGEXP_SUBSTR(last_error, '\\w+') AS word, COUNT(*) $ALL GROUP BY 1, 2
+
+# Time zones
+SELECT id, CONVERT_TZ(deliver_at, 'UTC', 'America/New_York'), DATE(CONVERT_TZ(created_at, '+00:00', 'asia/kolkata')) $MAIL
+SELECT CONVERT_TZ('2022-03-27 02:30:00', 'Europe/Berlin', 'UTC'), CONVERT_TZ('2022-10-30 02:30:00', 'Europe/Berlin', 'UTC'), CONVERT_TZ('2022-07-01', 'UTC', '+14:00')
+SELECT CONVERT_TZ(deliver_at, 'UTC', consumer) $MAIL
+
+# Collations
+SELECT id $ALL AND consumer COLLATE utf8mb4_general_ci = 'W1'
+SELECT id $ALL AND last_error LIKE 'GRO%' COLLATE utf8mb4_0900_ai_ci
+SELECT id $ALL AND task_group COLLATE utf8mb4_unicode_ci IN ('ACME', 'x')
+SELECT id $ALL AND metadata->>'$.user_id' = 'ZOE' COLLATE utf8mb4_0900_ai_ci
+SELECT id $ALL AND CONCAT(task_group COLLATE utf8mb4_0900_ai_ci, '!') BETWEEN 'A' AND 'B'
+SELECT id $ALL AND consumer COLLATE utf8mb4_0900_as_ci REGEXP '^w'
+SELECT id $ALL ORDER BY task_group COLLATE utf8mb4_0900_ai_ci, id
+SELECT COUNT(*) $ALL GROUP BY task_group COLLATE utf8mb4_general_ci
+SELECT COUNT(DISTINCT queue COLLATE utf8mb4_general_ci), MAX(IF(queue = 'sms', 'Z', 'a') COLLATE utf8mb4_general_ci) $ALL
+SELECT COUNT(*) FROM (SELECT DISTINCT name COLLATE utf8mb4_general_ci FROM queues) t
+SELECT COUNT(*) FROM (SELECT name COLLATE utf8mb4_general_ci AS n FROM queues) t WHERE n = 'MAIL'
+SELECT 'ß' = 'ss' COLLATE utf8mb4_0900_ai_ci, 'ß' = 's' COLLATE utf8mb4_general_ci, 'a ' = 'a' COLLATE utf8mb4_general_ci, 'a ' = 'a' COLLATE utf8mb4_0900_ai_ci
+SELECT '_' < 'a' COLLATE utf8mb4_general_ci, '_' < '0' COLLATE utf8mb4_0900_ai_ci, 'é' = 'É' COLLATE utf8mb4_0900_as_ci, 'é' = 'e' COLLATE utf8mb4_0900_as_ci, 'ß' LIKE 'ss' COLLATE utf8mb4_0900_ai_ci
+SELECT 'є' < 'Ж' COLLATE utf8mb4_0900_ai_ci, 'й' < 'К' COLLATE utf8mb4_general_ci, 'и' = 'Й' COLLATE utf8mb4_0900_ai_ci, 'Ł' = 'l' COLLATE utf8mb4_0900_ai_ci
+
+# WITH ROLLUP, and the variance
+SELECT queue, state, COUNT(*), SUM(priority) $ALL GROUP BY queue, state WITH ROLLUP
+SELECT task_group, GROUPING(task_group), COUNT(task_group), MAX(task_group) $ALL GROUP BY task_group WITH ROLLUP
+SELECT IF(GROUPING(queue), 'all', queue) AS name, GROUPING(queue, state), COUNT(DISTINCT priority) $ALL GROUP BY queue, state WITH ROLLUP HAVING GROUPING(state) = 1 ORDER BY name
+SELECT DATE(deliver_at) AS day, priority > 1, AVG(failures) $ALL GROUP BY day, 2 WITH ROLLUP
+SELECT queue, COUNT(*) n, RANK() OVER (ORDER BY queue) $ALL GROUP BY queue WITH ROLLUP HAVING queue IS NULL OR n > 4 ORDER BY queue DESC LIMIT 2
+SELECT queue, COUNT(*) $MAIL AND FALSE GROUP BY queue WITH ROLLUP
+SELECT q.name, COUNT(t.id) FROM queues q LEFT JOIN tasks t ON t.queue = q.name AND $APRIL GROUP BY q.name WITH ROLLUP
+SELECT queue, STDDEV(priority), STD(failures), STDDEV_SAMP(max_attempts), VARIANCE(priority / 2), VAR_SAMP(metadata->>'$.n') $ALL GROUP BY queue
+SELECT STDDEV_POP(priority), VAR_SAMP(priority), VAR_POP(NULL), ANY_VALUE(id) FROM tasks WHERE id = 't05'
+SELECT id, STDDEV(priority) OVER (PARTITION BY queue) $ALL
+
+# Without bounds
+SELECT id FROM all_tasks WHERE state = 'dead'
+SELECT id FROM all_tasks WHERE state IN ('dead', 'leased', 'Dead', NULL) AND deliver_at > '2022-04-17' ORDER BY deliver_at DESC LIMIT 1, 3
+SELECT id FROM all_tasks WHERE queue = 'sms' AND deliver_at < '2022-04-17' OR task_key = 'k10' OR state = 'leased'
+SELECT queue, state, COUNT(*) FROM all_tasks GROUP BY 1, 2
+SELECT name, COUNT(id) FROM queues LEFT JOIN all_tasks ON queue = name AND state = 'due' GROUP BY name
+SELECT id FROM tasks ORDER BY deliver_at DESC LIMIT 2, 3
+SELECT COUNT(*) FROM tasks
+SELECT `key` FROM kv ORDER BY `key` LIMIT 1, 4
+SELECT `key` FROM kv WHERE `key` > 'a/1' OR `key` LIKE '%b'
+SELECT `key` FROM kv WHERE `key` < 'a0'
+
+# Where MariaDB answers differently
+SELECT FROM_UNIXTIME(4102444800), CONCAT(ROUND(2.5e0, 2)), CAST('[1,2]' AS JSON)
+SELECT LAG(1, 1, 5) OVER (ORDER BY name) FROM queues ORDER BY name
+SELECT CAST(metadata->'$.n' AS SIGNED), CAST(metadata->'$.n' AS UNSIGNED) FROM tasks WHERE id = 't05'
+SELECT CAST('2022-04-16 23:59:59.6' AS DATETIME), CAST('-01:00:00.55' AS TIME(1)), MAKEDATE(22, 1), 2 / 3 IN (0.6667, 1)

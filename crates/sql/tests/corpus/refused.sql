@@ -1,7 +1,19 @@
 # Statements that fail, each with a part of its error.
 
 # MySQL answers these, and we do not.
-SELECT state, COUNT(*) $ALL GROUP BY state WITH ROLLUP -- WITH ROLLUP
+SELECT STDDEV(shard) OVER (ORDER BY name ROWS 1 PRECEDING) FROM queues -- moving window
+SELECT id $MAIL AND payload->'$.ok' -- JSON as a condition
+SELECT id $MAIL AND payload->'$.n' BETWEEN 1 AND 9 -- JSON in BETWEEN
+SELECT CONVERT_TZ(deliver_at, 'UTC', 'Europe/Nowhere') $MAIL -- Europe/Nowhere
+SET time_zone = 'Europe/Berlin' -- CONVERT_TZ
+SELECT 'a' = 'A' COLLATE utf8mb4_turkish_ci -- utf8mb4_turkish_ci
+SELECT name COLLATE utf8mb4_general_ci FROM queues UNION SELECT 'a' -- UNION ALL
+SELECT LOCATE('A', name COLLATE utf8mb4_general_ci) FROM queues -- LOCATE
+SELECT id $MAIL AND progress REGEXP 'a(?=b)' -- look-around
+SELECT REPEAT('a', 1000000) REGEXP '(a|b){100}c' -- 1041
+SELECT @n := @n + 1 FROM information_schema.schemata -- :=
+SELECT IF(schema_name = 'z4', @n := 1, 2), @n FROM information_schema.schemata -- :=
+SELECT (SELECT state), COUNT(*) $ALL GROUP BY state WITH ROLLUP -- WITH ROLLUP
 SELECT SQL_CALC_FOUND_ROWS name FROM queues -- SQL_CALC_FOUND_ROWS
 SELECT name FROM queues FOR UPDATE -- FOR UPDATE
 SELECT name INTO @a FROM queues -- INTO
@@ -22,28 +34,20 @@ SELECT 99999999999999999999 * 10 -- DECIMAL
 SELECT RAND() -- RAND
 SELECT SLEEP(1) -- SLEEP
 SELECT MD5('a') -- MD5
-SELECT STDDEV(shard) FROM queues -- STDDEV
 SELECT JSON_SET('{}', '$.a', 1) -- JSON_SET
 SELECT JSON_EXTRACT('{}', '$**.a') -- JSON path
 SELECT JSON_EXTRACT('{}', '$.a', '$.b') -- JSON_EXTRACT with 3
-SELECT JSON_ARRAY(1 = 1) -- JSON value
-SELECT id $MAIL AND metadata->'$.n' IN ('0', '18') -- JSON in IN
-SELECT id $MAIL AND metadata->'$.n' = metadata->'$.m' -- JSON with JSON
 SELECT deliver_at - created_at $MAIL -- TIMESTAMPDIFF
 SELECT AVG(deliver_at) $MAIL -- a date as a number
 SELECT NOW() + INTERVAL '1:30' HOUR_MINUTE -- INTERVAL
 SELECT NOW() + INTERVAL 1.5 DAY -- INTERVAL
 SELECT DATE('22-4-16') -- the date '22-4-16'
-SELECT id $MAIL AND deliver_at > '2022-04-16T00:00:00+02:00' -- in UTC
 SELECT id $MAIL AND deliver_at > 'yesterday' -- 1525
-SELECT CONVERT_TZ(NOW(), 'UTC', 'Europe/Berlin') -- Europe/Berlin
 SELECT STR_TO_DATE('2022', '%Y') -- complete date
-SELECT 'a' = 'A' COLLATE utf8mb4_general_ci -- utf8mb4_general_ci
 SELECT CONVERT('a' USING latin1) -- latin1
 SELECT UPPER(payload) $MAIL -- UPPER of bytes
 SELECT CAST(x'ff' AS CHAR) -- UTF-8
 SELECT 'aa' REGEXP '(a)\\1' -- REGEXP
-SELECT 'é' REGEXP '\\w' -- REGEXP
 SELECT GREATEST(10, '9') -- GREATEST
 SELECT consumer IN (1, 'a') $MAIL -- different types
 SELECT ROUND(1.5, priority) $MAIL -- number of places

@@ -73,7 +73,9 @@ fn metadata_reaches_the_scan_only_if_every_row_must_have_it() {
     for (filter, expected) in [
         ("JSON_EXTRACT(metadata, '$.user_id') = 'Ann'", &["user_id=Ann"][..]),
         (r#"'1' = metadata->>'$."a b"' AND metadata->'$.n' = '9'"#, &["a b=1", "n=9"]),
+        (r#"metadata->'$.n' = JSON_EXTRACT('"9"', '$')"#, &["n=9"]),
         ("metadata->>'$.n' = 9", &[]),
+        ("metadata->>'$.n' = 'a' COLLATE utf8mb4_general_ci", &[]),
         ("NOT metadata->>'$.n' = '9'", &[]),
         ("(metadata->>'$.n' = '9' OR priority = 1)", &[]),
         ("metadata->>'$.n[0]' = '9'", &[]),
@@ -167,7 +169,7 @@ fn a_key_a_prefix_or_a_range_bounds_kv() {
     {
         assert_eq!(
             bounds(&format!("SELECT * FROM kv WHERE `key` {filter}")),
-            [Bounds::Keys { from: from.into(), to: to.into() }]
+            [Bounds::Keys { from: from.into(), to: Some(to.into()) }]
         );
     }
 }
@@ -185,11 +187,11 @@ fn without_bounds_nothing_is_read_and_the_error_says_what_to_add() {
         ("tasks WHERE queue = 'mail' AND deliver_at > NOW()", "an upper bound"),
         ("tasks WHERE queue = 'mail' AND task_key = 'k2' AND deliver_at > NOW()", "an upper bound"),
         ("tasks WHERE queue LIKE 'm%' AND $APRIL", "the queue"),
-        ("kv WHERE `key` LIKE '%a'", "a condition on `key`"),
     ] {
         for verb in ["SELECT", "EXPLAIN SELECT"] {
             let error = client.error(&format!("{verb} * FROM {from}"));
             assert!(error.message.contains(&format!("add {missing}, for example")), "{from}: {error}");
+            assert!(error.message.contains("all_tasks"), "{error}");
             assert_eq!((error.code, client.source.scans.take()), (1235, vec![]));
         }
     }
@@ -227,5 +229,53 @@ fn explain_shows_shards_bounds_and_filters_without_reading_tasks() {
     assert_eq!(
         client.rows("EXPLAIN SELECT 1 FROM tasks a JOIN tasks b ON b.id = a.consumer WHERE a.id = 't01'"),
         ["scan|tasks|shard 1|id 't01'", "scan|tasks||by id, as the query runs"]
+    );
+}
+
+#[test]
+fn a_preview_and_a_count_of_tasks_need_no_bounds_but_their_neighbours_do() {
+    let mut client = Client::new();
+    assert_eq!(client.rows("SELECT t.* FROM z4.tasks t LIMIT 0, 1000").len(), 20);
+    assert_eq!(client.rows("SELECT COUNT(*) FROM `tasks`"), ["20"]);
+    for sql in [
+        "SELECT * FROM tasks",
+        "SELECT * FROM tasks LIMIT 1001",
+        "SELECT * FROM tasks WHERE priority = 1 LIMIT 5",
+        "SELECT DISTINCT state FROM tasks LIMIT 5",
+        "SELECT MAX(priority) FROM tasks LIMIT 5",
+        "SELECT COUNT(*) OVER () FROM tasks LIMIT 5",
+        "SELECT * FROM tasks, queues LIMIT 5",
+    ] {
+        assert!(client.error(sql).message.contains("all_tasks"), "{sql}");
+    }
+    client.rows("SET sql_select_limit = 3");
+    assert_eq!(client.rows("SELECT * FROM tasks").len(), 3);
+    assert_eq!(scans("SELECT * FROM tasks LIMIT 2").iter().map(|scan| scan.limit).max(), Some(Some(2)));
+}
+
+#[test]
+fn all_tasks_reads_only_the_queues_dates_and_states_that_a_query_names() {
+    assert_eq!(
+        bounds("SELECT id FROM all_tasks WHERE queue = 'sms' AND deliver_at = '2022-04-16'"),
+        [times("sms", 0, 0)]
+    );
+    assert_eq!(bounds("SELECT id FROM all_tasks WHERE deliver_at = '2022-04-16'").len(), 4);
+    assert!(matches!(
+        bounds("SELECT id FROM all_tasks WHERE queue = 'mail' AND task_key = 'k2'")[..],
+        [Bounds::Times { .. }]
+    ));
+    for (filter, states) in [("= 'dead'", "dead"), ("IN ('due', 'dead', 'x')", "dead due"), ("<> 'dead'", "")]
+    {
+        for from in ["$MAIL AND", "FROM all_tasks WHERE"] {
+            assert_eq!(
+                scans(&format!("SELECT id {from} state {filter}"))[0].states.join(" "),
+                states,
+                "{from} {filter}"
+            );
+        }
+    }
+    assert_eq!(
+        Client::new().rows("EXPLAIN SELECT id FROM all_tasks WHERE state = 'dead'"),
+        ["scan|all_tasks|shard 1|every queue, only dead", "filter|||state = 'dead'"]
     );
 }

@@ -1,14 +1,15 @@
-//! Compares our answers with MariaDB's: the names of the columns, and every cell as text. Doubles count as numbers.
+//! Compares our answers with MySQL's: the names of the columns, and every cell as text. Doubles count as numbers.
 //!
-//! The statements are in `tests/corpus`, and MariaDB's answers are recorded beside them. `make sql_corpus` asks a running
-//! MariaDB instead, records its answers anew, and also compares tens of thousands of generated statements.
+//! The statements are in `tests/corpus`, and MySQL's answers are recorded beside them. `make sql_corpus` asks a running
+//! MySQL instead, records its answers anew, and also compares tens of thousands of generated statements.
 
 use std::collections::BTreeMap;
 
+use regex::RegexSet;
 use z4_sql::Type;
 
 use crate::fixture::{Answer, Client, expand, lines};
-use crate::mariadb;
+use crate::mysql;
 
 /// Read when the test runs, so that a new statement needs no compiler.
 fn corpus(name: &str) -> String {
@@ -28,11 +29,16 @@ fn same_rows(sql: &str, ours: &Answer, theirs: &str) -> bool {
     let ordered = sql
         .rsplit_once("ORDER BY")
         .is_some_and(|(_, rest)| rest.matches('(').count() == rest.matches(')').count());
+    let is_choice = ["CASE ", "IF(", "COALESCE(", "GREATEST("].iter().any(|choice| sql.contains(choice));
     let cell = |(at, cell): (usize, &String)| match (
         ours.columns.get(at).map(|column| column.ty),
         cell.parse::<f64>(),
     ) {
         (Some(Type::Double), Ok(number)) => format!("{:.13e}", number + 0.0),
+        // Whether MySQL shows the zeros at the end of a choice depends on its plan.
+        (Some(Type::Decimal(_)), Ok(_)) if is_choice && cell.contains('.') => {
+            cell.trim_end_matches('0').trim_end_matches('.').to_owned()
+        }
         (Some(Type::Decimal(_)), Ok(0.0)) => cell.replace('-', ""),
         _ => cell.clone(),
     };
@@ -51,7 +57,9 @@ fn same_rows(sql: &str, ours: &Answer, theirs: &str) -> bool {
 
 fn same_names(ours: &Answer, theirs: &str) -> bool {
     let names = theirs.lines().next().unwrap_or_default().split('\t');
-    ours.columns.iter().zip(names).all(|(column, name)| column.name == name || column.name.contains("->"))
+    ours.columns.iter().zip(names).all(|(column, name)| {
+        column.name == name || ["payload", "value->"].iter().any(|bytes| column.name.contains(bytes))
+    })
 }
 
 fn compare(recorded: &str) {
@@ -64,7 +72,7 @@ fn compare(recorded: &str) {
     for sql in lines(&equal) {
         match client.run(sql, &[]) {
             Ok((_, ours)) if !same_rows(sql, &ours, theirs(sql)) => {
-                wrong.push(format!("{sql}\n  z4: {:?}\n  MariaDB: {:?}", ours.rows, theirs(sql)))
+                wrong.push(format!("{sql}\n  z4: {:?}\n  MySQL: {:?}", ours.rows, theirs(sql)))
             }
             Ok((_, ours)) if !same_names(&ours, theirs(sql)) => {
                 wrong.push(format!("{sql}\n  names: {:?}", theirs(sql).lines().next()))
@@ -83,7 +91,7 @@ fn compare(recorded: &str) {
 }
 
 #[test]
-fn answers_equal_the_recorded_answers_of_mariadb() {
+fn answers_equal_the_recorded_answers_of_mysql() {
     compare(&corpus("answers.txt"));
 }
 
@@ -129,32 +137,32 @@ fn what_grafana_metabase_and_dbeaver_send_is_answered() {
 }
 
 #[test]
-#[ignore = "needs a running MariaDB: make sql_corpus"]
-fn answers_equal_those_of_a_live_mariadb() {
+#[ignore = "needs a running MySQL: make sql_corpus"]
+fn answers_equal_those_of_a_live_mysql() {
     let (equal, different) = (corpus("equal.sql"), corpus("different.sql"));
     let statements: Vec<_> = lines(&equal).chain(remarked(&different).map(|line| line.0)).collect();
-    let answers = statements.iter().zip(mariadb::ask("corpus", &statements));
+    let answers = statements.iter().zip(mysql::ask("corpus", &statements));
     let recorded: String = answers.map(|(sql, answer)| format!(">>> {sql}\n{answer}")).collect();
     std::fs::write(path("answers.txt"), &recorded).unwrap();
     compare(&recorded);
 }
 
 #[test]
-#[ignore = "needs a running MariaDB: make sql_corpus"]
-fn every_form_with_every_type_is_refused_or_equals_a_live_mariadb() {
+#[ignore = "needs a running MySQL: make sql_corpus"]
+fn every_form_with_every_type_is_refused_or_equals_a_live_mysql() {
     combine("forms", "values", |form| format!("SELECT {form} AS v FROM tasks WHERE id = 't05'"));
 }
 
 #[test]
-#[ignore = "needs a running MariaDB: make sql_corpus"]
-fn every_query_with_every_condition_is_refused_or_equals_a_live_mariadb() {
+#[ignore = "needs a running MySQL: make sql_corpus"]
+fn every_query_with_every_condition_is_refused_or_equals_a_live_mysql() {
     combine("queries", "conditions", expand);
 }
 
 /// Compares each line of one file with each line of another in place of its `$A` and its `$B`.
 fn combine(name: &str, fillings: &str, statement: fn(&str) -> String) {
     let [forms, values] = [name, fillings].map(|name| corpus(&format!("{name}.txt")));
-    let different = corpus("different.sql");
+    let excused = RegexSet::new(remarked(&corpus("excused.txt")).map(|line| line.0)).unwrap();
     let fill = |form: String, hole| {
         if form.contains(hole) {
             lines(&values).map(|value| form.replace(hole, value)).collect()
@@ -165,7 +173,7 @@ fn combine(name: &str, fillings: &str, statement: fn(&str) -> String) {
     let all: Vec<_> = lines(&forms)
         .flat_map(|form| fill(statement(form), "$A"))
         .flat_map(|form| fill(form, "$B"))
-        .filter(|sql| !different.contains(sql))
+        .filter(|sql| !excused.is_match(sql))
         .collect();
     let mut client = Client::new();
     let answered = all.iter().filter_map(|sql| {
@@ -175,16 +183,16 @@ fn combine(name: &str, fillings: &str, statement: fn(&str) -> String) {
     });
     let (statements, ours): (Vec<_>, Vec<_>) = answered.unzip();
     let (mut wrong, mut failed) = (Vec::new(), 0);
-    for ((sql, ours), theirs) in statements.iter().zip(ours).zip(mariadb::ask(name, &statements)) {
+    for ((sql, ours), theirs) in statements.iter().zip(ours).zip(mysql::ask(name, &statements)) {
         if theirs.is_empty() || theirs == "v\n" {
             failed += 1;
         } else if !same_rows(sql, &ours, &theirs) {
-            wrong.push(format!("{sql}: z4 {:?}, MariaDB {theirs:?}", ours.rows));
+            wrong.push(format!("{sql}: z4 {:?}, MySQL {theirs:?}", ours.rows));
         }
     }
     assert!(statements.len() - failed > all.len() / 2, "most statements are compared");
     println!(
-        "{name}: {} statements, {} answered, of which MariaDB refuses {failed}",
+        "{name}: {} statements, {} answered, of which MySQL refuses {failed}",
         all.len(),
         statements.len()
     );

@@ -56,7 +56,7 @@ fn task(n: i64) -> Row {
     let queue = Text(pick(&["mail", "sms", "mail", "Mail", "sms"]));
     let due_ms = START_MS + n * 3 * 3_600_000 + n % 4 * 61_250;
     let user = pick(&["newuser@example.com", "Ann", "zoë", "say \\\"hi\\\""]);
-    let metadata = format!(r#"{{"a b": "{}", "n": "{}", "user_id": "{user}"}}"#, n % 2, n * 9);
+    let metadata = format!(r#"{{"n": "{}", "a b": "{}", "user_id": "{user}"}}"#, n * 9, n % 2);
     let payloads = [
         r#"{"a":[1,2,{"b":null}],"n":7.5,"ok":true}"#,
         "plain",
@@ -120,7 +120,7 @@ impl Source for Memory {
             Bounds::Id(id) => row["id"] == Text(&id.to_lowercase()),
             Bounds::TaskKey { queue, key } => row["queue"] == Text(queue) && row["task_key"] == Text(key),
             Bounds::Keys { from, to } => {
-                matches!(row["key"], Blob(key) if (&from[..]..&to[..]).contains(&key))
+                matches!(row["key"], Blob(key) if key >= &from[..] && to.as_ref().is_none_or(|to| key < &to[..]))
             }
         };
         let mut rows: Vec<_> = DATA.get(&scan.table).into_iter().flatten().filter(within).collect();
@@ -128,6 +128,9 @@ impl Source for Memory {
             let pair = format!("{name:?}: {value:?}");
             rows.retain(|row| matches!(row["metadata"], Text(metadata) if metadata.contains(&pair)));
         }
+        rows.retain(|row| {
+            scan.states.is_empty() || scan.states.iter().any(|state| row["state"] == Text(state))
+        });
         match scan.order {
             Some(Order::Ascending) => rows.sort_by_key(|row| due(row)),
             Some(Order::Descending) => rows.sort_by_key(|row| -due(row)),
@@ -171,7 +174,7 @@ impl Rows for Found {
     }
 }
 
-/// A result, with its cells as `mariadb --batch` prints them.
+/// A result, with its cells as `mysql --batch` prints them.
 #[derive(Debug, Default)]
 pub(crate) struct Answer {
     pub(crate) columns: Vec<Column>,

@@ -4,5 +4,5 @@ mod bounds;
 mod differential;
 mod fixture;
 mod limits;
-mod mariadb;
+mod mysql;
 mod sessions;

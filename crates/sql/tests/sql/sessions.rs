@@ -1,6 +1,6 @@
 //! Variables, databases, prepared statements and the types of results.
 
-use z4_sql::{Civil, Outcome, Type, Value};
+use z4_sql::{Civil, Outcome, Type, Value, split_statements};
 
 use crate::fixture::Client;
 
@@ -119,4 +119,26 @@ fn sorting_a_table_of_information_schema_keeps_its_rows() {
         });
         assert_eq!(plain, sorted, "{table}");
     }
+}
+
+#[test]
+fn a_script_is_split_only_at_semicolons_that_end_a_statement() {
+    let split = |text| split_statements(text).collect::<Vec<_>>();
+    assert_eq!(split(""), [""]);
+    assert_eq!(split("a; b;; -- c;\n /* d; */ # e"), ["a", " b"]);
+    assert_eq!(
+        split(r#"'\';''a' ";" `;\`; 1--1; /*!40101 b */"#),
+        [r#"'\';''a' ";" `;\`"#, " 1--1", " /*!40101 b */"]
+    );
+    assert_eq!(split("a; 'b;"), ["a", " 'b;"]);
+}
+
+#[test]
+fn what_the_odbc_drivers_need_of_the_catalog() {
+    let mut client = Client::new();
+    assert!(client.rows("SHOW KEYS FROM kv")[0].contains("|key|A|0|"), "the cardinality is not NULL");
+    let sql = "SELECT CASE DATA_TYPE WHEN 'bigint' THEN @dt:=(-5) ELSE IF(1, @dt:=12, @dt:=0) END, \
+               @size:=CAST(@dt * 2 AS SIGNED), @size + 1 FROM information_schema.COLUMNS \
+               WHERE TABLE_NAME = 'kv' ORDER BY ORDINAL_POSITION LIMIT 1, 2";
+    assert_eq!(client.rows(sql), ["12|24|25", "-5|-10|-9"]);
 }

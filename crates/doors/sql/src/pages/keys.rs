@@ -19,13 +19,11 @@ pub(super) fn page(view: &ShardView, request: &ReadRequest, keys: &Keys) -> Resu
     let limit = if keys_only { KEYS_AT_ONCE } else { VALUES_AT_ONCE };
     // No key is empty. Starting at a zero byte also rules out the two ends that have a special meaning in etcd.
     let mut from = request.position.as_ref().map_or(&keys.from, |at| &at.within).clone().max(vec![0]);
-    while from < keys.to {
-        let range = Range {
-            range: KeyRange::new(from.clone(), keys.to.clone()),
-            limit,
-            keys_only,
-            ..Range::default()
-        };
+    // For etcd, the end of a range that has none is a zero byte.
+    let to = if keys.to.is_empty() { vec![0] } else { keys.to.clone() };
+    while keys.to.is_empty() || from < keys.to {
+        let range =
+            Range { range: KeyRange::new(from.clone(), to.clone()), limit, keys_only, ..Range::default() };
         let answer = z4_kv::range(&MachineRows(&view.view), &range)
             .map_err(|fault| Fault { kind: fault.kind, what: fault.what })?;
         let Ok(Answer { body: Body::Range { pairs, more, .. }, .. }) = answer else { return Err(unknown()) };

@@ -12,7 +12,7 @@ use std::borrow::Cow;
 use z4_proto::v1::TaskState;
 use z4_sql::write_json_string;
 use z4_tasks::{Details, Fault, Found, Place, Scan, TaskInfo};
-use z4_types::{Millis, QueueName, TaskId};
+use z4_types::{Millis, QueueName, TaskId, TaskStates};
 
 use super::cells::{Cell as _, NULL, PAGE_BYTES, size, text};
 use super::view::{ShardView, unknown};
@@ -63,9 +63,12 @@ fn origin(column: &str) -> Result<Origin, Fault> {
 }
 
 fn metadata(task: &Details<'_>, page: &mut Page) -> i64 {
+    // The names are sorted already, but in MySQL's JSON the shorter ones come first.
+    let mut pairs: Vec<_> = task.metadata().collect();
+    pairs.sort_by_key(|(name, _)| name.len());
     text(page, |out| {
         out.push('{');
-        for (at, (name, value)) in task.metadata().enumerate() {
+        for (at, (name, value)) in pairs.into_iter().enumerate() {
             if at > 0 {
                 out.push_str(", ");
             }
@@ -86,6 +89,7 @@ pub(super) fn between(
 ) -> Result<Page, Fault> {
     let rows = view.rows();
     let Some(scan) = Scan::of(&rows, queue)? else { return Ok(Page::default()) };
+    let scan = scan.only(stored_states(&request.states));
     let mut range = Place::at(Millis(times.from_ms))..Place::at(Millis(times.to_ms.saturating_add(1)));
     if let Some(position) = &request.position {
         let (deliver_at, id) = read_position(position).ok_or_else(unknown)?;
@@ -103,6 +107,16 @@ pub(super) fn between(
         page.next = shown.last().map(position);
     }
     Ok(page)
+}
+
+/// Returns the states in which tasks with these states are stored. Without any names, these are all states.
+fn stored_states(names: &[String]) -> TaskStates {
+    let stored =
+        |name: &String| match TaskState::from_str_name(&format!("TASK_STATE_{}", name.to_uppercase())) {
+            Some(state) => state.stored(),
+            None => TaskStates::ALL,
+        };
+    names.iter().map(stored).reduce(TaskStates::or).unwrap_or(TaskStates::ALL)
 }
 
 /// Returns the page for a task that was looked up.

@@ -7,7 +7,7 @@ use crate::Users;
 use crate::client::Client;
 use crate::users::Method;
 use crate::wire::decode::field;
-use crate::wire::encode::PAYLOAD_MAX;
+use crate::wire::encode::{PAYLOAD_MAX, STATUS_MORE_RESULTS};
 
 /// The password of both is `secret`. The first digest is what MySQL's PASSWORD() returns for it.
 const USERS: &str = "# Who may ask
@@ -117,4 +117,19 @@ fn a_row_can_take_several_packets() {
             .expect("answers");
         assert!(rows.len() == 1 && rows[0][16] == "y".repeat(last));
     }
+}
+
+#[test]
+fn a_query_can_have_several_statements_once_the_client_asks_for_that() {
+    let host = one();
+    let client = &mut host.client();
+    assert_eq!(ask(client, "SELECT 1; SELECT 2"), "error 1235");
+    client.command(&[&[0x1b, 0, 0]]).expect("sends");
+    client.receive().expect("the option is accepted");
+
+    client.command(&[&[3], b"SET @a = ';'; SELECT @a; SELECT nothing; SET @a = 'too far'"]).expect("sends");
+    assert_ne!(client.receive().expect("OK")[3] & STATUS_MORE_RESULTS, 0);
+    assert_eq!(client.result().expect("rows"), [b"\x01;"]);
+    assert_eq!(code(client.result()), 1054);
+    assert_eq!(ask(client, "SELECT @a;"), ";");
 }

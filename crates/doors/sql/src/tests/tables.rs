@@ -36,7 +36,6 @@ pub(super) fn fill(host: &Member) {
 pub(super) fn all_of(table: Table) -> String {
     match table {
         Table::Tasks => format!("SELECT * {MAIL}"),
-        Table::Kv => "SELECT * FROM kv WHERE `key` LIKE 'k/%'".to_owned(),
         table => format!("SELECT * FROM `{}`", table.name()),
     }
 }
@@ -46,7 +45,7 @@ fn every_table_has_each_of_its_rows_once() {
     let host = one();
     fill(&host);
     let client = &mut host.client();
-    for (table, count) in Table::ALL.into_iter().zip([1_500, 2, 1_500, 2, 2, 1_500, 1, 4, 4, 40]) {
+    for (table, count) in Table::ALL.into_iter().zip([1_500, 1_502, 2, 1_500, 2, 2, 1_500, 1, 4, 4, 40]) {
         let mut rows = client.query(&all_of(table)).expect("answers");
         rows.sort();
         assert!(rows.is_sorted_by(|a, b| a < b), "{table:?} has a row twice");
@@ -63,6 +62,11 @@ fn every_table_has_each_of_its_rows_once() {
     assert_eq!(
         ask(client, "SELECT `key`, version FROM kv WHERE `key` > 'k/07' AND `key` <= 'k/09'"),
         "k/08,1;k/09,1"
+    );
+    assert_eq!(ask(client, "SELECT `key` FROM kv WHERE `key` > 'k/37'"), "k/38;k/39");
+    assert_eq!(
+        ask(client, "SELECT payload FROM all_tasks WHERE queue = 'mail' ORDER BY deliver_at DESC LIMIT 2"),
+        "1499;1498"
     );
     assert_eq!(ask(client, "SELECT DISTINCT type FROM events"), "created");
 }
@@ -119,6 +123,21 @@ fn tasks_are_shown_in_every_state_and_found_by_id_and_key() {
         assert_eq!(
             ask(client, &format!("SELECT id, queue, {columns} FROM tasks WHERE id = '{id}'")),
             format!("{id},mail,{row}")
+        );
+    }
+    for state in z4_sql::TASK_STATES {
+        let before = host.metric("rows_read_total");
+        let found = ask(
+            client,
+            &format!("SELECT {columns} FROM all_tasks WHERE queue = 'mail' AND state = '{state}'"),
+        );
+        assert_eq!(found, rows.into_iter().find(|row| row.contains(state)).unwrap_or_default());
+        // Scheduled and due tasks are stored together.
+        let stored = if ["scheduled", "due"].contains(&state) { 2 } else { u64::from(!found.is_empty()) };
+        assert_eq!(
+            host.metric("rows_read_total") - before,
+            stored,
+            "tasks that were read to find the {state} ones"
         );
     }
     let by_key = "SELECT deliver_at, metadata FROM tasks WHERE queue = 'mail' AND task_key = 'k4'";

@@ -8,12 +8,18 @@ pub(crate) mod capability {
     pub(crate) const CONNECT_WITH_DB: u32 = 1 << 3;
     pub(crate) const PROTOCOL_41: u32 = 1 << 9;
     pub(crate) const SECURE_CONNECTION: u32 = 1 << 15;
+    pub(crate) const MULTI_STATEMENTS: u32 = 1 << 16;
     pub(crate) const PLUGIN_AUTH: u32 = 1 << 19;
     pub(crate) const LONG_PROOF: u32 = 1 << 21;
     /// These need no code: long passwords, found rows, long flags, transactions, several results, and attributes.
     const HARMLESS: u32 = 0b111 | 1 << 13 | 1 << 17 | 1 << 18 | 1 << 20;
-    pub(crate) const OURS: u32 =
-        HARMLESS | CONNECT_WITH_DB | PROTOCOL_41 | SECURE_CONNECTION | PLUGIN_AUTH | LONG_PROOF;
+    pub(crate) const OURS: u32 = HARMLESS
+        | CONNECT_WITH_DB
+        | PROTOCOL_41
+        | SECURE_CONNECTION
+        | MULTI_STATEMENTS
+        | PLUGIN_AUTH
+        | LONG_PROOF;
 }
 
 /// MySQL's numbers for the types of columns and parameters.
@@ -42,6 +48,9 @@ pub(crate) mod field {
 
 /// Names of users, databases and tables are at most this long, bytes.
 const NAME_BYTES_MAX: usize = 255;
+
+/// The name and the value of an attribute, each after its length.
+const LIBMARIADB: &[u8] = b"\x0c_client_name\x0alibmariadb";
 
 /// The rest of a payload.
 pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
@@ -95,6 +104,10 @@ pub(crate) struct Login<'a> {
     pub(crate) database: &'a str,
     /// How the proof was computed. Empty if the client does not say.
     pub(crate) method: &'a str,
+    /// Whether a query may have several statements. Only the first login of a connection says so.
+    pub(crate) multi_statements: bool,
+    /// Whether the client is built on MariaDB's C library. Only the first login says so, in its attributes.
+    pub(crate) is_libmariadb: bool,
 }
 
 /// Decodes the client's answer to our greeting.
@@ -109,6 +122,8 @@ pub(crate) fn login(payload: &[u8]) -> Option<Login<'_>> {
         proof: if has(capability::LONG_PROOF) { reader.bytes()? } else { reader.short_bytes()? },
         database: if has(capability::CONNECT_WITH_DB) { reader.name()? } else { "" },
         method: if has(capability::PLUGIN_AUTH) { reader.name()? } else { "" },
+        multi_statements: has(capability::MULTI_STATEMENTS),
+        is_libmariadb: reader.0.windows(LIBMARIADB.len()).any(|attribute| attribute == LIBMARIADB),
     })
 }
 
@@ -128,7 +143,7 @@ pub(crate) enum Command<'a> {
     LongData { id: u32, parameter: usize, data: &'a [u8] },
     Close(u32),
     ResetStatement(u32),
-    SetOption,
+    SetOption { multi_statements: bool },
     ResetConnection,
     Unknown(u8),
 }
@@ -147,7 +162,14 @@ pub(crate) fn command(payload: &[u8]) -> Option<Command<'_>> {
         0x11 => {
             let (user, proof, database) = (reader.name()?, reader.short_bytes()?, reader.name()?);
             let _character_set = reader.take(2);
-            Command::ChangeUser(Login { user, proof, database, method: reader.name()? })
+            Command::ChangeUser(Login {
+                user,
+                proof,
+                database,
+                method: reader.name()?,
+                multi_statements: false,
+                is_libmariadb: false,
+            })
         }
         0x16 => Command::Prepare(rest),
         // We skip the wish for a cursor, which a server may ignore, and a count that is always 1.
@@ -159,7 +181,7 @@ pub(crate) fn command(payload: &[u8]) -> Option<Command<'_>> {
         },
         0x19 => Command::Close(reader.int(4)? as u32),
         0x1a => Command::ResetStatement(reader.int(4)? as u32),
-        0x1b => Command::SetOption,
+        0x1b => Command::SetOption { multi_statements: reader.int(2)? == 0 },
         0x1f => Command::ResetConnection,
         other => Command::Unknown(*other),
     })

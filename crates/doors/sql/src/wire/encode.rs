@@ -19,6 +19,8 @@ const FLAG_BINARY: u8 = 128;
 /// Transactions have no effect, but some drivers check that BEGIN sets this.
 const STATUS_IN_TRANSACTION: u8 = 1;
 const STATUS_AUTOCOMMIT: u8 = 2;
+/// The query has another statement, whose result comes next.
+pub(crate) const STATUS_MORE_RESULTS: u8 = 8;
 /// The number of decimals of a column that has no fixed number.
 const ANY_DECIMALS: u8 = 31;
 

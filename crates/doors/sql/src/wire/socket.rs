@@ -49,7 +49,7 @@ impl Socket {
 
     /// Sends what is queued, and returns the next payload. After an error the connection must be closed.
     pub(crate) async fn receive(&mut self, bytes_max: usize) -> Result<(Vec<u8>, Share)> {
-        timeout(TRANSFER_MAX, self.flush()).await.map_err(|_| errno::too_slow())??;
+        self.flush_in_time().await?;
         timeout(IDLE_MAX, self.fill(1)).await.map_err(|_| errno::too_slow())??;
         timeout(TRANSFER_MAX, self.packet(bytes_max)).await.map_err(|_| errno::too_slow())?
     }
@@ -85,6 +85,11 @@ impl Socket {
 
     pub(crate) fn is_flushed(&self) -> bool {
         self.output.is_empty()
+    }
+
+    /// Sends what is queued, unless the client takes too long to read it. After an error the connection must be closed.
+    pub(crate) async fn flush_in_time(&mut self) -> Result<()> {
+        timeout(TRANSFER_MAX, self.flush()).await.map_err(|_| errno::too_slow())?
     }
 
     pub(crate) async fn flush(&mut self) -> Result<()> {

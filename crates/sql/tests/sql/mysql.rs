@@ -1,12 +1,12 @@
-//! Asks a running MariaDB about the rows of the fixture, through its command-line client.
+//! Asks a running MySQL about the rows of the fixture, through its command-line client.
 //!
-//! `Z4_MARIADB` holds the command, for example `mariadb -h 127.0.0.1 -u root`. The rows go into a new database, which is
-//! dropped at the end.
+//! `Z4_MYSQL` holds the command, for example `mysql -h 127.0.0.1 -u root`. The server needs its tables of time zones.
+//! The rows go into a new database, which is dropped at the end.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-use regex_lite::Regex;
+use regex::{Captures, Regex};
 use z4_sql::{Type, Value};
 
 use crate::fixture::{DATA, NOW_MS, expand};
@@ -16,19 +16,27 @@ pub(crate) fn ask(purpose: &str, statements: &[&str]) -> Vec<String> {
     let database = format!("z4_{purpose}_{}", std::process::id());
     let mut script = format!(
         "CREATE DATABASE {database} COLLATE utf8mb4_bin;\nUSE {database};\n\
-         SET NAMES utf8mb4 COLLATE utf8mb4_bin, time_zone = '+00:00', timestamp = {NOW_MS} / 1000;\n{}",
+         SET NAMES utf8mb4 COLLATE utf8mb4_bin, time_zone = '+00:00', timestamp = {NOW_MS} / 1000;\n\
+         SET sql_mode = 'STRICT_TRANS_TABLES,NO_ZERO_DATE,NO_ZERO_IN_DATE';\n{}",
         load()
     );
-    // MariaDB has no arrows.
-    let [long, short] = ["->>", "->"].map(|arrow| Regex::new(&format!(r"([\w.]+){arrow}('[^']*')")).unwrap());
+    // MySQL's JSON functions refuse bytes, and fail on a text that is not JSON. Ours give NULL for both.
+    let bytes = Regex::new(r"\b(payload|value)(->>?)('[^']*')").unwrap();
+    let as_json =
+        |column: &str| format!("IF(JSON_VALID(CAST({column} AS CHAR)), CAST({column} AS CHAR), NULL)");
     for statement in statements {
-        let statement = expand(statement);
-        let statement = long.replace_all(&statement, "JSON_UNQUOTE(JSON_EXTRACT($1, $2))");
-        script += &format!("{}\n;\nSELECT '#end';\n", short.replace_all(&statement, "JSON_EXTRACT($1, $2)"));
+        let statement = expand(statement).replace("JSON_VALID(payload", "JSON_VALID(CAST(payload AS CHAR)");
+        let statement =
+            statement.replace("JSON_LENGTH(payload", &format!("JSON_LENGTH({}", as_json("payload")));
+        let statement = bytes.replace_all(&statement, |found: &Captures<'_>| {
+            let value = format!("JSON_EXTRACT({}, {})", as_json(&found[1]), &found[3]);
+            if &found[2] == "->>" { format!("JSON_UNQUOTE({value})") } else { value }
+        });
+        script += &format!("{statement}\n;\nSELECT '#end';\n");
     }
     script += &format!("DROP DATABASE {database};\n");
 
-    let command = std::env::var("Z4_MARIADB").expect("set Z4_MARIADB to a command like: mariadb -u root");
+    let command = std::env::var("Z4_MYSQL").expect("set Z4_MYSQL to a command like: mysql -u root");
     let mut words = command.split_whitespace();
     let mut client = Command::new(words.next().unwrap());
     client.args(words).args([
@@ -76,5 +84,5 @@ fn load() -> String {
             script += &format!("INSERT INTO `{}` SET {};\n", table.name(), values.join(", "));
         }
     }
-    script
+    script + "CREATE VIEW all_tasks AS SELECT * FROM tasks;\n"
 }
