@@ -2,7 +2,7 @@
 # images.
 COMPOSE := $(shell docker compose version >/dev/null 2>&1 && echo docker compose || echo docker-compose)
 
-.PHONY: sql_corpus image compose_up compose_down
+.PHONY: sql_clients sql_corpus image compose_up compose_down
 
 ## Builds the programs of this checkout, and the image z4:local with them.
 image:
@@ -19,7 +19,13 @@ compose_up: image
 compose_down:
 	$(COMPOSE) down -v
 
-## Compares the answers of SQL with those of a running MariaDB, and records them for the tests.
-Z4_MARIADB ?= mariadb -u root
+## Uses the SQL port with both ODBC drivers, Django, mysqlshow and other clients, which it installs first.
+## `make sql_clients CLIENTS=` also runs the clients in Java and Rust.
+CLIENTS ?= odbc_oracle odbc_mariadb django mysqlshow prompt pymysql connector connector_c sqlalchemy
+sql_clients:
+	cargo build -p xtask -p z4 -p z4t
+	xtask/sql-clients/run.sh clients $(CLIENTS)
+
+## Installs and starts MySQL 8, compares the answers of SQL with its own, and records them for the tests.
 sql_corpus:
-	Z4_MARIADB='$(Z4_MARIADB)' cargo test -p z4-sql -- --ignored --nocapture live_mariadb
+	xtask/sql-clients/run.sh corpus

@@ -1,8 +1,8 @@
 """Uses the SQL port with unchanged clients. It starts its own server, once with a file of users and once without.
 
-    apt-get install mariadb-client libmariadb-java default-jdk-headless
-    pip install -r xtask/sql-clients/requirements.txt
-    python3 xtask/sql-clients/check.py target/debug [CLIENT ...]
+    make sql_clients [CLIENTS='CLIENT ...']
+
+That installs the clients with run.sh, and then calls `check.py target/debug [CLIENT ...]`.
 """
 
 import contextlib
@@ -77,8 +77,44 @@ def prompt(port):
     assert "ann" in run("mariadb-admin", *login, "ping", "processlist")
 
 
+def oracle(path):
+    """Returns the path of one of Oracle's programs or libraries."""
+    return pathlib.Path(os.environ["Z4_MYSQL_CLIENTS"], path)
+
+
+def mysqlshow(port):
+    login = ["--no-defaults", "-h127.0.0.1", f"-P{port}", "-uann"]
+    options = {"env": {"MYSQL_PWD": "secret"}}
+    printed = run(oracle("bin/mysqlshow"), *login, "--count", "z4", **options)
+    rows = [line.replace("|", " ").split() for line in printed.splitlines()]
+    counts = {row[0]: row[2] for row in rows if len(row) == 3}
+    assert (counts["tasks"], counts["all_tasks"], counts["kv"]) == ("2", "2", "1"), counts
+    assert "PRIMARY" in run(oracle("bin/mysqlshow"), *login, "--keys", "z4", "tasks", **options)
+
+
+def odbc_oracle(port):
+    # The driver needs the OpenSSL that comes with it.
+    libraries = oracle("lib")
+    run(sys.executable, HERE / "odbc.py", libraries / "libmyodbc9w.so", str(port), env={"LD_LIBRARY_PATH": libraries})
+
+
+def odbc_mariadb(port):
+    [driver] = pathlib.Path("/usr/lib").glob("*/odbc/libmaodbc.so")
+    run(sys.executable, HERE / "odbc.py", driver, str(port))
+
+
+def django(port):
+    run(sys.executable, HERE / "django_orm.py", str(port))
+
+
 def pymysql(port):
     from pymysql import connect
+    from pymysql.constants.CLIENT import MULTI_STATEMENTS
+
+    with connect(port=port, client_flag=MULTI_STATEMENTS, **LOGIN) as connection:
+        cursor = connection.cursor()
+        cursor.execute("SET @a = ';'; SELECT @a; SELECT 2; -- the end")
+        assert [cursor.fetchall() for _ in iter(cursor.nextset, None)] == [((";",),), ((2,),)]
 
     with connect(port=port, **LOGIN) as connection:
         check_task(connection.cursor())
@@ -111,12 +147,16 @@ def sqlalchemy(port):
         engine, schema = create_engine(f"mysql+{driver}://ann:secret@127.0.0.1:{port}/z4"), MetaData()
         schema.reflect(engine)
         tasks = schema.tables["tasks"]
-        assert len(schema.tables) == 10 and isinstance(tasks.c.metadata.type, JSON)
+        assert len(schema.tables) == 11 and isinstance(tasks.c.metadata.type, JSON)
         assert not inspect(engine).has_table("nothing")
         user = tasks.c.metadata["user_id"].as_string() == "newuser@example.com"
         query = select(tasks).where(tasks.c.queue == BOUNDS[0], tasks.c.deliver_at.between(*BOUNDS[1:3]), user)
         frame = pandas.read_sql(query, engine)
         assert list(frame.priority) == [7] and list(frame.deliver_at.dt.hour) == [8]
+        # What Superset asks for the preview of a table, and for the values of a filter.
+        assert len(pandas.read_sql(select(tasks).limit(100), engine)) == 2
+        states = select(schema.tables["all_tasks"].c.state).distinct().limit(10_000)
+        assert list(pandas.read_sql(states, engine).state) == ["due"]
         for query in ["queues", "SELECT * FROM queues"]:
             assert list(pandas.read_sql(query, engine).waiting) == [2]
 
@@ -131,7 +171,9 @@ def rust(port):
 
 
 def check(**settings):
-    clients = {client.__name__: client for client in [prompt, pymysql, connector, connector_c, sqlalchemy, java, rust]}
+    known = [odbc_oracle, odbc_mariadb, django, mysqlshow]
+    known += [prompt, pymysql, connector, connector_c, sqlalchemy, java, rust]
+    clients = {client.__name__: client for client in known}
     failed = []
     with tempfile.TemporaryDirectory() as folder:
         pathlib.Path(folder, "users").write_text(run(PROGRAMS / "z4t", "sql-password", "ann", input="secret"))
@@ -141,6 +183,7 @@ def check(**settings):
             ports = json.loads(server.stdout.readline())
             push = [PROGRAMS / "z4t", "-t", f"127.0.0.1:{ports['service_port']}", "--timeout", "60s", "task", "push"]
             task = ["welcome_emails", f"@{folder}/payload", "--priority", "7", "--meta", "user_id=newuser@example.com"]
+            run(*push[:-2], "set", "colour", "blue")
             run(*push, *task)
             run(*push, *task, "--deliver-at", "2022-04-16T08:00:00.250Z")
             assert is_denied(ports["sql_port"]) == ("SQL_USERS" in settings)
