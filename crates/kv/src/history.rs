@@ -9,13 +9,15 @@
 
 use z4_machine::{Fault, Read};
 
+use crate::budget::ANSWER_BYTES_MAX;
 use crate::changes::{self, Change};
 use crate::event::{Event, Events};
 use crate::pair::{Pair, Revision};
+use crate::past;
+use crate::quiet::{self, Quiet};
 use crate::range::pair;
 use crate::request::KeyRange;
 use crate::rows::{EXISTENCE, Meta, UPDATE, Version};
-use crate::{past, quiet};
 
 /// An answer about the history ends after the revision in which its values exceed this many bytes.
 const HISTORY_BYTES_MAX: usize = 1 << 20;
@@ -32,9 +34,8 @@ pub struct History {
     pub events: Vec<Events>,
     /// The first revision that was not read. The next call should begin there.
     pub next: Revision,
-    /// If the history was requested from before `oldest`: for each range, a revision from which on its keys have not
-    /// changed until `oldest`. A watcher that has come that far has missed nothing.
-    pub quiet: Vec<(KeyRange, Revision)>,
+    /// If the history was requested from before `oldest`: from where a watcher of each range can continue all the same.
+    pub quiet: Vec<Quiet>,
 }
 
 /// Returns the events of some keys from a revision on. It reads at least one revision, and stops after about
@@ -48,10 +49,10 @@ pub(crate) fn read(
 ) -> Result<History, Fault> {
     let (revision, oldest) = (meta.revision, meta.compacted);
     if from < oldest {
-        let mut quiet: Vec<(KeyRange, Revision)> = Vec::new();
+        let (mut quiet, mut room) = (Vec::<Quiet>::new(), ANSWER_BYTES_MAX / 2);
         for range in ranges {
-            if quiet.iter().all(|(known, _)| known != range) {
-                quiet.push((range.clone(), quiet::since(rows, meta, range)?));
+            if quiet.iter().all(|known| known.range != *range) {
+                quiet.push(quiet::read(rows, meta, range, &mut room)?);
             }
         }
         return Ok(History { revision, oldest, events: Vec::new(), next: from, quiet });

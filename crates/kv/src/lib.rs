@@ -77,6 +77,7 @@ pub use history::History;
 pub use lease::LEADER_GRACE;
 pub use machine::Machine;
 pub use pair::{LeaseId, Pair, Revision};
+pub use quiet::Quiet;
 pub use range::range;
 pub use request::{
     Command, Compare, Comparison, Delete, Expected, KeyRange, LEASE_SECONDS_MAX, LEASE_SECONDS_MIN,

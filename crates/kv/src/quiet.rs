@@ -11,6 +11,10 @@
 //! ```text
 //! config/old 7 · locks/a1 12 · locks/a7 31 · locks/b2 20     ──>     config/old 7 · locks/ 31
 //! ```
+//!
+//! Until its first event, Go's client continues from the revision *at* which it began, not the one after. That revision has
+//! often written the very key that it watches. The key still has that version, so we make the event again from it.
+//!
 //! # Invariants
 //! - Every delete that was swept is covered by a prefix with its revision or a later one. No prefix begins with another.
 //!
@@ -27,8 +31,9 @@ use std::ops::Bound;
 use bytes::Bytes;
 use z4_machine::{Fault, Read, Store};
 
+use crate::budget::cost;
 use crate::codec::{Reader, Writer};
-use crate::pair::Revision;
+use crate::pair::{Pair, Revision};
 use crate::request::KeyRange;
 use crate::rows::{EXISTENCE, FORGOTTEN, Meta};
 use crate::{changes, range};
@@ -116,29 +121,59 @@ impl Forgotten {
     }
 }
 
-/// Returns a revision from which on no key of `range` has changed in any revision that was compacted.
-pub(crate) fn since(rows: &dyn Read, meta: &Meta, range: &KeyRange) -> Result<Revision, Fault> {
-    let forgotten = Forgotten::read(rows)?;
-    let (mut last, mut exists) = (Revision(0), false);
+/// From where a watcher of some keys can continue, although that revision was compacted.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Quiet {
+    /// The keys.
+    pub range: KeyRange,
+    /// The first revision from which a watcher misses nothing. No later revision that was compacted has changed the keys.
+    pub since: Revision,
+    /// The pair that this revision itself has written, if any.
+    pub written: Option<Pair>,
+}
+
+/// Returns from where a watcher of `range` can continue. The pair in the result can take `room` bytes, which is reduced.
+pub(crate) fn read(rows: &dyn Read, meta: &Meta, range: &KeyRange, room: &mut usize) -> Result<Quiet, Fault> {
+    let (forgotten, oldest) =
+        (Forgotten::read(rows)?, Some(meta.compacted).filter(|old| *old < meta.revision));
+    let (mut modified, mut last) = (Revision(0), Revision(0));
     // A key that the oldest revision has changed hides the change before it. That is fine, as the result is then no older.
-    range::visit(rows, range, Some(meta.compacted).filter(|old| *old < meta.revision), &mut |_, version| {
-        (last, exists) = (last.max(version.modified), true);
+    range::visit(rows, range, oldest, &mut |_, version| {
+        modified = modified.max(version.modified);
         Ok(true)
     })?;
     // A single key that exists was not deleted since it was written.
-    if !(exists && range.end.is_empty()) {
-        last = last.max(forgotten.last_delete(range));
+    if modified == Revision(0) || !range.end.is_empty() {
+        last = forgotten.last_delete(range);
         let unswept = changes::row_key(EXISTENCE, meta.swept, 0);
         changes::scan(rows, &unswept, meta.compacted.next(), |revision, _, part| {
             for change in changes::of(part) {
-                if range.contains(change?.key) {
+                if change.map(|change| change.deleted && range.contains(change.key))? {
                     last = last.max(revision);
                 }
             }
             Ok(true)
         })?;
     }
-    Ok(last.next().max(forgotten.requested).min(meta.compacted))
+    let without_deletes = last.next().max(forgotten.requested);
+    let mut written = Vec::new();
+    if (without_deletes..meta.compacted).contains(&modified) {
+        range::visit(rows, range, oldest, &mut |key, version| {
+            if version.modified == modified {
+                written.push(range::pair(key, version, version.value(rows, key)?.into_owned().into()));
+            }
+            Ok(written.len() < 2)
+        })?;
+    }
+    // Of several, we would not know the order.
+    if let [only] = &written[..]
+        && let Some(left) = room.checked_sub(cost(only))
+    {
+        *room = left;
+        return Ok(Quiet { range: range.clone(), since: modified, written: written.pop() });
+    }
+    let since = modified.next().max(without_deletes).min(meta.compacted);
+    Ok(Quiet { range: range.clone(), since, written: None })
 }
 
 #[cfg(test)]

@@ -268,10 +268,19 @@ impl Watchers {
     pub fn catch_up(&mut self, history: &History) -> Vec<Notice> {
         let mut notices = Vec::new();
         self.watchers.retain(|id, watcher| {
-            let has_missed_nothing = |(range, since): &(KeyRange, Revision)| {
-                *range == watcher.watch.range && *since <= watcher.next
-            };
-            if watcher.place == Place::Reading && history.quiet.iter().any(has_missed_nothing) {
+            let quiet = history.quiet.iter().find(|quiet| quiet.range == watcher.watch.range);
+            if let Some(quiet) =
+                quiet.filter(|quiet| watcher.place == Place::Reading && quiet.since <= watcher.next)
+            {
+                let written = quiet.written.iter().filter(|pair| pair.modified >= watcher.next).cloned();
+                let written: Vec<Event> =
+                    written.map(|pair| Event { pair, deleted: false, previous: None }).collect();
+                let events = Some(watcher.pick(&written)).filter(|events| !events.is_empty());
+                notices.extend(events.map(|events| Notice {
+                    id: *id,
+                    revision: history.revision,
+                    kind: NoticeKind::Events(events),
+                }));
                 watcher.next = watcher.next.max(history.oldest);
             }
             let is_too_late = watcher.place == Place::Reading && watcher.next < history.oldest;

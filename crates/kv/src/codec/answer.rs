@@ -7,6 +7,7 @@ use crate::Error;
 use crate::answer::{Answer, Body, Status};
 use crate::history::History;
 use crate::pair::{LeaseId, Revision};
+use crate::quiet::Quiet;
 
 const ERROR: u8 = 0;
 const PUT: u8 = 1;
@@ -119,9 +120,10 @@ impl Writer {
                 self.number(history.oldest.0);
                 self.number(history.next.0);
                 self.list(&history.events, Self::events);
-                self.list(&history.quiet, |out, (range, since)| {
-                    out.key_range(range);
-                    out.number(since.0);
+                self.list(&history.quiet, |out, quiet| {
+                    out.key_range(&quiet.range);
+                    out.number(quiet.since.0);
+                    out.list(quiet.written.as_slice(), Self::pair);
                 });
             }
             Body::Hash { hash, revision, compacted } => {
@@ -164,7 +166,10 @@ impl Reader {
             HISTORY => {
                 let (oldest, next) = (Revision(self.number()?), Revision(self.number()?));
                 let events = self.list(Self::events)?;
-                let quiet = self.list(|input| Ok((input.key_range()?, Revision(input.number()?))))?;
+                let quiet = self.list(|input| {
+                    let (range, since) = (input.key_range()?, Revision(input.number()?));
+                    Ok(Quiet { range, since, written: input.list(Self::pair)?.pop() })
+                })?;
                 Body::History(History { revision, oldest, events, next, quiet })
             }
             HASH => {

@@ -143,7 +143,7 @@ fn a_watcher_continues_from_a_revision_that_has_aged_out_unless_it_has_missed_so
         .max()
         .expect("has some")
         .next();
-    for command in [put("changed/a"), delete("deleted/a"), put("busy"), put("busy")] {
+    for command in [put("busy"), put("changed/a"), delete("deleted/a"), put("busy"), put("busy")] {
         store.run(&command).expect("runs");
     }
     (0..3).for_each(|_| store.pass(60_000));
@@ -164,4 +164,26 @@ fn a_watcher_continues_from_a_revision_that_has_aged_out_unless_it_has_missed_so
     let revision = store.run(&put("busy")).expect("runs").revision.0.cast_signed();
     store.run(&Command::Compact { revision }).expect("runs");
     assert!(!continues(&store, b"quiet/"), "a compaction by a client acts as in etcd");
+}
+
+/// This is what `etcdctl watch` does after a restart of its host, if the key was written just before the watch began.
+#[test]
+fn a_watcher_from_the_revision_that_wrote_its_key_gets_that_event_again() {
+    let mut store = Harness::new(true);
+    let put = |key: &'static str| Command::Put(crate::Put { key: key.into(), ..Default::default() });
+    store.run(&Command::Retain(crate::Retention { revisions: 0, age_ms: 60_000 })).expect("runs");
+    let revisions = ["a", "a", "busy", "busy"].map(|key| store.run(&put(key)).expect("runs").revision);
+    (0..3).for_each(|_| store.pass(60_000));
+    let notices = [0, 1, 2].map(|from| {
+        let mut watchers = crate::Watchers::new(revisions[3]);
+        let start = revisions[from].0.cast_signed();
+        watchers.create(crate::Watch { start, ..crate::Watch::new(KeyRange::prefix(b"a")) });
+        let question = watchers.missing(10).expect("is behind");
+        watchers.catch_up(&store.history(&question)).pop().map(|notice| notice.kind)
+    });
+    let [Some(crate::NoticeKind::Compacted(_)), Some(crate::NoticeKind::Events(events)), None] = notices
+    else {
+        panic!("{notices:?}")
+    };
+    assert_eq!(events.iter().map(|event| event.pair.modified).collect::<Vec<_>>(), [revisions[1]]);
 }

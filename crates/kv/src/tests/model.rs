@@ -87,7 +87,8 @@ proptest! {
                         let question = Question::History { from, changes_max: max as u64, ranges };
                         let part = harness.history(&question);
                         if part.oldest > from {
-                            let since = part.quiet[0].1;
+                            let crate::Quiet { since, written, .. } = &part.quiet[0];
+                            let since = if written.is_none() { *since } else { since.next() };
                             prop_assert!(model.is_quiet(&range, since), "{:?} has changed since {:?}", range, since);
                             break Err(Error::Compacted);
                         }
