@@ -230,7 +230,6 @@ fn with_template(command: Command) -> Command {
 pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, clap::Error> {
     let command = command();
     let args: Vec<OsString> = args.into_iter().collect();
-    hints::refuse_h_for_host(&command, &args)?;
     let args = words::arrange(args, &command);
     let parsed = command.clone().try_get_matches_from(&args);
     let parsed = parsed.and_then(|matches| Cli::from_arg_matches(&matches));

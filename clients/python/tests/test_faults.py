@@ -1,6 +1,7 @@
 """Faults that users have found: tasks that vanished without an error, and streams that broke."""
 
 import asyncio
+import contextlib
 import functools
 from concurrent.futures import Future
 from pathlib import Path
@@ -37,7 +38,19 @@ def test_a_function_whose_body_would_not_run_is_refused(function: Any) -> None:
         Client().consumer("q")(function)
 
 
-@pytest.mark.parametrize("lazy", [coroutine, generator, async_generator, lambda _: Future(), lambda _: map(print, "a")])
+@pytest.mark.parametrize(
+    "lazy",
+    [
+        coroutine,
+        generator,
+        async_generator,
+        contextlib.contextmanager(generator),
+        lambda _: Future(),
+        lambda _: map(print, "a"),
+        lambda task: {"sent": [coroutine(task)]},
+        lambda task: functools.partial(print, task),
+    ],
+)
 def test_work_that_is_still_to_be_done_is_never_acknowledged(server: Server, lazy: Callable[[Task], Any]) -> None:
     queue = f"lazy-{id(lazy)}"
 

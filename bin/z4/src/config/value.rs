@@ -176,7 +176,8 @@ fn bytes(raw: &Raw) -> Option<u64> {
 
 fn is_address(text: &str) -> bool {
     text.rsplit_once(':').is_some_and(|(host, port)| {
-        !host.is_empty() && !host.contains(char::is_whitespace) && port.parse::<u16>().is_ok()
+        let is_name = !host.is_empty() && !host.contains(|c: char| c.is_whitespace() || c == '/');
+        is_name && port.parse::<u16>().is_ok()
     })
 }
 

@@ -57,28 +57,26 @@ const VALUES: [(&str, &str); 14] = [
     ("yaml", "json"),
 ];
 
-/// Refuses `-h HOST`, which names the server in `mysql` and `redis-cli`. Here it would print the help and end with 0,
-/// so that a script takes its command for done.
-pub(super) fn refuse_h_for_host(command: &Command, args: &[OsString]) -> Result<(), Error> {
+/// Tells whether the help was asked for by `-h HOST`, which names the server in `mysql` and `redis-cli`. The help ends
+/// with 0, so a script would take its command for done.
+fn has_h_for_host(command: &Command, args: &[OsString]) -> bool {
     let words: Vec<_> =
         args.iter().map(|arg| arg.to_string_lossy()).take_while(|word| word != "--").collect();
-    let names_host = |(at, word): (usize, &std::borrow::Cow<'_, str>)| match &words[at + 1..] {
-        // Only before the command: later it can be a payload.
-        _ if word != "-h" => at == 1 && word.starts_with("-h") && word != "-help",
+    words.iter().enumerate().any(|(at, word)| match &words[at + 1..] {
+        _ if word != "-h" => word.starts_with("-h") && word != "-help",
         [] => false,
         [only] if command.find_subcommand(&**only).is_some() => false,
         [next, ..] => !next.starts_with('-'),
-    };
-    if !words.iter().enumerate().any(names_host) {
-        return Ok(());
-    }
-    let what =
-        "-h shows the help and takes no value, so nothing was done; name the server with -t HOST:PORT\n";
-    Err(Error::raw(ErrorKind::UnknownArgument, what).with_cmd(command))
+    })
 }
 
 /// Adds the correct command, option or value to an error message, if we know what the user meant.
 pub(super) fn explain(error: Error, command: &Command, args: &[OsString]) -> Error {
+    if error.kind() == ErrorKind::DisplayHelp && has_h_for_host(command, args) {
+        let what =
+            "-h shows the help and takes no value, so nothing was done; name the server with -t HOST:PORT\n";
+        return Error::raw(ErrorKind::UnknownArgument, what).with_cmd(command);
+    }
     let text = |kind| match error.get(kind) {
         Some(ContextValue::String(text)) => text.clone(),
         _ => String::new(),

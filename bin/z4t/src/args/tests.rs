@@ -281,9 +281,14 @@ fn an_error_names_the_right_word() {
 fn h_with_a_host_is_an_error_and_not_the_help() {
     let code =
         |line: &str| super::parse(line.split(' ').map(Into::into)).expect_err("does nothing").exit_code();
-    for line in
-        ["z4t -h db1 set a b", "z4t -hdb1 set a b", "z4t set a b -h db1", "z4t -h host set a b", "z4t -h db1"]
-    {
+    for line in [
+        "z4t -h db1 set a b",
+        "z4t -hdb1 set a b",
+        "z4t set a b -h db1",
+        "z4t -h host set a b",
+        "z4t -h db1",
+        "z4t -t a:1 -hdb1 set a b",
+    ] {
         assert_eq!(code(line), 2, "{line}");
     }
     for line in ["z4t -h", "z4t -h task", "z4t task push -h", "z4t set a -h -o json"] {

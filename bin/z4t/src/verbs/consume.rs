@@ -279,6 +279,7 @@ async fn print(batch: &Arc<[Task]>, signals: &mut Signals) -> (usize, Result<Pri
 /// has never answered is not: nobody wants to wait for a wrong address.
 async fn open(client: &Client, pull: &Pull, timeout: Duration, known: bool) -> Result<PullStream, Error> {
     let until = Instant::now() + if known { patience(timeout) } else { timeout };
+    let mut said = false;
     loop {
         let error = match client.pull(pull.clone()).await {
             Ok(stream) => return Ok(stream),
@@ -288,6 +289,9 @@ async fn open(client: &Client, pull: &Pull, timeout: Duration, known: bool) -> R
         let pause = error.retry_after().unwrap_or_default().max(REOPEN_PAUSE);
         if nobody || !error.is_retryable() || Instant::now() + pause >= until {
             return Err(error);
+        }
+        if error.reason() == z4_proto::reason::OTHER_CLUSTER && !std::mem::replace(&mut said, true) {
+            output::talk(format_args!("still trying: {error}"));
         }
         sleep(pause).await;
     }

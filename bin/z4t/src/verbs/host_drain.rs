@@ -64,5 +64,5 @@ pub(super) async fn undrain(z4: &Session, host: &str) -> Result<(), Failure> {
     if z4.is_json() {
         return output::json(&json!({ "id": host, "draining": false }));
     }
-    output::line(format_args!("{host} undrained; it gets its share of the data again"))
+    output::line(format_args!("{host} now gets its share of the data and of the votes"))
 }

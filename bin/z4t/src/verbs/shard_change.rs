@@ -130,6 +130,9 @@ async fn unused_name(z4: &Session) -> Result<String, Failure> {
 }
 
 pub(super) async fn voters(z4: &Session, count: u32) -> Result<(), Failure> {
+    if count < 3 {
+        confirm("With fewer than 3 voters, a shard stops when one of its hosts fails. Go on?")?;
+    }
     z4.client.set_replication(count).await?;
     if z4.is_json() {
         return output::json(&serde_json::json!({ "voters": count }));

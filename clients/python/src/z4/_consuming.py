@@ -17,12 +17,16 @@ Invariants:
 from __future__ import annotations
 
 import inspect
+import io
 import logging
 import uuid
 from collections import abc, deque
 from concurrent.futures import Future
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass
-from typing import Any, Callable, Deque, Dict, List, Optional, Protocol, Tuple, Union
+from functools import partial
+from multiprocessing.pool import AsyncResult
+from typing import Any, Callable, Deque, Dict, Iterator, List, Optional, Protocol, Tuple, Union
 
 import grpc
 
@@ -495,17 +499,34 @@ class Consumer:
 
 def returned(key: int, task: Task, result: Any) -> Finished:
     """Returns the event for a function that has returned."""
-    if not isinstance(result, (abc.Awaitable, abc.Iterator, abc.AsyncIterator, Future)):
+    unfinished = list(_unfinished(result))
+    if not unfinished:
         return Finished(key, _ack(task, result))
     # The work is still to be done. That is not the fault of the task, and the next one would go the same way.
-    if inspect.iscoroutine(result):
-        result.close()
+    for coroutine in filter(inspect.iscoroutine, unfinished):
+        coroutine.close()
     what = (
-        f"the consumer of queue {task.queue} has returned an object of type {type(result).__name__}, so its work may not"
-        " be done. The task was given back; make the function finish its work before it returns"
+        f"the consumer of queue {task.queue} has returned an object of type {type(unfinished[0]).__name__}, so its work"
+        " may not be done. The task was given back; make the function finish its work before it returns"
     )
     log.error("%s", what)
     return Finished(key, pb.Settlement(release=pb.Release()), FixRequest(what, "FIELD_INVALID"))
+
+
+_LAZY = (abc.Awaitable, abc.Iterator, abc.AsyncIterator, Future, AsyncResult, partial)
+
+
+def _unfinished(result: Any, depth: int = 3) -> Iterator[Any]:
+    """Yields the parts of a result that stand for work that is still to be done, such as a list of coroutines."""
+    if result is None or isinstance(result, (str, bytes, int, float, io.IOBase)):
+        return
+    if isinstance(result, (list, tuple, set, dict)):
+        for part in (result.values() if isinstance(result, dict) else result) if depth else ():
+            yield from _unfinished(part, depth - 1)
+    elif isinstance(result, (AbstractContextManager, AbstractAsyncContextManager)) and hasattr(result, "gen"):
+        yield result  # made by `contextlib.contextmanager`
+    elif isinstance(result, _LAZY) or inspect.isfunction(result):
+        yield result
 
 
 def _ack(task: Task, result: Any) -> pb.Settlement:

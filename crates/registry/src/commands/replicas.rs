@@ -135,16 +135,14 @@ impl Registry {
                 .crowding(host, &choice.voters_besides(&host.id))
                 .filter(|_| replica.role == Role::Voter);
             if let Some(obstacle) = choice.obstacle(host, replica.role).or(crowding) {
-                let why = match host.status {
-                    HostStatus::Learner => {
-                        format!("{0} {obstacle}; run `z4t host promote {0}` first", host.id)
-                    }
-                    HostStatus::Draining => {
-                        format!("{0} {obstacle}; run `z4t host undrain {0}` first", host.id)
-                    }
-                    _ => format!("{} {obstacle}", host.id),
-                };
-                return Err(Refusal::Unplaceable { name: shard.name.clone(), why });
+                let (name, why) = (shard.name.clone(), format!("{} {obstacle}", host.id));
+                let first =
+                    |verb| Refusal::Invalid(format!("{why}; run `z4t host {verb} {}` first", host.id));
+                return Err(match host.status {
+                    HostStatus::Learner => first("promote"),
+                    HostStatus::Draining => first("undrain"),
+                    _ => Refusal::Unplaceable { name, why },
+                });
             }
         }
         if !self.has_majority(old) || !self.most_work(shard.voters()) {
