@@ -95,19 +95,8 @@ async fn waits(plan: &Plan, target: &Target, noise: u64) -> Result<(Micros, f64)
 /// Pushes the large tenant's tasks.
 async fn push_noise(plan: &Plan, target: &Target, queue: &str, noise: u64) -> Result<()> {
     let body = grouped_body(queue, plan.batch, plan.payload, 1);
-    let left = Arc::new(AtomicU64::new(noise.div_ceil(u64::from(plan.batch))));
-    let mut producers = Vec::new();
-    for channel in target.channels(plan.producers).await? {
-        let (left, body, count) = (Arc::clone(&left), body.clone(), plan.batch);
-        let next = move || {
-            let more = left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
-            more.ok().map(|_| Batch { count, fresh: Vec::new(), body: body.clone() })
-        };
-        let progress = Arc::new(AtomicU64::new(0));
-        let producer = Producer { channel, window: plan.window, gate: None, progress, sample: false };
-        producers.push(tokio::spawn(producer.run(count, next)));
-    }
-    throughput::join(producers).await.context("push of the large tenant").map(drop)
+    let (channels, frames) = (target.channels(plan.producers).await?, noise.div_ceil(u64::from(plan.batch)));
+    throughput::push_frames(plan, channels, &body, frames).await.context("push of the large tenant").map(drop)
 }
 
 /// Pushes the small tenants' tasks, with one task of each tenant in every batch.

@@ -9,8 +9,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
+use tonic::transport::Channel;
 use z4_client::{Kind, QueuePatch};
 
 use crate::Plan;
@@ -42,6 +44,28 @@ pub(crate) async fn join(producers: Vec<JoinHandle<Result<Pushed>>>) -> Result<P
         sum.add(producer.await.context("a producer panicked")??)?;
     }
     Ok(sum)
+}
+
+/// Pushes `frame` `frames` times in all, with one producer on each channel.
+pub(crate) async fn push_frames(
+    plan: &Plan,
+    channels: Vec<Channel>,
+    frame: &Bytes,
+    frames: u64,
+) -> Result<Pushed> {
+    let left = Arc::new(AtomicU64::new(frames));
+    let mut producers = Vec::new();
+    for channel in channels {
+        let (left, body, count) = (Arc::clone(&left), frame.clone(), plan.batch);
+        let next = move || {
+            let more = left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
+            more.ok().map(|_| Batch { count, fresh: Vec::new(), body: body.clone() })
+        };
+        let progress = Arc::new(AtomicU64::new(0));
+        let producer = Producer { channel, window: plan.window, gate: None, progress, sample: false };
+        producers.push(tokio::spawn(producer.run(count, next)));
+    }
+    join(producers).await
 }
 
 async fn join_consumers(consumers: Vec<JoinHandle<Result<Micros>>>) -> Result<Micros> {
@@ -82,21 +106,9 @@ pub(crate) async fn push_and_consume(plan: &Plan, target: &Target) -> Result<Vec
     let queue = target.queue("push").await?;
     let frames = plan.tasks.unwrap_or(TASKS_DEFAULT).div_ceil(u64::from(plan.batch));
     let frame = body(&queue, plan.batch, plan.payload);
-    let left = Arc::new(AtomicU64::new(frames));
     let channels = target.channels(plan.producers).await?;
     let (begin, cpu) = (Instant::now(), target.cpu_seconds());
-    let mut producers = Vec::new();
-    for channel in channels {
-        let (left, body, count) = (Arc::clone(&left), frame.clone(), plan.batch);
-        let next = move || {
-            let more = left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
-            more.ok().map(|_| Batch { count, fresh: Vec::new(), body: body.clone() })
-        };
-        let progress = Arc::new(AtomicU64::new(0));
-        let producer = Producer { channel, window: plan.window, gate: None, progress, sample: false };
-        producers.push(tokio::spawn(producer.run(count, next)));
-    }
-    let pushed = join(producers).await.context("push")?;
+    let pushed = push_frames(plan, channels, &frame, frames).await.context("push")?;
     let rate = pushed.tasks as f64 / begin.elapsed().as_secs_f64();
     let push = Sample::new("push", rate, "tasks/s")
         .latency("frame sent to OK", &pushed.latency)

@@ -18,7 +18,7 @@ pub trait Apply: Send + 'static {
     /// must get an answer instead: a fault would stop all replicas, and do so again after each restart.
     fn apply(&mut self, rows: &mut dyn Store, at: &At, command: &Bytes) -> Result<Outcome, Fault>;
 
-    /// Returns why `command` must not be proposed, if so. The leader asks before the command gets into the log, and
+    /// Checks whether `command` may be proposed. The leader asks before the command gets into the log, and
     /// the caller gets the text as an `Invalid` error.
     ///
     /// Refuse here what this build does not understand. If `apply` refused it instead, it would be in the log, and a

@@ -36,7 +36,7 @@ pub trait Files: Send + 'static {
     /// Only if storage fails. A command that makes no sense must get an answer instead.
     fn apply(&mut self, at: &At, command: &Bytes) -> io::Result<Outcome>;
 
-    /// Returns why `command` must not be proposed, if so.
+    /// Checks whether `command` may be proposed.
     ///
     /// # Errors
     /// See [`Apply::check`](crate::Apply::check).

@@ -48,7 +48,7 @@ pub trait Value: Send + 'static {
     /// Runs a command, as [`Apply::apply`] does. After a restart the last commands run again.
     fn apply(&mut self, at: &At, command: &Bytes) -> Outcome;
 
-    /// Returns why `command` must not be proposed, if so.
+    /// Checks whether `command` may be proposed.
     ///
     /// # Errors
     /// See [`Apply::check`].

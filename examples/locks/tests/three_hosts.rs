@@ -20,7 +20,7 @@ impl Ports {
         Self { peers, http, admin }
     }
 
-    /// Starts a host, and waits until it prints that it serves.
+    /// Starts a host, and waits until it says that it is ready.
     async fn start(&self, own: usize, dir: &Path) -> Process {
         let (name, [a, b, c]) = (["a", "b", "c"][own], self.peers.each_ref().map(Port::address));
         let mut command = Command::new(env!("CARGO_BIN_EXE_locks"));

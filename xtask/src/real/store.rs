@@ -23,7 +23,7 @@ pub(super) struct Store {
     hosts: Hosts,
     /// The address for clients of each host, as `HOST:PORT`.
     pub(super) addresses: Vec<String>,
-    /// The last field, so that it is removed after the processes have ended.
+    /// Keep this field last: the folder must outlive the processes that use it.
     folder: TempDir,
 }
 

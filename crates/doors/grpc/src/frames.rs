@@ -13,9 +13,9 @@
 //!
 //! Sources: RFC 9113, §3.4, §4.1 and §8.3; RFC 7541, §4.1, §6 and appendix A.
 
-/// How much of small frames is read without a pause. The smallest frames have 10 bytes, so these are 205 at most.
+/// We pause after reading this many bytes of small frames. That is at most 205 frames of 10 bytes.
 const TURN_BYTES: usize = 2 << 10;
-/// Larger frames are not small.
+/// A frame is small if its payload has at most this many bytes.
 const SMALL_BYTES: usize = 1 << 10;
 /// The first bytes of an HTTP/2 connection.
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

@@ -25,6 +25,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
+use z4_client::{Client, Error, Kind};
 use z4_grpc::Port;
 use z4_host::{Handle, HostId, Route};
 use z4_proto::reason;
@@ -150,6 +151,17 @@ fn ack(id: &str, token: u64) -> v1::Settlement {
 
 fn items(errors: Vec<v1::ItemError>) -> Vec<(u32, Failure)> {
     errors.into_iter().map(|e| (e.index, Failure::from_pb(e.failure.expect("a failure")))).collect()
+}
+
+fn client(z4: &Served) -> Client {
+    Client::connect([z4.address.as_str()]).expect("an address")
+}
+
+#[track_caller]
+fn fails<T: std::fmt::Debug>(result: Result<T, Error>, kind: Kind, reason: &str) -> Error {
+    let error = result.expect_err("is refused");
+    assert_eq!((error.kind(), error.reason()), (kind, reason), "{error}");
+    error
 }
 
 fn refused<T: std::fmt::Debug>(result: Result<T, Status>, code: Code, reason: &str) {

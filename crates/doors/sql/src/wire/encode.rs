@@ -19,7 +19,7 @@ const FLAG_BINARY: u8 = 128;
 /// Transactions have no effect, but some drivers check that BEGIN sets this.
 const STATUS_IN_TRANSACTION: u8 = 1;
 const STATUS_AUTOCOMMIT: u8 = 2;
-/// The query has another statement, whose result comes next.
+/// Another result follows, because the query has more statements.
 pub(crate) const STATUS_MORE_RESULTS: u8 = 8;
 /// The number of decimals of a column that has no fixed number.
 const ANY_DECIMALS: u8 = 31;

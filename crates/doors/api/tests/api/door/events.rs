@@ -4,24 +4,12 @@ use std::time::Duration;
 
 use tonic::Code;
 use z4_client::{
-    Client, Error, Event, EventStream, EventType, EventsFrom, Kind, Lease, NewTask, QueuePatch, Verdict,
-    WatchEvents,
+    Event, EventStream, EventType, EventsFrom, Kind, Lease, NewTask, QueuePatch, Verdict, WatchEvents,
 };
 use z4_proto::v1::events_client::EventsClient;
 use z4_proto::{reason, v1};
 
-use super::{Served, refused};
-
-fn client(z4: &Served) -> Client {
-    Client::connect([z4.address.as_str()]).expect("an address")
-}
-
-#[track_caller]
-fn fails<T: std::fmt::Debug>(result: Result<T, Error>, kind: Kind, reason: &str) -> Error {
-    let error = result.expect_err("is refused");
-    assert_eq!((error.kind(), error.reason()), (kind, reason), "{error}");
-    error
-}
+use super::{Served, client, fails, refused};
 
 fn from(queue: &str, from: EventsFrom) -> WatchEvents {
     WatchEvents { from, ..WatchEvents::new(queue) }

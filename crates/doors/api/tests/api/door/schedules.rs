@@ -2,23 +2,12 @@
 
 use std::time::Duration;
 
-use z4_client::{Client, Error, Kind, NewTask, OverlapPolicy, SchedulePatch, ScheduleRun, SlotFate, TaskId};
+use z4_client::{Kind, NewTask, OverlapPolicy, SchedulePatch, ScheduleRun, SlotFate, TaskId};
 use z4_proto::convert::millis;
 use z4_proto::reason;
 use z4_types::Millis;
 
-use super::Served;
-
-fn client(z4: &Served) -> Client {
-    Client::connect([z4.address.as_str()]).expect("an address")
-}
-
-#[track_caller]
-fn fails<T: std::fmt::Debug>(result: Result<T, Error>, kind: Kind, reason: &str) -> Error {
-    let error = result.expect_err("is refused");
-    assert_eq!((error.kind(), error.reason()), (kind, reason), "{error}");
-    error
-}
+use super::{Served, client, fails};
 
 fn daily() -> SchedulePatch {
     SchedulePatch::new().cron("30 2 * * *").time_zone("Europe/Berlin").payload("report")
