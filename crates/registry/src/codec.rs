@@ -1,225 +1,258 @@
-//! The parts that the encodings of the registry and of its commands are made of (`docs/FORMATS.md`, "Registry").
+//! The encoding of the registry and of its commands (`docs/FORMATS.md`, "Registry").
 //!
-//! Each value has exactly one encoding. Any other bytes are refused.
+//! A record is a version byte, a length, and a protobuf message. The tables below give each field its number. Our own
+//! types are written and read directly, so there is no second set of structs to convert to.
+//!
+//! # Adding a field
+//! Add it to its type, and give it a new number here. A field that is zero, empty or `None` is not written, and a
+//! missing one is read as such. So old records stay readable. And until the new field is used, old and new programs
+//! write the same bytes, so their digests agree. Never remove a number or change its meaning.
+//!
+//! # Invariants
+//! - Each value has exactly one encoding, and all other bytes are refused. Unlike most readers of protobuf, we do not
+//!   skip unknown fields: a replica that ignored a part of a command would end up with other rows than the rest.
 
-mod buckets;
-mod command;
-mod registry;
-mod shard;
+mod protobuf;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use z4_types::{HostId, ShardKind};
+use z4_types::{BUCKETS, BucketSet, ClusterId, HostId, Index, Millis, ShardId, ShardKind, Term};
 
-use crate::host::Liveness;
+pub use protobuf::Malformed;
+use protobuf::{Field, Message, Value, Wire, enums, messages, one_of, values, wrappers};
+
+use crate::buckets::{BucketCommand, Buckets, Move, Place};
+use crate::changes::Change;
+use crate::command::Command;
+use crate::host::{Host, HostStatus, Liveness};
+use crate::placement::{Learners, Placement, Tags};
+use crate::plan::VoterMove;
+use crate::registry::{Invitation, Policies, Registry};
+use crate::role::Role;
+use crate::shard::{Replica, Shard, Stop};
+use crate::shards::Shards;
 
 /// The earlier versions were never released.
-const VERSION: u8 = 6;
+const VERSION: u8 = 7;
 
-/// An error: these bytes are not a registry, or not a command, in a format that this version knows.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the registry cannot be read: {0}")]
-pub struct Malformed(&'static str);
-
-struct Output(Vec<u8>);
-
-impl Output {
-    fn versioned() -> Self {
-        Self(vec![VERSION])
+messages! {
+    Registry {
+        1 cluster, 2 first_instance, 3 name, 4 replication, 5 hosts, 6 shards, 7 next_shard, 8 grace_ms, 9 backlog,
+        10 sequence, 11 buckets, 12 next_replica, 13 policies, 14 invited
     }
-
-    fn u8(&mut self, value: u8) {
-        self.0.push(value);
+    Host {
+        1 id, 2 address, 3 doors, 4 tags, 5 tagged_by_operator, 6 kinds, 7 announced, 8 liveness, 9 instance, 10 status,
+        11 former
     }
-
-    fn u16(&mut self, value: u16) {
-        self.0.extend_from_slice(&value.to_le_bytes());
+    Shard {
+        1 id, 2 kind, 3 name, 4 epoch, 5 claimed, 6 founders, 7 first_placement, 8 placement, 9 adjusted,
+        10 preferred_leader, 11 load, 12 replicas
     }
+    Replica { 1 id, 2 host, 3 role, 4 observed, 5 group, 6 stopped }
+    Stop { 1 index, 2 text }
+    Placement { 1 voters, 2 spread, 3 required, 4 forbidden, 5 learners, 6 cover, 7 pinned, 8 avoided }
+    Learners { 1 count, 2 tags }
+    Policies { 1 version, 2 list }
+    Invitation { 1 address, 2 learner }
+    Buckets { 1 places, 2 finished, 3 current, 4 retiring, 5 parents }
+    Place { 1 holder, 2 wanted, 3 since }
+    Move { 1 number, 2 from, 3 to, 4 buckets }
+    VoterMove { 1 shard, 2 from, 3 to }
+    Change { 1 sequence, 2 time, 3 kind, 4 host, 5 shard, 6 text }
+}
 
-    fn u32(&mut self, value: u32) {
-        self.0.extend_from_slice(&value.to_le_bytes());
+one_of! {
+    Command, "this command is unknown; install a newer version of z4" {
+        1 SetAddress { 1 host, 2 address, 3 doors }
+        2 Announce { 1 host, 2 instance, 3 address, 4 doors, 5 tags, 6 kinds }
+        3 AddHost { 1 host, 2 address, 3 instance }
+        4 RemoveHost { 1 host }
+        5 ReplaceHost { 1 host, 2 instance, 3 address }
+        6 SetReplication { 1 replication }
+        7 DrainHost { 1 host }
+        8 UndrainHost { 1 host }
+        9 Left { 1 shard, 2 term, 3 replicas }
+        10 SetPolicy { 1 pattern, 2 settings }
+        11 DeletePolicy { 1 pattern }
+        12 CreateShard { 1 kind, 2 name, 3 placement }
+        13 Invite { 1 address, 2 learner }
+        14 Withdraw { 1 address }
+        15 UpdateShard { 1 shard, 2 placement }
+        16 DeleteShard { 1 shard }
+        17 MoveReplica { 1 shard, 2 from, 3 to }
+        18 CreateReplica { 1 shard, 2 host, 3 learner }
+        19 DeleteReplica { 1 shard, 2 host }
+        20 PromoteReplica { 1 shard, 2 host }
+        21 DemoteReplica { 1 shard, 2 host }
+        22 TagHost { 1 host, 2 set, 3 remove }
+        23 SetGrace { 1 grace_ms }
+        24 SetLiveness { 1 hosts }
+        25 Observed { 1 shard, 2 members }
+        26 SetStopped { 1 shard, 2 replica, 3 stop }
+        27 SetLoads { 1 loads }
+        28 Level { 1 step }
+        29 Claim { 1 shard, 2 term }
+        30 PreferLeader { 1 shard, 2 replica }
+        31 Buckets(1 command)
     }
-
-    fn u64(&mut self, value: u64) {
-        self.0.extend_from_slice(&value.to_le_bytes());
-    }
-
-    fn u128(&mut self, value: u128) {
-        self.0.extend_from_slice(&value.to_le_bytes());
-    }
-
-    fn text(&mut self, text: &str) {
-        self.count(text.len());
-        self.0.extend_from_slice(text.as_bytes());
-    }
-
-    fn bytes(&mut self, bytes: &[u8]) {
-        self.count(bytes.len());
-        self.0.extend_from_slice(bytes);
-    }
-
-    fn tags(&mut self, tags: &BTreeMap<String, String>) {
-        self.list(tags, |out, (key, value)| {
-            out.text(key);
-            out.text(value);
-        });
-    }
-
-    fn list<T>(&mut self, items: impl IntoIterator<Item = T>, mut item: impl FnMut(&mut Self, T)) {
-        let at = self.0.len();
-        self.u32(0);
-        let mut count = 0;
-        for each in items {
-            item(self, each);
-            count += 1;
-        }
-        self.0[at..at + 4].copy_from_slice(&Self::counted(count));
-    }
-
-    fn option<T>(&mut self, value: Option<T>, item: impl FnOnce(&mut Self, T)) {
-        self.u8(u8::from(value.is_some()));
-        if let Some(value) = value {
-            item(self, value);
-        }
-    }
-
-    fn liveness(&mut self, liveness: Liveness) {
-        self.u8(match liveness {
-            Liveness::Up => 1,
-            Liveness::Missing => 2,
-            Liveness::Lost => 3,
-        });
-    }
-
-    fn count(&mut self, count: usize) {
-        self.0.extend_from_slice(&Self::counted(count));
-    }
-
-    fn counted(count: usize) -> [u8; 4] {
-        u32::try_from(count).expect("a registry is small").to_le_bytes()
+    BucketCommand, "this command about buckets is unknown" {
+        1 Split { 1 shard, 2 name }
+        2 Begin(1 begun)
+        3 Switch(1 number)
+        4 Finish(1 number)
     }
 }
 
-struct Input<'a>(&'a [u8]);
+enums! {
+    Role, "unknown role of a replica" { 1 Voter, 2 Learner, 3 Leaving }
+    Liveness, "unknown liveness of a host" { 1 Up, 2 Missing, 3 Lost }
+    HostStatus, "unknown status of a host" { 1 Active, 2 Draining, 3 Removed, 4 Learner }
+}
 
-impl<'a> Input<'a> {
-    fn versioned(bytes: &'a [u8]) -> Result<Self, Malformed> {
-        match bytes.split_first() {
-            Some((&VERSION, rest)) => Ok(Self(rest)),
-            Some((1..VERSION, _)) => Err(Malformed(
-                "written by an older version whose data cannot be upgraded; use that version, or start with empty directories",
-            )),
-            Some(_) => Err(Malformed("written by a newer version")),
-            None => Err(Malformed("no bytes")),
+wrappers! { ClusterId, HostId, Index, Millis, ShardId, Term }
+
+values! {
+    ShardKind: |kind| Wire::Bytes(kind.as_str().as_bytes().into()),
+        |wire| Self::new(&String::from_wire(wire)?).map_err(|_| Malformed("this is not a kind of shard"));
+    BucketSet: |set| Wire::Bytes(set.as_bytes().into()),
+        |wire| Self::from_bytes(wire.bytes()).ok_or(Malformed("this is not a set of buckets"));
+}
+
+impl Registry {
+    /// Returns the whole registry as bytes.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        encode(self)
+    }
+
+    /// Returns the bytes of the registry as if it had no shards. On disk, each shard has a row of its own.
+    #[must_use]
+    pub fn encode_without_shards(&self) -> Vec<u8> {
+        encode(&Self { shards: Shards::default(), ..self.clone() })
+    }
+
+    /// Reads a registry from the bytes that [`Registry::encode`] returned.
+    ///
+    /// # Errors
+    /// If the bytes are not an encoded registry. The registry can still break its invariants: see
+    /// [`Registry::check`].
+    pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
+        let registry: Self = decode(bytes)?;
+        let is_sorted = registry.invited.is_sorted_by(|a, b| a.address < b.address);
+        is_sorted.then_some(registry).ok_or(Malformed("invitations are not in order"))
+    }
+}
+
+impl Command {
+    /// Returns the command as bytes, for one entry in the log of shard 0.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        encode(self)
+    }
+
+    /// Reads a command from the bytes that [`Command::encode`] returned.
+    ///
+    /// # Errors
+    /// If the bytes are not an encoded command.
+    pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
+        decode(bytes)
+    }
+}
+
+impl Shard {
+    /// Returns the shard as bytes.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        encode(self)
+    }
+
+    /// Reads a shard from the bytes that [`Shard::encode`] returned.
+    ///
+    /// # Errors
+    /// If the bytes are not an encoded shard.
+    pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
+        decode(bytes)
+    }
+}
+
+impl Change {
+    /// Returns the change as bytes.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        encode(self)
+    }
+
+    /// Reads any number of encoded changes that follow each other.
+    ///
+    /// # Errors
+    /// If the bytes are something else.
+    pub fn decode_all(mut bytes: &[u8]) -> Result<Vec<Self>, Malformed> {
+        std::iter::from_fn(|| (!bytes.is_empty()).then(|| decode_next(&mut bytes))).collect()
+    }
+}
+
+fn encode(value: &impl Value) -> Vec<u8> {
+    let mut record = vec![VERSION];
+    value.to_wire().write(&mut record);
+    record
+}
+
+fn decode<T: Value>(mut bytes: &[u8]) -> Result<T, Malformed> {
+    let value = decode_next(&mut bytes)?;
+    bytes.is_empty().then_some(value).ok_or(Malformed("bytes left over"))
+}
+
+/// Takes one record from the front of `rest`.
+fn decode_next<T: Value>(rest: &mut &[u8]) -> Result<T, Malformed> {
+    let start = *rest;
+    let value = match rest.split_off_first() {
+        Some(&VERSION) => T::from_wire(&Wire::read_bytes(rest)?),
+        Some(1..VERSION) => Err(Malformed(
+            "written by an older version whose data cannot be upgraded; use that version, or start with empty directories",
+        )),
+        Some(_) => Err(Malformed("written by a newer version")),
+        None => Err(Malformed("no bytes")),
+    }?;
+    // This one comparison finds unknown and repeated fields, values of the wrong type, and keys that are out of order.
+    if encode(&value) != start[..start.len() - rest.len()] {
+        return Err(Malformed("it is damaged, or has fields of a newer version"));
+    }
+    Ok(value)
+}
+
+impl Field for Shards {
+    fn write(&self, number: u32, out: &mut Vec<u8>) {
+        self.iter().for_each(|shard| shard.to_wire().write_field(number, out));
+    }
+
+    fn read(number: u32, message: &Message<'_>) -> Result<Self, Malformed> {
+        message.repeated::<Shard, _>(number)
+    }
+}
+
+/// No tags are not the same as `None`, so the tags are the first field of a message of their own.
+impl Field for Option<Tags> {
+    fn write(&self, number: u32, out: &mut Vec<u8>) {
+        self.iter().for_each(|tags| Wire::message(|out| tags.write(1, out)).write_field(number, out));
+    }
+
+    fn read(number: u32, message: &Message<'_>) -> Result<Self, Malformed> {
+        message.first(number).map(|wire| Field::read(1, &Message::parse(wire)?)).transpose()
+    }
+}
+
+/// The table of buckets is written as runs of equal neighbours: how many, and their common value.
+impl Field for Arc<Vec<Place>> {
+    fn write(&self, number: u32, out: &mut Vec<u8>) {
+        let runs: Vec<_> = self.chunk_by(|a, b| a == b).map(|run| (run.len() as u32, run[0])).collect();
+        runs.write(number, out);
+    }
+
+    fn read(number: u32, message: &Message<'_>) -> Result<Self, Malformed> {
+        let runs: Vec<(u32, Place)> = message.repeated(number)?;
+        if ![0, u64::from(BUCKETS)].contains(&runs.iter().map(|run| u64::from(run.0)).sum()) {
+            return Err(Malformed("the table of buckets has the wrong length"));
         }
-    }
-
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
-        let (head, tail) = self.0.split_first_chunk::<N>().ok_or(Malformed("cut short"))?;
-        self.0 = tail;
-        Ok(*head)
-    }
-
-    fn u8(&mut self) -> Result<u8, Malformed> {
-        let [value] = self.array()?;
-        Ok(value)
-    }
-
-    fn flag(&mut self) -> Result<bool, Malformed> {
-        match self.u8()? {
-            0 => Ok(false),
-            1 => Ok(true),
-            _ => Err(Malformed("neither yes nor no")),
-        }
-    }
-
-    fn u16(&mut self) -> Result<u16, Malformed> {
-        Ok(u16::from_le_bytes(self.array()?))
-    }
-
-    fn u32(&mut self) -> Result<u32, Malformed> {
-        Ok(u32::from_le_bytes(self.array()?))
-    }
-
-    fn u64(&mut self) -> Result<u64, Malformed> {
-        Ok(u64::from_le_bytes(self.array()?))
-    }
-
-    fn u128(&mut self) -> Result<u128, Malformed> {
-        Ok(u128::from_le_bytes(self.array()?))
-    }
-
-    fn bytes(&mut self) -> Result<Vec<u8>, Malformed> {
-        let len = self.u32()? as usize;
-        let (head, tail) = self.0.split_at_checked(len).ok_or(Malformed("cut short"))?;
-        self.0 = tail;
-        Ok(head.to_vec())
-    }
-
-    fn text(&mut self) -> Result<String, Malformed> {
-        String::from_utf8(self.bytes()?).map_err(|_| Malformed("text is not UTF-8"))
-    }
-
-    fn host(&mut self) -> Result<HostId, Malformed> {
-        self.text().map(HostId)
-    }
-
-    fn kind(&mut self) -> Result<ShardKind, Malformed> {
-        ShardKind::new(&self.text()?).map_err(|_| Malformed("this is not a kind of shard"))
-    }
-
-    fn tags(&mut self) -> Result<BTreeMap<String, String>, Malformed> {
-        self.map(|input| Ok((input.text()?, input.text()?)))
-    }
-
-    fn liveness(&mut self) -> Result<Liveness, Malformed> {
-        match self.u8()? {
-            1 => Ok(Liveness::Up),
-            2 => Ok(Liveness::Missing),
-            3 => Ok(Liveness::Lost),
-            _ => Err(Malformed("unknown liveness of a host")),
-        }
-    }
-
-    fn option<T>(
-        &mut self,
-        item: impl FnOnce(&mut Self) -> Result<T, Malformed>,
-    ) -> Result<Option<T>, Malformed> {
-        self.flag()?.then(|| item(self)).transpose()
-    }
-
-    fn set<T: Ord>(
-        &mut self,
-        mut item: impl FnMut(&mut Self) -> Result<T, Malformed>,
-    ) -> Result<BTreeSet<T>, Malformed> {
-        Ok(self.map(|input| Ok((item(input)?, ())))?.into_keys().collect())
-    }
-
-    fn map<K: Ord, V>(
-        &mut self,
-        pair: impl FnMut(&mut Self) -> Result<(K, V), Malformed>,
-    ) -> Result<BTreeMap<K, V>, Malformed> {
-        let pairs = self.list(pair)?;
-        if pairs.windows(2).any(|pair| pair[0].0 >= pair[1].0) {
-            return Err(Malformed("keys are not in order"));
-        }
-        Ok(pairs.into_iter().collect())
-    }
-
-    fn list<T>(
-        &mut self,
-        mut item: impl FnMut(&mut Self) -> Result<T, Malformed>,
-    ) -> Result<Vec<T>, Malformed> {
-        let count = self.u32()?;
-        // The vector grows as items are read: a wrong count must not make us reserve memory.
-        let mut out = Vec::new();
-        for _ in 0..count {
-            out.push(item(self)?);
-        }
-        Ok(out)
-    }
-
-    fn end(self) -> Result<(), Malformed> {
-        if self.0.is_empty() { Ok(()) } else { Err(Malformed("bytes left over")) }
+        Ok(Self::new(runs.into_iter().flat_map(|(count, each)| vec![each; count as usize]).collect()))
     }
 }

@@ -7,6 +7,7 @@ mod forming;
 mod later;
 mod operating;
 mod placement;
+mod recorded;
 mod script;
 
 use std::collections::BTreeMap;

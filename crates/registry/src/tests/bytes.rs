@@ -63,8 +63,8 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_make_the_decoder_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-        let versioned: Vec<u8> = [5].iter().chain(&bytes).copied().collect();
+    fn no_bytes_make_the_decoder_panic(bytes in proptest::collection::vec(any::<u8>(), 0..128)) {
+        let versioned: Vec<u8> = [7, bytes.len() as u8].iter().chain(&bytes).copied().collect();
         for bytes in [&bytes, &versioned] {
             let _ = Command::decode(bytes);
             let _ = Registry::decode(bytes);
