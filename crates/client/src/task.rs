@@ -395,11 +395,7 @@ impl Settlement {
 /// Shortens the reason of a failure to the part that is kept with the task. The server would cut it as well, but a
 /// thousand long reasons could make a frame that is too large for it to read.
 pub(crate) fn cut(reason: &str) -> &str {
-    let mut end = reason.len().min(REASON_BYTES_MAX);
-    while !reason.is_char_boundary(end) {
-        end -= 1;
-    }
-    &reason[..end]
+    z4_types::cut(reason, REASON_BYTES_MAX)
 }
 
 /// Converts a duration to protobuf. Durations of more than 10,000 years become 10,000 years.

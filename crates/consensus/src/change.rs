@@ -18,6 +18,7 @@
 
 use bytes::Bytes;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};
+use z4_types::Reader;
 
 use crate::membership::{Membership, decode_ids, encode_ids};
 
@@ -47,17 +48,18 @@ pub(crate) enum Step {
 
 impl Step {
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let Some((&version, mut rest)) = bytes.split_first() else { return Some(Self::Leave) };
+        let Some((&version, rest)) = bytes.split_first() else { return Some(Self::Leave) };
         if version != VERSION {
             return None;
         }
+        let mut reader = Reader::new(rest);
         let change = Change {
-            add_learners: decode_ids(&mut rest)?,
-            promote: decode_ids(&mut rest)?,
-            demote: decode_ids(&mut rest)?,
-            remove: decode_ids(&mut rest)?,
+            add_learners: decode_ids(&mut reader)?,
+            promote: decode_ids(&mut reader)?,
+            demote: decode_ids(&mut reader)?,
+            remove: decode_ids(&mut reader)?,
         };
-        rest.is_empty().then_some(Self::Change(change))
+        reader.rest().is_empty().then_some(Self::Change(change))
     }
 
     /// Returns the membership after this step, and the changes to pass to raft-rs, in order.

@@ -13,7 +13,7 @@
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry as RaftEntry, EntryType, Message as RaftMessage, MessageType};
-use z4_types::{Index, Term};
+use z4_types::{Index, Reader, Term, put_len, put_long_bytes, put_u64};
 
 use crate::membership::Membership;
 use crate::message::{Message, SnapshotMark};
@@ -58,6 +58,12 @@ const KINDS: [(u8, MessageType); 10] = [
 #[error("not a consensus message: {0}")]
 pub struct Malformed(&'static str);
 
+impl From<z4_types::Malformed> for Malformed {
+    fn from(_: z4_types::Malformed) -> Self {
+        Self("cut short")
+    }
+}
+
 /// Returns whether replicas send messages of this type to each other.
 pub(crate) fn is_sent_to_replicas(kind: MessageType) -> bool {
     KINDS.iter().any(|(_, k)| *k == kind)
@@ -100,7 +106,7 @@ impl Message {
         let fields_at = out.len();
         out.extend_from_slice(&[0, 0]);
         for number in [m.to, m.from, m.term] {
-            out.extend_from_slice(&number.to_le_bytes());
+            put_u64(out, number);
         }
         let mut fields = 0;
         for (field, number) in [
@@ -114,7 +120,7 @@ impl Message {
         ] {
             if number != 0 {
                 fields |= field;
-                out.extend_from_slice(&number.to_le_bytes());
+                put_u64(out, number);
             }
         }
         if m.reject {
@@ -128,17 +134,13 @@ impl Message {
         }
         if let Some(mark) = self.snapshot() {
             fields |= SNAPSHOT;
-            out.extend_from_slice(&mark.index.0.to_le_bytes());
-            out.extend_from_slice(&mark.term.0.to_le_bytes());
-            let membership = mark.membership.encode();
-            out.extend_from_slice(&u32::try_from(membership.len()).expect("few members").to_le_bytes());
-            out.extend_from_slice(&membership);
+            put_u64(out, mark.index.0);
+            put_u64(out, mark.term.0);
+            put_long_bytes(out, &mark.membership.encode());
         }
         if !m.entries.is_empty() {
             fields |= ENTRIES;
-            out.extend_from_slice(
-                &u32::try_from(m.entries.len()).expect("a message is bounded").to_le_bytes(),
-            );
+            put_len(out, m.entries.len());
             m.entries.iter().for_each(|entry| encode_entry(entry, out));
         }
         out[fields_at..fields_at + 2].copy_from_slice(&u16::to_le_bytes(fields));
@@ -150,18 +152,19 @@ impl Message {
     /// Fails if the bytes are cut short or too long, have an unknown version or kind, or contain something that no
     /// replica would send.
     pub fn decode(bytes: &mut Bytes) -> Result<Self, Malformed> {
-        let mut reader = Reader(bytes);
-        let [version, kind] = reader.take()?;
+        let frame = std::mem::take(bytes);
+        let reader = &mut Reader::new(&frame);
+        let [version, kind] = reader.array("version and kind")?;
         if version != VERSION {
             return Err(Malformed("unknown version"));
         }
         let kind = KINDS.iter().find(|(k, _)| *k == kind).ok_or(Malformed("unknown kind"))?.1;
-        let fields = u16::from_le_bytes(reader.take()?);
+        let fields = reader.u16("fields")?;
         let mut m = RaftMessage::default();
         m.set_msg_type(kind);
-        m.to = reader.number()?;
-        m.from = reader.number()?;
-        m.term = reader.counter()?;
+        m.to = reader.u64("receiver")?;
+        m.from = reader.u64("sender")?;
+        m.term = counter(reader)?;
         if m.to == 0 || m.from == 0 || m.term == 0 {
             return Err(Malformed("an address or the term is zero"));
         }
@@ -169,47 +172,47 @@ impl Message {
             if fields & field == 0 {
                 return Ok(0);
             }
-            match reader.counter()? {
+            match counter(reader)? {
                 0 => Err(Malformed("a field that is present is zero")),
                 number => Ok(number),
             }
         };
-        m.log_term = optional(LOG_TERM, &mut reader)?;
-        m.index = optional(INDEX, &mut reader)?;
-        m.commit = optional(COMMIT, &mut reader)?;
-        m.commit_term = optional(COMMIT_TERM, &mut reader)?;
-        m.reject_hint = optional(REJECT_HINT, &mut reader)?;
-        m.request_snapshot = optional(REQUEST_SNAPSHOT, &mut reader)?;
+        m.log_term = optional(LOG_TERM, reader)?;
+        m.index = optional(INDEX, reader)?;
+        m.commit = optional(COMMIT, reader)?;
+        m.commit_term = optional(COMMIT_TERM, reader)?;
+        m.reject_hint = optional(REJECT_HINT, reader)?;
+        m.request_snapshot = optional(REQUEST_SNAPSHOT, reader)?;
         if fields & PRIORITY != 0 {
-            m.priority = i64::from_le_bytes(reader.take()?);
+            m.priority = reader.u64("priority")?.cast_signed();
             if m.priority == 0 {
                 return Err(Malformed("a field that is present is zero"));
             }
         }
         m.reject = fields & REJECT != 0;
         if fields & CONTEXT != 0 {
-            let len = u16::from_le_bytes(reader.take()?);
+            let len = reader.u16("context")?;
             if len == 0 {
                 return Err(Malformed("a field that is present is empty"));
             }
-            m.context = reader.slice(usize::from(len))?;
+            m.context = frame.slice_ref(reader.bytes(len.into(), "context")?);
         }
         if (fields & SNAPSHOT != 0) != (kind == MessageType::MsgSnapshot) {
             return Err(Malformed("only a snapshot has a mark, and it must have one"));
         }
         if fields & SNAPSHOT != 0 {
-            m.set_snapshot(decode_mark(&mut reader, m.term)?.to_raft());
+            m.set_snapshot(decode_mark(reader, m.term)?.to_raft());
         }
         if fields & ENTRIES != 0 {
             if kind != MessageType::MsgAppend {
                 return Err(Malformed("only an append may contain entries"));
             }
-            m.set_entries(decode_entries(&mut reader, m.index, m.log_term..=m.term)?.into());
+            m.set_entries(decode_entries(&frame, reader, m.index, m.log_term..=m.term)?.into());
         }
         if fields >= ENTRIES << 1 {
             return Err(Malformed("unknown fields"));
         }
-        if !reader.0.is_empty() {
+        if !reader.rest().is_empty() {
             return Err(Malformed("bytes after its end"));
         }
         Ok(Self(m))
@@ -217,29 +220,29 @@ impl Message {
 }
 
 fn encode_entry(entry: &RaftEntry, out: &mut Vec<u8>) {
-    out.extend_from_slice(&entry.index.to_le_bytes());
-    out.extend_from_slice(&entry.term.to_le_bytes());
-    out.extend_from_slice(&u32::try_from(entry.data.len()).expect("entries are bounded").to_le_bytes());
+    put_u64(out, entry.index);
+    put_u64(out, entry.term);
+    put_len(out, entry.data.len());
     out.extend_from_slice(&[u8::from(entry.get_entry_type() != EntryType::EntryNormal), 0, 0, 0]);
     out.extend_from_slice(&entry.data);
 }
 
 /// Decodes entries that follow index `before`. Their terms must be in `terms` and never decrease.
 fn decode_entries(
+    frame: &Bytes,
     reader: &mut Reader<'_>,
     before: u64,
     terms: std::ops::RangeInclusive<u64>,
 ) -> Result<Vec<RaftEntry>, Malformed> {
-    let count = u32::from_le_bytes(reader.take()?);
+    let count = reader.u32("number of entries")?;
     if count == 0 {
         return Err(Malformed("a field that is present is empty"));
     }
     // The count may be wrong, so the bytes that are left limit how much we allocate.
-    let mut entries = Vec::with_capacity((count as usize).min(reader.0.len() / ENTRY_HEAD_BYTES));
+    let mut entries = Vec::with_capacity((count as usize).min(reader.rest().len() / ENTRY_HEAD_BYTES));
     let mut term_before = (*terms.start()).max(1);
     for position in 1..=u64::from(count) {
-        let mut entry =
-            RaftEntry { index: reader.counter()?, term: reader.counter()?, ..RaftEntry::default() };
+        let mut entry = RaftEntry { index: counter(reader)?, term: counter(reader)?, ..RaftEntry::default() };
         if entry.index != before + position {
             return Err(Malformed("entries do not follow each other"));
         }
@@ -247,57 +250,36 @@ fn decode_entries(
             return Err(Malformed("an entry's term does not fit"));
         }
         term_before = entry.term;
-        let len = u32::from_le_bytes(reader.take()?);
-        entry.set_entry_type(match reader.take()? {
+        let len = reader.u32("length of an entry")?;
+        entry.set_entry_type(match reader.array("kind of an entry")? {
             [0, 0, 0, 0] => EntryType::EntryNormal,
             [1, 0, 0, 0] => EntryType::EntryConfChangeV2,
             _ => return Err(Malformed("unknown kind of entry")),
         });
-        entry.data = reader.slice(len as usize)?;
+        entry.data = frame.slice_ref(reader.bytes(len as usize, "entry")?);
         entries.push(entry);
     }
     Ok(entries)
 }
 
 fn decode_mark(reader: &mut Reader<'_>, term_max: u64) -> Result<SnapshotMark, Malformed> {
-    let (index, term) = (reader.counter()?, reader.counter()?);
+    let (index, term) = (counter(reader)?, counter(reader)?);
     if index == 0 || term == 0 || term > term_max {
         return Err(Malformed("a snapshot has an impossible index or term"));
     }
-    let len = u32::from_le_bytes(reader.take()?);
-    let membership = reader.slice(len as usize)?;
+    let membership = reader.long_bytes("membership")?;
     let membership =
-        Membership::decode(&membership).ok_or(Malformed("a snapshot's membership cannot be decoded"))?;
+        Membership::decode(membership).ok_or(Malformed("a snapshot's membership cannot be decoded"))?;
     if membership.voters.is_empty() || !membership.is_sound() {
         return Err(Malformed("a snapshot's membership is impossible"));
     }
     Ok(SnapshotMark { index: Index(index), term: Term(term), membership })
 }
 
-struct Reader<'a>(&'a mut Bytes);
-
-impl Reader<'_> {
-    fn slice(&mut self, len: usize) -> Result<Bytes, Malformed> {
-        if len > self.0.len() {
-            return Err(Malformed("cut short"));
-        }
-        Ok(self.0.split_to(len))
-    }
-
-    fn take<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
-        let bytes = *self.0.first_chunk::<N>().ok_or(Malformed("cut short"))?;
-        bytes::Buf::advance(self.0, N);
-        Ok(bytes)
-    }
-
-    fn number(&mut self) -> Result<u64, Malformed> {
-        Ok(u64::from_le_bytes(self.take()?))
-    }
-
-    fn counter(&mut self) -> Result<u64, Malformed> {
-        match self.number()? {
-            number if number < NUMBER_MAX => Ok(number),
-            _ => Err(Malformed("a number out of range")),
-        }
+/// Reads an index, a term or a count.
+fn counter(reader: &mut Reader<'_>) -> Result<u64, Malformed> {
+    match reader.u64("counter")? {
+        number if number < NUMBER_MAX => Ok(number),
+        _ => Err(Malformed("a number out of range")),
     }
 }

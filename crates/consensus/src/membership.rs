@@ -5,6 +5,7 @@
 //! - `voters_outgoing` and `learners_next` are empty except during a joint change.
 
 use raft::prelude::ConfState;
+use z4_types::{Reader, put_len, put_u64};
 
 const VERSION: u8 = 1;
 
@@ -78,18 +79,19 @@ impl Membership {
     /// Decodes what [`Membership::encode`] returned, or returns `None`.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let (&[version, auto_leave], mut rest) = bytes.split_first_chunk::<2>()?;
+        let mut reader = Reader::new(bytes);
+        let [version, auto_leave] = reader.array("version and flag").ok()?;
         if version != VERSION || auto_leave > 1 {
             return None;
         }
         let membership = Self {
-            voters: decode_ids(&mut rest)?,
-            learners: decode_ids(&mut rest)?,
-            voters_outgoing: decode_ids(&mut rest)?,
-            learners_next: decode_ids(&mut rest)?,
+            voters: decode_ids(&mut reader)?,
+            learners: decode_ids(&mut reader)?,
+            voters_outgoing: decode_ids(&mut reader)?,
+            learners_next: decode_ids(&mut reader)?,
             auto_leave: auto_leave == 1,
         };
-        rest.is_empty().then_some(membership)
+        reader.rest().is_empty().then_some(membership)
     }
 
     /// Returns whether a shard can have these members. An empty membership is valid too: it belongs to a replica that
@@ -139,19 +141,13 @@ impl Membership {
 
 /// Appends a list of ids: their number as u32, then each as u64.
 pub(crate) fn encode_ids(ids: &[u64], out: &mut Vec<u8>) {
-    out.extend_from_slice(&u32::try_from(ids.len()).expect("a shard has few members").to_le_bytes());
-    for id in ids {
-        out.extend_from_slice(&id.to_le_bytes());
-    }
+    put_len(out, ids.len());
+    ids.iter().for_each(|id| put_u64(out, *id));
 }
 
-/// Reads a list of ids from the front of `rest`.
-pub(crate) fn decode_ids(rest: &mut &[u8]) -> Option<Vec<u64>> {
-    let (count, tail) = rest.split_first_chunk::<4>()?;
-    let len = usize::try_from(u32::from_le_bytes(*count)).ok()?.checked_mul(8)?;
-    let (ids, tail) = tail.split_at_checked(len)?;
-    *rest = tail;
-    Some(ids.chunks_exact(8).map(|id| u64::from_le_bytes(id.try_into().expect("chunks of 8"))).collect())
+/// Reads what [`encode_ids`] has appended.
+pub(crate) fn decode_ids(reader: &mut Reader<'_>) -> Option<Vec<u64>> {
+    (0..reader.u32("number of ids").ok()?).map(|_| reader.u64("id").ok()).collect()
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@
 //! - How to find an old version by its key: `past`.
 
 use z4_machine::{Fault, Read, Store};
+use z4_types::{Malformed, Reader, put_long_bytes, put_u32, put_u64};
 
 use crate::codec::{flag, flags};
 use crate::pair::Revision;
@@ -55,39 +56,27 @@ impl<'a> Change<'a> {
 
     fn write(&self, part: &mut Vec<u8>) {
         part.push(flags([self.deleted, self.before_apart]));
-        part.extend_from_slice(&self.operation.to_le_bytes());
-        part.extend_from_slice(&self.before.0.to_le_bytes());
-        for bytes in [self.key, self.previous] {
-            let length = u32::try_from(bytes.len()).expect("a command is much shorter");
-            part.extend_from_slice(&length.to_le_bytes());
-            part.extend_from_slice(bytes);
-        }
+        put_u32(part, self.operation);
+        put_u64(part, self.before.0);
+        put_long_bytes(part, self.key);
+        put_long_bytes(part, self.previous);
     }
 
-    /// Decodes the first change of `part`, and returns the rest too.
-    fn read(part: &'a [u8]) -> Option<(Self, &'a [u8])> {
-        let bytes = |rest: &'a [u8]| {
-            let (length, rest) = rest.split_first_chunk()?;
-            rest.split_at_checked(u32::from_le_bytes(*length) as usize)
-        };
-        let (&flags, rest) = part.split_first()?;
-        let (operation, rest) = rest.split_first_chunk()?;
-        let (before, rest) = rest.split_first_chunk()?;
-        let (key, rest) = bytes(rest)?;
-        let (previous, rest) = bytes(rest)?;
-        let (operation, before) = (u32::from_le_bytes(*operation), Revision(u64::from_le_bytes(*before)));
-        let (deleted, before_apart) = (flag(flags, 0), flag(flags, 1));
-        Some((Self { operation, key, deleted, before, before_apart, previous }, rest))
+    fn read(part: &mut Reader<'a>) -> Result<Self, Malformed> {
+        let (flags, operation, before) =
+            (part.u8("flags")?, part.u32("operation")?, Revision(part.u64("revision")?));
+        let (key, previous) = (part.long_bytes("key")?, part.long_bytes("version")?);
+        Ok(Self { operation, key, deleted: flag(flags, 0), before, before_apart: flag(flags, 1), previous })
     }
 }
 
-/// Returns the changes in a part.
+/// Returns the changes in a part. An error is the last item.
 pub(crate) fn of(mut part: &[u8]) -> impl Iterator<Item = Result<Change<'_>, Fault>> {
     std::iter::from_fn(move || {
         (!part.is_empty()).then(|| {
-            let (change, rest) =
-                Change::read(std::mem::take(&mut part)).ok_or_else(|| unreadable("change"))?;
-            part = rest;
+            let mut reader = Reader::new(std::mem::take(&mut part));
+            let change = Change::read(&mut reader).map_err(|_| unreadable("change"))?;
+            part = reader.rest();
             Ok(change)
         })
     })

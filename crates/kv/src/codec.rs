@@ -10,8 +10,9 @@
 mod answer;
 mod request;
 
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use z4_machine::Fault;
+use z4_types::Reader;
 
 use crate::pair::{LeaseId, Pair, Revision};
 
@@ -29,21 +30,29 @@ pub(crate) const NUMBERS_BYTES: usize = 24;
 #[error("these bytes are not a {0} of the key-value store: they come from a newer z4, or are damaged")]
 pub struct Malformed(&'static str);
 
+impl From<z4_types::Malformed> for Malformed {
+    fn from(malformed: z4_types::Malformed) -> Self {
+        Self(malformed.0)
+    }
+}
+
 impl From<Malformed> for Fault {
     fn from(malformed: Malformed) -> Self {
         Self::corrupt(malformed.to_string())
     }
 }
 
-/// Decodes values from the front of some bytes.
-pub(crate) struct Reader {
-    rest: Bytes,
+/// Decodes varints, lists and pairs from the front of some bytes.
+pub(crate) struct Decoder<'a> {
+    /// All bytes. Keys and values share their memory.
+    whole: &'a Bytes,
+    reader: Reader<'a>,
     what: &'static str,
 }
 
-impl Reader {
-    pub(crate) fn new(bytes: &Bytes, what: &'static str) -> Self {
-        Self { rest: bytes.clone(), what }
+impl<'a> Decoder<'a> {
+    pub(crate) fn new(whole: &'a Bytes, what: &'static str) -> Self {
+        Self { whole, reader: Reader::new(whole), what }
     }
 
     pub(crate) fn malformed(&self) -> Malformed {
@@ -51,37 +60,22 @@ impl Reader {
     }
 
     pub(crate) fn byte(&mut self) -> Result<u8, Malformed> {
-        let byte = *self.rest.first().ok_or(Malformed(self.what))?;
-        self.rest.advance(1);
-        Ok(byte)
+        Ok(self.reader.u8(self.what)?)
     }
 
     #[inline]
     pub(crate) fn number(&mut self) -> Result<u64, Malformed> {
-        let (number, length) = match self.rest[..] {
-            [low @ ..0x80, ..] => (u64::from(low), 1),
-            [low, high @ ..0x80, ..] => (u64::from(low & 0x7f) | u64::from(high) << 7, 2),
-            _ => return self.long_number(),
-        };
-        self.rest.advance(length);
-        Ok(number)
-    }
-
-    fn long_number(&mut self) -> Result<u64, Malformed> {
-        let (mut number, mut shift) = (0, 0);
-        for (at, byte) in self.rest.iter().enumerate().take(10) {
-            let bits = u64::from(byte & 0x7f);
-            if shift == 63 && bits > 1 {
-                break;
-            }
-            number |= bits << shift;
-            shift += 7;
-            if byte & 0x80 == 0 {
-                self.rest.advance(at + 1);
+        let mut number = 0;
+        for shift in (0..63).step_by(7) {
+            let byte = self.byte()?;
+            number |= u64::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
                 return Ok(number);
             }
         }
-        Err(Malformed(self.what))
+        // There is room for only one bit of the tenth byte.
+        let last = self.byte()?;
+        if last <= 1 { Ok(number | u64::from(last) << 63) } else { Err(self.malformed()) }
     }
 
     pub(crate) fn signed(&mut self) -> Result<i64, Malformed> {
@@ -91,13 +85,13 @@ impl Reader {
 
     pub(crate) fn bytes(&mut self) -> Result<Bytes, Malformed> {
         let length = self.length()?;
-        Ok(self.rest.split_to(length))
+        Ok(self.whole.slice_ref(self.reader.bytes(length, self.what)?))
     }
 
     /// Reads the number of items that follow. Each of them takes at least one byte.
     pub(crate) fn length(&mut self) -> Result<usize, Malformed> {
         let length = usize::try_from(self.number()?).map_err(|_| Malformed(self.what))?;
-        if length <= self.rest.len() { Ok(length) } else { Err(Malformed(self.what)) }
+        if length <= self.reader.rest().len() { Ok(length) } else { Err(Malformed(self.what)) }
     }
 
     pub(crate) fn list<T>(
@@ -115,7 +109,7 @@ impl Reader {
     }
 
     pub(crate) fn end(self) -> Result<(), Malformed> {
-        if self.rest.is_empty() { Ok(()) } else { Err(Malformed(self.what)) }
+        Ok(self.reader.end(self.what)?)
     }
 
     pub(crate) fn pair(&mut self) -> Result<Pair, Malformed> {
@@ -136,16 +130,16 @@ impl Reader {
 }
 
 /// Encodes values by adding them to the end of some bytes.
-pub(crate) struct Writer(pub(crate) Vec<u8>);
+pub(crate) struct Encoder(pub(crate) Vec<u8>);
 
-impl Default for Writer {
+impl Default for Encoder {
     /// Returns a writer with room for a short message.
     fn default() -> Self {
         Self(Vec::with_capacity(64))
     }
 }
 
-impl Writer {
+impl Encoder {
     pub(crate) fn byte(&mut self, byte: u8) {
         self.0.push(byte);
     }

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use crate::codec::{Malformed, NUMBERS_BYTES, Reader, Writer, flag, flags};
+use crate::codec::{Decoder, Encoder, Malformed, NUMBERS_BYTES, flag, flags};
 use crate::pair::{LeaseId, Pair, Revision};
 use crate::rows::Version;
 
@@ -39,7 +39,7 @@ impl Events {
     /// # Errors
     /// If the bytes cannot be decoded.
     pub fn decode(bytes: &Bytes) -> Result<Self, Malformed> {
-        let mut reader = Reader::new(bytes, "event");
+        let mut reader = Decoder::new(bytes, "event");
         let events = reader.events()?;
         reader.end()?;
         Ok(events)
@@ -50,7 +50,7 @@ impl Events {
     /// # Errors
     /// If the bytes cannot be decoded.
     pub fn revision_of(bytes: &Bytes) -> Result<Revision, Malformed> {
-        Reader::new(bytes, "event").number().map(Revision)
+        Decoder::new(bytes, "event").number().map(Revision)
     }
 }
 
@@ -61,7 +61,7 @@ const EVENT: u8 = 1;
 /// This byte comes after the last encoded event.
 const END: u8 = 2;
 
-impl Reader {
+impl Decoder<'_> {
     /// Reads the events of a revision.
     pub(crate) fn events(&mut self) -> Result<Events, Malformed> {
         let revision = Revision(self.number()?);
@@ -82,7 +82,7 @@ impl Reader {
     }
 }
 
-impl Writer {
+impl Encoder {
     /// Writes the events of a revision.
     pub(crate) fn events(&mut self, events: &Events) {
         self.number(events.revision.0);
@@ -106,12 +106,12 @@ impl Writer {
 pub(crate) struct EventWriter {
     revision: Revision,
     /// The encoded events. None if they have too many bytes.
-    events: Option<Writer>,
+    events: Option<Encoder>,
 }
 
 impl EventWriter {
     pub(crate) fn new(revision: Revision) -> Self {
-        let mut events = Writer::default();
+        let mut events = Encoder::default();
         events.number(revision.0);
         Self { revision, events: Some(events) }
     }
@@ -166,7 +166,7 @@ impl EventWriter {
         let (mut events, end) = match self.events {
             Some(events) => (events, END),
             None => {
-                let mut announced = Writer::default();
+                let mut announced = Encoder::default();
                 announced.number(self.revision.0);
                 (announced, ANNOUNCED)
             }

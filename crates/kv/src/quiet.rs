@@ -32,7 +32,7 @@ use bytes::Bytes;
 use z4_machine::{Fault, Read, Store};
 
 use crate::budget::cost;
-use crate::codec::{Reader, Writer};
+use crate::codec::{Decoder, Encoder};
 use crate::pair::{Pair, Revision};
 use crate::request::KeyRange;
 use crate::rows::{EXISTENCE, FORGOTTEN, Meta};
@@ -55,7 +55,8 @@ pub(crate) struct Forgotten {
 impl Forgotten {
     pub(crate) fn read(rows: &dyn Read) -> Result<Self, Fault> {
         let Some(row) = rows.get(FORGOTTEN)? else { return Ok(Self::default()) };
-        let mut input = Reader::new(&row.into_owned().into(), "row of deleted keys");
+        let row = Bytes::from(row.into_owned());
+        let mut input = Decoder::new(&row, "row of deleted keys");
         let requested = Revision(input.number()?);
         let deleted = input.list(|input| Ok((input.bytes()?, Revision(input.number()?))))?;
         input.end()?;
@@ -63,7 +64,7 @@ impl Forgotten {
     }
 
     pub(crate) fn write(&self, rows: &mut dyn Store) {
-        let mut out = Writer::default();
+        let mut out = Encoder::default();
         out.number(self.requested.0);
         out.number(self.deleted.len() as u64);
         for (prefix, revision) in &self.deleted {

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use z4_machine::{Fault, Millis, Read, Visit};
+use z4_types::{Malformed, Reader};
 
 use crate::codec::{flag, flags};
 use crate::pair::{LeaseId, Revision};
@@ -212,29 +213,17 @@ pub(crate) enum Value<'a> {
 
 impl<'a> Version<'a> {
     pub(crate) fn read(row: &'a [u8]) -> Result<Self, Fault> {
-        Self::read_fields(row).ok_or_else(|| unreadable("pair"))
+        Self::read_fields(Reader::new(row)).map_err(|_| unreadable("pair"))
     }
 
-    fn read_fields(row: &'a [u8]) -> Option<Self> {
-        let (&flags, mut rest) = row.split_first()?;
-        let mut number = || {
-            let (number, behind) = rest.split_first_chunk()?;
-            rest = behind;
-            Some(u64::from_le_bytes(*number))
-        };
-        let (modified, created, version) = (number()?, number()?, number()?);
-        let lease = if flag(flags, 0) { number()? } else { 0 };
-        let (part, rest) = rest.split_first_chunk()?;
-        let value = if flag(flags, 1) { Value::Apart } else { Value::Here(rest) };
-        let (modified, created) = (Revision(modified), Revision(created));
-        Some(Self {
-            modified,
-            created,
-            version,
-            part: u32::from_le_bytes(*part),
-            lease: LeaseId(lease),
-            value,
-        })
+    fn read_fields(mut row: Reader<'a>) -> Result<Self, Malformed> {
+        let flags = row.u8("flags")?;
+        let (modified, created) = (Revision(row.u64("modified")?), Revision(row.u64("created")?));
+        let version = row.u64("version")?;
+        let lease = LeaseId(if flag(flags, 0) { row.u64("lease")? } else { 0 });
+        let part = row.u32("part")?;
+        let value = if flag(flags, 1) { Value::Apart } else { Value::Here(row.rest()) };
+        Ok(Self { modified, created, version, part, lease, value })
     }
 
     pub(crate) fn write(&self, row: &mut Vec<u8>) {

@@ -10,7 +10,7 @@
 use bytes::Bytes;
 use z4_machine::{Fault, Read};
 
-use crate::codec::{Writer, encode_whole_range};
+use crate::codec::{Encoder, encode_whole_range};
 use crate::event::numbers;
 use crate::range::visit;
 use crate::request::Range;
@@ -29,7 +29,7 @@ pub(crate) fn read(rows: &dyn Read, meta: &Meta, request: &Range) -> Result<Opti
         return Ok(None);
     }
     let max = if limit > 0 { limit.cast_unsigned().min(KEYS_MAX) } else { KEYS_MAX };
-    let (mut pairs, mut count, mut is_short) = (Writer::default(), 0, true);
+    let (mut pairs, mut count, mut is_short) = (Encoder::default(), 0, true);
     visit(rows, range, None, &mut |key, version| {
         match version.value {
             Value::Here(value) if count < max && pairs.0.len() + key.len() + value.len() <= BYTES_MAX => {

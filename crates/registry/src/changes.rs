@@ -9,10 +9,9 @@
 //! - Measured loads. They change all the time and would push everything else out of the feed.
 //! - The claims of leaders. They only prepare changes of members, which have their own events.
 
-use z4_types::{HostId, Millis, ShardId};
+use z4_types::{HostId, Millis, ShardId, cut};
 
 use crate::host::{Host, Liveness};
-use crate::limits::shorten;
 use crate::placement::show_tags;
 use crate::registry::Registry;
 use crate::role::Role;
@@ -48,7 +47,7 @@ impl Registry {
         let mut changes = Vec::new();
         let mut add = |host: Option<&HostId>, shard: Option<ShardId>, found: Found| {
             for (kind, mut text) in found {
-                text.truncate(shorten(&text, CHANGE_TEXT_BYTES_MAX).len());
+                text.truncate(cut(&text, CHANGE_TEXT_BYTES_MAX).len());
                 let sequence = before.sequence + changes.len() as u64 + 1;
                 changes.push(Change { sequence, time, kind: kind.into(), host: host.cloned(), shard, text });
             }

@@ -40,8 +40,3 @@ pub const KINDS_MAX: usize = 256;
 pub const PLACEMENT_BYTES_MAX: usize = 1 << 10;
 /// How much is kept of the text that says why a replica has stopped, bytes. The host's log has all of it.
 pub const STOP_TEXT_BYTES_MAX: usize = 512;
-
-/// Returns as much of the beginning of `text` as fits into `bytes`.
-pub(crate) fn shorten(text: &str, bytes: usize) -> &str {
-    (0..=bytes.min(text.len())).rev().find_map(|end| text.get(..end)).unwrap_or_default()
-}

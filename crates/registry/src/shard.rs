@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use z4_types::{HostId, Index, ShardId, ShardKind, Term};
+use z4_types::{HostId, Index, ShardId, ShardKind, Term, cut};
 
-use crate::limits::{STOP_TEXT_BYTES_MAX, shorten};
+use crate::limits::STOP_TEXT_BYTES_MAX;
 use crate::placement::Placement;
 use crate::role::Role;
 
@@ -71,7 +71,7 @@ impl Stop {
     /// Returns a stop whose text is cut to one short line. The message of a panic can be anything.
     #[must_use]
     pub fn new(index: Index, text: &str) -> Self {
-        Self { index, text: shorten(text, STOP_TEXT_BYTES_MAX).replace(char::is_control, " ") }
+        Self { index, text: cut(text, STOP_TEXT_BYTES_MAX).replace(char::is_control, " ") }
     }
 }
 

@@ -1,6 +1,6 @@
 //! What the base stores about a shard besides its rows. `docs/FORMATS.md`, "Base", "Tables", draws the bytes.
 
-use z4_types::{Index, Term};
+use z4_types::{Index, Reader, Term, put_long_bytes, put_u64};
 
 /// The newest version of the metadata record that the database file has for each shard.
 pub(crate) const RECORD_VERSION: u8 = 1;
@@ -32,25 +32,28 @@ pub(crate) enum Undecodable {
     Malformed,
 }
 
+impl From<z4_types::Malformed> for Undecodable {
+    fn from(_: z4_types::Malformed) -> Self {
+        Self::Malformed
+    }
+}
+
 pub(crate) fn encode_meta(meta: &Meta, size: Size) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(45 + meta.conf.len());
     bytes.push(RECORD_VERSION);
     for field in [meta.applied.0, meta.term.0, meta.digest, size.rows, size.bytes] {
-        bytes.extend_from_slice(&field.to_le_bytes());
+        put_u64(&mut bytes, field);
     }
-    put_bytes(&mut bytes, &meta.conf);
+    put_long_bytes(&mut bytes, &meta.conf);
     bytes
 }
 
 pub(crate) fn decode_meta(bytes: &[u8]) -> Result<(Meta, Size), Undecodable> {
-    let mut rest = body(bytes)?;
-    let mut field = || -> Result<u64, Undecodable> {
-        let (head, tail) = rest.split_first_chunk::<8>().ok_or(Undecodable::Malformed)?;
-        rest = tail;
-        Ok(u64::from_le_bytes(*head))
-    };
+    let mut reader = Reader::new(body(bytes)?);
+    let mut field = || reader.u64("meta");
     let (applied, term, digest, rows, bytes) = (field()?, field()?, field()?, field()?, field()?);
-    let conf = take_bytes(rest)?.to_vec();
+    let conf = reader.long_bytes("membership")?.to_vec();
+    reader.end("meta")?;
     Ok((Meta { applied: Index(applied), term: Term(term), digest, conf }, Size { rows, bytes }))
 }
 
@@ -60,18 +63,6 @@ fn body(bytes: &[u8]) -> Result<&[u8], Undecodable> {
         Some((&version, _)) if version > RECORD_VERSION => Err(Undecodable::Newer(version)),
         _ => Err(Undecodable::Malformed),
     }
-}
-
-fn put_bytes(to: &mut Vec<u8>, bytes: &[u8]) {
-    let len = u32::try_from(bytes.len()).expect("a membership is far below 4 GiB");
-    to.extend_from_slice(&len.to_le_bytes());
-    to.extend_from_slice(bytes);
-}
-
-/// Reads a byte string that is the last field of a record. Nothing may follow it.
-fn take_bytes(rest: &[u8]) -> Result<&[u8], Undecodable> {
-    let (len, bytes) = rest.split_first_chunk::<4>().ok_or(Undecodable::Malformed)?;
-    if u32::from_le_bytes(*len) as usize == bytes.len() { Ok(bytes) } else { Err(Undecodable::Malformed) }
 }
 
 /// The digest of a shard's state, which is updated with each change. `docs/FORMATS.md` has the exact function.

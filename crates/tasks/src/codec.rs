@@ -16,7 +16,6 @@ mod item;
 mod link;
 mod queue;
 mod raw;
-mod reader;
 mod schedule;
 mod transfer;
 mod update;
@@ -29,8 +28,8 @@ pub(crate) use item::{
     Item, RawKey, on_failure_byte, put_group, put_item, put_retry, read_group, read_on_failure, read_retry,
 };
 pub(crate) use raw::{List, Raw, RawCreate, RawLease, RawSettlement, RawVerdict};
-pub(crate) use reader::{Malformed, Reader, cut, put_len, put_long_text, put_u32, put_u64, put_u128};
 pub(crate) use schedule::{RawSchedule, put_schedule, put_some_time, read_some_time};
+pub(crate) use z4_types::{Malformed, Reader, cut, put_len, put_long_text, put_u32, put_u64, put_u128};
 
 use crate::Fault;
 use crate::command::{Command, NewTask, Verdict};
@@ -179,7 +178,7 @@ impl<'a> EntryReader<'a> {
     /// Returns how many commands are left. If the stored number is damaged, the result is still not more than the
     /// remaining bytes allow.
     pub(crate) fn len(&self) -> usize {
-        (self.left as usize).min(self.reader.len() / 5)
+        (self.left as usize).min(self.reader.rest().len() / 5)
     }
 
     pub(crate) fn next(&mut self) -> Result<Option<Raw<'a>>, Malformed> {

@@ -70,7 +70,8 @@ impl Holder {
     pub(crate) fn read(value: &[u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(value);
         let (id, until) = (TaskId(reader.u128("key id")?), Millis(reader.u64("key until")?));
-        let next = if reader.len() == 0 { None } else { Some(TaskId(reader.u128("next with the key")?)) };
+        let next =
+            if reader.rest().is_empty() { None } else { Some(TaskId(reader.u128("next with the key")?)) };
         Ok(Self { id, until, next })
     }
 

@@ -363,7 +363,7 @@ impl Value for Vec<String> {
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         let count = reader.u32("text count")? as usize;
         // Each text takes at least four bytes. So a damaged count cannot make us allocate a lot of memory.
-        if count > reader.len() / 4 {
+        if count > reader.rest().len() / 4 {
             return Err(Malformed("text count exceeds its bytes"));
         }
         (0..count).map(|_| reader.long_text("settings text").map(str::to_owned)).collect()

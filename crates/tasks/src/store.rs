@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use z4_types::Kind;
+use z4_types::{Kind, Malformed};
 
 /// Storage has failed, or contains rows that make no sense. If this happens while a log entry is applied, the
 /// replica must stop. This error is never an answer to a caller's command; those errors are in
@@ -21,6 +21,16 @@ impl Fault {
     #[must_use]
     pub fn corrupt(what: impl Into<String>) -> Self {
         Self { kind: Kind::Corrupt, what: what.into() }
+    }
+}
+
+impl From<Malformed> for Fault {
+    #[cold]
+    fn from(malformed: Malformed) -> Self {
+        Self::corrupt(format!(
+            "cannot read an entry or row ({}): it is damaged, or a newer version of z4 has written it",
+            malformed.0
+        ))
     }
 }
 

@@ -11,7 +11,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 
 use bytes::{BufMut, BytesMut};
-use z4_types::{ClusterId, HostId};
+use z4_types::{ClusterId, HostId, Reader, cut};
 
 use crate::foreign::Foreign;
 
@@ -164,7 +164,7 @@ impl Refusal {
 
     /// Encodes the refusal as the body of the last frame of a connection.
     pub(crate) fn encode(&self) -> BytesMut {
-        let text = cut(&self.text);
+        let text = cut(&self.text, TEXT_BYTES_MAX);
         let mut out = BytesMut::with_capacity(1 + text.len());
         out.put_u8(self.reason.code());
         out.put_slice(text.as_bytes());
@@ -178,15 +178,6 @@ impl Refusal {
             None => Self::new(Reason::Closing, "the other host gave no reason"),
         }
     }
-}
-
-/// Returns the beginning of `text`, as much as fits into a refusal.
-fn cut(text: &str) -> &str {
-    let mut end = text.len().min(TEXT_BYTES_MAX);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    &text[..end]
 }
 
 impl Reason {
@@ -269,10 +260,10 @@ impl Identity {
         put_text(body, &self.address);
     }
 
-    fn take(body: &mut Cursor<'_>) -> Option<Self> {
-        let cluster = ClusterId(u128::from_le_bytes(body.array()?));
-        let instance = u64::from_le_bytes(body.array()?);
-        let (cluster_name, host, address) = (body.text()?, HostId(body.text()?), body.text()?);
+    fn take(body: &mut Reader<'_>) -> Option<Self> {
+        let cluster = ClusterId(body.u128("cluster").ok()?);
+        let instance = body.u64("instance").ok()?;
+        let (cluster_name, host, address) = (take_text(body)?, HostId(take_text(body)?), take_text(body)?);
         Some(Self { cluster, cluster_name, host, instance, address }).filter(Self::fits)
     }
 }
@@ -309,11 +300,11 @@ impl Hello {
     /// Fails if the message is damaged or incomplete.
     pub(crate) fn decode(envelope: &Envelope, body: &[u8]) -> Result<Self, BadHello> {
         envelope.check(body)?;
-        let body = &mut Cursor(body);
+        let body = &mut Reader::new(body);
         let mut read = || {
-            let purpose = Purpose::from_code(body.array::<1>()?[0])?;
+            let purpose = Purpose::from_code(body.u8("purpose").ok()?)?;
             let identity = Identity::take(body)?;
-            let expects = Some(body.text()?).filter(|name| !name.is_empty()).map(HostId);
+            let expects = Some(take_text(body)?).filter(|name| !name.is_empty()).map(HostId);
             Some(Self { versions: envelope.versions.clone(), identity, expects, purpose })
         };
         read().ok_or(BadHello::Body)
@@ -326,7 +317,7 @@ impl Reply {
         let mut body = BytesMut::with_capacity(256);
         let (code, text) = match &self.verdict {
             Ok(()) => (0, ""),
-            Err(refusal) => (refusal.reason.code(), cut(&refusal.text)),
+            Err(refusal) => (refusal.reason.code(), cut(&refusal.text, TEXT_BYTES_MAX)),
         };
         body.put_u8(code);
         self.identity.put(&mut body);
@@ -340,11 +331,11 @@ impl Reply {
     /// Fails if the message is damaged or incomplete.
     pub(crate) fn decode(envelope: &Envelope, body: &[u8]) -> Result<Self, BadHello> {
         envelope.check(body)?;
-        let body = &mut Cursor(body);
+        let body = &mut Reader::new(body);
         let mut read = || {
-            let code = body.array::<1>()?[0];
+            let code = body.u8("verdict").ok()?;
             let identity = Identity::take(body)?;
-            let text = body.text()?;
+            let text = take_text(body)?;
             let verdict = if code == 0 { Ok(()) } else { Err(Refusal::new(Reason::from_code(code), text)) };
             Some(Self { versions: envelope.versions.clone(), identity, verdict })
         };
@@ -398,22 +389,9 @@ fn put_text(body: &mut BytesMut, text: &str) {
     body.put_slice(text.as_bytes());
 }
 
-/// The part of a message body that was not read yet.
-struct Cursor<'a>(&'a [u8]);
-
-impl Cursor<'_> {
-    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (head, rest) = self.0.split_first_chunk::<N>()?;
-        self.0 = rest;
-        Some(*head)
-    }
-
-    fn text(&mut self) -> Option<String> {
-        let len = usize::from(u16::from_le_bytes(self.array()?));
-        let (text, rest) = self.0.split_at_checked(len)?;
-        self.0 = rest;
-        String::from_utf8(text.to_vec()).ok()
-    }
+fn take_text(body: &mut Reader<'_>) -> Option<String> {
+    let len = body.u16("length").ok()?;
+    body.text(len.into(), "text").ok().map(String::from)
 }
 
 #[cfg(test)]

@@ -4,7 +4,8 @@
 //! reads a clock or allocates without bound.
 //!
 //! # Not here
-//! - Encodings on disk and wire: those belong to the crate that owns the bytes (`docs/FORMATS.md`).
+//! - Encodings on disk and wire: those belong to the crate that owns the bytes (`docs/FORMATS.md`). They
+//!   share only the [`Reader`] and the `put_` functions.
 //! - Protobuf messages: `z4-proto` converts at the doors.
 
 mod bucket;
@@ -16,8 +17,10 @@ pub mod limits;
 mod log;
 mod planted;
 mod queue;
+mod reader;
 mod shard_kind;
 mod task_state;
+mod text;
 mod time;
 mod units;
 
@@ -29,7 +32,9 @@ pub use kind::Kind;
 pub use log::{Entry, EntryKind, HardState};
 pub use planted::PlantedBug;
 pub use queue::{InvalidQueueName, QueueName};
+pub use reader::{Malformed, Reader, put_len, put_long_bytes, put_long_text, put_u32, put_u64, put_u128};
 pub use shard_kind::{InvalidShardKind, ShardKind};
 pub use task_state::{TaskState, TaskStates};
+pub use text::cut;
 pub use time::{Duration, Millis, Time};
 pub use units::{Index, Priority, Term};

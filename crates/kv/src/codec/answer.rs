@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{DEPTH_MAX, Malformed, NUMBERS_BYTES, Reader, Writer};
+use super::{DEPTH_MAX, Decoder, Encoder, Malformed, NUMBERS_BYTES};
 use crate::Error;
 use crate::answer::{Answer, Body, Status};
 use crate::history::History;
@@ -25,7 +25,7 @@ const HASH: u8 = 11;
 /// Encodes an answer.
 #[must_use]
 pub fn encode_answer(answer: &Result<Answer, Error>) -> Bytes {
-    let mut out = Writer::default();
+    let mut out = Encoder::default();
     match answer {
         Err(error) => {
             out.byte(ERROR);
@@ -38,7 +38,7 @@ pub fn encode_answer(answer: &Result<Answer, Error>) -> Bytes {
 
 /// Encodes the answer to a range from all its pairs, which are already encoded.
 pub(crate) fn encode_whole_range(revision: Revision, count: u64, pairs: &[u8]) -> Bytes {
-    let mut out = Writer(Vec::with_capacity(pairs.len() + NUMBERS_BYTES));
+    let mut out = Encoder(Vec::with_capacity(pairs.len() + NUMBERS_BYTES));
     out.byte(RANGE);
     out.number(revision.0);
     out.number(count);
@@ -53,7 +53,7 @@ pub(crate) fn encode_whole_range(revision: Revision, count: u64, pairs: &[u8]) -
 /// # Errors
 /// If the bytes cannot be decoded.
 pub fn decode_answer(bytes: &Bytes) -> Result<Result<Answer, Error>, Malformed> {
-    let mut reader = Reader::new(bytes, "answer");
+    let mut reader = Decoder::new(bytes, "answer");
     if bytes.first() == Some(&ERROR) {
         reader.byte()?;
         let error = Error::from_number(reader.byte()?).ok_or_else(|| reader.malformed())?;
@@ -65,7 +65,7 @@ pub fn decode_answer(bytes: &Bytes) -> Result<Result<Answer, Error>, Malformed> 
     Ok(Ok(answer))
 }
 
-impl Writer {
+impl Encoder {
     fn answer(&mut self, answer: &Answer) {
         let kind = match &answer.body {
             Body::Put { .. } => PUT,
@@ -135,7 +135,7 @@ impl Writer {
     }
 }
 
-impl Reader {
+impl Decoder<'_> {
     fn answer(&mut self, depth: usize) -> Result<Answer, Malformed> {
         let (kind, revision) = (self.byte()?, Revision(self.number()?));
         let body = match kind {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{DEPTH_MAX, Malformed, Reader, Writer, flag, flags};
+use super::{DEPTH_MAX, Decoder, Encoder, Malformed, flag, flags};
 use crate::pair::Revision;
 use crate::request::{
     Command, Compare, Comparison, Delete, Expected, KeyRange, Operation, Order, Put, Question, Range,
@@ -36,7 +36,7 @@ impl Command {
     /// Encodes the command.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut out = Writer::default();
+        let mut out = Encoder::default();
         match self {
             Self::Put(put) => out.put(put),
             Self::Delete(delete) => out.delete(delete),
@@ -61,7 +61,7 @@ impl Command {
     /// # Errors
     /// If the bytes cannot be decoded.
     pub fn decode(bytes: &Bytes) -> Result<Self, Malformed> {
-        let mut reader = Reader::new(bytes, "command");
+        let mut reader = Decoder::new(bytes, "command");
         let command = match reader.byte()? {
             PUT => Self::Put(reader.put()?),
             DELETE => Self::Delete(reader.delete()?),
@@ -84,12 +84,12 @@ impl Question {
     /// Encodes the question.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut out = Writer::default();
+        let mut out = Encoder::default();
         match self {
             Self::Range(range) => out.range(range),
             Self::Part { range, after } => {
                 out.byte(PART);
-                out.list(after.as_slice(), Writer::pair);
+                out.list(after.as_slice(), Encoder::pair);
                 out.range(range);
             }
             Self::Txn(txn) => out.kind_and_txn(txn),
@@ -103,7 +103,7 @@ impl Question {
                 out.byte(HISTORY);
                 out.number(from.0);
                 out.number(*changes_max);
-                out.list(ranges, Writer::key_range);
+                out.list(ranges, Encoder::key_range);
             }
             Self::Hash { revision } => out.signed_fields(HASH, &[*revision]),
         }
@@ -115,12 +115,12 @@ impl Question {
     /// # Errors
     /// If the bytes cannot be decoded.
     pub fn decode(bytes: &Bytes) -> Result<Self, Malformed> {
-        let mut reader = Reader::new(bytes, "question");
+        let mut reader = Decoder::new(bytes, "question");
         let question = match reader.byte()? {
             RANGE => Self::Range(reader.range()?),
             TXN => Self::Txn(reader.txn(0)?),
             LEASE => Self::Lease { id: reader.signed()?, with_keys: reader.byte()? != 0 },
-            PART => match (reader.list(Reader::pair)?.pop(), reader.byte()?) {
+            PART => match (reader.list(Decoder::pair)?.pop(), reader.byte()?) {
                 (after, RANGE) => Self::Part { range: reader.range()?, after },
                 _ => return Err(reader.malformed()),
             },
@@ -129,7 +129,7 @@ impl Question {
             HISTORY => Self::History {
                 from: Revision(reader.number()?),
                 changes_max: reader.number()?,
-                ranges: reader.list(Reader::key_range)?,
+                ranges: reader.list(Decoder::key_range)?,
             },
             HASH => Self::Hash { revision: reader.signed()? },
             _ => return Err(reader.malformed()),
@@ -139,7 +139,7 @@ impl Question {
     }
 }
 
-impl Writer {
+impl Encoder {
     fn signed_fields(&mut self, kind: u8, fields: &[i64]) {
         self.byte(kind);
         fields.iter().for_each(|field| self.signed(*field));
@@ -211,7 +211,7 @@ impl Writer {
     }
 }
 
-impl Reader {
+impl Decoder<'_> {
     pub(super) fn key_range(&mut self) -> Result<KeyRange, Malformed> {
         Ok(KeyRange { key: self.bytes()?, end: self.bytes()? })
     }

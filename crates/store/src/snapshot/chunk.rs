@@ -5,7 +5,7 @@
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use z4_types::limits::FRAME_BYTES_MAX;
-use z4_types::{Index, ShardId, Term};
+use z4_types::{Index, Malformed, Reader, ShardId, Term, put_len, put_long_bytes, put_u32, put_u64};
 
 use super::stream::Progress;
 use crate::Meta;
@@ -44,14 +44,7 @@ impl ChunkHead {
     /// are no chunk of a known version.
     #[must_use]
     pub fn peek(bytes: &[u8]) -> Option<Self> {
-        let mut read = Reader(bytes.get(PREFIX..HEAD)?);
-        let (version, flags, _) = (read.byte()?, read.byte()?, read.take(2)?);
-        let this = Self {
-            shard: ShardId(read.u32()?),
-            stream: read.u64()?,
-            number: read.u32()?,
-            last: flags & LAST != 0,
-        };
+        let (version, this) = take_head(&mut Reader::new(bytes.get(PREFIX..HEAD)?)).ok()?;
         (version == VERSION).then_some(this)
     }
 }
@@ -109,23 +102,22 @@ impl<'b> Chunk<'b> {
         if flags & !(FIRST | LAST) != 0 || (flags & FIRST != 0) != (head.number == 0) {
             return None;
         }
-        let mut read = Reader(&bytes[28..]);
-        let count = read.u32()?;
-        let before = Progress { number: head.number, rows: read.u64()?, hash: read.u64()? };
-        let first = if flags & FIRST != 0 { Some(take_first(&mut read)?) } else { None };
-        let totals = if head.last {
-            let (rest, trailer) = read.0.split_at_checked(read.0.len().checked_sub(16)?)?;
-            read = Reader(rest);
-            let mut trailer = Reader(trailer);
-            Some((trailer.u64()?, trailer.u64()?))
+        let (body, totals) = if head.last {
+            let (body, trailer) = bytes.split_last_chunk::<16>()?;
+            let mut read = Reader::new(trailer);
+            (body, Some((read.u64("rows").ok()?, read.u64("hash").ok()?)))
         } else {
-            None
+            (bytes, None)
         };
-        let rows = read.0;
+        let mut read = Reader::new(&body[28..]);
+        let (count, rows, hash) = (read.u32("count").ok()?, read.u64("rows").ok()?, read.u64("hash").ok()?);
+        let before = Progress { number: head.number, rows, hash };
+        let first = if flags & FIRST != 0 { Some(take_first(&mut read).ok()?) } else { None };
+        let rows = read.rest();
         let mut last_key = None;
         let mut found = 0;
-        while !read.0.is_empty() {
-            let (key, _) = read.row()?;
+        while !read.rest().is_empty() {
+            let (key, _) = take_row(&mut read).ok()?;
             if last_key.is_some_and(|last| last >= key) {
                 return None;
             }
@@ -137,8 +129,8 @@ impl<'b> Chunk<'b> {
 
     /// Returns the rows in key order.
     pub(super) fn rows(&self) -> impl Iterator<Item = (&'b [u8], &'b [u8])> {
-        let mut read = Reader(self.rows);
-        std::iter::from_fn(move || read.row())
+        let mut read = Reader::new(self.rows);
+        std::iter::from_fn(move || take_row(&mut read).ok())
     }
 
     pub(super) fn first_key(&self) -> Option<&'b [u8]> {
@@ -164,16 +156,16 @@ impl Builder {
         let mut bytes = Vec::with_capacity(ROWS_BYTES + 4096);
         bytes.extend_from_slice(&[0; PREFIX]);
         bytes.extend_from_slice(&[VERSION, if first.is_some() { FIRST } else { 0 }, 0, 0]);
-        bytes.extend_from_slice(&shard.0.to_le_bytes());
-        bytes.extend_from_slice(&stream.to_le_bytes());
-        bytes.extend_from_slice(&before.number.to_le_bytes());
+        put_u32(&mut bytes, shard.0);
+        put_u64(&mut bytes, stream);
+        put_u32(&mut bytes, before.number);
         bytes.extend_from_slice(&[0; 4]);
-        bytes.extend_from_slice(&before.rows.to_le_bytes());
-        bytes.extend_from_slice(&before.hash.to_le_bytes());
+        put_u64(&mut bytes, before.rows);
+        put_u64(&mut bytes, before.hash);
         debug_assert_eq!(bytes.len(), HEAD);
         if let Some(first) = first {
             put_meta(&mut bytes, &first.meta);
-            bytes.extend_from_slice(&first.bytes_about.to_le_bytes());
+            put_u64(&mut bytes, first.bytes_about);
         }
         let rows_at = bytes.len();
         Self { bytes, before, rows_at, count: 0 }
@@ -198,8 +190,8 @@ impl Builder {
         let after = self.before.after(self.count, &self.bytes[self.rows_at..]);
         if last {
             self.bytes[PREFIX + 1] |= LAST;
-            self.bytes.extend_from_slice(&after.rows.to_le_bytes());
-            self.bytes.extend_from_slice(&after.hash.to_le_bytes());
+            put_u64(&mut self.bytes, after.rows);
+            put_u64(&mut self.bytes, after.hash);
         }
         assert!(self.bytes.len() <= CHUNK_BYTES_MAX, "a row is far shorter than a frame");
         let length = self.bytes.len() as u32;
@@ -224,16 +216,16 @@ impl Progress {
 
 /// Returns the two fields at the beginning of a chunk: its length and its checksum.
 pub(super) fn prefix(bytes: &[u8]) -> Option<(usize, u32)> {
-    let mut read = Reader(bytes);
-    Some((read.u32()? as usize, read.u32()?))
+    let mut read = Reader::new(bytes);
+    Some((read.u32("length").ok()? as usize, read.u32("checksum").ok()?))
 }
 
 /// Returns the number that identifies the snapshot of a shard at `meta`. It is the same on every host that has these
 /// rows.
 pub(super) fn stream_of(shard: ShardId, meta: &Meta) -> u64 {
     let mut bytes = vec![VERSION];
-    bytes.extend_from_slice(&(ROWS_BYTES as u32).to_le_bytes());
-    bytes.extend_from_slice(&shard.0.to_le_bytes());
+    put_len(&mut bytes, ROWS_BYTES);
+    put_u32(&mut bytes, shard.0);
     put_meta(&mut bytes, meta);
     xxh3_64(&bytes)
 }
@@ -244,50 +236,26 @@ fn checksum(chunk: &[u8]) -> u32 {
 
 fn put_meta(to: &mut Vec<u8>, meta: &Meta) {
     for field in [meta.applied.0, meta.term.0, meta.digest] {
-        to.extend_from_slice(&field.to_le_bytes());
+        put_u64(to, field);
     }
-    put_len(to, meta.conf.len());
-    to.extend_from_slice(&meta.conf);
+    put_long_bytes(to, &meta.conf);
 }
 
-fn put_len(to: &mut Vec<u8>, len: usize) {
-    let len = u32::try_from(len).expect("keys, values and memberships are far below 4 GiB");
-    to.extend_from_slice(&len.to_le_bytes());
+fn take_head(read: &mut Reader<'_>) -> Result<(u8, ChunkHead), Malformed> {
+    let [version, flags, _, _] = read.array("version and flags")?;
+    let (shard, stream, number) = (ShardId(read.u32("shard")?), read.u64("stream")?, read.u32("number")?);
+    Ok((version, ChunkHead { shard, stream, number, last: flags & LAST != 0 }))
 }
 
-fn take_first(read: &mut Reader<'_>) -> Option<StreamInfo> {
-    let (applied, term, digest) = (Index(read.u64()?), Term(read.u64()?), read.u64()?);
-    let length = read.u32()? as usize;
-    let meta = Meta { applied, term, digest, conf: read.take(length)?.to_vec() };
-    Some(StreamInfo { meta, bytes_about: read.u64()? })
+fn take_first(read: &mut Reader<'_>) -> Result<StreamInfo, Malformed> {
+    let (applied, term, digest) = (Index(read.u64("index")?), Term(read.u64("term")?), read.u64("digest")?);
+    let meta = Meta { applied, term, digest, conf: read.long_bytes("membership")?.to_vec() };
+    Ok(StreamInfo { meta, bytes_about: read.u64("size")? })
 }
 
-/// Reads fields from the front of a byte slice.
-struct Reader<'b>(&'b [u8]);
-
-impl<'b> Reader<'b> {
-    fn take(&mut self, count: usize) -> Option<&'b [u8]> {
-        let (taken, rest) = self.0.split_at_checked(count)?;
-        self.0 = rest;
-        Some(taken)
-    }
-
-    fn byte(&mut self) -> Option<u8> {
-        Some(self.take(1)?[0])
-    }
-
-    fn u32(&mut self) -> Option<u32> {
-        Some(u32::from_le_bytes(self.take(4)?.try_into().expect("four bytes")))
-    }
-
-    fn u64(&mut self) -> Option<u64> {
-        Some(u64::from_le_bytes(self.take(8)?.try_into().expect("eight bytes")))
-    }
-
-    fn row(&mut self) -> Option<(&'b [u8], &'b [u8])> {
-        let (key, value) = (self.u32()? as usize, self.u32()? as usize);
-        Some((self.take(key)?, self.take(value)?))
-    }
+fn take_row<'b>(read: &mut Reader<'b>) -> Result<(&'b [u8], &'b [u8]), Malformed> {
+    let (key, value) = (read.u32("key")? as usize, read.u32("value")? as usize);
+    Ok((read.bytes(key, "key")?, read.bytes(value, "value")?))
 }
 
 #[cfg(test)]

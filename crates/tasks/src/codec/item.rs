@@ -2,9 +2,11 @@
 
 use bytes::Bytes;
 use z4_types::limits::{AFTER_TASKS_MAX, GROUP_NAME_BYTES_MAX, KEY_BYTES_MAX};
-use z4_types::{Duration, Millis, Priority, RequestId, TaskId};
+use z4_types::{
+    Duration, Malformed, Millis, Priority, Reader, RequestId, TaskId, cut, put_len, put_long_text, put_u32,
+    put_u64, put_u128,
+};
 
-use super::reader::{Malformed, Reader, cut, put_len, put_long_text, put_u32, put_u64, put_u128};
 use crate::signature::Signature;
 use crate::task::{Due, Key, NewTask, OnConflict, OnFailure, Retry};
 
@@ -115,7 +117,7 @@ impl<'a> Item<'a> {
         let metadata = read_metadata(reader, pairs)?;
         let len = reader.u32("payload length")? as usize;
         let payload = reader.bytes(len, "payload")?;
-        let raw = &all[..all.len() - reader.len()];
+        let raw = &all[..all.len() - reader.rest().len()];
         Ok(Self {
             raw,
             due,
@@ -230,7 +232,7 @@ fn read_metadata<'a>(reader: &mut Reader<'a>, pairs: u32) -> Result<&'a [u8], Ma
         let len = reader.u32("metadata")?;
         reader.bytes(len as usize, "metadata")?;
     }
-    let metadata = &before[..before.len() - reader.len()];
+    let metadata = &before[..before.len() - reader.rest().len()];
     // Usually all bytes are ASCII, even those of the lengths. One test for that is much faster than one for each text.
     if !metadata.is_ascii() {
         let mut texts = Reader::new(metadata);

@@ -1,8 +1,7 @@
 //! The bytes of links between buckets: their steps, answers and notices (`docs/FORMATS.md`, "Links between buckets").
 
-use z4_types::{BucketId, TaskId};
+use z4_types::{BucketId, Malformed, Reader, TaskId, put_len, put_u64, put_u128};
 
-use super::reader::{Malformed, Reader, put_len, put_u64, put_u128};
 use crate::Fault;
 use crate::link::{LinkAnswer, LinkStep, Notice, Standing, Standings};
 

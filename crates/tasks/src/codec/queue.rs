@@ -1,11 +1,12 @@
 //! The encoding of commands for whole queues. These are rare and small, so they are decoded into owned values.
 
 use z4_types::limits::NOTE_BYTES_MAX;
-use z4_types::{QueueName, TaskId, TaskStates};
+use z4_types::{
+    Malformed, QueueName, Reader, TaskId, TaskStates, cut, put_long_text, put_u32, put_u64, put_u128,
+};
 
 use super::put_queue;
 use super::raw::{self, owned_queue, queue_name};
-use super::reader::{Malformed, Reader, cut, put_long_text, put_u32, put_u64, put_u128};
 use super::{put_group, read_group};
 use crate::command::{Pause, Purge, PurgeCursor, SetGroup, SetMode, SetQueue};
 use crate::settings::{GroupPatch, Patch, Policies};

@@ -1,9 +1,8 @@
 //! Commands as the state machine reads them: in place, without allocating memory.
 
-use z4_types::{Duration, QueueName, RequestId, TaskId, Token};
+use z4_types::{Duration, Malformed, QueueName, Reader, RequestId, TaskId, Token};
 
 use super::item::{ITEM_BYTES_MIN, Item};
-use super::reader::{Malformed, Reader};
 use bytes::Bytes;
 
 use super::{link, queue, schedule, update};
@@ -137,7 +136,7 @@ impl<'a> List<'a> {
     /// it is safe to allocate memory for them.
     fn read(mut reader: Reader<'a>, element_bytes_min: usize) -> Result<Self, Malformed> {
         let left = reader.u32("list count")?;
-        if (left as usize).saturating_mul(element_bytes_min) > reader.len() {
+        if (left as usize).saturating_mul(element_bytes_min) > reader.rest().len() {
             return Err(Malformed("list count exceeds its bytes"));
         }
         Ok(Self { left, reader })

@@ -1,13 +1,14 @@
 //! The encoding of schedules, in commands and in rows.
 
 use z4_types::limits::{CRON_BYTES_MAX, NOTE_BYTES_MAX, SCHEDULE_NAME_BYTES_MAX, ZONE_NAME_BYTES_MAX};
-use z4_types::{Duration, Millis, QueueName, RequestId};
+use z4_types::{
+    Duration, Malformed, Millis, QueueName, Reader, RequestId, cut, put_long_text, put_u64, put_u128,
+};
 
 use super::item::{Item, put_item};
 use super::put_queue;
 use super::queue::{put_etag, read_etag, read_flag};
 use super::raw::{self, owned_queue, queue_name};
-use super::reader::{Malformed, Reader, cut, put_long_text, put_u64, put_u128};
 use crate::command::{Fire, Firing, PauseSchedule, RunSchedule, SetMode, SetSchedule};
 use crate::schedule::{Overlap, Schedule};
 

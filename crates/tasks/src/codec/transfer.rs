@@ -1,9 +1,8 @@
 //! The bytes of the steps of a move, and of a shard's state in it (`docs/FORMATS.md`, "Moving buckets").
 
 use bytes::Bytes;
-use z4_types::{BucketSet, Millis, Time};
+use z4_types::{BucketSet, Malformed, Millis, Reader, Time, put_len, put_u32, put_u64};
 
-use super::reader::{Malformed, Reader, put_len, put_u32, put_u64};
 use crate::Fault;
 use crate::settings::Policies;
 use crate::transfer::{Attempt, CopiedRow, Frozen, MoveState, MoveStep, Phase, Step};
@@ -50,7 +49,10 @@ impl MoveStep {
         let step = match reader.u8("step of a move")? {
             1 => Step::Start(read_buckets(reader)?),
             2 => Step::Prepare(read_buckets(reader)?, reader.u32("limit")?),
-            3 => Step::Rows(reader.u64("chunk number")?, read_rows(reader.bytes(reader.len(), "rows")?)?),
+            3 => Step::Rows(
+                reader.u64("chunk number")?,
+                read_rows(reader.bytes(reader.rest().len(), "rows")?)?,
+            ),
             4 => Step::Freeze(reader.u32("round")?),
             5 => Step::Thaw(reader.u32("round")?),
             6 => Step::Release(reader.u32("round")?),
@@ -157,7 +159,7 @@ fn read_buckets(reader: &mut Reader<'_>) -> Result<BucketSet, Malformed> {
 fn read_rows(bytes: &[u8]) -> Result<Vec<CopiedRow>, Malformed> {
     let all = Bytes::copy_from_slice(bytes);
     let (mut reader, mut rows) = (Reader::new(&all), Vec::new());
-    while reader.len() > 0 {
+    while !reader.rest().is_empty() {
         let key = all.slice_ref(read_bytes(&mut reader)?);
         rows.push(match reader.u8("row flag")? {
             0 => (key, None),

@@ -1,12 +1,13 @@
 //! The encoding of commands that change single tasks.
 
 use bytes::Bytes;
-use z4_types::{Duration, Millis, Priority, TaskId};
+use z4_types::{
+    Duration, Malformed, Millis, Priority, Reader, TaskId, put_len, put_long_text, put_u64, put_u128,
+};
 
 use super::item::{put_key, read_key};
 use super::put_queue;
 use super::raw::{self, owned_queue, queue_name};
-use super::reader::{Malformed, Reader, put_len, put_long_text, put_u64, put_u128};
 use crate::command::{Due, Target, UpdateTask, Which};
 
 /// The smallest size of a [`Target`] in bytes: flags, and a queue name and a key of one byte each with their
@@ -120,7 +121,7 @@ pub(super) fn read_update(mut reader: Reader<'_>) -> Result<UpdateTask, Malforme
 fn read_pairs(reader: &mut Reader<'_>) -> Result<Vec<(String, String)>, Malformed> {
     let count = reader.u32("metadata pairs")? as usize;
     // Each pair takes at least eight bytes. So a damaged count cannot make us allocate a lot of memory.
-    if count > reader.len() / 8 {
+    if count > reader.rest().len() / 8 {
         return Err(Malformed("pair count exceeds its bytes"));
     }
     let mut pair = || Ok((reader.long_text("key")?.to_owned(), reader.long_text("value")?.to_owned()));

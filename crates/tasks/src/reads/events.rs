@@ -132,7 +132,7 @@ impl ResumeToken {
                 return Err(Malformed(""));
             }
             let position = Position { stream: reader.u64("")?, next: reader.u64("")? };
-            let name = reader.text(reader.len(), "")?;
+            let name = reader.text(reader.rest().len(), "")?;
             let queue = QueueName::new(name).map_err(|_| Malformed(""))?;
             Ok(Self { queue, position })
         };

@@ -30,7 +30,7 @@ impl LeaseRow {
     pub(crate) fn read(key: &[u8], value: &[u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(value);
         let id = read_within(key, reader.bytes(14, "lease id")?)?;
-        let owner = if reader.len() == 0 { Owner::NONE } else { Owner(reader.u64("lease owner")?) };
+        let owner = if reader.rest().is_empty() { Owner::NONE } else { Owner(reader.u64("lease owner")?) };
         reader.end("trailing bytes in a lease row")?;
         Ok(Self { id, owner })
     }

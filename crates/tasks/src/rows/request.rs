@@ -52,7 +52,7 @@ impl Remembered {
             }
             LIST => {
                 let count = reader.u32("id count")?;
-                if count as usize > reader.len() / 16 {
+                if count as usize > reader.rest().len() / 16 {
                     return Err(Malformed("id count exceeds its bytes"));
                 }
                 (0..count).map(|_| reader.u128("id").map(TaskId)).collect::<Result<_, _>>()?
