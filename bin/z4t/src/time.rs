@@ -1,17 +1,12 @@
 //! Times and durations as people write and read them: `2030-01-31T09:30:00Z`, `+90m`, `1h30m`, `2m ago`.
-//!
-//! Dates are computed from the days since 1970 in the Gregorian calendar. No time zone data is needed: a time in RFC
-//! 3339 names its offset from UTC.
-//!
-//! Source: Howard Hinnant, "chrono-compatible low-level date algorithms", days_from_civil and civil_from_days.
 
 use std::time::Duration;
 
 use z4_client::{Client, Millis};
+use z4_types::{InvalidDuration, InvalidTime, SubMillis};
 
 use crate::output::Format;
 
-const MS_PER_DAY: i64 = 86_400_000;
 /// Times that are further away than this are shown as a date, because `in 73d` is hard to understand.
 const DATE_AFTER_MS: u64 = 60 * 86_400_000;
 
@@ -73,41 +68,16 @@ pub(crate) fn parse_span(text: &str) -> Result<Duration, String> {
             format!("{text:?} is not a duration; write 250ms, 30s, 5m, 2h or 7d, or several together: 1h30m")
         }
     };
-    let mut rest = text;
-    let mut total: u64 = 0;
-    if rest.is_empty() {
-        return Err(bad());
+    match text.parse() {
+        Ok(z4_types::Duration(ms)) => Ok(Duration::from_millis(ms)),
+        Err(InvalidDuration::Malformed) => Err(bad()),
+        Err(InvalidDuration::TooLong) => Err(format!("{text:?} is too long")),
     }
-    while !rest.is_empty() {
-        let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-        let letters = rest[digits..].bytes().take_while(u8::is_ascii_alphabetic).count();
-        let unit: u64 = match &rest[digits..digits + letters] {
-            "ms" => 1,
-            "s" => 1_000,
-            "m" => 60_000,
-            "h" => 3_600_000,
-            "d" => 86_400_000,
-            "w" => 7 * 86_400_000,
-            _ => return Err(bad()),
-        };
-        let too_long = || format!("{text:?} is too long");
-        if digits == 0 {
-            return Err(bad());
-        }
-        let number: u64 = rest[..digits].parse().map_err(|_| too_long())?;
-        total = number.checked_mul(unit).and_then(|ms| total.checked_add(ms)).ok_or_else(too_long)?;
-        rest = &rest[digits + letters..];
-    }
-    Ok(Duration::from_millis(total))
 }
 
 /// Writes a time as RFC 3339 in UTC with milliseconds.
 pub(crate) fn format_time(time: Millis) -> String {
-    let ms = i64::try_from(time.min(Millis::MAX_NAMEABLE).0).expect("9999 fits");
-    let (year, month, day) = civil_from_days(ms.div_euclid(MS_PER_DAY));
-    let of_day = ms.rem_euclid(MS_PER_DAY);
-    let (hour, minute, second) = (of_day / 3_600_000, of_day / 60_000 % 60, of_day / 1_000 % 60);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{:03}Z", of_day % 1_000)
+    time.rfc3339_with_millis()
 }
 
 /// Formats a duration roughly, as a whole number of one unit: `4m` or `36h`.
@@ -209,101 +179,16 @@ pub(crate) fn format_exact(span: Duration) -> String {
 /// Parses a time in the format of RFC 3339. Fractions of a millisecond are rounded up, so that no task is
 /// delivered early.
 fn parse_rfc3339(text: &str) -> Result<Millis, String> {
-    let bad = || format!("{text:?} is not a time");
-    let bytes = text.as_bytes();
-    let number = |from: usize, len: usize| -> Option<i64> {
-        let digits = bytes.get(from..from + len)?;
-        digits
-            .iter()
-            .all(u8::is_ascii_digit)
-            .then(|| digits.iter().fold(0, |n, d| n * 10 + i64::from(d - b'0')))
-    };
-    let mark = |at: usize, allowed: &[u8]| bytes.get(at).is_some_and(|b| allowed.contains(b)).then_some(());
-    let fields = || {
-        let (year, month, day) = (number(0, 4)?, number(5, 2)?, number(8, 2)?);
-        let (hour, minute, second) = (number(11, 2)?, number(14, 2)?, number(17, 2)?);
-        mark(4, b"-")?;
-        mark(7, b"-")?;
-        mark(10, b"Tt ")?;
-        mark(13, b":")?;
-        mark(16, b":")?;
-        Some((year, month, day, hour, minute, second))
-    };
-    let (year, month, day, hour, minute, second) = fields().ok_or_else(bad)?;
-    let mut at = 19;
-    let mut fraction_ms = 0;
-    if bytes.get(at) == Some(&b'.') {
-        let digits = bytes[at + 1..].iter().take_while(|b| b.is_ascii_digit()).count();
-        if digits == 0 {
-            return Err(bad());
-        }
-        let fraction = &text[at + 1..at + 1 + digits];
-        let (whole, rest) = fraction.split_at(digits.min(3));
-        fraction_ms = format!("{whole:0<3}").parse::<i64>().map_err(|_| bad())?;
-        fraction_ms += i64::from(rest.bytes().any(|b| b != b'0'));
-        at += 1 + digits;
-    }
-    let offset_minutes = match (bytes.get(at), bytes.len() - at) {
-        (Some(b'Z' | b'z'), 1) => 0,
-        (Some(sign @ (b'+' | b'-')), 6) if bytes[at + 3] == b':' => {
-            let (hours, minutes) = (number(at + 1, 2).ok_or_else(bad)?, number(at + 4, 2).ok_or_else(bad)?);
-            if hours > 23 || minutes > 59 {
-                return Err(bad());
-            }
-            (hours * 60 + minutes) * if *sign == b'-' { -1 } else { 1 }
-        }
-        (None, _) => {
-            return Err(format!("{text:?} has no time zone; add Z for UTC, or an offset such as +01:00"));
-        }
-        _ => return Err(bad()),
-    };
-    if year == 0 || !(1..=12).contains(&month) || day < 1 || day > days_in_month(year, month) {
-        return Err(format!("{text:?} is not a day of the years 0001 to 9999"));
-    }
-    // 60 is a leap second, the same point as the second after it.
-    if hour > 23 || minute > 59 || second > 60 {
-        return Err(format!("{text:?} is not a time of day"));
-    }
-    let of_day = ((hour * 60 + minute - offset_minutes) * 60 + second) * 1_000 + fraction_ms;
-    let ms = days_from_civil(year, month, day) * MS_PER_DAY + of_day;
-    let time = Millis(u64::try_from(ms).unwrap_or(0));
-    if time > Millis::MAX_NAMEABLE {
-        return Err(format!("{text:?} is after the year 9999 in UTC"));
-    }
-    Ok(time)
-}
-
-fn days_in_month(year: i64, month: i64) -> i64 {
-    match month {
-        2 if year % 4 == 0 && (year % 100 != 0 || year % 400 == 0) => 29,
-        2 => 28,
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
-    }
-}
-
-/// Returns the days from 1970-01-01 to a date. Years begin in March here, so that a leap day is the last day of its
-/// year.
-fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let era = year.div_euclid(400);
-    let year_of_era = year.rem_euclid(400);
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
-    era * 146_097 + day_of_era - 719_468
-}
-
-/// Returns the date of a day counted from 1970-01-01: the reverse of [`days_from_civil`].
-fn civil_from_days(days: i64) -> (i64, i64, i64) {
-    let days = days + 719_468;
-    let era = days.div_euclid(146_097);
-    let day_of_era = days.rem_euclid(146_097);
-    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * shifted + 2) / 5 + 1;
-    let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
-    (year_of_era + era * 400 + i64::from(month <= 2), month, day)
+    Millis::from_rfc3339(text, SubMillis::RoundUp).map_err(|invalid| {
+        let why = match invalid {
+            InvalidTime::Malformed | InvalidTime::OnlyDate | InvalidTime::TooPrecise => "is not a time",
+            InvalidTime::NoOffset => "has no time zone; add Z for UTC, or an offset such as +01:00",
+            InvalidTime::NoSuchDate => "is not a day of the years 0001 to 9999",
+            InvalidTime::NoSuchTime => "is not a time of day",
+            InvalidTime::TooLate => "is after the year 9999 in UTC",
+        };
+        format!("{text:?} {why}")
+    })
 }
 
 #[cfg(test)]
@@ -363,12 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn every_day_survives_the_calendar() {
-        for days in (-719_162..2_932_897).step_by(17) {
-            let (year, month, day) = civil_from_days(days);
-            assert_eq!(days_from_civil(year, month, day), days);
-            assert!(day <= days_in_month(year, month));
-        }
+    fn printed_times_can_be_read_back() {
         for ms in [0, 951_782_399_999, 951_782_400_000, 1_709_164_800_000, Millis::MAX_NAMEABLE.0] {
             assert_eq!(at(&format_time(Millis(ms))), Some(ms));
         }

@@ -49,7 +49,7 @@ impl Calendar {
 
     /// Returns whether there is any date that matches all fields.
     pub(crate) fn ever(&self) -> bool {
-        self.day_after(Month { year: 2000, month: 1 }, 0).is_some()
+        self.day_after(date_of(0).0, 0).is_some()
     }
 
     fn holds_day(&self, month: Month, day: u32) -> bool {
@@ -60,7 +60,7 @@ impl Calendar {
     fn day_after(&self, mut month: Month, mut day: u32) -> Option<i64> {
         for _ in 0..=CYCLE_MONTHS {
             if self.months & (1 << month.month) != 0 {
-                let mut later = day + 1..=month.days();
+                let mut later = day + 1..=month.days;
                 if let Some(day) = later.find(|day| self.holds_day(month, *day)) {
                     return Some(month.day_number(day));
                 }

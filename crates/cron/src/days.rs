@@ -43,7 +43,7 @@ fn has(bits: u32, value: u32) -> bool {
 
 impl DaysOfMonth {
     fn holds(&self, month: Month, day: u32) -> bool {
-        let days = month.days();
+        let days = month.days;
         has(self.days, day)
             || has(self.before_last, days - day)
             || (self.last_working && day == last_working(month))
@@ -58,7 +58,7 @@ impl DaysOfWeek {
         let nth = self.nth.get(weekday as usize).copied().unwrap_or(0);
         has(self.days, weekday)
             || has(nth, (day - 1) / 7 + 1)
-            || (has(self.last, weekday) && day + 7 > month.days())
+            || (has(self.last, weekday) && day + 7 > month.days)
     }
 }
 
@@ -67,14 +67,14 @@ fn near(month: Month, day: u32) -> u32 {
     match weekday_of(month.day_number(day)) {
         SATURDAY if day == 1 => 3,
         SATURDAY => day - 1,
-        SUNDAY if day == month.days() => day - 2,
+        SUNDAY if day == month.days => day - 2,
         SUNDAY => day + 1,
         _ => day,
     }
 }
 
 fn last_working(month: Month) -> u32 {
-    let last = month.days();
+    let last = month.days;
     match weekday_of(month.day_number(last)) {
         SATURDAY => last - 1,
         SUNDAY => last - 2,

@@ -1,18 +1,11 @@
 //! Parses times (RFC 3339, `now`, `now-5m`, `+90m`) and durations (`1h30m`).
 //!
-//! This needs no time zone tables, because RFC 3339 includes the offset. Dates are those of the proleptic Gregorian
-//! calendar.
-//!
 //! # Caveats
 //! - Times in z4 are whole milliseconds. A more precise one is refused: if we rounded it, either `<` or `<=` would be
 //!   wrong.
 //! - Times before 1970 become 1970, and durations that lead past the year 9999 end there. No task has such a time.
-//!
-//! Source: Howard Hinnant, "chrono-compatible low-level date algorithms", days_from_civil and civil_from_days.
 
-use z4_types::{Duration, Millis};
-
-const MS_PER_DAY: i64 = 86_400_000;
+use z4_types::{Duration, InvalidDuration, InvalidTime, Millis, SubMillis};
 
 /// Parses a time. `now` and the result are at most `MAX_NAMEABLE`. The error is a part of a sentence, which the
 /// caller completes.
@@ -32,37 +25,12 @@ pub(crate) fn parse(text: &str, now: Millis) -> Result<Millis, String> {
 
 /// Parses a duration: whole numbers with units.
 fn span(text: &str) -> Result<Duration, String> {
-    let bad = || {
-        format!(
-            "{text:?} is not a duration; write numbers with the units ms, s, m, h, d or w, such as now-1h30m"
-        )
-    };
-    let mut rest = text;
-    let mut total: u64 = 0;
-    if rest.is_empty() {
-        return Err(bad());
-    }
-    while !rest.is_empty() {
-        let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-        let letters = rest[digits..].bytes().take_while(u8::is_ascii_alphabetic).count();
-        let unit: u64 = match &rest[digits..digits + letters] {
-            "ms" => 1,
-            "s" => 1_000,
-            "m" => 60_000,
-            "h" => 3_600_000,
-            "d" => 86_400_000,
-            "w" => 7 * 86_400_000,
-            _ => return Err(bad()),
-        };
-        if digits == 0 {
-            return Err(bad());
+    text.parse().map_err(|invalid| match invalid {
+        InvalidDuration::Malformed => {
+            format!("{text:?} is not a duration; write numbers with the units ms, s, m, h, d or w, such as now-1h30m")
         }
-        let too_long = || format!("{text:?} is too long");
-        let number: u64 = rest[..digits].parse().map_err(|_| too_long())?;
-        total = number.checked_mul(unit).and_then(|ms| total.checked_add(ms)).ok_or_else(too_long)?;
-        rest = &rest[digits + letters..];
-    }
-    Ok(Duration(total))
+        InvalidDuration::TooLong => format!("{text:?} is too long"),
+    })
 }
 
 /// Parses a time in the format of RFC 3339.
@@ -72,95 +40,21 @@ fn rfc3339(text: &str) -> Result<Millis, String> {
             "{text:?} {why}; write RFC 3339 such as 2030-01-31T09:30:00Z, or a time from now such as now-5m or +90m"
         )
     };
-    let bad = || wrong("is not a time");
-    let bytes = text.as_bytes();
-    let number = |from: usize, len: usize| -> Option<i64> {
-        let digits = bytes.get(from..from + len)?;
-        let value = digits.iter().fold(0, |value, digit| value * 10 + i64::from(digit.wrapping_sub(b'0')));
-        digits.iter().all(u8::is_ascii_digit).then_some(value)
-    };
-    let mark =
-        |at: usize, allowed: &[u8]| bytes.get(at).is_some_and(|byte| allowed.contains(byte)).then_some(());
-    let date = || {
-        mark(4, b"-")?;
-        mark(7, b"-")?;
-        Some((number(0, 4)?, number(5, 2)?, number(8, 2)?))
-    };
-    let clock = || {
-        mark(10, b"Tt ")?;
-        mark(13, b":")?;
-        mark(16, b":")?;
-        Some((number(11, 2)?, number(14, 2)?, number(17, 2)?))
-    };
-    let (year, month, day) = date().ok_or_else(bad)?;
-    if bytes.len() == 10 {
-        return Err(format!(
-            "{text:?} is only a date; add the time and its offset, such as {text}T00:00:00Z"
-        ));
-    }
-    let (hour, minute, second) = clock().ok_or_else(bad)?;
-    let mut at = 19;
-    let mut fraction_ms = 0;
-    if bytes.get(at) == Some(&b'.') {
-        let digits = bytes[at + 1..].iter().take_while(|byte| byte.is_ascii_digit()).count();
-        if digits == 0 {
-            return Err(bad());
+    Millis::from_rfc3339(text, SubMillis::Refuse).map_err(|invalid| match invalid {
+        InvalidTime::Malformed => wrong("is not a time"),
+        InvalidTime::OnlyDate => {
+            format!("{text:?} is only a date; add the time and its offset, such as {text}T00:00:00Z")
         }
-        let (whole, finer) = bytes[at + 1..at + 1 + digits].split_at(digits.min(3));
-        if finer.iter().any(|digit| *digit != b'0') {
-            return Err(format!(
-                "{text:?} is more precise than milliseconds; write at most three digits after the point"
-            ));
+        InvalidTime::TooPrecise => {
+            format!("{text:?} is more precise than milliseconds; write at most three digits after the point")
         }
-        let place = [100, 10, 1];
-        fraction_ms = whole.iter().zip(place).map(|(digit, place)| i64::from(digit - b'0') * place).sum();
-        at += 1 + digits;
-    }
-    let offset_minutes = match (bytes.get(at), bytes.len() - at) {
-        (Some(b'Z' | b'z'), 1) => 0,
-        (Some(sign @ (b'+' | b'-')), 6) if bytes[at + 3] == b':' => {
-            let (hours, minutes) = (number(at + 1, 2).ok_or_else(bad)?, number(at + 4, 2).ok_or_else(bad)?);
-            if hours > 23 || minutes > 59 {
-                return Err(bad());
-            }
-            (hours * 60 + minutes) * if *sign == b'-' { -1 } else { 1 }
+        InvalidTime::NoOffset => {
+            format!("{text:?} has no offset; add Z for UTC, or an offset such as +01:00")
         }
-        (None, _) => {
-            return Err(format!("{text:?} has no offset; add Z for UTC, or an offset such as +01:00"));
-        }
-        _ => return Err(bad()),
-    };
-    if year == 0 || !(1..=12).contains(&month) || day < 1 || day > days_in_month(year, month) {
-        return Err(wrong("has a date that does not exist"));
-    }
-    // The second 60 is a leap second. It counts as the second after it.
-    if hour > 23 || minute > 59 || second > 60 {
-        return Err(wrong("has a time that does not exist"));
-    }
-    let of_day = ((hour * 60 + minute - offset_minutes) * 60 + second) * 1_000 + fraction_ms;
-    let ms = days_from_civil(year, month, day) * MS_PER_DAY + of_day;
-    let time = Millis(u64::try_from(ms).unwrap_or(0));
-    if time > Millis::MAX_NAMEABLE { Err(wrong("is after the year 9999 in UTC")) } else { Ok(time) }
-}
-
-fn days_in_month(year: i64, month: i64) -> i64 {
-    match month {
-        2 if year % 4 == 0 && (year % 100 != 0 || year % 400 == 0) => 29,
-        2 => 28,
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
-    }
-}
-
-/// Returns the number of days from 1970-01-01 to a date. Years begin in March here, so that the leap day is their last
-/// day.
-fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let era = year.div_euclid(400);
-    let year_of_era = year.rem_euclid(400);
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
-    era * 146_097 + day_of_era - 719_468
+        InvalidTime::NoSuchDate => wrong("has a date that does not exist"),
+        InvalidTime::NoSuchTime => wrong("has a time that does not exist"),
+        InvalidTime::TooLate => wrong("is after the year 9999 in UTC"),
+    })
 }
 
 #[cfg(test)]

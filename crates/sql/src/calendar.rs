@@ -6,6 +6,9 @@
 //! - MySQL reads almost anything as a date, such as `22@4@16` or `2022-00-00`. We read only the usual forms.
 //!   Any other is an error in a statement, and NULL in a row.
 
+use jiff::SignedDuration;
+use jiff::civil::{Date, date};
+
 use crate::error::{Error, Result};
 
 pub(crate) const SECOND: i64 = 1_000_000;
@@ -13,8 +16,10 @@ pub(crate) const MINUTE: i64 = 60 * SECOND;
 pub(crate) const HOUR: i64 = 60 * MINUTE;
 pub(crate) const DAY: i64 = 24 * HOUR;
 
-/// The days from 0001-01-01 to 1970-01-01.
-const EPOCH_DAYS: i64 = 719_162;
+const EPOCH: Date = date(1970, 1, 1);
+/// The calendar repeats after 400 years, which have this many days. `jiff` knows only years with four digits, but
+/// arithmetic can lead beyond them. So we always ask it about the same day in another cycle.
+const CYCLE_DAYS: i64 = 146_097;
 
 /// A time as a calendar and a clock show it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -39,17 +44,9 @@ impl Civil {
     /// Returns the time that is this many microseconds after the start of 1970.
     pub fn from_micros(micros: i64) -> Self {
         let (days, time) = (micros.div_euclid(DAY), micros.rem_euclid(DAY));
-        // 400 years have 146,097 days. The estimate is never too small.
-        let mut year = ((days + EPOCH_DAYS) * 400).div_euclid(146_097) + 2;
-        while new_year(year) > days {
-            year -= 1;
-        }
-        let (mut month, mut day) = (1, days - new_year(year) + 1);
-        while day > month_days(year, month) {
-            day -= month_days(year, month);
-            month += 1;
-        }
-        Self { year, month, day, ..Self::clock(time) }
+        let date = EPOCH + SignedDuration::from_hours(24 * days.rem_euclid(CYCLE_DAYS));
+        let year = i64::from(date.year()) + 400 * days.div_euclid(CYCLE_DAYS);
+        Self { year, month: date.month().into(), day: date.day().into(), ..Self::clock(time) }
     }
 
     /// Returns the parts of a duration that is not negative. Its hours may exceed 23.
@@ -71,16 +68,12 @@ impl Civil {
             && (1..=month_days(year, month)).contains(&day);
         let time = [(hour, 24), (minute, 60), (second, 60), (micro, SECOND)];
         (date && time.iter().all(|(part, end)| (0..*end).contains(part))).then(|| {
-            (new_year(year) + self.day_of_year() - 1) * DAY
-                + hour * HOUR
-                + minute * MINUTE
-                + second * SECOND
-                + micro
+            (first_of(year, month) + day - 1) * DAY + hour * HOUR + minute * MINUTE + second * SECOND + micro
         })
     }
 
     pub(crate) fn day_of_year(self) -> i64 {
-        (1..self.month).map(|month| month_days(self.year, month)).sum::<i64>() + self.day
+        first_of(self.year, self.month) - new_year(self.year) + self.day
     }
 
     pub(crate) fn write_date(self, out: &mut Vec<u8>) {
@@ -134,16 +127,18 @@ pub(crate) fn resolution(digits: u8) -> i64 {
 
 /// Returns the first of January, in days since 1970.
 pub(crate) fn new_year(year: i64) -> i64 {
-    let past = year - 1;
-    past * 365 + past.div_euclid(4) - past.div_euclid(100) + past.div_euclid(400) - EPOCH_DAYS
+    first_of(year, 1)
 }
 
+/// Returns the first day of a month, which is 1 to 12, in days since 1970.
+fn first_of(year: i64, month: i64) -> i64 {
+    let first = date(year.rem_euclid(400) as i16, month as i8, 1);
+    first.duration_since(EPOCH).as_hours() / 24 + CYCLE_DAYS * year.div_euclid(400)
+}
+
+/// Returns the length of a month, which is 1 to 12.
 pub(crate) fn month_days(year: i64, month: i64) -> i64 {
-    match month {
-        2 => new_year(year + 1) - new_year(year) - 337,
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
-    }
+    date(year.rem_euclid(400) as i16, month as i8, 1).days_in_month().into()
 }
 
 /// Returns 0 for a Monday and 6 for a Sunday.

@@ -22,6 +22,7 @@ mod shard_kind;
 mod task_state;
 mod text;
 mod time;
+mod time_text;
 mod units;
 
 pub use bucket::{BUCKETS, BucketId};
@@ -37,4 +38,5 @@ pub use shard_kind::{InvalidShardKind, ShardKind};
 pub use task_state::{TaskState, TaskStates};
 pub use text::cut;
 pub use time::{Duration, Millis, Time};
+pub use time_text::{InvalidDuration, InvalidTime, SubMillis};
 pub use units::{Index, Priority, Term};

@@ -7,8 +7,6 @@
 use std::fmt;
 use std::ops::{Add, Sub};
 
-const MS_PER_DAY: u64 = 86_400_000;
-
 /// A point in time: milliseconds since 1970-01-01T00:00:00Z.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Millis(pub u64);
@@ -81,38 +79,6 @@ impl Millis {
     pub fn since(self, earlier: Self) -> Duration {
         Duration(self.0.saturating_sub(earlier.0))
     }
-
-    /// Returns the time as RFC 3339 text in UTC, with milliseconds if they are not zero. Times after the year 9999
-    /// are shown as the last possible one.
-    #[must_use]
-    pub fn rfc3339(self) -> String {
-        let ms = self.min(Self::MAX_NAMEABLE).0;
-        let (year, month, day) = civil_from_days(ms / MS_PER_DAY);
-        let of_day = ms % MS_PER_DAY;
-        let (hour, minute, second) = (of_day / 3_600_000, of_day / 60_000 % 60, of_day / 1_000 % 60);
-        let fraction = match of_day % 1_000 {
-            0 => String::new(),
-            fraction => format!(".{fraction:03}"),
-        };
-        format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}{fraction}Z")
-    }
-}
-
-/// Returns year, month and day of the date that is `days` days after 1970-01-01. For the calculation, years begin
-/// in March, so that the leap day is the last day of a year.
-fn civil_from_days(days: u64) -> (u64, u64, u64) {
-    /// Number of days from March 1 of the year 0 to 1970-01-01.
-    const DAYS_BEFORE: u64 = 719_468;
-    /// Number of days in 400 years. After this time the calendar repeats.
-    const ERA: u64 = 146_097;
-    let days = days + DAYS_BEFORE;
-    let (era, of_era) = (days / ERA, days % ERA);
-    let year_of_era = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * shifted + 2) / 5 + 1;
-    let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
-    (year_of_era + era * 400 + u64::from(month <= 2), month, day)
 }
 
 impl Duration {
@@ -164,17 +130,5 @@ mod tests {
         assert_eq!(now.wall_at(Millis::NEVER), Millis::NEVER);
         assert_eq!(now.elapsed_at(Millis(0)), Millis(0));
         assert_eq!(Time::from(Millis(5)).ahead_ms(), 0);
-    }
-
-    #[test]
-    fn points_are_shown_in_utc_up_to_the_end_of_the_calendar() {
-        let shown = |ms| Millis(ms).rfc3339();
-        assert_eq!(shown(0), "1970-01-01T00:00:00Z");
-        assert_eq!(shown(951_782_399_999), "2000-02-28T23:59:59.999Z");
-        assert_eq!(shown(951_782_400_000), "2000-02-29T00:00:00Z");
-        assert_eq!(shown(1_709_164_800_001), "2024-02-29T00:00:00.001Z");
-        assert_eq!(shown(4_107_542_400_000), "2100-03-01T00:00:00Z", "no leap year");
-        assert_eq!(shown(Millis::MAX_NAMEABLE.0), "9999-12-31T23:59:59.999Z");
-        assert_eq!(shown(u64::MAX), shown(Millis::MAX_NAMEABLE.0));
     }
 }
