@@ -11,7 +11,7 @@ use std::fmt;
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use z4_types::Millis;
+use z4_types::{Millis, edit_distance};
 
 use crate::civil::{DAY_SECONDS, date_of};
 use crate::error::Error;
@@ -163,7 +163,7 @@ fn nearest(name: &str) -> Option<String> {
     let city = |name: &str| name.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
     let distance = |known: &str| {
         // A name with the same city always wins: people know their city, but not which continent the tables put it on.
-        if city(known) == city(&wanted) { 0 } else { letters_between(&known.to_ascii_lowercase(), &wanted) }
+        if city(known) == city(&wanted) { 0 } else { edit_distance(&known.to_ascii_lowercase(), &wanted) }
     };
     let allowed = if is_abbreviation(&wanted) { 0 } else { wanted.chars().count() / 4 + 1 };
     let (distance, near) = Zone::names().map(|known| (distance(known), known)).min()?;
@@ -185,22 +185,6 @@ fn fixed_offset(wanted: &str) -> Option<String> {
     }
     let hours: u32 = hours.parse().ok()?;
     Some(if hours == 0 { "UTC".to_owned() } else { format!("Etc/GMT{sign}{hours}") })
-}
-
-/// Returns how many letters must be added, removed or replaced to turn `a` into `b`.
-fn letters_between(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, from) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, to) in b.iter().enumerate() {
-            let replaced = diagonal + usize::from(from != *to);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::ops::Range;
 
-use z4_types::Kind;
+use z4_types::{Kind, edit_distance};
 
 /// How many characters of a long line an error message shows: before the error, and from the error on.
 const SHOWN: (usize, usize) = (60, 40);
@@ -105,28 +105,11 @@ impl std::error::Error for ParseError {}
 
 /// Returns "; did you mean …?" if one of `names` is similar to `typo`, and otherwise an empty text.
 pub(crate) fn did_you_mean(typo: &str, names: impl Iterator<Item = &'static str>) -> String {
-    let close = names.map(|name| (distance(&typo.to_lowercase(), name), name));
+    let close = names.map(|name| (edit_distance(&typo.to_lowercase(), name), name));
     match close.min_by_key(|(distance, _)| *distance) {
         Some((distance, name)) if distance <= typo.len().div_ceil(TYPO_PART) => {
             format!("; did you mean {name}?")
         }
         _ => String::new(),
     }
-}
-
-/// Returns how many letters must be added, removed or changed to turn `a` into `b` (Levenshtein distance).
-fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (at, letter) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = at + 1;
-        for (column, other) in b.iter().enumerate() {
-            let above = row[column + 1];
-            let changed = diagonal + usize::from(letter != *other);
-            row[column + 1] = changed.min(above + 1).min(row[column] + 1);
-            diagonal = above;
-        }
-    }
-    row[b.len()]
 }

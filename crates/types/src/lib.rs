@@ -36,7 +36,7 @@ pub use queue::{InvalidQueueName, QueueName};
 pub use reader::{Malformed, Reader, put_len, put_long_bytes, put_long_text, put_u32, put_u64, put_u128};
 pub use shard_kind::{InvalidShardKind, ShardKind};
 pub use task_state::{TaskState, TaskStates};
-pub use text::cut;
+pub use text::{cut, edit_distance, hex, unhex};
 pub use time::{Duration, Millis, Time};
 pub use time_text::{InvalidDuration, InvalidTime, SubMillis};
 pub use units::{Index, Priority, Term};

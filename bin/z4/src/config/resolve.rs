@@ -98,26 +98,9 @@ fn is_from_kubernetes(name: &str) -> bool {
 
 /// Returns the name that is most similar to `typo`, if one is similar enough.
 pub(crate) fn nearest(typo: &str, names: impl Iterator<Item = String>) -> Option<String> {
-    let close = names.map(|name| (distance(typo, &name), name));
+    let close = names.map(|name| (z4_types::edit_distance(typo, &name), name));
     let (distance, name) = close.min_by_key(|(distance, _)| *distance)?;
     (distance <= typo.len().div_ceil(TYPO_PART)).then_some(name)
-}
-
-/// Returns how many letters must be added, removed or changed to turn `a` into `b` (Levenshtein distance).
-fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (at, letter) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = at + 1;
-        for (column, other) in b.iter().enumerate() {
-            let above = row[column + 1];
-            let changed = diagonal + usize::from(letter != *other);
-            row[column + 1] = changed.min(above + 1).min(row[column] + 1);
-            diagonal = above;
-        }
-    }
-    row[b.len()]
 }
 
 impl Resolved {

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use sha1::Sha1;
 use sha2::{Digest, Sha256};
+use z4_types::unhex;
 
 /// How a client proves that it knows its password.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,10 +94,5 @@ impl Users {
 fn read_line(line: &str) -> Option<(&str, Digests)> {
     let (name, digests) = line.split_once(':')?;
     let (sha1, sha256) = digests.split_once(':')?;
-    Some((name, Digests { sha1: unhex(sha1)?, sha256: unhex(sha256)? }))
-}
-
-fn unhex<const N: usize>(text: &str) -> Option<[u8; N]> {
-    let bytes = (0..text.len()).step_by(2).map(|at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok());
-    bytes.collect::<Option<Vec<u8>>>()?.try_into().ok()
+    Some((name, Digests { sha1: unhex(sha1)?.try_into().ok()?, sha256: unhex(sha256)?.try_into().ok()? }))
 }

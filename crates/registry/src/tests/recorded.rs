@@ -3,7 +3,7 @@
 //! The files in `formats/` have one record in each line, in hexadecimal. Never change a line. If a type gets a new
 //! field, leave it empty in the values here, and add a new line that uses it.
 
-use z4_types::{BucketId, ClusterId, Index, Millis, ShardId, Term};
+use z4_types::{BucketId, ClusterId, Index, Millis, ShardId, Term, hex};
 
 use super::{LOCKS, address, host};
 use crate::{
@@ -58,8 +58,7 @@ fn check<T: PartialEq + std::fmt::Debug>(
     encode: fn(&T) -> Vec<u8>,
     decode: fn(&[u8]) -> Option<T>,
 ) {
-    let hex = |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    let lines: Vec<String> = values.iter().map(|value| hex(encode(value))).collect();
+    let lines: Vec<String> = values.iter().map(|value| hex(&encode(value))).collect();
     assert!(file.lines().eq(&lines), "these bytes are written now:\n{}", lines.join("\n"));
     for value in values {
         assert_eq!(decode(&encode(value)).as_ref(), Some(value));

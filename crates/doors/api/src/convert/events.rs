@@ -9,7 +9,7 @@ use z4_proto::{reason, v1};
 
 /// Formats a resume token as text.
 pub(crate) fn resume_token(token: &ResumeToken) -> String {
-    token.to_bytes().iter().map(|byte| format!("{byte:02x}")).collect()
+    z4_types::hex(&token.to_bytes())
 }
 
 /// Returns the event with which a request wants to start reading.
@@ -26,7 +26,7 @@ pub(crate) fn events_start(queue: &QueueName, token: &str, from: i32) -> Result<
         ("", _) => Ok(Start::Earliest),
         (_, v1::EventsFrom::Unspecified) => {
             let bad = |what: &str| Failure::invalid("resume_token", reason::RESUME_TOKEN_INVALID, what);
-            let bytes = unhex(token).ok_or_else(|| {
+            let bytes = z4_types::unhex(token).ok_or_else(|| {
                 bad("is damaged; pass it exactly as it came with the events, or start without a token")
             })?;
             let token = ResumeToken::from_bytes(&bytes).map_err(|invalid| bad(&invalid.problem))?;
@@ -44,14 +44,6 @@ pub(crate) fn events_start(queue: &QueueName, token: &str, from: i32) -> Result<
             "cannot be combined with a resume token; set only one of them",
         )),
     }
-}
-
-fn unhex(text: &str) -> Option<Vec<u8>> {
-    let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-    if !text.len().is_multiple_of(2) {
-        return None;
-    }
-    text.as_bytes().chunks_exact(2).map(|pair| Some(digit(pair[0])? << 4 | digit(pair[1])?)).collect()
 }
 
 /// Returns the filter for the event types, and perhaps the single task, that a request asks for.

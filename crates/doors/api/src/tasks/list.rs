@@ -21,6 +21,8 @@ use crate::convert::{millis, queue_name};
 use crate::filters::{self, Wanted};
 use crate::messages;
 
+pub(crate) use z4_types::{hex, unhex};
+
 /// How many tasks a page has if the caller does not say.
 const PAGE_DEFAULT: u32 = 100;
 
@@ -113,24 +115,6 @@ impl Query {
 /// recommends.
 pub(crate) fn page_size(asked: u32) -> u32 {
     if asked == 0 { PAGE_DEFAULT } else { asked.min(LIST_PAGE_MAX) }
-}
-
-/// Returns bytes as hexadecimal text, for tokens.
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes
-        .iter()
-        .flat_map(|byte| [byte >> 4, byte & 15])
-        .filter_map(|digit| char::from_digit(digit.into(), 16))
-        .collect()
-}
-
-/// Returns the bytes of hexadecimal text, or `None` if it is something else.
-pub(crate) fn unhex(text: &str) -> Option<Vec<u8>> {
-    let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-    if !text.len().is_multiple_of(2) {
-        return None;
-    }
-    text.as_bytes().chunks_exact(2).map(|pair| Some(digit(pair[0])? << 4 | digit(pair[1])?)).collect()
 }
 
 /// Returns the failure for a token that we have never returned.
