@@ -113,12 +113,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
 
 /// A shell with a server of its own, in which the examples of a page run. The fields are dropped in this order, so
 /// the shell ends first.
-struct Place {
+struct Sandbox {
     shell: Shell,
     _servers: Servers,
 }
 
-impl Place {
+impl Sandbox {
     fn new(programs: &Path) -> Result<Self> {
         let mut servers = Servers::new(&std::env::temp_dir(), 1, || Command::new(programs.join("z4")))?;
         let work = servers.folder().join("work");
@@ -134,7 +134,7 @@ fn page(path: &Path, programs: &Path, write: bool) -> Result<usize> {
     let text = fs::read_to_string(path)?;
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
     let examples = examples(&text);
-    let Place { shell, .. } = &mut Place::new(programs)?;
+    let Sandbox { shell, .. } = &mut Sandbox::new(programs)?;
     let mut printed = Vec::new();
     for example in &examples {
         let output = shell.run(&example.command, &example.answers())?;

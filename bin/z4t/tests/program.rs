@@ -115,9 +115,9 @@ impl Fake {
 }
 
 type Replies = Pin<Box<dyn Stream<Item = Result<v1::PullReply, Status>> + Send>>;
-type Answer<T> = Result<Response<T>, Status>;
+type Served<T> = Result<Response<T>, Status>;
 
-fn not_faked<T>() -> Answer<T> {
+fn not_faked<T>() -> Served<T> {
     Err(Status::unimplemented("not faked"))
 }
 
@@ -126,37 +126,37 @@ impl Tasks for Service {
     type PushStream = Pin<Box<dyn Stream<Item = Result<v1::PushReply, Status>> + Send>>;
     type PullStream = Replies;
 
-    async fn pull(&self, requests: Request<Streaming<v1::PullRequest>>) -> Answer<Replies> {
+    async fn pull(&self, requests: Request<Streaming<v1::PullRequest>>) -> Served<Replies> {
         let (replies, stream) = mpsc::channel(64);
         drop(self.pulls.send(Session { requests: requests.into_inner(), replies }));
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
     }
-    async fn settle(&self, request: Request<v1::SettleRequest>) -> Answer<v1::SettleResponse> {
+    async fn settle(&self, request: Request<v1::SettleRequest>) -> Served<v1::SettleResponse> {
         drop(self.settles.send(request.into_inner().settlements));
         Ok(Response::new(v1::SettleResponse::default()))
     }
-    async fn push(&self, _: Request<Streaming<v1::PushRequest>>) -> Answer<Self::PushStream> {
+    async fn push(&self, _: Request<Streaming<v1::PushRequest>>) -> Served<Self::PushStream> {
         not_faked()
     }
-    async fn create_task(&self, _: Request<v1::CreateTaskRequest>) -> Answer<v1::CreateTaskResponse> {
+    async fn create_task(&self, _: Request<v1::CreateTaskRequest>) -> Served<v1::CreateTaskResponse> {
         not_faked()
     }
     async fn batch_create_tasks(
         &self,
         _: Request<v1::BatchCreateTasksRequest>,
-    ) -> Answer<v1::BatchCreateTasksResponse> {
+    ) -> Served<v1::BatchCreateTasksResponse> {
         not_faked()
     }
-    async fn lease_tasks(&self, _: Request<v1::LeaseTasksRequest>) -> Answer<v1::LeaseTasksResponse> {
+    async fn lease_tasks(&self, _: Request<v1::LeaseTasksRequest>) -> Served<v1::LeaseTasksResponse> {
         not_faked()
     }
-    async fn get_task(&self, request: Request<v1::GetTaskRequest>) -> Answer<v1::GetTaskResponse> {
+    async fn get_task(&self, request: Request<v1::GetTaskRequest>) -> Served<v1::GetTaskResponse> {
         let v1::GetTaskRequest { id, stale, .. } = request.into_inner();
         let task = Some(v1::Task { id, ..Default::default() });
         Ok(Response::new(v1::GetTaskResponse { task, freshness: freshness(stale), ..Default::default() }))
     }
     /// Returns two pages with one task each.
-    async fn list_tasks(&self, request: Request<v1::ListTasksRequest>) -> Answer<v1::ListTasksResponse> {
+    async fn list_tasks(&self, request: Request<v1::ListTasksRequest>) -> Served<v1::ListTasksResponse> {
         let request = request.into_inner();
         let last = !request.page_token.is_empty();
         let task = v1::Task { id: TaskId(1 + u128::from(last)).to_string(), ..Default::default() };
@@ -167,28 +167,28 @@ impl Tasks for Service {
             ..Default::default()
         }))
     }
-    async fn cancel_tasks(&self, _: Request<v1::CancelTasksRequest>) -> Answer<v1::CancelTasksResponse> {
+    async fn cancel_tasks(&self, _: Request<v1::CancelTasksRequest>) -> Served<v1::CancelTasksResponse> {
         not_faked()
     }
-    async fn update_task(&self, _: Request<v1::UpdateTaskRequest>) -> Answer<v1::UpdateTaskResponse> {
+    async fn update_task(&self, _: Request<v1::UpdateTaskRequest>) -> Served<v1::UpdateTaskResponse> {
         not_faked()
     }
-    async fn update_tasks(&self, _: Request<v1::UpdateTasksRequest>) -> Answer<v1::UpdateTasksResponse> {
+    async fn update_tasks(&self, _: Request<v1::UpdateTasksRequest>) -> Served<v1::UpdateTasksResponse> {
         not_faked()
     }
-    async fn run_tasks(&self, _: Request<v1::RunTasksRequest>) -> Answer<v1::RunTasksResponse> {
+    async fn run_tasks(&self, _: Request<v1::RunTasksRequest>) -> Served<v1::RunTasksResponse> {
         not_faked()
     }
-    async fn redrive_tasks(&self, _: Request<v1::RedriveTasksRequest>) -> Answer<v1::RedriveTasksResponse> {
+    async fn redrive_tasks(&self, _: Request<v1::RedriveTasksRequest>) -> Served<v1::RedriveTasksResponse> {
         not_faked()
     }
-    async fn explain_task(&self, _: Request<v1::ExplainTaskRequest>) -> Answer<v1::ExplainTaskResponse> {
+    async fn explain_task(&self, _: Request<v1::ExplainTaskRequest>) -> Served<v1::ExplainTaskResponse> {
         not_faked()
     }
-    async fn list_queues(&self, _: Request<v1::ListQueuesRequest>) -> Answer<v1::ListQueuesResponse> {
+    async fn list_queues(&self, _: Request<v1::ListQueuesRequest>) -> Served<v1::ListQueuesResponse> {
         not_faked()
     }
-    async fn get_queue(&self, _: Request<v1::GetQueueRequest>) -> Answer<v1::GetQueueResponse> {
+    async fn get_queue(&self, _: Request<v1::GetQueueRequest>) -> Served<v1::GetQueueResponse> {
         not_faked()
     }
 }

@@ -66,18 +66,18 @@ pub(crate) enum About<'a> {
 /// A part of the data whose leader we remember. Queues are divided into buckets, and all queues and tasks of a
 /// bucket have the same leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-enum Place {
+enum LeaderKey {
     Bucket(BucketId),
     Shard(ShardId),
 }
 
 impl About<'_> {
-    fn place(self) -> Option<Place> {
+    fn place(self) -> Option<LeaderKey> {
         match self {
             Self::Nothing => None,
-            Self::Queue(queue) => Some(Place::Bucket(BucketId::of_name(queue))),
-            Self::Task(id) => Some(Place::Bucket(id.bucket())),
-            Self::Shard(shard) => Some(Place::Shard(shard)),
+            Self::Queue(queue) => Some(LeaderKey::Bucket(BucketId::of_name(queue))),
+            Self::Task(id) => Some(LeaderKey::Bucket(id.bucket())),
+            Self::Shard(shard) => Some(LeaderKey::Shard(shard)),
         }
     }
 }
@@ -87,7 +87,7 @@ struct State {
     list: Vec<Address>,
     current: usize,
     /// The address of the leader for each place, as far as we know it.
-    leaders: HashMap<Place, String>,
+    leaders: HashMap<LeaderKey, String>,
     /// When to ask the cluster for its hosts again.
     look_at: Instant,
 }

@@ -7,7 +7,7 @@ use crate::pair::{LeaseId, Pair, Revision};
 
 /// The answer to a command or a question.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer {
+pub struct KvAnswer {
     /// The revision that a change has created. For a read, the newest revision of the store, even if an older one
     /// was read.
     pub revision: Revision,
@@ -45,7 +45,7 @@ pub enum Body {
         succeeded: bool,
         /// The answers of the operations that ran, in their order. A read before the first change has the previous
         /// revision.
-        answers: Vec<Answer>,
+        answers: Vec<KvAnswer>,
     },
     /// The command was executed and has no further result, such as a compaction.
     Done,

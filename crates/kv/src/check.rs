@@ -113,13 +113,13 @@ impl<'t> Written<'t> {
 
 /// A position between keys: before this key or, with `true`, directly after it. None stands for the end, after all
 /// keys.
-type Place<'t> = Option<(&'t [u8], bool)>;
+type Boundary<'t> = Option<(&'t [u8], bool)>;
 
 /// Ranges of keys, with the start and end of each. Invariant: they do not overlap or touch.
 #[derive(Default)]
-struct Deleted<'t>(BTreeMap<&'t [u8], Place<'t>>);
+struct Deleted<'t>(BTreeMap<&'t [u8], Boundary<'t>>);
 
-fn is_before(a: Place<'_>, b: Place<'_>) -> bool {
+fn is_before(a: Boundary<'_>, b: Boundary<'_>) -> bool {
     a.is_some_and(|a| b.is_none_or(|b| a < b))
 }
 
@@ -139,7 +139,7 @@ impl<'t> Deleted<'t> {
         other.0.into_iter().for_each(|(from, end)| self.add_span(from, end));
     }
 
-    fn add_span(&mut self, mut from: &'t [u8], mut end: Place<'t>) {
+    fn add_span(&mut self, mut from: &'t [u8], mut end: Boundary<'t>) {
         // Merges the new range with all ranges that it overlaps.
         while let Some((other, other_end)) = self.last_until(end)
             && !is_before(other_end, Some((from, false)))
@@ -152,7 +152,7 @@ impl<'t> Deleted<'t> {
     }
 
     /// Returns the last range that begins at or before a place.
-    fn last_until(&self, place: Place<'t>) -> Option<(&'t [u8], Place<'t>)> {
+    fn last_until(&self, place: Boundary<'t>) -> Option<(&'t [u8], Boundary<'t>)> {
         let range = match place {
             Some((key, _)) => self.0.range(..=key).next_back(),
             None => self.0.last_key_value(),

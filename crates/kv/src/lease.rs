@@ -19,7 +19,7 @@ use z4_machine::{Fault, Lead, Millis, Read, Time};
 use z4_types::Duration;
 
 use crate::Error;
-use crate::answer::{Answer, Body};
+use crate::answer::{Body, KvAnswer};
 use crate::budget::{Budget, PAIR_BYTES};
 use crate::machine::{State, read_lease};
 use crate::pair::LeaseId;
@@ -153,7 +153,7 @@ pub(crate) fn look(
     now: Time,
     id: LeaseId,
     with_keys: bool,
-) -> Result<Result<Answer, Error>, Fault> {
+) -> Result<Result<KvAnswer, Error>, Fault> {
     let (mut keys, mut budget) = (Vec::new(), Budget::default());
     let (left_seconds, seconds) = match read_lease(rows, id)? {
         None => (-1, 0),
@@ -169,15 +169,15 @@ pub(crate) fn look(
     if budget.is_exceeded() {
         return Ok(Err(Error::AnswerTooLarge));
     }
-    Ok(Ok(Answer { revision: meta.revision, body: Body::LeaseState { id, left_seconds, seconds, keys } }))
+    Ok(Ok(KvAnswer { revision: meta.revision, body: Body::LeaseState { id, left_seconds, seconds, keys } }))
 }
 
 /// Returns all leases.
-pub(crate) fn all(rows: &dyn Read, meta: &Meta) -> Result<Answer, Fault> {
+pub(crate) fn all(rows: &dyn Read, meta: &Meta) -> Result<KvAnswer, Fault> {
     let mut leases = Vec::new();
     scan(rows, &[LEASE_END], &[LEASE_END + 1], |row, _| {
         leases.push(read_end(row)?.1);
         Ok(true)
     })?;
-    Ok(Answer { revision: meta.revision, body: Body::Leases(leases) })
+    Ok(KvAnswer { revision: meta.revision, body: Body::Leases(leases) })
 }

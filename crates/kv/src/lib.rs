@@ -69,7 +69,7 @@ mod txn;
 mod watch;
 mod write;
 
-pub use answer::{Answer, Body, Status};
+pub use answer::{Body, KvAnswer, Status};
 pub use codec::{Malformed, decode_answer, encode_answer};
 pub use error::Error;
 pub use event::{Event, Events, LIVE_BYTES_MAX};

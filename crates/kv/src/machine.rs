@@ -6,7 +6,7 @@ use bytes::Bytes;
 use z4_machine::{Alarm, Apply, At, Fault, Lead, LongQuery, Millis, Outcome, Read, Store, Time};
 use z4_types::{Duration, PlantedBug};
 
-use crate::answer::{Answer, Body, Status};
+use crate::answer::{Body, KvAnswer, Status};
 use crate::budget::Budget;
 use crate::codec::encode_answer;
 use crate::compact::first_mark;
@@ -138,21 +138,21 @@ fn answer(rows: &dyn Read, meta: &Meta, now: Time, question: &Bytes) -> Result<B
         Question::History { from, changes_max, ranges } => {
             let changes_max = usize::try_from(changes_max).unwrap_or(usize::MAX);
             let history = history::read(rows, meta, from, changes_max, &ranges)?;
-            Ok(Answer { revision: meta.revision, body: Body::History(history) })
+            Ok(KvAnswer { revision: meta.revision, body: Body::History(history) })
         }
         Question::Hash { revision } => range::hash(rows, meta, revision)?,
     };
     Ok(encode_answer(&answer))
 }
 
-fn status(meta: &Meta) -> Answer {
+fn status(meta: &Meta) -> KvAnswer {
     let Meta { revision, compacted, swept, .. } = *meta;
     let status = Status { revision, compacted, sweeping: swept < compacted };
-    Answer { revision, body: Body::Status(status) }
+    KvAnswer { revision, body: Body::Status(status) }
 }
 
 /// The answer to a command, and the encoded events of each revision that it has created.
-type Done = (Result<Answer, Error>, Vec<Bytes>);
+type Done = (Result<KvAnswer, Error>, Vec<Bytes>);
 
 /// Runs a command that has passed its checks.
 fn run(write: &mut Write<'_>, command: &Command) -> Result<Done, Fault> {
@@ -172,7 +172,7 @@ fn run(write: &mut Write<'_>, command: &Command) -> Result<Done, Fault> {
         Command::Revoke { id } => write.revoke((*id).into())?,
         Command::EndLeases => {
             let events = write.end_leases()?;
-            let answer = Answer { revision: write.revision(), body: Body::Done };
+            let answer = KvAnswer { revision: write.revision(), body: Body::Done };
             return Ok((Ok(answer), events));
         }
         Command::Sweep => {
@@ -188,7 +188,7 @@ fn run(write: &mut Write<'_>, command: &Command) -> Result<Done, Fault> {
     let too_large = if events.is_some() { Error::DoneWithoutAnswer } else { Error::AnswerTooLarge };
     let body = if write.budget.is_exceeded() { Err(too_large) } else { body };
     let revision = write.revision();
-    Ok((body.map(|body| Answer { revision, body }), events.into_iter().collect()))
+    Ok((body.map(|body| KvAnswer { revision, body }), events.into_iter().collect()))
 }
 
 impl Write<'_> {

@@ -35,7 +35,7 @@ const STEPS_MAX: usize = if cfg!(test) { 2 } else { 10 };
 pub(crate) type VisitPair<'v> = dyn FnMut(&[u8], &Version<'_>) -> Result<bool, Fault> + 'v;
 
 /// A key, and its encoded version.
-type Found = (Vec<u8>, Vec<u8>);
+type EncodedPair = (Vec<u8>, Vec<u8>);
 
 /// Visits the pairs that existed at `revision`, in the order of their keys.
 pub(crate) fn visit(
@@ -107,7 +107,7 @@ fn current(
     from: &[u8],
     to: &[u8],
     revision: Revision,
-    found: &mut Vec<Found>,
+    found: &mut Vec<EncodedPair>,
 ) -> Result<Vec<u8>, Fault> {
     let (mut end, mut visited) = (to.to_vec(), 0);
     scan(rows, from, to, |row, value| {
@@ -130,7 +130,7 @@ fn anchors(
     from: &[u8],
     mut end: Vec<u8>,
     revision: Revision,
-    found: &mut Vec<Found>,
+    found: &mut Vec<EncodedPair>,
 ) -> Result<Vec<u8>, Fault> {
     let is_last = end == [rows::PRESENT + 1];
     let to = if is_last { vec![rows::ANCHOR + 1] } else { rows::anchors_from(&end[1..]) };

@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use z4_machine::{Fault, Read};
 
 use crate::Error;
-use crate::answer::{Answer, Body};
+use crate::answer::{Body, KvAnswer};
 use crate::budget::{ANSWER_BYTES_MAX, Budget, cost};
 use crate::pair::{Pair, Revision};
 use crate::past::{self, VisitPair};
@@ -26,7 +26,7 @@ const PART_BYTES: usize = if cfg!(test) { 200 } else { 2 << 20 };
 ///
 /// # Errors
 /// If storage fails or rows cannot be understood.
-pub fn range(rows: &dyn Read, request: &Range) -> Result<Result<Answer, Error>, Fault> {
+pub fn range(rows: &dyn Read, request: &Range) -> Result<Result<KvAnswer, Error>, Fault> {
     read(rows, &Meta::read(rows)?, request, &mut Budget::default())
 }
 
@@ -35,7 +35,7 @@ pub(crate) fn read(
     meta: &Meta,
     request: &Range,
     budget: &mut Budget,
-) -> Result<Result<Answer, Error>, Fault> {
+) -> Result<Result<KvAnswer, Error>, Fault> {
     if let Err(error) = request.range.check() {
         return Ok(Err(error));
     }
@@ -46,7 +46,7 @@ pub(crate) fn read(
             if budget.is_exceeded() {
                 Err(Error::AnswerTooLarge)
             } else {
-                Ok(Answer { revision: meta.revision, body })
+                Ok(KvAnswer { revision: meta.revision, body })
             }
         }
     })
@@ -60,7 +60,7 @@ pub(crate) fn part(
     meta: &Meta,
     request: &Range,
     after: Option<&Pair>,
-) -> Result<Result<Answer, Error>, Fault> {
+) -> Result<Result<KvAnswer, Error>, Fault> {
     let revision = match request.range.check().and_then(|()| revision_of(meta, request.revision)) {
         Ok(revision) => revision,
         Err(error) => return Ok(Err(error)),
@@ -72,11 +72,11 @@ pub(crate) fn part(
     // The pair that exceeds the budget is kept, and the page says that there are more.
     let mut budget = Budget::default();
     budget.spend(ANSWER_BYTES_MAX - PART_BYTES);
-    Ok(Ok(Answer { revision: meta.revision, body: find(rows, &rest, revision, after, &mut budget)? }))
+    Ok(Ok(KvAnswer { revision: meta.revision, body: find(rows, &rest, revision, after, &mut budget)? }))
 }
 
 /// Returns a hash of all pairs at a revision. It is the same on every replica, even if one of them has compacted more.
-pub(crate) fn hash(rows: &dyn Read, meta: &Meta, revision: i64) -> Result<Result<Answer, Error>, Fault> {
+pub(crate) fn hash(rows: &dyn Read, meta: &Meta, revision: i64) -> Result<Result<KvAnswer, Error>, Fault> {
     let old = match revision_of(meta, revision) {
         Ok(old) => old,
         Err(error) => return Ok(Err(error)),
@@ -91,7 +91,7 @@ pub(crate) fn hash(rows: &dyn Read, meta: &Meta, revision: i64) -> Result<Result
     })?;
     // A value in its own row never changes, so the revision stands for it.
     let hash = u32::try_from(hash >> 32).expect("the upper half of the bits");
-    Ok(Ok(Answer {
+    Ok(Ok(KvAnswer {
         revision: meta.revision,
         body: Body::Hash { hash, revision: old.unwrap_or(meta.revision), compacted: meta.compacted },
     }))

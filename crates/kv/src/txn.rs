@@ -11,7 +11,7 @@ use z4_machine::{Fault, Read};
 use z4_types::PlantedBug;
 
 use crate::Error;
-use crate::answer::{Answer, Body};
+use crate::answer::{Body, KvAnswer};
 use crate::budget::Budget;
 use crate::machine::read_lease;
 use crate::range::{self, visit};
@@ -37,7 +37,7 @@ pub(crate) fn run(write: &mut Write<'_>, txn: &Txn) -> Result<Result<Body, Error
 }
 
 /// Runs a transaction that only reads.
-pub(crate) fn read(rows: &dyn Read, meta: &Meta, txn: &Txn) -> Result<Result<Answer, Error>, Fault> {
+pub(crate) fn read(rows: &dyn Read, meta: &Meta, txn: &Txn) -> Result<Result<KvAnswer, Error>, Fault> {
     if let Err(error) = txn.check() {
         return Ok(Err(error));
     }
@@ -49,7 +49,7 @@ pub(crate) fn read(rows: &dyn Read, meta: &Meta, txn: &Txn) -> Result<Result<Ans
         return Ok(Err(error));
     }
     let body = read_chosen(rows, meta, &chosen, &mut Budget::default())?;
-    Ok(body.map(|body| Answer { revision: meta.revision, body }))
+    Ok(body.map(|body| KvAnswer { revision: meta.revision, body }))
 }
 
 fn choose<'t>(rows: &dyn Read, txn: &'t Txn) -> Result<Chosen<'t>, Fault> {
@@ -186,7 +186,7 @@ fn run_chosen(write: &mut Write<'_>, chosen: &Chosen<'_>) -> Result<Result<Body,
                 }
             }
         };
-        answers.push(Answer { revision: write.revision(), body });
+        answers.push(KvAnswer { revision: write.revision(), body });
     }
     Ok(Ok(Body::Txn { succeeded: chosen.succeeded, answers }))
 }
@@ -205,7 +205,7 @@ fn read_chosen(
             _ => unreachable!("it only reads"),
         };
         match body {
-            Ok(body) => answers.push(Answer { revision: meta.revision, body }),
+            Ok(body) => answers.push(KvAnswer { revision: meta.revision, body }),
             Err(error) => return Ok(Err(error)),
         }
     }

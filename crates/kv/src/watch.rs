@@ -115,11 +115,11 @@ struct Watcher {
     watch: Watch,
     /// The next revision whose events the watcher needs.
     next: Revision,
-    place: Place,
+    state: WatcherState,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum WatcherState {
     /// The watcher gets new events as they happen.
     Live,
     /// The watcher has missed events, and must read them from the history.
@@ -128,7 +128,7 @@ enum Place {
     Reading,
 }
 
-impl Place {
+impl WatcherState {
     /// Returns whether a watcher that needs the events from `next` on has missed some. All events up to `notified`
     /// were sent already.
     fn at(next: Revision, notified: Revision) -> Self {
@@ -138,7 +138,7 @@ impl Place {
 
 impl Watcher {
     fn is_live(&self) -> bool {
-        self.place == Place::Live
+        self.state == WatcherState::Live
     }
 
     fn wants(&self, event: &Event) -> bool {
@@ -196,7 +196,7 @@ impl Watchers {
             0 => self.notified.next(),
             start => Revision(start),
         };
-        self.watchers.insert(id, Watcher { watch, next, place: Place::at(next, self.notified) });
+        self.watchers.insert(id, Watcher { watch, next, state: WatcherState::at(next, self.notified) });
         Notice { id, revision: self.notified, kind: NoticeKind::Created }
     }
 
@@ -220,7 +220,7 @@ impl Watchers {
     pub fn missing(&mut self, changes_max: u64) -> Option<Question> {
         let (mut from, mut ranges) = (None, Vec::new());
         for watcher in self.watchers.values_mut().filter(|watcher| !watcher.is_live()) {
-            watcher.place = Place::Reading;
+            watcher.state = WatcherState::Reading;
             from = Some(from.map_or(watcher.next, |from: Revision| from.min(watcher.next)));
             ranges.push(watcher.watch.range.clone());
         }
@@ -260,7 +260,7 @@ impl Watchers {
             if PlantedBug::WatchEventLost.is_on() {
                 watcher.next = watcher.next.next();
             }
-            watcher.place = Place::Behind;
+            watcher.state = WatcherState::Behind;
         }
     }
 
@@ -270,7 +270,7 @@ impl Watchers {
         self.watchers.retain(|id, watcher| {
             let quiet = history.quiet.iter().find(|quiet| quiet.range == watcher.watch.range);
             if let Some(quiet) =
-                quiet.filter(|quiet| watcher.place == Place::Reading && quiet.since <= watcher.next)
+                quiet.filter(|quiet| watcher.state == WatcherState::Reading && quiet.since <= watcher.next)
             {
                 let written = quiet.written.iter().filter(|pair| pair.modified >= watcher.next).cloned();
                 let written: Vec<Event> =
@@ -283,14 +283,16 @@ impl Watchers {
                 }));
                 watcher.next = watcher.next.max(history.oldest);
             }
-            let is_too_late = watcher.place == Place::Reading && watcher.next < history.oldest;
+            let is_too_late = watcher.state == WatcherState::Reading && watcher.next < history.oldest;
             if is_too_late {
                 let kind = NoticeKind::Compacted(history.oldest);
                 notices.push(Notice { id: *id, revision: Revision(0), kind });
             }
             !is_too_late
         });
-        for (id, watcher) in self.watchers.iter_mut().filter(|(_, watcher)| watcher.place == Place::Reading) {
+        for (id, watcher) in
+            self.watchers.iter_mut().filter(|(_, watcher)| watcher.state == WatcherState::Reading)
+        {
             let missed = history.events.iter().filter(|events| events.revision >= watcher.next);
             let events: Vec<Event> = missed
                 .flat_map(|events| watcher.pick(events.events.as_deref().unwrap_or_default()))
@@ -303,7 +305,7 @@ impl Watchers {
                 });
             }
             watcher.next = watcher.next.max(history.next);
-            watcher.place = Place::at(watcher.next, self.notified);
+            watcher.state = WatcherState::at(watcher.next, self.notified);
         }
         notices
     }

@@ -47,7 +47,7 @@ pub use machine::{Admission, Applied, Read, Refuse, Refused, StateMachine};
 pub use metrics::{Histogram, Metrics};
 pub use replica::{Members, Replica, ReplicaConfig, ReplicaStatus};
 pub use replicated::{
-    Answer, Answers, Commands, Feed, Logged, MachineRows, Mode, News, Place, Proposal, Replicated,
+    Answer, Answers, Commands, Feed, FeedCursor, Logged, MachineRows, Mode, News, Proposal, Replicated,
     Unanswered, Unasked, machine_key, pack, unpack,
 };
 pub use room::{Disks, Fullness, Holding, Reserve, Room};

@@ -47,7 +47,7 @@ use questions::{CALL_OVERHEAD, Questions, WAITING_BYTES_MAX};
 pub use batch::{pack, unpack};
 pub use entry::{Commands, Logged};
 pub(crate) use executor::{Executed, Executor};
-pub use feed::{Feed, News, Place};
+pub use feed::{Feed, FeedCursor, News};
 pub use questions::{Answers, Unasked};
 pub use rows::{MachineRows, machine_key};
 

@@ -24,7 +24,7 @@ use z4_types::{BUCKETS, BucketId, BucketSet, ShardId};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Buckets {
     /// Invariant: has a place for every bucket, or none because the host has not joined a cluster.
-    pub(crate) places: Arc<Vec<Place>>,
+    pub(crate) places: Arc<Vec<Assignment>>,
     /// How many moves have finished.
     pub(crate) finished: u64,
     /// The running move. Invariant: its number is `finished + 1`.
@@ -36,7 +36,7 @@ pub struct Buckets {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct Assignment {
     pub(crate) holder: ShardId,
     pub(crate) wanted: ShardId,
     /// The number of the move that has brought the bucket to its holder, or 0.
@@ -99,7 +99,7 @@ impl Buckets {
     pub(crate) fn spread(shards: &[ShardId]) -> Self {
         let place = |bucket: BucketId| {
             let holder = shards[usize::from(bucket.number()) * shards.len() / usize::from(BUCKETS)];
-            Place { holder, wanted: holder, since: 0 }
+            Assignment { holder, wanted: holder, since: 0 }
         };
         Self { places: Arc::new(BucketId::all().map(place).collect()), ..Self::default() }
     }
@@ -237,15 +237,15 @@ impl Buckets {
         self.retiring.insert(shard);
     }
 
-    pub(crate) fn place_mut(&mut self, bucket: BucketId) -> &mut Place {
+    pub(crate) fn place_mut(&mut self, bucket: BucketId) -> &mut Assignment {
         &mut Arc::make_mut(&mut self.places)[usize::from(bucket.number())]
     }
 
-    fn place(&self, bucket: BucketId) -> Option<&Place> {
+    fn place(&self, bucket: BucketId) -> Option<&Assignment> {
         self.places.get(usize::from(bucket.number()))
     }
 
-    fn matching(&self, matches: impl Fn(&Place) -> bool) -> impl Iterator<Item = BucketId> {
+    fn matching(&self, matches: impl Fn(&Assignment) -> bool) -> impl Iterator<Item = BucketId> {
         BucketId::all()
             .zip(self.places.iter())
             .filter(move |(_, place)| matches(place))

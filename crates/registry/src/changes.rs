@@ -38,14 +38,14 @@ pub struct Change {
 }
 
 /// Kinds and texts of changes.
-type Found = Vec<(&'static str, String)>;
+type Descriptions = Vec<(&'static str, String)>;
 
 impl Registry {
     /// Returns the changes that one command has made to `before`, at the wall time `time`.
     #[must_use]
     pub fn changes_since(&self, before: &Self, time: Millis) -> Vec<Change> {
         let mut changes = Vec::new();
-        let mut add = |host: Option<&HostId>, shard: Option<ShardId>, found: Found| {
+        let mut add = |host: Option<&HostId>, shard: Option<ShardId>, found: Descriptions| {
             for (kind, mut text) in found {
                 text.truncate(cut(&text, CHANGE_TEXT_BYTES_MAX).len());
                 let sequence = before.sequence + changes.len() as u64 + 1;
@@ -74,8 +74,8 @@ impl Registry {
         changes
     }
 
-    fn of_cluster(&self, old: &Self) -> Found {
-        let mut found = Found::new();
+    fn of_cluster(&self, old: &Self) -> Descriptions {
+        let mut found = Descriptions::new();
         if self.replication != old.replication {
             found.push(("replication-set", format!("shards have {} voters by default", self.replication)));
         }
@@ -104,12 +104,12 @@ impl Registry {
         found
     }
 
-    fn of_host(&self, old: Option<&Host>, new: &Host) -> Found {
+    fn of_host(&self, old: Option<&Host>, new: &Host) -> Descriptions {
         let (id, address) = (&new.id, &new.address);
         let Some(old) = old.filter(|old| old.is_member() || !new.is_member()) else {
             return vec![("host-added", format!("host {id} at {address} was added"))];
         };
-        let mut found = Found::new();
+        let mut found = Descriptions::new();
         if new.status != old.status {
             found.push(("host-status", format!("host {id} is {}", new.status)));
         }
@@ -141,14 +141,14 @@ impl Registry {
     }
 }
 
-fn of_shard(old: Option<&Shard>, new: &Shard) -> Found {
+fn of_shard(old: Option<&Shard>, new: &Shard) -> Descriptions {
     let Some(old) = old else {
         return vec![(
             "shard-created",
             format!("{new} of kind {} was created; placement: {}", new.kind, new.rules()),
         )];
     };
-    let mut found = Found::new();
+    let mut found = Descriptions::new();
     if (&new.placement, &new.adjusted) != (&old.placement, &old.adjusted) {
         found.push(("shard-updated", format!("{new} has a new placement: {}", new.rules())));
     }
@@ -163,10 +163,10 @@ fn of_shard(old: Option<&Shard>, new: &Shard) -> Found {
     found
 }
 
-fn of_replica(shard: &Shard, old: Option<&Replica>, new: &Replica) -> Found {
+fn of_replica(shard: &Shard, old: Option<&Replica>, new: &Replica) -> Descriptions {
     let say = |kind, what: &str| (kind, about(shard, new, what));
     let Some(old) = old else { return vec![say("replica-added", &format!("was added as a {}", new.role))] };
-    let mut found = Found::new();
+    let mut found = Descriptions::new();
     if (new.role, &new.group) != (old.role, &old.group) {
         found.push(match new.role {
             Role::Leaving => say("replica-leaving", "is leaving"),

@@ -21,7 +21,7 @@ use z4_types::{BUCKETS, BucketSet, ClusterId, HostId, Index, Millis, ShardId, Sh
 pub use protobuf::Malformed;
 use protobuf::{Field, Message, Value, Wire, enums, messages, one_of, values, wrappers};
 
-use crate::buckets::{BucketCommand, Buckets, Move, Place};
+use crate::buckets::{Assignment, BucketCommand, Buckets, Move};
 use crate::changes::Change;
 use crate::command::Command;
 use crate::host::{Host, HostStatus, Liveness};
@@ -55,7 +55,7 @@ messages! {
     Policies { 1 version, 2 list }
     Invitation { 1 address, 2 learner }
     Buckets { 1 places, 2 finished, 3 current, 4 retiring, 5 parents }
-    Place { 1 holder, 2 wanted, 3 since }
+    Assignment { 1 holder, 2 wanted, 3 since }
     Move { 1 number, 2 from, 3 to, 4 buckets }
     VoterMove { 1 shard, 2 from, 3 to }
     Change { 1 sequence, 2 time, 3 kind, 4 host, 5 shard, 6 text }
@@ -242,14 +242,14 @@ impl Field for Option<Tags> {
 }
 
 /// The table of buckets is written as runs of equal neighbours: how many, and their common value.
-impl Field for Arc<Vec<Place>> {
+impl Field for Arc<Vec<Assignment>> {
     fn write(&self, number: u32, out: &mut Vec<u8>) {
         let runs: Vec<_> = self.chunk_by(|a, b| a == b).map(|run| (run.len() as u32, run[0])).collect();
         runs.write(number, out);
     }
 
     fn read(number: u32, message: &Message<'_>) -> Result<Self, Malformed> {
-        let runs: Vec<(u32, Place)> = message.repeated(number)?;
+        let runs: Vec<(u32, Assignment)> = message.repeated(number)?;
         if ![0, u64::from(BUCKETS)].contains(&runs.iter().map(|run| u64::from(run.0)).sum()) {
             return Err(Malformed("the table of buckets has the wrong length"));
         }

@@ -35,7 +35,7 @@ use crate::bucket::Bucket;
 use crate::codec::{Item, Malformed, Reader, on_failure_byte, read_on_failure};
 use crate::command::OnFailure;
 use crate::event::{EventKind, Facts};
-use crate::index::Found;
+use crate::index::FoundTask;
 use crate::link::{Standing, Standings};
 use crate::outcome::Refusal;
 use crate::queue::decrease;
@@ -342,7 +342,7 @@ impl Bucket {
         state.is_dated &= due == state.next_try;
         (state.phase, state.next_try) = (TaskState::Waiting, due);
         self.write_state(store, id, Some(&found.state), &state, texts.as_texts());
-        self.schedule(store, id, &Found { state, has_state: true })?;
+        self.schedule(store, id, &FoundTask { state, has_state: true })?;
         self.emit(store, state.queue, id, EventKind::Updated, || Facts::placed(&state, None))
     }
 }

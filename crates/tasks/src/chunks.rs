@@ -66,7 +66,7 @@ pub(crate) struct GroupLine {
 /// Identifies a stored row of waiting tasks. These tasks have the same group and priority, are due at the same
 /// time, and their ids are in the same chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct ChunkKey {
     line: GroupLine,
     /// When the tasks of the row are due, in milliseconds since 1970.
     at: u64,
@@ -98,7 +98,7 @@ enum Origin {
 #[derive(Debug)]
 pub(crate) struct Chunks {
     /// The changed rows. Invariant: empty between log entries.
-    open: CachedMap<Place, Chunk>,
+    open: CachedMap<ChunkKey, Chunk>,
     /// Task ids contain a creation time and a counter. Before the current log entry, storage never had a row for
     /// ids with this time and counter, or with later ones. So it need not be searched for such rows.
     unused_from: (Millis, u64),
@@ -205,7 +205,7 @@ pub(crate) fn is_same(one: Point, other: Point) -> bool {
     (one.0, split(one.1).0) == (other.0, split(other.1).0)
 }
 
-impl Place {
+impl ChunkKey {
     fn of(line: GroupLine, (at, id): Point) -> Self {
         Self { line, at, first: split(id).0 }
     }
@@ -249,7 +249,7 @@ impl Chunks {
 
     /// Returns a row of waiting tasks for changing it. The row already has the earlier changes of the current log
     /// entry. It is read from storage if necessary.
-    fn open(&mut self, store: &dyn Read, place: Place) -> Result<&mut Chunk, Fault> {
+    fn open(&mut self, store: &dyn Read, place: ChunkKey) -> Result<&mut Chunk, Fault> {
         self.open.get_or_create(place, place.line.group.0, || {
             let (mut bytes, mut origin) = (self.spare.pop().unwrap_or_default(), Origin::Unused);
             let first = TaskId(place.first);
@@ -276,7 +276,7 @@ impl Chunks {
         point: Point,
         row: &Scheduled,
     ) -> Result<(), Fault> {
-        let chunk = self.open(store, Place::of(line, point))?;
+        let chunk = self.open(store, ChunkKey::of(line, point))?;
         let (_, place) = split(point.1);
         let Err(at) = chunk.find(place) else {
             return Err(Fault::corrupt(format!("task {:032x} is already waiting", point.1)));
@@ -290,7 +290,7 @@ impl Chunks {
     /// any more.
     pub(crate) fn pass(&mut self, line: GroupLine, gone: Point) {
         let empty = || Ok::<_, Fault>(Chunk { bytes: Vec::new(), gone: 0, origin: Origin::Stored });
-        let chunk = self.open.get_or_create(Place::of(line, gone), line.group.0, empty);
+        let chunk = self.open.get_or_create(ChunkKey::of(line, gone), line.group.0, empty);
         let chunk = chunk.expect("nothing is read");
         chunk.gone = chunk.bytes.len();
     }
@@ -302,7 +302,7 @@ impl Chunks {
     /// # Errors
     /// If storage fails.
     pub(crate) fn trim(&mut self, store: &dyn Read, line: GroupLine, head: Point) -> Result<(), Fault> {
-        let chunk = self.open(store, Place::of(line, head))?;
+        let chunk = self.open(store, ChunkKey::of(line, head))?;
         let place = split(head.1).1;
         chunk.gone += chunk.members().partition_point(|member| last_bits(member) < place) * MEMBER;
         Ok(())
@@ -313,7 +313,7 @@ impl Chunks {
     /// # Errors
     /// `Corrupt`, if the task is not waiting there. If storage fails.
     pub(crate) fn remove(&mut self, store: &dyn Read, line: GroupLine, point: Point) -> Result<(), Fault> {
-        let chunk = self.open(store, Place::of(line, point))?;
+        let chunk = self.open(store, ChunkKey::of(line, point))?;
         match chunk.find(split(point.1).1) {
             Ok(0) => chunk.gone += MEMBER,
             Ok(at) => {

@@ -32,7 +32,7 @@
 use z4_types::{Millis, TaskId, TaskState, Time};
 
 use crate::bucket::Bucket;
-use crate::index::Found;
+use crate::index::FoundTask;
 use crate::reads::in_line;
 use crate::rows::{StepBack, key};
 use crate::{Fault, Store};
@@ -159,7 +159,7 @@ impl Bucket {
         &mut self,
         store: &mut dyn Store,
         id: TaskId,
-        task: &Found,
+        task: &FoundTask,
         place: Millis,
     ) -> Result<(), Fault> {
         let mut state = task.state;
@@ -170,7 +170,7 @@ impl Bucket {
         self.unschedule(store, id, &state)?;
         state.next_try = place;
         self.write_state(store, id, task.has_state.then_some(&task.state), &state, texts.as_texts());
-        self.schedule(store, id, &Found { state, has_state: true })?;
+        self.schedule(store, id, &FoundTask { state, has_state: true })?;
         if state.at > Millis(0) { self.hold_group(store, id, &state, state.at) } else { Ok(()) }
     }
 }

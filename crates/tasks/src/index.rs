@@ -33,7 +33,7 @@ use crate::{Fault, Owner, Read, Store};
 
 /// A task that was found by its id.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Found {
+pub(crate) struct FoundTask {
     pub(crate) state: State,
     /// Whether the state of the task is stored in a row of its own. New tasks have no such row yet.
     pub(crate) has_state: bool,
@@ -92,15 +92,15 @@ fn delete_state(store: &mut dyn Store, id: TaskId, state: &State) {
 impl Bucket {
     /// Returns a task, if it exists. If no state is stored for it, because it is new, computes the state from the
     /// task's body.
-    pub(crate) fn find(&self, store: &dyn Store, id: TaskId) -> Result<Option<Found>, Fault> {
+    pub(crate) fn find(&self, store: &dyn Store, id: TaskId) -> Result<Option<FoundTask>, Fault> {
         if let Some(value) = state_row(store, id)? {
             let (state, _) = State::read(id, &value)?;
-            return Ok(Some(Found { state, has_state: true }));
+            return Ok(Some(FoundTask { state, has_state: true }));
         }
         let Some(value) = store.get(&key::body(id))? else {
             return Ok(None);
         };
-        Ok(Some(Found { state: State::pristine(id, &read_body(&value)?), has_state: false }))
+        Ok(Some(FoundTask { state: State::pristine(id, &read_body(&value)?), has_state: false }))
     }
 
     /// Looks up several tasks by id, and returns those that exist. Does the same as [`Bucket::find`] for each of
@@ -109,7 +109,7 @@ impl Bucket {
         &self,
         store: &dyn Read,
         ids: &[TaskId],
-    ) -> Result<BTreeMap<TaskId, Found>, Fault> {
+    ) -> Result<BTreeMap<TaskId, FoundTask>, Fault> {
         let mut ids = ids.to_vec();
         ids.sort_unstable_by_key(key::order);
         let mut all = BTreeMap::new();
@@ -118,7 +118,7 @@ impl Bucket {
             let keys: Vec<_> = ids.iter().map(|id| row(*id)).collect();
             let keys: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
             store.get_many(&keys, &mut |at, value| match State::read(ids[at], value) {
-                Ok((state, _)) => drop(all.insert(ids[at], Found { state, has_state: true })),
+                Ok((state, _)) => drop(all.insert(ids[at], FoundTask { state, has_state: true })),
                 Err(error) => malformed = Some(error),
             })?;
             ids.retain(|id| !all.contains_key(id));
@@ -128,7 +128,7 @@ impl Bucket {
         store.get_many(&keys, &mut |at, value| match read_body(value) {
             Ok(item) => {
                 let state = State::pristine(ids[at], &item);
-                all.insert(ids[at], Found { state, has_state: false });
+                all.insert(ids[at], FoundTask { state, has_state: false });
             }
             Err(error) => malformed = Some(error),
         })?;
@@ -136,8 +136,13 @@ impl Bucket {
     }
 
     /// Deletes all rows of a task, whatever its state is.
-    pub(crate) fn remove(&mut self, store: &mut dyn Store, id: TaskId, found: &Found) -> Result<(), Fault> {
-        let Found { state, has_state } = found;
+    pub(crate) fn remove(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        found: &FoundTask,
+    ) -> Result<(), Fault> {
+        let FoundTask { state, has_state } = found;
         self.remove_from_indexes(store, id, state)?;
         store.delete(&key::body(id));
         if *has_state {
@@ -180,7 +185,12 @@ impl Bucket {
 
     /// Makes a task wait for its next delivery. It must not be in any index, for example because its lease was just
     /// removed.
-    pub(crate) fn schedule(&mut self, store: &mut dyn Store, id: TaskId, found: &Found) -> Result<(), Fault> {
+    pub(crate) fn schedule(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        found: &FoundTask,
+    ) -> Result<(), Fault> {
         if found.state.retry_at > Millis(0) {
             store.put(&key::retry(id), &[]);
         }
@@ -201,14 +211,14 @@ impl Bucket {
         &mut self,
         store: &mut dyn Store,
         id: TaskId,
-        found: &Found,
+        found: &FoundTask,
         group: Option<&str>,
         signature: Signature,
     ) -> Result<(), Fault> {
         if group.is_some() {
             return self.schedule_in(store, id, found, group, signature);
         }
-        let Found { state, has_state } = found;
+        let FoundTask { state, has_state } = found;
         let key = key::schedule(state.queue, state.priority, state.next_try, id);
         let mut value = [0; 21];
         let mut scheduled = state.scheduled();
@@ -234,11 +244,11 @@ impl Bucket {
         &mut self,
         store: &mut dyn Store,
         id: TaskId,
-        found: &Found,
+        found: &FoundTask,
         group: Option<&str>,
         signature: Signature,
     ) -> Result<(), Fault> {
-        let Found { state, has_state } = found;
+        let FoundTask { state, has_state } = found;
         let (number, passed) = self.join_group(id, state, group)?;
         let line = GroupLine { queue: state.queue, group: number, priority: state.priority };
         if let Some(head) = passed {

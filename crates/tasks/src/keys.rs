@@ -32,7 +32,7 @@ use crate::bucket::Bucket;
 use crate::codec::{Item, Malformed, RawKey, Reader};
 use crate::command::{Due, OnConflict, Target, UpdateTask};
 use crate::head::{Point, locate};
-use crate::index::Found;
+use crate::index::FoundTask;
 use crate::outcome::Refusal;
 use crate::rows::{State, key, read_body};
 use crate::{Fault, Read, Store};
@@ -209,7 +209,7 @@ impl Bucket {
         if due > found.state.next_try {
             self.wait_longer(store, next, &found, due)?;
         }
-        let found = Found { state: *leased, has_state: true };
+        let found = FoundTask { state: *leased, has_state: true };
         self.end_because(store, id, &found, TaskState::Cancelled, None, Some(&reason))?;
         self.queue_mut(leased.queue)?.stats.cancelled += 1;
         Ok(Some(due))

@@ -154,10 +154,11 @@ pub use memory::MemoryStore;
 pub use owner::Owner;
 pub use paused::Paused;
 pub use reads::{
-    AHEAD_MAX, Body, Details, EventFilter, EventPage, Events, Found, GROUPS_COUNTED_MAX, GroupCursor,
-    GroupInfo, GroupPage, HeldGroups, Hold, Lease, LeaseInfo, ListFilter, Page, PageToken, Place, Position,
-    QueueInfo, ResumeToken, Scan, Start, TaskInfo, Why, by_key, events, explain, explain_queue, get, hydrate,
-    leases, list, queue, queues, queues_in, result, schedule, schedule_history, schedules,
+    AHEAD_MAX, Body, Details, EventFilter, EventPage, Events, GROUPS_COUNTED_MAX, GroupCursor, GroupInfo,
+    GroupPage, HeldGroups, Hold, Lease, LeaseInfo, ListFilter, Page, PageToken, Position, QueueInfo,
+    ResumeToken, Scan, ScanPosition, ScannedTask, Start, TaskInfo, Why, by_key, events, explain,
+    explain_queue, get, hydrate, leases, list, queue, queues, queues_in, result, schedule, schedule_history,
+    schedules,
 };
 pub use schedule::{
     DueSlot, LastRun, Overlap, Schedule, ScheduleCounts, ScheduleInfo, SchedulePatch, SlotFate, SlotRecord,

@@ -24,7 +24,7 @@ pub use groups::{GroupCursor, GroupInfo, GroupPage};
 pub use leases::{Lease, leases};
 pub(crate) use list::in_line;
 pub use list::{ListFilter, Page, PageToken, list};
-pub use scan::{Details, Found, Place, Scan};
+pub use scan::{Details, Scan, ScanPosition, ScannedTask};
 pub use schedules::{schedule, schedule_history, schedules};
 
 use std::collections::BTreeMap;

@@ -22,7 +22,7 @@ use crate::after::Ending;
 use crate::bucket::Bucket;
 use crate::codec::{Malformed, Reader};
 use crate::head::{First, Head, locate};
-use crate::index::Found;
+use crate::index::FoundTask;
 use crate::queue::decrease;
 use crate::rows::{State, key};
 use crate::{Fault, Read, Store};
@@ -71,7 +71,7 @@ impl Bucket {
         &mut self,
         store: &mut dyn Store,
         id: TaskId,
-        found: &Found,
+        found: &FoundTask,
         phase: TaskState,
         result: Option<&[u8]>,
     ) -> Result<(), Fault> {
@@ -83,12 +83,12 @@ impl Bucket {
         &mut self,
         store: &mut dyn Store,
         id: TaskId,
-        found: &Found,
+        found: &FoundTask,
         phase: TaskState,
         result: Option<&[u8]>,
         reason: Option<&dyn Display>,
     ) -> Result<(), Fault> {
-        let Found { state, has_state } = found;
+        let FoundTask { state, has_state } = found;
         self.emit_end(store, id, state, phase)?;
         if state.phase != TaskState::Dead {
             // Tasks that wait for it were told when it died.

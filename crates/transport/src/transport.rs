@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, watch};
 use z4_env::{Frame, Net};
 use z4_types::HostId;
 
-use crate::ask::{self, Answer, Asks};
+use crate::ask::{self, Asks, PeerAnswer};
 use crate::calls::{self, Calls};
 use crate::config::Config;
 use crate::dial::{self, Control, Outgoing};
@@ -171,7 +171,7 @@ impl Transport {
         expects: Option<&HostId>,
         question: Bytes,
         deadline: Duration,
-    ) -> Result<Answer, Error> {
+    ) -> Result<PeerAnswer, Error> {
         ask::ask(&self.shared.config, address, expects, question, deadline).await
     }
 

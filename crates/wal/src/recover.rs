@@ -57,7 +57,7 @@ pub struct Recovered {
 }
 
 /// What was found in the log's directory while opening a log.
-pub(crate) struct Found {
+pub(crate) struct OpenedLog {
     pub(crate) log: Log,
     pub(crate) recovered: Recovered,
     pub(crate) spares: Vec<u64>,
@@ -78,7 +78,7 @@ pub(crate) fn recover(
     disk: &dyn Disk,
     config: &Config,
     floor: &BTreeMap<ShardId, Index>,
-) -> Result<Found, Error> {
+) -> Result<OpenedLog, Error> {
     let dir = &config.dir;
     disk.create_dir_all(dir).map_err(io_error("create", dir))?;
     let (sequences, spares) = sort_names(disk, config)?;
@@ -105,7 +105,7 @@ pub(crate) fn recover(
     }
     let (next_batch, sealed) = (replay.batch, replay.sealed);
     let (log, recovered) = replay.finish(dir)?;
-    Ok(Found { log, recovered, spares, active, next_batch, sealed })
+    Ok(OpenedLog { log, recovered, spares, active, next_batch, sealed })
 }
 
 /// Lists the numbers of the log files and of the spare files in the directory. Removes unfinished files.

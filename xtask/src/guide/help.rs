@@ -8,7 +8,7 @@ use std::path::Path;
 
 use anyhow::{Result, bail};
 
-use super::Place;
+use super::Sandbox;
 
 /// Commands that create the queues and tasks that the examples in the help texts need.
 const PREPARE: [&str; 9] = [
@@ -61,7 +61,7 @@ const ENDLESS: [&str; 1] = ["queue top"];
 /// # Errors
 /// If an example fails. The message contains the first such example.
 pub(super) fn run(programs: &Path) -> Result<usize> {
-    let Place { shell, .. } = &mut Place::new(programs)?;
+    let Sandbox { shell, .. } = &mut Sandbox::new(programs)?;
     shell.run("HOME=$PWD", &[])?;
     for command in PREPARE {
         let printed = shell.run(command, &[])?;

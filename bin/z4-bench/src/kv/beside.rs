@@ -13,7 +13,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, sleep_until};
 
 use super::Store;
-use super::calls::{Answer, Caller, watch};
+use super::calls::{Caller, EncodedAnswer, watch};
 use super::speed::{all_times, fill, load, scattered};
 use crate::Plan;
 use crate::link::Link;
@@ -86,7 +86,12 @@ pub(super) async fn watchers(plan: &Plan, store: &mut Store) -> Result<Vec<Sampl
 
 /// Reads a stream until each of its watchers has all changes, of which the first is made at `first`. Returns how
 /// long the events took.
-async fn hear(mut stream: Link<Answer>, watchers: usize, changes: u64, first: Instant) -> Result<Micros> {
+async fn hear(
+    mut stream: Link<EncodedAnswer>,
+    watchers: usize,
+    changes: u64,
+    first: Instant,
+) -> Result<Micros> {
     let (mut versions, mut times) = (vec![0; watchers], micros());
     while times.len() < watchers as u64 * changes {
         let answer = stream.must_come().await.context("events are missing")?;

@@ -36,15 +36,15 @@ impl Key {
 }
 
 /// An encoded answer of the server.
-pub(super) struct Answer(Bytes);
+pub(super) struct EncodedAnswer(Bytes);
 
-impl Reply for Answer {
+impl Reply for EncodedAnswer {
     fn read(bytes: Bytes) -> Result<Self, Status> {
         Ok(Self(bytes))
     }
 }
 
-impl Answer {
+impl EncodedAnswer {
     /// Returns the revision in the header.
     pub(super) fn revision(&self) -> u64 {
         self.header(3)
@@ -103,7 +103,7 @@ impl Caller {
     }
 
     /// Sets a key. `lease` is 0 for none.
-    pub(super) async fn put(&mut self, key: u64, value: &[u8], lease: u64) -> Result<Answer> {
+    pub(super) async fn put(&mut self, key: u64, value: &[u8], lease: u64) -> Result<EncodedAnswer> {
         let mut request = Vec::with_capacity(value.len() + 40);
         write_put(&mut request, key, value);
         varint_field(&mut request, 3, lease);
@@ -128,7 +128,12 @@ impl Caller {
     }
 
     /// Reads up to `limit` of `keys`, at `revision` or, if that is 0, now. The read is linearizable.
-    pub(super) async fn range(&mut self, keys: Range<u64>, limit: u64, revision: u64) -> Result<Answer> {
+    pub(super) async fn range(
+        &mut self,
+        keys: Range<u64>,
+        limit: u64,
+        revision: u64,
+    ) -> Result<EncodedAnswer> {
         let mut request = key_range(keys);
         varint_field(&mut request, 3, limit);
         varint_field(&mut request, 4, revision);
@@ -164,7 +169,7 @@ impl Caller {
     }
 
     /// Makes a call, and repeats it while the server is too busy.
-    async fn call(&mut self, method: &'static str, request: Vec<u8>) -> Result<Answer> {
+    async fn call(&mut self, method: &'static str, request: Vec<u8>) -> Result<EncodedAnswer> {
         let begin = Instant::now();
         loop {
             let answer = timeout(PATIENCE, self.0.call(method, &request, None)).await;
@@ -172,15 +177,15 @@ impl Caller {
                 Err(status) if status.code() == Code::ResourceExhausted && begin.elapsed() < PATIENCE => {
                     sleep(RETRY_AFTER).await;
                 }
-                answer => return answer.map(Answer).context(method),
+                answer => return answer.map(EncodedAnswer).context(method),
             }
         }
     }
 }
 
 /// Opens a connection with one stream, and creates `count` watchers of `keys` on it. Their ids begin with 0.
-pub(super) async fn watch(address: &str, keys: Range<u64>, count: usize) -> Result<Link<Answer>> {
-    let mut stream = Link::<Answer>::open(connect(address).await?, "/etcdserverpb.Watch/Watch", 1);
+pub(super) async fn watch(address: &str, keys: Range<u64>, count: usize) -> Result<Link<EncodedAnswer>> {
+    let mut stream = Link::<EncodedAnswer>::open(connect(address).await?, "/etcdserverpb.Watch/Watch", 1);
     let mut request = Vec::new();
     bytes_field(&mut request, 1, &key_range(keys));
     let request = Frame { head: Vec::new(), body: request.into() };

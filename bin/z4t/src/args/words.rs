@@ -69,7 +69,7 @@ pub(super) fn arrange(mut args: Vec<OsString>, root: &Command) -> Vec<OsString> 
         args.insert(walk.verb_end, "list".into());
         return arrange(args, root);
     }
-    let mut placed: Vec<&Found> =
+    let mut placed: Vec<&LooseOption> =
         walk.loose.iter().filter(|found| accepts(walk.command, found.what)).collect();
     placed.sort_by_key(|found| found.what);
     let stays = |at: &usize| !placed.iter().any(|found| (found.at..found.at + found.length).contains(at));
@@ -100,7 +100,7 @@ fn add_noun(args: &mut Vec<OsString>, root: &Command) {
 
 /// An option such as `-q mail` that was found on the command line and may have to be moved.
 #[derive(Debug)]
-struct Found {
+struct LooseOption {
     what: Loose,
     at: usize,
     /// How many words the option takes: 2 if its value is a word of its own (`-q mail`), otherwise 1 (`-q=mail`).
@@ -117,7 +117,7 @@ struct Walk<'a> {
     lacks_verb: bool,
     /// The position of the first word that is neither a command nor an option.
     word: Option<usize>,
-    loose: Vec<Found>,
+    loose: Vec<LooseOption>,
 }
 
 impl<'a> Walk<'a> {
@@ -127,7 +127,7 @@ impl<'a> Walk<'a> {
         while let Some(arg) = args.get(at).filter(|arg| *arg != "--") {
             let text = arg.to_str().unwrap_or_default();
             if let Some((what, length, value)) = loose(text, args.get(at + 1), walk.command) {
-                walk.loose.push(Found { what, at, length, value });
+                walk.loose.push(LooseOption { what, at, length, value });
                 at += length;
             } else if text.len() > 1 && text.starts_with('-') {
                 walk.lacks_verb &= !["-h", "--help"].contains(&text);

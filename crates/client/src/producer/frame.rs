@@ -7,18 +7,18 @@ use z4_types::TaskId;
 
 use crate::Error;
 
-pub(super) type Answer = Result<TaskId, Error>;
+pub(super) type PushResult = Result<TaskId, Error>;
 
 pub(super) enum Job {
     One {
         task: Box<v1::NewTask>,
-        waiter: oneshot::Sender<Answer>,
+        waiter: oneshot::Sender<PushResult>,
         permit: OwnedSemaphorePermit,
         since: Instant,
     },
     Many {
         tasks: Vec<v1::NewTask>,
-        waiter: oneshot::Sender<Vec<Answer>>,
+        waiter: oneshot::Sender<Vec<PushResult>>,
         permit: OwnedSemaphorePermit,
         since: Instant,
     },
@@ -33,13 +33,13 @@ impl Job {
 }
 
 pub(super) enum Waiters {
-    Each(Vec<oneshot::Sender<Answer>>),
-    Whole(oneshot::Sender<Vec<Answer>>),
+    Each(Vec<oneshot::Sender<PushResult>>),
+    Whole(oneshot::Sender<Vec<PushResult>>),
 }
 
 impl Waiters {
     // If the receipt was dropped, nobody needs the answer.
-    pub(super) fn answer(self, answers: Vec<Answer>) {
+    pub(super) fn answer(self, answers: Vec<PushResult>) {
         match self {
             Self::Each(waiters) => {
                 for (waiter, answer) in waiters.into_iter().zip(answers) {

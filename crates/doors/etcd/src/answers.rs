@@ -1,6 +1,6 @@
 //! Answers of the store, as those of etcd's API.
 
-use z4_kv::{Answer, Body, Event, LeaseId, Notice, NoticeKind, Pair, Revision};
+use z4_kv::{Body, Event, KvAnswer, LeaseId, Notice, NoticeKind, Pair, Revision};
 
 use crate::pb;
 use crate::pb::response_op::Response;
@@ -38,7 +38,7 @@ pub(crate) fn pair(pair: Pair) -> pb::KeyValue {
 }
 
 /// Converts the store's answer to a request about keys into etcd's response. `None`: the answer is not about keys.
-pub(crate) fn response(answer: Answer, header: Option<pb::ResponseHeader>) -> Option<Response> {
+pub(crate) fn response(answer: KvAnswer, header: Option<pb::ResponseHeader>) -> Option<Response> {
     Some(match answer.body {
         Body::Put { previous } => {
             Response::ResponsePut(pb::PutResponse { header, prev_kv: previous.map(pair) })
@@ -64,7 +64,7 @@ pub(crate) fn response(answer: Answer, header: Option<pb::ResponseHeader>) -> Op
 
 /// Returns the response to an operation of a transaction. Its header has only a revision, and the header for a
 /// nested transaction is empty.
-fn inner(answer: Answer) -> Option<Response> {
+fn inner(answer: KvAnswer) -> Option<Response> {
     let revision = if matches!(answer.body, Body::Txn { .. }) { Revision(0) } else { answer.revision };
     let header = Headers { cluster: 0, member: 0, term: 0 }.at(revision);
     response(answer, header)

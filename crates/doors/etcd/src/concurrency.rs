@@ -22,7 +22,7 @@ use tokio::runtime::Handle;
 use tokio::time::sleep;
 use z4_grpc::Call;
 use z4_kv::{
-    Answer, Body, Command, Compare, Comparison, Delete, Expected, KeyRange, Operation, Order, Pair, Put,
+    Body, Command, Compare, Comparison, Delete, Expected, KeyRange, KvAnswer, Operation, Order, Pair, Put,
     Question, Range, Revision, Target, Txn,
 };
 use z4_proto::status::Failure;
@@ -181,7 +181,7 @@ fn created(key: &Bytes, revision: Revision) -> Compare {
 }
 
 /// Returns the key-value pair of an answer that has at most one.
-pub(crate) fn only_pair(answer: Answer) -> Result<Option<Pair>, Failure> {
+pub(crate) fn only_pair(answer: KvAnswer) -> Result<Option<Pair>, Failure> {
     match answer.body {
         Body::Range { pairs, .. } => Ok(pairs.into_iter().next()),
         body => Err(unexpected(&body)),

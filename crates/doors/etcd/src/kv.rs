@@ -3,7 +3,7 @@
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, async_trait};
 use z4_grpc::{Call, Pauses};
-use z4_kv::{Answer, Command, Question, Range};
+use z4_kv::{Command, KvAnswer, Question, Range};
 use z4_proto::status::Failure;
 use z4_proto::{KV_REQUEST_ID, reason};
 use z4_types::{Kind, RequestId};
@@ -78,7 +78,7 @@ fn is_serializable(txn: &pb::TxnRequest) -> bool {
 }
 
 /// Returns the response to a request about keys.
-fn respond(store: &Store, answer: Answer) -> Result<Body, Failure> {
+fn respond(store: &Store, answer: KvAnswer) -> Result<Body, Failure> {
     let header = store.headers().at(answer.revision);
     answers::response(answer, header).ok_or_else(mismatch)
 }

@@ -26,7 +26,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use z4_grpc::Call;
-use z4_kv::{Answer, Body, KeyRange, Question, Range, Revision};
+use z4_kv::{Body, KeyRange, KvAnswer, Question, Range, Revision};
 use z4_proto::status::Failure;
 
 use crate::store::{Store, unexpected};
@@ -137,7 +137,7 @@ async fn write(
             revision: revision.0.cast_signed(),
             ..Range::default()
         });
-        let Answer { body, .. } = match store.ask_here(Call::begin(&store.door, false), &question).await {
+        let KvAnswer { body, .. } = match store.ask_here(Call::begin(&store.door, false), &question).await {
             Err(failure) if failure.reason == failures::TOO_LARGE && limit > 1 => {
                 (next, limit) = (Some(key), limit.div_ceil(8));
                 continue;
@@ -190,7 +190,7 @@ fn stored(revision: Revision, number: u64) -> Vec<u8> {
 
 /// Returns all leases, sorted by the bytes of their ids.
 async fn leases(store: &Store) -> Result<Vec<pb::StoredLease>, Failure> {
-    let Answer { body, .. } = store.ask_here(Call::begin(&store.door, false), &Question::Leases).await?;
+    let KvAnswer { body, .. } = store.ask_here(Call::begin(&store.door, false), &Question::Leases).await?;
     let Body::Leases(mut ids) = body else { return Err(unexpected(&body)) };
     ids.sort_unstable();
     let mut leases = Vec::with_capacity(ids.len());

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use tonic::{Request, Response, Status};
 use z4_grpc::{Call, Door};
 use z4_host::{Error, Route};
-use z4_kv::{Answer, Body, Command, Question, decode_answer};
+use z4_kv::{Body, Command, KvAnswer, Question, decode_answer};
 use z4_proto::reason;
 use z4_proto::status::Failure;
 use z4_types::{Index, Kind, RequestId, ShardId};
@@ -108,14 +108,14 @@ impl Store {
     }
 
     /// Decodes an answer of the leader, and notes its term and its index.
-    fn read(&self, answered: &Answered) -> Result<Answer, Failure> {
+    fn read(&self, answered: &Answered) -> Result<KvAnswer, Failure> {
         self.seen.term.fetch_max(answered.term, Relaxed);
         self.seen.index.fetch_max(answered.index, Relaxed);
         decode(&answered.answer)
     }
 
     /// Runs a command (a change of the key-value store) on the leader.
-    pub(crate) async fn run(&self, call: Call<'_>, command: &Command) -> Result<Answer, Failure> {
+    pub(crate) async fn run(&self, call: Call<'_>, command: &Command) -> Result<KvAnswer, Failure> {
         self.run_once(call, command, None).await
     }
 
@@ -125,7 +125,7 @@ impl Store {
         call: Call<'_>,
         command: &Command,
         id: Option<RequestId>,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<KvAnswer, Failure> {
         // Invalid commands should not get into the log.
         command.check().map_err(failures::refused)?;
         let bytes = command.encode();
@@ -140,13 +140,13 @@ impl Store {
     }
 
     /// Runs a read-only query on the leader. The answer includes every change that was confirmed before.
-    pub(crate) async fn ask(&self, call: Call<'_>, question: &Question) -> Result<Answer, Failure> {
+    pub(crate) async fn ask(&self, call: Call<'_>, question: &Question) -> Result<KvAnswer, Failure> {
         let question = AskRequest { question: question.encode() };
         self.read(&relay::ask(call, self.shard()?, question).await?)
     }
 
     /// Runs a read-only query on the leader. As long as there is no leader, tries again.
-    pub(crate) async fn ask_patiently(&self, question: &Question) -> Result<Answer, Failure> {
+    pub(crate) async fn ask_patiently(&self, question: &Question) -> Result<KvAnswer, Failure> {
         loop {
             match self.ask(Call::begin(&self.door, false), question).await {
                 Err(failure) if may_pass(&failure) && !self.door.is_stopping() => sleep(RETRY_AFTER).await,
@@ -157,7 +157,7 @@ impl Store {
 
     /// Asks the replica on this host. This works without a leader, but the answer can be old. It usually includes the changes
     /// that were made through this host. If there is no replica here, the leader is asked.
-    pub(crate) async fn ask_here(&self, call: Call<'_>, question: &Question) -> Result<Answer, Failure> {
+    pub(crate) async fn ask_here(&self, call: Call<'_>, question: &Question) -> Result<KvAnswer, Failure> {
         let changed = self.seen.changed.load(Relaxed);
         let until = call.deadline.within(OWN_CHANGES_WAIT);
         loop {
@@ -191,7 +191,7 @@ pub(crate) fn may_pass(failure: &Failure) -> bool {
 }
 
 /// Decodes an answer of the store. If it is an error, returns a failure with etcd's error text.
-pub(crate) fn decode(bytes: &bytes::Bytes) -> Result<Answer, Failure> {
+pub(crate) fn decode(bytes: &bytes::Bytes) -> Result<KvAnswer, Failure> {
     let answer = decode_answer(bytes).map_err(|error| z4_grpc::defect(&error.to_string()))?;
     answer.map_err(failures::refused)
 }

@@ -32,7 +32,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
-use z4_multiraft::{Answer, News, Place};
+use z4_multiraft::{Answer, FeedCursor, News};
 use z4_types::{Index, RequestId, ShardId};
 
 use super::stale::applied;
@@ -46,7 +46,7 @@ use crate::machine_calls::{Attempts, Request};
 pub struct Watch {
     handle: Handle,
     shard: ShardId,
-    place: Place,
+    place: FeedCursor,
 }
 
 impl Handle {

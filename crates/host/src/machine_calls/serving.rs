@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
-use z4_multiraft::{Answer, News, Place, pack, unpack};
+use z4_multiraft::{Answer, FeedCursor, News, pack, unpack};
 use z4_types::{Index, ShardId};
 
 use super::{MachineCalls, Request, storage};
@@ -117,7 +117,7 @@ impl MachineCalls {
 }
 
 /// Returns `first` and the events that are waiting behind it.
-fn with_following(first: News, place: &mut Place) -> Vec<News> {
+fn with_following(first: News, place: &mut FeedCursor) -> Vec<News> {
     let mut news = vec![first];
     while news.len() < NEWS_MAX
         && let Poll::Ready(Some(next @ News::Events { .. })) =

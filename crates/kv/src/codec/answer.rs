@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{DEPTH_MAX, Decoder, Encoder, Malformed, NUMBERS_BYTES};
 use crate::Error;
-use crate::answer::{Answer, Body, Status};
+use crate::answer::{Body, KvAnswer, Status};
 use crate::history::History;
 use crate::pair::{LeaseId, Revision};
 use crate::quiet::Quiet;
@@ -24,7 +24,7 @@ const HASH: u8 = 11;
 
 /// Encodes an answer.
 #[must_use]
-pub fn encode_answer(answer: &Result<Answer, Error>) -> Bytes {
+pub fn encode_answer(answer: &Result<KvAnswer, Error>) -> Bytes {
     let mut out = Encoder::default();
     match answer {
         Err(error) => {
@@ -52,7 +52,7 @@ pub(crate) fn encode_whole_range(revision: Revision, count: u64, pairs: &[u8]) -
 ///
 /// # Errors
 /// If the bytes cannot be decoded.
-pub fn decode_answer(bytes: &Bytes) -> Result<Result<Answer, Error>, Malformed> {
+pub fn decode_answer(bytes: &Bytes) -> Result<Result<KvAnswer, Error>, Malformed> {
     let mut reader = Decoder::new(bytes, "answer");
     if bytes.first() == Some(&ERROR) {
         reader.byte()?;
@@ -66,7 +66,7 @@ pub fn decode_answer(bytes: &Bytes) -> Result<Result<Answer, Error>, Malformed> 
 }
 
 impl Encoder {
-    fn answer(&mut self, answer: &Answer) {
+    fn answer(&mut self, answer: &KvAnswer) {
         let kind = match &answer.body {
             Body::Put { .. } => PUT,
             Body::Deleted { .. } => DELETED,
@@ -136,7 +136,7 @@ impl Encoder {
 }
 
 impl Decoder<'_> {
-    fn answer(&mut self, depth: usize) -> Result<Answer, Malformed> {
+    fn answer(&mut self, depth: usize) -> Result<KvAnswer, Malformed> {
         let (kind, revision) = (self.byte()?, Revision(self.number()?));
         let body = match kind {
             PUT => Body::Put { previous: self.list(Self::pair)?.pop() },
@@ -178,6 +178,6 @@ impl Decoder<'_> {
             }
             _ => return Err(self.malformed()),
         };
-        Ok(Answer { revision, body })
+        Ok(KvAnswer { revision, body })
     }
 }

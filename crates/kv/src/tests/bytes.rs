@@ -6,8 +6,8 @@ use z4_machine::{Apply, MemoryStore, Time};
 
 use super::fixed;
 use crate::{
-    Answer, Body, Command, Delete, Error, Events, LeaseId, Machine, Operation, Pair, Put, Question, Revision,
-    Txn, decode_answer, encode_answer,
+    Body, Command, Delete, Error, Events, KvAnswer, LeaseId, Machine, Operation, Pair, Put, Question,
+    Revision, Txn, decode_answer, encode_answer,
 };
 
 fn nested(depth: usize) -> Txn {
@@ -71,8 +71,8 @@ fn body() -> impl Strategy<Value = Body> {
         prop::collection::vec(any::<u64>().prop_map(LeaseId), 0..3).prop_map(Body::Leases),
     ];
     body.prop_recursive(3, 8, 3, |inner| {
-        let answer =
-            (any::<u64>(), inner).prop_map(|(revision, body)| Answer { revision: Revision(revision), body });
+        let answer = (any::<u64>(), inner)
+            .prop_map(|(revision, body)| KvAnswer { revision: Revision(revision), body });
         let answers = prop::collection::vec(answer, 0..3);
         (any::<bool>(), answers).prop_map(|(succeeded, answers)| Body::Txn { succeeded, answers })
     })
@@ -82,7 +82,7 @@ proptest! {
     #![proptest_config(fixed(1_000))]
     #[test]
     fn answers_can_be_encoded_and_decoded(revision: u64, body in body()) {
-        let answer = Ok(Answer { revision: Revision(revision), body });
+        let answer = Ok(KvAnswer { revision: Revision(revision), body });
         prop_assert_eq!(decode_answer(&encode_answer(&answer)), Ok(answer));
     }
 

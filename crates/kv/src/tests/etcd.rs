@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::harness::Harness;
 use crate::{
-    Answer, Body, Command, Delete, Error, KeyRange, LeaseId, Notice, Put, Question, Status, Watchers,
+    Body, Command, Delete, Error, KeyRange, KvAnswer, LeaseId, Notice, Put, Question, Status, Watchers,
 };
 use requests::Request;
 
@@ -112,7 +112,7 @@ impl Case {
             Ok(Request::Question(question)) => self.harness.ask(&question),
         };
         self.notify();
-        if let (Ok(Answer { body: Body::Lease { id, .. }, .. }), "Lease/LeaseGrant") = (&answer, method)
+        if let (Ok(KvAnswer { body: Body::Lease { id, .. }, .. }), "Lease/LeaseGrant") = (&answer, method)
             && body.get("ID").is_none()
         {
             self.leases.push(*id);

@@ -5,7 +5,7 @@ use z4_machine::{Apply, At, Index, Lead, Millis, Term, Time};
 
 use super::strict::StrictStore;
 use crate::machine::State;
-use crate::{Answer, Body, Command, Error, Events, History, Machine, Question, decode_answer};
+use crate::{Body, Command, Error, Events, History, KvAnswer, Machine, Question, decode_answer};
 
 /// A machine for tests.
 pub(super) struct Harness {
@@ -40,7 +40,7 @@ impl Harness {
     }
 
     /// Applies a command and checks the invariants.
-    pub(super) fn run(&mut self, command: &Command) -> Result<Answer, Error> {
+    pub(super) fn run(&mut self, command: &Command) -> Result<KvAnswer, Error> {
         let bytes = command.encode();
         assert_eq!(Command::decode(&bytes).as_ref(), Ok(command), "a command survives its encoding");
         if self.restarts {
@@ -57,7 +57,7 @@ impl Harness {
         decode_answer(&outcome.answer).expect("written by the machine")
     }
 
-    pub(super) fn ask(&self, question: &Question) -> Result<Answer, Error> {
+    pub(super) fn ask(&self, question: &Question) -> Result<KvAnswer, Error> {
         let bytes = question.encode();
         assert_eq!(Question::decode(&bytes).as_ref(), Ok(question), "a question survives its encoding");
         let answer = match self.machine.long_query(self.now(), &bytes) {

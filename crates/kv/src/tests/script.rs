@@ -21,7 +21,7 @@ use std::path::Path;
 
 use super::harness::Harness;
 use crate::{
-    Answer, Body, Command, Delete, Error, KeyRange, Notice, NoticeKind, Put, Question, Range, Retention,
+    Body, Command, Delete, Error, KeyRange, KvAnswer, Notice, NoticeKind, Put, Question, Range, Retention,
     Status, Watch, Watchers,
 };
 
@@ -149,10 +149,10 @@ impl Script {
         self.print(&answer);
     }
 
-    fn print(&mut self, answer: &Result<Answer, Error>) {
+    fn print(&mut self, answer: &Result<KvAnswer, Error>) {
         let text = match answer {
             Err(error) => error.to_string(),
-            Ok(Answer { revision, body }) => match body {
+            Ok(KvAnswer { revision, body }) => match body {
                 Body::Put { .. } | Body::Done => format!("revision {revision}"),
                 Body::Deleted { count, .. } => format!("revision {revision}, deleted {count}"),
                 Body::Range { pairs, .. } => {

@@ -2,7 +2,7 @@
 //!
 //! The tests inside the crate use tiny steps and no pauses. These use the real ones.
 
-use z4_kv::{Answer, Body, Command, Machine, Operation, Put, Question, Txn, decode_answer};
+use z4_kv::{Body, Command, KvAnswer, Machine, Operation, Put, Question, Txn, decode_answer};
 use z4_machine::{Apply, At, Lead, MemoryStore, Millis, Time};
 
 #[derive(Default)]
@@ -18,7 +18,7 @@ impl Leader {
         self.machine.apply(&mut self.rows, &at, &command.encode()).expect("rows in memory do not fail");
     }
 
-    fn ask(&self, question: &Question) -> Answer {
+    fn ask(&self, question: &Question) -> KvAnswer {
         let answer = self.machine.query(&self.rows, self.now, &question.encode());
         decode_answer(&answer.expect("rows in memory do not fail")).expect("an answer").expect("no error")
     }

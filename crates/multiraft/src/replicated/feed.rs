@@ -62,7 +62,7 @@ struct List {
 
 /// The position of a watcher in a [`Feed`].
 #[derive(Debug)]
-pub struct Place {
+pub struct FeedCursor {
     feed: Arc<Feed>,
     watcher: u64,
     /// The last entry whose events the watcher has received.
@@ -117,10 +117,10 @@ impl Feed {
 
     /// Adds a watcher. `heard` is the last entry whose events it has received, perhaps on another host.
     #[must_use]
-    pub fn watch(self: &Arc<Self>, heard: Option<Index>) -> Place {
+    pub fn watch(self: &Arc<Self>, heard: Option<Index>) -> FeedCursor {
         let mut list = self.list();
         list.next_watcher += 1;
-        Place { feed: Arc::clone(self), watcher: list.next_watcher, heard }
+        FeedCursor { feed: Arc::clone(self), watcher: list.next_watcher, heard }
     }
 
     fn list(&self) -> MutexGuard<'_, List> {
@@ -135,7 +135,7 @@ fn wake(mut list: MutexGuard<'_, List>) {
     asleep.into_values().for_each(Waker::wake);
 }
 
-impl Place {
+impl FeedCursor {
     /// Returns the next news, or None if the feed has ended. If there is nothing new, the task of `context` is woken later.
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<News>> {
         let mut list = self.feed.list();
@@ -162,7 +162,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for FeedCursor {
     fn drop(&mut self) {
         self.feed.list().asleep.remove(&self.watcher);
     }
@@ -172,8 +172,8 @@ impl Drop for Place {
 mod tests {
     use super::*;
 
-    fn next(place: &mut Place) -> Option<News> {
-        match place.poll_next(&mut Context::from_waker(Waker::noop())) {
+    fn next(cursor: &mut FeedCursor) -> Option<News> {
+        match cursor.poll_next(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(news) => Some(news.expect("not closed")),
             Poll::Pending => None,
         }
@@ -191,16 +191,16 @@ mod tests {
     fn a_new_watcher_is_told_to_read_the_state_and_then_gets_every_event_once() {
         let feed = Arc::new(Feed::new(Index(5)));
         add(&feed, 6, &["old"]);
-        let mut place = feed.watch(None);
-        assert_eq!([next(&mut place), next(&mut place)], [Some(News::Missed(Index(6))), None]);
+        let mut cursor = feed.watch(None);
+        assert_eq!([next(&mut cursor), next(&mut cursor)], [Some(News::Missed(Index(6))), None]);
         add(&feed, 7, &["a", "b"]);
         add(&feed, 8, &[]);
         add(&feed, 9, &["c"]);
         add(&feed, 10, &["d"]);
-        assert_eq!(next(&mut place), Some(events(7, &["a", "b"])));
-        place.skip_to(Index(9));
-        place.skip_to(Index(2));
-        assert_eq!([next(&mut place), next(&mut place)], [Some(events(10, &["d"])), None]);
+        assert_eq!(next(&mut cursor), Some(events(7, &["a", "b"])));
+        cursor.skip_to(Index(9));
+        cursor.skip_to(Index(2));
+        assert_eq!([next(&mut cursor), next(&mut cursor)], [Some(events(10, &["d"])), None]);
         let mut moved = feed.watch(Some(Index(7)));
         assert_eq!(next(&mut moved), Some(events(9, &["c"])), "it was on another host before");
         let mut ahead = feed.watch(Some(Index(11)));
@@ -213,21 +213,21 @@ mod tests {
     #[test]
     fn a_slow_watcher_or_one_whose_replica_got_a_snapshot_is_told_what_it_missed() {
         let feed = Arc::new(Feed::new(Index(1)));
-        let mut place = feed.watch(Some(Index(1)));
+        let mut cursor = feed.watch(Some(Index(1)));
         for index in 2..=40 {
             feed.applied(Index(index), vec![vec![0; KEPT_BYTES_MAX / 10].into()]);
         }
         assert!(feed.list().bytes <= KEPT_BYTES_MAX);
-        assert_eq!([next(&mut place), next(&mut place)], [Some(News::Missed(Index(40))), None]);
+        assert_eq!([next(&mut cursor), next(&mut cursor)], [Some(News::Missed(Index(40))), None]);
         feed.applied(Index(41), vec![vec![0; 3 * KEPT_BYTES_MAX].into()]);
-        assert!(matches!(next(&mut place), Some(News::Events { index: Index(41), .. })), "however large");
+        assert!(matches!(next(&mut cursor), Some(News::Events { index: Index(41), .. })), "however large");
         feed.jumped(Index(90));
-        assert_eq!(next(&mut place), Some(News::Missed(Index(90))));
+        assert_eq!(next(&mut cursor), Some(News::Missed(Index(90))));
         add(&feed, 91, &["last"]);
         feed.close();
-        assert_eq!(next(&mut place), Some(events(91, &["last"])));
-        assert_eq!(place.poll_next(&mut Context::from_waker(Waker::noop())), Poll::Ready(None));
-        drop(place);
+        assert_eq!(next(&mut cursor), Some(events(91, &["last"])));
+        assert_eq!(cursor.poll_next(&mut Context::from_waker(Waker::noop())), Poll::Ready(None));
+        drop(cursor);
         assert!(feed.list().asleep.is_empty());
     }
 }

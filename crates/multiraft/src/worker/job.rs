@@ -147,7 +147,7 @@ pub(crate) struct RoundDone {
     /// For each entry that was completed: the digest after it, and the results of its commands if it has any.
     pub(crate) applied: Vec<(u64, Option<Executed>)>,
     /// The answers for each caller, and the index of the state that they show.
-    pub(crate) answers: Vec<Result<Vec<Found>, String>>,
+    pub(crate) answers: Vec<Result<Vec<QueryResult>, String>>,
     pub(crate) shown: Index,
     pub(crate) report: Report,
     pub(crate) saved: Option<Box<dyn io::Read + Send>>,
@@ -156,7 +156,7 @@ pub(crate) struct RoundDone {
 }
 
 /// The answer to a question, or a function that computes it from a view.
-pub(crate) enum Found {
+pub(crate) enum QueryResult {
     Answer(Bytes),
     Long(LongQuery),
 }
@@ -285,10 +285,10 @@ impl Guarded {
         }
     }
 
-    fn find(&self, rows: &dyn Read, now: Time, question: &Bytes) -> Result<Found, Fault> {
+    fn find(&self, rows: &dyn Read, now: Time, question: &Bytes) -> Result<QueryResult, Fault> {
         match self.call().long_query(now, question) {
-            Some(read) => Ok(Found::Long(read)),
-            None => self.query(rows, now, question).map(Found::Answer),
+            Some(read) => Ok(QueryResult::Long(read)),
+            None => self.query(rows, now, question).map(QueryResult::Answer),
         }
     }
 }

@@ -12,7 +12,7 @@ use z4_store::{ShardStore, SnapshotReader, Store, View};
 use z4_types::{Fault, Index, Kind};
 
 use super::guard::{Copied, Counted, Watchdog, catch};
-use super::job::{Done, Found, MachineDone, MachineJob};
+use super::job::{Done, MachineDone, MachineJob, QueryResult};
 use crate::machine::Refused;
 use crate::replicated::{Answers, MachineRows, Unasked};
 
@@ -36,11 +36,11 @@ impl Readers {
         &mut self,
         rows: &mut ShardStore,
         shown: Index,
-        found: Vec<Found>,
+        found: Vec<QueryResult>,
         reply: Answers,
     ) -> Result<Option<MachineJob>, Fault> {
-        if found.iter().all(|each| matches!(each, Found::Answer(_))) {
-            let answer = |each| if let Found::Answer(bytes) = each { Some(bytes) } else { None };
+        if found.iter().all(|each| matches!(each, QueryResult::Answer(_))) {
+            let answer = |each| if let QueryResult::Answer(bytes) = each { Some(bytes) } else { None };
             reply(Ok((shown, found.into_iter().filter_map(answer).collect())));
             return Ok(None);
         }
@@ -52,8 +52,8 @@ impl Readers {
         let borrowed = BorrowedView(Arc::downgrade(&view));
         let job = MachineJob::new(rows.id(), &watchdog.progress, move |_| {
             let answer = |each| match each {
-                Found::Answer(bytes) => Ok(bytes),
-                Found::Long(read) => read(&Copied(&borrowed)),
+                QueryResult::Answer(bytes) => Ok(bytes),
+                QueryResult::Long(read) => read(&Copied(&borrowed)),
             };
             Done::Answers(catch(|| found.into_iter().map(answer).collect()))
         });

@@ -18,7 +18,7 @@ use std::task::{Context, Poll, Waker};
 use bytes::{Buf as _, Bytes};
 use z4_env::{Clock as _, Rng, SeededRng};
 use z4_host::{Answer, Fault, HostMachine, HostWrite, News};
-use z4_multiraft::{Applied, Commands, Input, Mode, Place, Proposal, Refused, Replicated, Unanswered};
+use z4_multiraft::{Applied, Commands, FeedCursor, Input, Mode, Proposal, Refused, Replicated, Unanswered};
 use z4_types::limits::REQUEST_WINDOW_MS;
 use z4_types::{Duration, Entry, Index, Millis, RequestId, ShardId};
 
@@ -75,7 +75,7 @@ type Letters = Arc<Mutex<Vec<(usize, Asked, Result<Answer, Unanswered>)>>>;
 #[derive(Default)]
 struct Watcher {
     /// The watcher's subscription. None while the host has no replica of the counter.
-    place: Option<Place>,
+    place: Option<FeedCursor>,
     /// The last entry whose events the watcher has received.
     heard: Option<Index>,
     /// The sum after the last entry whose events the watcher has received.

@@ -56,7 +56,7 @@ pub(super) enum Request {
 }
 
 /// An answer from the leader of the registry.
-struct Answer {
+struct RegistryReply {
     /// The host that the request was about.
     host: usize,
     request: Request,
@@ -69,7 +69,7 @@ struct Answer {
 /// Answers that have not been read yet.
 #[derive(Default)]
 pub(super) struct Answers {
-    given: Arc<Mutex<Vec<Answer>>>,
+    given: Arc<Mutex<Vec<RegistryReply>>>,
     /// Shared by all open requests: each of them has a clone of this, so the number of clones tells how many are
     /// open.
     awaited: Arc<()>,
@@ -144,7 +144,7 @@ impl World {
         let (given, awaited) = (Arc::clone(&self.answers.given), self.answers.awaited());
         let reply = move |said| {
             drop(awaited);
-            put(&given, Answer { host, request, by, life, said });
+            put(&given, RegistryReply { host, request, by, life, said });
         };
         self.nodes[by].ask(command, Box::new(reply));
     }
@@ -172,8 +172,8 @@ impl World {
         Ok(())
     }
 
-    fn told(&mut self, answer: Answer) -> Checked {
-        let Answer { host, request, by, life, said } = answer;
+    fn told(&mut self, answer: RegistryReply) -> Checked {
+        let RegistryReply { host, request, by, life, said } = answer;
         self.note(format_args!("host {by} says of host {host}, {request:?}: {said:?}"));
         match (request, said) {
             (Request::Join(instance), Ok(())) => {
@@ -246,7 +246,7 @@ impl World {
     }
 }
 
-fn put(given: &Mutex<Vec<Answer>>, answer: Answer) {
+fn put(given: &Mutex<Vec<RegistryReply>>, answer: RegistryReply) {
     given.lock().unwrap_or_else(PoisonError::into_inner).push(answer);
 }
 
@@ -262,7 +262,7 @@ impl Answers {
         Arc::strong_count(&self.awaited) > 1
     }
 
-    fn take(&self) -> Vec<Answer> {
+    fn take(&self) -> Vec<RegistryReply> {
         std::mem::take(&mut *self.given.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }

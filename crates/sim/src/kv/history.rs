@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use z4_kv::{Answer, Body, Command, Error, LEADER_GRACE, Machine, Question, Revision, decode_answer};
+use z4_kv::{Body, Command, Error, KvAnswer, LEADER_GRACE, Machine, Question, Revision, decode_answer};
 use z4_machine::{Apply, At, MemoryStore};
 use z4_multiraft::{Commands, Logged, Unanswered};
 use z4_types::{Entry, Index, Millis, Term, Time};
@@ -35,7 +35,7 @@ struct Call {
     /// The newest entry that any client knew of when the request was sent.
     floor: Index,
     /// For a write that is in the log: its entry, and the answer of the model.
-    logged: Option<(Index, Result<Answer, Error>)>,
+    logged: Option<(Index, Result<KvAnswer, Error>)>,
     /// What the host has said instead of an answer.
     failure: Option<Unanswered>,
 }
@@ -138,7 +138,7 @@ impl History {
     fn compacted(&self, now: Time) -> Revision {
         let status = self.twin.0.query(&self.twin.1, now, &Question::Status.encode());
         match decode_answer(&status.expect("rows in memory do not fail")) {
-            Ok(Ok(Answer { body: Body::Status(status), .. })) => status.compacted,
+            Ok(Ok(KvAnswer { body: Body::Status(status), .. })) => status.compacted,
             other => unreachable!("there is always a status, but the answer is {other:?}"),
         }
     }
@@ -204,7 +204,7 @@ impl Call {
 }
 
 /// Returns the name under which an answer is counted, if it is of a kind that the simulation must reach.
-fn state_of(request: &Request, answer: &Result<Answer, Error>, is_old: bool) -> Option<&'static str> {
+fn state_of(request: &Request, answer: &Result<KvAnswer, Error>, is_old: bool) -> Option<&'static str> {
     Some(match (request, answer.as_ref().map(|answer| &answer.body)) {
         _ if is_old => "kv stale read was behind",
         (Request::Write(Command::Txn(_)), Err(_)) => "kv transaction refused",

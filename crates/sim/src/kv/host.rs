@@ -7,7 +7,7 @@
 
 use z4_host::{Answer, Fault, HostMachine};
 use z4_kv::{Error, Question, decode_answer};
-use z4_multiraft::{Applied, Driver, MachineRows, Place, Replicated};
+use z4_multiraft::{Applied, Driver, FeedCursor, MachineRows, Replicated};
 use z4_types::{Kind, ShardId};
 
 use crate::checks::Violation;
@@ -35,7 +35,7 @@ impl Host<'_> {
     }
 
     /// Subscribes to the events of the host's replica. Returns None if it has none that can be read.
-    pub(super) fn subscribe(&mut self) -> Option<Place> {
+    pub(super) fn subscribe(&mut self) -> Option<FeedCursor> {
         Some(replicated(self.driver.applied(self.shard)?.machine).feed().watch(None))
     }
 
@@ -67,7 +67,7 @@ pub(super) fn query(shown: Applied<'_, HostMachine>, question: &Question) -> Res
 }
 
 /// Returns what an answer of the store says.
-pub(super) fn decode(answer: &Answer) -> Result<z4_kv::Answer, Error> {
+pub(super) fn decode(answer: &Answer) -> Result<z4_kv::KvAnswer, Error> {
     decode_answer(&answer.bytes).expect("the store can read its own answers")
 }
 

@@ -13,7 +13,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use z4_kv::{
-    Answer, Body, Command, Compare, Comparison, Delete, Error, Event, Expected, Operation, Pair, Put,
+    Body, Command, Compare, Comparison, Delete, Error, Event, Expected, KvAnswer, Operation, Pair, Put,
     Question, Range, Retention, Revision, Txn,
 };
 use z4_types::{Duration, Millis};
@@ -74,14 +74,14 @@ impl Model {
     }
 
     /// Answers a question.
-    pub(super) fn ask(&self, question: &Question) -> Result<Answer, Error> {
+    pub(super) fn ask(&self, question: &Question) -> Result<KvAnswer, Error> {
         let body = match question {
             Question::Range(range) => self.range(self.present(), range)?,
             Question::Txn(txn) => self.txn(&mut self.begin(), txn)?,
             Question::Leases => Body::Leases(self.lease_ids().into_iter().map(Into::into).collect()),
             other => unreachable!("clients do not ask {other:?}"),
         };
-        Ok(Answer { revision: self.revision(), body })
+        Ok(KvAnswer { revision: self.revision(), body })
     }
 
     /// Runs a command at the elapsed time `now`.
@@ -90,7 +90,7 @@ impl Model {
         command: &Command,
         now: Millis,
         reached: &mut Reached,
-    ) -> Result<Answer, Error> {
+    ) -> Result<KvAnswer, Error> {
         let mut next = self.begin();
         let body = match *command {
             Command::Put(ref put) => self.put(&mut next, put)?,
@@ -119,7 +119,7 @@ impl Model {
             }
         };
         self.commit(next, now);
-        Ok(Answer { revision: self.revision(), body })
+        Ok(KvAnswer { revision: self.revision(), body })
     }
 
     /// Notes that the store has compacted itself up to `oldest`. How far it goes is its own choice, as long as it keeps
@@ -233,7 +233,7 @@ impl Model {
                 Operation::Txn(txn) => self.txn(next, txn)?,
             };
             let revision = if next.events.is_empty() { self.revision() } else { self.revision().next() };
-            answers.push(Answer { revision, body });
+            answers.push(KvAnswer { revision, body });
         }
         Ok(Body::Txn { succeeded, answers })
     }

@@ -12,7 +12,7 @@ use std::task::{Context, Poll, Waker};
 
 use z4_env::{Rng, SeededRng};
 use z4_kv::{Body, Event, Events, Notice, NoticeKind, Question, Revision, Watch, Watchers};
-use z4_multiraft::{News, Place};
+use z4_multiraft::{FeedCursor, News};
 
 use super::draw::Draw;
 use super::host::{Host, decode};
@@ -43,7 +43,7 @@ pub(super) struct Stream {
 struct Connection {
     /// The number of the host, and how often it had been started.
     host: (usize, u64),
-    place: Place,
+    place: FeedCursor,
     watchers: Watchers,
     /// Whether the events that are waiting are dropped, as the door does when a client is too slow.
     has_overflowed: bool,
@@ -216,7 +216,7 @@ impl Connection {
 }
 
 /// Skips all events that the replica has had so far. Returns its revision, or None if it cannot be read.
-fn skip_to_present(place: &mut Place, host: &mut Host<'_>) -> Result<Option<Revision>, Violation> {
+fn skip_to_present(place: &mut FeedCursor, host: &mut Host<'_>) -> Result<Option<Revision>, Violation> {
     let Some(answer) = host.ask(&Question::Status)? else { return Ok(None) };
     place.skip_to(answer.index);
     Ok(Some(decode(&answer).expect("there is always a status").revision))

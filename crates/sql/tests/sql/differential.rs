@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use regex::RegexSet;
 use z4_sql::Type;
 
-use crate::fixture::{Answer, Client, expand, lines};
+use crate::fixture::{Client, ResultSet, expand, lines};
 use crate::mysql;
 
 /// Read when the test runs, so that a new statement needs no compiler.
@@ -25,7 +25,7 @@ fn remarked(file: &str) -> impl Iterator<Item = (&str, &str)> {
     lines(file).map(|line| line.split_once(" -- ").expect("the line has a remark"))
 }
 
-fn same_rows(sql: &str, ours: &Answer, theirs: &str) -> bool {
+fn same_rows(sql: &str, ours: &ResultSet, theirs: &str) -> bool {
     let ordered = sql
         .rsplit_once("ORDER BY")
         .is_some_and(|(_, rest)| rest.matches('(').count() == rest.matches(')').count());
@@ -55,7 +55,7 @@ fn same_rows(sql: &str, ours: &Answer, theirs: &str) -> bool {
     !theirs.is_empty() && normal(&ours.rows) == normal(&rows)
 }
 
-fn same_names(ours: &Answer, theirs: &str) -> bool {
+fn same_names(ours: &ResultSet, theirs: &str) -> bool {
     let names = theirs.lines().next().unwrap_or_default().split('\t');
     ours.columns.iter().zip(names).all(|(column, name)| {
         column.name == name || ["payload", "value->"].iter().any(|bytes| column.name.contains(bytes))

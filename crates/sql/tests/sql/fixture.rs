@@ -137,7 +137,7 @@ impl Source for Memory {
             None => rows.reverse(),
         }
         rows.truncate(scan.limit.unwrap_or(u64::MAX) as usize);
-        Ok(Box::new(Found { scan: scan.clone(), rows, taken: 0 }))
+        Ok(Box::new(ScannedRows { scan: scan.clone(), rows, taken: 0 }))
     }
 
     fn shards(&self, _: &Scan) -> String {
@@ -156,13 +156,13 @@ impl Source for Memory {
     }
 }
 
-struct Found {
+struct ScannedRows {
     scan: Scan,
     rows: Vec<&'static Row>,
     taken: usize,
 }
 
-impl Rows for Found {
+impl Rows for ScannedRows {
     fn advance(&mut self, _: &mut RowBudget) -> Result<bool> {
         self.taken += 1;
         Ok(self.taken <= self.rows.len())
@@ -176,12 +176,12 @@ impl Rows for Found {
 
 /// A result, with its cells as `mysql --batch` prints them.
 #[derive(Debug, Default)]
-pub(crate) struct Answer {
+pub(crate) struct ResultSet {
     pub(crate) columns: Vec<Column>,
     pub(crate) rows: Vec<Vec<String>>,
 }
 
-impl Sink for Answer {
+impl Sink for ResultSet {
     fn columns(&mut self, columns: &[Column]) -> Result<()> {
         self.columns = columns.to_vec();
         Ok(())
@@ -221,9 +221,9 @@ impl Client {
         }
     }
 
-    pub(crate) fn run(&mut self, sql: &str, parameters: &[Value<'_>]) -> Result<(Outcome, Answer)> {
+    pub(crate) fn run(&mut self, sql: &str, parameters: &[Value<'_>]) -> Result<(Outcome, ResultSet)> {
         self.source.scans.take();
-        let mut answer = Answer::default();
+        let mut answer = ResultSet::default();
         let outcome =
             self.engine.run(&mut self.session, &expand(sql), parameters, self.source.clone(), &mut answer);
         assert_eq!(Rc::strong_count(&self.source), 1, "the engine gives the source back");

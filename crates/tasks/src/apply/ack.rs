@@ -3,7 +3,7 @@
 use z4_types::{TaskId, TaskState};
 
 use crate::bucket::Bucket;
-use crate::index::Found;
+use crate::index::FoundTask;
 use crate::outcome::Settled;
 use crate::rows::State;
 use crate::{Fault, Store};
@@ -19,7 +19,7 @@ impl Bucket {
         result: Option<&[u8]>,
     ) -> Result<Settled, Fault> {
         self.delivery_ended(store, state, None)?;
-        self.end(store, id, &Found { state: *state, has_state: true }, TaskState::Done, result)?;
+        self.end(store, id, &FoundTask { state: *state, has_state: true }, TaskState::Done, result)?;
         self.queue_mut(state.queue)?.stats.acked += 1;
         Ok(Settled::Acked)
     }

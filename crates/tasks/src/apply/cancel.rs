@@ -5,7 +5,7 @@ use z4_types::{TaskId, TaskState};
 
 use crate::bucket::Bucket;
 use crate::command::Target;
-use crate::index::Found;
+use crate::index::FoundTask;
 use crate::outcome::Refusal;
 use crate::{Fault, Store};
 
@@ -29,7 +29,7 @@ impl Bucket {
         }
     }
 
-    fn cancel_one(&mut self, store: &mut dyn Store, id: TaskId, found: &Found) -> Result<(), Fault> {
+    fn cancel_one(&mut self, store: &mut dyn Store, id: TaskId, found: &FoundTask) -> Result<(), Fault> {
         self.end(store, id, found, TaskState::Cancelled, None)?;
         self.queue_mut(found.state.queue)?.stats.cancelled += 1;
         Ok(())

@@ -15,7 +15,7 @@ use crate::codec::{Item, List, RawCreate, Reader, put_item};
 use crate::command::{OnFailure, Retry};
 use crate::dedup::EarlierRequest;
 use crate::event::{EventKind, Facts};
-use crate::index::Found;
+use crate::index::FoundTask;
 use crate::keys::Claim;
 use crate::link::Standings;
 use crate::outcome::{Made, Outcome, Refusal};
@@ -256,9 +256,13 @@ impl Bucket {
                 (state.phase, state.blockers) = (TaskState::Blocked, blockers.len() as u32);
                 self.block(store, id, &state, blockers, after.on_failure)?;
             }
-            None => {
-                self.schedule_as(store, id, &Found { state, has_state: false }, item.group, item.signature())?
-            }
+            None => self.schedule_as(
+                store,
+                id,
+                &FoundTask { state, has_state: false },
+                item.group,
+                item.signature(),
+            )?,
         }
         self.queue_mut(queue)?.stats.pushed += 1;
         let name = item.key.map(|key| key.name);

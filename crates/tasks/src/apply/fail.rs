@@ -7,7 +7,7 @@ use crate::after::Ending;
 use crate::bucket::Bucket;
 use crate::command::Retry;
 use crate::event::{EventKind, Facts};
-use crate::index::Found;
+use crate::index::FoundTask;
 use crate::outcome::Settled;
 use crate::retry;
 use crate::rows::{State, Texts, key, read_body};
@@ -128,7 +128,7 @@ impl Bucket {
     ) -> Result<(), Fault> {
         state.phase = TaskState::Waiting;
         self.write_state(store, id, before, state, texts);
-        self.schedule(store, id, &Found { state: *state, has_state: true })
+        self.schedule(store, id, &FoundTask { state: *state, has_state: true })
     }
 }
 

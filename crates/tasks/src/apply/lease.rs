@@ -22,7 +22,7 @@ use crate::event::{EventKind, Facts};
 use crate::fair::{Choice, Groups, Number, ReadAhead};
 use crate::groups::heads;
 use crate::head::{First, Head, Point};
-use crate::index::{Found, put_state};
+use crate::index::{FoundTask, put_state};
 use crate::outcome::{Leased, Outcome, Pick};
 use crate::queue::Line;
 use crate::rows::{Member, Scheduled, State, Texts, key};
@@ -264,7 +264,7 @@ impl Bucket {
         id: TaskId,
         group: Option<Number>,
     ) -> Result<(), Fault> {
-        let mut found: Found = self
+        let mut found: FoundTask = self
             .find(store, id)?
             .ok_or_else(|| Fault::corrupt(format!("an index contains task {id}, which does not exist")))?;
         if let Some(number) = group {

@@ -13,7 +13,7 @@ use crate::bucket::Bucket;
 use crate::codec::{Item, Reader, put_item};
 use crate::command::{Due, Retry, Target, UpdateTask, Which};
 use crate::event::{EventKind, Facts};
-use crate::index::Found;
+use crate::index::FoundTask;
 use crate::outcome::{Refusal, Updated};
 use crate::rows::{State, key, read_body, read_defaults, write_body};
 use crate::{Fault, Store};
@@ -108,7 +108,7 @@ impl Bucket {
         &mut self,
         store: &mut dyn Store,
         id: TaskId,
-        found: &Found,
+        found: &FoundTask,
         until: Millis,
     ) -> Result<(), Fault> {
         let mut state = found.state;
@@ -155,7 +155,7 @@ impl Bucket {
         &self,
         store: &dyn Store,
         target: &Target,
-    ) -> Result<Result<(TaskId, Found), Refusal>, Fault> {
+    ) -> Result<Result<(TaskId, FoundTask), Refusal>, Fault> {
         let id = match &target.which {
             Which::Id(id) => *id,
             Which::Key { queue, key } => match self.open_by_key(store, queue, key)? {
@@ -182,7 +182,11 @@ impl Bucket {
 
     /// Returns a task that is waiting for its due time or for other tasks. Refuses if it is leased, dead or
     /// finished.
-    fn waiting(&self, store: &dyn Store, target: &Target) -> Result<Result<(TaskId, Found), Refusal>, Fault> {
+    fn waiting(
+        &self,
+        store: &dyn Store,
+        target: &Target,
+    ) -> Result<Result<(TaskId, FoundTask), Refusal>, Fault> {
         Ok(self.target(store, target)?.and_then(|(id, found)| match found.state.phase {
             TaskState::Leased => Err(Refusal::TaskLeased { id, until: self.time().wall_at(found.state.at) }),
             TaskState::Dead => Err(Refusal::TaskDead(id)),

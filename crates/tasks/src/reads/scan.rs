@@ -31,13 +31,13 @@ const RANK_END: u128 = 1 << (2 * PART_BITS);
 
 /// A place in the order of a queue's tasks, which is by `deliver_at` and then by id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct ScanPosition {
     deliver_at: Millis,
     /// The id without the number of the queue. Invariant: less than `RANK_END`.
     rank: u128,
 }
 
-impl Place {
+impl ScanPosition {
     /// Returns the place before all tasks with this `deliver_at`.
     #[must_use]
     pub fn at(deliver_at: Millis) -> Self {
@@ -73,7 +73,7 @@ impl Place {
 
 /// What the indexes know about a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Found {
+pub struct ScannedTask {
     /// The id of the task.
     pub id: TaskId,
     /// When the user wants the task to be delivered.
@@ -86,7 +86,7 @@ pub struct Found {
     signature: Signature,
 }
 
-impl Found {
+impl ScannedTask {
     /// Returns when the task is tried next, if it is waiting.
     #[must_use]
     pub fn next_try(&self) -> Option<Millis> {
@@ -94,7 +94,7 @@ impl Found {
     }
 }
 
-impl From<&TaskInfo> for Found {
+impl From<&TaskInfo> for ScannedTask {
     fn from(task: &TaskInfo) -> Self {
         let next_try = task.next_try().unwrap_or(task.due);
         Self {
@@ -199,7 +199,7 @@ impl<'a> Scan<'a> {
     ///
     /// # Errors
     /// If storage fails.
-    pub fn first(&self, range: Range<Place>, limit: usize) -> Result<Vec<Found>, Fault> {
+    pub fn first(&self, range: Range<ScanPosition>, limit: usize) -> Result<Vec<ScannedTask>, Fault> {
         if range.is_empty() || limit == 0 {
             return Ok(Vec::new());
         }
@@ -217,13 +217,13 @@ impl<'a> Scan<'a> {
     ///
     /// # Errors
     /// If storage fails.
-    pub fn last(&self, mut range: Range<Place>, limit: usize) -> Result<Vec<Found>, Fault> {
+    pub fn last(&self, mut range: Range<ScanPosition>, limit: usize) -> Result<Vec<ScannedTask>, Fault> {
         let (mut last, mut from) = (Vec::new(), range.start);
         loop {
             let missing = limit - last.len();
             let upper = self.first(from..range.end, missing + 1)?;
             if upper.len() > missing {
-                range.start = Place::before(upper[0].deliver_at, upper[0].id);
+                range.start = ScanPosition::before(upper[0].deliver_at, upper[0].id);
             } else {
                 last.extend(upper.into_iter().rev());
                 range.end = from;
@@ -232,7 +232,7 @@ impl<'a> Scan<'a> {
                 return Ok(last);
             }
             // The range has more tasks than are missing, so it has at least two.
-            from = Place::middle(&range);
+            from = ScanPosition::middle(&range);
         }
     }
 
@@ -243,7 +243,7 @@ impl<'a> Scan<'a> {
     /// If storage fails.
     pub fn read(
         &self,
-        tasks: &[Found],
+        tasks: &[ScannedTask],
         pairs: &[(&str, &str)],
         mut visit: impl FnMut(usize, &Details<'_>),
     ) -> Result<usize, Fault> {
@@ -299,7 +299,7 @@ struct First {
     limit: usize,
     /// Tasks from here on are not needed.
     end: (Millis, TaskId),
-    kept: Vec<Found>,
+    kept: Vec<ScannedTask>,
     /// The length at which `kept` is sorted and cut.
     sort_at: usize,
     malformed: Option<Malformed>,
@@ -318,7 +318,7 @@ impl First {
 impl Collector for First {
     #[inline]
     fn keep(&mut self, Row { at: (deliver_at, id), state, next_try, payload_bytes, signature, .. }: Row) {
-        self.kept.push(Found { id, deliver_at, state, next_try, payload_bytes, signature });
+        self.kept.push(ScannedTask { id, deliver_at, state, next_try, payload_bytes, signature });
         if self.kept.len() == self.sort_at {
             self.sort();
         }

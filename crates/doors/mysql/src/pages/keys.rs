@@ -1,7 +1,7 @@
 //! Pages of the table `kv`: the pairs of the key-value store at its newest revision, in the order of their keys.
 
 use z4_host::MachineRows;
-use z4_kv::{Answer, Body, KeyRange, Range};
+use z4_kv::{Body, KeyRange, KvAnswer, Range};
 use z4_tasks::Fault;
 
 use super::cells::Builder;
@@ -26,7 +26,9 @@ pub(super) fn page(view: &ShardView, request: &ReadRequest, keys: &Keys) -> Resu
             Range { range: KeyRange::new(from.clone(), to.clone()), limit, keys_only, ..Range::default() };
         let answer = z4_kv::range(&MachineRows(&view.view), &range)
             .map_err(|fault| Fault { kind: fault.kind, what: fault.what })?;
-        let Ok(Answer { body: Body::Range { pairs, more, .. }, .. }) = answer else { return Err(unknown()) };
+        let Ok(KvAnswer { body: Body::Range { pairs, more, .. }, .. }) = answer else {
+            return Err(unknown());
+        };
         for pair in pairs {
             page.row(&[
                 ("key", &&pair.key[..]),

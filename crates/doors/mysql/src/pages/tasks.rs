@@ -11,7 +11,7 @@ use std::borrow::Cow;
 
 use z4_proto::v1::TaskState;
 use z4_sql::write_json_string;
-use z4_tasks::{Details, Fault, Found, Place, Scan, TaskInfo};
+use z4_tasks::{Details, Fault, Scan, ScanPosition, ScannedTask, TaskInfo};
 use z4_types::{Millis, QueueName, TaskId, TaskStates};
 
 use super::cells::{Cell as _, NULL, PAGE_BYTES, size, text};
@@ -27,7 +27,7 @@ const ROWS_MAX: usize = 2_048;
 enum Origin {
     Queue,
     State,
-    Index(fn(&Found, &mut Page) -> i64),
+    Index(fn(&ScannedTask, &mut Page) -> i64),
     Stored(fn(&Details<'_>, &mut Page) -> i64),
     Result,
 }
@@ -90,13 +90,14 @@ pub(super) fn between(
     let rows = view.rows();
     let Some(scan) = Scan::of(&rows, queue)? else { return Ok(Page::default()) };
     let scan = scan.only(stored_states(&request.states));
-    let mut range = Place::at(Millis(times.from_ms))..Place::at(Millis(times.to_ms.saturating_add(1)));
+    let mut range =
+        ScanPosition::at(Millis(times.from_ms))..ScanPosition::at(Millis(times.to_ms.saturating_add(1)));
     if let Some(position) = &request.position {
         let (deliver_at, id) = read_position(position).ok_or_else(unknown)?;
         if times.descending {
-            range.end = range.end.min(Place::before(deliver_at, id));
+            range.end = range.end.min(ScanPosition::before(deliver_at, id));
         } else {
-            range.start = range.start.max(Place::after(deliver_at, id));
+            range.start = range.start.max(ScanPosition::after(deliver_at, id));
         }
     }
     let limit = (request.limit as usize).clamp(1, ROWS_MAX);
@@ -124,7 +125,7 @@ pub(super) fn one(view: &ShardView, request: &ReadRequest, task: Option<TaskInfo
     let rows = view.rows();
     let Some(task) = task else { return Ok(Page::default()) };
     let scan = Scan::of(&rows, &task.queue)?.ok_or_else(|| Fault::corrupt("a task has no queue"))?;
-    fill(view, request, &scan, &task.queue, &[Found::from(&task)])
+    fill(view, request, &scan, &task.queue, &[ScannedTask::from(&task)])
 }
 
 /// Returns a page with as many of the tasks as fit.
@@ -133,7 +134,7 @@ fn fill(
     request: &ReadRequest,
     scan: &Scan<'_>,
     queue: &QueueName,
-    tasks: &[Found],
+    tasks: &[ScannedTask],
 ) -> Result<Page, Fault> {
     let origins = request.columns.iter().map(|column| origin(column)).collect::<Result<Vec<_>, _>>()?;
     let (mut page, width) = (Page::default(), origins.len());
@@ -168,9 +169,9 @@ fn read_stored(
     request: &ReadRequest,
     scan: &Scan<'_>,
     origins: &[Origin],
-    tasks: &[Found],
+    tasks: &[ScannedTask],
     page: &mut Page,
-) -> Result<(Vec<Found>, Vec<i64>), Fault> {
+) -> Result<(Vec<ScannedTask>, Vec<i64>), Fault> {
     let (mut kept, mut cells, width) = (Vec::new(), Vec::new(), origins.len());
     // The tasks of a batch are visited in any order, so their cells wait here.
     let mut rows = vec![NULL; tasks.len().min(Scan::READ_TASKS_MAX) * width];
@@ -205,7 +206,7 @@ fn read_stored(
     Ok((kept, cells))
 }
 
-fn position(last: &Found) -> Position {
+fn position(last: &ScannedTask) -> Position {
     let within = [&last.deliver_at.0.to_le_bytes()[..], &last.id.0.to_le_bytes()].concat();
     Position { within, ..Position::default() }
 }

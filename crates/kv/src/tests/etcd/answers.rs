@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 
 use super::{Case, code};
-use crate::{Answer, Body, Error, Event, LeaseId, NO_WATCHER, Notice, NoticeKind, Pair, Revision};
+use crate::{Body, Error, Event, KvAnswer, LeaseId, NO_WATCHER, Notice, NoticeKind, Pair, Revision};
 
 fn text(bytes: &[u8]) -> Value {
     bytes.iter().map(|byte| char::from(*byte)).collect::<String>().into()
@@ -58,14 +58,14 @@ impl Case {
         pairs.iter().map(|pair| self.pair(pair)).collect()
     }
 
-    pub(super) fn show(&self, answer: &Result<Answer, Error>) -> Value {
+    pub(super) fn show(&self, answer: &Result<KvAnswer, Error>) -> Value {
         match answer {
             Err(error) => json!({"error": {"code": code(*error), "message": error.to_string()}}),
             Ok(answer) => self.show_body(answer, self.header(answer.revision)),
         }
     }
 
-    fn show_body(&self, answer: &Answer, header: Value) -> Value {
+    fn show_body(&self, answer: &KvAnswer, header: Value) -> Value {
         let header = ("header", header);
         match &answer.body {
             Body::Put { previous } => {
@@ -107,7 +107,7 @@ impl Case {
         }
     }
 
-    fn inner(&self, answer: &Answer) -> Value {
+    fn inner(&self, answer: &KvAnswer) -> Value {
         let (kind, header) = match &answer.body {
             Body::Put { .. } => ("response_put", self.header(answer.revision)),
             Body::Deleted { .. } => ("response_delete_range", self.header(answer.revision)),

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::rows::VALUE_INLINE_MAX;
 use crate::tests::harness::Harness;
 use crate::{
-    Answer, Body, Command, Compare, Comparison, Delete, Error, Event, Events, Expected, KeyRange, LeaseId,
+    Body, Command, Compare, Comparison, Delete, Error, Event, Events, Expected, KeyRange, KvAnswer, LeaseId,
     Operation, Order, Pair, Put, Question, Range, Retention, Revision, Target, Txn,
 };
 
@@ -114,7 +114,7 @@ impl Model {
         std::mem::take(&mut self.told)
     }
 
-    pub(super) fn run(&mut self, command: &Command, at: u64) -> Result<Answer, Error> {
+    pub(super) fn run(&mut self, command: &Command, at: u64) -> Result<KvAnswer, Error> {
         command.check()?;
         let mut work = self.begin(at);
         let body = match command {
@@ -163,12 +163,12 @@ impl Model {
             Command::EndLeases | Command::Sweep => panic!("these come from the machine"),
         };
         self.end(work);
-        Ok(Answer { revision: Revision(self.revision() as u64), body })
+        Ok(KvAnswer { revision: Revision(self.revision() as u64), body })
     }
 
     /// Lets time pass. The machine decides how much it compacts, but it must keep what the retention says.
     pub(super) fn pass(&mut self, ms: u64, harness: &mut Harness) {
-        let Ok(Answer { body: Body::Status(status), .. }) = harness.ask(&Question::Status) else {
+        let Ok(KvAnswer { body: Body::Status(status), .. }) = harness.ask(&Question::Status) else {
             panic!("there is always a status")
         };
         let due = |(id, (_, end)): (&i64, &(i64, u64))| (*end <= harness.clock).then_some((*end, *id));
@@ -233,19 +233,19 @@ impl Model {
                 }
                 Operation::Range(range) => find(&work.state.pairs, range),
             };
-            answers.push(Answer { revision: work.read_revision(), body });
+            answers.push(KvAnswer { revision: work.read_revision(), body });
         }
         Ok(Body::Txn { succeeded, answers })
     }
 
-    pub(super) fn range(&self, range: &Range) -> Result<Answer, Error> {
+    pub(super) fn range(&self, range: &Range) -> Result<KvAnswer, Error> {
         let pairs = match range.revision {
             0 => &self.now().pairs,
             revision if revision > self.revision() as i64 => return Err(Error::FutureRevision),
             revision if revision < self.compacted as i64 => return Err(Error::Compacted),
             revision => &self.states[revision as usize].pairs,
         };
-        Ok(Answer { revision: Revision(self.revision() as u64), body: find(pairs, range) })
+        Ok(KvAnswer { revision: Revision(self.revision() as u64), body: find(pairs, range) })
     }
 
     /// Returns whether no key of `range` has changed from `since` up to the oldest revision that can be read.

@@ -9,7 +9,9 @@ use super::steps::queue;
 use super::{Model, State, Task};
 use crate::command::Command;
 use crate::tests::strict::StrictStore;
-use crate::{EntryBuilder, Found, ListFilter, Machine, Owner, Place, Scan, TaskInfo, by_key, get, list};
+use crate::{
+    EntryBuilder, ListFilter, Machine, Owner, Scan, ScanPosition, ScannedTask, TaskInfo, by_key, get, list,
+};
 
 impl State {
     pub(super) fn name(self) -> TaskState {
@@ -67,11 +69,11 @@ fn compare_lists(
 fn compare_scans(all: &[TaskInfo], store: &StrictStore, queue: &QueueName) {
     let Some(middle) = all.get(all.len() / 2) else { return };
     let scan = Scan::of(store, queue).expect("reads").expect("the queue has tasks");
-    let ids = |found: Vec<Found>| found.into_iter().map(|task| task.id);
-    let (start, end) = (Place::at(Millis(0)), Place::at(Millis::NEVER));
-    let later = scan.first(Place::after(middle.deliver_at, middle.id)..end, 3).expect("reads");
+    let ids = |found: Vec<ScannedTask>| found.into_iter().map(|task| task.id);
+    let (start, end) = (ScanPosition::at(Millis(0)), ScanPosition::at(Millis::NEVER));
+    let later = scan.first(ScanPosition::after(middle.deliver_at, middle.id)..end, 3).expect("reads");
     assert!(ids(later).eq(all[all.len() / 2 + 1..].iter().take(3).map(|task| task.id)));
-    let earlier = scan.last(start..Place::before(middle.deliver_at, middle.id), 3).expect("reads");
+    let earlier = scan.last(start..ScanPosition::before(middle.deliver_at, middle.id), 3).expect("reads");
     assert!(ids(earlier).eq(all[..all.len() / 2].iter().rev().take(3).map(|task| task.id)));
     let found = scan.first(start..end, 1_000).expect("reads");
     assert_eq!(found.len(), all.len());
