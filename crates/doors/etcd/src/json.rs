@@ -10,11 +10,12 @@
 //! Where a program can tell, this acts as the gateway of etcd 3.5 does. `cargo xtask real gateway` compares the two.
 //!
 //! # Not here
-//! - Streams: `json/streams.rs`. WebSocket, and the headers that let other web sites in (CORS): z4 has neither.
+//! - Streams: `json/streams.rs`. How etcd's JSON differs from the standard: `json/dialect.rs`.
+//! - WebSocket, and the headers that let other web sites in (CORS): z4 has neither.
 
+mod dialect;
 mod routes;
 mod streams;
-mod transcode;
 
 use std::future::Future;
 use std::pin::Pin;
@@ -22,6 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, post};
@@ -30,21 +32,23 @@ use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use prost::Name;
 use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Status};
-use z4_grpc::http_error;
+use z4_grpc::{Json, JsonStyle, http_error};
 
 use crate::store::Store;
-use crate::{failures, kv, pb};
+use crate::{DESCRIPTORS, failures, kv, pb};
 
 pub(crate) use routes::open;
-pub(crate) use transcode::Schema;
+
+const TIMEOUT: &str = "grpc-timeout";
 
 type Answering<'a, A> = Pin<Box<dyn Future<Output = Result<tonic::Response<A>, Status>> + Send + 'a>>;
 
 /// What all routes need. Cheap to clone.
 #[derive(Clone)]
 struct Gateway {
-    schema: Arc<Schema>,
+    json: Json,
     store: Store,
 }
 
@@ -70,8 +74,8 @@ impl Gateway {
         A: Name + 'static,
     {
         let (this, service) = (self.clone(), Arc::clone(service));
-        let answer = async move |headers: HeaderMap, body: Bytes| {
-            let answer = this.call(&headers, &body, |request| method(&service, request)).await;
+        let answer = async move |head: Parts, body: Bytes| {
+            let answer = this.call(head, &body, |request| method(&service, request)).await;
             answer.map_or_else(|status| http_error(&status), |answer| text(this.write(&answer)))
         };
         post(answer).fallback(not_allowed)
@@ -80,9 +84,9 @@ impl Gateway {
     /// Returns the route for `KV/Range`, whose answer can be too large to keep in memory.
     fn range(&self) -> MethodRouter {
         let this = self.clone();
-        let answer = async move |headers: HeaderMap, body: Bytes| {
+        let answer = async move |head: Parts, body: Bytes| {
             let (head, rest) =
-                match this.call(&headers, &body, |request| this.store.unary(request, kv::range)).await {
+                match this.call(head, &body, |request| this.store.unary(request, kv::range)).await {
                     Ok((whole, None)) => return text(this.write(&whole)),
                     Ok((head, Some(rest))) => (this.write(&head), rest),
                     Err(status) => return http_error(&status),
@@ -112,12 +116,12 @@ impl Gateway {
     /// Calls `method` with the request in `body`, within the limits that the headers set.
     async fn call<R: Name + Default, A, Called: Future<Output = Result<tonic::Response<A>, Status>>>(
         &self,
-        headers: &HeaderMap,
+        head: Parts,
         body: &[u8],
         method: impl FnOnce(Request<R>) -> Called,
     ) -> Result<A, Status> {
-        let options = Options::of(headers)?;
-        let request = Request::new(self.read(body)?);
+        let options = Options::of(&head.headers)?;
+        let request = request(head, self.read(body)?);
         self.require_leader(options)?;
         options.in_time(method(request)).await?.map(tonic::Response::into_inner)
     }
@@ -135,23 +139,36 @@ impl Gateway {
         let value = serde_json::Deserializer::from_slice(body).into_iter().next().unwrap_or(Ok(Value::Null));
         value
             .map_err(|error| error.to_string())
-            .and_then(|value| self.convert(&value))
+            .and_then(|value| convert(&self.json, &value))
             .map_err(Status::invalid_argument)
     }
 
-    fn convert<R: Name + Default>(&self, value: &Value) -> Result<R, String> {
-        R::decode(&self.schema.to_protobuf(&R::full_name(), value)?[..]).map_err(|error| error.to_string())
-    }
-
     fn write<A: Name>(&self, answer: &A) -> String {
-        self.schema.to_json(&A::full_name(), &answer.encode_to_vec())
+        self.json.write(answer).expect("JSON has a form for every value of etcd's API")
     }
+}
+
+/// Returns the converter for etcd's API.
+pub(crate) fn converter() -> Json {
+    Json::new(DESCRIPTORS, JsonStyle { camel_case: false, refuses_unknown: false })
+}
+
+/// Converts JSON to a request, as etcd does.
+fn convert<R: Name + Default>(json: &Json, value: &Value) -> Result<R, String> {
+    json.read(&dialect::standard(&json.descriptor::<R>(), value)?)
+}
+
+/// Returns the gRPC request for `message`, with the headers and extensions of the HTTP request that has brought it.
+fn request<R>(mut head: Parts, message: R) -> Request<R> {
+    // The gateway watches the time itself. gRPC has other rules for this header: there, 0 does not mean "no limit".
+    head.headers.remove(TIMEOUT);
+    Request::from_parts(MetadataMap::from_headers(head.headers), head.extensions, message)
 }
 
 impl Options {
     fn of(headers: &HeaderMap) -> Result<Self, Status> {
         let needs_leader = headers.get("grpc-metadata-hasleader").is_some_and(|value| value == "true");
-        let Some(timeout) = headers.get("grpc-timeout") else {
+        let Some(timeout) = headers.get(TIMEOUT) else {
             return Ok(Self { deadline: None, needs_leader });
         };
         let timeout = timeout.to_str().unwrap_or("?");
@@ -187,4 +204,18 @@ pub(crate) async fn not_allowed() -> Response {
 /// Returns an answer with this JSON.
 pub(crate) fn text(json: impl Into<Body>) -> Response {
     ([(header::CONTENT_TYPE, "application/json")], json.into()).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_service_gets_the_headers_and_extensions_but_not_the_timeout() {
+        let http = axum::http::Request::builder().header("authorization", "secret").header(TIMEOUT, "0S");
+        let (head, ()) = http.extension(7_u8).body(()).expect("valid").into_parts();
+        let request = request(head, ());
+        assert!(request.metadata().get("authorization").is_some_and(|value| value == "secret"));
+        assert_eq!((request.metadata().get(TIMEOUT), request.extensions().get()), (None, Some(&7_u8)));
+    }
 }

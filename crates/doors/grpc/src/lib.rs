@@ -7,7 +7,7 @@
 //! - it ends calls in time,
 //! - it forwards calls to the host that leads their shard,
 //! - it counts calls, and serves health checks and reflection,
-//! - it serves plain HTTP on the same port, for clients without gRPC.
+//! - it serves plain HTTP on the same port, for clients without gRPC. [`Json`] converts their messages.
 //!
 //! # How to add a door
 //! Compile the .proto files with `tonic-prost-build`, with type names (`Config::enable_type_names`), and keep
@@ -100,6 +100,7 @@ mod frames;
 mod health;
 mod http2;
 mod inbound;
+mod json;
 mod long;
 mod messages;
 mod meter;
@@ -120,6 +121,7 @@ pub use failures::{
     ELECTION_WAIT, defect, draining, failure, not_leader, protocol, read_expired, write_expired,
 };
 pub use forward::{Destination, Pauses, Served, open_at_leader};
+pub use json::{Json, JsonStyle};
 pub use long::LongAnswer;
 pub use messages::{Messages, Next};
 pub use meter::Broken;

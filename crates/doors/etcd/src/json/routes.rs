@@ -5,9 +5,10 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::DefaultBodyLimit;
 use futures_util::StreamExt as _;
+use tonic::Request;
 use z4_grpc::Port;
 
-use super::{Gateway, Schema};
+use super::{Gateway, converter};
 use crate::auth::AuthService;
 use crate::cluster::ClusterService;
 use crate::election::{ElectionService, observe};
@@ -16,6 +17,7 @@ use crate::kv::KvService;
 use crate::lease::{LeaseService, renew_all};
 use crate::lock::LockService;
 use crate::maintenance::MaintenanceService;
+use crate::pb;
 use crate::pb::auth_server::Auth;
 use crate::pb::cluster_server::Cluster;
 use crate::pb::kv_server::Kv;
@@ -27,7 +29,6 @@ use crate::proto::v3lockpb::lock_server::Lock;
 use crate::snapshot::snapshot;
 use crate::store::Store;
 use crate::watch::watch_decoded;
-use crate::{DESCRIPTORS, pb};
 
 /// What the paths begin with. Clients that were written for etcd 3.3 use the second.
 const VERSIONS: [&str; 2] = ["/v3", "/v3beta"];
@@ -46,7 +47,7 @@ pub(crate) fn open(port: &mut Port, store: &Store, hub: &Arc<Hub>) {
 }
 
 fn routes(store: &Store, hub: &Arc<Hub>) -> Router {
-    let gateway = Gateway { schema: Arc::new(Schema::new(DESCRIPTORS)), store: store.clone() };
+    let gateway = Gateway { json: converter(), store: store.clone() };
     let kv = Arc::new(KvService(store.clone()));
     let lease = Arc::new(LeaseService(store.clone()));
     let cluster = Arc::new(ClusterService(store.clone()));
@@ -106,15 +107,19 @@ fn routes(store: &Store, hub: &Arc<Hub>) -> Router {
     let shared = || (store.clone(), Arc::clone(hub));
     let ((observing, observed), (watching, watched)) = (shared(), shared());
     let (saving, renewing) = (store.clone(), store.clone());
-    let observe = move |request: LeaderRequest| observe(&observing, &observed, request, false).boxed();
-    let watch = move |requests, needs_leader| watch_decoded(&watching, &watched, requests, needs_leader);
+    let observe = move |request: Request<LeaderRequest>| {
+        observe(&observing, &observed, request.into_inner(), false).boxed()
+    };
+    let watch = move |requests: Request<_>, needs_leader| {
+        watch_decoded(&watching, &watched, requests.into_inner(), needs_leader)
+    };
     router
         .route("/kv/range", gateway.range())
         .route(
             "/maintenance/snapshot",
-            gateway.listening(move |_: pb::SnapshotRequest| snapshot(&saving, false).boxed()),
+            gateway.listening(move |_: Request<pb::SnapshotRequest>| snapshot(&saving, false).boxed()),
         )
         .route("/election/observe", gateway.listening(observe))
-        .route(KEEP_ALIVE, gateway.talking(move |requests, _| renew_all(&renewing, requests)))
+        .route(KEEP_ALIVE, gateway.talking(move |requests, _| renew_all(&renewing, requests.into_inner())))
         .route(WATCH, gateway.talking(watch))
 }

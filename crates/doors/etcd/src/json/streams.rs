@@ -8,17 +8,17 @@
 use std::convert::Infallible;
 
 use axum::body::Body;
-use axum::http::HeaderMap;
+use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, post};
 use bytes::{Buf as _, Bytes, BytesMut};
 use futures_util::stream::{self, BoxStream, Stream, StreamExt as _};
 use prost::Name;
 use serde_json::{Value, json};
-use tonic::Status;
+use tonic::{Request, Status};
 use z4_grpc::http_error;
 
-use super::{Gateway, Options, not_allowed, text};
+use super::{Gateway, Options, convert, not_allowed, request, text};
 
 /// The largest request in a stream, bytes. Such requests name a key or a lease, and have no values.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
@@ -27,13 +27,13 @@ impl Gateway {
     /// Returns the route for a gRPC method with one request and a stream of answers.
     pub(super) fn listening<R: Name + Default + 'static, A: Name + 'static>(
         &self,
-        method: impl Fn(R) -> BoxStream<'static, Result<A, Status>> + Clone + Send + Sync + 'static,
+        method: impl Fn(Request<R>) -> BoxStream<'static, Result<A, Status>> + Clone + Send + Sync + 'static,
     ) -> MethodRouter {
         let this = self.clone();
-        let answer = async move |headers: HeaderMap, body: Bytes| match Options::of(&headers)
+        let answer = async move |head: Parts, body: Bytes| match Options::of(&head.headers)
             .and_then(|options| Ok((options, this.read(&body)?)))
         {
-            Ok((options, request)) => this.lines(options, method(request)).await,
+            Ok((options, message)) => this.lines(options, method(request(head, message))).await,
             Err(status) => http_error(&status),
         };
         post(answer).fallback(not_allowed)
@@ -43,26 +43,27 @@ impl Gateway {
     /// needs a leader. A request that cannot be read ends the requests; only the first one is an error.
     pub(super) fn talking<R: Name + Default + 'static, A: Name + 'static>(
         &self,
-        method: impl Fn(BoxStream<'static, R>, bool) -> BoxStream<'static, Result<A, Status>>
+        method: impl Fn(Request<BoxStream<'static, R>>, bool) -> BoxStream<'static, Result<A, Status>>
         + Clone
         + Send
         + Sync
         + 'static,
     ) -> MethodRouter {
         let this = self.clone();
-        let answer = async move |headers: HeaderMap, body: Body| {
-            let options = match Options::of(&headers) {
+        let answer = async move |head: Parts, body: Body| {
+            let options = match Options::of(&head.headers) {
                 Ok(options) => options,
                 Err(status) => return http_error(&status),
             };
-            let reader = this.clone();
-            let mut requests = values(body).map(move |value| reader.convert::<R>(&value?)).boxed();
+            let json = this.json.clone();
+            let mut requests = values(body).map(move |value| convert::<R>(&json, &value?)).boxed();
             let first = match requests.next().await.transpose() {
                 Ok(first) => first,
                 Err(why) => return http_error(&Status::unknown(why)),
             };
             let rest = tokio_stream::StreamExt::map_while(requests, Result::ok);
-            this.lines(options, method(stream::iter(first).chain(rest).boxed(), options.needs_leader)).await
+            let requests = request(head, stream::iter(first).chain(rest).boxed());
+            this.lines(options, method(requests, options.needs_leader)).await
         };
         post(answer).fallback(not_allowed)
     }

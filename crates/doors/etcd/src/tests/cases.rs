@@ -5,14 +5,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use prost_reflect::MessageDescriptor;
 use serde_json::{Value, json};
 use tokio::time::sleep;
+use z4_grpc::Json;
 
 use super::client::{Client, Talk};
 use super::hosts::Cluster;
-use super::values::Context;
-use crate::DESCRIPTORS;
-use crate::json::Schema;
+use super::values::{Context, types};
+use crate::json::converter;
 
 const CASES: &str = include_str!("../../../../kv/src/tests/etcd.jsonl");
 /// The cases in which z4 answers differently from etcd on purpose. z4 sorts before it applies the limit, even if the
@@ -24,7 +25,7 @@ const FENCE: &str = "1099511627776";
 
 /// A recorded conversation with etcd that is being repeated with z4.
 struct Case<'a> {
-    schema: &'a Schema,
+    schema: &'a Json,
     client: &'a Client,
     context: Context,
     streams: BTreeMap<String, Talk>,
@@ -50,7 +51,7 @@ async fn a_follower_of_three_hosts_answers_as_etcd_does() {
 /// Repeats all recorded cases and compares the answers. `hosts` is the number of hosts in the cluster; the answers
 /// were recorded from a single etcd.
 async fn replay(client: &Client, hosts: usize) {
-    let schema = Schema::new(DESCRIPTORS);
+    let schema = converter();
     for line in CASES.lines() {
         let case: Value = serde_json::from_str(line).expect("each line is JSON");
         let name = case["name"].as_str().expect("a case has a name");
@@ -73,7 +74,7 @@ async fn replay(client: &Client, hosts: usize) {
 
 impl<'a> Case<'a> {
     /// Deletes all leases and keys, so that the next case begins with an empty store.
-    async fn begin(schema: &'a Schema, client: &'a Client) -> Self {
+    async fn begin(schema: &'a Json, client: &'a Client) -> Self {
         let (context, streams) = (Context::default(), BTreeMap::new());
         let mut this = Self { schema, client, context, streams, revision: 0 };
         let leases = this.call("Lease/LeaseLeases", &json!({})).await.expect("is answered");
@@ -87,16 +88,20 @@ impl<'a> Case<'a> {
         this
     }
 
+    fn parsed(&self, message: &MessageDescriptor, bytes: &[u8]) -> Value {
+        serde_json::from_str(&self.schema.to_json(message.clone(), bytes).expect("a message")).expect("JSON")
+    }
+
     /// Calls a method with a request in the JSON of protobuf.
     async fn call(&mut self, method: &str, request: &Value) -> Result<Value, Value> {
-        let (input, output) = self.schema.types(method);
+        let (input, output) = types(self.schema, method);
         let request = self.schema.to_protobuf(input, request).expect("the cases are valid");
         let answer = self.client.call(method, request.into()).await;
         let answer = answer.map_err(|status| {
             let code = format!("{:?}", status.code());
             json!({"error": {"code": code, "message": status.message()}})
         })?;
-        let answer: Value = serde_json::from_str(&self.schema.to_json(output, &answer)).expect("JSON");
+        let answer = self.parsed(&output, &answer);
         if let Some(revision) = answer["header"]["revision"].as_str() {
             self.revision = self.revision.max(revision.parse().expect("a number"));
         }
@@ -113,14 +118,14 @@ impl<'a> Case<'a> {
         if let Some(stream) = request["stream"].as_str() {
             return self.watch(stream, &request["request"]).await;
         }
-        let (input, output) = self.schema.types(method);
-        let converted = self.context.request(self.schema, input, &request["request"]);
+        let (input, output) = types(self.schema, method);
+        let converted = self.context.request(&input, &request["request"]);
         let answer = if method == "Lease/LeaseKeepAlive" {
             let mut talk = self.client.talk(method).await;
             let converted = self.schema.to_protobuf(input, &converted).expect("the cases are valid");
             talk.requests.send(converted.into()).expect("the stream is open");
             let answer = talk.next().await.expect("is answered");
-            Ok(serde_json::from_str(&self.schema.to_json(output, &answer)).expect("JSON"))
+            Ok(self.parsed(&output, &answer))
         } else {
             self.call(method, &converted).await
         };
@@ -132,7 +137,7 @@ impl<'a> Case<'a> {
             let id: &str = answer["ID"].as_str().expect("an id");
             self.context.leases.push(id.parse().expect("a number"));
         }
-        self.context.answer(self.schema, output, &answer)
+        self.context.answer(&output, &answer)
     }
 
     /// Sends a request on a watch stream, and returns all its messages up to the newest revision.
@@ -141,12 +146,13 @@ impl<'a> Case<'a> {
             Some(talk) => talk,
             None => self.client.talk("Watch/Watch").await,
         };
+        let (input, output) = types(self.schema, "Watch/Watch");
         let send = |talk: &Talk, request: &Value| {
-            let bytes = self.schema.to_protobuf("etcdserverpb.WatchRequest", request).expect("valid");
+            let bytes = self.schema.to_protobuf(input.clone(), request).expect("valid");
             talk.requests.send(bytes.into()).expect("the stream is open");
         };
         if !request.is_null() {
-            send(&talk, &self.context.request(self.schema, "etcdserverpb.WatchRequest", request));
+            send(&talk, &self.context.request(&input, request));
         }
         // A new watcher is created after all events up to the revision in its header were sent.
         let mut messages = Vec::new();
@@ -156,10 +162,9 @@ impl<'a> Case<'a> {
             let mut revision = 0;
             loop {
                 let message = talk.next().await.expect("the stream goes on");
-                let text = self.schema.to_json("etcdserverpb.WatchResponse", &message);
-                let message: Value = serde_json::from_str(&text).expect("JSON");
+                let message = self.parsed(&output, &message);
                 if message["watch_id"] != FENCE {
-                    messages.push(self.context.answer(self.schema, "etcdserverpb.WatchResponse", &message));
+                    messages.push(self.context.answer(&output, &message));
                 } else if message["created"] == true {
                     revision =
                         message["header"]["revision"].as_str().expect("a header").parse().expect("a number");

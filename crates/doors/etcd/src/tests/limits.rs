@@ -7,8 +7,9 @@ use tonic::Code;
 
 use super::client::Client;
 use super::hosts::Cluster;
-use crate::json::Schema;
-use crate::{DESCRIPTORS, pb};
+use super::values::types;
+use crate::json::converter;
+use crate::pb;
 
 /// Calls on one connection at the same time.
 const CALLS: usize = 1_000;
@@ -78,7 +79,7 @@ async fn a_watcher_that_does_not_read_delays_nobody_and_misses_nothing() {
 async fn nonsense_is_refused_as_etcd_refuses_it_and_harms_nobody() {
     let cluster = Cluster::start(1).await;
     let client = Client::new(&cluster.members[0].address());
-    let schema = Schema::new(DESCRIPTORS);
+    let schema = converter();
     let put = json!({"request_put": {"key": "YQ=="}});
     let compare = |target, result| json!({"compare": [{"key": "YQ==", "target": target, "result": result}]});
     let many = vec![json!({"request_range": {"key": "YQ=="}}); 10_000];
@@ -132,7 +133,7 @@ async fn nonsense_is_refused_as_etcd_refuses_it_and_harms_nobody() {
         ),
     ];
     for (method, request, expected) in cases {
-        let (input, _) = schema.types(method);
+        let (input, _) = types(&schema, method);
         let bytes = schema.to_protobuf(input, &request).expect("it can be encoded");
         let answer = client.call(method, bytes.into()).await;
         let found = answer.err().map(|status| (status.code(), status.message().to_owned()));

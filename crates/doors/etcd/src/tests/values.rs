@@ -5,10 +5,9 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use prost_types::field_descriptor_proto::Type;
+use prost_reflect::{Kind, MessageDescriptor};
 use serde_json::{Map, Value};
-
-use crate::json::Schema;
+use z4_grpc::Json;
 
 /// Messages whose contents depend on the server, so that they are not compared.
 const OWN_VALUES: [&str; 5] =
@@ -25,10 +24,10 @@ pub(super) struct Context {
 
 impl Context {
     /// Converts a request from the JSON of the recorded cases to the standard JSON of protobuf.
-    pub(super) fn request(&self, schema: &Schema, message: &str, value: &Value) -> Value {
-        schema.map(message, value, &mut |_, _, kind, value| match (kind, value) {
-            (Type::Bytes, value) => STANDARD.encode(bytes(value)).into(),
-            (Type::Int64, Value::String(text)) => self.number(text).into(),
+    pub(super) fn request(&self, message: &MessageDescriptor, value: &Value) -> Value {
+        map(message, value, &mut |_, _, kind, value| match (kind, value) {
+            (Kind::Bytes, value) => STANDARD.encode(bytes(value)).into(),
+            (Kind::Int64, Value::String(text)) => self.number(text).into(),
             (_, value) => value.clone(),
         })
     }
@@ -43,20 +42,15 @@ impl Context {
     }
 
     /// Converts an answer from the standard JSON of protobuf to the JSON of the recorded cases.
-    pub(super) fn answer(&self, schema: &Schema, message: &str, value: &Value) -> Value {
-        let mapped = schema.map(message, value, &mut |message, field, kind, value| {
-            let message = message.rsplit('.').next().expect("a name");
-            match (kind, value) {
-                (Type::Bytes, Value::String(text)) => {
-                    let bytes = STANDARD.decode(text).expect("base64");
-                    bytes.into_iter().map(char::from).collect::<String>().into()
-                }
-                _ if OWN_VALUES.contains(&message) && field != "header" => "$any".into(),
-                (Type::Int64, Value::String(text)) => {
-                    self.shown(message, field, text.parse().expect("a number"))
-                }
-                (_, value) => value.clone(),
+    pub(super) fn answer(&self, message: &MessageDescriptor, value: &Value) -> Value {
+        let mapped = map(message, value, &mut |message, field, kind, value| match (kind, value) {
+            (Kind::Bytes, Value::String(text)) => {
+                let bytes = STANDARD.decode(text).expect("base64");
+                bytes.into_iter().map(char::from).collect::<String>().into()
             }
+            _ if OWN_VALUES.contains(&message) && field != "header" => "$any".into(),
+            (Kind::Int64, Value::String(text)) => self.shown(message, field, text.parse().expect("a number")),
+            (_, value) => value.clone(),
         });
         without_own_headers(mapped)
     }
@@ -74,6 +68,37 @@ impl Context {
             None => number.into(),
         }
     }
+}
+
+/// Returns the types of the request and the answer of a method, such as `KV/Put`.
+pub(super) fn types(json: &Json, method: &str) -> (MessageDescriptor, MessageDescriptor) {
+    let (service, method) = method.split_once('/').expect("a service and a method");
+    let service = json.descriptors().services().find(|known| known.name() == service).expect("a service");
+    let method = service.methods().find(|known| known.name() == method).expect("a method");
+    (method.input(), method.output())
+}
+
+/// Changes all values of a message in JSON, except for messages in it. `change` gets the names of the message and the
+/// field, the type of the field, and the value.
+fn map(
+    message: &MessageDescriptor,
+    value: &Value,
+    change: &mut dyn FnMut(&str, &str, Kind, &Value) -> Value,
+) -> Value {
+    let Value::Object(values) = value else { return value.clone() };
+    let changed = values.iter().map(|(name, value)| {
+        let field = message.get_field_by_name(name).expect("a known field");
+        let mut one = |value: &Value| match field.kind() {
+            Kind::Message(inner) => map(&inner, value, change),
+            kind => change(message.name(), name, kind, value),
+        };
+        let value = match value {
+            Value::Array(items) if field.is_list() => items.iter().map(one).collect(),
+            value => one(value),
+        };
+        (name.clone(), value)
+    });
+    Value::Object(changed.collect())
 }
 
 /// Removes everything but the revision from response headers, because the rest differs between servers.
