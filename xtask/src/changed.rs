@@ -12,7 +12,15 @@ use anyhow::Result;
 use crate::workspace::{self, Crate, Use};
 
 /// The files and folders outside of the crates that every build or test reads.
-const SETTINGS: [&str; 6] = ["Cargo.toml", "Cargo.lock", "clippy.toml", "rustfmt.toml", ".cargo", ".config"];
+const SETTINGS: [&str; 7] = [
+    "Cargo.toml",
+    "Cargo.lock",
+    "clippy.toml",
+    "crates/doors/clippy.toml",
+    "rustfmt.toml",
+    ".cargo",
+    ".config",
+];
 
 /// Returns the files that differ from the commit `base`, including new ones, relative to the root.
 pub(crate) fn files(base: &str) -> Result<Vec<PathBuf>> {

@@ -59,7 +59,6 @@ pub(crate) async fn connect(address: &str) -> Result<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .with_context(|| format!("{address:?} is no host:port"))?
         .connect_timeout(Duration::from_secs(5))
-        .tcp_nodelay(true)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     gather::connect(&endpoint)

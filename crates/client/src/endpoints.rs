@@ -132,7 +132,6 @@ impl Address {
         let text = endpoint.uri().authority().map(ToString::to_string).unwrap_or_default();
         let endpoint = endpoint
             .connect_timeout(CONNECT_TIMEOUT)
-            .tcp_nodelay(true)
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE)
             .keep_alive_while_idle(true)

@@ -7,7 +7,7 @@
 //!
 //! # Not here
 //! - The simulated implementations: `z4-sim`.
-//! - tokio: the core never awaits, and the sockets for clients belong to the doors (`z4-api`, `z4-http`).
+//! - tokio: the core never awaits, and sockets are opened by `z4-net`.
 
 mod clock;
 mod cpu;

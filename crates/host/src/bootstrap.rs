@@ -11,9 +11,9 @@
 
 use std::time::Duration;
 
-use tokio::net::TcpListener;
 use z4_env::RealDisk;
-use z4_transport::{PlainTcp, expected_by};
+use z4_net::Listener;
+use z4_transport::expected_by;
 
 use crate::config::Config;
 use crate::identity;
@@ -26,7 +26,7 @@ const NETWORK_WAIT: Duration = Duration::from_secs(4);
 impl Config {
     /// Turns [`Config::bootstrap`] off if the data directory is empty and a running cluster expects this host at its peer
     /// port `listener`. With an empty directory this takes up to four seconds. [`crate::Host::start`] calls it for you.
-    pub async fn check_bootstrap(&mut self, listener: &TcpListener) {
+    pub async fn check_bootstrap(&mut self, listener: &Listener) {
         // A directory that cannot be read is reported when the host starts.
         let found = identity::read(&RealDisk, &self.data_dir);
         if !self.bootstrap || !found.is_ok_and(|found| found.is_none_or(|found| !found.is_member())) {
@@ -34,8 +34,7 @@ impl Config {
         }
         let is_loopback = listener.local_addr().is_ok_and(|address| address.ip().is_loopback());
         let patience = if is_loopback { LOOPBACK_WAIT } else { NETWORK_WAIT };
-        if let Some(member) = expected_by(listener, &PlainTcp, &self.host, &self.cluster_name, patience).await
-        {
+        if let Some(member) = expected_by(listener, &self.host, &self.cluster_name, patience).await {
             tracing::warn!(
                 "the data directory is empty, but host {} knows this host as a member of cluster {:?}; so this host forms no \
                  new cluster and waits to be added again",

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use z4_env::{Clock, Disk, Net, RealClock, RealDisk, entropy};
 use z4_multiraft::{Disks, Driver, Fault, Input, NoNet, ReplicaStatus, Runner, RunnerConfig};
+use z4_net::Listener;
 use z4_registry::Command;
 use z4_transport::Transport;
 
@@ -33,7 +33,7 @@ pub struct Network {
     /// Runs the tasks of the connections. It must live longer than the host.
     pub runtime: tokio::runtime::Handle,
     /// The port on which other hosts connect.
-    pub listener: TcpListener,
+    pub listener: Listener,
 }
 
 /// A running host on the real disk and clock. Start it with [`Host::start`], and stop it with [`Host::shutdown`].

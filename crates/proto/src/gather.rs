@@ -23,12 +23,11 @@
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tonic::codegen::http::Uri;
 use tonic::codegen::{BoxFuture, Service};
 use tonic::transport::{Channel, Endpoint};
@@ -129,7 +128,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Gather<S> {
 /// used. This must be called inside a tokio runtime.
 #[must_use]
 pub fn channel(endpoint: &Endpoint) -> Channel {
-    endpoint.connect_with_connector_lazy(Dial::to(endpoint))
+    endpoint.connect_with_connector_lazy(Dial(endpoint.get_connect_timeout()))
 }
 
 /// Connects to `endpoint`, and returns a channel like that of [`channel`].
@@ -137,35 +136,28 @@ pub fn channel(endpoint: &Endpoint) -> Channel {
 /// # Errors
 /// If nobody listens there.
 pub async fn connect(endpoint: &Endpoint) -> Result<Channel, tonic::transport::Error> {
-    endpoint.connect_with_connector(Dial::to(endpoint)).await
+    endpoint.connect_with_connector(Dial(endpoint.get_connect_timeout())).await
 }
 
-/// Opens TCP connections that collect small writes and send them together.
+/// Opens connections that collect small writes and send them together. The value is how long that may take.
 #[derive(Clone)]
-struct Dial(HttpConnector);
-
-impl Dial {
-    fn to(endpoint: &Endpoint) -> Self {
-        let mut http = HttpConnector::new();
-        http.enforce_http(false);
-        http.set_nodelay(true);
-        http.set_connect_timeout(endpoint.get_connect_timeout());
-        Self(http)
-    }
-}
+struct Dial(Option<Duration>);
 
 impl Service<Uri> for Dial {
-    type Response = TokioIo<Gather<TcpStream>>;
-    type Error = <HttpConnector as Service<Uri>>::Error;
+    type Response = TokioIo<Gather<z4_net::Stream>>;
+    type Error = z4_net::Error;
     type Future = BoxFuture<Self::Response, Self::Error>;
 
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        self.0.poll_ready(cx)
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let connecting = self.0.call(uri);
-        Box::pin(async move { Ok(TokioIo::new(Gather::new(connecting.await?.into_inner()))) })
+        let patience = self.0.unwrap_or(Duration::MAX);
+        Box::pin(async move {
+            let address = uri.authority().map_or("", |authority| authority.as_str());
+            Ok(TokioIo::new(Gather::new(z4_net::dial(address, patience).await?)))
+        })
     }
 }
 

@@ -65,7 +65,7 @@ impl<D> TestHost<D> {
     pub fn start(&mut self) {
         let runtime = self.new_runtime();
         let _inside = runtime.enter();
-        let network = Network { runtime: runtime.clone(), listener: self.peer.listen() };
+        let network = Network { runtime: runtime.clone(), listener: self.peer.listen().into() };
         self.attach(Host::start_with(&self.config, network, |_| {}).expect("starts"));
     }
 

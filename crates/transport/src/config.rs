@@ -9,7 +9,6 @@ use z4_types::limits::FRAME_BYTES_MAX;
 
 use crate::error::Error;
 use crate::hello::{Identity, Lane, NAME_BYTES_MAX};
-use crate::stream::{PlainTcp, Wire};
 
 /// The settings of the connections between hosts.
 #[derive(Clone)]
@@ -25,8 +24,6 @@ pub struct Config {
     pub timing: Timing,
     /// Limits on memory and frame sizes.
     pub sizes: Sizes,
-    /// How bytes are sent over a connection: plain TCP, or later TLS.
-    pub wire: Arc<dyn Wire>,
     /// The clock that measures how long ago we heard from a host, and how long answers take. Only its monotonic
     /// time is used.
     pub clock: Arc<dyn Clock>,
@@ -147,7 +144,6 @@ impl Config {
             seed,
             timing: Timing::default(),
             sizes: Sizes::default(),
-            wire: Arc::new(PlainTcp),
             clock: Arc::new(RealClock::new()),
         }
     }

@@ -9,13 +9,11 @@
 //! through, we can tell a slow host from a lost one. The name is resolved again for each attempt, because a restarted
 //! container may have a new address.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
-use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use z4_env::SeededRng;
@@ -36,8 +34,6 @@ use crate::transport::{Alive, Shared};
 
 /// If writing to a connection fails, the other host may have sent us the reason. This is how long we wait for it.
 const LAST_WORDS: Duration = Duration::from_millis(100);
-/// How many addresses we try if a host name has several.
-const ADDRESSES_MAX: usize = 8;
 
 /// Tells a running lane (a connection on which we send to another host) where to connect, and whether to close.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -164,9 +160,12 @@ pub(crate) async fn connect(
     vet: impl FnOnce(&Identity) -> Result<(), Refusal>,
 ) -> Result<(Stream, Identity), Error> {
     let timing = &config.timing;
-    let socket = connect_tcp(address, timing.connect).await?;
+    let socket = z4_net::dial(address, timing.connect).await.map_err(|error| match error {
+        z4_net::Error::Unresolved(source) => Error::Unresolved { address: address.to_owned(), source },
+        z4_net::Error::Unreachable(source) => Error::Unreachable { address: address.to_owned(), source },
+    })?;
     let greeting = async {
-        let mut stream = config.wire.dialled(socket, address).await?;
+        let mut stream = Stream::from(socket);
         let who = greet::dial(&mut stream, config, expects, purpose, vet).await?;
         Ok((stream, who))
     };
@@ -174,24 +173,6 @@ pub(crate) async fn connect(
         Ok(greeted) => greeted,
         Err(_) => Err(Error::Silent(u64::try_from(timing.handshake.as_millis()).unwrap_or(u64::MAX))),
     }
-}
-
-async fn connect_tcp(address: &str, patience: Duration) -> Result<TcpStream, Error> {
-    let unresolved = |source| Error::Unresolved { address: address.to_owned(), source };
-    let late = || std::io::Error::from(std::io::ErrorKind::TimedOut);
-    let found =
-        timeout(patience, lookup_host(address)).await.unwrap_or_else(|_| Err(late())).map_err(unresolved)?;
-    let addresses: Vec<SocketAddr> = found.take(ADDRESSES_MAX).collect();
-    let mut last = std::io::Error::from(std::io::ErrorKind::NotFound);
-    for target in &addresses {
-        // Each address gets its share of the time, so that one which never answers leaves some for the next.
-        let share = patience / addresses.len() as u32;
-        match timeout(share, TcpStream::connect(target)).await.unwrap_or_else(|_| Err(late())) {
-            Ok(socket) => return Ok(socket),
-            Err(source) => last = source,
-        }
-    }
-    Err(Error::Unreachable { address: address.to_owned(), source: last })
 }
 
 /// Sends the waiting frames until the lane should close (`Ok`) or the connection breaks.

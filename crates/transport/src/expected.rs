@@ -5,21 +5,19 @@
 
 use std::time::Duration;
 
-use tokio::net::TcpListener;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
+use z4_net::Listener;
 use z4_types::HostId;
 
 use crate::greet::read_hello;
 use crate::hello::{Hello, Identity, Purpose};
-use crate::stream::Wire;
 
 /// How long one connection has for its first message. A silent one must not use up all the time.
 const HELLO_MAX: Duration = Duration::from_millis(200);
 
 /// Returns a host that considers `host` a member of the cluster `cluster_name`, if one connects within `patience`.
 pub async fn expected_by(
-    listener: &TcpListener,
-    wire: &dyn Wire,
+    listener: &Listener,
     host: &HostId,
     cluster_name: &str,
     patience: Duration,
@@ -31,11 +29,8 @@ pub async fn expected_by(
     };
     let listening = async {
         loop {
-            let Ok((socket, _)) = listener.accept().await else {
-                sleep(HELLO_MAX).await;
-                continue;
-            };
-            let hello = async { read_hello(&mut wire.accepted(socket).await.ok()?).await.ok() };
+            let Some((socket, _)) = listener.accept().await else { continue };
+            let hello = async { read_hello(&mut socket.into()).await.ok() };
             if let Some(hello) = timeout(HELLO_MAX, hello).await.ok().flatten().filter(wants_us) {
                 return hello.identity;
             }

@@ -1,11 +1,15 @@
 //! What a host implements for its transport: whom to admit, where messages go, and answers to questions.
 
+use std::pin::Pin;
+
 use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
 use z4_types::HostId;
 
 use crate::hello::{Identity, Lane, Purpose, Refusal};
-use crate::stream::Boxed;
+
+/// A boxed future, so that traits with async methods can be used as trait objects.
+pub type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// What a host does with connections, messages and requests from other hosts. It is called on tokio's threads, so
 /// nothing here may block.

@@ -32,7 +32,7 @@
 //!
 //! # Not here
 //! - The content of a message: `z4-multiraft` packs it. Who is a member: [`Handler::admit`].
-//! - Encryption. It would be an implementation of [`Wire`]; there is only plain TCP so far.
+//! - Sockets and encryption: `z4-net`, which has only plain TCP so far.
 //!
 //! Sources: ADR-0010; etcd's rafthttp (streams beside pipelines); Dragonboat's and TiKV's drop-and-report transports.
 
@@ -63,8 +63,7 @@ pub use error::Error;
 pub use expected::expected_by;
 pub use foreign::Foreign;
 pub use frame::BadFrame;
-pub use handler::{Arrival, Handler, Room};
+pub use handler::{Arrival, Boxed, Handler, Room};
 pub use hello::{BadHello, Identity, Lane, NAME_BYTES_MAX, Purpose, Reason, Refusal};
 pub use status::{Count, IncomingStatus, ListeningStatus, OutgoingStatus, PeerStatus, Status};
-pub use stream::{Boxed, PlainTcp, Stream, Wire};
 pub use transport::{Port, Transport};

@@ -8,10 +8,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use z4_env::LogLimiter;
+use z4_net::Listener;
 
 use crate::ask;
 use crate::calls;
@@ -26,9 +26,6 @@ use crate::transport::{Alive, Shared};
 
 /// The largest number of connections that may be in their handshake. Further ones are closed.
 const HANDSHAKES_MAX: usize = 256;
-/// How long to wait after the system failed to accept a connection, most likely because there are no free file
-/// descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// The shortest time between two log lines about refused connections. Connections that are refused in between are
 /// only counted, so that a port scanner cannot fill the disk with log lines.
 const LOG_GAP: Duration = Duration::from_secs(10);
@@ -36,7 +33,7 @@ const LOG_GAP: Duration = Duration::from_secs(10);
 /// Accepts connections until `stop` is set.
 pub(crate) async fn run(
     shared: Arc<Shared>,
-    listener: TcpListener,
+    listener: Listener,
     mut stop: watch::Receiver<bool>,
     alive: Alive,
 ) {
@@ -48,34 +45,29 @@ pub(crate) async fn run(
             () = stopped(&mut stop) => break,
             accepted = listener.accept() => accepted,
         };
-        match accepted {
-            Ok((socket, from)) => {
-                let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
-                    count(&shared.listening.crowded);
-                    continue;
-                };
-                let (shared, mut stop) = (Arc::clone(&shared), stop.clone());
-                let (alive, lines) = (alive.clone(), Arc::clone(&lines));
-                tokio::spawn(async move {
-                    let _alive = alive;
-                    let greeted = tokio::select! {
-                        biased;
-                        () = stopped(&mut stop) => return,
-                        greeted = greet(&shared, socket) => greeted,
-                    };
-                    drop(place);
-                    match greeted {
-                        Ok((stream, hello)) => serve(&shared, stream, hello, stop).await,
-                        Err(error) => log_refusal(&shared, from, &error, &lines),
-                    }
-                });
+        let Some((socket, from)) = accepted else {
+            count(&shared.listening.failed);
+            continue;
+        };
+        let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
+            count(&shared.listening.crowded);
+            continue;
+        };
+        let (shared, mut stop) = (Arc::clone(&shared), stop.clone());
+        let (alive, lines) = (alive.clone(), Arc::clone(&lines));
+        tokio::spawn(async move {
+            let _alive = alive;
+            let greeted = tokio::select! {
+                biased;
+                () = stopped(&mut stop) => return,
+                greeted = greet(&shared, socket.into()) => greeted,
+            };
+            drop(place);
+            match greeted {
+                Ok((stream, hello)) => serve(&shared, stream, hello, stop).await,
+                Err(error) => log_refusal(&shared, from, &error, &lines),
             }
-            Err(error) => {
-                count(&shared.listening.failed);
-                tracing::warn!("cannot accept connections on the peer port: {error}");
-                sleep(ACCEPT_PAUSE).await;
-            }
-        }
+        });
     }
     // `Transport::shutdown` returns as soon as `alive` is dropped, and the port must be free by then.
     drop(listener);
@@ -87,10 +79,9 @@ async fn stopped(stop: &mut watch::Receiver<bool>) {
     let _ = stop.wait_for(|stop| *stop).await;
 }
 
-async fn greet(shared: &Shared, socket: TcpStream) -> Result<(Stream, Hello), Error> {
+async fn greet(shared: &Shared, mut stream: Stream) -> Result<(Stream, Hello), Error> {
     let patience = shared.config.timing.handshake;
     let greeting = async {
-        let mut stream = shared.config.wire.accepted(socket).await?;
         let hello = greet::accept(&mut stream, &shared.config, &shared.handler).await?;
         Ok((stream, hello))
     };

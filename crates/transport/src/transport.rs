@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use z4_env::{Frame, Net};
+use z4_net::Listener;
 use z4_types::HostId;
 
 use crate::ask::{self, Asks, PeerAnswer};
@@ -72,7 +72,11 @@ impl Transport {
     ///
     /// # Panics
     /// Panics outside of a tokio runtime with sockets and timers enabled, since the tasks run there.
-    pub fn start(config: Config, listener: TcpListener, handler: Arc<dyn Handler>) -> Result<Self, Error> {
+    pub fn start(
+        config: Config,
+        listener: impl Into<Listener>,
+        handler: Arc<dyn Handler>,
+    ) -> Result<Self, Error> {
         config.check()?;
         let (alive, ended) = mpsc::channel(1);
         let stop = watch::Sender::new(false);
@@ -84,7 +88,7 @@ impl Transport {
             asks: Asks::default(),
         });
         let runtime = Handle::current();
-        runtime.spawn(listen::run(Arc::clone(&shared), listener, stop.subscribe(), alive.clone()));
+        runtime.spawn(listen::run(Arc::clone(&shared), listener.into(), stop.subscribe(), alive.clone()));
         let peers = Arc::default();
         Ok(Self {
             shared,

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
-use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
@@ -16,6 +15,7 @@ use z4_grpc::Port;
 use z4_host::{Host, Network};
 use z4_multiraft::Fault;
 use z4_mysql::Users;
+use z4_net::Listener;
 use z4_types::Kind;
 
 use crate::config::Settings;
@@ -55,7 +55,7 @@ async fn live(mut settings: Settings, print_ports: bool) -> Result<ExitCode> {
         Err(error) if settings.needs_sql_port => return Err(error),
         mysql => mysql,
     };
-    let sql_address = mysql.as_ref().ok().map(TcpListener::local_addr).transpose()?;
+    let sql_address = mysql.as_ref().ok().map(Listener::local_addr).transpose()?;
     let (service_address, metrics_address) = (service.local_addr()?, metrics.local_addr()?);
     let peer_address = peers.local_addr()?;
     if print_ports {
@@ -173,9 +173,9 @@ fn report(fault: Option<&Fault>) -> ExitCode {
     ExitCode::from(FAULT)
 }
 
-async fn bind(settings: &Settings, port: u16, key: &str) -> Result<TcpListener> {
+async fn bind(settings: &Settings, port: u16, key: &str) -> Result<Listener> {
     let address = SocketAddr::new(settings.bind, port);
-    TcpListener::bind(address).await.map_err(|error| {
+    Listener::bind(address).await.map_err(|error| {
         let (variable, flag) = (key.to_ascii_uppercase(), key.replace('_', "-"));
         match error.kind() {
             ErrorKind::AddrInUse => anyhow!(

@@ -9,7 +9,7 @@
 //!
 //! ```no_run
 //! # async fn example(handle: z4_host::Handle) -> std::io::Result<()> {
-//! let listener = tokio::net::TcpListener::bind("127.0.0.1:6355").await?;
+//! let listener = z4_net::Listener::bind("127.0.0.1:6355").await?;
 //! let (stop, stopping) = tokio::sync::watch::channel(false);
 //! let mut port = z4_grpc::Port::new(handle, stopping);
 //! z4_api::open(&mut port);

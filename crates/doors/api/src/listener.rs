@@ -3,7 +3,6 @@
 use std::io;
 use std::time::Duration;
 
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use z4_grpc::Port;
 use z4_host::{Config, Handle};
@@ -28,7 +27,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// There are no logins: whoever can reach the port can delete shards.
 #[derive(Debug)]
 pub struct Listener {
-    socket: TcpListener,
+    socket: z4_net::Listener,
     address: String,
 }
 
@@ -41,7 +40,7 @@ impl Listener {
     pub async fn bind(address: &str, config: &mut Config) -> io::Result<Self> {
         let explained =
             |error: io::Error| io::Error::new(error.kind(), format!("cannot listen on {address}: {error}"));
-        let socket = TcpListener::bind(address).await.map_err(explained)?;
+        let socket = z4_net::Listener::bind(address).await.map_err(explained)?;
         let local = socket.local_addr()?;
         let reached_at = match config.advertise.rsplit_once(':') {
             Some((machine, _)) if local.ip().is_unspecified() => format!("{machine}:{}", local.port()),

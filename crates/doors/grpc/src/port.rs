@@ -19,11 +19,11 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tonic::body::Body;
 use tonic::server::NamedService;
 use z4_host::{Handle, Route};
+use z4_net::Listener;
 use z4_types::ShardId;
 
 use crate::budget::{Budget, Purpose};
@@ -43,9 +43,6 @@ use crate::socket::Socket;
 const HTTP1_BUFFER_BYTES: usize = 128 << 10;
 /// How long calls may take to end when the host stops. Pull streams end by themselves after five seconds.
 const DRAIN_MAX: Duration = Duration::from_millis(6_500);
-/// How long to wait after a connection could not be accepted, for example because there are no file descriptors
-/// left. Without a pause, the next one would fail as well.
-const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
 /// The answer to requests that are neither gRPC calls nor for one of the plain routes.
 const NOT_FOUND: &str = "not found. This port is for gRPC, which needs HTTP/2; metrics and health checks have a port of their own\n";
@@ -137,7 +134,8 @@ impl Port {
     ///
     /// # Panics
     /// Panics if a service is missing from the .proto descriptors of all APIs.
-    pub async fn serve(mut self, listener: TcpListener) {
+    pub async fn serve(mut self, listener: impl Into<Listener>) {
+        let listener = listener.into();
         let health = Health::add(&mut self);
         let (shared, connections) = (Arc::clone(&self.shared), Connections::new(self.connections_max));
         let calls = Arc::new(self.into_calls());
@@ -151,23 +149,16 @@ impl Port {
                 accepted = listener.accept() => accepted,
                 () = &mut stop => break,
             };
-            match accepted {
-                Ok((stream, peer)) => {
-                    let Some(socket) = Socket::new(stream, &connections) else {
-                        refused += 1;
-                        if refused.is_power_of_two() {
-                            tracing::warn!(%peer, refused, "too many busy connections; refusing new ones");
-                        }
-                        continue;
-                    };
-                    let stopping = stopping(shared.stopping.clone());
-                    tokio::spawn(serve(socket, Arc::clone(&calls), stopping, open.clone()));
+            let Some((stream, peer)) = accepted else { continue };
+            let Some(socket) = Socket::new(stream, &connections) else {
+                refused += 1;
+                if refused.is_power_of_two() {
+                    tracing::warn!(%peer, refused, "too many busy connections; refusing new ones");
                 }
-                Err(error) => {
-                    tracing::warn!(%error, "cannot accept a connection");
-                    tokio::time::sleep(ACCEPT_RETRY).await;
-                }
-            }
+                continue;
+            };
+            let stopping = stopping(shared.stopping.clone());
+            tokio::spawn(serve(socket, Arc::clone(&calls), stopping, open.clone()));
         }
         // Clients that connect now should go elsewhere at once.
         drop((listener, open));

@@ -9,8 +9,8 @@ use std::task::{Context, Poll};
 
 use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio::sync::oneshot;
+use z4_net::Stream;
 use z4_proto::gather::Gather;
 
 use crate::connections::{Connections, Link};
@@ -18,7 +18,7 @@ use crate::frames::{Frames, PREFACE};
 
 /// An accepted connection. When it is dropped, another one can take its place.
 pub(crate) struct Socket {
-    stream: Gather<TcpStream>,
+    stream: Gather<Stream>,
     link: Link,
     /// The bytes that were read to find out the protocol. They are read again.
     first: BytesMut,
@@ -42,12 +42,8 @@ impl Turn {
 
 impl Socket {
     /// Registers an accepted connection. If there is no place for it, returns None and closes it.
-    pub(crate) fn new(stream: TcpStream, connections: &Connections) -> Option<Self> {
+    pub(crate) fn new(stream: Stream, connections: &Connections) -> Option<Self> {
         let (link, end) = connections.enter()?;
-        // Small answers should be sent at once. If this setting fails, they are late, but not wrong.
-        if let Err(error) = stream.set_nodelay(true) {
-            tracing::debug!(%error, "cannot set TCP_NODELAY");
-        }
         let (stream, first) = (Gather::new(stream), BytesMut::new());
         Some(Self { stream, link, first, frames: None, turn: Turn::default(), end })
     }

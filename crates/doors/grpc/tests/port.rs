@@ -1,5 +1,7 @@
 //! Tests a port with gRPC and plain HTTP, and with careless and malicious clients.
 
+#![expect(clippy::disallowed_methods, reason = "the tests use bare sockets")]
+
 use std::time::Duration;
 
 use axum::Router;

@@ -18,11 +18,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use axum::serve::Listener;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep};
+use z4_net::{Listener, Stream};
 
 /// How many connections can be open at the same time: enough for a few scrapers, health checks and browsers.
 pub(crate) const CONNECTIONS_MAX: usize = 128;
@@ -31,7 +30,7 @@ pub(crate) const CONNECTIONS_MAX: usize = 128;
 pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 
 pub(crate) struct Limited {
-    inner: TcpListener,
+    inner: Listener,
     places: Arc<Places>,
     connections: usize,
     patience: Duration,
@@ -68,7 +67,7 @@ impl Drop for Place {
 
 /// An open connection.
 pub(crate) struct Connection {
-    stream: TcpStream,
+    stream: Stream,
     patience: Duration,
     /// When the connection is closed, unless we write something before. Reading does not extend this time, because
     /// a client could send one byte at a time.
@@ -77,7 +76,7 @@ pub(crate) struct Connection {
 }
 
 impl Limited {
-    pub(crate) fn new(inner: TcpListener, connections: usize, patience: Duration) -> Self {
+    pub(crate) fn new(inner: Listener, connections: usize, patience: Duration) -> Self {
         Self { inner, places: Arc::default(), connections, patience, accepted: 0, closed: 0 }
     }
 
@@ -98,14 +97,16 @@ impl Limited {
     }
 }
 
-impl Listener for Limited {
+impl axum::serve::Listener for Limited {
     type Io = Connection;
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (Connection, SocketAddr) {
-        let (stream, peer) = Listener::accept(&mut self.inner).await;
-        let (place, end) = (self.place(peer), Box::pin(sleep(self.patience)));
-        (Connection { stream, patience: self.patience, end, place }, peer)
+        loop {
+            let Some((stream, peer)) = self.inner.accept().await else { continue };
+            let (place, end) = (self.place(peer), Box::pin(sleep(self.patience)));
+            return (Connection { stream, patience: self.patience, end, place }, peer);
+        }
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -158,10 +159,12 @@ impl AsyncWrite for Connection {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the tests use bare sockets")]
 mod tests {
     use axum::Router;
     use axum::routing::get;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpStream;
     use tokio::time::timeout;
 
     use super::*;
@@ -178,7 +181,7 @@ mod tests {
 
     /// Starts a server with at most two connections and returns its address.
     async fn serve(patience: Duration) -> SocketAddr {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let listener = Listener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("bound");
         let router = Router::new().route("/healthz", get(async || "ok\n"));
         // Ends with the runtime of the test.

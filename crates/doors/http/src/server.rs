@@ -15,11 +15,11 @@ use axum::http::header::CONTENT_TYPE;
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use z4_grpc::HostNames;
 use z4_host::{Handle, Snapshot};
+use z4_net::Listener;
 
 use crate::listener::{CONNECTIONS_MAX, Limited, PATIENCE};
 use crate::metrics::{Gauges, metrics};
@@ -48,7 +48,7 @@ pub async fn serve(
     handle: Handle,
     more: MoreMetrics,
     names: HostNames,
-    listener: TcpListener,
+    listener: Listener,
     stopping: watch::Receiver<bool>,
 ) {
     let mut ended = stopping.clone();

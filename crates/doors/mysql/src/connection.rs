@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use tokio::net::TcpStream;
 use tokio::time::timeout;
+use z4_net::Stream;
 use z4_sql::{Error, Outcome, Result, STATEMENT_BYTES_MAX, Session, split_statements};
 
 use crate::memory::Memory;
@@ -39,7 +39,7 @@ const GOODBYE_MAX: Duration = Duration::from_secs(1);
 pub(crate) async fn serve(
     statements: Arc<Statements>,
     users: Option<Arc<Users>>,
-    stream: TcpStream,
+    stream: Stream,
     peer: SocketAddr,
 ) {
     let (statements, memory) = (&*statements, &statements.around.memory);

@@ -6,9 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::TcpListener;
 use tonic::Status;
 use z4_grpc::{DoorConfig, Port};
+use z4_net::Listener;
 use z4_proto::v1::sql_server::SqlServer;
 
 use crate::connection;
@@ -21,8 +21,6 @@ use crate::views::Views;
 /// The gRPC services are a part of z4's own API, so other hosts find them at its address.
 const DOOR: &str = "api";
 const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/views.bin"));
-/// The pause after `accept` has failed, usually because the process has too many open files.
-const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// The limits of statements.
 #[derive(Debug, Clone, Copy)]
@@ -82,23 +80,11 @@ pub fn open(port: &mut Port, config: Config) -> Sql {
 
 impl Sql {
     /// Serves MySQL clients until [`Sql::stop`]. Without `users`, any name and password is accepted.
-    pub async fn serve(self, listener: TcpListener, users: Option<Users>) {
-        let users = users.map(Arc::new);
+    pub async fn serve(self, listener: impl Into<Listener>, users: Option<Users>) {
+        let (listener, users) = (listener.into(), users.map(Arc::new));
         while let Ok(accepted) = self.statements.shutdown.unless(listener.accept()).await {
-            match accepted {
-                Ok((stream, peer)) => {
-                    tokio::spawn(connection::serve(
-                        Arc::clone(&self.statements),
-                        users.clone(),
-                        stream,
-                        peer,
-                    ));
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "cannot accept a SQL connection");
-                    tokio::time::sleep(ACCEPT_RETRY).await;
-                }
-            }
+            let Some((stream, peer)) = accepted else { continue };
+            tokio::spawn(connection::serve(Arc::clone(&self.statements), users.clone(), stream, peer));
         }
     }
 

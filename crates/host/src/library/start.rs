@@ -7,8 +7,8 @@ use std::ops::Deref;
 use std::path::Path;
 use std::time::Duration;
 
-use tokio::net::TcpListener;
 use tokio::task::spawn_blocking;
+use z4_net::Listener;
 use z4_types::{Fault, HostId, Kind};
 
 use crate::config::Config;
@@ -76,7 +76,7 @@ impl Host {
     /// # Errors
     /// See [`BootError`].
     pub async fn start(config: Config) -> Result<Self, BootError> {
-        match TcpListener::bind(&config.advertise).await {
+        match Listener::bind(&config.advertise).await {
             Ok(listener) => Self::start_on(config, listener).await,
             Err(error) => Err(BootError::Listen { address: config.advertise, error }),
         }
@@ -87,7 +87,8 @@ impl Host {
     ///
     /// # Errors
     /// See [`BootError`].
-    pub async fn start_on(mut config: Config, listener: TcpListener) -> Result<Self, BootError> {
+    pub async fn start_on(mut config: Config, listener: impl Into<Listener>) -> Result<Self, BootError> {
+        let listener = listener.into();
         if let (Some(name), Ok(bound)) = (config.advertise.strip_suffix(":0"), listener.local_addr()) {
             config.advertise = format!("{name}:{}", bound.port());
         } else {

@@ -12,7 +12,7 @@ async fn a_first_host_that_has_lost_its_disk_returns_to_its_cluster() {
     let old = first.handle().identity().clone();
     first.stop();
     std::fs::remove_dir_all(&first.dir).expect("the disk is gone");
-    let listener = first.peer.listen();
+    let listener = first.peer.listen().into();
     let alone = Config { bootstrap: true, initial_peers: Vec::new(), ..first.config.clone() };
 
     let mut stranger = Config { host: HostId("x".into()), ..alone.clone() };

@@ -1,6 +1,8 @@
 //! Attacks on the peer port by a host that is not a member. It knows the cluster id, because every handshake
 //! contains it.
 
+#![expect(clippy::disallowed_methods, reason = "the tests use bare sockets")]
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

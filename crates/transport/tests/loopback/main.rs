@@ -1,5 +1,7 @@
 //! Tests with real sockets on loopback: what arrives, what is refused, and which failures are survived.
 
+#![expect(clippy::disallowed_methods, reason = "the tests use bare sockets")]
+
 mod common;
 mod damage;
 mod lanes;

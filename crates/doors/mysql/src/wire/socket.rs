@@ -8,8 +8,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
+use z4_net::Stream;
 use z4_sql::Result;
 
 use super::encode::{PAYLOAD_MAX, Packets};
@@ -22,7 +22,7 @@ const TRANSFER_MAX: Duration = Duration::from_secs(30);
 const IDLE_MAX: Duration = Duration::from_secs(8 * 3_600);
 
 pub(crate) struct Socket {
-    stream: TcpStream,
+    stream: Stream,
     memory: Memory,
     /// What was read and not used yet. It never grows beyond its first capacity.
     input: Vec<u8>,
@@ -34,9 +34,7 @@ pub(crate) struct Socket {
 }
 
 impl Socket {
-    pub(crate) fn new(stream: TcpStream, memory: Memory) -> Self {
-        // Without this the connection is only slower.
-        drop(stream.set_nodelay(true));
+    pub(crate) fn new(stream: Stream, memory: Memory) -> Self {
         Self {
             stream,
             memory,

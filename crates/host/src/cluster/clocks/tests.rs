@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use tokio::net::TcpListener;
 use z4_env::{Clock, RealClock};
+use z4_net::Listener;
 use z4_tasks::command::NewTask;
 use z4_testkit::until;
 use z4_types::{Millis, QueueName, ShardId};
@@ -69,7 +69,7 @@ impl Machine {
 async fn cluster(dir: &Path, ahead_ms: &[i64]) -> Vec<Machine> {
     let (mut configs, mut listeners) = (Vec::new(), Vec::new());
     for name in ["a", "b", "c"].into_iter().take(ahead_ms.len()) {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let listener = Listener::bind("127.0.0.1:0").await.expect("a port");
         let mut config = Config::single(name, &dir.join(name));
         config.bootstrap = false;
         config.advertise = listener.local_addr().expect("bound").to_string();

@@ -3,6 +3,8 @@
 //! There are two real hosts, each in a cluster of its own. The test makes the first one believe that the second one
 //! leads all shards. So the first host forwards every call, and the test can count what arrives at the second one.
 
+#![expect(clippy::disallowed_methods, reason = "the tests use bare sockets")]
+
 use std::sync::{Arc, Mutex};
 
 use tokio::io::AsyncReadExt as _;

@@ -1,0 +1,57 @@
+//! A port that accepts connections.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::net::{TcpListener, ToSocketAddrs};
+
+use crate::stream::Stream;
+
+/// How long to wait after the system has failed to accept a connection, most likely because there are no free file
+/// descriptors. Without a pause, the next attempt would fail as well.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// An open port. Dropping it closes the port, but not the connections that it has accepted.
+#[derive(Debug)]
+pub struct Listener(TcpListener);
+
+impl Listener {
+    /// Opens a port at `address`. With port 0, the system chooses one.
+    ///
+    /// # Errors
+    /// If the address is not valid, is in use, or may not be used.
+    pub async fn bind(address: impl ToSocketAddrs) -> io::Result<Self> {
+        TcpListener::bind(address).await.map(Self)
+    }
+
+    /// Returns the address of the port.
+    ///
+    /// # Errors
+    /// Any error of the system.
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.0.local_addr()
+    }
+
+    /// Waits for the next connection, and returns it with the address of the other side. If the system fails to accept
+    /// it, logs that and returns `None` after a pause; the caller should go on. Dropping the future loses no connection.
+    #[expect(clippy::disallowed_methods, reason = "the one place that accepts")]
+    pub async fn accept(&self) -> Option<(Stream, SocketAddr)> {
+        match self.0.accept().await {
+            Ok((socket, from)) => Some((Stream::new(socket), from)),
+            Err(error) => {
+                let port = self.local_addr().ok().map(|address| address.port());
+                tracing::warn!(port, %error, "cannot accept a connection");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+                None
+            }
+        }
+    }
+}
+
+/// For programs and tests that have opened the port themselves.
+impl From<TcpListener> for Listener {
+    fn from(socket: TcpListener) -> Self {
+        Self(socket)
+    }
+}
