@@ -1,6 +1,8 @@
 //! Clocks: the wall clock for dates, the monotonic clock for durations.
 
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use z4_types::Millis;
 
@@ -43,5 +45,49 @@ impl Clock for RealClock {
 
     fn monotonic_ns(&self) -> u64 {
         u64::try_from(self.origin.elapsed().as_nanos()).unwrap_or(u64::MAX)
+    }
+}
+
+/// A clock that runs with the real one, and that a test can also move forward. Clones show the same time.
+#[derive(Debug, Clone, Default)]
+pub struct MovableClock {
+    real: RealClock,
+    ahead_ns: Arc<AtomicU64>,
+}
+
+impl MovableClock {
+    /// Lets `span` pass at once, both on the wall clock and on the monotonic clock. It wakes nobody: a thread that sleeps
+    /// sees the new time when it next looks.
+    ///
+    /// # Panics
+    /// Panics if `span` is longer than 584 years.
+    pub fn advance(&self, span: Duration) {
+        self.ahead_ns.fetch_add(u64::try_from(span.as_nanos()).expect("at most 584 years"), Relaxed);
+    }
+}
+
+impl Clock for MovableClock {
+    fn wall(&self) -> Millis {
+        Millis(self.real.wall().0 + self.ahead_ns.load(Relaxed) / 1_000_000)
+    }
+
+    fn monotonic_ns(&self) -> u64 {
+        self.real.monotonic_ns() + self.ahead_ns.load(Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_movable_clock_moves_both_times_for_all_clones_and_keeps_running() {
+        let clock = MovableClock::default();
+        let (wall, monotonic_ns) = (clock.wall(), clock.monotonic_ns());
+        clock.clone().advance(Duration::from_secs(3_600));
+        assert_eq!((clock.wall().0 - wall.0) / 60_000, 60);
+        assert_eq!((clock.monotonic_ns() - monotonic_ns) / 60_000_000_000, 60);
+        let moved_ns = clock.monotonic_ns();
+        assert!((0..1_000_000).any(|_| clock.monotonic_ns() > moved_ns));
     }
 }

@@ -9,8 +9,10 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+mod memory;
 mod real;
 mod urgency;
+pub use memory::{Counters, Faults, Injected, MemoryDisk, Op, Rot};
 pub use real::RealDisk;
 pub use urgency::{DiskTurn, Urgency};
 

@@ -5,8 +5,11 @@
 //! replace them by a virtual clock, a seeded random generator, a disk that loses unsynced data and a network that loses
 //! messages. The same seed then gives exactly the same run.
 //!
+//! Two replacements also work with real threads: on a [`MemoryDisk`], a host touches no file, and with a [`MovableClock`],
+//! a test need not wait for a task that is due in three days.
+//!
 //! # Not here
-//! - The simulated implementations: `z4-sim`.
+//! - The simulated clock and network: `z4-sim`.
 //! - tokio: the core never awaits, and sockets are opened by `z4-net`.
 
 mod clock;
@@ -16,9 +19,9 @@ mod log_limiter;
 mod net;
 mod rng;
 
-pub use clock::{Clock, RealClock};
+pub use clock::{Clock, MovableClock, RealClock};
 pub use cpu::share_cpu;
-pub use disk::{DirLock, Disk, DiskTurn, File, OpenMode, RealDisk, Space, Urgency};
+pub use disk::{DirLock, Disk, DiskTurn, File, MemoryDisk, OpenMode, RealDisk, Space, Urgency};
 pub use log_limiter::LogLimiter;
 pub use net::{Frame, Net};
 pub use rng::{Rng, SeededRng, entropy};

@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use z4_env::Clock;
+use z4_env::{Clock, MemoryDisk};
 use z4_types::Millis;
 
 /// Wall time of a new clock: 2024-01-01T00:00:00Z.
@@ -45,6 +45,12 @@ impl SimClock {
     /// Lets `ms` milliseconds pass.
     pub fn step_ms(&self, ms: u64) {
         self.step(ms * 1_000_000);
+    }
+
+    /// Lets time pass whenever a call to `disk` takes long.
+    pub fn follow_stalls(&self, disk: &MemoryDisk) {
+        let clock = self.clone();
+        disk.on_stall(move |ns| clock.step(ns));
     }
 
     /// Makes the wall clock run faster by `ppm` millionths, or slower if negative. At -1,000,000 it stands still.

@@ -9,7 +9,7 @@
 //! seed ──> Swarm ──> World ──step──> Node × 1…7 (Shell, Controller) ──frames──> SimNet ──> Node
 //!                      │               ├──records, status──> Consensus (C1…C10)
 //!                      │               └──letters, with places in the log──> Clients, History ──> Model: fine, or Violation
-//!                      ├──faults──> SimNet, SimDisk, SimClock, the registry
+//!                      ├──faults──> SimNet, MemoryDisk, SimClock, the registry
 //!                      └──host changes──> hosts join, lose their disks, are removed, added again, stop
 //! ```
 //!
@@ -33,6 +33,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use xxhash_rust::xxh3::Xxh3;
+use z4_env::disk::Faults as DiskFaults;
 use z4_env::{Clock, Rng, SeededRng};
 use z4_multiraft::{Fault, ReplicaStatus};
 use z4_registry::{Refusal, Registry};
@@ -41,7 +42,6 @@ use z4_types::{Kind, Millis, ShardId};
 
 use crate::checks::{Checked, Digests, Violation, check_machines, ensure};
 use crate::clock::SimClock;
-use crate::disk::Faults as DiskFaults;
 use crate::faults as disk_faults;
 use crate::kv::{self, KvClients};
 use crate::lively::Lively;
@@ -226,7 +226,7 @@ impl World {
     }
 
     fn finish(mut self, violation: Option<Violation>) -> Outcome {
-        let mut disk = crate::disk::Counters::default();
+        let mut disk = z4_env::disk::Counters::default();
         for node in &mut self.nodes {
             drop(node.shell.take());
             self.hash.update(&node.disk.digest().to_le_bytes());

@@ -11,13 +11,13 @@
 
 use std::path::{Path, PathBuf};
 
+use z4_env::disk::{Counters, Faults, Injected, MemoryDisk, Op};
 use z4_env::{Disk, OpenMode, Rng, SeededRng};
 use z4_host::{Config, HostMachine, RowsRef};
 use z4_types::TaskId;
 
 use crate::checks::{Checked, Digests, Violation, check_machines, ensure};
 use crate::clock::SimClock;
-use crate::disk::{Counters, Faults, Injected, Op, SimDisk};
 use crate::model::Model;
 use crate::report::Reached;
 use crate::shell::Shell;
@@ -44,14 +44,14 @@ pub fn eios(counters: &Counters) -> u64 {
 }
 
 /// Schedules a power failure during one of the next disk calls.
-pub fn crash_soon(disk: &SimDisk, rng: &mut SeededRng) {
+pub fn crash_soon(disk: &MemoryDisk, rng: &mut SeededRng) {
     // Most faults happen very soon, because the calls of a single batch or checkpoint are the interesting ones.
     let within = if rng.chance(2, 3) { 12 } else { SOON };
     disk.crash_after(1 + rng.below(within));
 }
 
 /// Lets one of the next disk calls fail.
-pub fn eio_soon(disk: &SimDisk, rng: &mut SeededRng) {
+pub fn eio_soon(disk: &MemoryDisk, rng: &mut SeededRng) {
     let op = [Op::Write, Op::Sync, Op::Sync, Op::Rename, Op::SyncDir, Op::SetLen, Op::Read, Op::Open]
         [rng.below(8) as usize];
     let within = if rng.chance(2, 3) { 3 } else { 20 };
@@ -59,7 +59,7 @@ pub fn eio_soon(disk: &SimDisk, rng: &mut SeededRng) {
 }
 
 /// Schedules a power failure or a disk error while the host starts.
-pub fn spoil_start(disk: &SimDisk, rng: &mut SeededRng) {
+pub fn spoil_start(disk: &MemoryDisk, rng: &mut SeededRng) {
     if rng.chance(3, 4) {
         disk.crash_after(1 + rng.below(SOON_STARTING));
     } else {
@@ -69,7 +69,7 @@ pub fn spoil_start(disk: &SimDisk, rng: &mut SeededRng) {
 
 /// Returns the newest segment of the log with its content.
 #[must_use]
-pub fn newest_segment(disk: &SimDisk) -> Option<(PathBuf, Vec<u8>)> {
+pub fn newest_segment(disk: &MemoryDisk) -> Option<(PathBuf, Vec<u8>)> {
     let (path, len) = disk.files().into_iter().rfind(|(path, _)| is_segment(path))?;
     let file = disk.open(&path, OpenMode::Read).ok()?;
     let mut bytes = vec![0; len as usize];
@@ -88,7 +88,7 @@ pub struct Stopped<'a> {
     /// The configuration of the host.
     pub config: &'a Config,
     /// The disk of the host.
-    pub disk: &'a SimDisk,
+    pub disk: &'a MemoryDisk,
     /// The clock of the host.
     pub clock: &'a SimClock,
     /// The digests of the entries that the host has applied.

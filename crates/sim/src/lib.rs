@@ -1,14 +1,14 @@
 //! The simulator: it runs the real code of hosts with a simulated clock, disk and network that have faults. A run
 //! is determined by its seed.
 //!
-//! [`SimDisk`], [`SimClock`] and [`SimNet`] implement the traits of `z4-env`. So `z4-wal`, `z4-store`,
-//! `z4-multiraft`, `z4-tasks` and the start of `z4-host` run unchanged, and in a single thread. A [`world::World`]
-//! simulates one host with clients and faults. The seed decides everything that happens (`swarm`). Whatever
+//! [`SimClock`] and [`SimNet`] implement the traits of `z4-env`, and its `MemoryDisk` is the disk. So `z4-wal`,
+//! `z4-store`, `z4-multiraft`, `z4-tasks` and the start of `z4-host` run unchanged, and in a single thread. A
+//! [`world::World`] simulates one host with clients and faults. The seed decides everything that happens (`swarm`). Whatever
 //! clients see is compared with what they must see (`model`, `checks`).
 //!
 //! ```text
 //! seed ──> Swarm ──> World ──events──> Shell (driver, log, base) ──letters──> Clients ──facts──> Model: fine, or Violation
-//!                      └──faults──> SimDisk, SimClock
+//!                      └──faults──> MemoryDisk, SimClock
 //! ```
 //!
 //! [`lively`] adds queues on which clients use every command. [`cluster`] does the same with one to seven hosts
@@ -23,7 +23,6 @@ pub mod checks;
 pub mod client;
 mod clock;
 pub mod cluster;
-mod disk;
 pub mod faults;
 mod kv;
 mod linearizability;
@@ -36,5 +35,4 @@ pub mod swarm;
 pub mod world;
 
 pub use clock::SimClock;
-pub use disk::{Counters, Faults, Injected, Op, Rot, SimDisk};
 pub use net::{Delivery, Links, NetCounters, SimNet, SimPort};

@@ -8,8 +8,9 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use z4_env::disk::Counters;
+
 use crate::checks::Violation;
-use crate::disk::Counters;
 use crate::lively::draw::Features;
 
 /// States and events, each of which must have been reached at least once in a batch of seeds. Otherwise the

@@ -23,7 +23,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
 
 use xxhash_rust::xxh3::xxh3_64;
-use z4_env::{Clock, DirLock, Disk, Net};
+use z4_env::{Clock, DirLock, Disk, MemoryDisk, Net};
 use z4_host::{
     Boot, BootError, Budget, Config, HostMachine, HostRead, HostWrite, Opener, Published, ReplicaRecords,
     Write, boot,
@@ -40,7 +40,6 @@ use z4_wal::{Batch, Record, SpareMaker, Wal};
 
 use crate::checks::Digests;
 use crate::clock::SimClock;
-use crate::disk::SimDisk;
 use crate::net::SimPort;
 use crate::swarm::{HostSizes, Swarm};
 
@@ -116,7 +115,7 @@ pub struct Shell {
     /// Hashes of the commands that clients have sent while the disk had room. They may be proposed much later.
     admitted: Vec<u64>,
     data_dir: PathBuf,
-    disk: SimDisk,
+    disk: MemoryDisk,
     clock: SimClock,
     /// When the host was started, monotonic time in nanoseconds.
     booted_ns: u64,
@@ -135,7 +134,7 @@ impl Shell {
     pub fn start(
         swarm: &Swarm,
         config: &Config,
-        disk: &SimDisk,
+        disk: &MemoryDisk,
         clock: &SimClock,
         digests: &Digests,
         learn: bool,
@@ -156,7 +155,7 @@ impl Shell {
         boot: Boot,
         sizes: &HostSizes,
         config: &Config,
-        disk: &SimDisk,
+        disk: &MemoryDisk,
         clock: &SimClock,
         booted: (u64, Millis),
         latest: Millis,

@@ -13,6 +13,7 @@
 use std::fmt::Write as _;
 
 use xxhash_rust::xxh3::Xxh3;
+use z4_env::disk::{Faults, Injected, MemoryDisk};
 use z4_env::{Clock, Rng, SeededRng};
 use z4_host::{Config, Error};
 use z4_multiraft::Fault;
@@ -23,7 +24,6 @@ use z4_types::{Kind, Millis};
 use crate::checks::{Checked, Digests, Progress, Violation, check_machines, ensure};
 use crate::client::Clients;
 use crate::clock::SimClock;
-use crate::disk::{Faults, Injected, SimDisk};
 use crate::faults::{self, Stopped};
 use crate::lively::Lively;
 use crate::model::Model;
@@ -84,7 +84,7 @@ pub struct World {
     swarm: Swarm,
     config: Config,
     rng: SeededRng,
-    disk: SimDisk,
+    disk: MemoryDisk,
     clock: SimClock,
     shell: Option<Shell>,
     clients: Clients,
@@ -123,8 +123,8 @@ pub fn run(seed: u64, trace: bool) -> Outcome {
 impl World {
     fn new(swarm: Swarm, trace: bool) -> Self {
         let rng = SeededRng::new(swarm.seed);
-        let (disk, clock) = (SimDisk::new(rng.fork(2).next_u64()), SimClock::new());
-        disk.attach_clock(&clock);
+        let (disk, clock) = (MemoryDisk::new(rng.fork(2).next_u64()), SimClock::new());
+        clock.follow_stalls(&disk);
         disk.set_faults(Faults {
             writeback_ppm: swarm.faults.writeback_ppm,
             stall_ppm: swarm.faults.stall_ppm,

@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use z4_env::disk::Faults as DiskFaults;
 use z4_env::{Clock as _, Rng as _};
 use z4_types::ShardId;
 
@@ -14,7 +15,6 @@ use super::World;
 use super::clients::Context;
 use super::node::{Directories, Node};
 use crate::checks::{Checked, Violation, ensure};
-use crate::disk::Faults as DiskFaults;
 use crate::kv::{self, KvClients};
 use crate::net::Links;
 use crate::report::Reached;

@@ -20,6 +20,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use z4_consensus::Membership;
+use z4_env::disk::Faults as DiskFaults;
 use z4_env::{Disk, OpenMode, Rng};
 use z4_host::{Config, Error};
 use z4_registry::{Command, Refusal, Registry};
@@ -30,7 +31,6 @@ use z4_wal::Wal;
 use super::node::Directories;
 use super::{SPOIL_EVERY, World};
 use crate::checks::{Checked, ensure};
-use crate::disk::Faults as DiskFaults;
 use crate::faults;
 use crate::net::Delivery;
 

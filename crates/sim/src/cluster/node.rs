@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use z4_env::disk::{Counters, MemoryDisk};
 use z4_env::{Clock, Disk, Rng, SeededRng};
 use z4_host::{Announcement, BootError, Config, Controller, Errand, Identity, Reply, boot, change_registry};
 use z4_multiraft::{Fault, Input, ReplicaStatus};
@@ -18,7 +19,6 @@ use super::register::Defect;
 use super::swarm::Swarm;
 use crate::checks::Digests;
 use crate::clock::SimClock;
-use crate::disk::{Counters, SimDisk};
 use crate::faults;
 use crate::kv;
 use crate::net::SimNet;
@@ -57,7 +57,7 @@ pub struct Node {
     /// The name of the host.
     pub name: HostId,
     /// The disk of the host. It survives the host unless it is lost on purpose.
-    pub disk: SimDisk,
+    pub disk: MemoryDisk,
     /// How many disks of this host were lost before this one.
     pub disks: u64,
     /// The sum of the counters of all disks that this host has lost.
@@ -118,7 +118,7 @@ impl Node {
         Self {
             at,
             name: Swarm::host(at),
-            disk: SimDisk::new(rng.fork(1).next_u64()),
+            disk: MemoryDisk::new(rng.fork(1).next_u64()),
             disks: 0,
             lost: Counters::default(),
             directories: if at < swarm.hosts { Directories::Formed } else { Directories::Absent },
@@ -209,7 +209,7 @@ impl Node {
     pub fn lose_disk(&mut self, seed: u64) {
         assert!(!self.is_up(), "a running host holds its disk");
         self.lost.add(&self.disk.counters());
-        self.disk = SimDisk::new(seed);
+        self.disk = MemoryDisk::new(seed);
     }
 
     /// Returns the id of the host's current disk.

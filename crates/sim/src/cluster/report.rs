@@ -7,8 +7,9 @@
 
 use std::fmt::Write as _;
 
+use z4_env::disk::Counters;
+
 use crate::checks::Violation;
-use crate::disk::Counters;
 use crate::lively::draw::Features;
 use crate::net::NetCounters;
 use crate::report::{Reached, Seeded, Tally};

@@ -253,7 +253,7 @@ impl Swarm {
         &self,
         at: usize,
         defect: Defect,
-        disk: Option<crate::disk::SimDisk>,
+        disk: Option<z4_env::disk::MemoryDisk>,
     ) -> Config {
         let address = |at: usize| format!("{}:4790", Self::host(at));
         let mut config = Config::single(&Self::host(at).0, Path::new("sim"));

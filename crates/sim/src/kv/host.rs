@@ -5,13 +5,13 @@
 //! # Caveats
 //! - A view is read at once. On a real host, the replica goes on while another thread reads it.
 
+use z4_env::MemoryDisk;
 use z4_host::{Answer, Fault, HostMachine};
 use z4_kv::{Error, Question, decode_answer};
 use z4_multiraft::{Applied, Driver, FeedCursor, MachineRows, Replicated};
 use z4_types::{Kind, ShardId};
 
 use crate::checks::Violation;
-use crate::disk::SimDisk;
 use crate::faults;
 
 /// A host that is running, and that clients can reach.
@@ -23,7 +23,7 @@ pub(crate) struct Host<'a> {
     /// The shard of the key-value store.
     pub(crate) shard: ShardId,
     pub(crate) driver: &'a mut Driver<HostMachine>,
-    pub(crate) disk: &'a SimDisk,
+    pub(crate) disk: &'a MemoryDisk,
     /// The number of disk errors when the host was last started.
     pub(crate) errors_before: u64,
 }

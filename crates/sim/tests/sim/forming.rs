@@ -3,10 +3,11 @@
 
 use std::path::Path;
 
+use z4_env::disk::{MemoryDisk, Op};
+use z4_sim::SimClock;
 use z4_sim::checks::Digests;
 use z4_sim::shell::Shell;
 use z4_sim::swarm::Swarm;
-use z4_sim::{Op, SimClock, SimDisk};
 use z4_types::Millis;
 
 /// The first start of a host makes at most this many disk calls of each kind.
@@ -19,7 +20,7 @@ fn a_start_after_a_failed_one_syncs_the_files_that_it_finds() {
     let swarm = Swarm::draw(1);
     for op in [Op::SyncDir, Op::Sync, Op::Rename, Op::Write, Op::SetLen, Op::Open] {
         for nth in 1..=CALLS_MAX {
-            let (disk, clock, digests) = (SimDisk::new(nth), SimClock::new(), Digests::default());
+            let (disk, clock, digests) = (MemoryDisk::new(nth), SimClock::new(), Digests::default());
             let config = swarm.config(Path::new("host"));
             let start = || Shell::start(&swarm, &config, &disk, &clock, &digests, true, Millis(0));
             disk.fail_nth(op, nth);

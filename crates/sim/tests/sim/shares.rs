@@ -4,13 +4,13 @@
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use z4_env::Clock;
+use z4_env::{Clock, MemoryDisk};
 use z4_host::{ConsumerId, Deliver, Delivery, Error, TaskProposal, Terms, Write};
+use z4_sim::SimClock;
 use z4_sim::calls::create_tasks;
 use z4_sim::checks::Digests;
 use z4_sim::shell::Shell;
 use z4_sim::swarm::Swarm;
-use z4_sim::{SimClock, SimDisk};
 use z4_tasks::command::{Command, NewTask, SetGroup, Settlement, Verdict};
 use z4_tasks::{GroupFields, GroupPatch, GroupSettings, encode_create};
 use z4_types::{Duration, Millis, QueueName, ShardId};
@@ -44,7 +44,7 @@ impl Deliver for Sink {
 
 struct Rig {
     swarm: Swarm,
-    disk: SimDisk,
+    disk: MemoryDisk,
     clock: SimClock,
     digests: Digests,
     shell: Shell,
@@ -66,8 +66,9 @@ fn swarm() -> Swarm {
 
 impl Rig {
     fn new() -> Self {
-        let (swarm, disk, clock, digests) = (swarm(), SimDisk::new(1), SimClock::new(), Digests::default());
-        disk.attach_clock(&clock);
+        let (swarm, disk, clock, digests) =
+            (swarm(), MemoryDisk::new(1), SimClock::new(), Digests::default());
+        clock.follow_stalls(&disk);
         let shell = start(&swarm, &disk, &clock, &digests);
         let queue = QueueName::new("mail").expect("a valid name");
         let shard = shell.registry().shard_of(&queue);
@@ -151,7 +152,7 @@ impl Rig {
     }
 }
 
-fn start(swarm: &Swarm, disk: &SimDisk, clock: &SimClock, digests: &Digests) -> Shell {
+fn start(swarm: &Swarm, disk: &MemoryDisk, clock: &SimClock, digests: &Digests) -> Shell {
     let config = swarm.config("shares".as_ref());
     let mut shell = Shell::start(swarm, &config, disk, clock, digests, true, Millis(clock.wall().0))
         .expect("undamaged directories");

@@ -5,15 +5,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use z4_env::{Disk as _, OpenMode};
+use z4_env::{Disk as _, MemoryDisk, OpenMode};
 use z4_host::{At, Files, Index, Outcome, Time, Value};
-
-use crate::disk::SimDisk;
 
 /// Keeps a value in one file, after the index of its last sync.
 pub(super) struct InFile<V> {
     pub(super) value: V,
-    pub(super) disk: SimDisk,
+    pub(super) disk: MemoryDisk,
     pub(super) dir: PathBuf,
 }
 

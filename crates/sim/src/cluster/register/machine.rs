@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::{Buf as _, Bytes};
+use z4_env::MemoryDisk;
 use z4_host::{Apply, At, Fault, InMemory, Machines, Outcome, Read, Store, Time, Value};
 
 use super::files::InFile;
-use crate::disk::SimDisk;
 use crate::linearizability::Call;
 
 /// The kind of the register's shards, and the name of the first one.
@@ -27,7 +27,12 @@ struct InRows(Defect);
 struct InVariable(Defect, u64);
 
 /// Adds the register to the state machines of a host. With a `disk`, it keeps a file of its own there.
-pub(crate) fn add_to(machines: Machines, in_memory: bool, disk: Option<SimDisk>, defect: Defect) -> Machines {
+pub(crate) fn add_to(
+    machines: Machines,
+    in_memory: bool,
+    disk: Option<MemoryDisk>,
+    defect: Defect,
+) -> Machines {
     let machines = if let Some(disk) = disk {
         machines.with_files(KIND, move |_| InFile {
             value: InVariable(defect.clone(), 0),

@@ -3,16 +3,16 @@
 //! Creating, renaming and removing a file takes effect at once for readers, and is added to a list of pending
 //! operations. Syncing the directory makes all of them durable. After a crash, the first operations of the list are
 //! kept and the rest is lost, as in a file system with a journal: an operation is never kept if an earlier one of the
-//! same directory is lost. Different directories are independent of each other.
+//! same directory is lost. Different directories are independent of each other. `Faults::names_in_any_order` gives up
+//! that order.
 //!
 //! # Caveats
 //! - On ext4, syncing a new file also makes its name durable. POSIX does not promise this, so it is not the case here.
 
 use std::collections::BTreeMap;
 
-use z4_env::{Rng, SeededRng};
-
 use super::faults::{Counters, Injected};
+use crate::{Rng, SeededRng};
 
 /// The number of a file. It is never used again.
 pub(crate) type InodeId = u64;
@@ -20,7 +20,7 @@ pub(crate) type InodeId = u64;
 #[derive(Debug, Clone)]
 enum NameOp {
     Link(String, InodeId),
-    Rename(String, String),
+    Rename(String, String, InodeId),
     Unlink(String),
 }
 
@@ -41,9 +41,9 @@ impl NameOp {
             Self::Link(name, inode) => {
                 names.insert(name.clone(), *inode);
             }
-            Self::Rename(from, to) => {
-                let inode = names.remove(from).expect("the kept operations only use names that exist");
-                names.insert(to.clone(), inode);
+            Self::Rename(from, to, inode) => {
+                names.remove(from);
+                names.insert(to.clone(), *inode);
             }
             Self::Unlink(name) => {
                 names.remove(name);
@@ -65,7 +65,7 @@ impl Directory {
     /// Renames a file. The caller must have checked that `from` exists. Renaming a file to its own name has no effect.
     pub(crate) fn rename(&mut self, from: &str, to: &str) {
         if from != to {
-            self.perform(NameOp::Rename(from.to_owned(), to.to_owned()));
+            self.perform(NameOp::Rename(from.to_owned(), to.to_owned(), self.now[from]));
         }
     }
 
@@ -86,12 +86,12 @@ impl Directory {
     }
 
     /// Simulates a crash: keeps only the first few of the operations that are not durable yet, anything from none to
-    /// all.
-    pub(crate) fn crash(&mut self, rng: &mut SeededRng, counters: &mut Counters) {
+    /// all. With `any_order`, it may keep some of the later ones too.
+    pub(crate) fn crash(&mut self, any_order: bool, rng: &mut SeededRng, counters: &mut Counters) {
         if !self.pending.is_empty() {
             let kept = rng.below(self.pending.len() as u64 + 1) as usize;
             for (nth, op) in self.pending.drain(..).enumerate() {
-                if nth < kept {
+                if nth < kept || (any_order && rng.chance(1, 2)) {
                     op.apply(&mut self.durable);
                     counters.fired(Injected::NameKept);
                 } else {

@@ -1,16 +1,17 @@
-//! A disk in memory with the same faults as real ones. With the same seed, it behaves the same again.
+//! A disk in memory. It can have the same faults as real ones, and with the same seed, it behaves the same again.
 //!
-//! [`SimDisk`] implements `z4_env::Disk`. After a power failure, everything that was synced is still there. Everything
+//! A new [`MemoryDisk`] never fails, and any number of threads can use it. So a real host can run on it and touch no file.
+//!
+//! The simulator and crash tests turn faults on. After a power failure, everything that was synced is still there. Everything
 //! else may be lost, kept, or partly written; this is decided for each sector and each file name (see `inode.rs` and
 //! `names.rs`). Tests keep a second handle to the disk, with which they can cut the power, restart, flip bits, fill the
 //! disk and read its counters.
 //!
 //! ```
 //! use std::path::Path;
-//! use z4_env::{Disk, File, OpenMode};
-//! use z4_sim::SimDisk;
+//! use z4_env::{Disk, MemoryDisk, OpenMode};
 //!
-//! let disk = SimDisk::new(7);
+//! let disk = MemoryDisk::new(7);
 //! disk.create_dir_all(Path::new("data"))?;
 //! let file = disk.open(Path::new("data/log"), OpenMode::CreateNew)?;
 //! file.write_all_at(b"promised", 0)?;
@@ -36,11 +37,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use xxhash_rust::xxh3::Xxh3;
-use z4_env::{DirLock, Disk, File, OpenMode, Rng, Space};
 
-use crate::clock::SimClock;
+use crate::{DirLock, Disk, File, OpenMode, Rng, Space};
 
 mod faults;
+mod file;
 mod inode;
 mod names;
 mod state;
@@ -48,14 +49,14 @@ mod state;
 mod tests;
 
 pub use faults::{Counters, Faults, Injected, Op};
-use names::InodeId;
-use state::{Fate, State, down, eio, missing};
+use file::MemoryFile;
+use state::{Fate, Plan, State, down, eio, missing};
 
 /// A handle to a simulated disk. Clones are handles to the same disk.
 #[derive(Clone)]
-pub struct SimDisk(Arc<Mutex<State>>);
+pub struct MemoryDisk(Arc<Mutex<State>>);
 
-/// Where [`SimDisk::rot_random`] flipped a bit.
+/// Where [`MemoryDisk::rot_random`] flipped a bit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rot {
     /// The path of the file with the flipped bit.
@@ -64,7 +65,7 @@ pub struct Rot {
     pub offset: u64,
 }
 
-impl SimDisk {
+impl MemoryDisk {
     /// Returns an empty disk. `seed` decides which faults happen.
     #[must_use]
     pub fn new(seed: u64) -> Self {
@@ -110,6 +111,7 @@ impl SimDisk {
         let mut state = self.state();
         state.up = true;
         state.crash_at = None;
+        state.planned.take_if(|(_, plan)| matches!(plan, Plan::Crash));
     }
 
     /// Returns whether the disk works. It does not work after a crash or kill until it is restarted.
@@ -129,9 +131,10 @@ impl SimDisk {
         self.state().faults.clone()
     }
 
-    /// Sets the clock that moves forward when a call takes long. Without a clock, no call takes long.
-    pub fn attach_clock(&self, clock: &SimClock) {
-        self.state().clock = Some(clock.clone());
+    /// Sets what happens when a call takes long: `pass` gets the time in nanoseconds, and should move a simulated clock
+    /// forward. Without it, no call takes long.
+    pub fn on_stall(&self, pass: impl Fn(u64) + Send + Sync + 'static) {
+        self.state().on_stall = Some(Arc::new(pass));
     }
 
     /// Makes the `nth` call of kind `op` from now on fail with the error EIO. 1 is the next one.
@@ -153,17 +156,43 @@ impl SimDisk {
         state.crash_at = Some(state.counters.ops() + nth);
     }
 
+    /// Like [`Self::crash_after`], but does not count the calls that only read.
+    pub fn crash_at_change(&self, nth: u64) {
+        self.state().planned = Some((nth, Plan::Crash));
+    }
+
+    /// Saves a copy of the disk right before the `nth` call from now on that does not only read. So a test can let its
+    /// code run to the end without an error, and then see what a crash at that point would have left.
+    pub fn copy_at_change(&self, nth: u64) {
+        self.state().planned = Some((nth, Plan::Copy));
+    }
+
+    /// Returns the copy that [`Self::copy_at_change`] has asked for. If there were too few calls, cancels it.
+    #[must_use]
+    pub fn take_copy(&self) -> Option<Self> {
+        let mut state = self.state();
+        state.planned = None;
+        state.saved.take().map(|saved| Self(Arc::new(Mutex::new(*saved))))
+    }
+
     /// Cancels all scheduled faults that have not happened yet. The chances of faults stay the same.
     pub fn disarm(&self) {
         let mut state = self.state();
         state.eio_at.clear();
         state.crash_at = None;
+        state.planned = None;
     }
 
     /// Limits the size of the disk to `bytes`; `None`: no limit. Files take whole blocks of 4 KiB. When the disk is
     /// full, a write stores what fits and fails with ENOSPC.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.state().set_capacity(bytes);
+    }
+
+    /// Sets whether every write fails with ENOSPC, even if it only replaces data. That is how a full file system
+    /// behaves if it copies on write.
+    pub fn set_full(&self, is_full: bool) {
+        self.state().is_full = is_full;
     }
 
     /// Returns the space that all files take, bytes.
@@ -215,6 +244,27 @@ impl SimDisk {
         self.state().files().map(|(path, inode)| (path, inode.len())).collect()
     }
 
+    /// Returns the whole content of a file.
+    ///
+    /// # Errors
+    /// As [`Disk::open`] and [`File::read_exact_at`].
+    pub fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        let file = self.open(path, OpenMode::Read)?;
+        let mut bytes = vec![0; file.len()? as usize];
+        file.read_exact_at(&mut bytes, 0).map(|()| bytes)
+    }
+
+    /// Replaces the whole content of a file and syncs it. Creates the file if it is missing.
+    ///
+    /// # Errors
+    /// As [`Disk::open`] and [`File::write_all_at`].
+    pub fn write(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        let file = self.open(path, OpenMode::CreateOrOpen)?;
+        file.set_len(0)?;
+        file.write_all_at(bytes, 0)?;
+        file.sync_data()
+    }
+
     /// Returns a hash of all file names, lengths and contents as a reader would see them. Equal runs have equal
     /// digests.
     #[must_use]
@@ -236,13 +286,19 @@ impl SimDisk {
     }
 }
 
-impl fmt::Debug for SimDisk {
+impl Default for MemoryDisk {
+    fn default() -> Self {
+        Self::new(0)
+    }
+}
+
+impl fmt::Debug for MemoryDisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_map().entries(self.files()).finish()
     }
 }
 
-impl Disk for SimDisk {
+impl Disk for MemoryDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let mut state = self.state();
         let fate = state.begin(Op::Open)?;
@@ -269,7 +325,7 @@ impl Disk for SimDisk {
         state.inode_mut(inode).handles += 1;
         let generation = state.generation;
         drop(state);
-        Ok(Arc::new(SimFile { disk: self.clone(), inode, generation, writable: mode != OpenMode::Read }))
+        Ok(Arc::new(MemoryFile { disk: self.clone(), inode, generation, writable: mode != OpenMode::Read }))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -356,7 +412,7 @@ impl Disk for SimDisk {
         }
         let generation = state.generation;
         drop(state);
-        Ok(Box::new(SimLock { disk: self.clone(), dir: dir.to_owned(), generation }))
+        Ok(Box::new(MemoryLock { disk: self.clone(), dir: dir.to_owned(), generation }))
     }
 }
 
@@ -388,135 +444,15 @@ fn remove(state: &mut State, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-struct SimFile {
-    disk: SimDisk,
-    inode: InodeId,
-    generation: u64,
-    writable: bool,
-}
-
-impl SimFile {
-    fn begin(&self, op: Op) -> io::Result<(MutexGuard<'_, State>, Fate)> {
-        let mut state = self.disk.state();
-        if state.generation != self.generation {
-            return Err(down());
-        }
-        let fate = state.begin(op)?;
-        Ok((state, fate))
-    }
-
-    fn check_writable(&self) -> io::Result<()> {
-        if self.writable {
-            return Ok(());
-        }
-        Err(io::Error::new(io::ErrorKind::PermissionDenied, "the file was opened for reading"))
-    }
-}
-
-impl File for SimFile {
-    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        let (mut state, fate) = self.begin(Op::Read)?;
-        match fate {
-            Fate::Go => {
-                let inode = state.inode(self.inode);
-                if offset.saturating_add(buffer.len() as u64) > inode.len() {
-                    return Err(io::ErrorKind::UnexpectedEof.into());
-                }
-                inode.read(buffer, offset);
-                Ok(())
-            }
-            Fate::Eio => Err(eio()),
-            Fate::Crash => {
-                state.crash();
-                Err(down())
-            }
-        }
-    }
-
-    fn write_all_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
-        self.check_writable()?;
-        let (mut state, fate) = self.begin(Op::Write)?;
-        match fate {
-            Fate::Go => state.write(self.inode, data, offset),
-            Fate::Eio => {
-                state.write_partly(self.inode, data, offset);
-                Err(eio())
-            }
-            Fate::Crash => {
-                state.write_partly(self.inode, data, offset);
-                state.crash();
-                Err(down())
-            }
-        }
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        let (mut state, fate) = self.begin(Op::Sync)?;
-        match fate {
-            Fate::Go => {
-                state.inode_mut(self.inode).sync();
-                Ok(())
-            }
-            Fate::Eio => {
-                state.fail_sync(self.inode);
-                Err(eio())
-            }
-            Fate::Crash => {
-                state.crash();
-                Err(down())
-            }
-        }
-    }
-
-    fn len(&self) -> io::Result<u64> {
-        let (mut state, fate) = self.begin(Op::Look)?;
-        if fate == Fate::Crash {
-            state.crash();
-            return Err(down());
-        }
-        Ok(state.inode(self.inode).len())
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.check_writable()?;
-        let (mut state, fate) = self.begin(Op::SetLen)?;
-        match fate {
-            Fate::Go => state.set_len(self.inode, len),
-            Fate::Eio => Err(eio()),
-            Fate::Crash => {
-                if state.coin() {
-                    let _ = state.set_len(self.inode, len);
-                }
-                state.crash();
-                Err(down())
-            }
-        }
-    }
-}
-
-impl Drop for SimFile {
-    fn drop(&mut self) {
-        let mut state = self.disk.state();
-        if state.generation != self.generation {
-            return;
-        }
-        let inode = state.inode_mut(self.inode);
-        inode.handles -= 1;
-        if inode.handles == 0 {
-            state.collect();
-        }
-    }
-}
-
-struct SimLock {
-    disk: SimDisk,
+struct MemoryLock {
+    disk: MemoryDisk,
     dir: PathBuf,
     generation: u64,
 }
 
-impl DirLock for SimLock {}
+impl DirLock for MemoryLock {}
 
-impl Drop for SimLock {
+impl Drop for MemoryLock {
     fn drop(&mut self) {
         let mut state = self.disk.state();
         if state.generation == self.generation {

@@ -27,9 +27,8 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use z4_env::{Rng, SeededRng};
-
 use super::faults::{Counters, Injected};
+use crate::{Rng, SeededRng};
 
 pub(crate) const SECTOR: usize = 512;
 pub(crate) const BLOCK: usize = 4096;

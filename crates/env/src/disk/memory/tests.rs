@@ -18,14 +18,14 @@ fn log() -> &'static Path {
     Path::new("d/log")
 }
 
-fn new_disk(seed: u64) -> SimDisk {
-    let disk = SimDisk::new(seed);
+fn new_disk(seed: u64) -> MemoryDisk {
+    let disk = MemoryDisk::new(seed);
     disk.create_dir_all(dir()).unwrap();
     disk
 }
 
 /// Returns a disk that has the file `path` with the content `bytes` on it, durably.
-fn disk_with(seed: u64, path: &Path, bytes: &[u8]) -> (SimDisk, Arc<dyn File>) {
+fn disk_with(seed: u64, path: &Path, bytes: &[u8]) -> (MemoryDisk, Arc<dyn File>) {
     let disk = new_disk(seed);
     let file = disk.open(path, OpenMode::CreateNew).unwrap();
     file.write_all_at(bytes, 0).unwrap();
@@ -34,12 +34,12 @@ fn disk_with(seed: u64, path: &Path, bytes: &[u8]) -> (SimDisk, Arc<dyn File>) {
     (disk, file)
 }
 
-fn crash(disk: &SimDisk) {
+fn crash(disk: &MemoryDisk) {
     disk.crash();
     disk.restart();
 }
 
-fn read(disk: &SimDisk, path: &Path) -> Vec<u8> {
+fn read(disk: &MemoryDisk, path: &Path) -> Vec<u8> {
     let file = disk.open(path, OpenMode::Read).unwrap();
     let mut bytes = vec![0; file.len().unwrap() as usize];
     file.read_exact_at(&mut bytes, 0).unwrap();
@@ -47,7 +47,7 @@ fn read(disk: &SimDisk, path: &Path) -> Vec<u8> {
 }
 
 /// Runs `change` and cuts the power, with many seeds. Returns all contents that the file can have after that.
-fn outcomes(before: &[u8], change: impl Fn(&SimDisk, &dyn File)) -> BTreeSet<Vec<u8>> {
+fn outcomes(before: &[u8], change: impl Fn(&MemoryDisk, &dyn File)) -> BTreeSet<Vec<u8>> {
     let outcome = |seed| {
         let (disk, file) = disk_with(seed, log(), before);
         change(&disk, &*file);
@@ -61,7 +61,7 @@ fn outcomes(before: &[u8], change: impl Fn(&SimDisk, &dyn File)) -> BTreeSet<Vec
 fn synced_data_survives_every_crash() {
     let bytes: Vec<u8> = (0..20_000u32).map(|n| n as u8).collect();
     assert_eq!(outcomes(&bytes, |_, _| {}), BTreeSet::from([bytes.clone()]));
-    let synced = |_: &SimDisk, file: &dyn File| {
+    let synced = |_: &MemoryDisk, file: &dyn File| {
         file.write_all_at(b"later", 7_000).unwrap();
         file.set_len(9_000).unwrap();
         file.sync_data().unwrap();
@@ -342,13 +342,12 @@ fn a_crash_of_a_copied_disk_does_not_affect_the_original() {
 
 #[test]
 fn a_slow_call_moves_the_clock() {
-    use z4_env::Clock;
     let (disk, file) = disk_with(1, log(), b"x");
-    let clock = SimClock::new();
-    disk.attach_clock(&clock);
+    let (passed, stalls) = std::sync::mpsc::channel();
+    disk.on_stall(move |ns| passed.send(ns).unwrap());
     disk.set_faults(Faults { stall_ppm: 1_000_000, stall_ms_max: 1_000, ..Faults::default() });
     (0..10).for_each(|_| file.sync_data().unwrap());
-    assert!((1..=10_000_000_000).contains(&clock.monotonic_ns()));
+    assert!((1..=10_000_000_000).contains(&stalls.try_iter().sum::<u64>()));
     assert_eq!(disk.counters().injected(Injected::Stall), 10);
 }
 
@@ -377,7 +376,7 @@ fn wrong_calls_get_the_errors_of_a_real_disk() {
 fn readers_always_see_the_last_write_over_random_calls() {
     for seed in 0..100 {
         let (disk, file) = disk_with(seed, log(), b"");
-        let mut rng = z4_env::SeededRng::new(seed);
+        let mut rng = crate::SeededRng::new(seed);
         let mut model: Vec<u8> = Vec::new();
         for step in 0..300u32 {
             match rng.below(8) {

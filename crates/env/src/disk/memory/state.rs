@@ -12,13 +12,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
-
-use z4_env::{Rng, SeededRng};
+use std::sync::Arc;
 
 use super::faults::{Counters, Faults, Injected, Op};
 use super::inode::{BLOCK, Inode};
 use super::names::{Directory, InodeId};
-use crate::clock::SimClock;
+use crate::{Rng, SeededRng};
 
 /// The capacity of a simulated disk by default: 1 TiB.
 const CAPACITY_DEFAULT: u64 = 1 << 40;
@@ -34,7 +33,14 @@ pub(crate) enum Fate {
     Crash,
 }
 
-#[derive(Debug, Clone)]
+/// What a test has planned for a later call that changes the disk.
+#[derive(Clone, Copy)]
+pub(crate) enum Plan {
+    Crash,
+    Copy,
+}
+
+#[derive(Clone)]
 pub(crate) struct State {
     /// How many crashes and kills there were. Handles remember this number, so that old ones can be refused.
     pub(crate) generation: u64,
@@ -45,13 +51,19 @@ pub(crate) struct State {
     pub(crate) locks: BTreeSet<PathBuf>,
     capacity_blocks: u64,
     free_blocks: u64,
+    /// Whether all writes are refused, however many blocks are free.
+    pub(crate) is_full: bool,
     pub(crate) faults: Faults,
     /// Calls that fail with EIO: their kind, and their number among the calls of this kind.
     pub(crate) eio_at: BTreeSet<(Op, u64)>,
     /// The number of the call at which the power fails.
     pub(crate) crash_at: Option<u64>,
+    /// What happens at a later call that changes the disk, and at which one. 1 is the next.
+    pub(crate) planned: Option<(u64, Plan)>,
+    /// The copy that [`Plan::Copy`] has made.
+    pub(crate) saved: Option<Box<Self>>,
     pub(crate) counters: Counters,
-    pub(crate) clock: Option<SimClock>,
+    pub(crate) on_stall: Option<Arc<dyn Fn(u64) + Send + Sync>>,
     chance: SeededRng,
     damage: SeededRng,
     pub(crate) rot: SeededRng,
@@ -70,11 +82,14 @@ impl State {
             locks: BTreeSet::new(),
             capacity_blocks,
             free_blocks: capacity_blocks,
+            is_full: false,
             faults: Faults::default(),
             eio_at: BTreeSet::new(),
             crash_at: None,
+            planned: None,
+            saved: None,
             counters: Counters::default(),
-            clock: None,
+            on_stall: None,
             chance: rng.fork(1),
             damage: rng.fork(2),
             rot: rng.fork(3),
@@ -97,10 +112,17 @@ impl State {
             self.crash_at = None;
             return Ok(Fate::Crash);
         }
+        if !matches!(op, Op::Read | Op::Look) {
+            match self.planned.take() {
+                Some((..=1, Plan::Crash)) => return Ok(Fate::Crash),
+                Some((..=1, Plan::Copy)) => self.saved = Some(Box::new(self.clone())),
+                later => self.planned = later.map(|(nth, plan)| (nth - 1, plan)),
+            }
+        }
         if self.draw(self.faults.stall_ppm)
-            && let Some(clock) = &self.clock
+            && let Some(pass) = &self.on_stall
         {
-            clock.step(self.chance.below(u64::from(self.faults.stall_ms_max) * 1_000_000 + 1));
+            pass(self.chance.below(u64::from(self.faults.stall_ms_max) * 1_000_000 + 1));
             self.counters.fired(Injected::Stall);
         }
         let scheduled = self.eio_at.remove(&(op, self.counters.op(op)));
@@ -132,7 +154,7 @@ impl State {
     pub(crate) fn crash(&mut self) {
         self.counters.fired(Injected::Crash);
         for directory in self.dirs.values_mut() {
-            directory.crash(&mut self.damage, &mut self.counters);
+            directory.crash(self.faults.names_in_any_order, &mut self.damage, &mut self.counters);
         }
         for inode in self.inodes.values_mut() {
             inode.crash(&mut self.damage, &mut self.counters);
@@ -261,7 +283,7 @@ impl State {
             return Err(io::Error::from_raw_os_error(EFBIG));
         }
         let inode = self.inodes.get_mut(&id).expect("a handle keeps its file");
-        let written = inode.write(data, offset, &mut self.free_blocks);
+        let written = if self.is_full { 0 } else { inode.write(data, offset, &mut self.free_blocks) };
         if written < data.len() {
             self.counters.fired(Injected::DiskFull);
             return Err(io::Error::from_raw_os_error(ENOSPC));

@@ -23,10 +23,13 @@ pub struct Faults {
     /// The chance that a write also makes some earlier writes to the same file durable, as the kernel can do at any
     /// time. That is how a sector can have neither its last synced content nor its newest content after a crash.
     pub writeback_ppm: u32,
-    /// The chance that a call takes a random time of up to `stall_ms_max`, by which the attached clock moves forward.
+    /// The chance that a call takes a random time of up to `stall_ms_max`; see `MemoryDisk::on_stall`.
     pub stall_ppm: u32,
     /// The longest time that a stalled call takes, milliseconds.
     pub stall_ms_max: u32,
+    /// Whether a crash can keep a change of a directory although it loses an earlier one. POSIX allows this, but file
+    /// systems with a journal do not do it.
+    pub names_in_any_order: bool,
 }
 
 impl Default for Faults {
@@ -40,6 +43,7 @@ impl Default for Faults {
             writeback_ppm: 50_000,
             stall_ppm: 0,
             stall_ms_max: 0,
+            names_in_any_order: false,
         }
     }
 }
@@ -208,7 +212,8 @@ impl Counters {
         self.ops[op as usize] += 1;
     }
 
-    pub(crate) fn fired(&mut self, fault: Injected) {
+    /// Counts that `fault` has happened.
+    pub fn fired(&mut self, fault: Injected) {
         self.injected[fault as usize] += 1;
     }
 }

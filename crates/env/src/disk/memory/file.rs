@@ -1,0 +1,130 @@
+//! An open file of the disk in memory. It stops working at the next crash.
+
+use std::io;
+use std::sync::MutexGuard;
+
+use super::MemoryDisk;
+use super::faults::Op;
+use super::names::InodeId;
+use super::state::{Fate, State, down, eio};
+use crate::File;
+
+pub(super) struct MemoryFile {
+    pub(super) disk: MemoryDisk,
+    pub(super) inode: InodeId,
+    pub(super) generation: u64,
+    pub(super) writable: bool,
+}
+
+impl MemoryFile {
+    fn begin(&self, op: Op) -> io::Result<(MutexGuard<'_, State>, Fate)> {
+        let mut state = self.disk.state();
+        if state.generation != self.generation {
+            return Err(down());
+        }
+        let fate = state.begin(op)?;
+        Ok((state, fate))
+    }
+
+    fn check_writable(&self) -> io::Result<()> {
+        if self.writable {
+            return Ok(());
+        }
+        Err(io::Error::new(io::ErrorKind::PermissionDenied, "the file was opened for reading"))
+    }
+}
+
+impl File for MemoryFile {
+    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        let (mut state, fate) = self.begin(Op::Read)?;
+        match fate {
+            Fate::Go => {
+                let inode = state.inode(self.inode);
+                if offset.saturating_add(buffer.len() as u64) > inode.len() {
+                    return Err(io::ErrorKind::UnexpectedEof.into());
+                }
+                inode.read(buffer, offset);
+                Ok(())
+            }
+            Fate::Eio => Err(eio()),
+            Fate::Crash => {
+                state.crash();
+                Err(down())
+            }
+        }
+    }
+
+    fn write_all_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
+        self.check_writable()?;
+        let (mut state, fate) = self.begin(Op::Write)?;
+        match fate {
+            Fate::Go => state.write(self.inode, data, offset),
+            Fate::Eio => {
+                state.write_partly(self.inode, data, offset);
+                Err(eio())
+            }
+            Fate::Crash => {
+                state.write_partly(self.inode, data, offset);
+                state.crash();
+                Err(down())
+            }
+        }
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        let (mut state, fate) = self.begin(Op::Sync)?;
+        match fate {
+            Fate::Go => {
+                state.inode_mut(self.inode).sync();
+                Ok(())
+            }
+            Fate::Eio => {
+                state.fail_sync(self.inode);
+                Err(eio())
+            }
+            Fate::Crash => {
+                state.crash();
+                Err(down())
+            }
+        }
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        let (mut state, fate) = self.begin(Op::Look)?;
+        if fate == Fate::Crash {
+            state.crash();
+            return Err(down());
+        }
+        Ok(state.inode(self.inode).len())
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.check_writable()?;
+        let (mut state, fate) = self.begin(Op::SetLen)?;
+        match fate {
+            Fate::Go => state.set_len(self.inode, len),
+            Fate::Eio => Err(eio()),
+            Fate::Crash => {
+                if state.coin() {
+                    let _ = state.set_len(self.inode, len);
+                }
+                state.crash();
+                Err(down())
+            }
+        }
+    }
+}
+
+impl Drop for MemoryFile {
+    fn drop(&mut self) {
+        let mut state = self.disk.state();
+        if state.generation != self.generation {
+            return;
+        }
+        let inode = state.inode_mut(self.inode);
+        inode.handles -= 1;
+        if inode.handles == 0 {
+            state.collect();
+        }
+    }
+}
