@@ -1,7 +1,6 @@
 //! Tests of the log, on a simulated disk that loses whatever was not synced.
 
 mod corruption;
-mod disk;
 mod golden;
 mod limits;
 mod model;
@@ -11,10 +10,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use z4_env::disk::{Faults, Op};
+use z4_env::{MemoryDisk, Rng, SeededRng};
 use z4_types::{Entry, EntryKind, HardState, Index, ShardId, Term};
 
 use crate::{Batch, Config, Error, Record, Recovered, Wal};
-use disk::TestDisk;
 
 const DIR: &str = "/data/wal";
 
@@ -22,16 +22,25 @@ fn config(segment_bytes: u64) -> Config {
     Config { segment_bytes, spares: 2, ..Config::new(DIR) }
 }
 
-fn open(disk: &TestDisk, segment_bytes: u64) -> Result<(Wal, Recovered), Error> {
+fn open(disk: &MemoryDisk, segment_bytes: u64) -> Result<(Wal, Recovered), Error> {
     open_above(disk, segment_bytes, &BTreeMap::new())
 }
 
 fn open_above(
-    disk: &TestDisk,
+    disk: &MemoryDisk,
     segment_bytes: u64,
     floor: &BTreeMap<ShardId, Index>,
 ) -> Result<(Wal, Recovered), Error> {
     Wal::open(Arc::new(disk.clone()), config(segment_bytes), floor)
+}
+
+/// Returns the disk as a machine would find it after losing power now.
+fn crashed(disk: &MemoryDisk, rng: &mut SeededRng) -> MemoryDisk {
+    let after = disk.copy(rng.next_u64());
+    after.set_faults(Faults { names_in_any_order: true, ..Faults::default() });
+    after.crash();
+    after.restart();
+    after
 }
 
 fn entry(index: u64, term: u64, data: &[u8]) -> Entry {

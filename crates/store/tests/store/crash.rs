@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::support::{MemDisk, rows};
-use z4_env::{Rng, SeededRng};
+use crate::support::{lose_power, rows};
+use z4_env::disk::Op;
+use z4_env::{MemoryDisk, Rng, SeededRng};
 use z4_store::{Config, Error, Meta, ShardStore, Store};
 use z4_types::{Index, Kind, ShardId, Term};
 
@@ -17,7 +18,7 @@ fn config() -> Config {
     Config { cache_bytes: 1 << 20, ..Config::new("/data") }
 }
 
-fn open(disk: &MemDisk) -> Result<Store, Error> {
+fn open(disk: &MemoryDisk) -> Result<Store, Error> {
     Store::open(Arc::new(disk.clone()), config())
 }
 
@@ -51,12 +52,12 @@ fn after_a_crash_the_base_is_exactly_the_last_acknowledged_checkpoint_or_the_one
     let (mut older, mut newer) = (0, 0);
     for seed in 0..300 {
         let mut rng = SeededRng::new(seed);
-        let disk = MemDisk::default();
+        let disk = MemoryDisk::new(seed);
         let mut expected = State::new();
         for _life in 0..4 {
             // The crash may also happen while the store opens.
             let early = rng.chance(1, 4);
-            disk.die_after(1 + rng.below(if early { 40 } else { 600 }));
+            disk.crash_at_change(1 + rng.below(if early { 40 } else { 600 }));
             let mut underway: Option<State> = None;
             if let Ok(store) = open(&disk) {
                 assert_eq!(state(&store).unwrap(), expected, "seed {seed}");
@@ -86,7 +87,7 @@ fn after_a_crash_the_base_is_exactly_the_last_acknowledged_checkpoint_or_the_one
                     }
                 }
             }
-            disk.crash(&mut rng);
+            lose_power(&disk);
             let found = state(&open(&disk).unwrap()).unwrap();
             if let Some(underway) = underway.filter(|underway| *underway == found) {
                 newer += 1;
@@ -96,13 +97,13 @@ fn after_a_crash_the_base_is_exactly_the_last_acknowledged_checkpoint_or_the_one
                 assert_eq!(found, expected, "seed {seed}");
             }
             // The check above opened and closed the store cleanly; crash after that too.
-            disk.crash(&mut rng);
+            lose_power(&disk);
         }
     }
     assert!(older > 50 && newer > 0, "both outcomes were seen: {older}, {newer}");
 }
 
-fn filled(disk: &MemDisk) -> State {
+fn filled(disk: &MemoryDisk) -> State {
     let store = open(disk).unwrap();
     let mut rng = SeededRng::new(5);
     let mut shards: Vec<_> = (0..3).map(|id| store.shard(ShardId(id)).unwrap()).collect();
@@ -121,7 +122,7 @@ fn filled(disk: &MemDisk) -> State {
 }
 
 /// Opens a database file that may be damaged, and reads all of it.
-fn read_all(disk: &MemDisk) -> Result<State, Error> {
+fn read_all(disk: &MemoryDisk) -> Result<State, Error> {
     let store = open(disk)?;
     let state = state(&store)?;
     // Reads of single keys visit other pages than scans.
@@ -136,9 +137,9 @@ fn read_all(disk: &MemDisk) -> Result<State, Error> {
 
 #[test]
 fn a_changed_byte_is_reported_or_harmless_never_wrong_rows_and_never_a_panic() {
-    let disk = MemDisk::default();
+    let disk = MemoryDisk::default();
     let expected = filled(&disk);
-    let good = disk.read(Path::new(BASE));
+    let good = disk.read(Path::new(BASE)).unwrap();
     let mut rng = SeededRng::new(11);
     let (mut reported, mut harmless) = (0, 0);
     // Every byte of the super block and the header that is in use, then random ones.
@@ -147,7 +148,7 @@ fn a_changed_byte_is_reported_or_harmless_never_wrong_rows_and_never_a_panic() {
     for at in head.chain(anywhere) {
         let mut bad = good.clone();
         bad[at] ^= 1 << rng.below(8);
-        disk.replace(Path::new(BASE), &bad);
+        disk.write(Path::new(BASE), &bad).unwrap();
         match read_all(&disk) {
             Ok(state) => {
                 assert_eq!(state, expected, "byte {at}");
@@ -165,9 +166,9 @@ fn a_changed_byte_is_reported_or_harmless_never_wrong_rows_and_never_a_panic() {
 
 #[test]
 fn a_swapped_cut_or_zeroed_part_is_reported_or_harmless() {
-    let disk = MemDisk::default();
+    let disk = MemoryDisk::default();
     let expected = filled(&disk);
-    let good = disk.read(Path::new(BASE));
+    let good = disk.read(Path::new(BASE)).unwrap();
     let mut rng = SeededRng::new(12);
     let blocks = good.len() as u64 / 4096;
     let mut reported = 0;
@@ -180,7 +181,7 @@ fn a_swapped_cut_or_zeroed_part_is_reported_or_harmless() {
             2 => bad.truncate(a + rng.below(2) as usize * 100),
             _ => bad.extend_from_slice(&good[..a]),
         }
-        disk.replace(Path::new(BASE), &bad);
+        disk.write(Path::new(BASE), &bad).unwrap();
         match read_all(&disk) {
             Ok(state) => assert_eq!(state, expected),
             Err(error) => {
@@ -194,7 +195,7 @@ fn a_swapped_cut_or_zeroed_part_is_reported_or_harmless() {
 
 #[test]
 fn a_full_disk_loses_nothing_and_the_next_checkpoint_succeeds() {
-    let disk = MemDisk::default();
+    let disk = MemoryDisk::default();
     let store = open(&disk).unwrap();
     let mut shard = store.shard(ShardId(1)).unwrap();
     shard.insert(b"a", b"1");
@@ -228,7 +229,7 @@ fn a_full_disk_loses_nothing_and_the_next_checkpoint_succeeds() {
 
 #[test]
 fn the_space_of_deleted_rows_is_used_by_the_very_next_checkpoint() {
-    let disk = MemDisk::default();
+    let disk = MemoryDisk::default();
     let store = open(&disk).unwrap();
     let mut shard = store.shard(ShardId(1)).unwrap();
     let [first, _, second] = [true, false, true].map(|fills| {
@@ -238,22 +239,21 @@ fn the_space_of_deleted_rows_is_used_by_the_very_next_checkpoint() {
         let done = store.checkpoint(&[shard.freeze().unwrap()]).unwrap();
         shard.installed(&done);
         // The file is longer than the space that it takes, so we count the blocks that were written.
-        disk.read(BASE.as_ref()).chunks(4096).filter(|block| *block != [0; 4096]).count()
+        disk.read(BASE.as_ref()).unwrap().chunks(4096).filter(|block| *block != [0; 4096]).count()
     });
     assert!(second < first * 3 / 2, "the file has grown from {first} to {second} blocks");
 }
 
 #[test]
 fn a_failed_sync_is_internal_and_stays_so() {
-    let disk = MemDisk::default();
+    let disk = MemoryDisk::default();
     let store = open(&disk).unwrap();
     let mut shard = store.shard(ShardId(1)).unwrap();
     shard.insert(b"a", b"1");
     let frozen = shard.freeze().unwrap();
-    disk.set_fail_sync(true);
+    disk.fail_nth(Op::Sync, 1);
     let error = store.checkpoint(std::slice::from_ref(&frozen)).unwrap_err();
     assert!(matches!(error, Error::SyncFailed { .. }), "{error}");
-    disk.set_fail_sync(false);
     let again = store.checkpoint(&[frozen]).unwrap_err();
     assert_eq!(again.kind(), Kind::Internal, "a failed sync is never retried: {again}");
 }
@@ -261,26 +261,26 @@ fn a_failed_sync_is_internal_and_stays_so() {
 #[test]
 fn a_newer_container_is_refused_by_name() {
     use xxhash_rust::xxh3::xxh3_64;
-    let disk = MemDisk::default();
+    let disk = MemoryDisk::default();
     drop(open(&disk).unwrap());
-    let mut bytes = disk.read(Path::new(BASE));
+    let mut bytes = disk.read(Path::new(BASE)).unwrap();
     bytes[8] = 2;
     let check = xxh3_64(&bytes[..16]);
     bytes[16..24].copy_from_slice(&check.to_le_bytes());
-    disk.replace(Path::new(BASE), &bytes);
+    disk.write(Path::new(BASE), &bytes).unwrap();
     let error = open(&disk).err().unwrap();
     assert!(matches!(error, Error::NewerFormat { found: 2, supported: 1, .. }), "{error}");
 }
 
 #[test]
 fn the_container_and_a_row_have_their_golden_bytes() {
-    let disk = MemDisk::default();
+    let disk = MemoryDisk::default();
     let store = open(&disk).unwrap();
     let mut shard = store.shard(ShardId(0x0102_0304)).unwrap();
     shard.insert(b"key", b"golden value");
     let done = store.checkpoint(&[shard.freeze().unwrap()]).unwrap();
     shard.installed(&done);
-    let bytes = disk.read(Path::new(BASE));
+    let bytes = disk.read(Path::new(BASE)).unwrap();
     assert_eq!(&bytes[..16], b"z4 base\n\x01\0\0\0\0\x10\0\0");
     assert_eq!(&bytes[4096..4105], b"redb\x1A\x0A\xA9\x0D\x0A");
     assert_eq!(bytes[4096..4096 + 328], bytes[4096 + 2048..4096 + 2048 + 328], "two copies of the header");
@@ -291,20 +291,20 @@ fn the_container_and_a_row_have_their_golden_bytes() {
 #[test]
 fn two_crashes_in_a_row_cannot_tear_both_copies_of_the_header() {
     const FIRST: std::ops::Range<usize> = 4096..4096 + 328;
-    const SECOND: usize = 4096 + 2048;
-    let disk = MemDisk::default();
+    const SECOND: u64 = 4096 + 2048;
+    let disk = MemoryDisk::default();
     let expected = filled(&disk);
-    disk.flip(BASE.as_ref(), SECOND);
-    let before = disk.read(BASE.as_ref());
+    disk.rot(BASE.as_ref(), SECOND).unwrap();
+    let before = disk.read(BASE.as_ref()).unwrap();
     // The second crash comes when the restarted store writes the first copy for the first time.
-    let mut attempts = (0..100).map(|calls| {
-        let restarted = disk.fork();
-        restarted.die_after(calls);
+    let mut attempts = (1..100).filter_map(|calls| {
+        let restarted = disk.copy(0);
+        restarted.copy_at_change(calls);
         drop(open(&restarted));
-        restarted.read(BASE.as_ref())
+        restarted.take_copy()?.read(BASE.as_ref()).ok()
     });
     let mut torn = attempts.find(|bytes| bytes[FIRST] != before[FIRST]).expect("opening writes the header");
     torn[FIRST.start] ^= 1;
-    disk.replace(BASE.as_ref(), &torn);
+    disk.write(BASE.as_ref(), &torn).unwrap();
     assert_eq!(read_all(&disk).unwrap(), expected);
 }

@@ -1,10 +1,10 @@
 //! Installing a snapshot replaces all rows of a shard at once, even if something fails or a checkpoint is under way.
 
-use crate::support::MemDisk;
+use crate::support::lose_power;
 use crate::support::replica::{
     LONG, Replica, SHARD, chunks, content, filled, leader, open, stage_all, state,
 };
-use z4_env::{Disk, SeededRng};
+use z4_env::{Disk, MemoryDisk, Rng, SeededRng};
 use z4_store::{Error, Frozen, Meta, SnapshotReader};
 use z4_types::{Kind, ShardId};
 
@@ -21,15 +21,15 @@ fn a_crash_at_any_point_of_an_install_leaves_all_old_or_all_new() {
         after.insert(SHARD, (shard.store.meta().clone(), shard.model.clone()));
         let mut rng = SeededRng::new(seed);
         for calls in 1.. {
-            let disk = full.fork();
+            let disk = full.copy(rng.next_u64());
             let store = open(&disk);
             // The file is already complete.
             let staged = store.stage(SHARD, stream).unwrap().finish().unwrap();
-            disk.die_after(calls);
+            disk.crash_at_change(calls);
             let installed = store.install(&staged);
-            let (died, promised) = (disk.died(), installed.is_ok());
+            let (died, promised) = (!disk.is_up(), installed.is_ok());
             drop((staged, store));
-            disk.crash(&mut rng);
+            lose_power(&disk);
             let store = open(&disk);
             let found = state(&store);
             if found == after {
@@ -99,7 +99,7 @@ fn a_damaged_staging_file_is_refused_and_the_shard_goes_on_as_it_was() {
     follower.change(&mut SeededRng::new(9), 20);
     let name = disk.list("/data/snapshots".as_ref()).unwrap().remove(0);
     let path = std::path::Path::new("/data/snapshots").join(name);
-    disk.flip(&path, disk.read(&path).len() / 2);
+    disk.rot(&path, disk.read(&path).unwrap().len() as u64 / 2).unwrap();
     assert!(matches!(store.install(&staged), Err(Error::ChunkRefused { .. })));
     assert!(state(&store) == before);
     follower.checkpoint(&store);
@@ -155,6 +155,6 @@ fn what_was_frozen_before_an_install_or_a_removal_is_never_written_after_it() {
 #[test]
 #[should_panic(expected = "resetting would lose changes")]
 fn a_store_whose_rows_nobody_replaced_is_not_reset() {
-    let store = open(&MemDisk::default());
+    let store = open(&MemoryDisk::default());
     let _ = store.shard(SHARD).unwrap().reset_to_base();
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::support::{MemDisk, rows};
-use z4_env::{Rng, SeededRng};
+use crate::support::rows;
+use z4_env::{MemoryDisk, Rng, SeededRng};
 use z4_store::{Config, Done, Frozen, ShardStore, Store, View};
 use z4_types::{Index, Kind, ShardId, Term};
 
@@ -137,7 +137,7 @@ impl Replica {
     }
 }
 
-fn checkpoint(store: &Store, disk: &MemDisk, shards: &mut [Replica], rng: &mut SeededRng) {
+fn checkpoint(store: &Store, disk: &MemoryDisk, shards: &mut [Replica], rng: &mut SeededRng) {
     for shard in shards.iter_mut() {
         if rng.chance(3, 4) {
             shard.frozen = shard.store.freeze();
@@ -178,12 +178,12 @@ fn installed(shards: &mut [Replica], done: &Done) {
 
 fn history(seed: u64) -> Vec<u64> {
     let mut rng = SeededRng::new(seed);
-    let disk = MemDisk::default();
+    let disk = MemoryDisk::default();
     let open = || {
         Store::open(Arc::new(disk.clone()), Config { cache_bytes: 1 << 20, ..Config::new("/data") }).unwrap()
     };
     let mut store = open();
-    let shadows = Store::open(Arc::new(MemDisk::default()), Config::new("/shadow")).unwrap();
+    let shadows = Store::open(Arc::new(MemoryDisk::default()), Config::new("/shadow")).unwrap();
     let mut shards: Vec<Replica> = (0..3)
         .map(|id| Replica {
             store: store.shard(ShardId(id)).unwrap(),
@@ -252,7 +252,7 @@ fn the_same_history_has_the_same_digest() {
 
 #[test]
 fn deleting_a_shard_removes_its_rows_and_nothing_else() {
-    let disk = MemDisk::default();
+    let disk = MemoryDisk::default();
     let store = Store::open(Arc::new(disk), Config::new("/data")).unwrap();
     let mut frozen = Vec::new();
     for id in [1, 2, u32::MAX] {
@@ -278,7 +278,7 @@ fn deleting_a_shard_removes_its_rows_and_nothing_else() {
 
 #[test]
 fn an_unchanged_shard_has_nothing_to_freeze_and_annihilated_rows_cost_the_base_nothing() {
-    let store = Store::open(Arc::new(MemDisk::default()), Config::new("/data")).unwrap();
+    let store = Store::open(Arc::new(MemoryDisk::default()), Config::new("/data")).unwrap();
     let mut shard = store.shard(ShardId(1)).unwrap();
     assert!(shard.freeze().is_none());
     shard.insert(b"a", b"1");

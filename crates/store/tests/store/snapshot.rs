@@ -1,17 +1,17 @@
 //! A snapshot arrives unchanged, whatever happens on the way.
 
-use crate::support::MemDisk;
+use crate::support::lose_power;
 use crate::support::replica::{
     LONG, Map, Replica, SHARD, chunks, content, filled, leader, open, stage_all, state,
 };
-use z4_env::{Disk, Rng, SeededRng};
+use z4_env::{Disk, MemoryDisk, Rng, SeededRng};
 use z4_store::{ChunkHead, Error, SnapshotReader, Staged, Staging, Store};
 use z4_types::{Index, Kind, Term};
 
 /// Sends a snapshot over an unreliable connection to a receiver that sometimes restarts.
 struct Line<'r> {
     rng: &'r mut SeededRng,
-    disk: &'r MemDisk,
+    disk: &'r MemoryDisk,
     stream: u64,
     lost: u64,
     lives: u64,
@@ -20,7 +20,7 @@ struct Line<'r> {
 impl Line<'_> {
     fn restart(&mut self, crash: bool) -> (Store, Staging) {
         if crash {
-            self.disk.crash(self.rng);
+            lose_power(self.disk);
         }
         self.lives += 1;
         let store = open(self.disk);
@@ -57,7 +57,7 @@ impl Line<'_> {
 
 fn journey(seed: u64) -> (u64, u64) {
     let mut rng = SeededRng::new(seed);
-    let leader = open(&MemDisk::default());
+    let leader = open(&MemoryDisk::default());
     let mut shard = Replica::new(&leader, SHARD);
     for _ in 0..rng.below(4) {
         let count = rng.below(80);
@@ -111,7 +111,7 @@ fn journey(seed: u64) -> (u64, u64) {
     assert!(content(&follower) == model, "seed {seed}");
     assert_eq!(store.discard_staging().unwrap(), 0, "the staging file is gone");
     expected.insert(SHARD, (meta, model.clone()));
-    disk.crash(&mut rng);
+    lose_power(&disk);
     drop((follower, staged));
     let store = open(&disk);
     assert!(state(&store) == expected, "seed {seed}");
@@ -142,7 +142,7 @@ fn equal_rows_make_equal_chunks_however_they_lie_and_seeking_finds_them_again() 
     let whole = chunks(&mut reader);
     assert!(whole.len() > 4 && whole.iter().all(|chunk| chunk.len() < 300 << 10));
     // Another host that received the rows by this very snapshot, so all are in its base.
-    let store = open(&MemDisk::default());
+    let store = open(&MemoryDisk::default());
     reader.seek(0).unwrap();
     store.install(&stage_all(&store, &mut reader)).unwrap();
     let mut other = SnapshotReader::new(store.shard(SHARD).unwrap().view().unwrap());
@@ -164,7 +164,7 @@ fn equal_rows_make_equal_chunks_however_they_lie_and_seeking_finds_them_again() 
 
 #[test]
 fn an_empty_shard_travels_as_one_chunk() {
-    let leader = open(&MemDisk::default());
+    let leader = open(&MemoryDisk::default());
     let mut shard = leader.shard(SHARD).unwrap();
     shard.set_applied(Index(7), Term(2));
     let mut reader = SnapshotReader::new(shard.view().unwrap());
@@ -183,7 +183,7 @@ fn chunks_of_another_stream_and_gaps_are_refused_and_a_new_stream_replaces_the_o
     shard.change(&mut SeededRng::new(5), 5);
     let mut reader = SnapshotReader::new(shard.store.view().unwrap());
     let newer = chunks(&mut reader);
-    let disk = MemDisk::default();
+    let disk = MemoryDisk::default();
     let store = open(&disk);
     let mut staging = store.stage(SHARD, ChunkHead::peek(&older[0]).unwrap().stream).unwrap();
     staging.append(&older[0]).unwrap();

@@ -37,7 +37,7 @@ fn hex(bytes: &[u8]) -> Vec<String> {
 
 #[test]
 fn a_segment_header_and_a_record_have_the_bytes_formats_md_draws() {
-    let disk = TestDisk::default();
+    let disk = MemoryDisk::default();
     let (mut wal, _) = open(&disk, 1 << 16).expect("a new log");
     let mut membership = entry(8, 3, b"cc");
     membership.kind = EntryKind::Membership;
@@ -51,7 +51,7 @@ fn a_segment_header_and_a_record_have_the_bytes_formats_md_draws() {
     commit(&mut wal, &Batch { records: vec![record] });
     wal.forget(ShardId(5));
     wal.seal().expect("the disk is healthy");
-    let bytes = disk.bytes(Path::new("/data/wal/0000000000000001.wal"));
+    let bytes = disk.read(Path::new("/data/wal/0000000000000001.wal")).expect("in memory");
     assert_eq!(hex(&bytes[..32]), HEADER);
     assert!(bytes[32..4092].iter().all(|b| *b == 0), "the rest of the header is reserved");
     assert_eq!(hex(&bytes[4092..4096]), ["40cc7469"]);

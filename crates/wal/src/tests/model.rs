@@ -4,8 +4,6 @@
 //! A batch that was not synced must be there completely or not at all, for all its shards. A floor per shard, which
 //! only grows, stands for the base; the log learns of it only after it is "durable".
 
-use z4_env::{Rng, SeededRng};
-
 use super::*;
 
 const SEEDS: u64 = 400;
@@ -45,7 +43,7 @@ impl Naive {
 }
 
 struct Run {
-    disk: TestDisk,
+    disk: MemoryDisk,
     rng: SeededRng,
     wal: Wal,
     segment_bytes: u64,
@@ -60,7 +58,7 @@ struct Run {
 impl Run {
     fn new(seed: u64) -> Self {
         let mut rng = SeededRng::new(seed);
-        let disk = TestDisk::default();
+        let disk = MemoryDisk::default();
         let segment_bytes = [4096, 8192, 16384, 65536][rng.below(4) as usize];
         let (wal, recovered) = open(&disk, segment_bytes).expect("a new log");
         assert_eq!(recovered, Recovered::default());
@@ -122,7 +120,7 @@ impl Run {
         let (before, floor) = (self.model.clone(), self.floor.clone());
         let within = self.rng.chance(1, 5);
         if within {
-            self.disk.arm(1 + self.rng.below(8));
+            self.disk.copy_at_change(1 + self.rng.below(8));
         }
         match self.rng.below(20) {
             0 | 1 => self.checkpoint(),
@@ -134,8 +132,8 @@ impl Run {
             7 => self.snapshot(),
             _ => self.commit(),
         }
-        if within && let Some(photo) = self.disk.photo() {
-            self.disk = photo;
+        if within && let Some(copy) = self.disk.take_copy() {
+            self.disk = copy;
             self.reached[4] += 1;
             // When a shard is removed, the base learns of it last; anything else becomes durable in the base first.
             for (shard, index) in floor {
@@ -208,7 +206,7 @@ impl Run {
     /// Simulates a power failure and a restart. If a batch was being written, `after` is the model with this batch,
     /// because it may or may not survive.
     fn crash(&mut self, after: Option<Model>) {
-        self.disk = self.disk.crashed(&mut self.rng);
+        self.disk = crashed(&self.disk, &mut self.rng);
         let (wal, recovered) = open_above(&self.disk, self.segment_bytes, &self.floor)
             .unwrap_or_else(|e| panic!("refused: {e}"));
         self.wal = wal;

@@ -8,7 +8,7 @@ use super::*;
 
 #[test]
 fn a_reader_returns_what_was_appended_within_its_limits() {
-    let disk = TestDisk::default();
+    let disk = MemoryDisk::default();
     let (mut wal, _) = open(&disk, 8192).expect("a new log");
     let reader = wal.reader();
     for at in 0..10 {
@@ -44,7 +44,7 @@ fn a_reader_returns_what_was_appended_within_its_limits() {
 
 #[test]
 fn a_reader_finds_entries_below_the_floor_after_a_restart() {
-    let disk = TestDisk::default();
+    let disk = MemoryDisk::default();
     let (mut wal, _) = open(&disk, 8192).expect("a new log");
     commit(&mut wal, &entries(1, 1, 11, 50));
     let floor = BTreeMap::from([(ShardId(1), Index(8))]);
@@ -55,10 +55,10 @@ fn a_reader_finds_entries_below_the_floor_after_a_restart() {
 
 #[test]
 fn damage_met_while_reading_is_reported_not_returned() {
-    let disk = TestDisk::default();
+    let disk = MemoryDisk::default();
     let (mut wal, _) = open(&disk, 8192).expect("a new log");
     commit(&mut wal, &entries(1, 1, 4, 100));
-    disk.flip(Path::new("/data/wal/0000000000000001.wal"), 4096 + 32 + 128 + 50, 4);
+    disk.rot(Path::new("/data/wal/0000000000000001.wal"), 4096 + 32 + 128 + 50).expect("in memory");
     let reader = wal.reader();
     assert!(reader.entries(ShardId(1), Index(1), Index(2), 1).is_ok());
     let error = reader.entries(ShardId(1), Index(1), Index(4), usize::MAX).expect_err("entry 2 is damaged");
@@ -68,7 +68,7 @@ fn damage_met_while_reading_is_reported_not_returned() {
 
 #[test]
 fn a_log_restarts_behind_a_snapshot_and_a_forgotten_shard_stays_forgotten() {
-    let disk = TestDisk::default();
+    let disk = MemoryDisk::default();
     let (mut wal, _) = open(&disk, 8192).expect("a new log");
     let mut batch = entries(1, 1, 4, 10);
     batch.records.extend(entries(2, 1, 4, 10).records);
@@ -78,7 +78,7 @@ fn a_log_restarts_behind_a_snapshot_and_a_forgotten_shard_stays_forgotten() {
     assert_eq!(wal.reader().first_index(ShardId(1)), Some(Index(91)));
     wal.forget(ShardId(2));
     let (_, recovered) =
-        open_above(&disk.copied(), 8192, &BTreeMap::from([(ShardId(1), Index(90))])).expect("ok");
+        open_above(&disk.copy(0), 8192, &BTreeMap::from([(ShardId(1), Index(90))])).expect("ok");
     assert_eq!(indexes(&recovered, 2), [1, 2, 3], "forgetting takes effect with the next batch");
     // The new shard with the same id starts right after a snapshot.
     wal.release(ShardId(2), Index(6));
@@ -94,7 +94,7 @@ fn a_log_restarts_behind_a_snapshot_and_a_forgotten_shard_stays_forgotten() {
 
 #[test]
 fn a_quiet_shard_is_copied_forward_and_does_not_pin_the_log() {
-    let disk = TestDisk::default();
+    let disk = MemoryDisk::default();
     let (mut wal, _) = open(&disk, 8192).expect("a new log");
     let mut batch = entries(7, 1, 4, 100);
     batch.records[0].hard_state = Some(state(4, 2, 1));
@@ -123,7 +123,7 @@ fn a_quiet_shard_is_copied_forward_and_does_not_pin_the_log() {
 
 #[test]
 fn entries_that_are_never_applied_are_kept_and_do_not_let_the_log_grow() {
-    let disk = TestDisk::default();
+    let disk = MemoryDisk::default();
     let (mut wal, _) = open(&disk, 8192).expect("a new log");
     commit(&mut wal, &entries(7, 1, 30, 100));
     for at in 0..30 {

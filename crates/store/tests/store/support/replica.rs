@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use z4_env::{Rng, SeededRng};
+use z4_env::{MemoryDisk, Rng, SeededRng};
 use z4_store::{Config, Frozen, Meta, ShardStore, SnapshotReader, Staged, Store};
 use z4_types::{ShardId, Term};
 
-use super::{MemDisk, rows};
+use super::rows;
 
 pub(crate) type Map = BTreeMap<Vec<u8>, Vec<u8>>;
 pub(crate) type State = BTreeMap<ShardId, (Meta, Map)>;
@@ -16,7 +16,7 @@ pub(crate) const SHARD: ShardId = ShardId(2);
 /// Length of the longest values, bytes. A few of them fill a chunk of a snapshot.
 pub(crate) const LONG: usize = 100_000;
 
-pub(crate) fn open(disk: &MemDisk) -> Store {
+pub(crate) fn open(disk: &MemoryDisk) -> Store {
     Store::open(Arc::new(disk.clone()), Config { cache_bytes: 1 << 20, ..Config::new("/data") }).unwrap()
 }
 
@@ -72,8 +72,8 @@ impl Replica {
 }
 
 /// Creates a disk with a database file that has rows in three shards.
-pub(crate) fn filled(seed: u64, longest: usize) -> (MemDisk, State) {
-    let (disk, mut rng) = (MemDisk::default(), SeededRng::new(seed));
+pub(crate) fn filled(seed: u64, longest: usize) -> (MemoryDisk, State) {
+    let (disk, mut rng) = (MemoryDisk::new(seed), SeededRng::new(seed));
     let store = open(&disk);
     for id in [1, 2, 3] {
         let mut shard = Replica { longest, ..Replica::new(&store, ShardId(id)) };
@@ -100,7 +100,7 @@ pub(crate) fn chunks(reader: &mut SnapshotReader) -> Vec<Vec<u8>> {
 
 pub(crate) fn leader(seed: u64, longest: usize) -> (Store, Replica) {
     let mut rng = SeededRng::new(1_000 + seed);
-    let leader = open(&MemDisk::default());
+    let leader = open(&MemoryDisk::default());
     let mut shard = Replica { longest, ..Replica::new(&leader, SHARD) };
     shard.change(&mut rng, 120);
     shard.checkpoint(&leader);
