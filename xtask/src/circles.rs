@@ -23,7 +23,7 @@ const CIRCLE_MAX: usize = 8;
 
 /// Crates that had a larger circle of imports when this check was written, with the number of files in it. Such a
 /// circle may become smaller, but not larger.
-const LARGER: &[(&str, usize)] = &[("crates/host", 14), ("crates/sim", 18)];
+const LARGER: &[(&str, usize)] = &[("crates/sim", 18)];
 
 /// The path of a module without `crate`, such as `rows::key`. For the crate's root, it is empty.
 type Name = String;
@@ -166,7 +166,7 @@ fn from_root(module: &[String], path: &str) -> Option<Item> {
             item.extend(parts.map(str::to_owned));
             return Some(item);
         }
-        first if first.chars().all(|c| c.is_lowercase() || c == '_') => {
+        first if !first.contains(char::is_uppercase) => {
             item.extend(parts.map(str::to_owned));
             return Some(item);
         }
@@ -201,6 +201,8 @@ fn definer<'m>(modules: &'m BTreeMap<Name, Module>, item: &[String], depth: usiz
         modules.get_key_value(&item[..length].join("::")).map(|module| (length, module))
     })?;
     match item.get(length).and_then(|next| module.exports.get(next)) {
+        // The module only passes on an item of another crate.
+        Some(export) if export.iter().any(|part| part.starts_with("z4_")) => None,
         Some(export) if depth < 10 && export != item => {
             definer(modules, &[export, &item[length + 1..]].concat(), depth + 1)
         }

@@ -32,7 +32,7 @@ use z4_testkit::{Process, Servers, Wait};
 use crate::cgroup::Cgroup;
 use crate::report::Sample;
 use crate::target::command;
-use crate::target::{Source, until_quiet};
+use crate::target::{LEADERS_SETTLE, Source, until_quiet};
 use crate::usage::{self, Memory};
 use crate::{Plan, What};
 use calls::Caller;
@@ -40,9 +40,6 @@ use etcd::Etcd;
 
 /// How long to wait for a leader. etcd reads all its keys when it starts.
 const START_MAX: Duration = Duration::from_secs(300);
-/// A new cluster of z4 spreads its leaders after five seconds. A measurement that began earlier would go on through a
-/// follower.
-const LEADERS_SETTLE: Duration = Duration::from_secs(7);
 /// Pause between two searches for the leader. It is short, because restarts are measured with it.
 const ASK_EVERY: Duration = Duration::from_millis(10);
 

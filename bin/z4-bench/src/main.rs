@@ -182,6 +182,9 @@ struct Arguments {
     /// Number of hosts to start, all on this machine. Example: --hosts 3
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=7), conflicts_with = "target")]
     hosts: u64,
+    /// Send the tasks to a host that does not lead their queue. Needs --hosts 3, or --target
+    #[arg(long)]
+    follower: bool,
     /// Compare with another build of z4: the servers of both take turns. For machine and shards, its z4-bench must be
     /// in the same folder. Can be given several times. Example: --against ./z4-old
     #[arg(long, value_name = "PROGRAM", value_parser = |path: &str| std::fs::canonicalize(path), conflicts_with = "target")]
@@ -266,6 +269,7 @@ pub(crate) struct Plan {
     tasks: Option<u64>,
     keys: Option<u64>,
     etcd: Option<PathBuf>,
+    follower: bool,
     mariadb: Option<PathBuf>,
     shards: u32,
     rate: u64,
@@ -286,6 +290,7 @@ impl Plan {
             seconds: arguments.seconds,
             tasks: arguments.tasks,
             keys: arguments.keys,
+            follower: arguments.follower,
             etcd: arguments.etcd.clone(),
             mariadb: arguments.mariadb.clone(),
             shards: arguments.shards,
@@ -464,7 +469,7 @@ async fn one(
     memory: Option<u64>,
     program: &Path,
 ) -> Result<Vec<Sample>> {
-    let target = Target::open(source, memory, program);
+    let target = async { Target::open(source, memory, program).await?.through_follower(plan.follower).await };
     match what {
         What::All | What::Ceilings => Ok(Vec::new()),
         What::Push | What::Consume => throughput::push_and_consume(plan, &target.await?).await,

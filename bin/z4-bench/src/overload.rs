@@ -18,7 +18,8 @@ use bytes::Bytes;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 use z4_client::{Client, NewTask};
-use z4_proto::status::Failure;
+use z4_proto::status::FailureExt as _;
+use z4_types::Failure;
 
 use crate::Plan;
 use crate::link::{Link, PUSH, body};

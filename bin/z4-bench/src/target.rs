@@ -21,6 +21,12 @@ use crate::usage;
 /// How many queue names to try until one belongs to a shard that the measured host leads.
 const NAMES_MAX: usize = 200;
 
+/// A new cluster of z4 spreads its leaders after five seconds. A measurement that began earlier would not know who leads.
+pub(crate) const LEADERS_SETTLE: Duration = Duration::from_secs(7);
+
+/// How long new hosts may take to create their spare log files.
+pub(crate) const LOG_FILE_TIME: Duration = Duration::from_millis(1_500);
+
 /// Whether a running host is measured, or servers that we start.
 #[derive(Debug, Clone)]
 pub(crate) enum Source {
@@ -39,6 +45,8 @@ pub(crate) struct Target {
     /// The index of the server that is measured. It leads a shard.
     measured: usize,
     address: String,
+    /// Whether the load goes to a host that does not lead its queue.
+    is_follower: bool,
 }
 
 impl Target {
@@ -53,7 +61,13 @@ impl Target {
                 ensure!(memory.is_none(), "--memory limits a child server; leave out --target");
                 let client = Client::builder([address.clone()]).fail_fast(true).build()?;
                 client.ping().await?;
-                Ok(Self { cluster: None, _cgroup: None, measured: 0, address: address.clone() })
+                Ok(Self {
+                    cluster: None,
+                    _cgroup: None,
+                    measured: 0,
+                    address: address.clone(),
+                    is_follower: false,
+                })
             }
             Source::Child(dir, hosts) => {
                 let cgroup = memory.map(Cgroup::with_memory).transpose()?;
@@ -61,9 +75,29 @@ impl Target {
                 cluster.start().await?;
                 let measured = cluster.leader_of(&fresh_queue("start")).await?;
                 let address = cluster.addresses().swap_remove(measured);
-                Ok(Self { cluster: Some(cluster), _cgroup: cgroup, measured, address })
+                if *hosts > 1 {
+                    // The first write after the start can begin a new log file. Its successor is then created, which takes a core.
+                    tokio::time::sleep(LOG_FILE_TIME).await;
+                    Client::connect([address.clone()])?
+                        .create(&fresh_queue("start"), z4_client::NewTask::new("x"))
+                        .await?;
+                    tokio::time::sleep(LOG_FILE_TIME).await;
+                }
+                Ok(Self { cluster: Some(cluster), _cgroup: cgroup, measured, address, is_follower: false })
             }
         }
+    }
+
+    /// If `is_follower`, makes the measured host one that does not lead the queues.
+    ///
+    /// # Errors
+    /// If there is only one host.
+    pub(crate) async fn through_follower(self, is_follower: bool) -> Result<Self> {
+        if let Some(cluster) = self.cluster.as_ref().filter(|_| is_follower) {
+            ensure!(cluster.len() > 1, "--follower needs several hosts; add --hosts 3");
+            tokio::time::sleep(LEADERS_SETTLE).await;
+        }
+        Ok(Self { is_follower, ..self })
     }
 
     /// Kills the measured server with SIGKILL and starts it again with the same data and ports. Returns when it is ready.
@@ -78,18 +112,22 @@ impl Target {
         server.serving(PATIENCE).await
     }
 
-    /// Returns the name of a new queue that the measured host leads.
+    /// Returns the name of a new queue that the measured host leads, or does not lead if it should be a follower.
     ///
     /// # Errors
     /// If the host does not answer, or leads no shard.
     pub(crate) async fn queue(&self, what: &str) -> Result<String> {
         for _ in 0..NAMES_MAX {
             let queue = fresh_queue(what);
-            if leads(&self.address, &queue).await? {
+            if leads(&self.address, &queue).await? != self.is_follower {
                 return Ok(queue);
             }
         }
-        bail!("{} leads no shard; measure another host", self.address)
+        bail!(
+            "{} leads {} shard; measure another host",
+            self.address,
+            if self.is_follower { "every" } else { "no" }
+        )
     }
 
     /// Returns the address of the measured server, `host:port`.

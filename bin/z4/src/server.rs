@@ -10,6 +10,7 @@
 //!
 //! Exit codes: 0 stopped by a signal, 1 could not start, 2 wrong configuration, 3 stopped because of an error.
 
+mod doors;
 mod limits;
 mod logs;
 mod run;

@@ -6,7 +6,6 @@ use std::io;
 use std::process::ExitCode;
 
 use z4_client::{Error, Kind};
-use z4_proto::reason;
 
 use crate::output::Mark;
 
@@ -58,12 +57,10 @@ impl Failure {
 
 /// Returns the exit code of an error.
 pub(crate) fn code_of(error: &Error) -> u8 {
-    if [reason::UNAUTHENTICATED, reason::PERMISSION_DENIED].contains(&error.reason()) {
-        return 5;
-    }
     match error.kind() {
         Kind::Invalid => 2,
         Kind::NotFound => 3,
+        Kind::Unauthenticated | Kind::Denied => 5,
         Kind::AlreadyExists | Kind::Conflict => 4,
         Kind::Unavailable | Kind::Overloaded | Kind::OutcomeUnknown => 6,
         Kind::Unsupported | Kind::Corrupt | Kind::Internal => 1,
@@ -103,7 +100,8 @@ impl From<io::Error> for Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use z4_proto::status::Failure as Wire;
+
+    use z4_types::{Failure as Wire, reason};
 
     #[test]
     fn every_kind_has_its_exit_code() {
@@ -111,7 +109,7 @@ mod tests {
         assert_eq!(code(Kind::Invalid, reason::FIELD_INVALID), 2);
         assert_eq!(code(Kind::NotFound, reason::TASK_NOT_FOUND), 3);
         assert_eq!(code(Kind::Conflict, reason::LEASE_LOST), 4);
-        assert_eq!(code(Kind::Invalid, reason::PERMISSION_DENIED), 5);
+        assert_eq!(code(Kind::Denied, reason::PERMISSION_DENIED), 5);
         assert_eq!(code(Kind::Unavailable, reason::UNREACHABLE), 6);
         assert_eq!(code(Kind::OutcomeUnknown, reason::DEADLINE_EXCEEDED), 6);
         assert_eq!(code(Kind::Overloaded, reason::DISK_FULL), 6);

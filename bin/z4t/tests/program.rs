@@ -14,13 +14,13 @@ use tokio::sync::mpsc;
 use tokio_stream::Stream;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::{Request, Response, Status, Streaming};
-use z4_proto::status::Failure;
+use z4_proto::status::FailureExt as _;
 use z4_proto::v1::pull_reply::{Message as Out, Opened, Settled, Tasks as Delivered};
 use z4_proto::v1::pull_request::Message as In;
 use z4_proto::v1::settlement::Verdict;
 use z4_proto::v1::tasks_server::{Tasks, TasksServer};
 use z4_proto::{reason, v1};
-use z4_types::{Kind, TaskId};
+use z4_types::{Failure, Kind, TaskId};
 
 /// The server's side of one Pull stream.
 struct Session {

@@ -219,8 +219,9 @@ mod tests {
     use super::*;
     use crate::fake::{Fake, dead_address};
     use crate::{Client, NewTask};
-    use z4_proto::status::Failure;
+    use z4_proto::status::FailureExt as _;
     use z4_proto::v1;
+    use z4_types::Failure;
     use z4_types::TaskId;
 
     #[tokio::test]

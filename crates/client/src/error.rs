@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use z4_proto::reason;
-use z4_proto::status::Failure;
-use z4_types::{Kind, TaskId};
+use z4_proto::status::FailureExt as _;
+use z4_types::{Failure, Kind, TaskId};
 
 use crate::call::SPAN_MAX;
 

@@ -16,9 +16,9 @@ use tonic::{Code, Request, Status};
 use z4_proto::etcd::cluster_client::ClusterClient;
 use z4_proto::etcd::kv_client::KvClient;
 use z4_proto::etcd::{self, RangeRequest, RangeResponse, TxnRequest, TxnResponse};
-use z4_proto::status::Failure;
+use z4_proto::status::FailureExt as _;
 use z4_proto::{KV_REQUEST_ID, reason};
-use z4_types::Kind;
+use z4_types::{Failure, Kind};
 
 use crate::call::Again;
 use crate::channel::Channel;
@@ -104,7 +104,7 @@ fn translated(status: Status) -> Status {
         text if status.code() == Code::InvalidArgument => (Kind::Invalid, reason::FIELD_INVALID, text),
         _ => return status,
     };
-    Failure::new(kind, reason, text).into()
+    Failure::new(kind, reason, text).to_status()
 }
 
 #[cfg(test)]

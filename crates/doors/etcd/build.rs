@@ -11,8 +11,7 @@ const SHARED: &str = "../../proto/proto";
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
     println!("cargo:rerun-if-changed={SHARED}/etcd.proto");
-    let descriptors =
-        protox::compile(["etcd.proto", "lock.proto", "election.proto", "relay.proto"], ["proto", SHARED])?;
+    let descriptors = protox::compile(["etcd.proto", "lock.proto", "election.proto"], ["proto", SHARED])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?).join("etcd.bin");
     std::fs::write(out, descriptors.encode_to_vec())?;
     // The port finds a request's method by the name of its type.

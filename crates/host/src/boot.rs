@@ -22,7 +22,6 @@ use z4_store::{Meta, Store};
 use z4_types::{ClusterId, Index, ShardId};
 use z4_wal::{Batch, Recovered, Wal};
 
-use crate::budget::Budget;
 use crate::config::Config;
 use crate::error::BootError;
 use crate::identity::{self, Identity};
@@ -30,7 +29,6 @@ use crate::machine::HostMachine;
 use crate::open::Opener;
 use crate::records::{self, LOCAL, Origin, ReplicaRecords};
 use crate::registry_shard::Published;
-use crate::shard::TaskMetrics;
 
 /// The file name of the database (the base) in the data directory.
 const BASE: &str = "base.redb";
@@ -47,8 +45,6 @@ pub struct Boot {
     pub identity: Identity,
     /// The replicas that the host runs.
     pub records: ReplicaRecords,
-    /// Counters of the task shards on this host.
-    pub metrics: Arc<TaskMetrics>,
     /// How many log entries this start applies again, because the database does not have their changes yet.
     pub replayed: usize,
     /// Locks that keep other processes away from the directories. They must be held as long as the host runs.
@@ -67,7 +63,7 @@ pub(crate) enum Absent {
 }
 
 /// What was found in the directories of a host.
-enum Found {
+enum Contents {
     Member(Identity),
     /// The directories exist, but the host does not belong to a cluster yet.
     Waiting(Identity),
@@ -99,7 +95,7 @@ pub(crate) fn boot_as(
     let locks = lock_dirs(config, &*disk)?;
     let found = find(config, &*disk, absent)?;
     let identity = match &found {
-        Found::Member(identity) => {
+        Contents::Member(identity) => {
             require_files(config, &*disk)?;
             // An earlier start may have crashed right after it created these files. Then their names may not be on
             // disk yet. They must be, before anything depends on them.
@@ -108,10 +104,10 @@ pub(crate) fn boot_as(
             }
             identity.clone()
         }
-        Found::Waiting(identity) => {
+        Contents::Waiting(identity) => {
             form::form(config, &disk, registry_to_form(config, draw, absent)?.as_ref(), identity.instance)?
         }
-        Found::Nothing => form::form(
+        Contents::Nothing => form::form(
             config,
             &disk,
             registry_to_form(config, draw, absent)?.as_ref(),
@@ -131,8 +127,7 @@ pub(crate) fn boot_as(
         published: Arc::clone(&published),
         machines: config.machines.clone(),
         machines_dir: config.data_dir.join("machines"),
-        metrics: Arc::new(TaskMetrics::default()),
-        outbox: Budget::new(config.sizes.outbox_bytes),
+        native: config.machines.start_native(config.sizes.outbox_bytes),
         election_seed: 0,
     };
     let mut driver = Driver::new(config.sizes.driver.clone(), clock, store.clone());
@@ -145,8 +140,8 @@ pub(crate) fn boot_as(
     // A single voter elects itself at once, so it has to know now that there are other clocks to wait for.
     let hosts = published.read().unwrap_or_else(PoisonError::into_inner).members().count();
     driver.hear_clocks(Vec::new(), hosts);
-    let metrics = Arc::clone(&opener.metrics);
-    Ok(Boot { driver, wal, registry: published, identity, records, metrics, replayed, locks, opener })
+
+    Ok(Boot { driver, wal, registry: published, identity, records, replayed, locks, opener })
 }
 
 /// Opens every replica that the host has a record of. Returns how many log entries are applied again.
@@ -306,7 +301,7 @@ pub(crate) fn write_identity(config: &Config, disk: &dyn Disk, identity: &Identi
     dirs(config).iter().rev().try_for_each(|dir| identity::write(disk, dir, identity))
 }
 
-fn find(config: &Config, disk: &dyn Disk, absent: Absent) -> Result<Found, BootError> {
+fn find(config: &Config, disk: &dyn Disk, absent: Absent) -> Result<Contents, BootError> {
     let data = identity::read(disk, &config.data_dir)?;
     let peer = identity::read(disk, &config.peer_dir)?;
     for (dir, found) in [(&config.data_dir, &data), (&config.peer_dir, &peer)] {
@@ -324,7 +319,11 @@ fn find(config: &Config, disk: &dyn Disk, absent: Absent) -> Result<Found, BootE
                     missing: config.peer_dir.clone(),
                 });
             }
-            Ok(if data.is_member() && peer.is_member() { Found::Member(data) } else { Found::Waiting(data) })
+            Ok(if data.is_member() && peer.is_member() {
+                Contents::Member(data)
+            } else {
+                Contents::Waiting(data)
+            })
         }
         (Some(_), None) => {
             Err(BootError::Half { present: config.data_dir.clone(), missing: config.peer_dir.clone() })
@@ -332,7 +331,7 @@ fn find(config: &Config, disk: &dyn Disk, absent: Absent) -> Result<Found, BootE
         // If the host crashed while its directories were created, there may be only the one of the log. Nothing
         // was promised yet.
         (None, _) if absent == Absent::Wait || config.bootstrap || !config.initial_peers.is_empty() => {
-            Ok(Found::Nothing)
+            Ok(Contents::Nothing)
         }
         (None, Some(_)) => {
             Err(BootError::Half { present: config.peer_dir.clone(), missing: config.data_dir.clone() })

@@ -4,13 +4,11 @@
 //! ```text
 //! every 100 ms:  Controller::pass ──> tasks for this module: create or remove a replica, send a command to the registry
 //!                the registry     ──> which hosts the transport connects to
-//!                                 ──> default settings for the task shards that this host leads (policies.rs)
 //!
 //! answers.rs    answers questions of other hosts          changes.rs   changes the registry
-//! joining.rs    finds a cluster for a new host            leaders.rs   passes calls on to the leader of a shard
-//! strangers.rs  decides which hosts may connect           clocks.rs    compares clocks
-//! invited.rs    adds invited and emptied hosts            replicas.rs  creates and removes replicas
-//! moves.rs      moves buckets to other shards             links.rs     links tasks of different buckets
+//! joining.rs    finds a cluster for a new host            clocks.rs    compares clocks
+//! strangers.rs  decides which hosts may connect           replicas.rs  creates and removes replicas
+//! invited.rs    adds invited and emptied hosts
 //! ```
 //! # Invariants
 //! - A replica runs only after its record is on disk. Its data is deleted only after the record was removed on disk.
@@ -27,11 +25,9 @@ mod disks;
 mod hand_over;
 mod invited;
 mod joining;
-mod leaders;
+
 mod leaving;
-mod links;
-mod moves;
-pub(crate) mod policies;
+
 mod replicas;
 mod strangers;
 
@@ -40,15 +36,12 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
-use tokio::sync::oneshot;
 use z4_env::{Clock, Disk, LogLimiter};
 use z4_multiraft::Runner;
 use z4_registry::Registry;
 use z4_transport::Transport;
 use z4_types::{HostId, Kind, ShardId, ShardKind};
 
-use crate::ask::{Answer, Question};
 use crate::clocks::Clocks;
 use crate::config::Config;
 use crate::controller::{Announcement, Controller, Errand};
@@ -56,10 +49,10 @@ use crate::disks::Disks;
 use crate::error::Error;
 use crate::identity::Identity;
 use crate::machine::HostMachine;
-use crate::machine_calls::MachineCalls;
 use crate::open::Opener;
+use crate::questions::{PeerAnswer, Question};
 use crate::records::{self, FirstState, NewReplica, ReplicaRecords};
-use crate::routes::Routes;
+use crate::routing::Router;
 
 pub(crate) use answers::Answers;
 use strangers::Strangers;
@@ -84,6 +77,9 @@ const INVITED_PASSES: u32 = 10;
 const EMPTIED_PASSES: u32 = 30;
 /// Once in this many passes of the controller, new replicas that could not be opened are tried again.
 const REOPEN_PASSES: u32 = 10;
+/// How long another host has for an answer that needs a change of the registry. There may be an election in between.
+const ANSWER: Duration = Duration::from_secs(8);
+
 /// How long to wait for another host's reply to a question that it can answer at once.
 const ASK: Duration = Duration::from_secs(2);
 
@@ -91,14 +87,10 @@ const ASK: Duration = Duration::from_secs(2);
 pub(crate) struct Parts {
     pub(crate) config: Config,
     pub(crate) identity: Identity,
-    pub(crate) runner: Arc<Runner<HostMachine>>,
     pub(crate) opener: Opener,
     pub(crate) records: ReplicaRecords,
-    pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) transport: Transport,
     pub(crate) speaks: z4_transport::Config,
-    pub(crate) machines: Arc<MachineCalls>,
+    pub(crate) router: Arc<Router>,
 }
 
 /// This host's copy of the registry, and a newer copy that another host has shown us.
@@ -121,23 +113,17 @@ pub(crate) struct Cluster {
     controller: Mutex<Controller>,
     disk: Arc<dyn Disk>,
     clock: Arc<dyn Clock>,
-    /// The connections to other hosts. None after this host was stopped.
-    transport: RwLock<Option<Arc<Transport>>>,
     /// The settings for connections to other hosts. The transport uses the same value.
     speaks: z4_transport::Config,
-    machines: Arc<MachineCalls>,
+    router: Arc<Router>,
     /// Unknown hosts that are being asked for their registries, and the newest registry that one of them has sent.
     strangers: Strangers,
     /// The hosts that the transport connects to, with their addresses.
     peers: Mutex<BTreeMap<HostId, String>>,
     /// The registries from which `peers` was computed.
     peers_of: Mutex<Option<Registries>>,
-    /// The leaders of shards that have no replica here, as replica ids. Other hosts have reported them.
-    reported_leaders: RwLock<BTreeMap<ShardId, u64>>,
     /// Whether other hosts are being asked for leaders now.
     asking: AtomicBool,
-    /// How far away the other hosts are, and which replicas to ask.
-    routes: Mutex<Routes>,
     /// The wall clocks of the other hosts.
     clocks: Mutex<Clocks>,
     /// Whether clocks are being compared now.
@@ -154,18 +140,15 @@ pub(crate) struct Cluster {
     commanding: AtomicBool,
     /// Held while this host joins a cluster, so that it does not join two.
     joining_now: tokio::sync::Mutex<()>,
-    /// Whether another host has said that this host was removed from the cluster.
-    removed: AtomicBool,
     /// Limits how often the log says that a removed host was stopped too early.
     leaving_lines: LogLimiter,
-    /// The newest version of the policies that this host could not read.
-    policies_unread: Mutex<u64>,
 }
 
 impl Cluster {
     pub(crate) fn new(parts: Parts) -> Self {
-        let Parts { config, identity, runner, opener, records, disk, clock, transport, speaks, machines } =
-            parts;
+        let Parts { config, identity, opener, records, speaks, router } = parts;
+        let (runner, disk, clock) =
+            (Arc::clone(&router.local.runner), config.disk.clone(), config.clock.clone());
         let own = Announcement {
             host: config.host.clone(),
             instance: identity.instance,
@@ -187,15 +170,15 @@ impl Cluster {
             controller: Mutex::new(controller),
             disk,
             clock,
-            transport: RwLock::new(Some(Arc::new(transport))),
+
             speaks,
-            machines,
+            router,
             strangers: Strangers::default(),
             peers: Mutex::default(),
             peers_of: Mutex::default(),
-            reported_leaders: RwLock::default(),
+
             asking: AtomicBool::new(false),
-            routes: Mutex::default(),
+
             clocks,
             comparing: AtomicBool::new(false),
             disks: Mutex::default(),
@@ -204,9 +187,8 @@ impl Cluster {
             greeting_missing: AtomicBool::new(false),
             commanding: AtomicBool::new(false),
             joining_now: tokio::sync::Mutex::new(()),
-            removed: AtomicBool::new(false),
+
             leaving_lines: LogLimiter::new(leaving::LINES_GAP),
-            policies_unread: Mutex::new(0),
         }
     }
 
@@ -216,15 +198,16 @@ impl Cluster {
             tokio::spawn(joining::seek(Weak::clone(&this)));
             drop(cluster);
         }
-        tokio::spawn(moves::run(Weak::clone(&this)));
-        tokio::spawn(links::run(Weak::clone(&this)));
+
         for pass in 0_u32.. {
             let Some(cluster) = this.upgrade().filter(|cluster| !cluster.is_stopped()) else { return };
             cluster.pass(pass).await;
             if pass.is_multiple_of(CLOCKS_PASSES) {
                 cluster.warn_of_leaving();
                 let (registry, now_ns) = (cluster.registry(), cluster.clock.monotonic_ns());
-                cluster.routes().forget_old(|shard| registry.shard(shard).is_some(), now_ns);
+                let needs_hint =
+                    |shard| registry.shard(shard).is_some() && cluster.router.local.elected(shard).is_none();
+                cluster.router.routes().forget_old(needs_hint, now_ns);
             }
             // This runs in the background, so that a host that does not answer delays nothing else.
             let compare = pass.is_multiple_of(CLOCKS_PASSES)
@@ -268,19 +251,8 @@ impl Cluster {
         }
     }
 
-    /// Closes all connections.
-    pub(crate) fn stop(&self) {
-        drop(self.transport.write().unwrap_or_else(PoisonError::into_inner).take());
-    }
-
     fn is_stopped(&self) -> bool {
-        self.transport.read().unwrap_or_else(PoisonError::into_inner).is_none()
-    }
-
-    /// Returns whether another host has said that this host was removed from the cluster. The replicas here may
-    /// not know it, because a Raft group does not tell a member that it was removed.
-    pub(crate) fn is_removed(&self) -> bool {
-        self.removed.load(Relaxed)
+        self.transport().is_err()
     }
 
     /// Returns the name and the ids of this host.
@@ -292,14 +264,12 @@ impl Cluster {
         Arc::clone(&self.opener.published.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Returns the leader of a shard that has no replica on this host, as another host has reported it. It is
-    /// given as a replica id.
-    pub(crate) fn reported_leader(&self, shard: ShardId) -> Option<u64> {
-        self.reported_leaders.read().unwrap_or_else(PoisonError::into_inner).get(&shard).copied()
+    fn transport(&self) -> Result<Arc<Transport>, Error> {
+        self.router.transport()
     }
 
-    fn transport(&self) -> Result<Arc<Transport>, Error> {
-        self.transport.read().unwrap_or_else(PoisonError::into_inner).clone().ok_or(Error::Stopping)
+    fn leads(&self, shard: ShardId) -> bool {
+        self.router.local.leads(shard)
     }
 
     /// Asks the host at `address`. If `expects` is given and a host with another name answers, that is an error.
@@ -308,22 +278,20 @@ impl Cluster {
         &self,
         address: &str,
         expects: Option<&HostId>,
-        question: &Question,
+        question: Question,
         patience: Duration,
-    ) -> Result<(z4_transport::Identity, Answer), Error> {
+    ) -> Result<(z4_transport::Identity, PeerAnswer), Error> {
         let failed = |error: z4_transport::Error| Error::Peer(error.kind(), error.to_string());
-        let question = Bytes::from(question.encode());
-        let answer = self.transport()?.ask(address, expects, question, patience).await.map_err(failed)?;
-        let said = Answer::decode(&answer.body).map_err(|e| Error::Peer(Kind::Unsupported, e.to_string()))?;
-        Ok((answer.from, said))
+        let answer =
+            self.transport()?.ask(address, expects, question.into_bytes(), patience).await.map_err(failed)?;
+        Ok((answer.from, PeerAnswer::read(answer.body)?))
     }
 
     /// Runs one pass of the controller, and does the work that it returns.
     async fn pass(self: &Arc<Self>, number: u32) {
         self.set_peers();
-        let (reply, answer) = oneshot::channel();
         let this = Arc::clone(self);
-        self.runner.look(move |driver| {
+        let answer = self.router.local.look(move |driver| {
             let (registry, records) = (this.registry(), this.records());
             let mut controller = this.controller.lock().unwrap_or_else(PoisonError::into_inner);
             let mut unfit = this.hosts_with_wrong_clocks();
@@ -332,12 +300,10 @@ impl Cluster {
             controller.set_full_hosts(crate::disks::full(&this.all_disks()));
             this.note_hanging(driver);
             driver.hear_clocks(this.walls(), registry.members().count());
-            let errands = controller.pass(driver, &registry, &records);
-            let outdated = policies::outdated(driver, registry.policies.version);
-            drop(reply.send((errands, registry, outdated)));
+            (controller.pass(driver, &registry, &records), registry)
         });
-        let Ok((errands, registry, outdated)) = answer.await else { return };
-        self.tell_policies(&registry, outdated);
+        let Ok((errands, registry)) = answer.await else { return };
+
         let mut commands = Vec::new();
         let (mut create, mut remove) = (Vec::new(), Vec::new());
         for errand in errands {
@@ -444,7 +410,8 @@ impl Cluster {
         let lives = |shard: &ShardId| records.get(shard).is_some_and(|record| record.replica > 0);
         let mut hosts = BTreeSet::new();
         for shard in registry.shards.iter().filter(|shard| !lives(&shard.id)) {
-            let known = self.reported_leader(shard.id).and_then(|id| registry.host_of_replica(shard.id, id));
+            let known =
+                self.router.reported_leader(shard.id).and_then(|id| registry.host_of_replica(shard.id, id));
             if let Some(host) = known {
                 hosts.insert(&host.id);
             } else {
@@ -455,16 +422,21 @@ impl Cluster {
         let mut asked = tokio::task::JoinSet::new();
         for host in registry.hosts.iter().filter(|host| hosts.contains(&host.id)) {
             let (this, id, address) = (Arc::clone(self), host.id.clone(), host.address.clone());
-            asked.spawn(async move { this.ask(&address, Some(&id), &Question::Leaders, ASK).await });
+            asked.spawn(async move { this.ask(&address, Some(&id), Question::Leaders(()), ASK).await });
         }
         let mut told = BTreeMap::new();
         while let Some(answer) = asked.join_next().await {
-            if let Ok(Ok((_, Answer::Leaders(leaders)))) = answer {
-                told.extend(leaders.into_iter().filter(|(shard, id)| *id > 0 && !lives(shard)));
+            if let Ok(Ok((_, PeerAnswer::Leaders(all)))) = answer {
+                told.extend(
+                    all.leaders
+                        .into_iter()
+                        .map(<(ShardId, u64)>::from)
+                        .filter(|(shard, id)| *id > 0 && !lives(shard)),
+                );
                 // Calls can use this answer while we wait for a host that is down.
-                self.reported_leaders.write().unwrap_or_else(PoisonError::into_inner).extend(&told);
+                self.router.reported_leaders.write().unwrap_or_else(PoisonError::into_inner).extend(&told);
             }
         }
-        *self.reported_leaders.write().unwrap_or_else(PoisonError::into_inner) = told;
+        *self.router.reported_leaders.write().unwrap_or_else(PoisonError::into_inner) = told;
     }
 }

@@ -2,17 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 
+use z4_env::{Clock, Disk, RealClock, RealDisk};
 use z4_multiraft::{LogMode, Reserve, Settings};
 use z4_registry::{Layout, REPLICATION_DEFAULT, Registry, Tags};
 use z4_types::HostId;
-use z4_types::limits::{INBOX_BYTES_MAX, OUTBOX_BYTES_MAX, TASK_SHARDS_DEFAULT};
+use z4_types::limits::{INBOX_BYTES_MAX, OUTBOX_BYTES_MAX};
 
 use crate::error::BootError;
 use crate::machines::Machines;
 
 /// The configuration of a host.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Config {
     /// The name of this host. It must not change.
     pub host: HostId,
@@ -36,17 +38,22 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// The directory of the Raft log.
     pub peer_dir: PathBuf,
-    /// How many task shards a new cluster gets. An existing cluster keeps the number that it has.
+    /// How many task shards a new cluster gets. An existing cluster keeps the number that it has. They need the
+    /// machine of `z4-task-shard`.
     pub task_shards: u32,
     /// How many voters each shard of a new cluster gets. If there are fewer hosts, each shard gets one voter on
     /// each host.
     pub replication: u32,
-    /// The state machines that this program can run besides tasks.
+    /// The state machines that this program can run.
     pub machines: Machines,
     /// Which thread writes the log.
     pub log_mode: LogMode,
     /// Limits for memory and disk. The simulator uses tiny ones.
     pub sizes: Sizes,
+    /// Where the files are. With [`z4_env::MemoryDisk`], the host touches no real file.
+    pub disk: Arc<dyn Disk>,
+    /// Tells the time. A test can pass one that it moves.
+    pub clock: Arc<dyn Clock>,
 }
 
 /// Limits for memory and disk.
@@ -68,6 +75,15 @@ pub struct Sizes {
     pub driver: Settings,
     /// Disk space that is kept for requests that free space, such as acks.
     pub reserve: Reserve,
+}
+
+impl std::fmt::Debug for Config {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Config")
+            .field("host", &self.host)
+            .field("data_dir", &self.data_dir)
+            .finish_non_exhaustive()
+    }
 }
 
 /// Disks with at least this many bytes get the default sizes.
@@ -122,11 +138,13 @@ impl Config {
             join: Vec::new(),
             data_dir: dir.join("data"),
             peer_dir: dir.join("peer"),
-            task_shards: TASK_SHARDS_DEFAULT,
+            task_shards: 0,
             replication: REPLICATION_DEFAULT,
             machines: Machines::new(),
             log_mode: LogMode::Thread,
             sizes: Sizes::default(),
+            disk: Arc::new(RealDisk),
+            clock: Arc::new(RealClock::new()),
         }
     }
 

@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
-use z4_multiraft::{Refused, Unanswered};
-use z4_types::{BucketId, Duration, Index, Kind, QueueName, ShardId, TaskId};
+use z4_multiraft::{Fault, Refused, Unanswered};
+use z4_types::{BucketId, Duration, Failure, HostId, Index, Kind, ShardId};
 
 /// How long a caller should wait before it tries again, if the host has too many requests.
-pub(crate) const RETRY_AFTER: Duration = Duration(100);
+pub const RETRY_AFTER: Duration = Duration(100);
 
 /// Why a call failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -84,37 +84,31 @@ pub enum Error {
     /// The command was proposed, but its result is not known.
     #[error("the outcome is unknown: it may or may not have happened; retry with the same request id")]
     Unknown,
+    /// The call was sent to this host, which has not answered.
+    #[error(
+        "host {0} did not answer, so the outcome is unknown. Check whether it was done before you try again; with a request id \
+         it is safe to try again"
+    )]
+    Unanswered(HostId),
+    /// The call could not be sent to this host, for this reason.
+    #[error("cannot reach host {0} ({1}); nothing was done")]
+    Unreachable(HostId, String),
+    /// A read was not answered before its deadline.
+    #[error(
+        "the deadline passed before the shard answered; try again, with a longer deadline if it happens again"
+    )]
+    Expired,
+    /// The call is about tasks, and the program that has formed this cluster has not asked for task shards.
+    #[error("this cluster has no task shards; its program must ask for them before the cluster is formed")]
+    NoTaskShards,
+    /// An error that is ready for clients. It comes from another host, or from the layer above.
+    #[error("{}", .0.message)]
+    Failed(Box<Failure>),
     /// This request id was used before. Its command was executed then, but the answer is not kept.
     #[error(
         "this request was done before, but its answer was too long to be kept; read the data to see the result"
     )]
     AnswerNotKept,
-    /// Another consumer has connected with the same consumer id.
-    #[error("another consumer has connected to this queue with the same id; give each consumer its own id")]
-    ConsumerReplaced,
-    /// The task does not exist.
-    #[error("task {0} does not exist: it was never created, or it was acked, cancelled or has expired")]
-    TaskNotFound(TaskId),
-    /// No task of the queue has this key.
-    #[error("queue {queue} has no task with the key {key}: there never was one, or it has ended")]
-    KeyNotFound {
-        /// The queue.
-        queue: QueueName,
-        /// The key.
-        key: String,
-    },
-    /// The queue does not exist.
-    #[error("queue {0} does not exist: no task was ever created in it, or it was deleted")]
-    QueueNotFound(QueueName),
-    /// The schedule does not exist.
-    #[error("queue {0} has no schedule {1:?}; list the queue's schedules, or create this one first")]
-    ScheduleNotFound(QueueName, String),
-    /// The cron expression or the time zone is malformed.
-    #[error(transparent)]
-    Cron(#[from] z4_cron::Error),
-    /// A value is outside its limits. This value could be checked only after the times of the schedule were computed.
-    #[error(transparent)]
-    Invalid(#[from] z4_tasks::Invalid),
     /// The registry has refused the change.
     #[error(transparent)]
     Registry(#[from] z4_registry::Refusal),
@@ -152,36 +146,34 @@ impl Error {
             | Self::ReplicaStopped(_)
             | Self::Behind { .. }
             | Self::ShardUnavailable { .. }
+            | Self::Unreachable(..)
             | Self::Stopping
             | Self::NotJoined
             | Self::Removed => Kind::Unavailable,
-            Self::NoSuchShard(_)
-            | Self::NoShardNamed(_)
-            | Self::EventsGone { .. }
-            | Self::TaskNotFound(_)
-            | Self::KeyNotFound { .. }
-            | Self::QueueNotFound(_)
-            | Self::ScheduleNotFound(..) => Kind::NotFound,
-            Self::Cron(error) => error.kind(),
-            Self::Invalid(_) | Self::BadCall(_) => Kind::Invalid,
+            Self::NoSuchShard(_) | Self::NoShardNamed(_) | Self::EventsGone { .. } => Kind::NotFound,
+            Self::BadCall(_) => Kind::Invalid,
+            Self::Failed(failure) => failure.kind,
             Self::Overloaded(_) | Self::DiskFull => Kind::Overloaded,
             Self::Machine(..) => Kind::Internal,
-            Self::Unknown => Kind::OutcomeUnknown,
+            Self::Unknown | Self::Unanswered(_) | Self::Expired => Kind::OutcomeUnknown,
             Self::AnswerNotKept => Kind::AlreadyExists,
-            Self::ConsumerReplaced => Kind::Conflict,
+
             Self::Registry(refusal) => refusal.kind(),
-            Self::NoPeerPort => Kind::Unsupported,
+            Self::NoPeerPort | Self::NoTaskShards => Kind::Unsupported,
             Self::Storage(kind, _) | Self::Peer(kind, _) => *kind,
         }
     }
 
     /// Returns the error for a message of another host that makes no sense.
-    pub(crate) fn unreadable() -> Self {
+    #[must_use]
+    pub fn unreadable() -> Self {
         let text = "the message of another host cannot be read; do both hosts run versions of z4 that work together?";
         Self::Peer(Kind::Unsupported, text.to_owned())
     }
 
-    pub(crate) fn from_refused(why: Refused, shard: ShardId) -> Self {
+    /// Returns the error for a request that the driver has refused.
+    #[must_use]
+    pub fn from_refused(why: Refused, shard: ShardId) -> Self {
         match why {
             Refused::NotLeader => Self::NotLeader(shard),
             Refused::NoSuchShard => Self::NoSuchShard(shard),
@@ -190,12 +182,6 @@ impl Error {
             Refused::DiskFull => Self::DiskFull,
             Refused::Overloaded => Self::Overloaded(RETRY_AFTER),
         }
-    }
-
-    /// Returns the error for a caller that has named a bucket and not a shard. If the bucket has moved to a shard
-    /// without a replica here, this host is simply not its leader.
-    pub(crate) fn about_bucket(self) -> Self {
-        if let Self::NoSuchShard(shard) = self { Self::NotLeader(shard) } else { self }
     }
 
     pub(crate) fn from_unanswered(why: Unanswered, shard: ShardId) -> Self {
@@ -209,6 +195,18 @@ impl Error {
                     .into(),
             ),
         }
+    }
+}
+
+impl From<Failure> for Error {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(Box::new(failure))
+    }
+}
+
+impl From<Fault> for Error {
+    fn from(Fault { kind, what }: Fault) -> Self {
+        Self::Storage(kind, what)
     }
 }
 
@@ -300,7 +298,7 @@ pub enum BootError {
     Store(#[from] z4_store::Error),
     /// A replica cannot be opened.
     #[error(transparent)]
-    Fault(#[from] z4_multiraft::Fault),
+    Fault(#[from] Fault),
     /// The directories do not fit together, or their data is damaged.
     #[error("{0}")]
     Corrupt(String),

@@ -1,171 +1,72 @@
-//! Keeps a state machine of yours on several hosts: you write what a command does, and z4 does the rest.
+//! A host: one member of a cluster, with its replicas, its part in placing shards, and its way to other hosts.
 //!
-//! Say that your service hands out ticket numbers, and no number may be given twice, even if a server burns down. One
-//! server is not enough, and several would have to agree. The usual answer is a *replicated state machine*: the servers
-//! agree on a log of commands, and each runs them in the same order. A Raft library gives you that log, and leaves you
-//! with storage, snapshots, membership, routing and retries. This crate has all of those.
-//!
-//! Each process of your program runs a [`Host`]. The hosts form a cluster, which has any number of *shards*. A shard is
-//! one instance of your machine with a log of its own. Its copies, the *replicas*, are on some of the hosts, and every
-//! host can call it.
-//!
-//! # A whole program
-//! ```
-//! use z4_host::{Config, Context, Fault, Host, Index, Json, Machines, Placement, Table, Typed};
-//!
-//! /// Hands out ticket numbers for each desk.
-//! struct Tickets;
-//!
-//! impl Typed for Tickets {
-//!     type Command = String; // take a ticket at this desk
-//!     type Answer = u64;
-//!     type Query = String; // which was the last ticket at this desk?
-//!     type Reply = Option<u64>;
-//!     type Event = (String, u64);
-//!
-//!     fn apply(&self, context: &mut Context<'_, Self::Event>, desk: String) -> Result<u64, Fault> {
-//!         let number = context.get(&desk)?.unwrap_or(0) + 1;
-//!         context.put(&desk, &number)?;
-//!         context.emit((desk, number));
-//!         Ok(number)
-//!     }
-//!
-//!     fn query(&self, table: &Table<'_>, desk: String) -> Result<Option<u64>, Fault> {
-//!         table.get(desk)
-//!     }
-//! }
-//!
-//! #[tokio::main]
-//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//!     let dir = tempfile::tempdir()?;
-//!     let machines = Machines::new().with("tickets", |_shard| Json(Tickets));
-//!     let host = Host::start(Config::new("a", &dir, "127.0.0.1:0").with_machines(machines)).await?;
-//!     let tickets = host.create_shard("tickets", "town-hall", Placement::new()).await?.typed::<Tickets>();
-//!
-//!     let desk = "passports".to_owned();
-//!     assert_eq!(tickets.propose(&desk).await?.value, 1);
-//!     assert_eq!(tickets.query(&desk).await?.value, Some(1));
-//!     assert_eq!(tickets.watch(Index(0)).next().await?.items, [(desk, 1)]);
-//!     Ok(host.shutdown().await?)
-//! }
-//! ```
-//! This cluster has one host. For three, give each the same [`Config::with_peers`], and add more later with
-//! [`Config::with_join`]. Nothing else changes. The [`Placement`] says where replicas may be, for example
-//! `Placement::new().voters(3).spread("zone")`. If a host is gone for good, its replicas are made again elsewhere.
-//!
-//! # Writing a machine
-//! There is one rule: **the result of a command depends only on the state and the command.** Do not read a clock (the
-//! time is in [`At`]), draw random numbers, iterate over a hash map or call another service. And refuse a bad command
-//! with an answer. A [`Fault`] or a panic stops the replica, and the other replicas will run the same command.
-//!
-//! | To keep the state in | implement | and register it with |
-//! |---|---|---|
-//! | rows, with serde types | [`Typed`] | [`Machines::with`] and [`Json`] |
-//! | rows, as bytes | [`Apply`] | [`Machines::with`] |
-//! | a value in memory | [`Value`] | [`Machines::with`] and [`InMemory`] |
-//! | files of your own | [`Files`] | [`Machines::with_files`] |
-//!
-//! Machines run on threads of their own, so a slow one delays only its shard. [`MemoryStore`] tests one without a host.
-//!
-//! # Calling a shard
-//! | Method | Answered by | Returns |
-//! |---|---|---|
-//! | [`Shard::propose`] | the leader | the machine's answer, when the command is stored and applied |
-//! | [`Shard::commit`] | the leader | the index of the command in the log, as soon as it is stored |
-//! | [`Shard::query`] | the leader | an answer that includes every command confirmed before |
-//! | [`Shard::query_stale`] | the nearest healthy replica | an answer that may be old, even without a leader |
-//! | [`Shard::watch`] | the nearest healthy replica | the machine's events, each once and in order |
-//!
-//! Every answer has an [`Index`], its place in the log. Watch from the index of a query, and you miss no change since
-//! that answer. Pass the index of a proposal to [`Shard::wait_for`], and stale queries show your own write. For high
-//! rates, use [`Shard::propose_batch`] and the other batches.
-//!
-//! If the leader dies during a proposal, the library repeats it at the next leader, and a request id makes sure that it
-//! takes effect once. If your own process may die too, choose the id yourself ([`Request::with_id`]).
-//!
-//! A host has all methods of its [`Handle`]. [`Handle::registry`] lists the hosts, shards and replicas as this host knows
-//! them, and [`Handle::newest_registry`] asks the leader. `examples/locks` and `examples/ledger` are complete services.
-//!
-//! # Inside this crate
-//! The server `z4` is built on this crate too. Most other items here are for its APIs (the doors) and its simulator.
 //! ```text
-//! boot ──────────> opens the directories and returns a z4_multiraft::Driver. It starts no threads, so the simulator uses it too
-//! Host::start ───> starts the threads around that driver
-//! Handle ────────> what the doors call. It finds the shard of a request, and waits for the answer
-//! TaskShard ─────> the leader's part of a shard with tasks: packs calls into log entries, and gives tasks to consumers
-//! Controller ────> creates and removes replicas as the registry says
+//! boot ────────> opens the directories and returns a z4_multiraft::Driver. It starts no threads, so the simulator uses it too
+//! Host ────────> starts the threads around that driver, and the connections to other hosts
+//! Handle ──────> tells about the cluster, and changes it
+//! Router ──────> takes a call to a replica that can answer it, here or on another host
+//! Controller ──> creates and removes replicas as the registry says
 //! ```
+//! A host knows nothing about what its shards hold, except for the registry. The program passes its [`Machines`] in.
 //!
 //! # Not here
-//! - Protocols: the doors convert between them and this crate. The state machines: `z4-tasks` and `z4-registry`.
+//! - The library for programs with their own state machines: `z4-embed`. Start there if you want to use z4.
+//! - Tasks: `z4-task-shard`. The calls of clients: `z4-service`. Protocols: the doors.
+//!
+//! Sources: ADR-0030.
 
-mod ask;
 mod boot;
 mod bootstrap;
 mod budget;
-mod calls;
+mod call_counts;
 mod clocks;
 mod cluster;
 mod config;
 mod controller;
 mod disks;
 mod error;
+mod failures;
 mod handle;
 mod identity;
-mod library;
+mod local;
 mod machine;
-mod machine_calls;
 mod machines;
-mod mover;
 mod open;
+mod questions;
 mod records;
 mod registry_shard;
-mod routes;
-mod rows;
+mod request;
+mod routing;
 mod running;
-mod shard;
-mod shard_call;
-mod times;
+mod start;
 
 pub use boot::{Boot, boot};
 pub use budget::{Budget, Permit};
-pub use bytes::Bytes;
-pub use calls::CallCounts;
+pub use call_counts::CallCounts;
 pub use clocks::PeerClock;
 pub use config::{Config, Sizes};
 pub use controller::{Announcement, Controller, Errand, Replicas};
 pub use disks::HostDisk;
-pub use error::{BootError, Error};
-pub use handle::{
-    Changes, Consumer, Freshness, Handle, ListRequest, Overview, ReplicaState, Route, ScheduleChange,
-    SchedulePause, ShardHealth, ShardState, Snapshot, Test, Watch, Watcher, next_slots, preview_slots,
-};
+pub use error::{BootError, Error, RETRY_AFTER};
+pub use failures::{ELECTION_WAIT, not_leader};
+pub use handle::{Changes, Handle, Leadership, Overview, ReplicaState, ShardHealth, ShardState, Watch};
 pub use identity::Identity;
-pub use library::{
-    Answers, Batch, Context, Events, Indexed, Json, Shard, ShardWatch, Table, Typed, TypedShard,
+pub use local::{Freshness, LocalReplicas, applied};
+pub use machine::{
+    HostMachine, HostRead, HostWrite, NativeKind, NativeMachine, Reply, read, read_view, reply,
 };
-pub use machine::{HostMachine, HostRead, HostWrite, TasksShown, read_tasks, read_view};
-pub use machine_calls::Request;
 pub use machines::Machines;
-pub use mover::{ChunkRead, MoveAction, MoveResult, Mover};
 pub use open::Opener;
 pub use records::{Origin, ReplicaRecord, ReplicaRecords};
 pub use registry_shard::{Published, change_registry};
-pub use rows::{Rows, RowsRef, ViewRows};
-pub use running::{Host, Network};
-pub use z4_machine::{
-    Alarm, Apply, At, Files, InMemory, Lead, LongQuery, MemoryStore, Outcome, Read, Store, Value,
+pub use request::Request;
+pub use routing::{
+    Answered, Attempt, Destination, Pauses, Repeat, Retries, Router, Waiting, WaitingRoom, Way,
 };
-pub use z4_multiraft::{Answer, Fault, Fullness, MachineRows, News};
+pub use running::{Host, Network};
+pub use z4_multiraft::{Answer, Fault, Fullness, MachineRows, Mode, News, ReplicaStatus};
 pub use z4_registry::{
     BucketProgress, Change, FOR_CLIENTS, Host as Member, HostStatus, Learners, Liveness, Placement, Refusal,
     Registry, Replica, Role, Shard as ShardRecord, Stop, Tags, parse_tags,
 };
 pub use z4_store::View;
-pub use z4_tasks::{DueCounts, Owner, QueueStats, Tally};
-pub use z4_types::{Duration, HostId, Index, Kind, Millis, RequestId, ShardId, Term, Time};
-
-pub use shard::{
-    Bell, ConsumerId, Deliver, Delivery, EventsRequest, Explained, Held, QueueCounts, QueueSetup, Rates,
-    Reply, TaskMetrics, TaskProposal, TaskShard, Terms, Waiters, WatcherId, Write,
-};

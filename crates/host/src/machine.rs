@@ -1,64 +1,88 @@
-//! What the shards of a host run: either tasks, or a state machine of the trait [`z4_machine::Apply`], such as the
-//! registry. This module passes calls on to the right one, and prepares reads.
+//! What the shards of a host run. This module passes calls on to the right machine, and prepares reads.
+//!
+//! Most machines have the trait [`z4_machine::Apply`], and the host does the rest for them. A *native* machine builds its own
+//! log entries, and has writes of its own type. Task shards are native. The host does not know their types, so whoever
+//! sends a write or reads such a machine converts it.
+
+use std::any::Any;
 
 use bytes::Bytes;
+use tokio::sync::oneshot;
 use z4_multiraft::{Admission, Applied, Fault, Proposal, Refuse, Refused, Replicated, StateMachine};
 use z4_store::{ShardStore, View};
 use z4_types::{Entry, Index, Millis, ShardId, Term, Time};
 
 use crate::error::Error;
-use crate::rows::RowsRef;
-use crate::shard::{TaskShard, Write, fault};
 
 /// The state machine of a shard, together with the work that only the shard's leader does.
 pub enum HostMachine {
-    /// A shard with tasks.
-    Tasks(Box<TaskShard>),
-    /// A shard with any other state machine.
+    /// A machine that builds its own log entries.
+    Native(Box<dyn NativeMachine>),
+    /// A machine with the trait [`z4_machine::Apply`].
     Other(Box<Replicated>),
 }
 
 /// A write to any shard.
 pub enum HostWrite {
-    /// A write to a task shard.
-    Task(Write),
-    /// A write to a shard with any other state machine.
+    /// A write to a native machine, and the function that refuses it. See [`HostWrite::native`].
+    Native(AnyWrite, fn(AnyWrite, ShardId, Refused)),
+    /// A write to any other machine.
     Other(Proposal),
+}
+
+type AnyWrite = Box<dyn Any + Send>;
+
+/// A state machine that builds its own log entries. It refuses writes that are not of its type.
+pub trait NativeMachine: StateMachine<Write = HostWrite> + Any {}
+
+/// Opens the native machines of one kind, and holds what they share on a host.
+pub trait NativeKind: Any + Send + Sync {
+    /// Opens the machine of a replica from its rows.
+    ///
+    /// # Errors
+    /// If storage fails or the rows cannot be understood.
+    fn open(&self, shard: ShardId, store: &ShardStore) -> Result<Box<dyn NativeMachine>, Fault>;
 }
 
 /// A read of any shard.
 pub type HostRead = z4_multiraft::Read<HostMachine>;
 
-/// What a read of a task shard can see.
-pub struct TasksShown<'a> {
-    /// The shard, at its applied index.
-    pub shard: &'a mut TaskShard,
-    /// The rows of the shard.
-    pub store: &'a mut ShardStore,
-    /// The current time of the shard.
-    pub now: Time,
+/// Receives the answer to a request. Called exactly once, on the driver's thread, so it must not block. It is a function
+/// and not a channel, because the simulator has no channels.
+pub type Reply<T> = Box<dyn FnOnce(Result<T, Error>) + Send>;
+
+/// Returns a reply that writes to a channel, and the receiver of that channel.
+#[must_use]
+pub fn reply<T: Send + 'static>() -> (Reply<T>, oneshot::Receiver<Result<T, Error>>) {
+    let (sender, receiver) = oneshot::channel();
+    // It is no error if the caller has stopped waiting.
+    (Box::new(move |answer| drop(sender.send(answer))), receiver)
 }
 
-impl TasksShown<'_> {
-    /// Returns the rows, for functions of `z4-tasks` that read them.
-    #[must_use]
-    pub fn rows(&self) -> RowsRef<'_> {
-        RowsRef(self.store)
+impl HostMachine {
+    /// Returns the machine if it is a native one of type `M`.
+    pub fn native<M: NativeMachine>(&mut self) -> Option<&mut M> {
+        let Self::Native(machine) = self else { return None };
+        (&mut **machine as &mut dyn Any).downcast_mut()
     }
 }
 
-/// Returns a read of a task shard. `look` computes the answer, and `reply` gets it, or an error.
-pub fn read_tasks<T>(
-    shard: ShardId,
-    reply: impl FnOnce(Result<T, Error>) + Send + 'static,
-    look: impl FnOnce(TasksShown<'_>) -> Result<T, z4_tasks::Fault> + Send + 'static,
-) -> HostRead {
-    read(shard, reply, move |shown| match shown {
-        Applied { machine: HostMachine::Tasks(shard), store, now } => {
-            look(TasksShown { shard, store, now }).map(Ok).map_err(fault)
-        }
-        _ => Ok(Err(Error::NoSuchShard(shard))),
-    })
+impl HostWrite {
+    /// Returns a write for a native machine.
+    pub fn native<W: Refuse + 'static>(write: W) -> Self {
+        Self::Native(Box::new(write), |write, shard, why| {
+            write.downcast::<W>().expect("this function was made for the write").refuse(shard, why);
+        })
+    }
+
+    /// Returns the write that was given to [`HostWrite::native`].
+    ///
+    /// # Errors
+    /// Returns `self` if the write has another type.
+    pub fn into_native<W: 'static>(self) -> Result<W, Self> {
+        let Self::Native(write, refuse) = self else { return Err(self) };
+        write.downcast().map(|write| *write).map_err(|write| Self::Native(write, refuse))
+    }
 }
 
 /// Returns a read that takes a frozen view of a shard of any kind, and the current wall time.
@@ -70,7 +94,7 @@ pub fn read_view(
 }
 
 /// Returns a read of a shard of any kind. `look` computes the answer, or refuses the read.
-pub(crate) fn read<T>(
+pub fn read<T>(
     shard: ShardId,
     reply: impl FnOnce(Result<T, Error>) + Send + 'static,
     look: impl FnOnce(Applied<'_, HostMachine>) -> Result<Result<T, Error>, Fault> + Send + 'static,
@@ -87,7 +111,7 @@ pub(crate) fn read<T>(
 impl Refuse for HostWrite {
     fn refuse(self, shard: ShardId, why: Refused) {
         match self {
-            Self::Task(write) => write.refuse(shard, why),
+            Self::Native(write, refuse) => refuse(write, shard, why),
             Self::Other(proposal) => proposal.refuse(shard, why),
         }
     }
@@ -98,79 +122,79 @@ impl StateMachine for HostMachine {
 
     fn write(&mut self, write: HostWrite) {
         match (self, write) {
-            (Self::Tasks(shard), HostWrite::Task(write)) => shard.write(write),
+            (Self::Native(shard), write) => shard.write(write),
             (Self::Other(shard), HostWrite::Other(proposal)) => shard.write(proposal),
-            (Self::Tasks(shard), write) => write.refuse(shard.id(), Refused::NoSuchShard),
+
             (Self::Other(shard), write) => write.refuse(shard.id(), Refused::NoSuchShard),
         }
     }
 
     fn admit(&mut self, admission: Admission) {
         match self {
-            Self::Tasks(shard) => shard.admit(admission),
+            Self::Native(shard) => shard.admit(admission),
             Self::Other(shard) => shard.admit(admission),
         }
     }
 
     fn entry(&mut self, store: &ShardStore, now: Time) -> Result<Option<Bytes>, Fault> {
         match self {
-            Self::Tasks(shard) => shard.entry(store, now),
+            Self::Native(shard) => shard.entry(store, now),
             Self::Other(shard) => shard.entry(store, now),
         }
     }
 
     fn proposed(&mut self, index: Index, term: Term) {
         match self {
-            Self::Tasks(shard) => shard.proposed(index, term),
+            Self::Native(shard) => shard.proposed(index, term),
             Self::Other(shard) => shard.proposed(index, term),
         }
     }
 
     fn apply(&mut self, store: &mut ShardStore, entry: &Entry, leading: bool) -> Result<(), Fault> {
         match self {
-            Self::Tasks(shard) => shard.apply(store, entry, leading),
+            Self::Native(shard) => shard.apply(store, entry, leading),
             Self::Other(shard) => shard.apply(store, entry, leading),
         }
     }
 
     fn reload(&mut self, store: &ShardStore) -> Result<(), Fault> {
         match self {
-            Self::Tasks(shard) => shard.reload(store),
+            Self::Native(shard) => shard.reload(store),
             Self::Other(shard) => shard.reload(store),
         }
     }
 
     fn lead(&mut self) {
         match self {
-            Self::Tasks(shard) => shard.lead(),
+            Self::Native(shard) => shard.lead(),
             Self::Other(shard) => shard.lead(),
         }
     }
 
     fn follow(&mut self) {
         match self {
-            Self::Tasks(shard) => shard.follow(),
+            Self::Native(shard) => shard.follow(),
             Self::Other(shard) => shard.follow(),
         }
     }
 
     fn stop(&mut self) {
         match self {
-            Self::Tasks(shard) => shard.stop(),
+            Self::Native(shard) => shard.stop(),
             Self::Other(shard) => shard.stop(),
         }
     }
 
     fn deadline(&mut self, store: &ShardStore, now: Time) -> Result<Option<Millis>, Fault> {
         match self {
-            Self::Tasks(shard) => shard.deadline(store, now),
+            Self::Native(shard) => shard.deadline(store, now),
             Self::Other(shard) => shard.deadline(store, now),
         }
     }
 
     fn may_hibernate(&self) -> bool {
         match self {
-            Self::Tasks(_) => false,
+            Self::Native(shard) => shard.may_hibernate(),
             // The heartbeats of the registry tell its leader which hosts are missing.
             Self::Other(shard) => shard.id() != ShardId(0) && shard.may_hibernate(),
         }
@@ -178,7 +202,7 @@ impl StateMachine for HostMachine {
 
     fn time(&self) -> Time {
         match self {
-            Self::Tasks(shard) => shard.time(),
+            Self::Native(shard) => shard.time(),
             Self::Other(shard) => shard.time(),
         }
     }

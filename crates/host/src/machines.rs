@@ -9,6 +9,8 @@ use z4_machine::{Apply, Files};
 use z4_multiraft::Factory;
 use z4_types::{ShardId, ShardKind};
 
+use crate::machine::NativeKind;
+
 /// Creates the state machines of one kind, and says where they run.
 #[derive(Clone)]
 pub(crate) enum Open {
@@ -16,31 +18,23 @@ pub(crate) enum Open {
     Threaded(Factory),
 }
 
+/// Creates what the native machines of one kind share. It gets the memory that they may use for deliveries, bytes.
+type NewKind = fn(usize) -> Arc<dyn NativeKind>;
+
 /// Checks a command before it is proposed. See [`Apply::check`].
 pub(crate) type Check = fn(&Bytes) -> Result<(), String>;
 
-/// The state machines that a host can run besides tasks. The kind of a shard says which one it needs.
-///
-/// ```
-/// # use z4_host::{InMemory, Machines, Outcome, Value};
-/// # #[derive(Default)] struct Locks;
-/// # impl Value for Locks {
-/// #     fn apply(&mut self, _: &z4_host::At, _: &bytes::Bytes) -> Outcome { Outcome::default() }
-/// #     fn query(&self, _: z4_types::Time, _: &bytes::Bytes) -> bytes::Bytes { bytes::Bytes::new() }
-/// #     fn save(&self, _: &mut dyn std::io::Write) -> std::io::Result<()> { Ok(()) }
-/// #     fn load(&mut self, _: &mut dyn std::io::Read) -> std::io::Result<()> { Ok(()) }
-/// # }
-/// let machines = Machines::new().with("locks", |_shard| InMemory::new(Locks::default));
-/// ```
+/// The state machines that a host can run. The kind of a shard says which one it needs.
 #[derive(Clone, Default)]
 pub struct Machines {
     kinds: BTreeMap<ShardKind, (Open, Check)>,
+    native: BTreeMap<ShardKind, NewKind>,
     /// The kinds of which a new cluster gets a shard.
     first_shards: BTreeSet<ShardKind>,
 }
 
 impl Machines {
-    /// Returns an empty list. With it, a host runs only the registry and tasks.
+    /// Returns an empty list. With it, a host runs only the registry.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -92,15 +86,31 @@ impl Machines {
         self.add(kind, M::check, Open::Inline(Arc::new(move |shard| Box::new(new(shard)))))
     }
 
+    /// Adds a kind of native machine. `new` is called each time that the host starts.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_native(mut self, kind: ShardKind, new: NewKind) -> Self {
+        self.native.insert(kind, new);
+        self
+    }
+
+    /// Creates what the native machines of each kind share.
+    pub(crate) fn start_native(&self, outbox_bytes: usize) -> BTreeMap<ShardKind, Arc<dyn NativeKind>> {
+        self.native.iter().map(|(kind, new)| (*kind, new(outbox_bytes))).collect()
+    }
+
     fn add(mut self, kind: &'static str, check: Check, open: Open) -> Self {
         let kind = ShardKind::literal(kind);
-        assert!(!self.has(kind), "there is a state machine for the kind {kind} already");
+        assert!(
+            !self.has(kind) && kind != ShardKind::TASKS,
+            "there is a state machine for the kind {kind} already"
+        );
         self.kinds.insert(kind, (open, check));
         self
     }
 
     /// Gives a new cluster one shard of `kind`, named like the kind and placed like the task shards. All hosts that
-    /// form the cluster must ask for the same shards. Most programs call [`crate::Handle::create_shard`] instead.
+    /// form the cluster must ask for the same shards. Most programs call `create_shard` instead.
     ///
     /// # Panics
     /// If no state machine was added for `kind`.
@@ -119,7 +129,7 @@ impl Machines {
 
     /// Returns whether this program can run shards of `kind`.
     pub(crate) fn has(&self, kind: ShardKind) -> bool {
-        [ShardKind::REGISTRY, ShardKind::TASKS].contains(&kind) || self.kinds.contains_key(&kind)
+        kind == ShardKind::REGISTRY || self.native.contains_key(&kind) || self.kinds.contains_key(&kind)
     }
 
     /// Returns the kinds of shards for which a state machine was added.

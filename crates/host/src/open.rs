@@ -1,6 +1,8 @@
 //! Opens a replica: reads its state from the database, its entries from the log, and starts its state machine and
 //! its Raft group from them. This happens when the host starts, and whenever it gets a new replica.
 
+use std::any::Any;
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
@@ -11,12 +13,10 @@ use z4_store::{Meta, Store};
 use z4_types::{Entry, EntryKind, Index, Kind, ShardId, ShardKind, Term};
 use z4_wal::{Reader, ShardLog};
 
-use crate::budget::Budget;
-use crate::machine::HostMachine;
+use crate::machine::{HostMachine, NativeKind};
 use crate::machines::{Machines, Open};
 use crate::records::{self, ReplicaRecord, ReplicaRecords};
 use crate::registry_shard::{Published, RegistryMachine};
-use crate::shard::{TaskMetrics, TaskShard};
 
 /// Opens replicas. It has everything that the replicas of a host share.
 #[derive(Clone)]
@@ -28,14 +28,19 @@ pub struct Opener {
     pub(crate) machines: Machines,
     /// The directory in which replicas with their own files each get a directory.
     pub(crate) machines_dir: PathBuf,
-    pub(crate) metrics: Arc<TaskMetrics>,
-    /// Limits the memory for tasks that are being delivered.
-    pub(crate) outbox: Arc<Budget>,
+    /// What the native machines of each kind share.
+    pub(crate) native: BTreeMap<ShardKind, Arc<dyn NativeKind>>,
     /// Makes the random timeouts of elections differ between hosts.
     pub(crate) election_seed: u64,
 }
 
 impl Opener {
+    /// Returns what the native machines of type `K` share, if this program has them.
+    #[must_use]
+    pub fn native<K: NativeKind>(&self) -> Option<Arc<K>> {
+        self.native.values().find_map(|kind| (Arc::clone(kind) as Arc<dyn Any + Send + Sync>).downcast().ok())
+    }
+
     /// Opens a replica of `shard`. `meta` is what the database knows about it, and `found` is what the log has
     /// after that. Returns the replica, and how many entries are applied again.
     ///
@@ -55,9 +60,8 @@ impl Opener {
         let store = self.store.shard(shard)?;
         let mut setup = None;
         let machine = match record.kind {
-            ShardKind::TASKS => {
-                let (metrics, outbox) = (Arc::clone(&self.metrics), Arc::clone(&self.outbox));
-                HostMachine::Tasks(Box::new(TaskShard::open(shard, &store, metrics, outbox)?))
+            kind if self.native.contains_key(&kind) => {
+                HostMachine::Native(self.native[&kind].open(shard, &store)?)
             }
             ShardKind::REGISTRY => {
                 let machine = Box::new(RegistryMachine::new(&self.published));
@@ -86,7 +90,7 @@ impl Opener {
         let Some(setup) = setup else { return Ok((replica, replayed)) };
         let replica = replica.threaded(setup, |machine| match machine {
             HostMachine::Other(callers) => callers,
-            HostMachine::Tasks(_) => unreachable!("task shards run on the driver's thread"),
+            HostMachine::Native(_) => unreachable!("native machines run on the driver's thread"),
         });
         Ok((replica, replayed))
     }

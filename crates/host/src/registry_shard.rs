@@ -15,11 +15,9 @@ use z4_multiraft::{Fault, Mode, Proposal};
 use z4_registry::{Change, Command, Refusal, Registry, Shard};
 use z4_types::{Kind, ShardId, Time};
 
-use crate::ask::Answer;
 use crate::error::Error;
-use crate::machine::HostWrite;
-use crate::machine_calls::Request;
-use crate::shard::Reply;
+use crate::machine::{HostWrite, Reply};
+use crate::request::Request;
 
 /// The key of the row that stores everything but the shards and the changes.
 const MAIN_ROW: &[u8] = b"registry";
@@ -30,7 +28,7 @@ const CHANGE_ROWS: u8 = b'c';
 const CHANGES_KEPT: u64 = 1 << 16;
 /// How many changes one answer can have. They are read on the driver's thread.
 const CHANGES_PAGE: u64 = 256;
-/// The first byte of an answer with changes. A refusal begins with its version, which is not 0.
+/// The first byte of an answer with changes. A refusal is JSON, so it begins with another one.
 const CHANGES_FOLLOW: u8 = 0;
 /// The shard of the registry.
 pub(crate) const SHARD: ShardId = ShardId(0);
@@ -117,10 +115,10 @@ impl RegistryMachine {
             let text = format!(
                 "there is no change {after}: the newest one is {newest}. Is the number from another cluster?"
             );
-            return Ok(Answer::Refused(Refusal::Invalid(text)).encode());
+            return Ok(refusal_bytes(&Refusal::Invalid(text)));
         }
         if after > 0 && after + 1 < oldest {
-            return Ok(Answer::Refused(Refusal::ChangesGone { oldest }).encode());
+            return Ok(refusal_bytes(&Refusal::ChangesGone { oldest }));
         }
         let (first, mut page) = (oldest.max(after + 1), vec![CHANGES_FOLLOW]);
         rows.scan(
@@ -140,6 +138,12 @@ impl RegistryMachine {
 }
 
 impl Apply for RegistryMachine {
+    // An entry that the registry cannot read would stop every host, and again after each restart.
+    fn check(command: &Bytes) -> Result<(), String> {
+        let why = "shard 0 is the registry, and its leader does not know this kind of change";
+        Command::decode(command).map(drop).map_err(|_| why.to_owned())
+    }
+
     fn apply(&mut self, rows: &mut dyn Store, at: &At, command: &Bytes) -> Result<Outcome, Fault> {
         // The host that proposed the command could read it. If this version cannot, it must stop, because no entry
         // may be skipped.
@@ -155,7 +159,7 @@ impl Apply for RegistryMachine {
             Ok(false) => {}
             Err(refusal) => tracing::info!(?command, %refusal, "a change of the registry was refused"),
         }
-        Ok(changed.map_or_else(Answer::Refused, |_| Answer::Done).encode().into())
+        Ok(changed.err().map(|refusal| refusal_bytes(&refusal)).unwrap_or_default().into())
     }
 
     fn query(&self, rows: &dyn Read, _: Time, question: &Bytes) -> Result<Bytes, Fault> {
@@ -163,9 +167,7 @@ impl Apply for RegistryMachine {
             Some(Query::Whole) => self.registry.encode(),
             Some(Query::Sequence) => self.registry.sequence.to_le_bytes().to_vec(),
             Some(Query::Changes { after, limit }) => self.changes(rows, after, limit)?,
-            None => {
-                Answer::Refused(Refusal::Invalid("the registry does not know this question".into())).encode()
-            }
+            None => refusal_bytes(&Refusal::Invalid("the registry does not know this question".into())),
         }))
     }
 
@@ -207,16 +209,19 @@ pub(crate) fn request(command: &Command) -> Request {
     Request { command: command.encode().into(), grows: is_long_policy, id: None }
 }
 
-/// Reads the answer of the registry.
+/// Reads the answer to a command. It is empty unless the change was refused.
 ///
 /// # Errors
 /// `Registry` if the change was refused.
 pub(crate) fn read_answer(answer: &[u8]) -> Result<(), Error> {
-    match Answer::decode(answer) {
-        Ok(Answer::Done) => Ok(()),
-        Ok(Answer::Refused(refusal)) => Err(refusal.into()),
-        _ => Err(unreadable()),
+    if answer.is_empty() {
+        return Ok(());
     }
+    Err(serde_json::from_slice(answer).map_or_else(|_| unreadable(), Error::Registry))
+}
+
+fn refusal_bytes(refusal: &Refusal) -> Vec<u8> {
+    serde_json::to_vec(refusal).expect("a refusal has only texts and numbers")
 }
 
 /// Reads the answer to [`Query::Whole`].

@@ -2,24 +2,27 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use z4_env::{Clock, Disk, Net, RealClock, RealDisk, entropy};
+use z4_env::{Clock, Disk, Net, entropy};
 use z4_multiraft::{Disks, Driver, Fault, Input, NoNet, ReplicaStatus, Runner, RunnerConfig};
 use z4_net::Listener;
 use z4_registry::Command;
 use z4_transport::Transport;
+use z4_types::ShardKind;
 
 use crate::boot::{Absent, boot_as};
-use crate::budget::Budget;
+
 use crate::cluster::{Answers, Cluster, Parts};
 use crate::config::Config;
 use crate::error::{BootError, Error};
 use crate::handle::Handle;
+use crate::local::LocalReplicas;
 use crate::machine::HostMachine;
-use crate::machine_calls::MachineCalls;
 use crate::registry_shard::{SHARD, change_registry};
+use crate::routing::Router;
 
 /// The pause between two checks while this thread waits for the host to reach some state.
 const LOOK_AGAIN: Duration = Duration::from_millis(2);
@@ -36,14 +39,13 @@ pub struct Network {
     pub listener: Listener,
 }
 
-/// A running host on the real disk and clock. Start it with [`Host::start`], and stop it with [`Host::shutdown`].
+/// A running host. Start it with [`Host::start`], and stop it with [`Host::shutdown`].
 pub struct Host {
     handle: Handle,
     runner: Arc<Runner<HostMachine>>,
     clock: Arc<dyn Clock>,
-    /// The part that connects this host to its cluster, and the handle that ends its background task. None if the
-    /// host has no port for other hosts.
-    cluster: Option<(Arc<Cluster>, tokio::task::AbortHandle)>,
+    /// Ends the background task that connects this host to its cluster. None if the host has no port for other hosts.
+    living: Option<tokio::task::AbortHandle>,
     /// Why the host has ended by itself, once it has.
     fault: watch::Receiver<Option<Fault>>,
     store: z4_store::Store,
@@ -61,7 +63,7 @@ impl Host {
         config: &Config,
         ended: impl FnOnce(&Result<(), Fault>) + Send + 'static,
     ) -> Result<Self, BootError> {
-        let host = Self::run(config, None, Arc::new(RealClock::new()), ended)?;
+        let host = Self::run(config, None, ended)?;
         announce_address(&host.handle, &host.runner, config);
         Ok(host)
     }
@@ -76,18 +78,22 @@ impl Host {
         network: Network,
         ended: impl FnOnce(&Result<(), Fault>) + Send + 'static,
     ) -> Result<Self, BootError> {
-        Self::run(config, Some(network), Arc::new(RealClock::new()), ended)
+        Self::run(config, Some(network), ended)
     }
 
-    /// Does the work of [`Host::start_alone`] and [`Host::start_with`]. Tests pass a clock that is wrong.
-    pub(crate) fn run(
+    /// Does the work of [`Host::start_alone`] and [`Host::start_with`].
+    fn run(
         config: &Config,
         network: Option<Network>,
-        clock: Arc<dyn Clock>,
         ended: impl FnOnce(&Result<(), Fault>) + Send + 'static,
     ) -> Result<Self, BootError> {
-        let disk = Arc::new(RealDisk);
+        let (disk, clock) = (Arc::clone(&config.disk), Arc::clone(&config.clock));
         let config = &fitting(config, &*disk);
+        if config.task_shards > 0 && !config.machines.has(ShardKind::TASKS) {
+            return Err(BootError::Layout(
+                "task shards need their state machine; use z4_service::with_tasks".into(),
+            ));
+        }
         let io = |error| BootError::Io { path: "/dev/urandom".into(), error };
         let draw = u128::from_le_bytes(entropy().map_err(io)?);
         let first_registry =
@@ -124,7 +130,7 @@ impl Host {
             let handler = Arc::clone(&answers) as Arc<dyn z4_transport::Handler>;
             let transport = Transport::start(speaks.clone(), listener, handler)?;
             net = Box::new(transport.port());
-            connected = Some((runtime, transport, speaks));
+            connected = Some((transport, (runtime, speaks)));
         }
         let (log_dir, base_dir) = (config.peer_dir.clone(), config.data_dir.clone());
         let disks = Arc::clone(&disk);
@@ -147,41 +153,25 @@ impl Host {
         let runner = Runner::start(boot.driver, boot.wal, Arc::clone(&clock), runner_config, ended)
             .map_err(|error| BootError::Io { path: "threads".into(), error })?;
         let runner = Arc::new(runner);
-        let machines = MachineCalls::new(
-            Arc::clone(&runner),
-            config.machines.clone(),
-            Arc::clone(&boot.registry),
-            Arc::clone(&clock),
-            (draw >> 64) as u64,
-        );
-        let cluster = connected.map(|(runtime, transport, speaks)| {
-            let machines = Arc::clone(&machines);
+        let local = LocalReplicas::new(config, Arc::clone(&runner), boot.registry, (draw >> 64) as u64);
+        let (transport, connected) = connected.unzip();
+        let router = Arc::new(Router::new(local, config.host.clone(), transport));
+        let cluster = connected.map(|(runtime, speaks)| {
             let cluster = Arc::new(Cluster::new(Parts {
                 config: config.clone(),
                 identity: boot.identity.clone(),
-                runner: Arc::clone(&runner),
-                opener: boot.opener,
+                opener: boot.opener.clone(),
                 records: boot.records,
-                disk,
-                clock: Arc::clone(&clock),
-                transport,
                 speaks,
-                machines,
+                router: Arc::clone(&router),
             }));
             answers.attach(&cluster);
             let living = runtime.spawn(Cluster::live(Arc::downgrade(&cluster)));
             (cluster, living.abort_handle())
         });
-        let handle = Handle::new(
-            Arc::clone(&runner),
-            boot.registry,
-            boot.identity,
-            boot.metrics,
-            Budget::new(config.sizes.inbox_bytes),
-            machines,
-            cluster.as_ref().map(|(cluster, _)| Arc::clone(cluster)),
-        );
-        Ok(Self { handle, runner, clock, cluster, fault, store, _locks: boot.locks })
+        let (cluster, living) = cluster.unzip();
+        let handle = Handle::new(router, boot.opener, boot.identity, cluster);
+        Ok(Self { handle, runner, clock, living, fault, store, _locks: boot.locks })
     }
 
     /// Returns the interface through which the APIs use this host.
@@ -268,12 +258,10 @@ impl Host {
     /// # Errors
     /// If the host has ended by itself before, returns the reason.
     pub fn stop(&self) -> Result<(), Fault> {
-        self.handle.refuse_new_calls();
+        self.handle.router().stopping.store(true, Relaxed);
         let stopped = self.runner.stop();
-        if let Some((cluster, living)) = &self.cluster {
-            cluster.stop();
-            living.abort();
-        }
+        self.handle.router().close();
+        self.living.iter().for_each(tokio::task::AbortHandle::abort);
         stopped
     }
 }

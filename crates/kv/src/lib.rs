@@ -42,7 +42,7 @@
 //!
 //! # Not here
 //! - Protobuf and gRPC. The etcd door converts them.
-//! - Finding the leader, and reading from other hosts: `z4-host`.
+//! - Finding the leader, and reading from other hosts: `z4-service`.
 
 mod answer;
 mod budget;

@@ -80,7 +80,7 @@
 //!   numbers or the order of a hash map. Replicas compare digests of their rows, answers and events.
 //!
 //! # Not here
-//! - Running machines on a host: `z4-host`. Waiting callers, lost leaders and repeated requests: `z4_multiraft::Replicated`.
+//! - Running machines on a host: `z4-embed`. Waiting callers, lost leaders and repeated requests: `z4_multiraft::Replicated`.
 //!
 //! Sources: ADR-0014, ADR-0020.
 

@@ -72,7 +72,7 @@ pub enum Admission {
 
 /// The state machine of a shard, together with what only the leader does: it collects writes for the log, and
 /// answers callers.
-pub trait StateMachine: Send + Sized {
+pub trait StateMachine: Send {
     /// A change that a caller wants, and the way to answer the caller.
     type Write: Refuse;
 

@@ -15,10 +15,9 @@ use prost_types::{Duration as PbDuration, Timestamp};
 use z4_types::limits::{
     CONSUMER_NAME_BYTES_MAX, LEASE_MS_DEFAULT, LEASE_MS_MAX, LEASE_MS_MIN, REQUEST_ID_BYTES_MAX,
 };
-use z4_types::{Duration, Millis, QueueName, RequestId, TaskId};
 
-use crate::status::Failure;
 use crate::{reason, v1};
+use z4_types::{Duration, Failure, Millis, QueueName, RequestId, TaskId};
 
 /// The first second that a Timestamp can have: 0001-01-01T00:00:00Z.
 const SECONDS_MIN: i64 = -62_135_596_800;

@@ -9,7 +9,7 @@
 
 pub mod convert;
 pub mod gather;
-pub mod reason;
+
 mod state;
 pub mod status;
 
@@ -41,3 +41,5 @@ pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "
 /// Largest gRPC message, bytes. Set this limit on both sides, since tonic's default of 4 MiB is too small for a full
 /// batch.
 pub const MESSAGE_BYTES_MAX: usize = z4_types::limits::FRAME_BYTES_MAX;
+
+pub use z4_types::reason;

@@ -6,8 +6,8 @@
 //! metadata of ErrorInfo names the [`Leader`].
 //!
 //! ```
-//! use z4_proto::{reason, status::Failure};
-//! use z4_types::Kind;
+//! use z4_proto::status::FailureExt as _;
+//! use z4_types::{Failure, Kind, reason};
 //!
 //! let failure = Failure::new(Kind::Overloaded, reason::OVERLOADED, "the inbox of shard 3 is full; back off")
 //!     .with_retry_after(std::time::Duration::from_millis(50));
@@ -23,11 +23,10 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::error::Error as _;
-use std::time::Duration;
 
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, ErrorInfo, StatusExt as _};
-use z4_types::{Kind, TaskId};
+use z4_types::{Failure, Kind, Leader, TaskId};
 
 use crate::{reason, v1};
 
@@ -38,40 +37,14 @@ const LEADER_ADDRESS: &str = "leaderAddress";
 /// Key in the metadata of ErrorInfo: the task that is the reason for the error.
 const TASK_ID: &str = "taskId";
 
-/// The leader of the shard that a call was about.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Leader {
-    /// The name of the host.
-    pub host: String,
-    /// The address of the leader's gRPC API, as host:port.
-    pub address: String,
-}
-
-/// An error, and what the caller should do about it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failure {
-    /// What the caller should do.
-    pub kind: Kind,
-    /// The stable name of the error: one of [`crate::reason`], unless it comes from a newer server or a proxy.
-    pub reason: Cow<'static, str>,
-    /// The message for people.
-    pub message: String,
-    /// How long to wait at least before trying again.
-    pub retry_after: Option<Duration>,
-    /// The field of the request that is wrong.
-    pub field: Option<String>,
-    /// The leader that should have been asked. Boxed, because it is rarely set.
-    pub leader: Option<Box<Leader>>,
-    /// The task that is the reason for the error, such as the one that already has the key.
-    pub task: Option<Box<TaskId>>,
-}
-
 /// Returns the gRPC code for an error kind. The match is exhaustive, so a new kind does not compile without a code.
 #[must_use]
 pub fn code_of(kind: Kind) -> Code {
     match kind {
         Kind::Invalid => Code::InvalidArgument,
         Kind::Unsupported => Code::Unimplemented,
+        Kind::Unauthenticated => Code::Unauthenticated,
+        Kind::Denied => Code::PermissionDenied,
         Kind::NotFound => Code::NotFound,
         Kind::AlreadyExists => Code::AlreadyExists,
         Kind::Conflict => Code::Aborted,
@@ -87,9 +60,9 @@ pub fn code_of(kind: Kind) -> Code {
 /// kind.
 fn kind_of(code: Code) -> Kind {
     match code {
-        Code::InvalidArgument | Code::OutOfRange | Code::PermissionDenied | Code::Unauthenticated => {
-            Kind::Invalid
-        }
+        Code::InvalidArgument | Code::OutOfRange => Kind::Invalid,
+        Code::Unauthenticated => Kind::Unauthenticated,
+        Code::PermissionDenied => Kind::Denied,
         Code::Unimplemented => Kind::Unsupported,
         Code::NotFound => Kind::NotFound,
         Code::AlreadyExists => Kind::AlreadyExists,
@@ -111,10 +84,30 @@ fn own_kind(code: Code, reason: &str) -> Kind {
     }
 }
 
-impl Failure {
+/// Converts a [`Failure`] to and from its forms in gRPC.
+pub trait FailureExt {
     /// Returns the gRPC code. For some reasons, gRPC has a better code than [`code_of`] returns for the kind.
-    #[must_use]
-    pub fn code(&self) -> Code {
+    fn code(&self) -> Code;
+
+    /// Returns the gRPC status for a call that failed as a whole.
+    fn to_status(&self) -> Status;
+
+    /// Reads a failure from a gRPC status. If the status does not come from z4 but from a proxy or a broken
+    /// connection, its kind is usually `OutcomeUnknown`.
+    fn from_status(status: &Status) -> Self;
+
+    /// Converts the failure to the protobuf message that batches and streams contain.
+    fn to_pb(&self) -> v1::Failure;
+
+    /// Reads a failure from the protobuf message in a batch or a stream.
+    fn from_pb(failure: v1::Failure) -> Self;
+
+    /// Returns the failure of item `index` in a batch.
+    fn to_item(&self, index: usize) -> v1::ItemError;
+}
+
+impl FailureExt for Failure {
+    fn code(&self) -> Code {
         match &*self.reason {
             reason::EVENTS_COMPACTED => Code::OutOfRange,
             reason::EVENTS_OFF => Code::FailedPrecondition,
@@ -124,67 +117,11 @@ impl Failure {
         }
     }
 
-    /// Creates a failure without a delay or a field.
-    #[must_use]
-    pub fn new(kind: Kind, reason: impl Into<Cow<'static, str>>, message: impl Into<String>) -> Self {
-        let (reason, message) = (reason.into(), message.into());
-        Self { kind, reason, message, retry_after: None, field: None, leader: None, task: None }
-    }
-
-    /// Creates a failure of kind `Invalid` for `field`, whose name is put before the message.
-    #[must_use]
-    pub fn invalid(field: &str, reason: &'static str, message: impl std::fmt::Display) -> Self {
-        Self::new(Kind::Invalid, reason, format!("{field}: {message}")).with_field(field)
-    }
-
-    /// Sets how long to wait before trying again.
-    #[must_use]
-    pub fn with_retry_after(mut self, delay: Duration) -> Self {
-        self.retry_after = Some(delay);
-        self
-    }
-
-    /// Sets the wrong field.
-    #[must_use]
-    pub fn with_field(mut self, field: impl Into<String>) -> Self {
-        self.field = Some(field.into());
-        self
-    }
-
-    /// Sets the leader that the caller should ask instead.
-    #[must_use]
-    pub fn with_leader(mut self, host: impl Into<String>, address: impl Into<String>) -> Self {
-        self.leader = Some(Box::new(Leader { host: host.into(), address: address.into() }));
-        self
-    }
-
-    /// Sets the task that is the reason for the error.
-    #[must_use]
-    pub fn with_task(mut self, id: TaskId) -> Self {
-        self.task = Some(Box::new(id));
-        self
-    }
-
-    /// Returns the metadata for ErrorInfo.
-    fn metadata(&self) -> BTreeMap<String, String> {
-        let mut metadata = BTreeMap::new();
-        if let Some(leader) = &self.leader {
-            metadata.insert(LEADER_HOST.to_owned(), leader.host.clone());
-            metadata.insert(LEADER_ADDRESS.to_owned(), leader.address.clone());
-        }
-        if let Some(id) = &self.task {
-            metadata.insert(TASK_ID.to_owned(), id.to_string());
-        }
-        metadata
-    }
-
-    /// Returns the gRPC status for a call that failed as a whole.
-    #[must_use]
-    pub fn to_status(&self) -> Status {
+    fn to_status(&self) -> Status {
         let info = ErrorInfo {
             reason: self.reason.clone().into_owned(),
             domain: reason::DOMAIN.to_owned(),
-            metadata: self.metadata().into_iter().collect(),
+            metadata: metadata(self).into_iter().collect(),
         };
         let mut details = ErrorDetails::with_error_info(info.reason, info.domain, info.metadata);
         if let Some(delay) = self.retry_after {
@@ -196,13 +133,10 @@ impl Failure {
         Status::with_error_details(self.code(), self.message.clone(), details)
     }
 
-    /// Reads a failure from a gRPC status. If the status does not come from z4 but from a proxy or a broken
-    /// connection, its kind is usually `OutcomeUnknown`.
-    #[must_use]
-    pub fn from_status(status: &Status) -> Self {
+    fn from_status(status: &Status) -> Self {
         let details = status.get_error_details();
         let Some(info) = details.error_info().filter(|info| info.domain == reason::DOMAIN) else {
-            return Self::from_foreign(status);
+            return from_foreign(status);
         };
         Self {
             kind: own_kind(status.code(), &info.reason),
@@ -218,46 +152,18 @@ impl Failure {
         }
     }
 
-    fn from_foreign(status: &Status) -> Self {
-        let (kind, name) = match status.code() {
-            // The connection was never made, so the server cannot have seen the call.
-            Code::Unavailable if caused_by::<tonic::ConnectError>(status) => {
-                (Kind::Unavailable, reason::UNREACHABLE)
-            }
-            Code::DeadlineExceeded => (Kind::OutcomeUnknown, reason::DEADLINE_EXCEEDED),
-            // When tonic's own timer cancels a call, it reports "cancelled".
-            Code::Cancelled if caused_by::<tonic::TimeoutExpired>(status) => {
-                (Kind::OutcomeUnknown, reason::DEADLINE_EXCEEDED)
-            }
-            Code::Unavailable | Code::Cancelled | Code::Unknown | Code::Internal => {
-                (Kind::OutcomeUnknown, reason::OUTCOME_UNKNOWN)
-            }
-            Code::Unauthenticated => (Kind::Invalid, reason::UNAUTHENTICATED),
-            Code::PermissionDenied => (Kind::Invalid, reason::PERMISSION_DENIED),
-            Code::Unimplemented => (Kind::Unsupported, reason::UNSUPPORTED),
-            Code::ResourceExhausted => (Kind::Overloaded, reason::OVERLOADED),
-            Code::DataLoss => (Kind::Corrupt, reason::CORRUPT),
-            code => (kind_of(code), reason::FIELD_INVALID),
-        };
-        Self::new(kind, name, with_causes(status))
-    }
-
-    /// Converts the failure to the protobuf message that batches and streams contain.
-    #[must_use]
-    pub fn to_pb(&self) -> v1::Failure {
+    fn to_pb(&self) -> v1::Failure {
         v1::Failure {
             code: self.code() as i32,
             reason: self.reason.clone().into_owned(),
             message: self.message.clone(),
             retry_delay: self.retry_after.and_then(|delay| delay.try_into().ok()),
             field: self.field.clone().unwrap_or_default(),
-            metadata: self.metadata(),
+            metadata: metadata(self),
         }
     }
 
-    /// Reads a failure from the protobuf message in a batch or a stream.
-    #[must_use]
-    pub fn from_pb(failure: v1::Failure) -> Self {
+    fn from_pb(failure: v1::Failure) -> Self {
         Self {
             kind: own_kind(Code::from(failure.code), &failure.reason),
             reason: Cow::Owned(failure.reason),
@@ -269,25 +175,46 @@ impl Failure {
         }
     }
 
-    /// Returns the failure of item `index` in a batch.
-    #[must_use]
-    pub fn to_item(&self, index: usize) -> v1::ItemError {
+    fn to_item(&self, index: usize) -> v1::ItemError {
         v1::ItemError { index: u32::try_from(index).unwrap_or(u32::MAX), failure: Some(self.to_pb()) }
     }
 }
 
-impl std::fmt::Display for Failure {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} ({})", self.message, self.reason)
+/// Returns the metadata for ErrorInfo.
+fn metadata(failure: &Failure) -> BTreeMap<String, String> {
+    let mut metadata = BTreeMap::new();
+    if let Some(leader) = &failure.leader {
+        metadata.insert(LEADER_HOST.to_owned(), leader.host.clone());
+        metadata.insert(LEADER_ADDRESS.to_owned(), leader.address.clone());
     }
+    if let Some(id) = &failure.task {
+        metadata.insert(TASK_ID.to_owned(), id.to_string());
+    }
+    metadata
 }
 
-impl std::error::Error for Failure {}
-
-impl From<Failure> for Status {
-    fn from(failure: Failure) -> Self {
-        failure.to_status()
-    }
+fn from_foreign(status: &Status) -> Failure {
+    let (kind, name) = match status.code() {
+        // The connection was never made, so the server cannot have seen the call.
+        Code::Unavailable if caused_by::<tonic::ConnectError>(status) => {
+            (Kind::Unavailable, reason::UNREACHABLE)
+        }
+        Code::DeadlineExceeded => (Kind::OutcomeUnknown, reason::DEADLINE_EXCEEDED),
+        // When tonic's own timer cancels a call, it reports "cancelled".
+        Code::Cancelled if caused_by::<tonic::TimeoutExpired>(status) => {
+            (Kind::OutcomeUnknown, reason::DEADLINE_EXCEEDED)
+        }
+        Code::Unavailable | Code::Cancelled | Code::Unknown | Code::Internal => {
+            (Kind::OutcomeUnknown, reason::OUTCOME_UNKNOWN)
+        }
+        Code::Unauthenticated => (Kind::Unauthenticated, reason::UNAUTHENTICATED),
+        Code::PermissionDenied => (Kind::Denied, reason::PERMISSION_DENIED),
+        Code::Unimplemented => (Kind::Unsupported, reason::UNSUPPORTED),
+        Code::ResourceExhausted => (Kind::Overloaded, reason::OVERLOADED),
+        Code::DataLoss => (Kind::Corrupt, reason::CORRUPT),
+        code => (kind_of(code), reason::FIELD_INVALID),
+    };
+    Failure::new(kind, name, with_causes(status))
 }
 
 /// Reads the leader's name and address from the metadata of an error. Returns `None` if there is no address, because
@@ -334,6 +261,8 @@ fn with_causes(status: &Status) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     const KINDS: [Kind; 10] = [
@@ -371,6 +300,6 @@ mod tests {
         assert_eq!(kind(Code::Unknown), Kind::OutcomeUnknown);
         assert_eq!(kind(Code::DeadlineExceeded), Kind::OutcomeUnknown);
         assert_eq!(kind(Code::Unimplemented), Kind::Unsupported);
-        assert_eq!(kind(Code::Unauthenticated), Kind::Invalid);
+        assert_eq!(kind(Code::Unauthenticated), Kind::Unauthenticated);
     }
 }

@@ -23,7 +23,7 @@ use z4_types::{BUCKETS, BucketId, BucketSet, ShardId};
 /// Where the buckets are, and where they are going.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Buckets {
-    /// Invariant: has a place for every bucket, or none because the host has not joined a cluster.
+    /// Invariant: has a place for every bucket, or none if the cluster has no task shards or the host has not joined.
     pub(crate) places: Arc<Vec<Assignment>>,
     /// How many moves have finished.
     pub(crate) finished: u64,
@@ -94,9 +94,12 @@ impl BucketProgress {
 }
 
 impl Buckets {
-    /// Divides the buckets evenly among `shards`: the first ones go to the first shard, and so on. There must be at
-    /// least one shard.
+    /// Divides the buckets evenly among `shards`: the first ones go to the first shard, and so on. There may be
+    /// none.
     pub(crate) fn spread(shards: &[ShardId]) -> Self {
+        if shards.is_empty() {
+            return Self::default();
+        }
         let place = |bucket: BucketId| {
             let holder = shards[usize::from(bucket.number()) * shards.len() / usize::from(BUCKETS)];
             Assignment { holder, wanted: holder, since: 0 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use z4_types::{BucketId, ShardId, ShardKind};
 
+use crate::buckets::Buckets;
 use crate::limits::{FORMER_INSTANCES_MAX, HOSTS_MAX, INVITATIONS_MAX, REPLICATION_MAX};
 use crate::registry::Registry;
 use crate::shard::{Replica, Shard};
@@ -19,6 +20,9 @@ impl Registry {
     }
 
     pub(crate) fn check_buckets(&self) -> Result<(), String> {
+        if self.task_shards().next().is_none() && self.buckets == Buckets::default() {
+            return Ok(());
+        }
         let holds_tasks =
             |bucket| self.buckets.holder(bucket).is_some_and(|shard| self.has_task_shard(shard));
         if let Some(bucket) = BucketId::all().find(|bucket| !holds_tasks(*bucket)) {
@@ -47,9 +51,7 @@ impl Registry {
             return Err(format!("replication is {}", self.replication));
         }
         self.check_hosts()?;
-        if self.task_shards().next().is_none() {
-            return Err("there is no task shard".into());
-        }
+
         let (mut names, mut ids) = (BTreeSet::new(), Vec::new());
         for shard in shards {
             if !names.insert(&shard.name) {

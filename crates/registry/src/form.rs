@@ -40,8 +40,9 @@ impl Layout {
     /// Returns the new cluster's shards, still without replicas: first the registry, then the task shards, then the
     /// others sorted by kind and name.
     fn shards(&self) -> Result<Vec<Shard>, Refusal> {
-        if self.task_shards == 0 || self.task_shards > u32::from(BUCKETS) {
-            let what = format!("a new cluster can have 1 to {BUCKETS} task shards, not {}", self.task_shards);
+        if self.task_shards > u32::from(BUCKETS) {
+            let what =
+                format!("a new cluster can have at most {BUCKETS} task shards, not {}", self.task_shards);
             return Err(Refusal::Invalid(what));
         }
         check::replication(self.replication)?;

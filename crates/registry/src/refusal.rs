@@ -1,9 +1,10 @@
 //! Why a command is refused. This is a value, the same on every replica. Its text tells the caller what to do next.
 
+use serde::{Deserialize, Serialize};
 use z4_types::{HostId, Kind, ShardId, ShardKind};
 
 /// Why a command was refused. A refused command changes nothing.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Refusal {
     /// A value in the command is malformed.

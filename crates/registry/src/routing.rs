@@ -104,7 +104,8 @@ impl Registry {
     /// `host`.
     #[must_use]
     pub fn admission(&self, host: &HostId, instance: u64, address: String) -> Command {
-        if self.host(host).is_some_and(|known| known.is_member() && known.instance != instance) {
+        if self.host(host).is_some_and(|known| known.is_member() && ![0, instance].contains(&known.instance))
+        {
             Command::ReplaceHost { host: host.clone(), instance, address }
         } else {
             Command::AddHost { host: host.clone(), address, instance: Some(instance) }

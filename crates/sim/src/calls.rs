@@ -1,7 +1,8 @@
 //! Requests about tasks, in the form in which a host takes them, and how to read the answers.
 
 use bytes::Bytes;
-use z4_host::{HostRead, Permit, Reply, TaskProposal, Write, read_tasks};
+use z4_host::{HostRead, Permit, Reply};
+use z4_task_shard::{TaskProposal, Write, read_tasks};
 use z4_tasks::outcome::{Made, Outcome, Refusal, Settled};
 use z4_tasks::{QueueStats, TaskInfo};
 use z4_types::{Millis, QueueName, ShardId, TaskId};
@@ -15,7 +16,13 @@ pub fn create_tasks(
     reply: Reply<Outcome>,
     permit: Permit,
 ) -> Write {
-    Write::Propose(TaskProposal { encoded, grows: true, due_now: Some((queue, due_now)), reply, permit })
+    Write::Propose(TaskProposal {
+        encoded,
+        grows: true,
+        due_now: Some((queue, due_now)),
+        reply,
+        permit: Some(permit.into()),
+    })
 }
 
 /// Returns a read request for one task. The answer also contains the time at which it was given.

@@ -29,8 +29,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use z4_host::{HostMachine, RowsRef};
+use z4_host::HostMachine;
 use z4_multiraft::{DigestWatch, Driver, ReplicaStatus};
+use z4_task_shard::RowsRef;
 use z4_types::{Index, ShardId, Term};
 
 use crate::lively::Tap;
@@ -209,7 +210,7 @@ impl Progress {
 pub fn check_machines(driver: &mut Driver<HostMachine>) -> Result<(), String> {
     let mut wrong = Ok(());
     driver.for_each(|shard, machine, store| {
-        if let HostMachine::Tasks(tasks) = machine
+        if let Some(tasks) = machine.native::<z4_task_shard::TaskShard>()
             && wrong.is_ok()
         {
             wrong = tasks.machine().check(&RowsRef(store)).map_err(|what| format!("shard {shard}: {what}"));

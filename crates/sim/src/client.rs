@@ -11,8 +11,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use z4_env::{Clock, Rng, SeededRng};
-use z4_host::{ConsumerId, Deliver, Delivery, Error, Reply, TaskProposal, Terms, Write, read_view};
+use z4_host::{Error, Reply, read_view};
 use z4_store::View;
+use z4_task_shard::{ConsumerId, Deliver, Delivery, TaskProposal, Terms, Write};
 use z4_tasks::command::{Command, Due, NewTask, Retry, Settlement, Verdict};
 use z4_tasks::outcome::{Made, Refusal, Settled};
 use z4_tasks::{QueueStats, TaskInfo, encode_create};
@@ -388,7 +389,7 @@ impl Clients {
             let reply = self.letters.reply(move |answer| Letter::Settled(call, answer.map(settled)));
             shell.write(
                 shard,
-                Write::Propose(TaskProposal::new(&Command::Settle(settlements), reply, permit)),
+                Write::Propose(TaskProposal::new(&Command::Settle(settlements), reply, Some(permit.into()))),
             );
         }
     }
@@ -404,7 +405,7 @@ impl Clients {
         let Some(permit) = shell.budget.take_freeing(REQUEST_OVERHEAD + ITEM_OVERHEAD) else { return };
         let call = self.call(Waiting::Cancel(vec![id]));
         let reply = self.letters.reply(move |answer| Letter::Cancelled(call, answer.map(cancelled)));
-        let proposal = TaskProposal::new(&Command::Cancel(vec![id]), reply, permit);
+        let proposal = TaskProposal::new(&Command::Cancel(vec![id]), reply, Some(permit.into()));
         shell.write(shell.registry.shard_of_task(id), Write::Propose(proposal));
     }
 

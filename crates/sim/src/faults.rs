@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 
 use z4_env::disk::{Counters, Faults, Injected, MemoryDisk, Op};
 use z4_env::{Disk, OpenMode, Rng, SeededRng};
-use z4_host::{Config, HostMachine, RowsRef};
+use z4_host::{Config, HostMachine};
+use z4_task_shard::RowsRef;
 use z4_types::TaskId;
 
 use crate::checks::{Checked, Digests, Violation, check_machines, ensure};
@@ -175,7 +176,7 @@ impl Stopped<'_> {
         let certain: Vec<TaskId> = self.model.certain(shell.latest()).collect();
         let registry = shell.registry();
         shell.driver.for_each(|shard, machine, store| {
-            if let HostMachine::Tasks(_) = machine {
+            if let HostMachine::Native(_) = machine {
                 let missing = certain
                     .iter()
                     .filter(|id| registry.shard_of_task(**id) == shard)

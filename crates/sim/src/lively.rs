@@ -35,8 +35,9 @@ pub mod twin;
 use std::collections::{BTreeMap, BTreeSet};
 
 use z4_env::{Rng, SeededRng};
-use z4_host::{HostMachine, Permit, RowsRef, Write};
+use z4_host::{HostMachine, Permit};
 use z4_multiraft::Driver;
+use z4_task_shard::{RowsRef, Write};
 use z4_tasks::{decode_entry, encode};
 use z4_types::{Entry, Millis, QueueName, ShardId};
 
@@ -310,7 +311,7 @@ impl Lively {
         let mut seen: Result<Checked, String> = Ok(Ok(()));
         let twins = &self.twins;
         driver.for_each(|shard, machine, store| {
-            if let (HostMachine::Tasks(_), Some(twin), Ok(Ok(()))) = (machine, twins.get(&shard), &seen) {
+            if let (HostMachine::Native(_), Some(twin), Ok(Ok(()))) = (machine, twins.get(&shard), &seen) {
                 seen = twin.compare(&RowsRef(store), store.meta().applied).map_err(|fault| fault.what);
             }
         });

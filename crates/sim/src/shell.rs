@@ -25,14 +25,14 @@ use std::sync::{Arc, PoisonError};
 use xxhash_rust::xxh3::xxh3_64;
 use z4_env::{Clock, DirLock, Disk, MemoryDisk, Net};
 use z4_host::{
-    Boot, BootError, Budget, Config, HostMachine, HostRead, HostWrite, Opener, Published, ReplicaRecords,
-    Write, boot,
+    Boot, BootError, Budget, Config, HostMachine, HostRead, Opener, Published, ReplicaRecords, boot,
 };
 use z4_multiraft::{
     Admission, Disks, Driver, Fault, Fullness, Holding, Input, LogOrder, Reserve, Room, SnapshotWork,
 };
 use z4_registry::Registry;
 use z4_store::{Done, Frozen};
+use z4_task_shard::Write;
 use z4_tasks::command::Command;
 use z4_tasks::{decode_entry, encode};
 use z4_types::{Entry, EntryKind, HostId, Index, Kind, Millis, PlantedBug, ShardId, Term};
@@ -247,7 +247,7 @@ impl Shell {
         if let (Write::Propose(proposal), false) = (&write, self.is_nearly_full()) {
             self.admitted.push(xxh3_64(&proposal.encoded));
         }
-        self.driver.input(Input::Write(shard, HostWrite::Task(write)));
+        self.driver.input(Input::Write(shard, write.into()));
     }
 
     /// Passes a read request to the driver, which runs the replicas of the host.

@@ -153,7 +153,7 @@ impl Swarm {
 impl HostSizes {
     /// Adds these sizes to a host's configuration.
     pub(crate) fn configure(&self, config: &mut Config) {
-        config.task_shards = self.task_shards;
+        *config = z4_task_shard::with_tasks(config.clone(), self.task_shards);
         config.log_mode = if self.log_thread { LogMode::Thread } else { LogMode::Inline };
         config.sizes.segment_bytes = self.segment_bytes;
         config.sizes.spare_segments = self.spares;

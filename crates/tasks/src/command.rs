@@ -19,6 +19,7 @@ pub use schedule::{
 };
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use z4_types::{Duration, Priority, QueueName, RequestId, TaskId, Token};
 
 use crate::link::{LinkStep, Standings};
@@ -119,7 +120,7 @@ pub struct Pause {
 }
 
 /// How a caller names a task: by its id or by its key.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Which {
     /// The task with this id.
     Id(TaskId),

@@ -9,6 +9,7 @@
 
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
 use z4_types::{Millis, QueueName};
 
 use crate::bucket::Bucket;
@@ -19,7 +20,7 @@ use crate::settings::{Effective, Policies, Settings};
 use crate::{Fault, Read, Store};
 
 /// The settings of a queue, as a caller sees them.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueueConfig {
     /// Increases with every change of the settings, so that callers can notice changes. 0: nothing was ever set. If
     /// a queue is deleted and created again under the same name, the new one has a higher etag than the old one.

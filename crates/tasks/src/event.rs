@@ -3,6 +3,7 @@
 //! # Not here
 //! - Storing and deleting events: `events.rs`. Their encoding: `rows/event.rs`.
 
+use serde::{Deserialize, Serialize};
 use z4_types::{Millis, Priority, TaskId, TaskState, Token};
 
 use crate::codec::{Malformed, cut};
@@ -12,7 +13,7 @@ use crate::rows::State;
 const EVENT_REASON_BYTES: usize = 256;
 
 /// What has happened to a task.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum EventKind {
     /// The task was created.
     Created = 1,
@@ -57,7 +58,7 @@ impl EventKind {
 }
 
 /// A life-cycle event, as a reader gets it. Which fields are set depends on the kind of the event.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     /// The number of the event within its queue. The next event has the next higher number.
     pub sequence: u64,

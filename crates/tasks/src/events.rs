@@ -26,7 +26,7 @@
 //!   that it writes, so deleting is faster than writing. `Advance` commands delete more.
 //! - All replicas delete the same events in the same entry.
 //! # Not here
-//! - Reading events: `reads/events.rs`. Waiting for new ones: `z4-host`.
+//! - Reading events: `reads/events.rs`. Waiting for new ones: `z4-service`.
 //! # Caveats
 //! - There are no events for extending a lease, and for deleting a finished task that was kept.
 

@@ -90,7 +90,7 @@
 //! - Reads need no log. [`get`], [`list`] and others look directly at the rows.
 //!
 //! # Not here
-//! - Putting commands into entries, waking consumers and answering callers: `z4-host`.
+//! - Putting commands into entries, waking consumers and answering callers: `z4-task-shard`.
 //! - Storing rows on disk: `z4-store`. This crate only declares what it needs, as the trait [`Store`].
 
 mod after;

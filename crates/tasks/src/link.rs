@@ -25,12 +25,13 @@
 //! - The notices from one bucket to another are handled in the order of their links. So if a task fails, is redriven and
 //!   succeeds, the tasks that waited for the first attempt learn of the failure.
 //! # Not here
-//! - Applying the steps: `apply/link.rs`. Sending them: `cluster/links.rs` in `z4-host`.
+//! - Applying the steps: `apply/link.rs`. Sending them: `leading/links.rs` in `z4-service`.
 //!
 //! Sources: ADR-0026.
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
 use z4_types::{BucketId, BucketSet, TaskId};
 
 use crate::machine::Machine;
@@ -49,7 +50,7 @@ pub enum LinkStep {
 }
 
 /// The answer to a [`LinkStep`].
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LinkAnswer {
     /// Answer to `Link`. It leaves out the tasks of buckets that this shard does not serve.
     Standings(Standings),
@@ -61,7 +62,7 @@ pub enum LinkAnswer {
 pub type Standings = BTreeMap<TaskId, Standing>;
 
 /// How a task stands, from the view of a new task that is to wait for it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Standing {
     /// The task has not ended. The link with this number will tell when it has.
     Open(u64),
@@ -74,7 +75,7 @@ pub enum Standing {
 }
 
 /// A message to another bucket that a task has ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notice {
     /// The task that has ended.
     pub task: TaskId,

@@ -1,5 +1,6 @@
 //! Outcomes: the answers of the state machine to commands. They are the same on every replica.
 
+use serde::{Deserialize, Serialize};
 use z4_types::{BucketId, Millis, QueueName, TaskId, Token};
 
 use crate::command::PurgeCursor;
@@ -8,7 +9,7 @@ use crate::settings::GroupSettings;
 use crate::transfer::MoveState;
 
 /// The answer to one command of a log entry. The answers are in the order of the commands.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     /// Answer to `Create` and `CreateLinked`: the result for each task.
     Created(Vec<Result<Made, Refusal>>),
@@ -65,7 +66,7 @@ pub enum Outcome {
 }
 
 /// The answer to one new task of a `Create` command: the task that now exists.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Made {
     /// The id of the task.
     pub id: TaskId,
@@ -81,7 +82,7 @@ impl From<TaskId> for Made {
 }
 
 /// What a `SetQueue` command has done.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueueSet {
     /// Whether the queue is new.
     pub created: bool,
@@ -90,7 +91,7 @@ pub struct QueueSet {
 }
 
 /// What a `SetSchedule` command has done.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScheduleSet {
     /// Whether the schedule is new.
     pub created: bool,
@@ -99,7 +100,7 @@ pub struct ScheduleSet {
 }
 
 /// What a `RunSchedule` command has done.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ScheduleRun {
     /// The task that was created for this request. If the request is a repeated one, the task was created when it
     /// first arrived.
@@ -112,7 +113,7 @@ pub enum ScheduleRun {
 }
 
 /// What a `Fire` command has done.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fired {
     /// Nothing: the schedule was deleted or changed, or it is waiting for another time.
     Stale,
@@ -130,7 +131,7 @@ pub enum Fired {
 }
 
 /// A task after `UpdateTask` or `RunNow` has changed it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Updated {
     /// The id of the task, also if the caller named it by its key.
     pub id: TaskId,
@@ -141,7 +142,7 @@ pub struct Updated {
 }
 
 /// What a `Purge` command has done.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Purged {
     /// How many tasks the command has cancelled or deleted.
     pub count: u32,
@@ -150,7 +151,7 @@ pub struct Purged {
 }
 
 /// The tasks that a `Lease` command has leased.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Leased {
     /// The queue of the tasks.
     pub queue: QueueName,
@@ -161,7 +162,7 @@ pub struct Leased {
 }
 
 /// A task that has been leased to a consumer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pick {
     /// The id of the task.
     pub id: TaskId,
@@ -180,7 +181,7 @@ pub struct Pick {
 }
 
 /// What a settlement has done.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Settled {
     /// The task is done. It has been deleted, unless its queue keeps finished tasks.
     Acked,
@@ -195,7 +196,7 @@ pub enum Settled {
 }
 
 /// Why the state machine refuses a command. Every replica gives the same answer.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum Refusal {
     /// The task does not exist: it was never created, or it has finished.
     #[error("task {0} does not exist: it was never created, or it was acked, cancelled or has expired")]

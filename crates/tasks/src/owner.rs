@@ -4,10 +4,11 @@
 //! id. If a consumer disconnects and does not come back, the leader finds its leases by this hash and gives its
 //! tasks to others. This also works for a new leader after a crash (ADR-0013).
 
+use serde::{Deserialize, Serialize};
 use z4_types::QueueName;
 
 /// Identifies the consumer that has a lease, by a hash of its id.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Owner(pub u64);
 
 impl Owner {

@@ -1,9 +1,10 @@
 //! The record of a paused queue or schedule: since when, why, and by whom.
 
+use serde::{Deserialize, Serialize};
 use z4_types::{Millis, Time};
 
 /// Who has paused a queue or schedule, when and why.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Paused {
     /// When the queue or schedule was paused. Pausing it again sets a new time.
     pub since: Millis,

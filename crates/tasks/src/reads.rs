@@ -30,6 +30,7 @@ pub use schedules::{schedule, schedule_history, schedules};
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
 use z4_types::limits::MAX_ATTEMPTS_DEFAULT;
 use z4_types::{BucketId, BucketSet, Millis, Priority, QueueName, TaskId, TaskState, Time, Token};
@@ -44,7 +45,7 @@ use crate::stats::QueueStats;
 use crate::{Fault, Read};
 
 /// What a consumer gets with a leased task, in addition to the fields of [`Pick`].
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Body {
     /// The data that the creator of the task has attached.
     pub payload: Bytes,
@@ -61,7 +62,7 @@ pub struct Body {
 }
 
 /// The lease of a task.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseInfo {
     /// When the lease ends, in wall-clock time.
     pub until: Millis,
@@ -72,7 +73,7 @@ pub struct LeaseInfo {
 }
 
 /// A complete description of a task.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskInfo {
     /// The id of the task.
     pub id: TaskId,

@@ -12,9 +12,10 @@
 //! A schedule belongs to a queue, and its name is unique there.
 //!
 //! # Not here
-//! - Cron expressions, time zones and calculating slots: `z4-cron`. Watching the clock: `z4-host`.
+//! - Cron expressions, time zones and calculating slots: `z4-cron`. Watching the clock: `z4-task-shard`.
 //! - The rows of schedules: `slots.rs`.
 
+use serde::{Deserialize, Serialize};
 use z4_types::limits::CATCH_UP_MS_DEFAULT;
 use z4_types::{Duration, Millis, QueueName, TaskId};
 
@@ -23,7 +24,7 @@ use crate::paused::Paused;
 
 /// What happens when a schedule should create a task, but its last task has not finished. A dead task counts as
 /// finished here.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Overlap {
     /// Another task is created, although the last one has not finished.
     Allow,
@@ -38,7 +39,7 @@ pub enum Overlap {
 }
 
 /// The definition of a schedule.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Schedule {
     /// The cron expression. Only the leader reads it.
     pub cron: String,
@@ -64,7 +65,7 @@ pub struct Schedule {
 }
 
 /// What a schedule has done so far: how many tasks it created, how many it skipped.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScheduleCounts {
     /// Number of tasks that were created, including those for which somebody ran the schedule by hand.
     pub fired: u64,
@@ -82,7 +83,7 @@ pub struct ScheduleCounts {
 }
 
 /// The last task that a schedule has created.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastRun {
     /// The planned time for which the schedule created the task.
     pub slot: Millis,
@@ -91,7 +92,7 @@ pub struct LastRun {
 }
 
 /// A schedule with its state, as callers see it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScheduleInfo {
     /// The queue of the schedule.
     pub queue: QueueName,
@@ -122,7 +123,7 @@ pub struct ScheduleInfo {
 
 /// What happened at one of the times when a schedule should create a task, or at several times that were too long
 /// ago.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SlotFate {
     /// A task was created.
     Fired {
@@ -159,7 +160,7 @@ pub enum SlotFate {
 }
 
 /// One record in the history of a schedule.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SlotRecord {
     /// The number of this record, counted from 0.
     pub number: u64,

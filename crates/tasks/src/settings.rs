@@ -30,13 +30,14 @@ pub use effective::Effective;
 pub use group::{GroupFields, GroupPatch, GroupSettings, SetGroup};
 pub use policies::Policies;
 
+use serde::{Deserialize, Serialize};
 use z4_types::{Duration, Priority};
 
 use crate::codec::{Malformed, Reader, put_len, put_long_text, put_u32, put_u64};
 use crate::command::Retry;
 
 /// A rate limit, as a token bucket: each delivery takes a token, and new tokens arrive at a constant rate.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rate {
     /// How many tokens arrive per second, in billionths of a token. So even a rate of one per month is possible.
     pub billionths: u64,
@@ -45,7 +46,7 @@ pub struct Rate {
 }
 
 /// How long and how many finished tasks are kept.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retention {
     /// How long each task is kept after its end. Zero: finished tasks are not kept.
     pub age: Duration,
@@ -54,7 +55,7 @@ pub struct Retention {
 }
 
 /// Settings of the circuit breaker, which pauses a queue when most of its deliveries fail.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Breaker {
     /// The circuit breaker pauses the queue only if there were at least this many deliveries in the time window.
     pub deliveries: u32,
@@ -77,7 +78,7 @@ trait Value: Sized {
 macro_rules! settings {
     ($($(#[$doc:meta])* $bit:literal $NAME:ident $field:ident: $type:ty,)*) => {
         /// The settings of a queue or of a policy. A field that is `None` is not set.
-        #[derive(Debug, Clone, Default, PartialEq, Eq)]
+        #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
         pub struct Settings {
             $($(#[$doc])* pub $field: Option<$type>,)*
         }
@@ -194,7 +195,7 @@ impl Settings {
 }
 
 /// A set of fields of [`Settings`].
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fields(u32);
 
 impl Fields {

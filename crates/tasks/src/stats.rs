@@ -1,10 +1,12 @@
 //! The counters of a queue.
 
+use serde::{Deserialize, Serialize};
+
 /// The counters of one queue, or the sums for a shard. They are part of the replicated state, so they are equal on
 /// every replica.
 ///
 /// Invariant: `pushed == waiting + blocked + leased + dead + acked + expired + cancelled`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueueStats {
     /// Tasks that now wait for their due time or for a consumer.
     pub waiting: u64,
@@ -130,7 +132,7 @@ impl QueueStats {
 
 /// How many waiting tasks of a queue are due now, and how many will be due soon. The ends of these periods are
 /// rounded up to steps of ten seconds.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DueCounts {
     /// Tasks that are due now. The number is exact, unless thousands of tasks become due within the present ten
     /// seconds. It can then include some that are due a few seconds from now.

@@ -2,37 +2,7 @@
 
 use std::borrow::Cow;
 
-use z4_types::{Kind, Malformed};
-
-/// Storage has failed, or contains rows that make no sense. If this happens while a log entry is applied, the
-/// replica must stop. This error is never an answer to a caller's command; those errors are in
-/// [`Refusal`](crate::outcome::Refusal).
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{what}")]
-pub struct Fault {
-    /// What the caller can do about the error.
-    pub kind: Kind,
-    /// What has happened, as a text for people.
-    pub what: String,
-}
-
-impl Fault {
-    /// Creates the error for rows that are damaged or contradict each other.
-    #[must_use]
-    pub fn corrupt(what: impl Into<String>) -> Self {
-        Self { kind: Kind::Corrupt, what: what.into() }
-    }
-}
-
-impl From<Malformed> for Fault {
-    #[cold]
-    fn from(malformed: Malformed) -> Self {
-        Self::corrupt(format!(
-            "cannot read an entry or row ({}): it is damaged, or a newer version of z4 has written it",
-            malformed.0
-        ))
-    }
-}
+pub use z4_types::Fault;
 
 /// A function that is called with the key and value of each row. It returns false to end the scan.
 pub type Visit<'v> = dyn FnMut(&[u8], &[u8]) -> bool + 'v;

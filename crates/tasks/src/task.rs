@@ -6,10 +6,11 @@
 pub(crate) mod check;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use z4_types::{Duration, Millis, Priority, RequestId, TaskId};
 
 /// When a new task should be delivered.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Due {
     /// As soon as the task is created.
     #[default]
@@ -23,7 +24,7 @@ pub enum Due {
 
 /// How failures are retried. The wait after each failure is `initial * multiplier^(failures - 1)`, at most `cap`,
 /// minus a random part.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retry {
     /// How long a task waits after its first failure.
     pub initial: Duration,
@@ -50,7 +51,7 @@ impl Default for Retry {
 }
 
 /// What happens to a new task if an unfinished task already has its key.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OnConflict {
     /// The new task is refused, and the caller learns the id of the existing one.
     #[default]
@@ -72,7 +73,7 @@ pub enum OnConflict {
 
 /// What happens to a task if another task that it waits for fails, which means that the other one is dead,
 /// cancelled, purged or expired.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OnFailure {
     /// The waiting task is cancelled, too. So are the tasks that wait for the cancelled task in turn, if they have
     /// the same policy.
@@ -83,7 +84,7 @@ pub enum OnFailure {
 }
 
 /// A name for a task. Of all unfinished tasks of a queue, only one can have a given key.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Key {
     /// The text of the key, 1 to `KEY_BYTES_MAX` bytes.
     pub name: String,
@@ -96,7 +97,7 @@ pub struct Key {
 }
 
 /// A new task, as its creator describes it. Call [`NewTask::check`] before encoding it.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewTask {
     /// The data for the consumer. z4 does not look into it.
     pub payload: Bytes,

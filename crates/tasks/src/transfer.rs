@@ -28,15 +28,16 @@
 //! - A closed bucket is not in memory, and nothing but the steps of a move changes its rows.
 //! - A shard takes part in one move at a time. The registry begins the next one only after the last `Delete`.
 //! # Not here
-//! - Applying the steps: `apply/transfer.rs`. Sending them: `Mover` in `z4-host`. Choosing the buckets: `z4-registry`.
+//! - Applying the steps: `apply/transfer.rs`. Sending them: `Mover` in `z4-task-shard`. Choosing the buckets: `z4-registry`.
 //!
 //! Sources: ADR-0022.
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use z4_types::{BucketSet, Millis, Time};
 
 /// One attempt to move some buckets. Later ones compare as greater.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Attempt {
     /// The number that the registry has given to the move. The first one is 1.
     pub number: u64,
@@ -79,14 +80,14 @@ pub enum Step {
 pub type CopiedRow = (Bytes, Option<Bytes>);
 
 /// What frozen buckets need to know about their shard, besides their own rows.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Frozen {
     pub(crate) at: Time,
     pub(crate) policies: crate::settings::Policies,
 }
 
 /// How far a shard has come with its latest move.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
     /// The shard has done its part, or has never taken part in a move.
     #[default]
@@ -106,7 +107,7 @@ pub enum Phase {
 }
 
 /// What a shard knows about moves. It is stored in one row.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveState {
     /// The buckets that this shard refuses to serve: those that are frozen, have left, or are still arriving.
     pub closed: BucketSet,

@@ -20,20 +20,17 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
-use z4_host::{Config, Handle, Host, HostId, Network, Route};
+use z4_host::{Config, Handle, Host, Network};
+use z4_service::{API, Caller, Service, Session, with_tasks};
 use z4_testkit::{PATIENCE, Port, until_blocking};
-
-/// The name under which hosts announce their port for clients.
-const DOOR: &str = "api";
+use z4_types::HostId;
 
 /// What a test needs to open its doors on a host. It is called inside the runtime of that host.
 pub struct Door {
-    /// The host.
-    pub handle: Handle,
+    /// The service of the host.
+    pub service: Service,
     /// The port for clients.
     pub listener: TcpListener,
-    /// Becomes true when the doors should close.
-    pub stopping: watch::Receiver<bool>,
 }
 
 /// A host that can be stopped, killed and started again. `D` is what the test keeps of its doors.
@@ -57,6 +54,7 @@ pub struct TestHost<D = ()> {
 struct Running<D> {
     doors: D,
     host: Host,
+    service: Service,
     stop: watch::Sender<bool>,
 }
 
@@ -66,14 +64,14 @@ impl<D> TestHost<D> {
         let runtime = self.new_runtime();
         let _inside = runtime.enter();
         let network = Network { runtime: runtime.clone(), listener: self.peer.listen().into() };
-        self.attach(Host::start_with(&self.config, network, |_| {}).expect("starts"));
+        self.attach(Host::start_with(&self.full_config(), network, |_| {}).expect("starts"));
     }
 
     /// Starts the host without a port for other hosts, and waits until it serves.
     pub fn start_alone(&mut self) {
         self.config.bootstrap = true;
         self.new_runtime();
-        self.attach(Host::start_alone(&self.config, |_| {}).expect("starts"));
+        self.attach(Host::start_alone(&self.full_config(), |_| {}).expect("starts"));
         assert!(self.host().wait_until_serving(PATIENCE), "each shard elects its only voter");
     }
 
@@ -81,9 +79,17 @@ impl<D> TestHost<D> {
     pub async fn start_as_library(&mut self) {
         // This waits until an earlier run has closed the port.
         drop(self.peer.listen());
-        let started = self.new_runtime().spawn(Host::start(self.config.clone()));
+        let started = self.new_runtime().spawn(Host::start(self.full_config()));
         let host = tokio::time::timeout(PATIENCE, started).await.expect("joins");
         self.attach(host.expect("no panic").expect("starts"));
+    }
+
+    /// Adds the machine for tasks. So a test can replace `config.machines` with its own.
+    fn full_config(&self) -> Config {
+        match self.config.task_shards {
+            0 => self.config.clone(),
+            shards => with_tasks(self.config.clone(), shards),
+        }
     }
 
     fn new_runtime(&mut self) -> tokio::runtime::Handle {
@@ -96,9 +102,9 @@ impl<D> TestHost<D> {
     fn attach(&mut self, host: Host) {
         let _inside = self.runtime.as_ref().expect("was started").enter();
         let (stop, stopping) = watch::channel(false);
-        let doors =
-            (self.open)(Door { handle: host.handle().clone(), listener: self.service.listen(), stopping });
-        self.running = Some(Running { doors, host, stop });
+        let service = Service::start(host.handle().clone(), stopping);
+        let doors = (self.open)(Door { service: service.clone(), listener: self.service.listen() });
+        self.running = Some(Running { doors, host, service, stop });
     }
 
     /// Tells the doors to close, as a server does first when it stops.
@@ -140,7 +146,7 @@ impl<D> TestHost<D> {
 
     fn advertise(&mut self) {
         self.config.advertise = self.peer.address();
-        self.config.doors = [(DOOR.to_owned(), self.service.address())].into();
+        self.config.doors = [(API.to_owned(), self.service.address())].into();
     }
 
     /// Returns whether the host was started, and neither stopped nor killed.
@@ -171,6 +177,12 @@ impl<D> TestHost<D> {
     #[must_use]
     pub fn handle(&self) -> Handle {
         self.host().handle().clone()
+    }
+
+    /// Returns a client's access to the service of the running host.
+    #[must_use]
+    pub fn session(&self) -> Session {
+        self.running().service.session(Caller::Anonymous)
     }
 
     /// Returns what the test kept when it opened the doors.
@@ -252,8 +264,8 @@ impl<D> Hosts<D> {
         hosts.iter_mut().for_each(TestHost::start);
         let knows_all = |handle: &Handle| {
             let (own, registry) = (&handle.identity().host, handle.registry());
-            let doors = registry.members().filter(|host| host.announced && host.door(DOOR).is_some()).count();
-            match registry.shards.iter().find(|shard| handle.route(shard.id, DOOR) == Route::Nowhere) {
+            let doors = registry.members().filter(|host| host.announced && host.door(API).is_some()).count();
+            match registry.shards.iter().find(|shard| handle.leader(shard.id).is_none()) {
                 _ if doors < hosts.len() => Err(format!("host {own} knows {doors} doors")),
                 Some(shard) => Err(format!("host {own} knows no leader of {shard:?}")),
                 None => Ok(()),

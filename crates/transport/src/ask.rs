@@ -35,7 +35,7 @@ impl Default for Asks {
 
 /// Another host's answer to a request, and who that host is.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PeerAnswer {
+pub struct RawAnswer {
     /// The host that answered.
     pub from: Identity,
     /// The bytes of the answer. Their meaning is up to the caller.
@@ -46,7 +46,7 @@ pub struct PeerAnswer {
 
 /// Sends a request to the host at `address` (host:port), and returns its answer. If `expects` is set, only that
 /// host may answer. This works without a running transport: it uses only the identity, the time limits and the
-/// sizes of `config`. It does not check whether the other host is a member; look at [`PeerAnswer::from`].
+/// sizes of `config`. It does not check whether the other host is a member; look at [`RawAnswer::from`].
 ///
 /// # Errors
 /// Any error of the connection. With [`Error::Unanswered`], the other host may have carried out the request.
@@ -56,7 +56,7 @@ pub async fn ask(
     expects: Option<&HostId>,
     question: Bytes,
     deadline: Duration,
-) -> Result<PeerAnswer, Error> {
+) -> Result<RawAnswer, Error> {
     config.check()?;
     let max = config.sizes.ask_bytes;
     if question.len() > max {
@@ -74,7 +74,7 @@ pub async fn ask(
         // Only `deadline` limits how long we wait, since preparing an answer may take long.
         let body = read_message(&mut FrameReader::new(&mut *stream.reader, deadline, None), max).await?;
         let took = Duration::from_nanos(config.clock.monotonic_ns().saturating_sub(asked));
-        Ok(PeerAnswer { from, body, took })
+        Ok(RawAnswer { from, body, took })
     };
     let answered = timeout(deadline, asking).await;
     let deadline_ms = u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX);

@@ -42,6 +42,8 @@ pub struct Timing {
     /// After how long without any data a connection is closed. This is several times `beat`, so that a late sign of
     /// life does no harm.
     pub silence: Duration,
+    /// The same for a connection of calls. It is shorter, because clients wait for these.
+    pub calls_silence: Duration,
     /// How long to wait after the first failed attempt to connect.
     pub backoff_min: Duration,
     /// The longest wait between attempts to connect. A connection that lives at least this long counts as a
@@ -49,7 +51,7 @@ pub struct Timing {
     pub backoff_max: Duration,
     /// How long a connection that is being closed may take to send its remaining frames.
     pub grace: Duration,
-    /// How long the handler may take to answer a request from another host.
+    /// How long the handler may take to answer a request that has a connection of its own.
     pub answer: Duration,
 }
 
@@ -84,6 +86,7 @@ impl Default for Timing {
             handshake: Duration::from_secs(3),
             beat: Duration::from_secs(1),
             silence: Duration::from_secs(5),
+            calls_silence: Duration::from_secs(2),
             backoff_min: Duration::from_millis(50),
             backoff_max: Duration::from_millis(500),
             grace: Duration::from_secs(1),

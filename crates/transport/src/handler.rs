@@ -26,8 +26,8 @@ pub trait Handler: Send + Sync + 'static {
     /// Some may be missing, but none comes twice.
     fn frame(&self, from: &HostId, arrival: Arrival);
 
-    /// Answers a request from another host, which may not be a member yet. Cancelled after
-    /// [`crate::Timing::answer`].
+    /// Answers a request from another host, which may not be a member yet. Cancelled if nobody waits for the
+    /// answer any more.
     fn answer(&self, from: Identity, question: Bytes) -> Boxed<'static, Bytes>;
 
     /// Called when the host `by` has refused our connection or closed it, with the reason. A host that was removed

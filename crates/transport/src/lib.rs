@@ -57,7 +57,7 @@ mod status;
 mod stream;
 mod transport;
 
-pub use ask::{PeerAnswer, ask};
+pub use ask::{RawAnswer, ask};
 pub use config::{Config, Sizes, Timing};
 pub use error::Error;
 pub use expected::expected_by;

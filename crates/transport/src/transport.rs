@@ -12,8 +12,8 @@ use z4_env::{Frame, Net};
 use z4_net::Listener;
 use z4_types::HostId;
 
-use crate::ask::{self, Asks, PeerAnswer};
-use crate::calls::{self, Calls};
+use crate::ask::{self, Asks, RawAnswer};
+use crate::calls::Calls;
 use crate::config::Config;
 use crate::dial::{self, Control, Outgoing};
 use crate::error::Error;
@@ -175,12 +175,12 @@ impl Transport {
         expects: Option<&HostId>,
         question: Bytes,
         deadline: Duration,
-    ) -> Result<PeerAnswer, Error> {
+    ) -> Result<RawAnswer, Error> {
         ask::ask(&self.shared.config, address, expects, question, deadline).await
     }
 
     /// Sends a request to the member `host` at `address`, and returns its answer. All calls to a host share one
-    /// connection, which the first of them opens. The other host has [`crate::Timing::answer`] for each.
+    /// connection, which the first of them opens. Dropping the future cancels the call on the other host.
     ///
     /// # Errors
     /// With [`Error::Unanswered`], the other host may have carried out the request. With any other error it has not.
@@ -188,9 +188,9 @@ impl Transport {
         &self,
         host: &HostId,
         address: &str,
-        question: Bytes,
+        question: &[u8],
     ) -> impl Future<Output = Result<Bytes, Error>> + use<> {
-        calls::call(self.calls.queue(&self.shared.config, &self.runtime, host, address), question)
+        self.calls.call(&self.shared.config, &self.runtime, (host, address), question)
     }
 
     /// Returns the current state of all connections.

@@ -11,6 +11,8 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use crate::QueueName;
 
 /// Queues are divided into this many buckets, which are the units that can be moved between shards. The number can
@@ -19,7 +21,7 @@ pub const BUCKETS: u16 = 1_024;
 
 /// The number of a bucket. Each queue belongs to a bucket, and each bucket is stored in one shard. Invariant: below
 /// [`BUCKETS`].
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct BucketId(u16);
 
 impl BucketId {

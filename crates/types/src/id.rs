@@ -14,6 +14,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use serde::{Deserialize, Serialize};
+
 use crate::{BucketId, Millis};
 
 const ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
@@ -22,17 +24,17 @@ const QUEUE_BITS: u32 = 32;
 const COUNTER_BITS: u32 = 48;
 
 /// The id of a task. It contains when the task was created and where it is stored.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TaskId(pub u128);
 
 /// Identifies a lease. Each delivery of a task gets a new token, which is larger than all earlier ones in the same
 /// bucket.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Token(pub u64);
 
 /// The number of a shard. A shard is a Raft group with its data. Shard 0 is the registry, which knows all hosts and
 /// shards.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ShardId(pub u32);
 
 /// A random number that was chosen when the cluster was formed. It is used to refuse data and connections of other
@@ -41,12 +43,12 @@ pub struct ShardId(pub u32);
 pub struct ClusterId(pub u128);
 
 /// The name that the operator gives a host (`Z4_PEER_ID`). It never changes.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct HostId(pub String);
 
 /// Identifies a request, so that its sender can safely repeat it. If the same id comes again within ten minutes, the
 /// request has no further effect and gets the first answer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RequestId(pub u128);
 
 /// Why a text is not a task id.

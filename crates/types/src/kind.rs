@@ -7,6 +7,10 @@ pub enum Kind {
     Invalid,
     /// Change the request. This version of z4 does not support what it asks for.
     Unsupported,
+    /// Log in, then send the request again. z4 does not know who the caller is.
+    Unauthenticated,
+    /// Ask an administrator for the permission. z4 knows the caller, who may not do this.
+    Denied,
     /// Nothing went wrong: the thing that was asked for does not exist.
     NotFound,
     /// Nothing went wrong: the thing that should be created exists already.
@@ -23,4 +27,12 @@ pub enum Kind {
     Corrupt,
     /// Report the error: it is a bug in z4.
     Internal,
+}
+
+impl Kind {
+    /// Returns whether the cause may pass by itself, so that a call that is safe to repeat may succeed a moment later.
+    #[must_use]
+    pub fn is_temporary(self) -> bool {
+        matches!(self, Self::Unavailable | Self::Overloaded | Self::OutcomeUnknown)
+    }
 }

@@ -10,6 +10,7 @@
 
 mod bucket;
 mod bucket_set;
+mod failure;
 mod fault;
 mod id;
 mod kind;
@@ -18,6 +19,7 @@ mod log;
 mod planted;
 mod queue;
 mod reader;
+pub mod reason;
 mod shard_kind;
 mod task_state;
 mod text;
@@ -27,6 +29,7 @@ mod units;
 
 pub use bucket::{BUCKETS, BucketId};
 pub use bucket_set::BucketSet;
+pub use failure::{Failure, Leader};
 pub use fault::Fault;
 pub use id::{ClusterId, HostId, ParseIdError, RequestId, ShardId, TaskId, Token};
 pub use kind::Kind;

@@ -3,12 +3,14 @@
 use std::fmt;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use crate::limits::QUEUE_NAME_BYTES_MAX;
 
 /// A valid queue name: 1 to 255 bytes of UTF-8 without control characters; `/` separates levels.
 ///
 /// Invariant: `validate` accepts the inner string.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct QueueName(Arc<str>);
 
 /// Why a string is not a queue name.

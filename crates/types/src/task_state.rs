@@ -2,11 +2,13 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 /// The state of a task. Everything that refers to a state uses this type: stored rows, lists, filters and purges.
 ///
 /// A waiting task is either *due* or *scheduled*, which depends on the clock. So this is only distinguished when
 /// tasks are shown.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum TaskState {
     /// The task waits for its due time, or for a consumer.
     Waiting = 1,
@@ -63,7 +65,7 @@ impl fmt::Display for TaskState {
 }
 
 /// A set of task states, with one bit for each.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TaskStates(u8);
 
 impl TaskStates {

@@ -4,7 +4,7 @@ use axum::Router;
 use axum::extract::{DefaultBodyLimit, Path, State};
 use axum::http::StatusCode;
 use axum::routing::{get, put};
-use z4_host::{Answer, Bytes, Error, Kind, Request, RequestId, Shard};
+use z4_embed::{Answer, Bytes, Error, Kind, Request, RequestId, Shard};
 
 /// The longest body of a request, bytes.
 const BODY_BYTES_MAX: usize = 256;

@@ -12,7 +12,7 @@ use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, BufWriter, Read, Write as _};
 use std::path::{Path, PathBuf};
 
-use z4_host::{At, Bytes, Files, Index, Outcome, Time};
+use z4_embed::{At, Bytes, Files, Index, Outcome, Time};
 
 /// The only account that may go below zero. All money comes from here.
 const BANK: &str = "bank";

@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde_json::{Value, json};
-use z4_host::{Bytes, Error, Index, Kind, RequestId, TypedShard};
+use z4_embed::{Bytes, Error, Index, Kind, RequestId, TypedShard};
 
 use crate::machine::{Claim, Locks};
 

@@ -5,7 +5,7 @@
 //! So the row of a lock is never deleted.
 
 use serde::{Deserialize, Serialize};
-use z4_host::{Context, Fault, Table, Time, Typed};
+use z4_embed::{Context, Fault, Table, Time, Typed};
 
 /// The table of locks. All of its state is in rows.
 pub(crate) struct Locks;
@@ -74,7 +74,7 @@ impl Row {
 
 #[cfg(test)]
 mod tests {
-    use z4_host::{At, MemoryStore, Millis};
+    use z4_embed::{At, MemoryStore, Millis};
 
     use super::*;
 

@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result};
 use clap::Parser;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
-use z4_host::{Config, Host, Json, Machines, Placement};
+use z4_embed::{Config, Host, Json, Machines, Placement};
 
 /// Optimistic locks with fencing tokens, kept on three hosts.
 #[derive(Parser)]

@@ -63,6 +63,7 @@ pub(super) async fn run(plan: &Plan, store: &mut Store) -> Result<Vec<Sample>> {
     let (keys, value) = (plan.keys.unwrap_or(KEYS_DEFAULT), plan.value());
     let time = Duration::from_secs(plan.seconds.unwrap_or(SECONDS_DEFAULT));
     fill(store, keys, &value).await?;
+    tokio::time::sleep(crate::target::LOG_FILE_TIME).await;
     let mut samples = Vec::new();
     for (name, work, callers, any_host) in [
         ("get x64", Work::Get, 64, false),

@@ -11,7 +11,7 @@ use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use z4_host::{
+use z4_embed::{
     Apply, At, Bytes, Config, Fault, Handle, Host, Machines, Outcome, Placement, Read, Shard, Store, Time,
 };
 
@@ -161,8 +161,8 @@ async fn read_here(host: Handle, name: String) -> Result<u64> {
     let shard = host.shard(&name).await?;
     let newest = shard.query("").await?.index;
     loop {
-        match host.query_stale(shard.id(), "", newest).await {
-            Err(error) if error.kind() == z4_host::Kind::Unavailable => sleep(LOOK_AGAIN).await,
+        match z4_host::Handle::from(host.clone()).query_stale(shard.id(), "", newest).await {
+            Err(error) if error.kind() == z4_embed::Kind::Unavailable => sleep(LOOK_AGAIN).await,
             answer => return Ok(number(&answer?.bytes)),
         }
     }
@@ -176,7 +176,7 @@ async fn call(shard: Shard, load: Load, batch: usize, until: Instant) -> Result<
         let answers = match load {
             Load::Propose => match shard.propose_batch(items).await {
                 // A long run can fill the shard's room for remembered answers. The wait counts against the rate.
-                Err(error) if error.kind() == z4_host::Kind::Overloaded => {
+                Err(error) if error.kind() == z4_embed::Kind::Overloaded => {
                     sleep(LOOK_AGAIN).await;
                     continue;
                 }

@@ -117,7 +117,7 @@ pub(crate) const KEYS: &[Key] = &[
     },
     Key {
         name: "service_advertise_addr",
-        help: "host:port at which other hosts reach the gRPC port of this one. If not set: the host of \
+        help: "host:port at which the gRPC port of this host is reached. If not set: the host of \
                peer_advertise_addr with the service port",
         value_name: "ADDR",
         ..required(Kind::Address)
@@ -166,7 +166,7 @@ pub(crate) const KEYS: &[Key] = &[
     },
     Key {
         name: "task_shards",
-        default: || Some(model().task_shards.to_string()),
+        default: || Some(z4_types::limits::TASK_SHARDS_DEFAULT.to_string()),
         help: "Number of shards (parts) into which a new cluster divides its tasks, 1 to 1024. Has no effect on an existing cluster",
         value_name: "COUNT",
         ..required(Kind::Count { least: 1, most: 1_024 })

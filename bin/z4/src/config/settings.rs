@@ -4,9 +4,10 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 use z4_grpc::HostNames;
-use z4_host::{Config, FOR_CLIENTS, Machines};
+use z4_host::{Config, FOR_CLIENTS};
 use z4_kv::Retention;
 use z4_multiraft::LogMode;
+use z4_service::{with_keys, with_tasks};
 use z4_types::HostId;
 
 use super::error::Error;
@@ -85,11 +86,8 @@ impl Settings {
         }
         host.data_dir = PathBuf::from(read.text("db_data_dir")?);
         host.peer_dir = PathBuf::from(read.text("peer_data_dir")?);
-        host.task_shards = u32::try_from(read.number("task_shards")?).unwrap_or(u32::MAX);
+        host = with_keys(with_tasks(host, u32::try_from(read.number("task_shards")?).unwrap_or(u32::MAX)));
         host.replication = u32::try_from(read.number("replication")?).unwrap_or(u32::MAX);
-        host.machines = Machines::new()
-            .with_inline(z4_etcd::STORE, |_| z4_kv::Machine::new())
-            .with_first_shard(z4_etcd::STORE);
         host.log_mode = match read.text("log_mode")? {
             mode if mode == log_mode_name(LogMode::Inline) => LogMode::Inline,
             _ => LogMode::Thread,

@@ -11,13 +11,15 @@ use anyhow::{Context as _, Result, anyhow};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
-use z4_grpc::Port;
+
 use z4_host::{Host, Network};
 use z4_multiraft::Fault;
 use z4_mysql::Users;
 use z4_net::Listener;
+use z4_service::Service;
 use z4_types::Kind;
 
+use super::doors::{self, Doors};
 use crate::config::Settings;
 
 /// Exit code when the host stopped because of an error.
@@ -76,12 +78,9 @@ async fn live(mut settings: Settings, print_ports: bool) -> Result<ExitCode> {
     let mut signals = Signals::new()?;
 
     let (stop, stopping) = watch::channel(false);
-    let mut port = Port::new(host.handle().clone(), stopping.clone());
+    let calls = Service::start(host.handle().clone(), stopping.clone());
+    let Doors { mut port, sql, more } = doors::open(&calls, settings.sql, settings.retention);
     port.answer_to(settings.host_names());
-    z4_api::open(&mut port);
-    let store = z4_etcd::open(&mut port);
-    tokio::spawn(store.clone().retain(settings.retention));
-    let sql = z4_mysql::open(&mut port, settings.sql);
     match mysql {
         Ok(listener) => drop(tokio::spawn(sql.clone().serve(listener, users))),
         Err(error) => {
@@ -90,15 +89,8 @@ async fn live(mut settings: Settings, print_ports: bool) -> Result<ExitCode> {
             host.handle().add_warning(warning);
         }
     }
-    let measured = sql.clone();
-    let more: z4_http::MoreMetrics = Arc::new(move || {
-        let (store, sql) = (store.clone(), measured.metrics());
-        Box::pin(async move { [store.metrics().await, sql].concat() })
-    });
-    port.add_routes(z4_http::metrics_route(host.handle().clone(), Arc::clone(&more)));
     let api = tokio::spawn(port.serve(service));
-    let http =
-        tokio::spawn(z4_http::serve(host.handle().clone(), more, settings.host_names(), metrics, stopping));
+    let http = tokio::spawn(z4_http::serve(calls, more, settings.host_names(), metrics, stopping));
     let identity = host.handle().identity();
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),

@@ -298,12 +298,8 @@ async fn open(client: &Client, pull: &Pull, timeout: Duration, known: bool) -> R
 }
 
 fn over() -> Error {
-    z4_proto::status::Failure::new(
-        Kind::Unavailable,
-        z4_proto::reason::DRAINING,
-        "the server has ended the stream",
-    )
-    .into()
+    z4_types::Failure::new(Kind::Unavailable, z4_proto::reason::DRAINING, "the server has ended the stream")
+        .into()
 }
 
 /// Returns what has to be sent on another connection: the acknowledgements that were not answered, and requests to

@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn a_delete_that_was_done_succeeds_although_its_answer_is_lost() {
-        let failed = |kind| Err(z4_proto::status::Failure::new(kind, "ANY", "any").into());
+        let failed = |kind| Err(z4_types::Failure::new(kind, "ANY", "any").into());
         assert!(matches!(deleted("a", failed(Kind::AlreadyExists)), Ok(None)));
         assert!(deleted("a", failed(Kind::OutcomeUnknown)).is_err());
         assert!(matches!(deleted("a", Ok(TxnResponse::default())), Err(Failure::NotFound(_))));

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use tonic::Status;
-use z4_proto::status::Failure;
+use z4_proto::status::FailureExt as _;
+use z4_types::Failure;
 
 use super::*;
 use crate::fake::{Fake, Push, dead_address};

@@ -36,7 +36,7 @@ pub(super) fn refusal(task: &v1::NewTask) -> Option<Error> {
     };
     let what = format_args!("the task has {bytes} bytes, more than the {BATCH_BYTES_MAX} of a whole batch");
     let what = format!("{what}: store it elsewhere and send a reference");
-    Some(z4_proto::status::Failure::invalid(field, reason, what).into())
+    Some(z4_types::Failure::invalid(field, reason, what).into())
 }
 
 #[cfg(test)]

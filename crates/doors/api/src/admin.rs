@@ -1,99 +1,100 @@
-//! The service `z4.v1.Admin`: the hosts of the cluster, the state of its shards, and what this host knows about
-//! itself. Each method has a file of its own; this one only calls them.
-//!
-//! # Not here
-//! - Adding and removing hosts: the host behind this door does it, or asks the leader of the registry.
+//! The service `z4.v1.Admin`: the hosts of the cluster, the state of its shards, and what this host knows about itself.
 
 mod diagnostic;
 mod info;
 mod members;
-mod shards;
-mod transfer;
-mod verify;
 
-use tonic::{Request, Response, Status, async_trait};
+use std::time::Duration;
+
+use tonic::{Request, Response, Status};
 use z4_grpc::Door;
 use z4_proto::v1;
 use z4_proto::v1::admin_server::Admin;
+use z4_proto::v1::shard_verdict::Result as Verdict;
+use z4_service::{Agreement, Call, ReplicaDigest, ShardVerdict};
+use z4_types::{Failure, HostId, ShardId, reason};
 
+use crate::cluster::pb_shard;
 use crate::convert::timestamp;
 
-pub(crate) struct AdminService {
-    door: Door,
-}
+pub(crate) struct AdminService(pub(crate) Door);
 
-impl AdminService {
-    pub(crate) fn new(door: Door) -> Self {
-        Self { door }
+z4_grpc::methods! {
+    impl Admin for AdminService, in v1 {
+        info(InfoRequest) -> InfoResponse = info::info;
+        ping(PingRequest) -> PingResponse = ping;
+        add_peer(AddPeerRequest) -> AddPeerResponse = members::add;
+        remove_peer(RemovePeerRequest) -> RemovePeerResponse = members::remove;
+        drain_host(DrainHostRequest) -> DrainHostResponse => members::drain;
+        undrain_host(UndrainHostRequest) -> UndrainHostResponse = members::undrain;
+        list_shards(ListShardsRequest) -> ListShardsResponse = list_shards;
+        transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse => transfer;
+        verify_shards(VerifyShardsRequest) -> VerifyShardsResponse = verify;
+    }
+
+    async fn diagnostic(&self, request: Request<v1::DiagnosticRequest>) -> Result<Response<v1::DiagnosticResponse>, Status> {
+        let unary = self.0.begin(&request, Duration::ZERO);
+        unary.end(diagnostic::diagnostic(&self.0, unary.call()).await)
     }
 }
 
-#[async_trait]
-impl Admin for AdminService {
-    async fn info(&self, request: Request<v1::InfoRequest>) -> Result<Response<v1::InfoResponse>, Status> {
-        self.door.unary(request, info::info).await
-    }
+async fn ping(call: Call<'_>, _: v1::PingRequest) -> Result<v1::PingResponse, Failure> {
+    let handle = call.cluster().inspect()?;
+    let (server_id, time) = (handle.identity().host.to_string(), Some(timestamp(handle.wall())));
+    Ok(v1::PingResponse { server_id, time, warnings: handle.warnings() })
+}
 
-    async fn ping(&self, _: Request<v1::PingRequest>) -> Result<Response<v1::PingResponse>, Status> {
-        let handle = self.door.handle();
-        let server_id = handle.identity().host.to_string();
-        let (time, warnings) = (Some(timestamp(self.door.wall())), handle.warnings());
-        Ok(Response::new(v1::PingResponse { server_id, time, warnings }))
-    }
+async fn list_shards(call: Call<'_>, _: v1::ListShardsRequest) -> Result<v1::ListShardsResponse, Failure> {
+    let overview = call.cluster().inspect()?.overview();
+    Ok(v1::ListShardsResponse {
+        shards: overview.registry.shards.iter().map(|shard| pb_shard(&overview, shard)).collect(),
+    })
+}
 
-    async fn diagnostic(
-        &self,
-        request: Request<v1::DiagnosticRequest>,
-    ) -> Result<Response<v1::DiagnosticResponse>, Status> {
-        self.door.unary(request, diagnostic::diagnostic).await
+async fn transfer(
+    call: Call<'_>,
+    request: v1::TransferLeaderRequest,
+) -> Result<v1::TransferLeaderResponse, Failure> {
+    if request.host.is_empty() {
+        return Err(Failure::invalid(
+            "host",
+            reason::FIELD_MISSING,
+            "is empty; give the name of the host that should lead",
+        ));
     }
+    call.cluster().transfer_leader(ShardId(request.shard), HostId(request.host)).await?;
+    Ok(v1::TransferLeaderResponse::default())
+}
 
-    async fn add_peer(
-        &self,
-        request: Request<v1::AddPeerRequest>,
-    ) -> Result<Response<v1::AddPeerResponse>, Status> {
-        self.door.unary(request, members::add).await
-    }
-
-    async fn remove_peer(
-        &self,
-        request: Request<v1::RemovePeerRequest>,
-    ) -> Result<Response<v1::RemovePeerResponse>, Status> {
-        self.door.unary(request, members::remove).await
-    }
-
-    async fn drain_host(
-        &self,
-        request: Request<v1::DrainHostRequest>,
-    ) -> Result<Response<v1::DrainHostResponse>, Status> {
-        self.door.unary(request, members::drain).await
-    }
-
-    async fn undrain_host(
-        &self,
-        request: Request<v1::UndrainHostRequest>,
-    ) -> Result<Response<v1::UndrainHostResponse>, Status> {
-        self.door.unary(request, members::undrain).await
-    }
-
-    async fn list_shards(
-        &self,
-        request: Request<v1::ListShardsRequest>,
-    ) -> Result<Response<v1::ListShardsResponse>, Status> {
-        self.door.unary(request, shards::list).await
-    }
-
-    async fn transfer_leader(
-        &self,
-        request: Request<v1::TransferLeaderRequest>,
-    ) -> Result<Response<v1::TransferLeaderResponse>, Status> {
-        self.door.unary(request, transfer::transfer).await
-    }
-
-    async fn verify_shards(
-        &self,
-        request: Request<v1::VerifyShardsRequest>,
-    ) -> Result<Response<v1::VerifyShardsResponse>, Status> {
-        self.door.unary(request, verify::verify).await
-    }
+async fn verify(
+    call: Call<'_>,
+    request: v1::VerifyShardsRequest,
+) -> Result<v1::VerifyShardsResponse, Failure> {
+    let replica = |ReplicaDigest { replica, host, state }| match state {
+        Ok((applied, digest)) => v1::ReplicaDigest {
+            replica,
+            host: host.0,
+            applied: applied.0,
+            digest: format!("{digest:016x}"),
+            ..Default::default()
+        },
+        Err(error) => v1::ReplicaDigest { replica, host: host.0, error, ..Default::default() },
+    };
+    let verdict = |ShardVerdict { shard, agreement, index, replicas }| {
+        let result = match agreement {
+            Agreement::Match => Verdict::Match,
+            Agreement::Mismatch => Verdict::Mismatch,
+            Agreement::Unknown => Verdict::Unknown,
+        };
+        v1::ShardVerdict {
+            shard: shard.0,
+            result: result.into(),
+            index: index.0,
+            replicas: replicas.into_iter().map(replica).collect(),
+        }
+    };
+    let shards: Vec<_> = request.shards.into_iter().map(ShardId).collect();
+    Ok(v1::VerifyShardsResponse {
+        shards: call.cluster().verify(&shards).await?.into_iter().map(verdict).collect(),
+    })
 }

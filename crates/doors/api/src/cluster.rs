@@ -1,105 +1,166 @@
-//! The service `z4.v1.Cluster`: operators change shards, replicas and the tags of hosts, and follow the changes.
-//!
-//! No call is forwarded, because the host itself asks the leader of the registry. No call waits for data to move either:
-//! that can take hours, so clients ask for the progress.
-//!
-//! # Not here
-//! - Checking whether a change is allowed: the registry does that.
+//! The service `z4.v1.Cluster`: operators change shards, replicas and the tags of hosts, and follow the changes. A change of
+//! a shard or a replica is answered with the shard.
 
 mod changes;
-mod hosts;
 mod messages;
-mod replicas;
-mod shards;
+
+use std::time::Duration;
 
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, async_trait};
+use tonic::{Request, Response, Status};
 use z4_grpc::Door;
-use z4_proto::v1;
 use z4_proto::v1::cluster_server::Cluster;
+use z4_proto::v1::{self, ShardPlacement};
+use z4_registry::Command;
+use z4_service::Call;
+use z4_types::{Failure, ShardId, reason};
 
+use crate::convert::duration;
+use messages::{host_id, placement};
 pub(crate) use messages::{pb_role, pb_shard};
 
-type Reply<T> = Result<Response<T>, Status>;
-
-pub(crate) struct ClusterService {
-    door: Door,
-    watches: changes::Watches,
-}
+pub(crate) struct ClusterService(Door, changes::Watches);
 
 impl ClusterService {
     pub(crate) fn new(door: Door) -> Self {
-        Self { door, watches: changes::Watches::new() }
+        Self(door, changes::Watches::new())
     }
 }
 
-#[async_trait]
-impl Cluster for ClusterService {
+z4_grpc::methods! {
+    impl Cluster for ClusterService, in v1 {
+        create_shard(CreateShardRequest) -> ShardPlacement = create;
+        get_shard(GetShardRequest) -> ShardPlacement = get;
+        update_shard(UpdateShardRequest) -> ShardPlacement = update;
+        split_shard(SplitShardRequest) -> ShardPlacement = split;
+        delete_shard(DeleteShardRequest) -> DeleteShardResponse = delete;
+        set_replication(SetReplicationRequest) -> SetReplicationResponse = set_replication;
+        move_replica(MoveReplicaRequest) -> ShardPlacement = move_replica;
+        create_replica(CreateReplicaRequest) -> ShardPlacement = create_replica;
+        delete_replica(ReplicaRequest) -> ShardPlacement = delete_replica;
+        promote_replica(ReplicaRequest) -> ShardPlacement = promote_replica;
+        demote_replica(ReplicaRequest) -> ShardPlacement = demote_replica;
+        tag_host(TagHostRequest) -> TagHostResponse = tag_host;
+        set_grace(SetGraceRequest) -> SetGraceResponse = set_grace;
+        list_changes(ListChangesRequest) -> ClusterChanges = changes::list;
+    }
+
     type WatchChangesStream = ReceiverStream<Result<v1::ClusterChanges, Status>>;
-
-    async fn create_shard(&self, request: Request<v1::CreateShardRequest>) -> Reply<v1::ShardPlacement> {
-        self.door.unary(request, shards::create).await
-    }
-
-    async fn get_shard(&self, request: Request<v1::GetShardRequest>) -> Reply<v1::ShardPlacement> {
-        self.door.unary(request, shards::get).await
-    }
-
-    async fn update_shard(&self, request: Request<v1::UpdateShardRequest>) -> Reply<v1::ShardPlacement> {
-        self.door.unary(request, shards::update).await
-    }
-
-    async fn set_replication(
-        &self,
-        request: Request<v1::SetReplicationRequest>,
-    ) -> Reply<v1::SetReplicationResponse> {
-        self.door.unary(request, shards::set_replication).await
-    }
-
-    async fn split_shard(&self, request: Request<v1::SplitShardRequest>) -> Reply<v1::ShardPlacement> {
-        self.door.unary(request, shards::split).await
-    }
-
-    async fn delete_shard(&self, request: Request<v1::DeleteShardRequest>) -> Reply<v1::DeleteShardResponse> {
-        self.door.unary(request, shards::delete).await
-    }
-
-    async fn move_replica(&self, request: Request<v1::MoveReplicaRequest>) -> Reply<v1::ShardPlacement> {
-        self.door.unary(request, replicas::move_to).await
-    }
-
-    async fn create_replica(&self, request: Request<v1::CreateReplicaRequest>) -> Reply<v1::ShardPlacement> {
-        self.door.unary(request, replicas::create).await
-    }
-
-    async fn delete_replica(&self, request: Request<v1::ReplicaRequest>) -> Reply<v1::ShardPlacement> {
-        self.door.unary(request, replicas::delete).await
-    }
-
-    async fn promote_replica(&self, request: Request<v1::ReplicaRequest>) -> Reply<v1::ShardPlacement> {
-        self.door.unary(request, replicas::promote).await
-    }
-
-    async fn demote_replica(&self, request: Request<v1::ReplicaRequest>) -> Reply<v1::ShardPlacement> {
-        self.door.unary(request, replicas::demote).await
-    }
-
-    async fn tag_host(&self, request: Request<v1::TagHostRequest>) -> Reply<v1::TagHostResponse> {
-        self.door.unary(request, hosts::tag).await
-    }
-
-    async fn set_grace(&self, request: Request<v1::SetGraceRequest>) -> Reply<v1::SetGraceResponse> {
-        self.door.unary(request, hosts::set_grace).await
-    }
-
-    async fn list_changes(&self, request: Request<v1::ListChangesRequest>) -> Reply<v1::ClusterChanges> {
-        self.door.unary(request, changes::list).await
-    }
 
     async fn watch_changes(
         &self,
         request: Request<v1::WatchChangesRequest>,
-    ) -> Reply<Self::WatchChangesStream> {
-        self.door.unary(request, |call, request| self.watches.open(call, request)).await
+    ) -> Result<Response<Self::WatchChangesStream>, Status> {
+        let unary = self.0.begin(&request, Duration::ZERO);
+        unary.end(self.1.open(unary.call(), request.into_inner()).await)
     }
+}
+
+async fn create(call: Call<'_>, request: v1::CreateShardRequest) -> Result<ShardPlacement, Failure> {
+    show(
+        call,
+        call.cluster().create_shard(&request.kind, &request.name, placement(request.placement)?).await?,
+    )
+}
+
+async fn get(call: Call<'_>, request: v1::GetShardRequest) -> Result<ShardPlacement, Failure> {
+    show(call, call.cluster().find_shard(&request.shard, request.newest).await?)
+}
+
+async fn update(call: Call<'_>, request: v1::UpdateShardRequest) -> Result<ShardPlacement, Failure> {
+    change(call, &request.shard, |shard| {
+        Ok(Command::UpdateShard { shard, placement: placement(request.placement)? })
+    })
+    .await
+}
+
+async fn split(call: Call<'_>, request: v1::SplitShardRequest) -> Result<ShardPlacement, Failure> {
+    let shard = call.cluster().shard_to_change(&request.shard).await?;
+    show(call, call.cluster().split_shard(shard, &request.name).await?)
+}
+
+async fn delete(call: Call<'_>, request: v1::DeleteShardRequest) -> Result<v1::DeleteShardResponse, Failure> {
+    let shard = call.cluster().shard_to_change(&request.shard).await?;
+    call.cluster().operate(Command::DeleteShard { shard }).await?;
+    Ok(v1::DeleteShardResponse {})
+}
+
+async fn set_replication(
+    call: Call<'_>,
+    request: v1::SetReplicationRequest,
+) -> Result<v1::SetReplicationResponse, Failure> {
+    call.cluster().operate(Command::SetReplication { replication: request.voters }).await?;
+    Ok(v1::SetReplicationResponse {})
+}
+
+async fn move_replica(call: Call<'_>, request: v1::MoveReplicaRequest) -> Result<ShardPlacement, Failure> {
+    let v1::MoveReplicaRequest { shard, from, to } = request;
+    change(call, &shard, |shard| {
+        Ok(Command::MoveReplica { shard, from: host_id(from, "from")?, to: host_id(to, "to")? })
+    })
+    .await
+}
+
+async fn create_replica(
+    call: Call<'_>,
+    request: v1::CreateReplicaRequest,
+) -> Result<ShardPlacement, Failure> {
+    let v1::CreateReplicaRequest { shard, host, learner } = request;
+    change(call, &shard, |shard| Ok(Command::CreateReplica { shard, host: host_id(host, "host")?, learner }))
+        .await
+}
+
+async fn delete_replica(
+    call: Call<'_>,
+    v1::ReplicaRequest { shard, host }: v1::ReplicaRequest,
+) -> Result<ShardPlacement, Failure> {
+    change(call, &shard, |shard| Ok(Command::DeleteReplica { shard, host: host_id(host, "host")? })).await
+}
+
+async fn promote_replica(
+    call: Call<'_>,
+    v1::ReplicaRequest { shard, host }: v1::ReplicaRequest,
+) -> Result<ShardPlacement, Failure> {
+    change(call, &shard, |shard| Ok(Command::PromoteReplica { shard, host: host_id(host, "host")? })).await
+}
+
+async fn demote_replica(
+    call: Call<'_>,
+    v1::ReplicaRequest { shard, host }: v1::ReplicaRequest,
+) -> Result<ShardPlacement, Failure> {
+    change(call, &shard, |shard| Ok(Command::DemoteReplica { shard, host: host_id(host, "host")? })).await
+}
+
+async fn tag_host(call: Call<'_>, request: v1::TagHostRequest) -> Result<v1::TagHostResponse, Failure> {
+    let host = host_id(request.host, "host")?;
+    call.cluster()
+        .operate(Command::TagHost { host: host.clone(), set: request.set, remove: request.remove })
+        .await?;
+    let tags =
+        call.service().handle().registry().host(&host).map(|host| host.tags.clone()).unwrap_or_default();
+    Ok(v1::TagHostResponse { tags })
+}
+
+async fn set_grace(call: Call<'_>, request: v1::SetGraceRequest) -> Result<v1::SetGraceResponse, Failure> {
+    let missing = || Failure::invalid("grace", reason::FIELD_MISSING, "is not set; give a duration");
+    let grace_ms = duration(request.grace.ok_or_else(missing)?, "grace")?.0;
+    call.cluster().operate(Command::SetGrace { grace_ms }).await?;
+    Ok(v1::SetGraceResponse {})
+}
+
+/// Makes a change to the shard that has this name or number.
+async fn change(
+    call: Call<'_>,
+    shard: &str,
+    command: impl FnOnce(ShardId) -> Result<Command, Failure>,
+) -> Result<ShardPlacement, Failure> {
+    let shard = call.cluster().shard_to_change(shard).await?;
+    call.cluster().operate(command(shard)?).await?;
+    show(call, shard)
+}
+
+/// Returns what this host knows about a shard.
+fn show(call: Call<'_>, id: ShardId) -> Result<ShardPlacement, Failure> {
+    let overview = call.service().handle().overview();
+    Ok(pb_shard(&overview, overview.registry.shard(id).ok_or(z4_host::Error::NoSuchShard(id))?))
 }

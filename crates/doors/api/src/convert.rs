@@ -1,5 +1,5 @@
 //! Converts requests into the commands of `z4-tasks`, with all checks that do not need the cluster, and converts answers
-//! back. So a request is checked exactly once, on its way in.
+//! back.
 //!
 //! Every error names the field as it is called in the request (`tasks[3].priority`). The items of a batch are converted
 //! one by one, so a wrong one fails alone.
@@ -16,28 +16,25 @@ mod updates;
 pub(crate) use events::{event_filter, events_start, pb_event, resume_token};
 pub(crate) use groups::{group_name, pb_group, set_group};
 pub(crate) use queues::{
-    etag, etag_text, field_path, patch, pb_effective, pb_policy, pb_settings, policy, purge_states, set_queue,
+    etag, field_path, patch, pb_effective, pb_policy, pb_settings, policy, purge_states, set_queue,
 };
-pub(crate) use schedules::{
-    pb_schedule_status, pb_slot_record, schedule_name, schedule_out_of_limits, schedule_patch,
-};
-pub(crate) use updates::{Change, change, targets};
+pub(crate) use schedules::{pb_schedule_status, pb_slot_record, schedule_name, schedule_patch};
+pub(crate) use updates::{change, targets};
+pub(crate) use z4_service::etag_text;
 
 pub(crate) use z4_proto::convert::{
     consumer_name, duration, lease_wish, millis, pb_duration, queue_name, request_id, task_id, timestamp,
 };
 
-use z4_proto::Duration as PbDuration;
 use z4_proto::convert::task_bytes;
 use z4_tasks::Invalid;
 use z4_tasks::command::{Due, Key, NewTask, OnConflict, OnFailure, Retry, Settlement, Verdict};
 use z4_types::limits::{
     AFTER_TASKS_MAX, BATCH_BYTES_MAX, BATCH_TASKS_MAX, PROGRESS_BYTES_MAX, REASON_BYTES_MAX,
 };
-use z4_types::{Duration, Priority, QueueName, RequestId, TaskId, Token};
 
-use z4_proto::status::Failure;
-use z4_proto::{reason, v1};
+use z4_proto::{Duration as PbDuration, reason, v1};
+use z4_types::{Duration, Failure, Priority, QueueName, RequestId, TaskId, Token};
 
 /// A request to create several tasks, after conversion from its protobuf message. Each task is either valid or has
 /// an error.
@@ -329,31 +326,15 @@ fn cut(mut text: String, limit: usize) -> String {
     text
 }
 
-/// Converts a settlement to a message of the API.
-pub(crate) fn pb_settlement(settlement: Settlement) -> v1::Settlement {
-    use v1::settlement::Verdict as Pb;
+/// Returns how many items a page has. If the caller asks for more than the limit, it gets the limit, as AIP-158
+/// recommends.
+pub(crate) fn page_size(asked: u32) -> u32 {
+    if asked == 0 { 100 } else { asked.min(z4_types::limits::LIST_PAGE_MAX) }
+}
 
-    let extend = |ttl: Duration, progress| {
-        let lease_duration = (ttl.0 > 0).then(|| pb_duration(ttl));
-        Pb::Extend(v1::Extend { lease_duration, progress })
-    };
-    let verdict = match settlement.verdict {
-        Verdict::Ack => Pb::Ack(v1::Ack::default()),
-        Verdict::AckWith { result } => Pb::Ack(v1::Ack { result }),
-        Verdict::Nack { delay, slow_group, reason } => Pb::Nack(v1::Nack {
-            delay: delay.map(pb_duration),
-            slow_group: slow_group.map(pb_duration),
-            reason,
-            dead: false,
-        }),
-        Verdict::NackDead { reason } => Pb::Nack(v1::Nack { reason, dead: true, ..Default::default() }),
-        Verdict::Release { delay } => Pb::Release(v1::Release { delay: Some(pb_duration(delay)) }),
-        // Only leaders use these two, so they never go through the API.
-        Verdict::Unsent | Verdict::Lost => Pb::Release(v1::Release::default()),
-        Verdict::Extend { ttl } => extend(ttl, String::new()),
-        Verdict::ExtendWith { ttl, progress } => extend(ttl, progress),
-    };
-    v1::Settlement { id: settlement.id.to_string(), token: settlement.token.0, verdict: Some(verdict) }
+/// Converts how long a call wants to wait. If the field is not set, it does not wait.
+pub(crate) fn wait(span: Option<PbDuration>) -> Result<std::time::Duration, Failure> {
+    Ok(std::time::Duration::from_millis(span.map_or(Ok(Duration(0)), |span| duration(span, "wait"))?.0))
 }
 
 #[cfg(test)]

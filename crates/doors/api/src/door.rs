@@ -1,7 +1,7 @@
 //! Adds the services of the task API to a port.
 
-use tonic::Status;
 use z4_grpc::{DoorConfig, Port, REQUEST_BYTES_MAX};
+use z4_proto::status::FailureExt as _;
 use z4_proto::v1::admin_server::AdminServer;
 use z4_proto::v1::cluster_server::ClusterServer;
 use z4_proto::v1::events_server::EventsServer;
@@ -15,11 +15,9 @@ use crate::cluster::ClusterService;
 use crate::events::EventsService;
 use crate::queues::QueuesService;
 use crate::schedules::SchedulesService;
-use crate::status;
+
 use crate::tasks::TasksService;
 
-/// The name under which the registry stores the address of this API on each host.
-pub(crate) const NAME: &str = "api";
 /// Calls that create tasks. They are refused first if memory is short.
 const CREATES: [&str; 3] = ["/z4.v1.Tasks/CreateTask", "/z4.v1.Tasks/BatchCreateTasks", "/z4.v1.Tasks/Push"];
 /// The largest size of a request that only asks for information, in bytes. Such requests are short.
@@ -34,18 +32,16 @@ const SCHEDULE_BYTES_MAX: usize = 3 << 19;
 /// Adds the gRPC services of the task API to `port`.
 pub fn open(port: &mut Port) {
     let door = port.open(DoorConfig {
-        name: NAME,
         descriptors: FILE_DESCRIPTOR_SET,
         creates: &CREATES,
         waits: &[],
-        failure: status::failure,
-        status: Status::from,
+        status: |failure| failure.to_status(),
     });
-    let tasks = TasksServer::new(TasksService::new(door.clone()))
+    let tasks = TasksServer::new(TasksService(door.clone()))
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     port.add(tasks);
-    let queues = QueuesServer::new(QueuesService::new(door.clone()))
+    let queues = QueuesServer::new(QueuesService(door.clone()))
         .max_decoding_message_size(QUEUE_SETTINGS_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     port.add(queues);
@@ -53,12 +49,12 @@ pub fn open(port: &mut Port) {
         .max_decoding_message_size(QUESTION_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     port.add(events);
-    let schedules = SchedulesServer::new(SchedulesService::new(door.clone()))
+    let schedules = SchedulesServer::new(SchedulesService(door.clone()))
         .max_decoding_message_size(SCHEDULE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     port.add(schedules);
     port.add(
         ClusterServer::new(ClusterService::new(door.clone())).max_decoding_message_size(QUESTION_BYTES_MAX),
     );
-    port.add(AdminServer::new(AdminService::new(door)).max_decoding_message_size(QUESTION_BYTES_MAX));
+    port.add(AdminServer::new(AdminService(door)).max_decoding_message_size(QUESTION_BYTES_MAX));
 }

@@ -1,43 +1,89 @@
-//! The service `z4.v1.Events`. Each method has a file of its own; this one only calls them.
+//! The service `z4.v1.Events`.
 
-mod list;
 mod watch;
 
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, async_trait};
-use z4_grpc::{Door, is_forwarded};
+use tonic::{Request, Response, Status};
+use z4_grpc::Door;
+use z4_proto::status::FailureExt as _;
 use z4_proto::v1;
-use z4_proto::v1::events_server::Events;
+use z4_proto::v1::events_server::Events as EventsApi;
+use z4_service::{Call, EVENTS_WAIT_MAX};
+use z4_task_shard::EventsRequest;
+use z4_tasks::{EventPage, Events, Position, ResumeToken};
+use z4_types::{Failure, Kind, QueueName, reason};
 
-pub(crate) struct EventsService {
-    door: Door,
-    /// Limits how many watch streams can be open.
-    places: Arc<Semaphore>,
-}
+use crate::convert::{event_filter, events_start, page_size, pb_event, queue_name, resume_token, wait};
+
+/// The second field limits how many watch streams can be open.
+pub(crate) struct EventsService(Door, Arc<Semaphore>);
 
 impl EventsService {
     pub(crate) fn new(door: Door) -> Self {
-        Self { door, places: Arc::new(Semaphore::new(watch::WATCHES_MAX)) }
+        Self(door, Arc::new(Semaphore::new(watch::WATCHES_MAX)))
     }
 }
 
-#[async_trait]
-impl Events for EventsService {
+z4_grpc::methods! {
+    impl EventsApi for EventsService, in v1 {
+        list_events(ListEventsRequest) -> ListEventsResponse => list, waits EVENTS_WAIT_MAX;
+    }
+
     type WatchStream = ReceiverStream<Result<v1::WatchResponse, Status>>;
 
-    async fn list_events(
-        &self,
-        request: Request<v1::ListEventsRequest>,
-    ) -> Result<Response<v1::ListEventsResponse>, Status> {
-        self.door.long_poll(request, list::WAIT_MAX, list::once).await
-    }
-
     async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let forwarded = is_forwarded(request.metadata());
-        let watching = watch::watch(&self.door, &self.places, request.into_inner(), forwarded);
-        watching.map(Response::new).map_err(Status::from)
+        let watching = watch::watch(self.0.session(&request), &self.1, request.into_inner());
+        watching.map(Response::new).map_err(|failure| failure.to_status())
     }
+}
+
+async fn list(call: Call<'_>, request: v1::ListEventsRequest) -> Result<v1::ListEventsResponse, Failure> {
+    let (queue, wait) = (queue_name(&request.queue, "queue")?, wait(request.wait)?);
+    let asked = EventsRequest {
+        start: events_start(&queue, &request.resume_token, request.from)?,
+        filter: event_filter(&request.types, &request.task_id)?,
+        limit: page_size(request.page_size) as usize,
+        queue: queue.clone(),
+    };
+    let EventPage { events, next, more } = page(&queue, call.queues().events(asked, wait).await?)?;
+    let events = events.into_iter().map(|event| pb_event(&queue, next, event)).collect();
+    Ok(v1::ListEventsResponse { events, resume_token: token(&queue, next), more, ..Default::default() })
+}
+
+fn token(queue: &QueueName, position: Position) -> String {
+    resume_token(&ResumeToken { queue: queue.clone(), position })
+}
+
+/// Converts the events that were found into a page for the client, or returns the error if there is none.
+fn page(queue: &QueueName, found: Events) -> Result<EventPage, Failure> {
+    Err(match found {
+        Events::Page(page) => return Ok(page),
+        Events::NoQueue => {
+            let what =
+                format!("queue {queue} does not exist: no task was ever created in it, or it was deleted");
+            Failure::new(Kind::NotFound, reason::QUEUE_NOT_FOUND, what)
+        }
+        Events::Off => {
+            let what = format!(
+                "queue {queue} does not keep events; turn them on with `z4t queue set {queue} --events-kept N`"
+            );
+            Failure::new(Kind::Conflict, reason::EVENTS_OFF, what)
+        }
+        Events::Compacted { oldest } => {
+            let what = format!(
+                "the next events after this resume token are no longer kept: there were too many, or events were turned off, or \
+                 queue {queue} was deleted. The oldest event is {}; continue from {}",
+                oldest.sequence(),
+                token(queue, oldest)
+            );
+            Failure::new(Kind::Conflict, reason::EVENTS_COMPACTED, what)
+        }
+        Events::Ahead => {
+            let what = "is newer than the last event, so it belongs to another queue or to deleted data; start without it";
+            Failure::invalid("resume_token", reason::RESUME_TOKEN_INVALID, what)
+        }
+    })
 }

@@ -8,8 +8,8 @@
 //! # Not here
 //! - Which obstacles there are, and in which order they are reported: `z4-tasks`.
 
-use z4_host::{Explained, Held, Waiters};
 use z4_proto::v1::{self, Explanation, Obstacle};
+use z4_task_shard::{Explained, Held, Waiters};
 use z4_tasks::{AHEAD_MAX, HeldGroups, Hold, Paused, Why};
 use z4_types::Millis;
 

@@ -6,8 +6,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use z4_grpc::Port;
 use z4_host::{Config, Handle};
+use z4_service::{API, Service};
 
-use crate::door::{NAME, open};
+use crate::door::open;
 
 /// How often we check whether the host is stopping.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -46,7 +47,7 @@ impl Listener {
             Some((machine, _)) if local.ip().is_unspecified() => format!("{machine}:{}", local.port()),
             _ => local.to_string(),
         };
-        let address = config.doors.entry(NAME.to_owned()).or_insert(reached_at).clone();
+        let address = config.doors.entry(API.to_owned()).or_insert(reached_at).clone();
         Ok(Self { socket, address })
     }
 
@@ -56,10 +57,10 @@ impl Listener {
         &self.address
     }
 
-    /// Answers calls until the host stops.
-    pub async fn serve(self, handle: Handle) {
-        let (stop, stopping) = watch::channel(false);
-        let mut port = Port::new(handle.clone(), stopping);
+    /// Starts the service of the host, and answers calls until the host stops.
+    pub async fn serve(self, handle: impl Into<Handle>) {
+        let (handle, (stop, stopping)): (Handle, _) = (handle.into(), watch::channel(false));
+        let mut port = Port::new(Service::start(handle.clone(), stopping));
         open(&mut port);
         let stop_with_host = async {
             while !handle.is_stopping() {

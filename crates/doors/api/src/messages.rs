@@ -3,8 +3,8 @@
 use std::fmt::Write as _;
 
 use bytes::Bytes;
-use z4_host::{Delivery, QueueCounts, QueueSetup};
 use z4_proto::v1;
+use z4_task_shard::{Delivery, QueueCounts, QueueSetup};
 use z4_tasks::command::OnFailure;
 use z4_tasks::{QueueStats, TaskInfo};
 use z4_types::{Millis, ShardId, TaskId, TaskState};

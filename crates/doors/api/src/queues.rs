@@ -1,180 +1,159 @@
-//! The service `z4.v1.Queues`. Each method has a file of its own; this one calls them, and has what several of
-//! them need.
+//! The service `z4.v1.Queues`.
 //!
 //! # Not here
 //! - `ListQueues` and `GetQueue`: they belong to `z4.v1.Tasks`.
 
-mod create;
-mod delete;
-mod explain;
-mod get;
 mod groups;
-mod list;
-mod pause;
-mod policies;
-mod purge;
-mod stats;
-mod update;
 
-use tonic::{Request, Response, Status, async_trait};
-use z4_grpc::{Call, Door};
-use z4_proto::reason;
-use z4_proto::status::Failure;
+use z4_grpc::Door;
 use z4_proto::v1;
 use z4_proto::v1::queues_server::Queues;
-use z4_tasks::command::SetQueue;
-use z4_tasks::outcome::Refusal;
-use z4_types::{Kind, QueueName};
+use z4_service::{Call, Purged, QueueStatus};
+use z4_tasks::command::{Pause, SetMode, SetQueue};
+use z4_types::{Failure, ShardId, reason};
 
-use crate::moves::{follow, read_back};
-use crate::{messages, status};
+use crate::convert::{etag, page_size, patch, pb_policy, policy, purge_states, queue_name, set_queue};
+use crate::{explain, messages};
 
-pub(crate) struct QueuesService {
-    door: Door,
-}
+pub(crate) struct QueuesService(pub(crate) Door);
 
-impl QueuesService {
-    pub(crate) fn new(door: Door) -> Self {
-        Self { door }
+z4_grpc::methods! {
+    impl Queues for QueuesService, in v1 {
+        create_queue(CreateQueueRequest) -> CreateQueueResponse => create;
+        update_queue(UpdateQueueRequest) -> UpdateQueueResponse => update;
+        delete_queue(DeleteQueueRequest) -> DeleteQueueResponse => delete;
+        get_queue_settings(GetQueueSettingsRequest) -> GetQueueSettingsResponse => get;
+        pause_queue(PauseQueueRequest) -> PauseQueueResponse => pause;
+        resume_queue(ResumeQueueRequest) -> ResumeQueueResponse => resume;
+        purge_queue(PurgeQueueRequest) -> PurgeQueueResponse => purge;
+        get_queue_stats(GetQueueStatsRequest) -> GetQueueStatsResponse => stats;
+        list_queue_stats(ListQueueStatsRequest) -> ListQueueStatsResponse = list;
+        explain_queue(ExplainQueueRequest) -> ExplainQueueResponse => explain;
+        set_policy(SetPolicyRequest) -> SetPolicyResponse = set_policy;
+        delete_policy(DeletePolicyRequest) -> DeletePolicyResponse = delete_policy;
+        list_policies(ListPoliciesRequest) -> ListPoliciesResponse = list_policies;
+        set_group(SetGroupRequest) -> SetGroupResponse => groups::set;
+        get_group(GetGroupRequest) -> GetGroupResponse => groups::get;
+        list_groups(ListGroupsRequest) -> ListGroupsResponse => groups::list;
     }
 }
 
-#[async_trait]
-impl Queues for QueuesService {
-    async fn create_queue(
-        &self,
-        request: Request<v1::CreateQueueRequest>,
-    ) -> Result<Response<v1::CreateQueueResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, create::create)).await
-    }
-
-    async fn update_queue(
-        &self,
-        request: Request<v1::UpdateQueueRequest>,
-    ) -> Result<Response<v1::UpdateQueueResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, update::update)).await
-    }
-
-    async fn delete_queue(
-        &self,
-        request: Request<v1::DeleteQueueRequest>,
-    ) -> Result<Response<v1::DeleteQueueResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, delete::delete)).await
-    }
-
-    async fn get_queue_settings(
-        &self,
-        request: Request<v1::GetQueueSettingsRequest>,
-    ) -> Result<Response<v1::GetQueueSettingsResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, get::get)).await
-    }
-
-    async fn pause_queue(
-        &self,
-        request: Request<v1::PauseQueueRequest>,
-    ) -> Result<Response<v1::PauseQueueResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, pause::pause)).await
-    }
-
-    async fn resume_queue(
-        &self,
-        request: Request<v1::ResumeQueueRequest>,
-    ) -> Result<Response<v1::ResumeQueueResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, pause::resume)).await
-    }
-
-    async fn purge_queue(
-        &self,
-        request: Request<v1::PurgeQueueRequest>,
-    ) -> Result<Response<v1::PurgeQueueResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, purge::purge)).await
-    }
-
-    async fn get_queue_stats(
-        &self,
-        request: Request<v1::GetQueueStatsRequest>,
-    ) -> Result<Response<v1::GetQueueStatsResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, stats::stats)).await
-    }
-
-    async fn list_queue_stats(
-        &self,
-        request: Request<v1::ListQueueStatsRequest>,
-    ) -> Result<Response<v1::ListQueueStatsResponse>, Status> {
-        self.door.unary(request, list::list).await
-    }
-
-    async fn set_policy(
-        &self,
-        request: Request<v1::SetPolicyRequest>,
-    ) -> Result<Response<v1::SetPolicyResponse>, Status> {
-        self.door.unary(request, policies::set).await
-    }
-
-    async fn delete_policy(
-        &self,
-        request: Request<v1::DeletePolicyRequest>,
-    ) -> Result<Response<v1::DeletePolicyResponse>, Status> {
-        self.door.unary(request, policies::delete).await
-    }
-
-    async fn list_policies(
-        &self,
-        request: Request<v1::ListPoliciesRequest>,
-    ) -> Result<Response<v1::ListPoliciesResponse>, Status> {
-        self.door.unary(request, policies::list).await
-    }
-
-    async fn explain_queue(
-        &self,
-        request: Request<v1::ExplainQueueRequest>,
-    ) -> Result<Response<v1::ExplainQueueResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, explain::explain)).await
-    }
-
-    async fn set_group(
-        &self,
-        request: Request<v1::SetGroupRequest>,
-    ) -> Result<Response<v1::SetGroupResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, groups::set)).await
-    }
-
-    async fn get_group(
-        &self,
-        request: Request<v1::GetGroupRequest>,
-    ) -> Result<Response<v1::GetGroupResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, groups::get)).await
-    }
-
-    async fn list_groups(
-        &self,
-        request: Request<v1::ListGroupsRequest>,
-    ) -> Result<Response<v1::ListGroupsResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, groups::list)).await
-    }
+async fn create(call: Call<'_>, request: v1::CreateQueueRequest) -> Result<v1::CreateQueueResponse, Failure> {
+    let command = set_queue(
+        queue_name(&request.queue, "queue")?,
+        SetMode::Create,
+        None,
+        patch(request.settings, None)?,
+    )?;
+    Ok(v1::CreateQueueResponse { config: set(call, command).await?, ..Default::default() })
 }
 
-/// Converts the answer to a command. If the shard has refused the command, the call fails.
-fn accepted<T>(answer: Result<T, Refusal>) -> Result<T, Failure> {
-    answer.map_err(|why| status::refusal(&why))
+async fn update(call: Call<'_>, request: v1::UpdateQueueRequest) -> Result<v1::UpdateQueueResponse, Failure> {
+    let queue = queue_name(&request.queue, "queue")?;
+    let mode = if request.allow_missing { SetMode::Upsert } else { SetMode::Update };
+    let patch = patch(request.settings, request.update_mask.as_ref())?;
+    let command = set_queue(queue, mode, etag(&request.etag)?, patch)?;
+    Ok(v1::UpdateQueueResponse { config: set(call, command).await?, ..Default::default() })
 }
 
-/// Creates or changes a queue on this host, and returns its new settings.
-async fn set(call: Call<'_>, set: SetQueue) -> Result<v1::QueueConfig, Failure> {
-    let request = v1::GetQueueSettingsRequest { queue: set.queue.to_string() };
-    accepted(call.write(call.handle().set_queue(set)).await?)?;
-    // The change is done. So if the read fails, we must not say that nothing was done.
-    read_back(call, request, get::get).await.map(|found| found.config.unwrap_or_default()).map_err(
-        |failure| {
-            let what =
-                format!("the queue was changed, but its new settings cannot be read: {}", failure.message);
-            Failure::new(Kind::OutcomeUnknown, reason::OUTCOME_UNKNOWN, what)
-        },
-    )
+async fn set(call: Call<'_>, command: SetQueue) -> Result<Option<v1::QueueConfig>, Failure> {
+    let queue = command.queue.clone();
+    Ok(Some(messages::queue_config(queue.as_str(), &call.queues().set(command).await?)))
 }
 
-/// Returns the settings of a queue. This host must lead its shard.
-async fn config(call: Call<'_>, queue: QueueName) -> Result<v1::QueueConfig, Failure> {
-    let (_, setup) = call.read(call.handle().queue_setup(queue.clone())).await?;
-    Ok(messages::queue_config(queue.as_str(), &setup))
+async fn delete(call: Call<'_>, request: v1::DeleteQueueRequest) -> Result<v1::DeleteQueueResponse, Failure> {
+    call.queues().delete(&queue_name(&request.queue, "queue")?, etag(&request.etag)?).await?;
+    Ok(v1::DeleteQueueResponse::default())
+}
+
+async fn get(
+    call: Call<'_>,
+    request: v1::GetQueueSettingsRequest,
+) -> Result<v1::GetQueueSettingsResponse, Failure> {
+    let setup = call.queues().setup(&queue_name(&request.queue, "queue")?).await?;
+    Ok(v1::GetQueueSettingsResponse {
+        config: Some(messages::queue_config(&request.queue, &setup)),
+        ..Default::default()
+    })
+}
+
+async fn pause(call: Call<'_>, request: v1::PauseQueueRequest) -> Result<v1::PauseQueueResponse, Failure> {
+    let v1::PauseQueueRequest { queue, note, author } = request;
+    call.queues().pause(Pause { queue: queue_name(&queue, "queue")?, paused: true, note, author }).await?;
+    Ok(v1::PauseQueueResponse::default())
+}
+
+async fn resume(call: Call<'_>, request: v1::ResumeQueueRequest) -> Result<v1::ResumeQueueResponse, Failure> {
+    let queue = queue_name(&request.queue, "queue")?;
+    call.queues().pause(Pause { queue, paused: false, note: String::new(), author: String::new() }).await?;
+    Ok(v1::ResumeQueueResponse::default())
+}
+
+async fn purge(call: Call<'_>, request: v1::PurgeQueueRequest) -> Result<v1::PurgeQueueResponse, Failure> {
+    let (queue, states) = (queue_name(&request.queue, "queue")?, purge_states(&request.states)?);
+    let Purged { purged, next_page_token } = call.queues().purge(queue, states, &request.page_token).await?;
+    Ok(v1::PurgeQueueResponse { purged, next_page_token, ..Default::default() })
+}
+
+async fn stats(
+    call: Call<'_>,
+    request: v1::GetQueueStatsRequest,
+) -> Result<v1::GetQueueStatsResponse, Failure> {
+    let counts = call.queues().counts(&queue_name(&request.queue, "queue")?).await?;
+    Ok(v1::GetQueueStatsResponse { stats: Some(messages::queue_stats(&counts)), ..Default::default() })
+}
+
+async fn list(
+    call: Call<'_>,
+    request: v1::ListQueueStatsRequest,
+) -> Result<v1::ListQueueStatsResponse, Failure> {
+    let shards: Vec<_> = request.shards.into_iter().map(ShardId).collect();
+    let page =
+        call.queues().statuses(&shards, &request.page_token, page_size(request.page_size) as usize).await?;
+    let queues = page.queues.iter().map(|(queue, shard, QueueStatus { counts, setup })| v1::QueueStatus {
+        queue: queue.to_string(),
+        shard: shard.0,
+        stats: Some(messages::queue_stats(counts)),
+        pause: messages::pause(setup),
+    });
+    Ok(v1::ListQueueStatsResponse {
+        queues: queues.collect(),
+        next_page_token: page.next_page_token,
+        shards_without_leader: page.without_leader.iter().map(|shard| shard.0).collect(),
+        ..Default::default()
+    })
+}
+
+async fn explain(
+    call: Call<'_>,
+    request: v1::ExplainQueueRequest,
+) -> Result<v1::ExplainQueueResponse, Failure> {
+    Ok(explain::queue(&request.queue, call.queues().explain(&queue_name(&request.queue, "queue")?).await?))
+}
+
+async fn set_policy(call: Call<'_>, request: v1::SetPolicyRequest) -> Result<v1::SetPolicyResponse, Failure> {
+    let (pattern, settings) = policy(request.policy)?;
+    call.queues().set_policy(&pattern, Some(&settings)).await?;
+    Ok(v1::SetPolicyResponse { policy: Some(pb_policy(pattern, &settings)) })
+}
+
+async fn delete_policy(
+    call: Call<'_>,
+    request: v1::DeletePolicyRequest,
+) -> Result<v1::DeletePolicyResponse, Failure> {
+    if request.pattern.is_empty() {
+        let what = "is empty; give the pattern of a policy, as `z4t policy list` shows it";
+        return Err(Failure::invalid("pattern", reason::FIELD_MISSING, what));
+    }
+    call.queues().set_policy(&request.pattern, None).await?;
+    Ok(v1::DeletePolicyResponse {})
+}
+
+async fn list_policies(
+    call: Call<'_>,
+    _: v1::ListPoliciesRequest,
+) -> Result<v1::ListPoliciesResponse, Failure> {
+    let (version, policies) = call.queues().policies()?;
+    let policies = policies.into_iter().map(|(pattern, settings)| pb_policy(pattern, &settings)).collect();
+    Ok(v1::ListPoliciesResponse { policies, version })
 }

@@ -1,149 +1,181 @@
-//! The service `z4.v1.Schedules`. Each method has a file of its own; this one calls them, and has what several of
-//! them need.
-//!
-//! # Not here
-//! - Cron expressions, time zones and slots: the host that leads the schedule's shard computes them.
+//! The service `z4.v1.Schedules`.
 
-mod create;
-mod delete;
-mod get;
-mod history;
-mod list;
-mod pause;
-mod run;
-mod slots;
-mod update;
-
-use tonic::{Request, Response, Status, async_trait};
-use z4_grpc::{Call, Door};
-use z4_host::{ScheduleChange, next_slots};
-use z4_proto::reason;
-use z4_proto::status::Failure;
+use z4_grpc::Door;
 use z4_proto::v1;
 use z4_proto::v1::schedules_server::Schedules;
+use z4_service::{Call, bad_token};
+use z4_task_shard::{ScheduleChange, SchedulePause, next_slots};
 use z4_tasks::ScheduleInfo;
-use z4_tasks::outcome::Refusal;
-use z4_types::{Kind, Millis, QueueName};
+use z4_tasks::command::SetMode;
+use z4_tasks::outcome::ScheduleRun;
+use z4_types::limits::SCHEDULE_HISTORY_MAX;
+use z4_types::{Failure, Millis, QueueName, hex, reason, unhex};
 
-use crate::convert::pb_schedule_status;
-use crate::moves::{follow, read_back};
-use crate::status;
+use crate::convert::{
+    etag, etag_text, page_size, pb_schedule_status, pb_slot_record, queue_name, request_id, schedule_name,
+    schedule_patch, timestamp,
+};
 
 /// How many of the next times are shown with a schedule. This is also the default for calls that list them.
 const SLOTS_SHOWN: usize = 5;
 
-pub(crate) struct SchedulesService {
-    door: Door,
-}
+/// An answer contains at most this many slots, which are times at which the schedule fires.
+const SLOTS_MAX: usize = 100;
 
-impl SchedulesService {
-    pub(crate) fn new(door: Door) -> Self {
-        Self { door }
+pub(crate) struct SchedulesService(pub(crate) Door);
+
+z4_grpc::methods! {
+    impl Schedules for SchedulesService, in v1 {
+        create_schedule(CreateScheduleRequest) -> CreateScheduleResponse => create;
+        update_schedule(UpdateScheduleRequest) -> UpdateScheduleResponse => update;
+        get_schedule(GetScheduleRequest) -> GetScheduleResponse => get;
+        list_schedules(ListSchedulesRequest) -> ListSchedulesResponse => list;
+        pause_schedule(PauseScheduleRequest) -> PauseScheduleResponse => pause;
+        resume_schedule(ResumeScheduleRequest) -> ResumeScheduleResponse => resume;
+        run_schedule(RunScheduleRequest) -> RunScheduleResponse => run;
+        delete_schedule(DeleteScheduleRequest) -> DeleteScheduleResponse => delete;
+        list_slots(ListSlotsRequest) -> ListSlotsResponse => slots;
+        list_schedule_history(ListScheduleHistoryRequest) -> ListScheduleHistoryResponse => history;
     }
 }
 
-#[async_trait]
-impl Schedules for SchedulesService {
-    async fn create_schedule(
-        &self,
-        request: Request<v1::CreateScheduleRequest>,
-    ) -> Result<Response<v1::CreateScheduleResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, create::create)).await
+async fn create(
+    call: Call<'_>,
+    request: v1::CreateScheduleRequest,
+) -> Result<v1::CreateScheduleResponse, Failure> {
+    let (queue, name) = names(&request.queue, request.name)?;
+    let patch = schedule_patch(request.schedule, None, &queue)?;
+    if patch.cron.is_none() {
+        let what = "is empty; say when the schedule fires, for example `0 9 * * MON-FRI` or `@every 90s`";
+        return Err(Failure::invalid("schedule.cron", reason::FIELD_MISSING, what));
     }
-
-    async fn update_schedule(
-        &self,
-        request: Request<v1::UpdateScheduleRequest>,
-    ) -> Result<Response<v1::UpdateScheduleResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, update::update)).await
-    }
-
-    async fn get_schedule(
-        &self,
-        request: Request<v1::GetScheduleRequest>,
-    ) -> Result<Response<v1::GetScheduleResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, get::get)).await
-    }
-
-    async fn list_schedules(
-        &self,
-        request: Request<v1::ListSchedulesRequest>,
-    ) -> Result<Response<v1::ListSchedulesResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, list::list)).await
-    }
-
-    async fn pause_schedule(
-        &self,
-        request: Request<v1::PauseScheduleRequest>,
-    ) -> Result<Response<v1::PauseScheduleResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, pause::pause)).await
-    }
-
-    async fn resume_schedule(
-        &self,
-        request: Request<v1::ResumeScheduleRequest>,
-    ) -> Result<Response<v1::ResumeScheduleResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, pause::resume)).await
-    }
-
-    async fn run_schedule(
-        &self,
-        request: Request<v1::RunScheduleRequest>,
-    ) -> Result<Response<v1::RunScheduleResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, run::run)).await
-    }
-
-    async fn delete_schedule(
-        &self,
-        request: Request<v1::DeleteScheduleRequest>,
-    ) -> Result<Response<v1::DeleteScheduleResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, delete::delete)).await
-    }
-
-    async fn list_slots(
-        &self,
-        request: Request<v1::ListSlotsRequest>,
-    ) -> Result<Response<v1::ListSlotsResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, slots::list)).await
-    }
-
-    async fn list_schedule_history(
-        &self,
-        request: Request<v1::ListScheduleHistoryRequest>,
-    ) -> Result<Response<v1::ListScheduleHistoryResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, history::list)).await
-    }
+    let (now, info) = call
+        .schedules()
+        .set(ScheduleChange { queue, name, mode: SetMode::Create, etag: None, patch })
+        .await?;
+    Ok(v1::CreateScheduleResponse { schedule: Some(shown(&info, now)), ..Default::default() })
 }
 
-/// Converts the answer to a command. If the shard has refused the command, the call fails.
-fn accepted<T>(answer: Result<T, Refusal>) -> Result<T, Failure> {
-    answer.map_err(|why| status::refusal(&why))
+async fn update(
+    call: Call<'_>,
+    request: v1::UpdateScheduleRequest,
+) -> Result<v1::UpdateScheduleResponse, Failure> {
+    let (queue, name) = names(&request.queue, request.name)?;
+    let mode = if request.allow_missing { SetMode::Upsert } else { SetMode::Update };
+    let patch = schedule_patch(request.schedule, request.update_mask.as_ref(), &queue)?;
+    let (now, info) =
+        call.schedules().set(ScheduleChange { queue, name, mode, etag: etag(&request.etag)?, patch }).await?;
+    Ok(v1::UpdateScheduleResponse { schedule: Some(shown(&info, now)), ..Default::default() })
 }
 
-/// Creates or changes a schedule on this host, and returns its new state.
-async fn set(call: Call<'_>, change: ScheduleChange) -> Result<v1::ScheduleStatus, Failure> {
-    let request = v1::GetScheduleRequest { queue: change.queue.to_string(), name: change.name.clone() };
-    accepted(call.write(call.handle().set_schedule(change)).await?)?;
-    // The change is done. So if the read fails, we must not say that nothing was done.
-    read_back(call, request, get::get).await.map(|found| found.schedule.unwrap_or_default()).map_err(
-        |failure| {
-            let what =
-                format!("the schedule was changed, but its new state cannot be read: {}", failure.message);
-            Failure::new(Kind::OutcomeUnknown, reason::OUTCOME_UNKNOWN, what)
-        },
-    )
+async fn get(call: Call<'_>, request: v1::GetScheduleRequest) -> Result<v1::GetScheduleResponse, Failure> {
+    let (queue, name) = names(&request.queue, request.name)?;
+    let (now, info) = call.schedules().get(&queue, &name).await?;
+    Ok(v1::GetScheduleResponse { schedule: Some(shown(&info, now)), ..Default::default() })
 }
 
-/// Returns a schedule. This host must lead its shard.
-async fn read(call: Call<'_>, queue: QueueName, name: String) -> Result<v1::ScheduleStatus, Failure> {
-    let (now, info) = call.read(call.handle().schedule(queue, name)).await?;
-    Ok(shown(&info, now))
+async fn list(
+    call: Call<'_>,
+    request: v1::ListSchedulesRequest,
+) -> Result<v1::ListSchedulesResponse, Failure> {
+    let queue = queue_name(&request.queue, "queue")?;
+    let after =
+        unhex(&request.page_token).and_then(|bytes| String::from_utf8(bytes).ok()).ok_or_else(bad_token)?;
+    let after = Some(after).filter(|name| !name.is_empty());
+    let (now, page) = call.schedules().list(&queue, after, page_size(request.page_size) as usize).await?;
+    // A page can be short because its payloads are large. So only an empty one is certainly the last.
+    let next_page_token = page.last().map(|info| hex(info.name.as_bytes())).unwrap_or_default();
+    let schedules = page.iter().map(|info| shown(info, now)).collect();
+    Ok(v1::ListSchedulesResponse { schedules, next_page_token, ..Default::default() })
+}
+
+async fn pause(
+    call: Call<'_>,
+    request: v1::PauseScheduleRequest,
+) -> Result<v1::PauseScheduleResponse, Failure> {
+    let ((queue, name), etag) = (names(&request.queue, request.name)?, etag(&request.etag)?);
+    let pause = SchedulePause { queue, name, etag, paused: true, note: request.note, author: request.author };
+    Ok(v1::PauseScheduleResponse {
+        etag: etag_text(call.schedules().pause(pause).await?),
+        ..Default::default()
+    })
+}
+
+async fn resume(
+    call: Call<'_>,
+    request: v1::ResumeScheduleRequest,
+) -> Result<v1::ResumeScheduleResponse, Failure> {
+    let ((queue, name), etag) = (names(&request.queue, request.name)?, etag(&request.etag)?);
+    let resume =
+        SchedulePause { queue, name, etag, paused: false, note: String::new(), author: String::new() };
+    Ok(v1::ResumeScheduleResponse {
+        etag: etag_text(call.schedules().pause(resume).await?),
+        ..Default::default()
+    })
+}
+
+async fn run(call: Call<'_>, request: v1::RunScheduleRequest) -> Result<v1::RunScheduleResponse, Failure> {
+    let (queue, name) = names(&request.queue, request.name)?;
+    let id = request_id(&request.request_id, &queue, "request_id")?;
+    Ok(match call.schedules().run(&queue, name, id).await? {
+        ScheduleRun::Created(id) => v1::RunScheduleResponse { task_id: id.to_string(), ..Default::default() },
+        ScheduleRun::Buffered { open } => {
+            v1::RunScheduleResponse { open_task_id: open.to_string(), ..Default::default() }
+        }
+    })
+}
+
+async fn delete(
+    call: Call<'_>,
+    request: v1::DeleteScheduleRequest,
+) -> Result<v1::DeleteScheduleResponse, Failure> {
+    let (queue, name) = names(&request.queue, request.name)?;
+    call.schedules().delete(&queue, name, etag(&request.etag)?).await?;
+    Ok(v1::DeleteScheduleResponse::default())
+}
+
+/// Lists the next slots of a schedule, or of an expression that somebody wants to try.
+async fn slots(call: Call<'_>, request: v1::ListSlotsRequest) -> Result<v1::ListSlotsResponse, Failure> {
+    let count = if request.count == 0 { SLOTS_SHOWN } else { SLOTS_MAX.min(request.count as usize) };
+    let slots = if !request.queue.is_empty() {
+        let (queue, name) = names(&request.queue, request.name)?;
+        let (now, info) = call.schedules().get(&queue, &name).await?;
+        coming(&info, now, count)?
+    } else if request.cron.is_empty() {
+        let what = "is empty; give a cron expression, or the queue and name of a schedule";
+        return Err(Failure::invalid("cron", reason::FIELD_MISSING, what));
+    } else {
+        let zone = if request.time_zone.is_empty() { "UTC" } else { &request.time_zone };
+        call.schedules().preview(&request.cron, zone, count)?
+    };
+    Ok(v1::ListSlotsResponse { slots: slots.into_iter().map(timestamp).collect(), ..Default::default() })
+}
+
+async fn history(
+    call: Call<'_>,
+    request: v1::ListScheduleHistoryRequest,
+) -> Result<v1::ListScheduleHistoryResponse, Failure> {
+    let (queue, name) = names(&request.queue, request.name)?;
+    let limit = if request.limit == 0 { SCHEDULE_HISTORY_MAX as usize } else { request.limit as usize };
+    let slots = call.schedules().history(&queue, name, limit).await?.iter().map(pb_slot_record).collect();
+    Ok(v1::ListScheduleHistoryResponse { slots, ..Default::default() })
+}
+
+fn names(queue: &str, name: String) -> Result<(QueueName, String), Failure> {
+    Ok((queue_name(queue, "queue")?, schedule_name(name)?))
+}
+
+/// Returns the next times of a schedule, or none if it has ended.
+fn coming(info: &ScheduleInfo, now: Millis, count: usize) -> Result<Vec<Millis>, Failure> {
+    if info.paused.is_none() && info.next.is_none() {
+        Ok(Vec::new())
+    } else {
+        Ok(next_slots(info, now, count)?)
+    }
 }
 
 /// Converts a schedule to its message in the API. If this version of z4 cannot read the cron expression, the next
 /// times are missing; the schedule is paused when it should run next.
 fn shown(info: &ScheduleInfo, now: Millis) -> v1::ScheduleStatus {
-    let ended = info.paused.is_none() && info.next.is_none();
-    let slots = if ended { Vec::new() } else { next_slots(info, now, SLOTS_SHOWN).unwrap_or_default() };
-    pb_schedule_status(info, &slots)
+    pb_schedule_status(info, &coming(info, now, SLOTS_SHOWN).unwrap_or_default())
 }

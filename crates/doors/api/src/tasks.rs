@@ -1,169 +1,149 @@
-//! The service `z4.v1.Tasks`. Each method has a file of its own; this one only calls them.
+//! The service `z4.v1.Tasks`, and its methods that read or lease.
 
-mod blocked;
-mod cancel;
+mod changes;
 mod create;
-mod explain;
-mod get;
-mod lease;
-mod list;
 mod names;
 mod pull;
 mod push;
-mod queues;
-mod redrive;
-mod run;
-mod selection;
-mod settle;
-mod split;
-mod stale;
-mod update;
 
-pub(crate) use list::{bad_token, hex, page_size, unhex};
-pub(crate) use queues::after;
-pub(crate) use settle::give_back;
-
-use std::sync::Arc;
-
-use tokio::time::Instant;
-use tonic::{Request, Response, Status, Streaming, async_trait};
-use z4_grpc::{Door, Link, Messages, is_forwarded};
+use tonic::{Request, Response, Status, Streaming};
+use z4_grpc::{Door, Link, Messages};
+use z4_proto::status::FailureExt as _;
 use z4_proto::v1;
 use z4_proto::v1::tasks_server::Tasks;
+use z4_service::{Call, LEASE_WAIT_MAX, Lease, Listing, Staleness, TaskFound, Timing};
+use z4_tasks::ListFilter;
+use z4_tasks::command::Which;
+use z4_types::{Failure, ShardId, reason};
 
-use crate::consumers::Consumers;
-use crate::moves::follow;
+use crate::convert::{consumer_name, lease_wish, millis, page_size, queue_name, timestamp, wait};
+use crate::{explain, messages};
 
-pub(crate) struct TasksService {
-    door: Door,
-    consumers: Arc<Consumers>,
-}
+pub(crate) struct TasksService(pub(crate) Door);
 
-impl TasksService {
-    pub(crate) fn new(door: Door) -> Self {
-        let consumers = Arc::new(Consumers::new(&door));
-        Self { door, consumers }
+z4_grpc::methods! {
+    impl Tasks for TasksService, in v1 {
+        create_task(CreateTaskRequest) -> CreateTaskResponse => create::one;
+        batch_create_tasks(BatchCreateTasksRequest) -> BatchCreateTasksResponse => create::batch;
+        lease_tasks(LeaseTasksRequest) -> LeaseTasksResponse => lease, waits LEASE_WAIT_MAX;
+        settle(SettleRequest) -> SettleResponse => changes::settle;
+        get_task(GetTaskRequest) -> GetTaskResponse => get;
+        list_tasks(ListTasksRequest) -> ListTasksResponse => list;
+        cancel_tasks(CancelTasksRequest) -> CancelTasksResponse => changes::cancel;
+        update_task(UpdateTaskRequest) -> UpdateTaskResponse => changes::update_one;
+        update_tasks(UpdateTasksRequest) -> UpdateTasksResponse => changes::update_many;
+        run_tasks(RunTasksRequest) -> RunTasksResponse => changes::run;
+        redrive_tasks(RedriveTasksRequest) -> RedriveTasksResponse => changes::redrive;
+        explain_task(ExplainTaskRequest) -> ExplainTaskResponse => explain;
+        list_queues(ListQueuesRequest) -> ListQueuesResponse = list_queues;
+        get_queue(GetQueueRequest) -> GetQueueResponse => get_queue;
     }
-}
 
-#[async_trait]
-impl Tasks for TasksService {
     type PushStream = push::Replies;
     type PullStream = pull::Replies;
 
-    async fn create_task(
-        &self,
-        request: Request<v1::CreateTaskRequest>,
-    ) -> Result<Response<v1::CreateTaskResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, create::one)).await
+    async fn push(&self, request: Request<Streaming<v1::PushRequest>>) -> Result<Response<push::Replies>, Status> {
+        let batches = Messages::of(&request).map_err(|failure| failure.to_status())?;
+        Ok(Response::new(push::push(self.0.session(&request), request.extensions().get::<Link>().cloned(), batches)))
     }
 
-    async fn batch_create_tasks(
-        &self,
-        request: Request<v1::BatchCreateTasksRequest>,
-    ) -> Result<Response<v1::BatchCreateTasksResponse>, Status> {
-        self.door.unary(request, create::batch).await
+    async fn pull(&self, request: Request<Streaming<v1::PullRequest>>) -> Result<Response<pull::Replies>, Status> {
+        let requests = Messages::of(&request).map_err(|failure| failure.to_status())?;
+        Ok(Response::new(pull::pull(self.0.session(&request), requests)))
     }
+}
 
-    async fn push(
-        &self,
-        request: Request<Streaming<v1::PushRequest>>,
-    ) -> Result<Response<Self::PushStream>, Status> {
-        let link = request.extensions().get::<Link>().cloned();
-        Ok(Response::new(push::push(&self.door, link, Messages::of(&request)?)))
-    }
+async fn lease(call: Call<'_>, request: v1::LeaseTasksRequest) -> Result<v1::LeaseTasksResponse, Failure> {
+    let (queue, wait) = (queue_name(&request.queue, "queue")?, wait(request.wait)?);
+    consumer_name(&request.consumer, "consumer")?;
+    let duration = lease_wish(request.lease_duration, "lease_duration")?;
+    let lease = Lease {
+        queue,
+        consumer: request.consumer,
+        duration,
+        tasks: request.max_tasks,
+        bytes: request.max_bytes,
+        wait,
+    };
+    let tasks = call.tasks().lease(lease).await?.into_iter().map(messages::leased_task).collect();
+    Ok(v1::LeaseTasksResponse { tasks, ..Default::default() })
+}
 
-    async fn pull(
-        &self,
-        request: Request<Streaming<v1::PullRequest>>,
-    ) -> Result<Response<Self::PullStream>, Status> {
-        let forwarded = is_forwarded(request.metadata());
-        Ok(Response::new(pull::pull(&self.door, &self.consumers, Messages::of(&request)?, forwarded)))
-    }
+async fn get(call: Call<'_>, request: v1::GetTaskRequest) -> Result<v1::GetTaskResponse, Failure> {
+    let TaskFound { task, result, now, staleness } =
+        match names::one(&request.id, &request.queue, &request.key)? {
+            which if !request.stale => call.tasks().get(which).await?,
+            Which::Id(id) => call.tasks().get_stale(id).await?,
+            Which::Key { .. } => {
+                let what = "a stale read needs the id of the task; give the id, or leave out `stale`";
+                return Err(Failure::invalid("stale", reason::FIELD_INVALID, what));
+            }
+        };
+    let task = Some(v1::Task { result: result.unwrap_or_default(), ..messages::task(task, now) });
+    Ok(v1::GetTaskResponse { task, freshness: staleness.map(freshness), ..Default::default() })
+}
 
-    async fn lease_tasks(
-        &self,
-        request: Request<v1::LeaseTasksRequest>,
-    ) -> Result<Response<v1::LeaseTasksResponse>, Status> {
-        let began = Instant::now();
-        let lease = |call, request| lease::lease(call, &self.consumers, request, began);
-        self.door.long_poll(request, lease::WAIT_MAX, |call, request| follow(call, request, lease)).await
-    }
+async fn list(call: Call<'_>, request: v1::ListTasksRequest) -> Result<v1::ListTasksResponse, Failure> {
+    let queue = queue_name(&request.queue, "queue")?;
+    let from = request.from.map(|time| millis(time, "from")).transpose()?;
+    let to = request.to.map(|time| millis(time, "to")).transpose()?;
+    let state = v1::TaskState::try_from(request.state).map_err(|_| {
+        let what = format_args!("{} is not a TaskState; use a number from 0 to 8", request.state);
+        Failure::invalid("state", reason::FIELD_INVALID, what)
+    })?;
+    let timing = match state {
+        v1::TaskState::Due => Timing::Due,
+        v1::TaskState::Scheduled => Timing::Scheduled,
+        _ => Timing::Any,
+    };
+    let bounds = ListFilter { states: state.stored(), from, to, ..ListFilter::OPEN };
+    let listing =
+        Listing { queue, bounds, timing, filter: request.filter, limit: page_size(request.page_size) };
+    let page = match request.stale {
+        true => call.tasks().list_stale(listing, &request.page_token).await?,
+        false => call.tasks().list(listing, &request.page_token).await?,
+    };
+    Ok(v1::ListTasksResponse {
+        tasks: page.tasks.into_iter().map(|task| messages::task(task, page.now)).collect(),
+        next_page_token: page.next_page_token,
+        freshness: page.staleness.map(freshness),
+        ..Default::default()
+    })
+}
 
-    async fn settle(
-        &self,
-        request: Request<v1::SettleRequest>,
-    ) -> Result<Response<v1::SettleResponse>, Status> {
-        self.door.unary(request, settle::settle).await
-    }
+fn freshness(Staleness { host, applied, time }: Staleness) -> v1::Freshness {
+    v1::Freshness { host: host.0, applied: applied.0, time: time.map(timestamp) }
+}
 
-    async fn get_task(
-        &self,
-        request: Request<v1::GetTaskRequest>,
-    ) -> Result<Response<v1::GetTaskResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, get::get)).await
-    }
+async fn explain(
+    call: Call<'_>,
+    request: v1::ExplainTaskRequest,
+) -> Result<v1::ExplainTaskResponse, Failure> {
+    let (now, explained) =
+        call.tasks().explain(names::one(&request.id, &request.queue, &request.key)?).await?;
+    Ok(v1::ExplainTaskResponse { explanation: Some(explain::task(explained, now)), ..Default::default() })
+}
 
-    async fn list_tasks(
-        &self,
-        request: Request<v1::ListTasksRequest>,
-    ) -> Result<Response<v1::ListTasksResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, list::list)).await
-    }
+async fn list_queues(
+    call: Call<'_>,
+    request: v1::ListQueuesRequest,
+) -> Result<v1::ListQueuesResponse, Failure> {
+    let shards: Vec<_> = request.shards.into_iter().map(ShardId).collect();
+    let page =
+        call.queues().list(&shards, &request.page_token, page_size(request.page_size) as usize).await?;
+    let queues =
+        page.queues.iter().map(|(name, shard, stats)| messages::queue(name.as_str(), *shard, stats, None));
+    Ok(v1::ListQueuesResponse {
+        queues: queues.collect(),
+        next_page_token: page.next_page_token,
+        ..Default::default()
+    })
+}
 
-    async fn cancel_tasks(
-        &self,
-        request: Request<v1::CancelTasksRequest>,
-    ) -> Result<Response<v1::CancelTasksResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, cancel::cancel)).await
-    }
-
-    async fn update_task(
-        &self,
-        request: Request<v1::UpdateTaskRequest>,
-    ) -> Result<Response<v1::UpdateTaskResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, update::one)).await
-    }
-
-    async fn update_tasks(
-        &self,
-        request: Request<v1::UpdateTasksRequest>,
-    ) -> Result<Response<v1::UpdateTasksResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, update::many)).await
-    }
-
-    async fn run_tasks(
-        &self,
-        request: Request<v1::RunTasksRequest>,
-    ) -> Result<Response<v1::RunTasksResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, run::run)).await
-    }
-
-    async fn redrive_tasks(
-        &self,
-        request: Request<v1::RedriveTasksRequest>,
-    ) -> Result<Response<v1::RedriveTasksResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, redrive::redrive)).await
-    }
-
-    async fn explain_task(
-        &self,
-        request: Request<v1::ExplainTaskRequest>,
-    ) -> Result<Response<v1::ExplainTaskResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, explain::explain)).await
-    }
-
-    async fn list_queues(
-        &self,
-        request: Request<v1::ListQueuesRequest>,
-    ) -> Result<Response<v1::ListQueuesResponse>, Status> {
-        self.door.unary(request, queues::list).await
-    }
-
-    async fn get_queue(
-        &self,
-        request: Request<v1::GetQueueRequest>,
-    ) -> Result<Response<v1::GetQueueResponse>, Status> {
-        self.door.unary(request, |call, request| follow(call, request, queues::get)).await
-    }
+async fn get_queue(call: Call<'_>, request: v1::GetQueueRequest) -> Result<v1::GetQueueResponse, Failure> {
+    let queue = queue_name(&request.queue, "queue")?;
+    let counts = call.queues().counts(&queue).await?;
+    let shard = call.service().handle().registry().shard_of(&queue);
+    let queue = Some(messages::queue(queue.as_str(), shard, &counts.stats, counts.due.oldest_due));
+    Ok(v1::GetQueueResponse { queue, ..Default::default() })
 }

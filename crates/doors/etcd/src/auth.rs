@@ -1,9 +1,7 @@
 //! The service `Auth`. z4 has no users and roles, so it answers like an etcd without any.
 
 use tonic::{Request, Response, Status, async_trait};
-use z4_grpc::Call;
-use z4_proto::status::Failure;
-use z4_types::Kind;
+use z4_types::{Failure, Kind};
 
 use crate::pb::auth_server::Auth;
 use crate::store::Store;
@@ -21,7 +19,7 @@ macro_rules! methods {
                 request: Request<pb::$request>,
             ) -> Result<Response<pb::$response>, Status> {
                 let answer: fn(Header) -> Result<pb::$response, Failure> = $answer;
-                self.0.unary(request, |store, call, _| header(store, call, answer)).await
+                self.0.unary(request, |store, _| header(store, answer)).await
             })*
         }
     };
@@ -29,12 +27,8 @@ macro_rules! methods {
 
 type Header = Option<pb::ResponseHeader>;
 
-async fn header<R>(
-    store: Store,
-    call: Call<'_>,
-    answer: fn(Header) -> Result<R, Failure>,
-) -> Result<R, Failure> {
-    let revision = store.status(call).await?.revision;
+async fn header<R>(store: Store, answer: fn(Header) -> Result<R, Failure>) -> Result<R, Failure> {
+    let revision = store.status().await?.revision;
     answer(store.headers().at(revision))
 }
 

@@ -6,15 +6,13 @@
 
 use std::time::Duration;
 
-use tokio::time::timeout_at;
 use tonic::{Request, Response, Status, async_trait};
-use z4_grpc::{Call, Pauses};
-use z4_host::{Error, HostStatus};
+use z4_host::HostStatus;
 use z4_proto::reason;
-use z4_proto::status::Failure;
-use z4_types::Kind;
+use z4_service::Pauses;
+use z4_types::{Failure, Kind};
 
-use crate::members::Found;
+use crate::members::KnownMember;
 use crate::pb::cluster_server::Cluster;
 use crate::store::Store;
 use crate::{failures, members, pb};
@@ -63,8 +61,8 @@ impl Cluster for ClusterService {
 }
 
 /// Returns the member with this number, or the failure that etcd has for an unknown one.
-fn find(store: &Store, member: u64) -> Result<Found, Failure> {
-    let found = members::find(store.door.handle(), member);
+fn find(store: &Store, member: u64) -> Result<KnownMember, Failure> {
+    let found = members::find(store.operate()?, member);
     found.ok_or_else(|| failures::failure(Kind::NotFound, "member not found"))
 }
 
@@ -80,9 +78,8 @@ fn address_of(urls: &[String]) -> Result<&str, Failure> {
     address.filter(is_valid).ok_or_else(|| failures::failure(Kind::Invalid, "given member URLs are invalid"))
 }
 
-/// Converts the error of a membership change into the error that etcd would return.
-fn refused(store: &Store, error: &Error) -> Failure {
-    let failure = store.door.failure(error);
+/// Converts the failure of a membership change into the error that etcd would return.
+fn refused(failure: Failure) -> Failure {
     match &*failure.reason {
         reason::ADDRESS_IN_USE => failures::precondition("Peer URLs already exists"),
         reason::LAST_VOTER => {
@@ -94,47 +91,47 @@ fn refused(store: &Store, error: &Error) -> Failure {
 
 pub(crate) async fn list(
     store: Store,
-    call: Call<'_>,
     request: pb::MemberListRequest,
 ) -> Result<pb::MemberListResponse, Failure> {
     if request.linearizable {
         // Without a majority, the list could be old.
-        store.status(call).await?;
-    } else if store.is_led() && !store.is_here()? {
+        store.status().await?;
+    } else if store.is_led() && !store.is_here() {
         // Only the leader can tell this host the term for the header. The list is worth having without it.
-        drop(store.status(call.until(call.deadline.sooner(Duration::from_secs(1)))).await);
+        drop(store.clone().within(Duration::from_secs(1)).status().await);
     }
-    let members = members::all(store.door.handle());
+    let members = members::all(store.inspect()?);
     Ok(pb::MemberListResponse { header: store.headers().without_revision(), members })
 }
 
 /// Invites a new host, so that it can join the cluster when it starts.
-async fn add(
-    store: Store,
-    call: Call<'_>,
-    request: pb::MemberAddRequest,
-) -> Result<pb::MemberAddResponse, Failure> {
-    let (handle, address) = (store.door.handle(), address_of(&request.peer_ur_ls)?);
-    let invited = timeout_at(call.deadline.at(), handle.invite(address, request.is_learner)).await;
-    invited.map_err(|_| z4_grpc::write_expired())?.map_err(|error| refused(&store, &error))?;
+async fn add(store: Store, request: pb::MemberAddRequest) -> Result<pb::MemberAddResponse, Failure> {
+    let (handle, address) = (store.operate()?, address_of(&request.peer_ur_ls)?);
+    store
+        .call()
+        .cluster()
+        .change(|handle| handle.invite(address, request.is_learner))
+        .await
+        .map_err(refused)?;
     let members = members::all(handle);
     let member = members.iter().find(|member| member.peer_ur_ls == request.peer_ur_ls).cloned();
     Ok(pb::MemberAddResponse { header: store.headers().without_revision(), member, members })
 }
 
 /// Removes a host, and waits until all its data has moved to other hosts. Until then it has to go on running.
-async fn remove(
-    store: Store,
-    call: Call<'_>,
-    request: pb::MemberRemoveRequest,
-) -> Result<pb::MemberRemoveResponse, Failure> {
-    let handle = store.door.handle();
+async fn remove(store: Store, request: pb::MemberRemoveRequest) -> Result<pb::MemberRemoveResponse, Failure> {
+    let handle = store.operate()?;
     match find(&store, request.id)? {
-        Found::Invited(address) => call.write(handle.withdraw_invitation(&address)).await?,
-        Found::Host(host) => {
-            let removed = timeout_at(call.deadline.at(), handle.remove_peer(&host.id)).await;
-            let removed = removed.map_err(|_| z4_grpc::write_expired())?;
-            let mut left = removed.map_err(|error| refused(&store, &error))?;
+        KnownMember::Invited(address) => {
+            store.call().cluster().change(|handle| handle.withdraw_invitation(&address)).await?
+        }
+        KnownMember::Host(host) => {
+            let mut left = store
+                .call()
+                .cluster()
+                .change(|handle| handle.remove_peer(&host.id))
+                .await
+                .map_err(refused)?;
             let mut pauses = Pauses::default();
             while left > 0 || handle.registry().members().any(|member| member.id == host.id) {
                 let what = format!(
@@ -142,7 +139,7 @@ async fn remove(
                      running until `member remove` succeeds or `z4t shard list` no longer shows it",
                     host.id
                 );
-                pauses.wait(call, failures::failure(Kind::Unavailable, &what)).await?;
+                store.call().pause(&mut pauses, failures::failure(Kind::Unavailable, &what)).await?;
                 left = handle.shards_left_on(&host.id).await.unwrap_or(left);
             }
         }
@@ -152,25 +149,29 @@ async fn remove(
 }
 
 /// Changes the address at which other hosts call a member. As in etcd, it must then be started with that address.
-async fn update(
-    store: Store,
-    call: Call<'_>,
-    request: pb::MemberUpdateRequest,
-) -> Result<pb::MemberUpdateResponse, Failure> {
-    let (handle, address) = (store.door.handle(), address_of(&request.peer_ur_ls)?);
+async fn update(store: Store, request: pb::MemberUpdateRequest) -> Result<pb::MemberUpdateResponse, Failure> {
+    let (handle, address) = (store.operate()?, address_of(&request.peer_ur_ls)?);
     match find(&store, request.id)? {
-        Found::Host(host) if host.address == address => {}
-        Found::Host(host) => {
-            let set = timeout_at(call.deadline.at(), handle.set_address(&host.id, address)).await;
-            set.map_err(|_| z4_grpc::write_expired())?.map_err(|error| refused(&store, &error))?;
+        KnownMember::Host(host) if host.address == address => {}
+        KnownMember::Host(host) => {
+            store
+                .call()
+                .cluster()
+                .change(|handle| handle.set_address(&host.id, address))
+                .await
+                .map_err(refused)?;
         }
-        Found::Invited(old) if old == address => {}
-        Found::Invited(old) => {
+        KnownMember::Invited(old) if old == address => {}
+        KnownMember::Invited(old) => {
             let is_learner =
                 handle.registry().invited.iter().any(|known| known.address == old && known.learner);
-            let invited = timeout_at(call.deadline.at(), handle.invite(address, is_learner)).await;
-            invited.map_err(|_| z4_grpc::write_expired())?.map_err(|error| refused(&store, &error))?;
-            call.write(handle.withdraw_invitation(&old)).await?;
+            store
+                .call()
+                .cluster()
+                .change(|handle| handle.invite(address, is_learner))
+                .await
+                .map_err(refused)?;
+            store.call().cluster().change(|handle| handle.withdraw_invitation(&old)).await?;
         }
     }
     let members = members::all(handle);
@@ -181,20 +182,19 @@ async fn update(
 /// its copy of the store.
 async fn promote(
     store: Store,
-    call: Call<'_>,
     request: pb::MemberPromoteRequest,
 ) -> Result<pb::MemberPromoteResponse, Failure> {
-    let handle = store.door.handle();
+    let handle = store.operate()?;
     match find(&store, request.id)? {
-        Found::Host(host) if host.status == HostStatus::Learner => {
-            let (shard, mut pauses) = (store.shard()?, Pauses::default());
+        KnownMember::Host(host) if host.status == HostStatus::Learner => {
+            let (shard, mut pauses) = (store.service().key_store()?, Pauses::default());
             while handle.registry().replica_on(shard, &host.id).is_some_and(|copy| copy.observed.is_none()) {
-                pauses.wait(call, failures::precondition(NOT_IN_SYNC)).await?;
+                store.call().pause(&mut pauses, failures::precondition(NOT_IN_SYNC)).await?;
             }
-            call.write(handle.undrain(&host.id)).await?;
+            store.call().cluster().change(|handle| handle.undrain(&host.id)).await?;
         }
-        Found::Host(_) => return Err(failures::precondition("can only promote a learner member")),
-        Found::Invited(_) => return Err(failures::precondition(NOT_IN_SYNC)),
+        KnownMember::Host(_) => return Err(failures::precondition("can only promote a learner member")),
+        KnownMember::Invited(_) => return Err(failures::precondition(NOT_IN_SYNC)),
     }
     let members = members::all(handle);
     Ok(pb::MemberPromoteResponse { header: store.headers().without_revision(), members })

@@ -20,12 +20,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
-use z4_grpc::Call;
 use z4_kv::{
     Body, Command, Compare, Comparison, Delete, Expected, KeyRange, KvAnswer, Operation, Order, Pair, Put,
     Question, Range, Revision, Target, Txn,
 };
-use z4_proto::status::Failure;
+use z4_types::Failure;
 
 use crate::hub::{Hub, Subscription};
 use crate::store::{Store, unexpected};
@@ -33,15 +32,12 @@ use crate::store::{Store, unexpected};
 /// The duration of the lease that we create for a client that does not bring one, in seconds. Nobody renews it.
 const LEASE_SECONDS: i64 = 60;
 /// How often a client that waits for its turn checks the line again, even if it has heard of no change. Without
-/// this, it would wait forever if the replica on this host was removed.
+/// this, it would wait forever if this host was removed.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
-/// How often a client that waits for its turn checks the line on a host without a replica of the store. Such a
-/// host does not hear of changes.
-const LOOK_EVERY_WITHOUT_EVENTS: Duration = Duration::from_millis(200);
 
 /// The place of a client in the line for a lock or an election.
 #[derive(Debug, Clone)]
-pub(crate) struct Place {
+pub(crate) struct Ticket {
     pub(crate) key: Bytes,
     /// The revision in which the client's key in the line was created.
     pub(crate) created: Revision,
@@ -70,9 +66,8 @@ pub(crate) async fn wait_in_line(
     (name, lease): (&[u8], i64),
     value: Bytes,
     expired: fn() -> Failure,
-) -> Result<(Place, Revision), Failure> {
-    let begun = Call::begin(&store.door, false);
-    let lease = if lease == 0 { grant(store, begun).await? } else { lease };
+) -> Result<(Ticket, Revision), Failure> {
+    let lease = if lease == 0 { grant(store).await? } else { lease };
     let key = Bytes::from([name, format!("/{lease:x}").as_bytes()].concat());
     let put = Put { key: key.clone(), value: value.clone(), lease, ..Put::default() };
     let get = Range { range: KeyRange::key(key.clone()), ..Range::default() };
@@ -81,24 +76,24 @@ pub(crate) async fn wait_in_line(
         then: vec![Operation::Put(put)],
         otherwise: vec![Operation::Range(get.clone())],
     };
-    let answer = store.run(begun, &Command::Txn(txn)).await?;
+    let answer = store.run(&Command::Txn(txn)).await?;
     let entered = match answer.body {
         Body::Txn { succeeded: true, .. } => answer.revision,
         Body::Txn { answers, .. } => {
             let pair = answers.into_iter().next().map(only_pair).transpose()?.flatten();
             let pair = pair.ok_or_else(expired)?;
-            let place = Place { key: key.clone(), created: pair.created, lease };
+            let place = Ticket { key: key.clone(), created: pair.created, lease };
             if pair.value != value {
-                replace(store, begun, &place, value).await?.ok_or_else(expired)?;
+                replace(store, &place, value).await?.ok_or_else(expired)?;
             }
             pair.created
         }
         body => return Err(unexpected(&body)),
     };
-    let place = Place { key, created: entered, lease };
+    let place = Ticket { key, created: entered, lease };
     let mut leaving = Leaving { store, runtime: Handle::current(), place: Some(place.clone()) };
     wait_for_those_before(store, hub, name, &place).await.inspect_err(|_| {
-        if store.door.is_stopping() {
+        if store.service().is_stopping() {
             // The client goes on through another host, and keeps its place.
             leaving.place = None;
         }
@@ -110,8 +105,8 @@ pub(crate) async fn wait_in_line(
     if has_turn { Ok((place, revision)) } else { Err(expired()) }
 }
 
-async fn grant(store: &Store, call: Call<'_>) -> Result<i64, Failure> {
-    match store.run(call, &Command::Grant { id: 0, seconds: LEASE_SECONDS }).await?.body {
+async fn grant(store: &Store) -> Result<i64, Failure> {
+    match store.run(&Command::Grant { id: 0, seconds: LEASE_SECONDS }).await?.body {
         Body::Lease { id, .. } => Ok(id.into()),
         body => Err(unexpected(&body)),
     }
@@ -122,7 +117,7 @@ async fn wait_for_those_before(
     store: &Store,
     hub: &Arc<Hub>,
     name: &[u8],
-    place: &Place,
+    place: &Ticket,
 ) -> Result<(), Failure> {
     let before = Question::Range(Range {
         range: line(name),
@@ -145,30 +140,24 @@ async fn wait_for_those_before(
 /// Sets the value of a client's key in the line. Returns the new revision, or `None` if the client has lost its place.
 pub(crate) async fn replace(
     store: &Store,
-    call: Call<'_>,
-    place: &Place,
+    place: &Ticket,
     value: Bytes,
 ) -> Result<Option<Revision>, Failure> {
     let put = Put { key: place.key.clone(), value, lease: place.lease, ..Put::default() };
-    change(store, call, place, Operation::Put(put)).await.map(|(is_done, at)| is_done.then_some(at))
+    change(store, place, Operation::Put(put)).await.map(|(is_done, at)| is_done.then_some(at))
 }
 
 /// Gives up a place in the line for a lock or an election, unless it was lost before. Returns the current revision.
-pub(crate) async fn leave(store: &Store, call: Call<'_>, place: &Place) -> Result<Revision, Failure> {
+pub(crate) async fn leave(store: &Store, place: &Ticket) -> Result<Revision, Failure> {
     let delete = Delete { range: KeyRange::key(place.key.clone()), previous: false };
-    change(store, call, place, Operation::Delete(delete)).await.map(|(_, at)| at)
+    change(store, place, Operation::Delete(delete)).await.map(|(_, at)| at)
 }
 
 /// Runs `operation` only if the client still has this place in the line. Returns whether it has.
-async fn change(
-    store: &Store,
-    call: Call<'_>,
-    place: &Place,
-    operation: Operation,
-) -> Result<(bool, Revision), Failure> {
+async fn change(store: &Store, place: &Ticket, operation: Operation) -> Result<(bool, Revision), Failure> {
     let compares = vec![created(&place.key, place.created)];
     let txn = Txn { compares, then: vec![operation], otherwise: Vec::new() };
-    let answer = store.run(call, &Command::Txn(txn)).await?;
+    let answer = store.run(&Command::Txn(txn)).await?;
     match answer.body {
         Body::Txn { succeeded, .. } => Ok((succeeded, answer.revision)),
         body => Err(unexpected(&body)),
@@ -194,7 +183,7 @@ struct Leaving<'a> {
     store: &'a Store,
     runtime: Handle,
     /// The place to give up. `None`: there is nothing to do.
-    place: Option<Place>,
+    place: Option<Ticket>,
 }
 
 impl Drop for Leaving<'_> {
@@ -203,7 +192,7 @@ impl Drop for Leaving<'_> {
             let store = self.store.clone();
             self.runtime.spawn(async move {
                 // If this fails, the key is deleted when its lease ends.
-                drop(leave(&store, Call::begin(&store.door, false), &place).await);
+                drop(leave(&store, &place).await);
             });
         }
     }
@@ -238,11 +227,10 @@ impl<'a> Changes<'a> {
     /// # Errors
     /// If the host stops.
     pub(crate) async fn next(&mut self) -> Result<(), Failure> {
-        let patience = if self.store.is_here()? { LOOK_EVERY } else { LOOK_EVERY_WITHOUT_EVENTS };
         tokio::select! {
             () = self.subscription.filled() => drop(self.subscription.take()),
-            () = sleep(patience) => {}
-            () = self.store.door.stopping() => return Err(z4_grpc::draining()),
+            () = sleep(LOOK_EVERY) => {}
+            () = self.store.service().stopping() => return Err(z4_host::Error::Stopping.into()),
         }
         Ok(())
     }

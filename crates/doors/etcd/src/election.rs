@@ -7,11 +7,10 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
-use z4_grpc::{Call, is_forwarded};
 use z4_kv::Revision;
-use z4_proto::status::Failure;
+use z4_types::Failure;
 
-use crate::concurrency::{Changes, Place, first, leave, line, only_pair, replace, wait_in_line};
+use crate::concurrency::{Changes, Ticket, first, leave, line, only_pair, replace, wait_in_line};
 use crate::hub::Hub;
 use crate::proto::v3electionpb::election_server::Election;
 use crate::proto::v3electionpb::{
@@ -34,7 +33,9 @@ impl Election for ElectionService {
         &self,
         request: Request<CampaignRequest>,
     ) -> Result<Response<CampaignResponse>, Status> {
-        self.store.unary(request, async |store, _, request| campaign(store, &self.hub, request).await).await
+        self.store
+            .unary(request, async |store, request| campaign(store.patient(), &self.hub, request).await)
+            .await
     }
 
     async fn proclaim(
@@ -51,8 +52,7 @@ impl Election for ElectionService {
     type ObserveStream = Observed;
 
     async fn observe(&self, request: Request<LeaderRequest>) -> Result<Response<Observed>, Status> {
-        let forwarded = is_forwarded(request.metadata());
-        Ok(Response::new(observe(&self.store, &self.hub, request.into_inner(), forwarded)))
+        Ok(Response::new(observe(self.store.of(&request), &self.hub, request.into_inner())))
     }
 
     async fn resign(&self, request: Request<ResignRequest>) -> Result<Response<ResignResponse>, Status> {
@@ -65,10 +65,10 @@ fn not_leader() -> Failure {
 }
 
 /// Converts the leader key that a client got when it was elected into its place in the line.
-fn place_of(leader: Option<LeaderKey>) -> Result<Place, Failure> {
+fn ticket_of(leader: Option<LeaderKey>) -> Result<Ticket, Failure> {
     let LeaderKey { key, rev, lease, .. } =
         leader.ok_or_else(|| failures::unknown("\"leader\" field must be provided"))?;
-    Ok(Place { key, created: Revision(rev.cast_unsigned()), lease })
+    Ok(Ticket { key, created: Revision(rev.cast_unsigned()), lease })
 }
 
 async fn campaign(
@@ -77,39 +77,35 @@ async fn campaign(
     request: CampaignRequest,
 ) -> Result<CampaignResponse, Failure> {
     let CampaignRequest { name, lease, value } = request;
-    let (Place { key, created, lease }, revision) =
+    let (Ticket { key, created, lease }, revision) =
         wait_in_line(&store, hub, (&name, lease), value, not_leader).await?;
     let leader = LeaderKey { name, key, rev: created.0.cast_signed(), lease };
     Ok(CampaignResponse { header: store.headers().at(revision), leader: Some(leader) })
 }
 
-async fn proclaim(
-    store: Store,
-    call: Call<'_>,
-    request: ProclaimRequest,
-) -> Result<ProclaimResponse, Failure> {
-    let place = place_of(request.leader)?;
-    let revision = replace(&store, call, &place, request.value).await?.ok_or_else(not_leader)?;
+async fn proclaim(store: Store, request: ProclaimRequest) -> Result<ProclaimResponse, Failure> {
+    let place = ticket_of(request.leader)?;
+    let revision = replace(&store, &place, request.value).await?.ok_or_else(not_leader)?;
     Ok(ProclaimResponse { header: store.headers().at(revision) })
 }
 
-async fn leader(store: Store, call: Call<'_>, request: LeaderRequest) -> Result<LeaderResponse, Failure> {
-    let answer = store.ask(call, &first(&request.name)).await?;
+async fn leader(store: Store, request: LeaderRequest) -> Result<LeaderResponse, Failure> {
+    let answer = store.ask(&first(&request.name)).await?;
     let header = store.headers().at(answer.revision);
     let pair = only_pair(answer)?.ok_or_else(|| failures::unknown("election: no leader"))?;
     Ok(LeaderResponse { header, kv: Some(answers::pair(pair)) })
 }
 
-async fn resign(store: Store, call: Call<'_>, request: ResignRequest) -> Result<ResignResponse, Failure> {
-    let revision = leave(&store, call, &place_of(request.leader)?).await?;
+async fn resign(store: Store, request: ResignRequest) -> Result<ResignResponse, Failure> {
+    let revision = leave(&store, &ticket_of(request.leader)?).await?;
     Ok(ResignResponse { header: store.headers().at(revision) })
 }
 
 /// Sends the current leader of an election to the client, and again whenever there is another leader or it has
 /// proclaimed another value. A client that reads slowly gets the newest value, and may miss some in between.
-pub(crate) fn observe(store: &Store, hub: &Arc<Hub>, request: LeaderRequest, forwarded: bool) -> Observed {
+pub(crate) fn observe(store: Store, hub: &Arc<Hub>, request: LeaderRequest) -> Observed {
     let (responses, stream) = mpsc::channel(1);
-    let (store, hub) = (store.clone(), Arc::clone(hub));
+    let hub = Arc::clone(hub);
     tokio::spawn(async move {
         let sent = tokio::select! {
             sent = send_leaders(&store, &hub, &request.name, &responses) => sent,
@@ -117,7 +113,7 @@ pub(crate) fn observe(store: &Store, hub: &Arc<Hub>, request: LeaderRequest, for
         };
         if let Err(failure) = sent {
             // If the client is gone, nobody needs to know.
-            drop(responses.send(Err(store.door.status(failure, forwarded))).await);
+            drop(responses.send(Err(failures::status(failure))).await);
         }
     });
     ReceiverStream::new(stream)

@@ -7,8 +7,8 @@ use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 use z4_kv::Error;
 use z4_proto::reason;
-use z4_proto::status::Failure;
-use z4_types::Kind;
+use z4_proto::status::FailureExt as _;
+use z4_types::{Failure, Kind};
 
 /// Reasons that mark failures with a gRPC code that no [`Kind`] stands for.
 const OUT_OF_RANGE: &str = "OUT_OF_RANGE";

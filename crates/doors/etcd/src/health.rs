@@ -1,6 +1,7 @@
 //! The health checks of etcd, on the port for clients: `/version`, `/health`, `/livez` and `/readyz`.
 //!
-//! They are about the key-value store. The checks on the metrics port are about the whole host (`z4-http`).
+//! They need no login, as in etcd, and are about the key-value store.
+//! The checks on the metrics port are about the whole host (`z4-http`).
 //!
 //! Sources: "Monitoring etcd" in its manual, version 3.5.
 
@@ -11,7 +12,6 @@ use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde_json::json;
-use z4_grpc::Call;
 use z4_host::HostStatus;
 use z4_kv::Question;
 
@@ -75,14 +75,13 @@ async fn probe(store: Store, checks: &'static [&'static str], uri: Uri) -> Respo
 }
 
 async fn check(store: &Store, name: &str, is_liveness: bool) -> Result<(), String> {
-    let (call, handle) = (Call::begin(&store.door, false), store.door.handle());
-    let call = call.until(call.deadline.sooner(PATIENCE));
+    let (store, handle) = (store.clone().within(PATIENCE), store.service().handle());
     let checked = match name {
         // A host that waits for its cluster, or has no copy of the store, must not be restarted for that.
-        "serializable_read" if is_liveness => call.read(handle.replicas()).await.map(drop),
-        "serializable_read" => store.ask_here(call, &Question::Status).await.map(drop),
-        "linearizable_read" if store.door.is_stopping() => Err(z4_grpc::draining()),
-        "linearizable_read" => store.status(call).await.map(drop),
+        "serializable_read" if is_liveness => store.call().read(handle.replicas()).await.map(drop),
+        "serializable_read" => store.ask_here(&Question::Status).await.map(drop),
+        "linearizable_read" if store.service().is_stopping() => Err(z4_host::Error::Stopping.into()),
+        "linearizable_read" => store.status().await.map(drop),
         "non_learner"
             if handle
                 .registry()

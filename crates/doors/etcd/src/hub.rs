@@ -1,6 +1,6 @@
 //! Distributes the events of the store to the watch streams of this host.
 //!
-//! One task reads the events of the store's replica on this host. For each revision, it finds the streams that watch one of
+//! One task reads the events of the store (`feed.rs`). For each revision, it finds the streams that watch one of
 //! the changed keys, and puts the events into their inboxes. Streams that watch something else are not even woken.
 //!
 //! ```text
@@ -35,6 +35,8 @@ pub(crate) struct Hub {
     reached: watch::Sender<Revision>,
     /// The line of streams that have events to send. See [`Hub::turn`].
     line: tokio::sync::Mutex<()>,
+    /// Notified for each new stream.
+    subscribed: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -80,9 +82,13 @@ pub(crate) struct Subscription {
 impl Hub {
     /// Puts the events of a revision into the inboxes of all streams that watch one of its keys.
     pub(crate) fn distribute(&self, events: Events) {
-        let revision = events.revision;
-        self.lock().distribute(events);
-        self.reached.send_replace(revision);
+        let (revision, mut state) = (events.revision, self.lock());
+        // After a change of the source, the new one can be behind the old one.
+        if revision > state.revision {
+            state.distribute(events);
+            drop(state);
+            self.reached.send_replace(revision);
+        }
     }
 
     /// Skips the events up to this revision if there are no streams, and returns whether it did.
@@ -91,10 +97,24 @@ impl Hub {
         if !state.inboxes.is_empty() {
             return false;
         }
-        state.revision = revision;
-        drop(state);
-        self.reached.send_replace(revision);
+        state.revision = state.revision.max(revision);
+        self.reached.send_replace(state.revision);
         true
+    }
+
+    /// Forgets the current revision if there are no streams, and returns whether it did. Then no events need to be read.
+    pub(crate) fn rest(&self) -> bool {
+        let mut state = self.lock();
+        if state.inboxes.is_empty() {
+            state.revision = Revision(0);
+            self.reached.send_replace(Revision(0));
+        }
+        state.inboxes.is_empty()
+    }
+
+    /// Waits until a stream has been added since the last call.
+    pub(crate) async fn subscribed(&self) {
+        self.subscribed.notified().await;
     }
 
     /// Tells all streams that events up to this revision are missing, so that they have to read the history.
@@ -130,6 +150,7 @@ impl Hub {
         let (stream, inbox) = (state.next, Inbox::default());
         let filled = Arc::clone(&inbox.filled);
         state.inboxes.insert(stream, inbox);
+        self.subscribed.notify_one();
         Subscription { hub: Arc::clone(self), stream, ranges: Vec::new(), filled }
     }
 
@@ -289,10 +310,10 @@ mod tests {
         let (mut slow, mut other) = (hub.subscribe(), hub.subscribe());
         slow.watch(KeyRange::key("a"));
         other.watch(KeyRange::key("b"));
-        for revision in 0..=INBOX_MAX as u64 {
+        for revision in 1..=INBOX_MAX as u64 + 1 {
             hub.distribute(events(revision, "a", 1));
         }
-        assert_eq!(revisions(&slow.take()), (vec![], true, INBOX_MAX as u64));
+        assert_eq!(revisions(&slow.take()), (vec![], true, INBOX_MAX as u64 + 1));
         hub.distribute(events(900, "a", 5 * INBOX_BYTES_MAX));
         assert_eq!(revisions(&slow.take()), (vec![900], false, 900), "one revision may be large");
         hub.distribute(events(901, "a", INBOX_BYTES_MAX / 2));

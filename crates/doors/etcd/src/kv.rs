@@ -2,11 +2,10 @@
 
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, async_trait};
-use z4_grpc::{Call, Pauses};
 use z4_kv::{Command, KvAnswer, Question, Range};
-use z4_proto::status::Failure;
 use z4_proto::{KV_REQUEST_ID, reason};
-use z4_types::{Kind, RequestId};
+use z4_service::Pauses;
+use z4_types::{Failure, Kind, RequestId};
 
 use crate::long_range::LongRange;
 use crate::pb::kv_server::Kv;
@@ -20,8 +19,8 @@ pub(crate) struct KvService(pub(crate) Store);
 #[async_trait]
 impl Kv for KvService {
     async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
-        let answer = self.0.unary(request, async |store, call, request| {
-            let (head, rest) = range(store, call, request).await?;
+        let answer = self.0.unary(request, async |store, request| {
+            let (head, rest) = range(store, request).await?;
             let mut response = Response::new(head);
             if let Some(rest) = rest {
                 let long = Box::pin(rest.answer(response.get_ref())).await?;
@@ -45,7 +44,7 @@ impl Kv for KvService {
 
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
         let id = request_id(request.metadata());
-        self.0.unary(request, async |store, call, request| txn(store, call, request, id?).await).await
+        self.0.unary(request, async |store, request| txn(store, request, id?).await).await
     }
 
     async fn compact(
@@ -85,52 +84,38 @@ fn respond(store: &Store, answer: KvAnswer) -> Result<Body, Failure> {
 
 /// Returns the failure for an answer of the store that does not fit the request. This cannot happen without a bug.
 fn mismatch() -> Failure {
-    z4_grpc::defect("the store has given the answer to another request")
+    z4_service::defect("the store has given the answer to another request")
 }
 
 /// Reads a range. If it is too large for one answer, the response has no pairs, and a reader for them follows.
 pub(crate) async fn range(
     store: Store,
-    call: Call<'_>,
     request: pb::RangeRequest,
 ) -> Result<(pb::RangeResponse, Option<LongRange>), Failure> {
     let is_stale = request.serializable;
     let range = requests::range(request).map_err(failures::refused)?;
-    match read(&store, call, range.clone(), is_stale).await {
+    match read(&store, range.clone(), is_stale).await {
         Err(failure) if failure.reason == failures::TOO_LARGE => {
-            let head =
-                Box::pin(read(&store, call, Range { count_only: true, ..range.clone() }, is_stale)).await?;
+            let head = Box::pin(read(&store, Range { count_only: true, ..range.clone() }, is_stale)).await?;
             let revision = head.header.map_or(0, |header| header.revision);
-            Ok((head, Some(LongRange::new(store, range, is_stale, revision))))
+            Ok((head, Some(LongRange::new(store.patient(), range, is_stale, revision))))
         }
         response => Ok((response?, None)),
     }
 }
 
-async fn read(
-    store: &Store,
-    call: Call<'_>,
-    range: Range,
-    is_stale: bool,
-) -> Result<pb::RangeResponse, Failure> {
+async fn read(store: &Store, range: Range, is_stale: bool) -> Result<pb::RangeResponse, Failure> {
     let question = Question::Range(range);
-    let answer = if is_stale {
-        Box::pin(store.ask_here(call, &question)).await
-    } else {
-        store.ask(call, &question).await
-    };
+    let answer =
+        if is_stale { Box::pin(store.ask_here(&question)).await } else { store.ask(&question).await };
     match respond(store, answer?)? {
         Body::ResponseRange(response) => Ok(response),
         _ => Err(mismatch()),
     }
 }
 
-pub(crate) async fn put(
-    store: Store,
-    call: Call<'_>,
-    request: pb::PutRequest,
-) -> Result<pb::PutResponse, Failure> {
-    let answer = store.run(call, &Command::Put(requests::put(request))).await?;
+pub(crate) async fn put(store: Store, request: pb::PutRequest) -> Result<pb::PutResponse, Failure> {
+    let answer = store.run(&Command::Put(requests::put(request))).await?;
     match respond(&store, answer)? {
         Body::ResponsePut(response) => Ok(response),
         _ => Err(mismatch()),
@@ -139,10 +124,9 @@ pub(crate) async fn put(
 
 pub(crate) async fn delete(
     store: Store,
-    call: Call<'_>,
     request: pb::DeleteRangeRequest,
 ) -> Result<pb::DeleteRangeResponse, Failure> {
-    let answer = store.run(call, &Command::Delete(requests::delete(request))).await?;
+    let answer = store.run(&Command::Delete(requests::delete(request))).await?;
     match respond(&store, answer)? {
         Body::ResponseDeleteRange(response) => Ok(response),
         _ => Err(mismatch()),
@@ -151,18 +135,17 @@ pub(crate) async fn delete(
 
 pub(crate) async fn txn(
     store: Store,
-    call: Call<'_>,
     request: pb::TxnRequest,
     id: Option<RequestId>,
 ) -> Result<pb::TxnResponse, Failure> {
     let is_stale = is_serializable(&request);
     let txn = requests::txn(request).map_err(failures::refused)?;
     let answer = if is_stale {
-        store.ask_here(call, &Question::Txn(txn)).await?
+        store.ask_here(&Question::Txn(txn)).await?
     } else if txn.only_reads() {
-        store.ask(call, &Question::Txn(txn)).await?
+        store.ask(&Question::Txn(txn)).await?
     } else {
-        store.run_once(call, &Command::Txn(txn), id).await?
+        store.run_once(&Command::Txn(txn), id).await?
     };
     match respond(&store, answer)? {
         Body::ResponseTxn(response) => Ok(response),
@@ -172,13 +155,12 @@ pub(crate) async fn txn(
 
 pub(crate) async fn compact(
     store: Store,
-    call: Call<'_>,
     request: pb::CompactionRequest,
 ) -> Result<pb::CompactionResponse, Failure> {
-    let answer = store.run(call, &Command::Compact { revision: request.revision }).await?;
+    let answer = store.run(&Command::Compact { revision: request.revision }).await?;
     let mut pauses = Pauses::default();
-    while request.physical && store.status(call).await?.sweeping {
-        pauses.wait(call, failures::failure(Kind::Unavailable, "request timed out")).await?;
+    while request.physical && store.own().status().await?.sweeping {
+        store.call().pause(&mut pauses, failures::failure(Kind::Unavailable, "request timed out")).await?;
     }
     Ok(pb::CompactionResponse { header: store.headers().at(answer.revision) })
 }

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use futures_util::stream::{BoxStream, StreamExt as _};
+use futures_util::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
-use z4_grpc::{Broken, Call, Messages, is_forwarded};
+use z4_grpc::{Broken, Messages};
 use z4_kv::{Body, Command, Question};
-use z4_proto::status::Failure;
+use z4_types::Failure;
 
 use crate::pb::lease_server::Lease;
 use crate::store::{Store, unexpected};
@@ -44,10 +44,9 @@ impl Lease for LeaseService {
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let forwarded = is_forwarded(request.metadata());
         let (answers, stream) = mpsc::channel(RENEWALS_MAX);
-        let requests = Messages::of(&request).map_err(|failure| self.0.door.status(failure, forwarded))?;
-        tokio::spawn(keep_alive(self.0.clone(), requests, answers));
+        let requests = Messages::of(&request).map_err(failures::status)?;
+        tokio::spawn(keep_alive(self.0.of(&request), requests, answers));
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 
@@ -68,10 +67,9 @@ impl Lease for LeaseService {
 
 pub(crate) async fn grant(
     store: Store,
-    call: Call<'_>,
     request: pb::LeaseGrantRequest,
 ) -> Result<pb::LeaseGrantResponse, Failure> {
-    let answer = store.run(call, &Command::Grant { id: request.id, seconds: request.ttl }).await?;
+    let answer = store.run(&Command::Grant { id: request.id, seconds: request.ttl }).await?;
     let header = store.headers().at(answer.revision);
     match answer.body {
         Body::Lease { id, seconds } => {
@@ -83,10 +81,9 @@ pub(crate) async fn grant(
 
 pub(crate) async fn revoke(
     store: Store,
-    call: Call<'_>,
     request: pb::LeaseRevokeRequest,
 ) -> Result<pb::LeaseRevokeResponse, Failure> {
-    let answer = store.run(call, &Command::Revoke { id: request.id }).await?;
+    let answer = store.run(&Command::Revoke { id: request.id }).await?;
     Ok(pb::LeaseRevokeResponse { header: store.headers().at(answer.revision) })
 }
 
@@ -101,22 +98,22 @@ async fn keep_alive(
         let next = tokio::select! {
             next = requests.next() => next,
             () = answers.closed() => return,
-            () = store.door.stopping() => Err(Broken::Refused(z4_grpc::draining())),
+            () = store.service().stopping() => Err(Broken::Refused(z4_host::Error::Stopping.into())),
         };
         match next {
             Ok(Some((request, _))) => {
                 let place = Arc::clone(&places).acquire_owned().await.expect("it is never closed");
                 let (store, answers) = (store.clone(), answers.clone());
                 tokio::spawn(async move {
-                    let renewed = renew(store.clone(), Call::begin(&store.door, false), request).await;
+                    let renewed = renew(store, request).await;
                     // If the client is gone, nobody needs the answer.
-                    drop(answers.send(renewed.map_err(|failure| store.door.status(failure, false))).await);
+                    drop(answers.send(renewed.map_err(failures::status)).await);
                     drop(place);
                 });
             }
             Ok(None) | Err(Broken::Gone(_)) => return,
             Err(Broken::Refused(failure)) => {
-                drop(answers.send(Err(store.door.status(failure, false))).await);
+                drop(answers.send(Err(failures::status(failure))).await);
                 return;
             }
         }
@@ -125,25 +122,19 @@ async fn keep_alive(
 
 /// Renews leases one after the other, for a client that does not speak gRPC.
 pub(crate) fn renew_all(
-    store: &Store,
+    store: Store,
     requests: BoxStream<'static, pb::LeaseKeepAliveRequest>,
 ) -> BoxStream<'static, Renewed> {
-    let (store, door) = (store.clone(), store.door.clone());
-    let renewed = requests.take_until(async move { door.stopping().await }).then(move |request| {
-        let store = store.clone();
-        async move {
-            renew(store.clone(), Call::begin(&store.door, false), request).await.map_err(failures::status)
-        }
-    });
-    renewed.boxed()
+    let service = store.service().clone();
+    let requests = requests.take_until(async move { service.stopping().await });
+    requests.then(move |request| renew(store.clone(), request)).map_err(failures::status).boxed()
 }
 
 async fn renew(
     store: Store,
-    call: Call<'_>,
     request: pb::LeaseKeepAliveRequest,
 ) -> Result<pb::LeaseKeepAliveResponse, Failure> {
-    let answer = store.run(call, &Command::Renew { id: request.id }).await?;
+    let answer = store.run(&Command::Renew { id: request.id }).await?;
     let header = store.headers().at(answer.revision);
     match answer.body {
         Body::Lease { id, seconds } => Ok(pb::LeaseKeepAliveResponse { header, id: id.into(), ttl: seconds }),
@@ -153,10 +144,9 @@ async fn renew(
 
 pub(crate) async fn time_to_live(
     store: Store,
-    call: Call<'_>,
     request: pb::LeaseTimeToLiveRequest,
 ) -> Result<pb::LeaseTimeToLiveResponse, Failure> {
-    let answer = store.ask(call, &Question::Lease { id: request.id, with_keys: request.keys }).await?;
+    let answer = store.ask(&Question::Lease { id: request.id, with_keys: request.keys }).await?;
     let header = store.headers().at(answer.revision);
     match answer.body {
         Body::LeaseState { id, left_seconds, seconds, keys } => Ok(pb::LeaseTimeToLiveResponse {
@@ -172,10 +162,9 @@ pub(crate) async fn time_to_live(
 
 pub(crate) async fn leases(
     store: Store,
-    call: Call<'_>,
     _: pb::LeaseLeasesRequest,
 ) -> Result<pb::LeaseLeasesResponse, Failure> {
-    let answer = store.ask(call, &Question::Leases).await?;
+    let answer = store.ask(&Question::Leases).await?;
     let header = store.headers().at(answer.revision);
     match answer.body {
         Body::Leases(leases) => Ok(pb::LeaseLeasesResponse { header, leases: answers::leases(leases) }),

@@ -5,13 +5,13 @@
 //! [`z4_kv`], which has the semantics, and converts the answers back.
 //!
 //! ```text
-//!   etcdctl ──gRPC──► KV, Lease, Watch, … ──► Store ──► z4-host ──► the leader's z4-kv
+//!   etcdctl ──gRPC──► KV, Lease, Watch, … ──► Store ──► z4-service ──► the leader's z4-kv
 //! ```
 //! Every host accepts every call. Each host of the cluster is a *member* for etcd's clients.
 //!
 //! # Not here
 //! - Limits, deadlines and connections: `z4-grpc`.
-//! - What requests mean: `z4-kv`. Where the store is, and who leads it: `z4-host`.
+//! - What requests mean: `z4-kv`. Who may make them, and how they reach the leader: `z4-service`.
 
 mod answers;
 mod auth;
@@ -30,7 +30,7 @@ mod lock;
 mod long_range;
 mod maintenance;
 mod members;
-mod relay;
+
 mod requests;
 mod snapshot;
 mod store;
@@ -46,14 +46,11 @@ use z4_grpc::{DoorConfig, Port, REQUEST_BYTES_MAX};
 use crate::hub::Hub;
 use crate::proto::v3electionpb::election_server::ElectionServer;
 use crate::proto::v3lockpb::lock_server::LockServer;
-use crate::proto::z4kv::relay_server::RelayServer;
 use crate::store::Store;
 
 pub use upkeep::Upkeep;
 
-/// The name of the shard with the key-value store.
-pub const STORE: &str = "kv";
-/// The name of the etcd API, under which other hosts look up its address.
+/// The name of the etcd API, under which the registry stores its address on each host.
 pub const DOOR: &str = "etcd";
 /// The version of etcd whose API this is. Clients parse it, and some use features only from 3.5.13 on.
 const VERSION: &str = "3.5.30";
@@ -67,9 +64,6 @@ pub(crate) mod proto {
     }
     pub(crate) mod v3electionpb {
         tonic::include_proto!("v3electionpb");
-    }
-    pub(crate) mod z4kv {
-        tonic::include_proto!("z4kv");
     }
 }
 pub(crate) use proto::etcdserverpb as pb;
@@ -85,22 +79,19 @@ const WAITS: [&str; 2] = ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaig
 /// Adds the API of etcd to `port`. Must be called in a tokio runtime.
 pub fn open(port: &mut Port) -> Upkeep {
     let door = port.open(DoorConfig {
-        name: DOOR,
         descriptors: DESCRIPTORS,
         creates: &CREATES,
         waits: &WAITS,
-        failure: z4_grpc::failure,
+
         status: failures::status,
     });
     let (store, hub) = (Store::new(door), Arc::new(Hub::default()));
-    tokio::spawn(feed::run(store.clone(), Arc::clone(&hub)));
+    tokio::spawn(feed::run(store.service().clone(), Arc::clone(&hub)));
     json::open(port, &store, &hub);
-    port.add_routes(health::routes(&store));
+    port.add_routes(health::routes(&store.own()));
     let kv = pb::kv_server::KvServer::new(kv::KvService(store.clone()));
     // Lists can be long, and clients decide how much they accept.
     port.add(kv.max_decoding_message_size(REQUEST_BYTES_MAX).max_encoding_message_size(usize::MAX));
-    let relay = RelayServer::new(relay::RelayService(store.clone()));
-    port.add(relay.max_decoding_message_size(REQUEST_BYTES_MAX).max_encoding_message_size(usize::MAX));
     port.add(LockServer::new(lock::LockService { store: store.clone(), hub: Arc::clone(&hub) }));
     port.add(ElectionServer::new(election::ElectionService { store: store.clone(), hub: Arc::clone(&hub) }));
     let watch = watch::WatchService { store: store.clone(), hub: Arc::clone(&hub) };
@@ -109,5 +100,5 @@ pub fn open(port: &mut Port) -> Upkeep {
     port.add(pb::cluster_server::ClusterServer::new(cluster::ClusterService(store.clone())));
     port.add(pb::maintenance_server::MaintenanceServer::new(maintenance::MaintenanceService(store.clone())));
     port.add(pb::auth_server::AuthServer::new(auth::AuthService(store.clone())));
-    Upkeep { store, hub }
+    Upkeep { store: store.own(), hub }
 }

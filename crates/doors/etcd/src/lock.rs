@@ -5,9 +5,8 @@
 use std::sync::Arc;
 
 use tonic::{Request, Response, Status, async_trait};
-use z4_grpc::Call;
 use z4_kv::{Command, Delete, KeyRange};
-use z4_proto::status::Failure;
+use z4_types::Failure;
 
 use crate::concurrency::wait_in_line;
 use crate::failures;
@@ -24,7 +23,9 @@ pub(crate) struct LockService {
 #[async_trait]
 impl Lock for LockService {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
-        self.store.unary(request, async |store, _, request| lock(store, &self.hub, request).await).await
+        self.store
+            .unary(request, async |store, request| lock(store.patient(), &self.hub, request).await)
+            .await
     }
 
     async fn unlock(&self, request: Request<UnlockRequest>) -> Result<Response<UnlockResponse>, Status> {
@@ -39,8 +40,8 @@ async fn lock(store: Store, hub: &Arc<Hub>, request: LockRequest) -> Result<Lock
     Ok(LockResponse { header: store.headers().at(revision), key: place.key })
 }
 
-async fn unlock(store: Store, call: Call<'_>, request: UnlockRequest) -> Result<UnlockResponse, Failure> {
+async fn unlock(store: Store, request: UnlockRequest) -> Result<UnlockResponse, Failure> {
     let delete = Delete { range: KeyRange::key(request.key), previous: false };
-    let answer = store.run(call, &Command::Delete(delete)).await?;
+    let answer = store.run(&Command::Delete(delete)).await?;
     Ok(UnlockResponse { header: store.headers().at(answer.revision) })
 }

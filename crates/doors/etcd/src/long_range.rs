@@ -11,10 +11,9 @@
 
 use futures_util::stream::{self, Stream, TryStreamExt as _};
 use prost::Message as _;
-use z4_grpc::{Call, LongAnswer};
+use z4_grpc::LongAnswer;
 use z4_kv::{Body, Pair, Question, Range, Target};
-use z4_proto::status::Failure;
-use z4_types::Kind;
+use z4_types::{Failure, Kind};
 
 use crate::store::{Store, unexpected};
 use crate::{answers, failures, pb};
@@ -71,10 +70,10 @@ impl LongRange {
         let keys_only = self.range.keys_only && self.range.target != Target::Value;
         let question =
             Question::Part { range: Range { keys_only, ..self.range.clone() }, after: self.after.take() };
-        let call = Call::begin(&self.store.door, false);
+
         let answer = match self.is_stale {
-            true => self.store.ask_here(call, &question).await?,
-            false => self.store.ask(call, &question).await?,
+            true => self.store.ask_here(&question).await?,
+            false => self.store.ask(&question).await?,
         };
         let Body::Range { mut pairs, more, .. } = answer.body else { return Err(unexpected(&answer.body)) };
         self.after = pairs.last().cloned();

@@ -7,13 +7,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
-use z4_grpc::{Call, Pauses, is_forwarded};
-use z4_host::{Fullness, Route};
+use z4_host::{Fullness, Handle};
 use z4_kv::{Body, Question};
-use z4_proto::status::Failure;
-use z4_types::{HostId, Kind, ShardId};
+use z4_types::{Failure, HostId, Kind};
 
-use crate::members::Found;
+use crate::members::KnownMember;
 use crate::pb::maintenance_server::Maintenance;
 use crate::snapshot::snapshot;
 use crate::store::{Store, unexpected};
@@ -39,7 +37,9 @@ impl Maintenance for MaintenanceService {
         request: Request<pb::DefragmentRequest>,
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
         // Not even a header, as in etcd.
-        self.0.unary(request, async |_, _, _| Ok(pb::DefragmentResponse { header: None })).await
+        self.0
+            .unary(request, async |store, _| store.operate().map(|_| pb::DefragmentResponse { header: None }))
+            .await
     }
 
     async fn hash(&self, request: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
@@ -59,7 +59,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<pb::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        Ok(Response::new(snapshot(&self.0, is_forwarded(request.metadata()))))
+        Ok(Response::new(snapshot(self.0.of(&request))))
     }
 
     async fn move_leader(
@@ -77,28 +77,20 @@ impl Maintenance for MaintenanceService {
     }
 }
 
-pub(crate) async fn status(
-    store: Store,
-    call: Call<'_>,
-    _: pb::StatusRequest,
-) -> Result<pb::StatusResponse, Failure> {
-    let (handle, shard) = (store.door.handle(), store.shard()?);
-    let revision = store.ask_here(call, &Question::Status).await?.revision;
-    let replicas = call.read(handle.replicas()).await?;
+pub(crate) async fn status(store: Store, _: pb::StatusRequest) -> Result<pb::StatusResponse, Failure> {
+    let (handle, shard) = (store.inspect()?, store.service().key_store()?);
+    let revision = store.ask_here(&Question::Status).await?.revision;
+    let replicas = store.call().read(handle.replicas()).await?;
     let replica = replicas.into_iter().find(|status| status.shard == shard);
     // A host without a replica has just asked the leader.
-    let (commit, applied) =
-        replica.map_or((store.index_seen(), store.index_seen()), |own| (own.commit, own.applied));
-    let leader = match store.door.route(shard) {
-        Route::Here => Some(members::member_id(&handle.identity().host)),
-        Route::There { host, .. } => Some(members::member_id(&host)),
-        Route::Nowhere => None,
-    };
+    let (_, seen) = store.service().key_store_seen();
+    let (commit, applied) = replica.map_or((seen, seen), |own| (own.commit, own.applied));
+    let leader = handle.leader(shard).map(|host| members::member_id(&host));
     let metrics = handle.runner_metrics();
     // Clients divide by it.
     let size = metrics.base_bytes.load(Relaxed).max(1);
     let no_leader = leader.is_none().then(|| "etcdserver: no leader".to_owned());
-    let alarms = full_members(&store).map(|member| format!("memberID:{member} alarm:NOSPACE "));
+    let alarms = full_members(handle).map(|member| format!("memberID:{member} alarm:NOSPACE "));
     Ok(pb::StatusResponse {
         header: store.headers().at(revision),
         version: VERSION.to_owned(),
@@ -116,29 +108,26 @@ pub(crate) async fn status(
     })
 }
 
-pub(crate) async fn alarm(
-    store: Store,
-    call: Call<'_>,
-    request: pb::AlarmRequest,
-) -> Result<pb::AlarmResponse, Failure> {
+pub(crate) async fn alarm(store: Store, request: pb::AlarmRequest) -> Result<pb::AlarmResponse, Failure> {
+    let handle = store.inspect()?;
     if request.action == pb::alarm_request::AlarmAction::Activate as i32 {
         return Err(failures::failure(Kind::Unsupported, "z4 cannot raise an alarm on request"));
     }
-    let revision = store.status(call).await?.revision;
+    let revision = store.status().await?.revision;
     let is_asked = request.action == pb::alarm_request::AlarmAction::Get as i32;
     let alarm = |member_id| pb::AlarmMember { member_id, alarm: pb::AlarmType::Nospace.into() };
-    let alarms = full_members(&store).filter(|_| is_asked).map(alarm);
+    let alarms = full_members(handle).filter(|_| is_asked).map(alarm);
     Ok(pb::AlarmResponse { header: store.headers().at(revision), alarms: alarms.collect() })
 }
 
 /// Returns the members whose disks are full.
-fn full_members(store: &Store) -> impl Iterator<Item = u64> {
-    let full = store.door.handle().disks().into_iter().filter(|(_, disk)| disk.fullness >= Fullness::Full);
+fn full_members(handle: &Handle) -> impl Iterator<Item = u64> {
+    let full = handle.disks().into_iter().filter(|(_, disk)| disk.fullness >= Fullness::Full);
     full.map(|(host, _)| members::member_id(&host))
 }
 
-async fn read_hash(store: &Store, call: Call<'_>, revision: i64) -> Result<pb::HashKvResponse, Failure> {
-    let answer = store.ask_here(call, &Question::Hash { revision }).await?;
+async fn read_hash(store: &Store, revision: i64) -> Result<pb::HashKvResponse, Failure> {
+    let answer = store.ask_here(&Question::Hash { revision }).await?;
     let header = store.headers().at(answer.revision);
     match answer.body {
         Body::Hash { hash, compacted, .. } => Ok(pb::HashKvResponse {
@@ -153,62 +142,33 @@ async fn read_hash(store: &Store, call: Call<'_>, revision: i64) -> Result<pb::H
     }
 }
 
-async fn hash(store: Store, call: Call<'_>, _: pb::HashRequest) -> Result<pb::HashResponse, Failure> {
-    let pb::HashKvResponse { header, hash, .. } = read_hash(&store, call, 0).await?;
+async fn hash(store: Store, _: pb::HashRequest) -> Result<pb::HashResponse, Failure> {
+    let pb::HashKvResponse { header, hash, .. } = read_hash(&store, 0).await?;
     Ok(pb::HashResponse { header, hash })
 }
 
-async fn hash_kv(
-    store: Store,
-    call: Call<'_>,
-    request: pb::HashKvRequest,
-) -> Result<pb::HashKvResponse, Failure> {
-    read_hash(&store, call, request.revision).await
+async fn hash_kv(store: Store, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, Failure> {
+    read_hash(&store, request.revision).await
 }
 
 async fn move_leader(
     store: Store,
-    call: Call<'_>,
     request: pb::MoveLeaderRequest,
 ) -> Result<pb::MoveLeaderResponse, Failure> {
-    let shard = store.shard()?;
-    // etcd refuses this on all members but the leader. We ask the leader.
-    call.serve(shard, request, async |request| move_leader_here(&store, call, shard, request.target_id).await)
-        .await
-}
-
-/// Hands the leadership to another host, and waits until it leads. This host must be the leader.
-async fn move_leader_here(
-    store: &Store,
-    call: Call<'_>,
-    shard: ShardId,
-    member: u64,
-) -> Result<pb::MoveLeaderResponse, Failure> {
-    let handle = store.door.handle();
+    let (handle, shard) = (store.operate()?, store.service().key_store()?);
     let is_replica = |host: &HostId| handle.registry().replica_on(shard, host).is_some();
-    let to = match members::find(handle, member) {
-        Some(Found::Host(host)) => Some(host.id).filter(is_replica),
+    let to = match members::find(handle, request.target_id) {
+        Some(KnownMember::Host(host)) => Some(host.id).filter(is_replica),
         _ => None,
     };
     let to = to.ok_or_else(|| failures::precondition("bad leader transferee"))?;
-    call.write(handle.transfer_leader(shard, to.clone())).await?;
-    let mut pauses = Pauses::default();
-    let leads = || match store.door.route(shard) {
-        Route::Here => to == handle.identity().host,
-        Route::There { host, .. } => host == to,
-        Route::Nowhere => false,
-    };
-    while !leads() {
-        pauses.wait(call, failures::failure(Kind::Unavailable, "request timed out")).await?;
-    }
+    // etcd refuses this on all members but the leader. We ask the leader.
+    store.call().cluster().transfer_leader(shard, to).await?;
     Ok(pb::MoveLeaderResponse { header: store.headers().without_revision() })
 }
 
-async fn downgrade(
-    _: Store,
-    _: Call<'_>,
-    request: pb::DowngradeRequest,
-) -> Result<pb::DowngradeResponse, Failure> {
+async fn downgrade(store: Store, request: pb::DowngradeRequest) -> Result<pb::DowngradeResponse, Failure> {
+    store.operate()?;
     match request.action {
         2 => Err(failures::precondition("no inflight downgrade job")),
         _ => Err(failures::failure(Kind::Invalid, "invalid downgrade target version")),

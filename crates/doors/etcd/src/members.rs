@@ -27,7 +27,7 @@ pub(crate) fn cluster_id(cluster: ClusterId) -> u64 {
 
 /// A member of the cluster that was found by its number.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Found {
+pub(crate) enum KnownMember {
     /// A host that belongs to the cluster.
     Host(Member),
     /// The address of a host that was invited and has not joined yet.
@@ -35,15 +35,15 @@ pub(crate) enum Found {
 }
 
 /// Returns the member with this number.
-pub(crate) fn find(handle: &Handle, member: u64) -> Option<Found> {
+pub(crate) fn find(handle: &Handle, member: u64) -> Option<KnownMember> {
     let registry = handle.registry();
     let is_it =
         |host: &&Member| [number(host.id.0.as_bytes()), number(host.address.as_bytes())].contains(&member);
     if let Some(host) = registry.members().find(is_it) {
-        return Some(Found::Host(host.clone()));
+        return Some(KnownMember::Host(host.clone()));
     }
     let invited = registry.invited.iter().find(|invited| number(invited.address.as_bytes()) == member);
-    invited.map(|invited| Found::Invited(invited.address.clone()))
+    invited.map(|invited| KnownMember::Invited(invited.address.clone()))
 }
 
 /// Returns all members of the cluster, as the messages of etcd's API.

@@ -25,9 +25,9 @@ use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
-use z4_grpc::Call;
 use z4_kv::{Body, KeyRange, KvAnswer, Question, Range, Revision};
-use z4_proto::status::Failure;
+use z4_service::{Resource, Verb};
+use z4_types::Failure;
 
 use crate::store::{Store, unexpected};
 use crate::{VERSION, answers, failures, pb};
@@ -45,18 +45,18 @@ const PAGE_PAIRS_MAX: usize = 10_000;
 type Part = Result<pb::SnapshotResponse, Status>;
 
 /// Sends a snapshot of the key-value store as a database file of etcd, in parts.
-pub(crate) fn snapshot(store: &Store, forwarded: bool) -> ReceiverStream<Part> {
+pub(crate) fn snapshot(store: Store) -> ReceiverStream<Part> {
     let (parts, stream) = mpsc::channel(1);
-    let store = store.clone();
+
     tokio::spawn(async move {
         let sent = tokio::select! {
             sent = send(&store, &parts) => sent,
             () = parts.closed() => return,
-            () = store.door.stopping() => Err(z4_grpc::draining()),
+            () = store.service().stopping() => Err(z4_host::Error::Stopping.into()),
         };
         if let Err(failure) = sent {
             // If the client is gone, nobody needs to know.
-            drop(parts.send(Err(store.door.status(failure, forwarded))).await);
+            drop(parts.send(Err(failures::status(failure))).await);
         }
     });
     ReceiverStream::new(stream)
@@ -64,7 +64,8 @@ pub(crate) fn snapshot(store: &Store, forwarded: bool) -> ReceiverStream<Part> {
 
 /// Creates and sends the snapshot file. Returns when everything was sent, or the client has disconnected.
 async fn send(store: &Store, parts: &mpsc::Sender<Part>) -> Result<(), Failure> {
-    let revision = store.ask_here(Call::begin(&store.door, false), &Question::Status).await?.revision;
+    store.session.authorize(Verb::Read, Resource::Keys(&KeyRange::prefix(b"")))?;
+    let revision = store.own().ask_here(&Question::Status).await?.revision;
     let leases = leases(store).await?;
     // The first time only to learn what the head says.
     let head = write(store, revision, &leases, None).await?;
@@ -76,7 +77,7 @@ async fn send(store: &Store, parts: &mpsc::Sender<Part>) -> Result<(), Failure> 
     }
     let again = write(store, revision, &leases, Some(&mut out)).await?;
     if again.is_some_and(|again| again != head) {
-        return Err(z4_grpc::defect("the pairs of an old revision have changed"));
+        return Err(z4_service::defect("the pairs of an old revision have changed"));
     }
     let checksum = out.hash.finalize().to_vec();
     let last = pb::SnapshotResponse {
@@ -137,7 +138,7 @@ async fn write(
             revision: revision.0.cast_signed(),
             ..Range::default()
         });
-        let KvAnswer { body, .. } = match store.ask_here(Call::begin(&store.door, false), &question).await {
+        let KvAnswer { body, .. } = match store.ask_here(&question).await {
             Err(failure) if failure.reason == failures::TOO_LARGE && limit > 1 => {
                 (next, limit) = (Some(key), limit.div_ceil(8));
                 continue;
@@ -190,13 +191,13 @@ fn stored(revision: Revision, number: u64) -> Vec<u8> {
 
 /// Returns all leases, sorted by the bytes of their ids.
 async fn leases(store: &Store) -> Result<Vec<pb::StoredLease>, Failure> {
-    let KvAnswer { body, .. } = store.ask_here(Call::begin(&store.door, false), &Question::Leases).await?;
+    let KvAnswer { body, .. } = store.ask_here(&Question::Leases).await?;
     let Body::Leases(mut ids) = body else { return Err(unexpected(&body)) };
     ids.sort_unstable();
     let mut leases = Vec::with_capacity(ids.len());
     for id in ids {
         let question = Question::Lease { id: id.into(), with_keys: false };
-        match store.ask_here(Call::begin(&store.door, false), &question).await?.body {
+        match store.ask_here(&question).await?.body {
             // It may have ended since.
             Body::LeaseState { seconds: 0, .. } => {}
             Body::LeaseState { left_seconds, seconds, .. } => {

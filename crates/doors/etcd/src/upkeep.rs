@@ -8,15 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use z4_grpc::Call;
-use z4_host::Route;
 use z4_kv::{Body, Command, KeyRange, Question, Range, Retention};
+use z4_service::KEY_STORE;
+use z4_types::ShardKind;
 
 use crate::hub::Hub;
 use crate::store::Store;
 
-/// How often a host checks whether it has become the leader of the store.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How long to wait if the retention could not be set.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How long the metrics wait for this host's replica. Prometheus gives up on the whole page after ten seconds.
 const METRICS_WAIT: Duration = Duration::from_secs(2);
 
@@ -28,17 +28,21 @@ pub struct Upkeep {
 }
 
 impl Upkeep {
-    /// Makes the store keep this much history whenever this host leads it. Runs until the host stops.
-    pub async fn retain(self, retention: Retention) {
-        let (door, mut is_set) = (&self.store.door, false);
-        while !door.is_stopping() {
-            if !self.store.shard().is_ok_and(|shard| door.route(shard) == Route::Here) {
-                is_set = false;
-            } else if !is_set {
-                is_set = self.store.run(Call::begin(door, false), &Command::Retain(retention)).await.is_ok();
-            }
-            sleep(LOOK_EVERY).await;
-        }
+    /// Makes the store keep this much history whenever this host leads it. Must be called in a tokio runtime.
+    pub fn retain(&self, retention: Retention) {
+        let store = self.store.clone();
+        self.store.service().handle().while_leading(
+            ShardKind::new(KEY_STORE).expect("is valid"),
+            move |_| {
+                let store = store.clone();
+                async move {
+                    while store.run(&Command::Retain(retention)).await.is_err() {
+                        sleep(RETRY_AFTER).await;
+                    }
+                    std::future::pending().await
+                }
+            },
+        );
     }
 
     /// Returns the name, the description and the value of each metric. Those about the data come from this host's
@@ -54,14 +58,13 @@ impl Upkeep {
                 behind,
             ),
         ];
-        if !self.store.is_here().unwrap_or(false) {
+        if !self.store.is_here() {
             return metrics;
         }
-        let call = Call::begin(&self.store.door, false);
-        let call = call.until(call.deadline.sooner(METRICS_WAIT));
+        let store = self.store.within(METRICS_WAIT);
         let keys = Range { range: KeyRange::prefix(b""), count_only: true, ..Range::default() };
         for question in [Question::Status, Question::Range(keys), Question::Leases] {
-            match self.store.ask_here(call, &question).await.map(|answer| answer.body) {
+            match store.ask_here(&question).await.map(|answer| answer.body) {
                 Ok(Body::Status(status)) => metrics.extend([
                     ("z4_kv_revision", "The newest revision of the key-value store.", status.revision.0),
                     ("z4_kv_compacted_revision", "The oldest revision that can be read.", status.compacted.0),

@@ -20,9 +20,9 @@ mod stream;
 
 use std::sync::Arc;
 
-use futures_util::stream::{BoxStream, StreamExt as _, TryStreamExt as _, once};
+use futures_util::stream::{BoxStream, StreamExt as _};
 use tonic::{Request, Response, Status, Streaming, async_trait};
-use z4_grpc::{Call, Messages, is_forwarded, open_at_leader};
+use z4_grpc::Messages;
 
 use crate::hub::Hub;
 use crate::pb::watch_server::Watch;
@@ -41,27 +41,13 @@ pub(crate) struct WatchService {
 
 /// Serves a stream of a client that does not speak gRPC.
 pub(crate) fn watch_decoded(
-    store: &Store,
+    store: Store,
     hub: &Arc<Hub>,
     requests: BoxStream<'static, pb::WatchRequest>,
     needs_leader: bool,
 ) -> BoxStream<'static, Result<pb::WatchResponse, Status>> {
-    if let (Ok(shard), Ok(false)) = (store.shard(), store.is_here()) {
-        let door = store.door.clone();
-        let stopping = store.door.clone();
-        // The leader takes the end of the requests for the end of the client.
-        let requests = requests.chain(futures_util::stream::pending());
-        let opened = once(async move { open_at_leader(Call::begin(&door, false), shard, requests).await });
-        return opened
-            .try_flatten()
-            .map_err(failures::status)
-            .take_until(async move { stopping.stopping().await })
-            .boxed();
-    }
     let (responses, stream) = outbox::channel();
-    tokio::spawn(
-        Stream::new(store.clone(), hub, responses, (false, needs_leader)).run(Requests::Decoded(requests)),
-    );
+    tokio::spawn(Stream::new(store, hub, responses, needs_leader).run(Requests::Decoded(requests)));
     stream.boxed()
 }
 
@@ -73,12 +59,10 @@ impl Watch for WatchService {
         &self,
         request: Request<Streaming<pb::WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let forwarded = is_forwarded(request.metadata());
         let needs_leader = request.metadata().get(NEEDS_LEADER).is_some_and(|value| value == "true");
-        let requests = Messages::of(&request);
-        let requests = requests.map_err(|failure| self.store.door.status(failure, forwarded))?;
+        let requests = Messages::of(&request).map_err(failures::status)?;
         let (responses, stream) = outbox::channel();
-        let watching = Stream::new(self.store.clone(), &self.hub, responses, (forwarded, needs_leader));
+        let watching = Stream::new(self.store.of(&request), &self.hub, responses, needs_leader);
         tokio::spawn(watching.run(Requests::Stream(Box::new(requests))));
         Ok(Response::new(stream))
     }

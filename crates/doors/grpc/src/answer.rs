@@ -14,13 +14,14 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http_body::{Body as _, Frame, SizeHint};
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Sleep, sleep};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::HeaderMap;
+use z4_proto::status::FailureExt as _;
+use z4_service::Waiting;
 
-use crate::budget::Waiting;
 use crate::connections::{Busy, LOOK_AGAIN, Link, Unread};
 use crate::counts::End;
 
@@ -33,12 +34,8 @@ const PIECE_BYTES: usize = 64 << 10;
 pub(crate) type Places = (OwnedSemaphorePermit, Busy, Option<Waiting>);
 
 /// The HTTP body of an answer to a gRPC call. It limits how much unread data can wait for slow clients.
-pub(crate) struct Answer {
+pub(crate) struct AnswerBody {
     body: Body,
-    /// If the call is forwarded: receives the body of the other host's answer.
-    splice: Option<oneshot::Receiver<Body>>,
-    /// The body of another host's answer. If it is set, the client gets it instead of `body`.
-    theirs: Option<Body>,
     /// Whether the answer is a stream, which can have many messages.
     streams: bool,
     link: Link,
@@ -65,13 +62,12 @@ impl AsRef<[u8]> for Counted {
     }
 }
 
-impl Answer {
+impl AnswerBody {
     /// Returns the HTTP body for the answer to a call. Dropping the body ends the call.
     pub(crate) fn new(body: Body, streams: bool, link: Link, end: End, places: Option<Places>) -> Self {
         Self {
             body,
-            splice: None,
-            theirs: None,
+
             streams,
             link,
             rest: None,
@@ -83,26 +79,10 @@ impl Answer {
         }
     }
 
-    /// Adds a receiver through which another host's answer can replace the body.
-    pub(crate) fn with_splice(self, splice: Option<oneshot::Receiver<Body>>) -> Self {
-        Self { splice, ..self }
-    }
-
     /// Passes on the counter for the first bytes of `body`, if there is one already, so that these bytes are not counted
     /// twice against the limit for answers that clients have not read.
     pub(crate) fn with_counted(self, counted: Option<Unread>) -> Self {
         Self { counted, ..self }
-    }
-
-    /// Returns the body that is being sent.
-    fn current(&mut self, cx: &mut Context<'_>) -> &mut Body {
-        if let Some(splice) = &mut self.splice
-            && let Poll::Ready(came) = Pin::new(splice).poll(cx)
-        {
-            self.splice = None;
-            self.theirs = came.ok();
-        }
-        self.theirs.as_mut().unwrap_or(&mut self.body)
     }
 
     /// Returns the next piece of a large message.
@@ -141,7 +121,7 @@ impl Answer {
             return Poll::Ready(None);
         }
         ready!(self.poll_room(cx));
-        let frame = match ready!(Pin::new(self.current(cx)).poll_frame(cx)) {
+        let frame = match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
             Some(Ok(frame)) => frame,
             other => return Poll::Ready(other),
         };
@@ -165,14 +145,14 @@ impl Answer {
             Err(failure) => {
                 self.ended = true;
                 let mut trailers = HeaderMap::new();
-                let status = Status::from(failure).add_header(&mut trailers);
+                let status = failure.to_status().add_header(&mut trailers);
                 Poll::Ready(Some(status.map(|()| Frame::trailers(trailers))))
             }
         }
     }
 }
 
-impl http_body::Body for Answer {
+impl http_body::Body for AnswerBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -194,12 +174,10 @@ impl http_body::Body for Answer {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.rest.is_none() && (self.ended || self.theirs.as_ref().unwrap_or(&self.body).is_end_stream())
+        self.rest.is_none() && (self.ended || self.body.is_end_stream())
     }
 
     fn size_hint(&self) -> SizeHint {
-        // HTTP/1 needs the length of a complete answer for its header. If the answer may be replaced, the length
-        // is not known.
-        if self.splice.is_none() && self.theirs.is_none() { self.body.size_hint() } else { SizeHint::new() }
+        self.body.size_hint()
     }
 }

@@ -12,7 +12,7 @@
 //!
 //! Calls are counted, too. Most end within milliseconds, but some wait until something happens: long polls,
 //! streams, and calls for a shard that has no leader. These may use only a part of the places, so that there is
-//! always room for short calls.
+//! always room for short calls (`z4_host::WaitingRoom`).
 //!
 //! # Invariants
 //! - All messages together never hold more than `BUDGET_BYTES_MAX`.
@@ -27,18 +27,13 @@
 //! | answers that clients have not read | `UNREAD_BYTES_MAX` | 24 |
 //! | bytes that no handler has read, in the windows of HTTP/2 or the buffers of HTTP/1 | `CONNECTIONS_MAX` × `CONNECTION_WINDOW_BYTES` = 1,024 × 128 KiB | 128 |
 //! | open calls, about 8 KiB each | `CALLS_MAX` = 8,192 | 64 |
-//! | pull streams forwarded to other hosts, in the windows of HTTP/2 | `STREAMS_MAX` × `STREAM_WINDOW_BYTES` = 512 × 16 KiB | 8 |
 //! | pages of watched events, one waiting and one being sent | 2 × `WATCHES_MAX` = 512 × 16 KiB | 8 |
 //!
-//! That is 280 MiB. Together with the host's working set (112), inbox (48), outbox (48) and page cache (48), the
-//! process uses up to 536 MiB. The windows only fill up if every client sends data and reads no answers.
+//! That is 272 MiB. Together with the host's working set (112), inbox (48), outbox (48) and page cache (48), the
+//! process uses up to 528 MiB. The windows only fill up if every client sends data and reads no answers.
 //!
-//! Calls that are forwarded to another host count like all others: the request until that host has answered, and
-//! the answer from its first bytes until it is decoded.
-//!
-//! # Caveats
-//! - If there is no memory for an answer, it is refused like a request. Tasks that such a call has leased are
-//!   delivered again when their leases end.
+//! A call that another host has to answer also counts in the host's inbox until it is answered. Tasks that come from another
+//! host count in its outbox.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -46,8 +41,7 @@ use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use z4_proto::reason;
-use z4_proto::status::Failure;
-use z4_types::Kind;
+use z4_types::{Failure, Kind};
 
 /// The largest request message that is accepted, in bytes. A full batch has up to 8 MiB, and its encoding adds to
 /// that.
@@ -60,9 +54,6 @@ pub(crate) const BUDGET_BYTES_MAX: usize = 48 << 20;
 const RESERVED_BYTES: usize = 8 << 20;
 /// How many calls and streams can be open on all connections together. More are refused.
 pub(crate) const CALLS_MAX: usize = 8_192;
-/// How many of the open calls can be long polls and other calls that wait for something. The other places are left
-/// for short calls.
-const WAITING_MAX: usize = CALLS_MAX / 4 * 3;
 /// When a caller may try again after its message was refused for lack of memory. Most messages are read sooner than
 /// that.
 pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(100);
@@ -83,7 +74,6 @@ pub struct Budget {
     /// How many bytes of memory all messages use now.
     used: Arc<AtomicUsize>,
     calls: Arc<Semaphore>,
-    waiting: Arc<Semaphore>,
 }
 
 /// The memory that is counted for one message. Dropping it gives the memory back.
@@ -97,12 +87,6 @@ pub struct Share {
     bytes: usize,
 }
 
-/// One of the limited places for calls that wait until something happens. Dropping this value frees the place.
-#[derive(Debug)]
-pub struct Waiting(
-    #[expect(dead_code, reason = "gives the place back when it is dropped")] OwnedSemaphorePermit,
-);
-
 impl Default for Budget {
     fn default() -> Self {
         Self::new()
@@ -113,11 +97,7 @@ impl Budget {
     /// Returns the budget of a new port.
     #[must_use]
     pub fn new() -> Self {
-        Self {
-            used: Arc::default(),
-            calls: Arc::new(Semaphore::new(CALLS_MAX)),
-            waiting: Arc::new(Semaphore::new(WAITING_MAX)),
-        }
+        Self { used: Arc::default(), calls: Arc::new(Semaphore::new(CALLS_MAX)) }
     }
 
     /// Takes one of the `CALLS_MAX` places for open calls.
@@ -127,20 +107,6 @@ impl Budget {
     pub(crate) fn call(&self) -> Result<OwnedSemaphorePermit, Failure> {
         let full = || format!("this host has {CALLS_MAX} open calls and streams, the limit; try again later");
         Arc::clone(&self.calls).try_acquire_owned().map_err(|_| overloaded(full()))
-    }
-
-    /// Takes a place for a call that will wait: for a task, an event, a lock. Keep it while the call waits.
-    ///
-    /// # Errors
-    /// `Overloaded` if all places are taken.
-    pub fn wait(&self) -> Result<Waiting, Failure> {
-        let full = || {
-            format!(
-                "{WAITING_MAX} calls and streams are waiting on this host, the limit; use another host, or try again later"
-            )
-        };
-        let place = Arc::clone(&self.waiting).try_acquire_owned();
-        place.map(Waiting).map_err(|_| overloaded(full()))
     }
 
     /// Starts to count the memory of a message that has announced `length` bytes. None of them have arrived yet.
@@ -161,12 +127,6 @@ impl Budget {
     #[must_use]
     pub fn calls(&self) -> usize {
         CALLS_MAX - self.calls.available_permits()
-    }
-
-    /// Returns how many of the open calls and streams wait for something.
-    #[must_use]
-    pub fn waiting_calls(&self) -> usize {
-        WAITING_MAX - self.waiting.available_permits()
     }
 
     /// Returns how many bytes of memory all messages use now.
@@ -270,19 +230,5 @@ mod tests {
             arrived.extend(arriving.extract_if(.., |share| share.bytes() == BATCH));
         }
         assert!(arrived.len() >= 3, "{} of 64", arrived.len());
-    }
-
-    #[test]
-    fn calls_that_wait_leave_room_for_short_ones() {
-        let budget = Budget::new();
-        let open = || Some((budget.call().ok()?, budget.wait().ok()?));
-        let waiting: Vec<_> = std::iter::from_fn(open).collect();
-        assert_eq!(waiting.len(), WAITING_MAX);
-        let refused = budget.wait().expect_err("there is no memory for more of them");
-        assert_eq!((refused.kind, refused.retry_after), (Kind::Overloaded, Some(RETRY_AFTER)));
-        let short: Vec<_> = std::iter::from_fn(|| budget.call().ok()).collect();
-        assert_eq!(short.len(), CALLS_MAX - WAITING_MAX);
-        drop(waiting);
-        assert!(budget.wait().is_ok());
     }
 }

@@ -1,7 +1,7 @@
 //! Finds the method for a request, applies all limits, and returns its answer.
 //!
 //! ```text
-//!   request ──► gRPC?  ──► method by path ──► place, budget ──► service ──► Answer
+//!   request ──► gRPC?  ──► method by path ──► place, budget ──► service ──► AnswerBody
 //!                 └─no──► routes of plain HTTP, with a complete body  ──────┘
 //! ```
 //!
@@ -23,24 +23,23 @@ use tonic::codegen::http::header::CONTENT_TYPE;
 use tonic::codegen::http::{Request, Response, Version};
 use tonic::codegen::{BoxFuture, Service};
 use tonic::{Code, Status};
-use z4_host::Handle;
+use z4_host::{Error, Handle};
 use z4_proto::reason;
-use z4_proto::status::Failure;
-use z4_types::Kind;
+use z4_proto::status::FailureExt as _;
+use z4_service::CALL_MAX;
+use z4_types::{Failure, Kind};
 
-use crate::answer::{Answer, Places};
+use crate::answer::{AnswerBody, Places};
 use crate::budget::{Budget, Purpose};
-use crate::call::FORWARDED_BY;
+
+use crate::cluster::Membership;
 use crate::connections::Link;
 use crate::counts::End;
-use crate::deadline::CALL_MAX;
-use crate::door::Shared;
-use crate::failures;
+use crate::handed::Handed;
 use crate::long::LongAnswer;
 use crate::meter::{MESSAGE_MAX, Meter};
 use crate::plain::Plain;
 use crate::schema::{Method, Schema};
-use crate::streams::{Handed, Splice};
 
 /// A call is ended after this time if its method does not end by itself. A request can take `MESSAGE_MAX` to
 /// arrive, and a method can take `CALL_MAX`.
@@ -48,7 +47,8 @@ const ANSWER_MAX: Duration = Duration::from_secs(CALL_MAX.as_secs() + MESSAGE_MA
 
 /// Everything that is served on a port.
 pub(crate) struct Calls {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) room: z4_host::WaitingRoom,
+    pub(crate) cluster: Membership,
     pub(crate) handle: Handle,
     pub(crate) budget: Budget,
     /// All gRPC methods, by their paths.
@@ -96,13 +96,13 @@ where
 
 impl Calls {
     /// Answers a request. `link` is the connection that it came over.
-    pub(crate) async fn answer(&self, link: Link, request: Request<Body>) -> Response<Answer> {
+    pub(crate) async fn answer(&self, link: Link, request: Request<Body>) -> Response<AnswerBody> {
         if !is_grpc(&request) {
             return self.plain.answer(self, link, request).await;
         }
-        if let Err(failure) = self.shared.cluster.admit(&self.handle, request.headers()) {
+        if let Err(failure) = self.cluster.admit(&self.handle, request.headers()) {
             // Only z4's own clients get here, so they get the original form at every door.
-            return refused(failure.into(), link, End::new(&self.handle, None));
+            return refused(failure.to_status(), link, End::new(&self.handle, None));
         }
         let mut answer = match self.methods.get(request.uri().path()) {
             Some(served) => self.call(served, link, request).await,
@@ -112,18 +112,15 @@ impl Calls {
                     request.uri().path()
                 );
                 let failure = Failure::new(Kind::Unsupported, reason::UNSUPPORTED, what);
-                refused(failure.into(), link, End::new(&self.handle, None))
+                refused(failure.to_status(), link, End::new(&self.handle, None))
             }
         };
-        self.shared.cluster.tell(&self.handle, answer.headers_mut());
+        self.cluster.tell(&self.handle, answer.headers_mut());
         answer
     }
 
-    async fn call(&self, served: &Served, link: Link, request: Request<Body>) -> Response<Answer> {
-        let Served { method, schema, .. } = served;
-        // Other hosts expect failures in their original form.
-        let forwarded = request.headers().contains_key(FORWARDED_BY);
-        let status = if forwarded { Status::from } else { served.status };
+    async fn call(&self, served: &Served, link: Link, request: Request<Body>) -> Response<AnswerBody> {
+        let (Served { method, schema, .. }, status) = (served, served.status);
         let mut end = End::new(&self.handle, Some(&served.path));
         let waits = served.waits || method.client_streams || method.server_streams;
         let places = match self.places(&link, waits) {
@@ -133,13 +130,11 @@ impl Calls {
         let (mut parts, body) = request.into_parts();
         let meter = Meter::new(body, self.budget.clone(), served.purpose).of(schema, *method);
         let shares = meter.shares();
-        let mut splice = None;
+
         let body = if method.client_streams {
-            let (slot, theirs) = Splice::new();
-            splice = Some(theirs);
             let handed = Handed::new(meter);
             parts.extensions.insert(handed.clone());
-            parts.extensions.insert(slot);
+
             parts.extensions.insert(link.clone());
             Body::new(handed)
         } else {
@@ -148,7 +143,7 @@ impl Calls {
         let answering = self.services[served.service].serve(Request::from_parts(parts, body));
         let answered = if served.waits { Ok(answering.await) } else { timeout(ANSWER_MAX, answering).await };
         let Ok(Ok(mut answer)) = answered else {
-            return refused(status(failures::write_expired()), link, end);
+            return refused(status(Error::Unknown.into()), link, end);
         };
         // A unary call has ended here, so its memory is free again. A stream has taken the shares itself.
         drop(shares);
@@ -160,7 +155,7 @@ impl Calls {
         if let Some(long) = answer.extensions_mut().remove::<LongAnswer>() {
             (*answer.body_mut(), streams) = (long.into_body(), true);
         }
-        answer.map(|body| Answer::new(body, streams, link, end, Some(places)).with_splice(splice))
+        answer.map(|body| AnswerBody::new(body, streams, link, end, Some(places)))
     }
 
     /// Takes a place for a call, on the port and on its connection.
@@ -169,7 +164,7 @@ impl Calls {
     /// `Overloaded` if no place is free.
     pub(crate) fn places(&self, link: &Link, waits: bool) -> Result<Places, Failure> {
         let place = self.budget.call()?;
-        let waiting = if waits { Some(self.budget.wait()?) } else { None };
+        let waiting = if waits { Some(self.room.enter()?) } else { None };
         Ok((place, link.call(), waiting))
     }
 }
@@ -182,9 +177,9 @@ fn is_grpc(request: &Request<Body>) -> bool {
 }
 
 /// Answers a gRPC call with an error.
-fn refused(status: Status, link: Link, mut end: End) -> Response<Answer> {
+fn refused(status: Status, link: Link, mut end: End) -> Response<AnswerBody> {
     end.count(status.code());
-    status.into_http::<Body>().map(|body| Answer::new(body, false, link, end, None))
+    status.into_http::<Body>().map(|body| AnswerBody::new(body, false, link, end, None))
 }
 
 /// Returns the failure if tonic could not decode the request.

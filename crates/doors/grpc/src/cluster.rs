@@ -2,7 +2,7 @@
 //!
 //! An address can lead to another cluster from one moment to the next: a tunnel breaks, and a test server on the same
 //! machine has the port. Its OK for a push would be worth nothing. So each answer names the cluster, in the metadata
-//! [`CLUSTER`]. A client sends that name with all later calls, and so does a host that forwards a call. The check comes
+//! [`CLUSTER`]. A client sends that name with all later calls. The check comes
 //! before anything is done, so the caller can safely try another address.
 //!
 //! Sources: ADR-0028.
@@ -11,11 +11,8 @@ use std::sync::OnceLock;
 
 use tonic::codegen::http::{HeaderMap, HeaderValue};
 use z4_host::{Error, Handle};
-use z4_proto::status::Failure;
 use z4_proto::{CLUSTER, reason};
-use z4_types::Kind;
-
-use crate::failures;
+use z4_types::{Failure, Kind};
 
 /// The name of the cluster that a host belongs to, as clients see it.
 #[derive(Default)]
@@ -37,7 +34,7 @@ impl Membership {
         let Some(wanted) = headers.get(CLUSTER) else { return Ok(()) };
         let is_ours = match self.name(handle) {
             Some(name) => name == wanted,
-            None if !handle.registry().is_known() => return Err(failures::failure(&Error::NotJoined)),
+            None if !handle.registry().is_known() => return Err(Error::NotJoined.into()),
             // This host has formed the cluster with the others, and has not heard the rest of the name yet.
             None => wanted.as_bytes().starts_with(handle.registry().cluster.to_string().as_bytes()),
         };
@@ -55,7 +52,7 @@ impl Membership {
                 ),
             ),
         };
-        Err(Failure::new(Kind::Unavailable, reason, what).with_retry_after(failures::ELECTION_WAIT))
+        Err(Failure::new(Kind::Unavailable, reason, what).with_retry_after(z4_host::ELECTION_WAIT))
     }
 
     fn name(&self, handle: &Handle) -> Option<&HeaderValue> {

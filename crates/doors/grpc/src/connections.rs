@@ -29,8 +29,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use z4_proto::reason;
-use z4_proto::status::Failure;
-use z4_types::Kind;
+use z4_types::{Failure, Kind};
 
 use crate::budget::RETRY_AFTER;
 

@@ -1,226 +1,171 @@
-//! A door: a set of services for one kind of client, such as the task API. This module has what all methods of a
-//! door share.
+//! A door: a set of services for one kind of client, such as the task API. This module turns a gRPC request into a call of
+//! `z4-service`, with its caller and its deadline.
+//!
+//! Sources: gRPC over HTTP/2, "Timeout".
 
-use std::future::Future;
-use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use tokio::sync::watch;
 use tonic::{Request, Response, Status};
-use z4_host::{Error, FOR_CLIENTS, Handle, Route};
-use z4_proto::status::Failure;
-use z4_types::{HostId, Millis, ShardId};
+use z4_service::{Answerer, Call, Caller, Deadline, Service, Session};
+use z4_types::Failure;
 
 use crate::budget::Budget;
-use crate::call::Call;
-use crate::cluster::Membership;
-use crate::deadline::Deadline;
-use crate::failures;
-use crate::forward::Peers;
-use crate::schema::Schema;
 
-/// Describes an API that a port offers to one kind of client, such as the API for tasks or the one for etcd clients.
-/// The code calls such an API a door.
+/// Describes an API that a port offers to one kind of client.
 #[derive(Debug, Clone, Copy)]
 pub struct DoorConfig {
-    /// The name of this API in the registry of the cluster, which stores the address of the API on each host.
-    pub name: &'static str,
-    /// The .proto files of the API, as an encoded `FileDescriptorSet`. They describe the methods, so that limits
-    /// and forwarding need no code for each method.
+    /// The .proto files of the API, as an encoded `FileDescriptorSet`. They describe the methods, so that limits need no
+    /// code for each method.
     pub descriptors: &'static [u8],
     /// Paths of the methods that create something. They are refused first if memory is short.
     pub creates: &'static [&'static str],
     /// Paths of the methods that wait until something happens, however long that takes, such as getting a lock.
     /// Such calls end when their client goes away.
     pub waits: &'static [&'static str],
-    /// Converts an error of the host into what callers are told. Start with [`failure`](crate::failure).
-    pub failure: fn(&Error) -> Failure,
     /// Converts a failure into the status that clients of this API get. This is the place for codes and texts that
-    /// only these clients expect. Between hosts, failures are sent in their original form.
+    /// only these clients expect.
     pub status: fn(Failure) -> Status,
 }
 
-/// A function that returns which host leads a shard, and the address of the API with a given name on that host.
-pub(crate) type Routes = Box<dyn Fn(&Handle, ShardId, &str) -> Route + Send + Sync>;
-
-/// Gives the methods of an API access to the host and its limits. Clones are cheap.
+/// Gives the methods of an API access to the service and the limits of the port. Clones are cheap.
 #[derive(Clone)]
 pub struct Door {
-    inner: Arc<Inner>,
-}
-
-struct Inner {
-    shared: Arc<Shared>,
-    config: DoorConfig,
-    schema: Schema,
-}
-
-/// What all APIs on a port share.
-pub(crate) struct Shared {
-    pub(crate) handle: Handle,
-    pub(crate) routes: Routes,
-    pub(crate) peers: Peers,
+    pub(crate) service: Service,
     pub(crate) budget: Budget,
-    pub(crate) cluster: Membership,
-    pub(crate) stopping: watch::Receiver<bool>,
-    pub(crate) started: Instant,
+    pub(crate) status: fn(Failure) -> Status,
+}
+
+/// A unary call that is being answered. See [`Door::begin`].
+pub struct Unary<'a> {
+    door: &'a Door,
+    session: Session,
+    deadline: Deadline,
+    answerer: Answerer,
 }
 
 impl Door {
-    pub(crate) fn new(shared: &Arc<Shared>, config: DoorConfig, schema: &Schema) -> Self {
-        Self { inner: Arc::new(Inner { shared: Arc::clone(shared), config, schema: schema.clone() }) }
-    }
-
-    /// Answers a unary call with what `method` returns.
-    ///
-    /// # Errors
-    /// The failure of `method`, as the status that clients of this API expect.
-    pub async fn unary<'a, R, Reply, Answer>(
-        &'a self,
-        request: Request<R>,
-        method: impl FnOnce(Call<'a>, R) -> Answer,
-    ) -> Result<Response<Reply>, Status>
-    where
-        Answer: Future<Output = Result<Reply, Failure>>,
-    {
-        self.long_poll(request, Duration::ZERO, method).await
-    }
-
-    /// Answers a unary call that may wait for something to happen, for `wait` at most.
-    ///
-    /// # Errors
-    /// As [`Door::unary`].
-    pub async fn long_poll<'a, R, Reply, Answer>(
-        &'a self,
-        request: Request<R>,
-        wait: Duration,
-        method: impl FnOnce(Call<'a>, R) -> Answer,
-    ) -> Result<Response<Reply>, Status>
-    where
-        Answer: Future<Output = Result<Reply, Failure>>,
-    {
-        let call = Call::new(self, Deadline::allowing(request.metadata(), wait), request.metadata());
-        let answer = method(call, request.into_inner()).await;
-        answer.map(Response::new).map_err(|failure| self.status(failure, call.forwarded))
-    }
-
-    /// Returns the status that a client gets for a failure. If the call was `forwarded`, the client is another
-    /// host, which needs the original form.
+    /// Returns the access for whoever has sent `request`. This is the only place on the port that decides who is calling.
+    /// There are no logins yet.
     #[must_use]
-    pub fn status(&self, failure: Failure, forwarded: bool) -> Status {
-        if forwarded { failure.into() } else { (self.inner.config.status)(failure) }
+    pub fn session<R>(&self, _request: &Request<R>) -> Session {
+        self.service.session(Caller::Anonymous)
     }
 
-    /// Returns the failure for an error of the host. If this host does not lead the shard, the failure names the
-    /// leader.
+    /// Begins a unary call. If it can `wait` on purpose, it gets this much more time by default.
     #[must_use]
-    pub fn failure(&self, error: &Error) -> Failure {
-        match error {
-            Error::NotLeader(shard) => self.not_leader(*shard, self.route(*shard)),
-            error => (self.inner.config.failure)(error),
+    pub fn begin<R>(&self, request: &Request<R>, wait: Duration) -> Unary<'_> {
+        Unary {
+            door: self,
+            session: self.session(request),
+            deadline: deadline(request, wait),
+            answerer: Answerer::default(),
         }
     }
 
-    /// Returns the failure of a call that belongs to the leader of `shard`, which is where `route` says.
-    pub(crate) fn not_leader(&self, shard: ShardId, mut route: Route) -> Failure {
-        if let Route::There { host, address } = &mut route {
-            *address = self.for_clients(host, address);
-        }
-        failures::not_leader(shard, &route)
-    }
-
-    /// Returns the address at which clients reach `host`, which other hosts reach at `address`.
+    /// Returns the service of this host.
     #[must_use]
-    pub fn for_clients(&self, host: &HostId, address: &str) -> String {
-        self.handle()
-            .registry()
-            .host(host)
-            .and_then(|host| host.door(FOR_CLIENTS))
-            .unwrap_or(address)
-            .to_owned()
-    }
-
-    /// Returns the name of this API in the registry of the cluster, which stores its address on each host.
-    #[must_use]
-    pub fn name(&self) -> &'static str {
-        self.inner.config.name
-    }
-
-    /// Returns the host that serves this API.
-    #[must_use]
-    pub fn handle(&self) -> &Handle {
-        &self.inner.shared.handle
-    }
-
-    /// Returns which host leads `shard`, as far as this host knows.
-    #[must_use]
-    pub fn route(&self, shard: ShardId) -> Route {
-        (self.inner.shared.routes)(self.handle(), shard, self.name())
-    }
-
-    /// Returns whether this host belongs to a cluster.
-    #[must_use]
-    pub fn is_joined(&self) -> bool {
-        !self.handle().registry().shards.is_empty()
-    }
-
-    /// Returns the address of this API, as other hosts know it. Empty if it has none yet.
-    #[must_use]
-    pub fn address(&self) -> String {
-        let handle = self.handle();
-        let registry = handle.registry();
-        let own = registry.host(&handle.identity().host);
-        own.and_then(|host| host.door(self.name())).unwrap_or_default().to_owned()
+    pub fn service(&self) -> &Service {
+        &self.service
     }
 
     /// Returns the limits for memory and calls.
     #[must_use]
     pub fn budget(&self) -> &Budget {
-        &self.inner.shared.budget
-    }
-
-    /// Returns whether the host is stopping. Then streams end and long polls return.
-    #[must_use]
-    pub fn is_stopping(&self) -> bool {
-        *self.inner.shared.stopping.borrow() || self.handle().is_stopping()
-    }
-
-    /// Waits until the host is stopping.
-    pub async fn stopping(&self) {
-        stopping(self.inner.shared.stopping.clone()).await;
-    }
-
-    /// Returns the time of the wall clock.
-    #[must_use]
-    pub fn wall(&self) -> Millis {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Millis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
-    }
-
-    /// Returns how long the port has been open.
-    #[must_use]
-    pub fn uptime(&self) -> Duration {
-        self.inner.shared.started.elapsed()
-    }
-
-    /// Adds the name of the cluster to the headers of a call to another host.
-    pub(crate) fn name_cluster(&self, headers: &mut tonic::codegen::http::HeaderMap) {
-        self.inner.shared.cluster.tell(self.handle(), headers);
-    }
-
-    pub(crate) fn peers(&self) -> &Peers {
-        &self.inner.shared.peers
-    }
-
-    pub(crate) fn schema(&self) -> &Schema {
-        &self.inner.schema
+        &self.budget
     }
 }
 
-/// Waits until `stopping` becomes true.
-pub(crate) async fn stopping(mut stopping: watch::Receiver<bool>) {
-    // Without a sender, nobody will ever say stop.
-    if stopping.wait_for(|stop| *stop).await.is_err() {
-        std::future::pending::<()>().await;
+impl Unary<'_> {
+    /// Returns the call.
+    #[must_use]
+    pub fn call(&self) -> Call<'_> {
+        self.session.call_until(self.deadline).noting(&self.answerer)
+    }
+
+    /// Returns the address of the other host that has answered the call, or an empty text.
+    #[must_use]
+    pub fn forwarded_to(&self) -> String {
+        self.answerer.address(&self.door.service)
+    }
+
+    /// Converts the result of the call.
+    ///
+    /// # Errors
+    /// The failure, as the status that clients of this API expect.
+    pub fn end<Reply>(&self, result: Result<Reply, Failure>) -> Result<Response<Reply>, Status> {
+        result.map(Response::new).map_err(self.door.status)
+    }
+}
+
+/// Implements the trait of a gRPC service for a tuple struct whose first field is a [`Door`]. The documentation of the crate
+/// has an example.
+///
+/// Each line names a unary method, its messages, and the async function that answers it. `=>` instead of `=` also sets the
+/// field `forwarded_to` of the answer. A long poll adds `, waits DURATION`. Other methods follow the block, written by hand.
+#[macro_export]
+macro_rules! methods {
+    (
+        impl $name:ident for $service:ty, in $pb:ident {
+            $($method:ident($request:ident) -> $response:ident $how:tt $function:path $(, waits $wait:expr)?;)*
+        }
+        $($rest:tt)*
+    ) => {
+        #[tonic::async_trait]
+        impl $name for $service {
+            $(async fn $method(&self, request: tonic::Request<$pb::$request>) -> Result<tonic::Response<$pb::$response>, tonic::Status> {
+                let unary = self.0.begin(&request, std::time::Duration::ZERO $(+ $wait)?);
+                let result = $function(unary.call(), request.into_inner()).await;
+                unary.end($crate::methods!($how unary, result))
+            })*
+            $($rest)*
+        }
+    };
+    (= $unary:ident, $result:ident) => { $result };
+    (=> $unary:ident, $result:ident) => {
+        $result.map(|mut response| {
+            response.forwarded_to = $unary.forwarded_to();
+            response
+        })
+    };
+}
+
+/// Returns the deadline of a unary call. If it can `wait` on purpose, it gets this much more time by default.
+#[must_use]
+pub fn deadline<R>(request: &Request<R>, wait: Duration) -> Deadline {
+    Deadline::of(request.metadata().get("grpc-timeout").and_then(|value| timeout(value.as_bytes())), wait)
+}
+
+/// Reads a timeout as gRPC sends it: up to eight digits and a unit, such as `500m` for 500 ms. Anything else is
+/// ignored, as tonic does.
+fn timeout(value: &[u8]) -> Option<Duration> {
+    let (unit, digits) = value.split_last()?;
+    if digits.is_empty() || digits.len() > 8 || !digits.iter().all(u8::is_ascii_digit) {
+        return None;
+    }
+    let number: u64 = std::str::from_utf8(digits).ok()?.parse().ok()?;
+    match unit {
+        b'H' => Some(Duration::from_secs(number * 3_600)),
+        b'M' => Some(Duration::from_secs(number * 60)),
+        b'S' => Some(Duration::from_secs(number)),
+        b'm' => Some(Duration::from_millis(number)),
+        b'u' => Some(Duration::from_micros(number)),
+        b'n' => Some(Duration::from_nanos(number)),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeouts_are_read_in_every_unit_and_nonsense_is_ignored() {
+        let read = |text: &str| timeout(text.as_bytes()).map(|span| span.as_nanos());
+        assert_eq!(
+            ["1H", "2M", "3S"].map(read),
+            [3_600, 120, 3].map(|seconds| Some(seconds * 1_000_000_000))
+        );
+        assert_eq!(["500m", "7u", "9n"].map(read), [Some(500_000_000), Some(7_000), Some(9)]);
+        assert_eq!(["", "S", "5", "-1S", "123456789S", "5s"].map(read), [None; 6]);
     }
 }

@@ -1,17 +1,16 @@
-//! The gRPC services that every port has: health checks and reflection. Also the housekeeping that goes with them.
+//! The gRPC services that every port has: health checks and reflection.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
-use z4_proto::status::Failure;
+use z4_proto::status::FailureExt as _;
+use z4_service::Service;
 
-use crate::door::{DoorConfig, Shared, stopping};
-use crate::failures;
+use crate::door::DoorConfig;
 use crate::port::Port;
 
-/// How often we check whether all shards have leaders, and which hosts are gone.
+/// How often we check whether all shards have leaders.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// The largest request for health checks or reflection, bytes. Such requests are short.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
@@ -34,8 +33,12 @@ impl Health {
     pub(crate) fn add(port: &mut Port) -> Self {
         let services = std::iter::once("").chain(port.names()).collect();
         for descriptors in DESCRIPTORS {
-            let (failure, status) = (failures::failure, Failure::into);
-            port.open(DoorConfig { name: "", descriptors, creates: &[], waits: &[], failure, status });
+            port.open(DoorConfig {
+                descriptors,
+                creates: &[],
+                waits: &[],
+                status: |failure| failure.to_status(),
+            });
         }
         let described = || {
             let builder = tonic_reflection::server::Builder::configure().include_reflection_service(false);
@@ -50,18 +53,13 @@ impl Health {
         Self { reporter, services }
     }
 
-    /// Keeps the answers to health checks up to date until the host stops. Also closes connections to hosts that are
-    /// gone.
-    pub(crate) async fn run(self, shared: Arc<Shared>) {
-        let handle = &shared.handle;
+    /// Keeps the answers to health checks up to date until the host stops.
+    pub(crate) async fn run(self, service: Service) {
+        let handle = service.handle();
         self.set(false).await;
         let mut was = false;
         loop {
-            let stops = *shared.stopping.borrow() || handle.is_stopping();
-            let registry = handle.registry();
-            shared.peers.keep(|address| {
-                registry.members().any(|host| host.doors.values().any(|door| door == address))
-            });
+            let stops = service.is_stopping();
             let is = !stops && handle.is_joined() && handle.shards_awaited().is_empty();
             if is != was {
                 self.set(is).await;
@@ -70,7 +68,7 @@ impl Health {
             if stops {
                 return;
             }
-            drop(tokio::time::timeout(LOOK_EVERY, stopping(shared.stopping.clone())).await);
+            drop(tokio::time::timeout(LOOK_EVERY, service.stopping()).await);
         }
     }
 

@@ -25,7 +25,7 @@ use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 
-use crate::answer::Answer;
+use crate::answer::AnswerBody;
 use crate::budget::CALLS_MAX;
 use crate::calls::Calls;
 use crate::connections::Link;
@@ -122,7 +122,7 @@ async fn call(calls: Arc<Calls>, link: Link, request: Request<Body>, mut respond
 }
 
 /// Sends the body of an answer, as fast as the client reads it.
-async fn send(body: &mut Answer, stream: &mut SendStream<Bytes>) -> Result<(), h2::Error> {
+async fn send(body: &mut AnswerBody, stream: &mut SendStream<Bytes>) -> Result<(), h2::Error> {
     loop {
         let frame = poll_fn(|cx| match Pin::new(&mut *body).poll_frame(cx) {
             Poll::Ready(frame) => Poll::Ready(Ok(frame)),

@@ -5,69 +5,48 @@
 //!
 //! - it limits memory, calls and connections, so that careless or malicious clients cannot harm others,
 //! - it ends calls in time,
-//! - it forwards calls to the host that leads their shard,
+//! - it tells the service who is calling,
 //! - it counts calls, and serves health checks and reflection,
 //! - it serves plain HTTP on the same port, for clients without gRPC. [`Json`] converts their messages.
 //!
 //! # How to add a door
-//! Compile the .proto files with `tonic-prost-build`, with type names (`Config::enable_type_names`), and keep
-//! their descriptors. In the .proto files, `option idempotency_level` says which methods can be repeated if a
-//! leader fails. Implement the trait of each service with [`Door::unary`], and say in [`Call::serve`] which shard
-//! a request is about. Limits, deadlines and forwarding need no further code:
+//! Compile the .proto files with `tonic-prost-build`, with type names (`Config::enable_type_names`), and keep their
+//! descriptors. Write a function for each method that translates between its messages and `z4-service`, and list them in
+//! [`methods!`]. Limits, deadlines and finding the leader need no code:
 //!
 //! ```no_run
-//! use tonic::{Request, Response, Status, async_trait, codegen::BoxStream};
-//! use z4_grpc::{Call, Door, DoorConfig, Port, failure};
-//! use z4_proto::status::Failure;
-//! use z4_proto::v1::events_server::{Events, EventsServer};
-//! use z4_proto::v1::{ListEventsRequest, ListEventsResponse, WatchRequest, WatchResponse};
-//! use z4_types::ShardId;
+//! use z4_grpc::{Door, DoorConfig, Port};
+//! use z4_proto::status::FailureExt as _;
+//! use z4_proto::v1::{self, sql_server::{Sql, SqlServer}};
+//! use z4_service::Call;
+//! use z4_types::Failure;
 //!
 //! struct Service(Door);
 //!
-//! #[async_trait]
-//! impl Events for Service {
-//!     async fn list_events(
-//!         &self,
-//!         request: Request<ListEventsRequest>,
-//!     ) -> Result<Response<ListEventsResponse>, Status> {
-//!         self.0.unary(request, list).await
-//!     }
-//!
-//!     type WatchStream = BoxStream<WatchResponse>;
-//!     async fn watch(&self, _: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
-//!         Err(Status::unimplemented("not in this example"))
+//! z4_grpc::methods! {
+//!     impl Sql for Service, in v1 {
+//!         query(QueryRequest) -> QueryResponse = query;
 //!     }
 //! }
 //!
-//! async fn list(call: Call<'_>, request: ListEventsRequest) -> Result<ListEventsResponse, Failure> {
-//!     // Runs on the host that leads the shard. If that is another one, the request is sent there.
-//!     let here = |_request| async move {
-//!         let snapshot = call.read(call.handle().snapshot()).await?;
-//!         Ok(ListEventsResponse { more: snapshot.queues_total > 0, ..Default::default() })
-//!     };
-//!     call.serve(ShardId(1), request, here).await
+//! async fn query(call: Call<'_>, _: v1::QueryRequest) -> Result<v1::QueryResponse, Failure> {
+//!     let queues = call.cluster().snapshot().await?.queues_total;
+//!     Ok(v1::QueryResponse { freshness: format!("{queues} queues"), ..Default::default() })
 //! }
 //!
 //! /// Adds the door to a port.
 //! pub fn open(port: &mut Port) {
-//!     let door = port.open(DoorConfig {
-//!         name: "example",
-//!         descriptors: z4_proto::FILE_DESCRIPTOR_SET,
-//!         creates: &[],
-//!         waits: &[],
-//!         failure,
-//!         status: Status::from,
-//!     });
-//!     port.add(EventsServer::new(Service(door)));
+//!     let descriptors = z4_proto::FILE_DESCRIPTOR_SET;
+//!     let door = port.open(DoorConfig { descriptors, creates: &[], waits: &[], status: |failure| failure.to_status() });
+//!     port.add(SqlServer::new(Service(door)));
 //!     port.add_routes(axum::Router::new().route("/version", axum::routing::get(async || "1")));
 //! }
 //! ```
 //!
-//! The program makes a `Port::new(handle, stopping)`, calls `open` of each door, and then `port.serve(listener)`.
+//! The program makes a `Port::new(service)`, calls `open` of each door, and then `port.serve(listener)`. A method with a
+//! stream of requests reads them with [`Messages`], and gets its caller from [`Door::session`].
 //!
-//! A method with a stream of requests reads them with [`Messages`], and begins with [`Call::serve_stream`]. One
-//! that waits for something to happen uses [`Door::long_poll`] and [`Call::wait`].
+//! The port is only for clients. Hosts talk to each other on the peer port, and no header says where a call comes from.
 //!
 //! # What clients cannot do
 //! | a client that | gets | see |
@@ -87,16 +66,13 @@
 
 mod answer;
 mod budget;
-mod call;
 mod calls;
 mod cluster;
 mod connections;
 mod counts;
-mod deadline;
 mod door;
-mod failures;
-mod forward;
 mod frames;
+mod handed;
 mod health;
 mod http2;
 mod inbound;
@@ -109,21 +85,14 @@ mod plain;
 mod port;
 mod schema;
 mod socket;
-mod streams;
 
-pub use budget::{Budget, REQUEST_BYTES_MAX, Share, Waiting};
-pub use call::{Call, FORWARDED_BY, is_forwarded};
+pub use budget::{Budget, REQUEST_BYTES_MAX, Share};
 pub use calls::Serve;
 pub use connections::{Link, Unread};
-pub use deadline::{CALL_DEFAULT, CALL_MAX, Deadline};
-pub use door::{Door, DoorConfig};
-pub use failures::{
-    ELECTION_WAIT, defect, draining, failure, not_leader, protocol, read_expired, write_expired,
-};
-pub use forward::{Destination, Pauses, Served, open_at_leader};
+pub use door::{Door, DoorConfig, Unary, deadline};
 pub use json::{Json, JsonStyle};
 pub use long::LongAnswer;
-pub use messages::{Messages, Next};
+pub use messages::{Messages, Next, protocol};
 pub use meter::Broken;
 pub use origin::HostNames;
 pub use plain::http_error;

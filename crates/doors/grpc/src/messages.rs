@@ -11,16 +11,15 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use prost::Message;
-use tonic::codegen::http::HeaderMap;
+
 use tonic::{Request, Streaming};
 use z4_proto::reason;
-use z4_proto::status::Failure;
-use z4_types::Kind;
+use z4_types::{Failure, Kind};
 
 use crate::budget::Share;
-use crate::failures;
+
+use crate::handed::Handed;
 use crate::meter::{Broken, Meter, PREFIX_BYTES};
-use crate::streams::{Handed, Splice};
 
 /// The result of reading a message: the message and the memory that is counted for it, None at the end of the
 /// stream, or why the stream ended early.
@@ -34,9 +33,6 @@ pub struct Messages<T> {
     prefix: BytesMut,
     /// The message that is being read: its length, and its bytes from earlier frames.
     message: Option<(usize, BytesMut)>,
-    trailers: Option<HeaderMap>,
-    /// Lets another host's answer replace ours, if the stream has to be forwarded.
-    splice: Option<Splice>,
     of: PhantomData<fn() -> T>,
 }
 
@@ -47,14 +43,14 @@ impl<T: Message + Default> Messages<T> {
     /// `Internal` if the call did not come through a [`Port`](crate::Port), which would be a bug.
     pub fn of(request: &Request<Streaming<T>>) -> Result<Self, Failure> {
         let meter = request.extensions().get::<Handed>().and_then(Handed::take);
-        let meter = meter.ok_or_else(|| failures::defect("a stream has no body"))?;
-        Ok(Self { splice: request.extensions().get::<Splice>().cloned(), ..Self::new(meter) })
+        let meter = meter.ok_or_else(|| z4_service::defect("a stream has no body"))?;
+        Ok(Self::new(meter))
     }
 
-    /// Returns the messages that a request or answer body contains.
+    /// Returns the messages that a body contains.
     pub(crate) fn new(meter: Meter) -> Self {
         let (rest, prefix) = (Bytes::new(), BytesMut::new());
-        Self { meter, rest, prefix, message: None, trailers: None, splice: None, of: PhantomData }
+        Self { meter, rest, prefix, message: None, of: PhantomData }
     }
 
     /// Waits for the next message. None if the other side has closed the stream properly. Keep the share as long
@@ -66,33 +62,21 @@ impl<T: Message + Default> Messages<T> {
         std::future::poll_fn(|cx| self.poll_next(cx)).await
     }
 
-    pub(crate) fn splice(&self) -> Option<&Splice> {
-        self.splice.as_ref()
-    }
-
-    /// Returns the headers that came after the last message.
-    pub(crate) fn trailers(&mut self) -> Option<HeaderMap> {
-        self.trailers.take()
-    }
-
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Next<T>> {
         loop {
             if let Some(message) = self.cut().map_err(Broken::Refused)? {
                 let share = self.meter.next_share();
                 let message = T::decode(message).map_err(|error| {
-                    Broken::Refused(failures::protocol(&format!("cannot decode a message: {error}")))
+                    Broken::Refused(protocol(&format!("cannot decode a message: {error}")))
                 })?;
                 return Poll::Ready(Ok(Some((message, share))));
             }
             match ready!(self.meter.poll_next(cx)).transpose()? {
-                Some(frame) => match frame.into_data() {
-                    Ok(data) => self.rest = data,
-                    Err(frame) => self.trailers = frame.into_trailers().ok(),
-                },
+                Some(frame) => self.rest = frame.into_data().unwrap_or_default(),
                 None if self.message.is_none() && self.prefix.is_empty() => return Poll::Ready(Ok(None)),
                 None => {
                     let what = "the stream ended within a message";
-                    return Poll::Ready(Err(Broken::Refused(failures::protocol(what))));
+                    return Poll::Ready(Err(Broken::Refused(protocol(what))));
                 }
             }
         }
@@ -131,6 +115,12 @@ impl<T: Message + Default> Messages<T> {
         self.message = None;
         Ok(Some(whole))
     }
+}
+
+/// Returns the failure for a client that broke the protocol of a stream or sent an invalid message. `what` says how.
+#[must_use]
+pub fn protocol(what: &str) -> Failure {
+    Failure::new(Kind::Invalid, reason::STREAM_PROTOCOL, what)
 }
 
 #[cfg(test)]

@@ -6,8 +6,6 @@
 //!                        └ counts every byte, and estimates the memory that the message will need
 //! ```
 //!
-//! The answers of other hosts to forwarded calls go through a [`Meter`], too.
-//!
 //! The share of a unary call is given back when the call is answered. For streams we do not use tonic's own
 //! reader. It keeps the buffer of the largest message for as long as the stream is open, and no budget could ever
 //! get that back. See `messages.rs`.
@@ -34,8 +32,8 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use tonic::Status;
 use tonic::body::Body;
 use z4_proto::reason;
-use z4_proto::status::Failure;
-use z4_types::Kind;
+use z4_proto::status::FailureExt as _;
+use z4_types::{Failure, Kind};
 
 use crate::budget::{Budget, Purpose, Share};
 use crate::schema::{DECODED_BYTES_MAX, Method, Reader, Schema};
@@ -305,7 +303,7 @@ impl http_body::Body for Meter {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         Poll::Ready(ready!(self.poll_next(cx)).map(|frame| {
             frame.map_err(|broken| match broken {
-                Broken::Refused(failure) => failure.into(),
+                Broken::Refused(failure) => failure.to_status(),
                 Broken::Gone(status) => status,
             })
         }))

@@ -18,16 +18,16 @@ use tonic::codegen::http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use tonic::codegen::http::{Request, Response, StatusCode};
 use tonic::{Code, Status};
 use z4_proto::reason;
-use z4_proto::status::Failure;
-use z4_types::Kind;
+use z4_proto::status::FailureExt as _;
+use z4_service::CALL_MAX;
+use z4_types::{Failure, Kind};
 
-use crate::answer::{Answer, FREE_BYTES};
+use crate::answer::{AnswerBody, FREE_BYTES};
 use crate::budget::{Budget, Purpose, REQUEST_BYTES_MAX, Share};
 use crate::calls::Calls;
 use crate::connections::Link;
 use crate::counts::{End, code_of};
-use crate::deadline::CALL_MAX;
-use crate::failures;
+use crate::messages::protocol;
 use crate::meter::{MESSAGE_MAX, PIECE_MAX, too_slow};
 use crate::origin::HostNames;
 
@@ -41,43 +41,49 @@ pub(crate) struct Plain {
 
 impl Plain {
     /// Answers a request that is not a gRPC call, with the same limits as for gRPC calls.
-    pub(crate) async fn answer(&self, calls: &Calls, link: Link, request: Request<Body>) -> Response<Answer> {
+    pub(crate) async fn answer(
+        &self,
+        calls: &Calls,
+        link: Link,
+        request: Request<Body>,
+    ) -> Response<AnswerBody> {
         let path = request.uri().path().into();
         let mut places = None;
         let answer = match calls.places(&link, false) {
             Ok(taken) => {
                 places = Some(taken);
-                self.routed(&calls.budget, request).await
+                self.routed(calls, request).await
             }
             Err(failure) => Err(failure),
         };
-        let mut answer = answer.unwrap_or_else(|failure| http_error(&failure.into()));
+        let mut answer = answer.unwrap_or_else(|failure| http_error(&failure.to_status()));
         // Only a stream has no size. Nothing of the answer was sent yet, so it can still be refused.
         let size = answer.body().size_hint().exact().and_then(|size| usize::try_from(size).ok());
         let mut counted = None;
         let room = match size {
             Some(..=FREE_BYTES) => Ok(()),
             Some(size) => link.answer(size).map(|unread| counted = Some(unread)),
-            None => calls.budget.wait().map(|waiting| {
+            None => calls.room.enter().map(|waiting| {
                 if let Some(places) = &mut places {
                     places.2 = Some(waiting);
                 }
             }),
         };
         if let Err(failure) = room {
-            answer = http_error(&failure.into());
+            answer = http_error(&failure.to_status());
         }
         let exists = answer.status() != StatusCode::NOT_FOUND;
         let mut end = End::new(&calls.handle, exists.then_some(&path));
         end.count(code_of(answer.status()));
-        answer
-            .map(|body| Answer::new(Body::new(body), size.is_none(), link, end, places).with_counted(counted))
+        answer.map(|body| {
+            AnswerBody::new(Body::new(body), size.is_none(), link, end, places).with_counted(counted)
+        })
     }
 
     /// Reads the request and hands it to its route.
     async fn routed(
         &self,
-        budget: &Budget,
+        calls: &Calls,
         request: Request<Body>,
     ) -> Result<Response<axum::body::Body>, Failure> {
         let (parts, body) = request.into_parts();
@@ -86,14 +92,14 @@ impl Plain {
         }
         if self.streams.iter().any(|path| path == parts.uri.path()) {
             // Its answer may begin only with an event.
-            let _waiting = budget.wait()?;
+            let _waiting = calls.room.enter()?;
             let Ok(answer) = self.routes.clone().call(Request::from_parts(parts, body)).await;
             return Ok(answer);
         }
-        let (body, _share) = read(body, budget).await?;
+        let (body, _share) = read(body, &calls.budget).await?;
         let request = Request::from_parts(parts, axum::body::Body::from(body));
         let Ok(answer) = timeout(CALL_MAX, self.routes.clone().call(request)).await else {
-            return Err(failures::write_expired());
+            return Err(z4_host::Error::Unknown.into());
         };
         let Ok(answer) = answer;
         Ok(answer)
@@ -111,8 +117,7 @@ async fn read(mut body: Body, budget: &Budget) -> Result<(Bytes, Share), Failure
         let next = std::future::poll_fn(|cx| std::pin::Pin::new(&mut body).poll_frame(cx));
         let next = timeout_at(end.min(Instant::now() + PIECE_MAX), next).await.map_err(|_| too_slow())?;
         let Some(frame) = next else { return Ok((all.freeze(), share)) };
-        let frame =
-            frame.map_err(|error| failures::protocol(&format!("cannot read the request: {error}")))?;
+        let frame = frame.map_err(|error| protocol(&format!("cannot read the request: {error}")))?;
         let Ok(data) = frame.into_data() else { continue };
         if all.len() + data.len() > REQUEST_BYTES_MAX {
             let what = format!("the request has more than {REQUEST_BYTES_MAX} bytes, the limit");

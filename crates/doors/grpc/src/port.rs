@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::Router;
 use axum::http::StatusCode;
@@ -19,19 +19,18 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tonic::body::Body;
 use tonic::server::NamedService;
-use z4_host::{Handle, Route};
 use z4_net::Listener;
-use z4_types::ShardId;
+use z4_service::Service;
 
 use crate::budget::{Budget, Purpose};
 use crate::calls::{Calls, Serve, Served};
 use crate::cluster::Membership;
 use crate::connections::{CONNECTIONS_MAX, Connections};
-use crate::door::{Door, DoorConfig, Shared, stopping};
-use crate::forward::Peers;
+use crate::door::{Door, DoorConfig};
+
 use crate::health::Health;
 use crate::http2;
 use crate::origin::HostNames;
@@ -49,7 +48,8 @@ const NOT_FOUND: &str = "not found. This port is for gRPC, which needs HTTP/2; m
 
 /// A port that will be opened for clients. The documentation of the crate has an example.
 pub struct Port {
-    shared: Arc<Shared>,
+    service: Service,
+    budget: Budget,
     doors: Vec<(DoorConfig, Schema)>,
     /// The gRPC services of all APIs on the port, by name.
     services: Vec<(&'static str, Box<dyn Serve>)>,
@@ -60,31 +60,12 @@ pub struct Port {
 }
 
 impl Port {
-    /// Returns a port for the APIs of a host. When `stopping` becomes true, the port finishes its open calls and
-    /// closes.
+    /// Returns a port for the APIs of a host. When the service stops, the port finishes its open calls and closes.
     #[must_use]
-    pub fn new(handle: Handle, stopping: watch::Receiver<bool>) -> Self {
-        Self::with_routes(handle, stopping, |handle, shard, door| handle.route(shard, door))
-    }
-
-    /// Returns a port that uses `routes` to find the leader of a shard, instead of asking the host. For tests.
-    #[must_use]
-    pub fn with_routes(
-        handle: Handle,
-        stopping: watch::Receiver<bool>,
-        routes: impl Fn(&Handle, ShardId, &str) -> Route + Send + Sync + 'static,
-    ) -> Self {
-        let shared = Shared {
-            handle,
-            routes: Box::new(routes),
-            peers: Peers::new(),
-            budget: Budget::new(),
-            cluster: Membership::default(),
-            stopping,
-            started: Instant::now(),
-        };
+    pub fn new(service: Service) -> Self {
         Self {
-            shared: Arc::new(shared),
+            service,
+            budget: Budget::new(),
             doors: Vec::new(),
             services: Vec::new(),
             routes: Router::new().fallback(async || (StatusCode::NOT_FOUND, NOT_FOUND)),
@@ -106,10 +87,8 @@ impl Port {
 
     /// Adds an API. Its gRPC services need the returned [`Door`].
     pub fn open(&mut self, config: DoorConfig) -> Door {
-        let schema = Schema::new(config.descriptors);
-        let door = Door::new(&self.shared, config, &schema);
-        self.doors.push((config, schema));
-        door
+        self.doors.push((config, Schema::new(config.descriptors)));
+        Door { service: self.service.clone(), budget: self.budget.clone(), status: config.status }
     }
 
     /// Adds a gRPC service of an API: the type that tonic has generated for it.
@@ -137,12 +116,12 @@ impl Port {
     pub async fn serve(mut self, listener: impl Into<Listener>) {
         let listener = listener.into();
         let health = Health::add(&mut self);
-        let (shared, connections) = (Arc::clone(&self.shared), Connections::new(self.connections_max));
+        let (service, connections) = (self.service.clone(), Connections::new(self.connections_max));
         let calls = Arc::new(self.into_calls());
-        let watching = tokio::spawn(health.run(Arc::clone(&shared)));
+        let watching = tokio::spawn(health.run(service.clone()));
         // Each connection has a sender. So the receiver ends when all connections are closed.
         let (open, mut all_closed) = mpsc::channel::<()>(1);
-        let mut stop = pin!(stopping(shared.stopping.clone()));
+        let mut stop = pin!(service.stopping());
         let mut refused = 0_u64;
         loop {
             let accepted = tokio::select! {
@@ -157,8 +136,8 @@ impl Port {
                 }
                 continue;
             };
-            let stopping = stopping(shared.stopping.clone());
-            tokio::spawn(serve(socket, Arc::clone(&calls), stopping, open.clone()));
+
+            tokio::spawn(serve(socket, Arc::clone(&calls), open.clone()));
         }
         // Clients that connect now should go elsewhere at once.
         drop((listener, open));
@@ -169,12 +148,12 @@ impl Port {
     }
 
     /// Returns the encoded .proto descriptors of all APIs on the port.
-    pub(crate) fn descriptors(&self) -> impl Iterator<Item = &'static [u8]> {
+    pub fn descriptors(&self) -> impl Iterator<Item = &'static [u8]> {
         self.doors.iter().map(|(config, _)| config.descriptors)
     }
 
     /// Returns the names of all services.
-    pub(crate) fn names(&self) -> impl Iterator<Item = &'static str> {
+    pub fn names(&self) -> impl Iterator<Item = &'static str> {
         self.services.iter().map(|(name, _)| *name)
     }
 
@@ -199,9 +178,10 @@ impl Port {
             assert!(methods.len() > before, "the descriptors of no door have the service {name}");
         }
         Calls {
-            shared: Arc::clone(&self.shared),
-            handle: self.shared.handle.clone(),
-            budget: self.shared.budget.clone(),
+            room: self.service.room().clone(),
+            cluster: Membership::default(),
+            handle: self.service.handle().clone(),
+            budget: self.budget,
             methods,
             services: self.services.into_iter().map(|(_, service)| service).collect(),
             plain: Plain { routes: self.routes, streams: self.streams, host_names: self.host_names },
@@ -211,13 +191,8 @@ impl Port {
 
 /// Serves one connection until it is closed. Then `_open` is dropped, which tells the port that the connection has
 /// ended.
-async fn serve(
-    mut socket: Socket,
-    calls: Arc<Calls>,
-    stop: impl Future<Output = ()>,
-    _open: mpsc::Sender<()>,
-) {
-    let mut stop = pin!(stop);
+async fn serve(mut socket: Socket, calls: Arc<Calls>, _open: mpsc::Sender<()>) {
+    let mut stop = pin!(calls.room.closed());
     let speaks_http2 = tokio::select! {
         speaks_http2 = socket.speaks_http2() => speaks_http2,
         () = &mut stop => return,

@@ -3,7 +3,6 @@
 //! A door gives its descriptors to the port. From them this module knows, without any code for the single method:
 //!
 //! - which methods there are, and which of their requests and answers are streams,
-//! - whether a call may be repeated: `option idempotency_level` in the .proto file says so,
 //! - how much memory a request will need once it is decoded.
 //!
 //! The last point is about clients that mean harm. Two bytes of protobuf can say "here is an empty task". Decoded,
@@ -25,9 +24,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use prost::{Message, Name};
+use prost::Message;
 use prost_types::field_descriptor_proto::{Label, Type};
-use prost_types::method_options::IdempotencyLevel;
+
 use prost_types::{DescriptorProto, FileDescriptorProto, FileDescriptorSet, MethodDescriptorProto};
 
 /// How much memory a decoded message can use, not counting its texts and payloads. This is enough for 8,192 tasks
@@ -39,8 +38,6 @@ const TEXT_BYTES: usize = 32;
 const SCALAR_BYTES: usize = 8;
 /// How deeply messages can be nested. The decoder refuses more levels.
 const DEPTH_MAX: usize = 100;
-/// The field in which an answer names the host that it was forwarded to.
-const FORWARDED_TO: &str = "forwarded_to";
 
 /// The methods and messages of an API, as its .proto files declare them. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -52,8 +49,6 @@ pub(crate) struct Schema {
 struct Shared {
     /// All methods, by their paths.
     methods: BTreeMap<String, Method>,
-    /// For each type of request, by its name: the path of the method that takes it.
-    takes: BTreeMap<String, String>,
     messages: Vec<Fields>,
 }
 
@@ -64,22 +59,7 @@ pub(crate) struct Method {
     pub(crate) client_streams: bool,
     /// Whether the server sends a stream of answers.
     pub(crate) server_streams: bool,
-    /// What happens if the method is called twice.
-    pub(crate) repeat: Repeat,
-    /// The number of the field in which the answer names the host that it was forwarded to.
-    pub(crate) forwarded_to: Option<u32>,
     input: usize,
-}
-
-/// What happens if the same call is made twice.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Repeat {
-    /// Nothing happens, because the method only reads. In the .proto file: `NO_SIDE_EFFECTS`.
-    Reads,
-    /// The result is the same as after one call. In the .proto file: `IDEMPOTENT`.
-    Harmless,
-    /// The work may be done twice. But a single request can be safe to repeat, for example because it has a request id.
-    Doubles,
 }
 
 /// The fields of a message by their numbers.
@@ -107,41 +87,21 @@ impl Schema {
         let numbers: BTreeMap<&str, usize> =
             all.keys().enumerate().map(|(at, name)| (name.as_str(), at)).collect();
         let messages = all.values().map(|message| fields(message, &all, &numbers)).collect();
-        let (mut methods, mut takes) = (BTreeMap::new(), BTreeMap::new());
+        let mut methods = BTreeMap::new();
         for (path, method) in set.file.iter().flat_map(methods_of) {
-            let repeat = match method.options.as_ref().map(|options| options.idempotency_level()) {
-                Some(IdempotencyLevel::NoSideEffects) => Repeat::Reads,
-                Some(IdempotencyLevel::Idempotent) => Repeat::Harmless,
-                Some(IdempotencyLevel::IdempotencyUnknown) | None => Repeat::Doubles,
-            };
-            let named = all[method.output_type()].field.iter().find(|field| field.name() == FORWARDED_TO);
             let about = Method {
                 client_streams: method.client_streaming(),
                 server_streams: method.server_streaming(),
-                repeat,
-                forwarded_to: named.and_then(|field| u32::try_from(field.number()).ok()),
                 input: numbers[method.input_type()],
             };
-            takes.insert(method.input_type().trim_start_matches('.').to_owned(), path.clone());
             methods.insert(path, about);
         }
-        Self { shared: Arc::new(Shared { methods, takes, messages }) }
+        Self { shared: Arc::new(Shared { methods, messages }) }
     }
 
     /// Returns all methods with their paths.
     pub(crate) fn methods(&self) -> impl Iterator<Item = (&str, Method)> {
         self.shared.methods.iter().map(|(path, method)| (path.as_str(), *method))
-    }
-
-    /// Returns the method that takes requests of type `R`, and its path.
-    ///
-    /// # Panics
-    /// Panics if there is none: the API was added with the wrong descriptors.
-    pub(crate) fn method_for<R: Name>(&self) -> (&str, Method) {
-        let name = R::full_name();
-        let path = self.shared.takes.get(&name);
-        let path = path.unwrap_or_else(|| panic!("no method of this door takes a {name}"));
-        (path, self.shared.methods[path])
     }
 
     /// Returns a reader for the requests of `method`.
@@ -349,13 +309,8 @@ mod tests {
     fn the_proto_files_say_what_methods_are_like() {
         let push = method("/z4.v1.Tasks/Push");
         assert!(push.client_streams && push.server_streams);
-        assert_eq!((push.repeat, push.forwarded_to), (Repeat::Doubles, Some(15)));
-        let schema = schema();
-        let (path, get) = schema.method_for::<v1::GetTaskRequest>();
-        assert_eq!((path, get.repeat), ("/z4.v1.Tasks/GetTask", Repeat::Reads));
+        let get = method("/z4.v1.Tasks/GetTask");
         assert!(!get.client_streams && !get.server_streams);
-        assert_eq!(schema.method_for::<v1::PauseQueueRequest>().1.repeat, Repeat::Harmless);
-        assert_eq!(schema.method_for::<v1::PingRequest>().1.forwarded_to, None);
     }
 
     #[test]

@@ -33,8 +33,8 @@ struct Served {
 impl Served {
     /// Starts a port with a few routes, and with the services that every port has.
     async fn start(connections: usize) -> Self {
-        let open = move |Door { handle, listener, stopping }| {
-            let mut port = Port::new(handle, stopping);
+        let open = move |Door { service, listener }| {
+            let mut port = Port::new(service);
             port.limit_connections(connections);
             let routes = Router::new()
                 .route("/version", get(async || "1"))

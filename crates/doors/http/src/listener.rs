@@ -31,7 +31,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 
 pub(crate) struct Limited {
     inner: Listener,
-    places: Arc<Places>,
+    places: Arc<OpenConnections>,
     connections: usize,
     patience: Duration,
     /// Number of connections accepted so far.
@@ -43,23 +43,23 @@ pub(crate) struct Limited {
 /// The open connections by their numbers, so that the oldest comes first. Dropping the sender of a connection
 /// closes it.
 #[derive(Default)]
-struct Places(Mutex<BTreeMap<u64, oneshot::Sender<()>>>);
+struct OpenConnections(Mutex<BTreeMap<u64, oneshot::Sender<()>>>);
 
 /// The registration of a connection, removed when it is dropped.
-struct Place {
+struct Registration {
     number: u64,
-    places: Arc<Places>,
+    places: Arc<OpenConnections>,
     /// Resolves when the connection has to make room for a newer one.
     taken: oneshot::Receiver<()>,
 }
 
-impl Places {
+impl OpenConnections {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, oneshot::Sender<()>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for Place {
+impl Drop for Registration {
     fn drop(&mut self) {
         self.places.lock().remove(&self.number);
     }
@@ -72,7 +72,7 @@ pub(crate) struct Connection {
     /// When the connection is closed, unless we write something before. Reading does not extend this time, because
     /// a client could send one byte at a time.
     end: Pin<Box<Sleep>>,
-    place: Place,
+    place: Registration,
 }
 
 impl Limited {
@@ -81,7 +81,7 @@ impl Limited {
     }
 
     /// Registers a connection. If there are too many, closes the oldest.
-    fn place(&mut self, peer: SocketAddr) -> Place {
+    fn place(&mut self, peer: SocketAddr) -> Registration {
         let (number, (sender, taken)) = (self.accepted, oneshot::channel());
         self.accepted += 1;
         let mut open = self.places.lock();
@@ -93,7 +93,7 @@ impl Limited {
             }
         }
         open.insert(number, sender);
-        Place { number, places: Arc::clone(&self.places), taken }
+        Registration { number, places: Arc::clone(&self.places), taken }
     }
 }
 

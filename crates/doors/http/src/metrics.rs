@@ -10,7 +10,9 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use z4_host::{DueCounts, Fullness, Handle, Liveness, QueueStats, ReplicaState, ShardState, Snapshot, Tally};
+use z4_host::{Fullness, Handle, Liveness, ReplicaState, ShardState};
+use z4_service::{Service, Snapshot};
+use z4_tasks::{DueCounts, QueueStats, Tally};
 
 use crate::process::resident_bytes;
 use crate::text::Page;
@@ -30,9 +32,10 @@ const GAUGE: &str = "gauge";
 pub type Gauges = Vec<(&'static str, &'static str, u64)>;
 
 /// Returns the page with all metrics.
-pub(crate) fn metrics(handle: &Handle, snapshot: &Snapshot, more: Gauges) -> String {
+pub(crate) fn metrics(service: &Service, snapshot: &Snapshot, more: Gauges) -> String {
+    let handle = service.handle();
     let mut page = Page::default();
-    tasks(&mut page, handle);
+    tasks(&mut page, service);
     queues(&mut page, snapshot);
     due(&mut page, handle, snapshot);
     shards(&mut page, snapshot);
@@ -48,8 +51,8 @@ pub(crate) fn metrics(handle: &Handle, snapshot: &Snapshot, more: Gauges) -> Str
 /// Reads the value of a counter for one queue.
 type Counter = fn(&Tally) -> u64;
 
-fn tasks(page: &mut Page, handle: &Handle) {
-    let tasks = handle.task_metrics();
+fn tasks(page: &mut Page, service: &Service) {
+    let tasks = service.task_metrics();
     let (queues, others) = tasks.by_queue();
     let counters: [(&str, &str, Counter); 6] = [
         ("z4_tasks_pushed_total", "Tasks created.", |tally| tally.pushed),
@@ -295,7 +298,7 @@ fn host(page: &mut Page, handle: &Handle) {
         "z4_request_bytes",
         GAUGE,
         "Bytes of requests that are being handled.",
-        handle.request_bytes(),
+        handle.router().local.budget().used(),
     );
     page.single(
         "z4_wall_clock_offset_seconds",

@@ -2,7 +2,7 @@
 //!
 //! `/healthz` says that the process is running: restart it if there is no answer. `/readyz` says that the host can
 //! serve requests: it belongs to a cluster, every shard on it has a leader, and it is not stopping. Send it no traffic
-//! otherwise.
+//! otherwise. Both need no login.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,8 +18,10 @@ use axum::routing::get;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use z4_grpc::HostNames;
-use z4_host::{Handle, Snapshot};
+
 use z4_net::Listener;
+use z4_service::{Caller, Service};
+use z4_types::Kind;
 
 use crate::listener::{CONNECTIONS_MAX, Limited, PATIENCE};
 use crate::metrics::{Gauges, metrics};
@@ -37,15 +39,15 @@ pub type MoreMetrics = Arc<dyn Fn() -> Pin<Box<dyn Future<Output = Gauges> + Sen
 
 #[derive(Clone)]
 struct Door {
-    handle: Handle,
+    service: Service,
     more: MoreMetrics,
     stopping: watch::Receiver<bool>,
 }
 
-/// Serves `handle` on `listener` until the sender of `stopping` is dropped. As soon as `stopping` is true,
+/// Serves `listener` until the sender of `stopping` is dropped. As soon as `stopping` is true,
 /// `/readyz` answers that the host is not ready, so load balancers learn early that the host is going away.
 pub async fn serve(
-    handle: Handle,
+    service: Service,
     more: MoreMetrics,
     names: HostNames,
     listener: Listener,
@@ -58,7 +60,7 @@ pub async fn serve(
         .route("/readyz", get(ready))
         .fallback(async || (StatusCode::NOT_FOUND, "not found; there are /metrics, /healthz and /readyz\n"))
         .layer(from_fn_with_state(names, admit))
-        .with_state(Door { handle, more, stopping });
+        .with_state(Door { service, more, stopping });
     let end = async move { while ended.changed().await.is_ok() {} };
     let (cut, cutting) = tokio::sync::oneshot::channel::<()>();
     let serving = axum::serve(Limited::new(listener, CONNECTIONS_MAX, PATIENCE), router)
@@ -75,8 +77,8 @@ pub async fn serve(
 }
 
 /// Returns a route with the same metrics for another port. Tools of etcd look for `/metrics` on the port for clients.
-pub fn metrics_route(handle: Handle, more: MoreMetrics) -> Router {
-    Router::new().route("/metrics", get(async move || page(&handle, &more).await))
+pub fn metrics_route(service: Service, more: MoreMetrics) -> Router {
+    Router::new().route("/metrics", get(async move || page(&service, &more).await))
 }
 
 /// Refuses the requests of foreign web pages.
@@ -88,37 +90,41 @@ async fn admit(State(names): State<HostNames>, request: Request, next: Next) -> 
 }
 
 async fn show_metrics(State(door): State<Door>) -> Response {
-    page(&door.handle, &door.more).await
+    page(&door.service, &door.more).await
 }
 
-async fn page(handle: &Handle, more: &MoreMetrics) -> Response {
-    match look(handle).await {
-        Some(snapshot) => ([(CONTENT_TYPE, TEXT)], metrics(handle, &snapshot, more().await)).into_response(),
-        None => {
-            (StatusCode::SERVICE_UNAVAILABLE, "the host does not respond; look at its log\n").into_response()
-        }
+async fn page(service: &Service, more: &MoreMetrics) -> Response {
+    let session = service.session(Caller::Anonymous);
+    match session.call().until(session.call().deadline.sooner(LOOK_MAX)).cluster().snapshot().await {
+        Ok(snapshot) => ([(CONTENT_TYPE, TEXT)], metrics(service, &snapshot, more().await)).into_response(),
+        Err(failure) => match failure.kind {
+            Kind::Unauthenticated => (StatusCode::UNAUTHORIZED, failure.message + "\n").into_response(),
+            Kind::Denied => (StatusCode::FORBIDDEN, failure.message + "\n").into_response(),
+            _ => (StatusCode::SERVICE_UNAVAILABLE, "the host does not respond; look at its log\n")
+                .into_response(),
+        },
     }
 }
 
 async fn ready(State(door): State<Door>) -> Response {
-    let stopping = *door.stopping.borrow() || door.handle.is_stopping();
-    let leaderless: Option<Vec<u32>> =
-        look(&door.handle).await.map(|_| door.handle.shards_awaited().iter().map(|shard| shard.0).collect());
-    let joined = door.handle.is_joined();
+    let handle = door.service.handle();
+    let stopping = *door.stopping.borrow() || handle.is_stopping();
+    let leaderless: Option<Vec<u32>> = timeout(LOOK_MAX, handle.replicas())
+        .await
+        .ok()
+        .and_then(Result::ok)
+        .map(|_| handle.shards_awaited().iter().map(|shard| shard.0).collect());
+    let joined = handle.is_joined();
     let ready = !stopping && joined && leaderless.as_ref().is_some_and(Vec::is_empty);
     let code = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let answers = leaderless.is_some();
     let shards = leaderless.unwrap_or_default();
     // A full disk does not make the host unready: the acks and purges that free space have to get through.
-    let disk = door.handle.disk().fullness;
+    let disk = handle.disk().fullness;
     let advice = disk.warning().map(|text| format!(",\"disk_advice\":\"{text}\"")).unwrap_or_default();
     let disk = disk.word();
     let body = format!(
         "{{\"ready\":{ready},\"stopping\":{stopping},\"joined\":{joined},\"answers\":{answers},\"shards_without_leader\":{shards:?},\"disk\":\"{disk}\"{advice}}}\n"
     );
     (code, [(CONTENT_TYPE, JSON)], body).into_response()
-}
-
-async fn look(handle: &Handle) -> Option<Snapshot> {
-    timeout(LOOK_MAX, handle.snapshot()).await.ok()?.ok()
 }

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use z4_net::Stream;
+use z4_service::Caller;
 use z4_sql::{Error, Outcome, Result, STATEMENT_BYTES_MAX, Session, split_statements};
 
 use crate::memory::Memory;
@@ -45,7 +46,10 @@ pub(crate) async fn serve(
     let (statements, memory) = (&*statements, &statements.around.memory);
     let mut socket = Socket::new(stream, memory.clone());
     let talk = async {
-        let process = &statements.around.processes.add(peer.to_string())?;
+        let process = &statements
+            .around
+            .processes
+            .add(peer.to_string(), statements.around.service.session(Caller::Anonymous))?;
         let (session, prepared) =
             (statements.new_session(process, ""), Prepared::new(statements.around.prepared.clone()));
         let connection = Connection {
@@ -116,6 +120,9 @@ impl Connection<'_> {
         login::check(self.socket, self.users, login, challenge).await.inspect_err(|_| {
             self.statements.refused_logins.fetch_add(1, Relaxed);
         })?;
+        // Without a list of users, no password was checked, so the name proves nothing.
+        let caller = self.users.map_or(Caller::Anonymous, |_| Caller::User(login.user.into()));
+        self.process.set_caller(self.statements.around.service.session(caller));
         self.session = self.statements.new_session(self.process, login.user);
         self.prepared.close_all();
         if !login.database.is_empty() {
@@ -139,7 +146,10 @@ impl Connection<'_> {
             Command::Close(id) => self.prepared.close(id),
             Command::ResetStatement(id) => self.prepared.forget_pieces(id).map(|()| self.ok())?,
             Command::UseDatabase(name) => self.session.use_database(name).map(|()| self.ok())?,
-            Command::Kill(id) => self.statements.around.processes.kill(id, false).map(|()| self.ok())?,
+            Command::Kill(connection) => {
+                self.statements.carry_out(self.process, &Outcome::Kill { connection, query_only: false })?;
+                self.ok();
+            }
             Command::Ping => self.ok(),
             Command::ResetConnection => {
                 self.session.reset();
@@ -155,7 +165,7 @@ impl Connection<'_> {
                 let around = &self.statements.around;
                 let text = format!(
                     "Uptime: {}  Threads: {}",
-                    around.door.uptime().as_secs(),
+                    around.service.uptime().as_secs(),
                     around.processes.count()
                 );
                 self.socket.say(|out| out.parts(&[text.as_bytes()]));
@@ -224,7 +234,7 @@ impl Connection<'_> {
                 }
             }
         };
-        self.statements.carry_out(&outcome)?;
+        self.statements.carry_out(self.process, &outcome)?;
         if let Outcome::Rows(_) = outcome {
             while let Ok(part) = parts.try_recv() {
                 self.socket.queue(part);

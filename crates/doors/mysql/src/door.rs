@@ -1,26 +1,20 @@
-//! Opens the door: its settings, its gRPC services, its MySQL port and its metrics.
+//! Opens the door: its settings, its gRPC service, its MySQL port and its metrics.
 //!
-//! The gRPC services are always there, even on a host without a MySQL port, because other hosts read its shards
-//! through them.
+//! Every host opens it, even one without a MySQL port, because other hosts read its shards through it.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tonic::Status;
 use z4_grpc::{DoorConfig, Port};
 use z4_net::Listener;
+use z4_proto::status::FailureExt as _;
 use z4_proto::v1::sql_server::SqlServer;
 
 use crate::connection;
 use crate::grpc::Queries;
-use crate::pb::views_server::ViewsServer;
 use crate::statements::Statements;
 use crate::users::Users;
 use crate::views::Views;
-
-/// The gRPC services are a part of z4's own API, so other hosts find them at its address.
-const DOOR: &str = "api";
-const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/views.bin"));
 
 /// The limits of statements.
 #[derive(Debug, Clone, Copy)]
@@ -49,32 +43,23 @@ pub struct Sql {
     pub(crate) views: Views,
 }
 
-/// Adds the gRPC services for SQL to `port`. The MySQL port is opened by [`Sql::serve`].
+/// Adds the gRPC service for SQL to `port`, and offers views to the other hosts. The MySQL port is opened by [`Sql::serve`].
 pub fn open(port: &mut Port, config: Config) -> Sql {
-    let door = port.open(DoorConfig {
-        name: DOOR,
-        descriptors: DESCRIPTORS,
-        creates: &[],
-        waits: &[],
-        failure: z4_grpc::failure,
-        status: Status::from,
-    });
     // `z4.v1.Sql` is described together with the task API. A statement can take long, so it must not use the places
     // that the port keeps for short calls.
-    let queries = port.open(DoorConfig {
-        name: DOOR,
+    let door = port.open(DoorConfig {
         descriptors: z4_proto::FILE_DESCRIPTOR_SET,
         creates: &[],
         waits: &["/z4.v1.Sql/Query"],
-        failure: z4_grpc::failure,
-        status: Status::from,
+        status: |failure| failure.to_status(),
     });
     z4_sql::limit_memory(config.memory_bytes);
     let limits = z4_sql::Limits { rows_read_max: config.rows_read_max, ..z4_sql::Limits::default() };
-    let statements = Arc::new(Statements::new(door.clone(), config.threads, config.time_limit, limits));
-    let views = Views::new(door, config.threads, config.time_limit);
-    port.add(ViewsServer::new(views.clone()));
-    port.add(SqlServer::new(Queries { door: queries, statements: Arc::clone(&statements) }));
+    let statements =
+        Arc::new(Statements::new(door.service().clone(), config.threads, config.time_limit, limits));
+    let views = Views::offer(door.service().clone(), config.threads, config.time_limit);
+
+    port.add(SqlServer::new(Queries { door, statements: Arc::clone(&statements) }));
     Sql { statements, views }
 }
 

@@ -4,13 +4,14 @@
 //! itself get their numbers in `z4-sql`.
 
 use z4_proto::reason;
-use z4_proto::status::Failure;
 use z4_sql::{Error, STATEMENT_BYTES_MAX};
-use z4_types::Kind;
+use z4_types::{Failure, Kind};
 
 const LIMIT: u16 = 1041;
+const NO_LOGIN: u16 = 1045;
 const SHUTDOWN: u16 = 1053;
 const INTERNAL: u16 = 1105;
+const DENIED: u16 = 1142;
 const TRY_AGAIN: u16 = 1205;
 
 /// Converts the failure of a read.
@@ -18,6 +19,8 @@ pub(crate) fn of_failure(failure: Failure) -> Error {
     let (code, state) = match failure.kind {
         Kind::Invalid => (1210, "HY000"),
         Kind::Unsupported => (1235, "42000"),
+        Kind::Unauthenticated => (NO_LOGIN, "28000"),
+        Kind::Denied => (DENIED, "42000"),
         Kind::Conflict => (1213, "40001"),
         // A read whose answer was lost can simply be repeated.
         Kind::Unavailable | Kind::OutcomeUnknown => (TRY_AGAIN, "HY000"),
@@ -32,6 +35,8 @@ pub(crate) fn of_failure(failure: Failure) -> Error {
 pub(crate) fn to_failure(error: Error) -> Failure {
     let kind = match error.code {
         TRY_AGAIN | SHUTDOWN => Kind::Unavailable,
+        NO_LOGIN => Kind::Unauthenticated,
+        DENIED => Kind::Denied,
         INTERNAL => Kind::Internal,
         _ => Kind::Invalid,
     };

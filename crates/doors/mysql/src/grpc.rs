@@ -6,9 +6,10 @@
 use std::sync::Arc;
 
 use tonic::{Request, Response, Status, async_trait};
-use z4_grpc::{Call, Door};
+use z4_grpc::Door;
 use z4_proto::v1::query_response::{self, Cell, Kind, Row};
 use z4_proto::v1::{QueryRequest, QueryResponse, sql_server};
+use z4_service::Call;
 use z4_sql::{Column, Error, Result, Sink, Type, Value, split_statements};
 
 use crate::errno;
@@ -28,17 +29,14 @@ impl sql_server::Sql for Queries {
         &self,
         request: Request<QueryRequest>,
     ) -> std::result::Result<Response<QueryResponse>, Status> {
-        self.door
-            .unary(request, |call, request| async move {
-                self.run(call, request).await.map_err(errno::to_failure)
-            })
-            .await
+        let unary = self.door.begin(&request, std::time::Duration::ZERO);
+        unary.end(self.run(unary.call(), request.into_inner()).await.map_err(errno::to_failure))
     }
 }
 
 impl Queries {
     async fn run(&self, call: Call<'_>, request: QueryRequest) -> Result<QueryResponse> {
-        let process = self.statements.around.processes.add("gRPC".to_owned())?;
+        let process = self.statements.around.processes.add("gRPC".to_owned(), call.session.clone())?;
         let mut session = self.statements.new_session(&process, "grpc");
         let (stale, left_ms) = (u8::from(request.stale), call.deadline.left().as_millis().max(1));
         let settings = format!("SET z4_stale = {stale}, max_execution_time = {left_ms}");
@@ -57,7 +55,7 @@ impl Queries {
                 });
             let done = running.await?;
             let (outcome, result) = done.value;
-            self.statements.carry_out(&outcome)?;
+            self.statements.carry_out(&process, &outcome)?;
             response = QueryResponse { freshness: done.freshness, ..result };
         }
         Ok(response)

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! client ── connection ── statements ── z4_sql::Engine ── source ──┬── pages ── a view on this host
-//!           (tokio)       (a thread of its own for each)           └── gRPC ── views ── pages ── on the leader
+//!           (tokio)       (a thread of its own for each)           └── peer port ── views ── pages ── on the leader
 //! ```
 //!
 //! A *connection* is a tokio task with a little state, so idle ones cost almost nothing. For each statement it borrows
@@ -55,7 +55,7 @@ mod wire;
 pub use door::{Config, Sql, open};
 pub use users::Users;
 
-/// The calls between hosts, generated from `views.proto`.
+/// The messages between hosts, generated from `views.proto`.
 mod pb {
     #![allow(clippy::all, missing_docs, unreachable_pub)]
     tonic::include_proto!("z4sql");

@@ -11,10 +11,9 @@ mod tasks;
 mod view;
 
 use z4_proto::reason;
-use z4_proto::status::Failure;
 use z4_sql::{METADATA_PAIRS_MAX, Table};
 use z4_tasks::Fault;
-use z4_types::{Kind, QueueName};
+use z4_types::{Failure, Kind, QueueName};
 
 use crate::pb::read_request::Rows;
 use crate::pb::{Page, ReadRequest};
@@ -26,7 +25,7 @@ pub(crate) fn read(view: &ShardView, request: &ReadRequest) -> Result<Page, Fail
     page(view, request).map_err(|fault| Failure::new(fault.kind, reason::SQL_ERROR, fault.what))
 }
 
-/// Anybody can send a request to the gRPC port, so nothing in it is taken for granted.
+/// The request can come from a host with another version, so nothing in it is taken for granted.
 fn page(view: &ShardView, request: &ReadRequest) -> Result<Page, Fault> {
     let table = Table::ALL.into_iter().find(|table| table.name() == request.table).ok_or_else(unknown)?;
     let places: Vec<_> = request.columns.iter().map(|name| table.column(name)).collect();

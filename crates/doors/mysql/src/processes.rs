@@ -1,7 +1,4 @@
 //! The connections of this host and what they are doing, for SHOW PROCESSLIST and KILL.
-//!
-//! # Caveats
-//! - Users have no roles. All can read the same data, and can see and end each other's statements.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -41,11 +38,13 @@ pub(crate) struct Process {
     pub(crate) id: u32,
     /// Says that the whole connection must end.
     pub(crate) killed: Arc<Stop>,
+    /// Who has logged in. A client can log in again as somebody else.
+    caller: Mutex<z4_service::Session>,
     all: Processes,
 }
 
 impl Processes {
-    pub(crate) fn add(&self, peer: String) -> Result<Process> {
+    pub(crate) fn add(&self, peer: String, caller: z4_service::Session) -> Result<Process> {
         let mut list = self.lock();
         if list.entries.len() >= CONNECTIONS_MAX {
             return Err(Error::new(1040, "08004", "Too many connections: close some, or use another host"));
@@ -65,7 +64,7 @@ impl Processes {
             killed: Arc::clone(&killed),
         };
         list.entries.insert(id, entry);
-        Ok(Process { id, killed, all: self.clone() })
+        Ok(Process { id, killed, caller: Mutex::new(caller), all: self.clone() })
     }
 
     pub(crate) fn kill(&self, id: u64, query_only: bool) -> Result<()> {
@@ -115,6 +114,14 @@ impl Entry {
 }
 
 impl Process {
+    pub(crate) fn caller(&self) -> z4_service::Session {
+        self.caller.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set_caller(&self, caller: z4_service::Session) {
+        *self.caller.lock().unwrap_or_else(PoisonError::into_inner) = caller;
+    }
+
     /// Notes that a statement begins. Returns the signal that KILL QUERY gives.
     pub(crate) fn begin(&self, statement: &str) -> Arc<Stop> {
         let stop = Arc::new(Stop::default());

@@ -14,8 +14,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
-use z4_grpc::Destination;
-use z4_host::Route;
+use z4_host::Destination;
+use z4_kv::KeyRange;
+use z4_service::{KEY_STORE, Resource, Session, Verb};
 use z4_sql::{Bounds, Order, Result, RowBudget, Rows, Scan, Source, Table, Type, Value};
 use z4_types::{BucketId, QueueName, ShardId, TaskId};
 
@@ -29,8 +30,6 @@ use crate::threads::offer_core;
 use shards::Shards;
 pub(crate) use shards::Surroundings;
 
-/// The name of the shard that holds the key-value store.
-const KV: &str = "kv";
 /// The size of a scan's first page, if the statement has no smaller LIMIT.
 const FIRST_ROWS: u64 = 256;
 /// The same for a search by metadata, which passes over most rows quickly.
@@ -43,9 +42,15 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) fn new(around: Arc<Surroundings>, stop: Arc<Stop>, stale: bool, until: Instant) -> Self {
-        let now_micros = around.door.handle().wall().0 as i64 * 1_000;
-        Self { shards: Rc::new(Shards::new(around, stop, stale, until)), now_micros }
+    pub(crate) fn new(
+        around: Arc<Surroundings>,
+        caller: Session,
+        stop: Arc<Stop>,
+        stale: bool,
+        until: Instant,
+    ) -> Self {
+        let now_micros = around.service.handle().wall().0 as i64 * 1_000;
+        Self { shards: Rc::new(Shards::new(around, caller, stop, stale, until)), now_micros }
     }
 
     /// Returns where and when the shards were read.
@@ -53,16 +58,34 @@ impl Cluster {
         self.shards.freshness()
     }
 
+    /// Checks that the caller may read all that a scan can find.
+    fn authorize(&self, scan: &Scan) -> std::result::Result<(), z4_types::Failure> {
+        let may = |resource: Resource<'_>| self.shards.caller.authorize(Verb::Read, resource);
+        match &scan.bounds {
+            _ if is_about_cluster(scan.table) => {
+                self.shards.caller.authorize(Verb::Monitor, Resource::Cluster)
+            }
+            Bounds::All => may(Resource::Queues),
+            // For a name or an id that is not valid, nothing is read.
+            Bounds::Queue(queue) | Bounds::Times { queue, .. } | Bounds::TaskKey { queue, .. } => {
+                QueueName::new(queue).map_or(Ok(()), |queue| may(Resource::Queue(&queue)))
+            }
+            Bounds::Id(id) => id.parse().map_or(Ok(()), |id| may(Resource::Task(id))),
+            Bounds::Keys { from, to } => {
+                may(Resource::Keys(&KeyRange::new(from.clone(), to.clone().unwrap_or(vec![0]))))
+            }
+        }
+    }
+
     /// Returns the buckets, or the shard of the key-value store, that can have rows for a scan.
     fn destinations(&self, scan: &Scan) -> Result<Vec<Destination>> {
-        if matches!(scan.table, Table::Hosts | Table::Shards | Table::Replicas | Table::Processlist) {
+        if is_about_cluster(scan.table) {
             return Ok(Vec::new());
         }
-        let door = &self.shards.around.door;
-        if !door.is_joined() {
-            return Err(errno::of_failure(door.failure(&z4_host::Error::NotJoined)));
+        let registry = self.shards.around.service.handle().registry();
+        if !self.shards.around.service.handle().is_joined() {
+            return Err(errno::of_failure(z4_host::Error::NotJoined.into()));
         }
-        let registry = door.handle().registry();
         let shard = match &scan.bounds {
             Bounds::All => return Ok(BucketId::all().map(Destination::from).collect()),
             Bounds::Queue(queue) | Bounds::Times { queue, .. } | Bounds::TaskKey { queue, .. } => {
@@ -73,7 +96,7 @@ impl Cluster {
                 let id = text.parse::<TaskId>().ok().filter(|id| id.to_string() == *text);
                 id.map(|id| id.bucket().into())
             }
-            Bounds::Keys { .. } => registry.shard_named(KV).map(|shard| shard.id.into()),
+            Bounds::Keys { .. } => registry.shard_named(KEY_STORE).map(|shard| shard.id.into()),
         };
         Ok(shard.into_iter().collect())
     }
@@ -81,12 +104,13 @@ impl Cluster {
 
 impl Source for Cluster {
     fn open(&self, scan: &Scan) -> Result<Box<dyn Rows>> {
+        self.authorize(scan).map_err(errno::of_failure)?;
         let (request, around) = (request(scan), &self.shards.around);
         let mut page = Builder::new(&request.columns);
         match scan.table {
-            Table::Hosts => cluster::hosts(&around.door, &mut page),
-            Table::Shards => cluster::shards(&around.door, &mut page),
-            Table::Replicas => cluster::replicas(&around.door, &mut page),
+            Table::Hosts => cluster::hosts(around.service.handle(), &mut page),
+            Table::Shards => cluster::shards(around.service.handle(), &mut page),
+            Table::Replicas => cluster::replicas(around.service.handle(), &mut page),
             Table::Processlist => around.processes.list(&mut page),
             _ => {}
         }
@@ -110,19 +134,22 @@ impl Source for Cluster {
     }
 
     fn shards(&self, scan: &Scan) -> String {
-        let door = &self.shards.around.door;
-        let (registry, own) = (door.handle().registry(), &door.handle().identity().host);
-        let place = |shard: &ShardId| match door.route(*shard) {
+        let handle = self.shards.around.service.handle();
+        let (registry, own) = (handle.registry(), &handle.identity().host);
+        let place = |shard: &ShardId| match handle.leader(*shard) {
             _ if self.shards.stale && registry.replica_on(*shard, own).is_some() => {
                 format!("shard {shard} on {own}")
             }
             _ if self.shards.stale => format!("shard {shard} on any host"),
-            Route::Here => format!("shard {shard} on {own}"),
-            Route::There { host, .. } => format!("shard {shard} on {host}"),
-            Route::Nowhere => format!("shard {shard} without a leader"),
+            Some(host) => format!("shard {shard} on {host}"),
+            None => format!("shard {shard} without a leader"),
         };
-        let shards: BTreeSet<ShardId> =
-            self.destinations(scan).unwrap_or_default().iter().map(|to| to.shard(door.handle())).collect();
+        let shards: BTreeSet<ShardId> = self
+            .destinations(scan)
+            .unwrap_or_default()
+            .iter()
+            .filter_map(|to| to.shard(&registry).ok())
+            .collect();
         let places: Vec<String> = shards.iter().map(place).collect();
         if places.is_empty() { "none".to_owned() } else { places.join(", ") }
     }
@@ -135,6 +162,10 @@ impl Source for Cluster {
     fn now_micros(&self) -> i64 {
         self.now_micros
     }
+}
+
+fn is_about_cluster(table: Table) -> bool {
+    matches!(table, Table::Hosts | Table::Shards | Table::Replicas | Table::Processlist)
 }
 
 /// Returns the request for the first page of a scan.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use z4_grpc::Door;
+use z4_service::{Resource, Service, Verb};
 use z4_sql::{Engine, Error, Limits, Outcome, Result, Session, Source};
 
 use crate::memory::{BUFFER_BYTES, Memory, PREPARED_BYTES};
@@ -44,10 +44,10 @@ pub(crate) struct Done<T> {
 }
 
 impl Statements {
-    pub(crate) fn new(door: Door, threads: usize, time_limit: Duration, limits: Limits) -> Self {
+    pub(crate) fn new(service: Service, threads: usize, time_limit: Duration, limits: Limits) -> Self {
         let (runtime, processes) = (tokio::runtime::Handle::current(), Processes::default());
         let around = Surroundings {
-            door,
+            service,
             runtime,
             processes,
             memory: Memory::new(BUFFER_BYTES),
@@ -70,7 +70,7 @@ impl Statements {
     }
 
     pub(crate) fn new_session(&self, process: &Process, user: &str) -> Session {
-        Session::new(process.id.into(), user, &self.around.door.handle().identity().host.0)
+        Session::new(process.id.into(), user, &self.around.service.handle().identity().host.0)
     }
 
     /// Lets `work` run or prepare `statement` on a thread.
@@ -86,12 +86,13 @@ impl Statements {
             session.time_limit_ms().map_or(self.time_limit, Duration::from_millis).min(self.time_limit);
         let (around, limits, signal, mut copy) =
             (Arc::clone(&self.around), self.limits, Arc::clone(&stop), session.clone());
+        let caller = process.caller();
         let job = move |engine: &mut Option<Engine>| {
             let engine = match engine {
                 Some(engine) => engine,
                 None => engine.insert(Engine::new(limits)?),
             };
-            let source = Rc::new(Cluster::new(around, signal, copy.stale(), began + limit));
+            let source = Rc::new(Cluster::new(around, caller, signal, copy.stale(), began + limit));
             let value = work(engine, &mut copy, source.clone())?;
             Ok((copy, Done { value, freshness: source.freshness() }))
         };
@@ -124,9 +125,15 @@ impl Statements {
     }
 
     /// Does what the engine has left to us.
-    pub(crate) fn carry_out(&self, outcome: &Outcome) -> Result<()> {
+    pub(crate) fn carry_out(&self, process: &Process, outcome: &Outcome) -> Result<()> {
         match *outcome {
-            Outcome::Kill { connection, query_only } => self.around.processes.kill(connection, query_only),
+            Outcome::Kill { connection, query_only } => {
+                process
+                    .caller()
+                    .authorize(Verb::Operate, Resource::Cluster)
+                    .map_err(crate::errno::of_failure)?;
+                self.around.processes.kill(connection, query_only)
+            }
             Outcome::Rows(_) | Outcome::Done => Ok(()),
         }
     }

@@ -8,17 +8,24 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
+use prost::Message;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
-use tonic::{Request, Response, Status, async_trait};
-use z4_grpc::{Call, Door};
-use z4_proto::reason;
-use z4_proto::status::Failure;
-use z4_types::Kind;
+use z4_host::Error;
+use z4_service::Service;
+use z4_types::{Failure, Kind, ShardId, reason};
 
 use crate::pages::{self, ShardView};
-use crate::pb::{CloseRequest, Closed, OpenRequest, Opened, Page, ReadRequest, views_server};
+use crate::pb::{OpenRequest, Opened, Page, ReadRequest};
 use crate::threads::Threads;
+
+/// Takes a view of a shard and keeps it. Repeating this does no harm, because a view that nobody closes expires.
+pub(crate) const OPEN: &str = "sql.open";
+/// Reads one page of rows from a view.
+pub(crate) const READ: &str = "sql.read";
+/// Gives a view back. The argument is its id.
+pub(crate) const CLOSE: &str = "sql.close";
 
 /// A statement needs one view for each shard, and a cluster can have a thousand shards. Views share their memory.
 const VIEWS_MAX: usize = 4_096;
@@ -37,41 +44,59 @@ struct Loan {
 
 #[derive(Clone)]
 pub(crate) struct Views {
-    door: Door,
+    service: Service,
     keep_max: Duration,
     threads: Arc<Threads<()>>,
     lent: Arc<Mutex<Lent>>,
 }
 
 impl Views {
-    pub(crate) fn new(door: Door, threads: usize, keep_max: Duration) -> Self {
-        Self {
-            door,
-            keep_max,
-            threads: Arc::new(Threads::new("z4-sql-pages", threads)),
-            lent: Arc::default(),
-        }
+    /// Lets the other hosts call [`OPEN`], [`READ`] and [`CLOSE`].
+    pub(crate) fn offer(service: Service, threads: usize, keep_max: Duration) -> Self {
+        let threads = Arc::new(Threads::new("z4-sql-pages", threads));
+        let views = Self { service, keep_max, threads, lent: Arc::default() };
+        views.offer_as(OPEN, async |views: Self, shard, request| {
+            Ok(encode(&views.lend(shard, decode(request)?).await?))
+        });
+        views
+            .offer_as(READ, async |views: Self, _, request| Ok(encode(&views.page(decode(request)?).await?)));
+        views.offer_as(CLOSE, async |views: Self, _, id: Bytes| {
+            views.take_back(&id);
+            Ok(Bytes::new())
+        });
+        views
+    }
+
+    fn offer_as<Called>(
+        &self,
+        name: &'static str,
+        function: impl Fn(Self, ShardId, Bytes) -> Called + Send + Sync + 'static,
+    ) where
+        Called: Future<Output = Result<Bytes, Error>> + Send + 'static,
+    {
+        let views = self.clone();
+        self.service.handle().router().offer(name, move |shard, bytes| function(views.clone(), shard, bytes));
     }
 
     pub(crate) fn count(&self) -> usize {
         self.lock().len()
     }
 
-    async fn lend(&self, call: Call<'_>, request: OpenRequest) -> Result<Opened, Failure> {
-        let view = ShardView::take(call, request, Arc::default()).await?;
-        let id = call.handle().request_id().0.to_be_bytes().to_vec();
-        let opened = Opened { view: id.clone(), address: self.door.address(), ..view.describe() };
+    pub(crate) async fn lend(&self, shard: ShardId, request: OpenRequest) -> Result<Opened, Error> {
+        let view = ShardView::take(self.service.handle(), shard, request, Arc::default()).await?;
+        let id = self.service.handle().router().local.request_id().0.to_be_bytes().to_vec();
+        let opened = Opened { view: id.clone(), ..view.describe() };
         let mut lent = self.lock();
         if lent.len() >= VIEWS_MAX {
             let what = "too many SQL statements are reading from this host; try again later";
-            return Err(Failure::new(Kind::Overloaded, reason::OVERLOADED, what));
+            return Err(Failure::new(Kind::Overloaded, reason::OVERLOADED, what).into());
         }
         let (views, keep) = (self.clone(), Duration::from_millis(request.keep_ms).min(self.keep_max));
         let expiry = tokio::spawn(async move {
-            drop(timeout(keep.min(UNREAD_MAX), views.door.stopping()).await);
+            drop(timeout(keep.min(UNREAD_MAX), views.service.stopping()).await);
             let was_read = views.lock().get(&id).is_some_and(|loan| loan.was_read);
             if was_read {
-                drop(timeout(keep.saturating_sub(UNREAD_MAX), views.door.stopping()).await);
+                drop(timeout(keep.saturating_sub(UNREAD_MAX), views.service.stopping()).await);
             }
             views.take_back(&id);
         });
@@ -106,18 +131,10 @@ impl Views {
     }
 }
 
-#[async_trait]
-impl views_server::Views for Views {
-    async fn open(&self, request: Request<OpenRequest>) -> Result<Response<Opened>, Status> {
-        self.door.unary(request, |call, request| self.lend(call, request)).await
-    }
+pub(crate) fn encode(message: &impl Message) -> Bytes {
+    message.encode_to_vec().into()
+}
 
-    async fn read(&self, request: Request<ReadRequest>) -> Result<Response<Page>, Status> {
-        self.door.unary(request, |_, request| self.page(request)).await
-    }
-
-    async fn close(&self, request: Request<CloseRequest>) -> Result<Response<Closed>, Status> {
-        self.take_back(&request.get_ref().view);
-        Ok(Response::new(Closed {}))
-    }
+pub(crate) fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Error> {
+    M::decode(bytes).map_err(|_| Error::unreadable())
 }

@@ -115,14 +115,13 @@ fn data_directories_that_do_not_belong_together_are_refused() {
 #[tokio::test]
 async fn the_error_for_a_lost_data_directory_says_what_to_do() {
     let dir = tempfile::tempdir().expect("a directory");
-    let config = config(&dir);
+    let config = Config { task_shards: 0, ..config(&dir) };
     let host = crate::Host::start_alone(&config, |_| {}).expect("starts");
     assert!(host.wait_until_serving(std::time::Duration::from_secs(60)), "leads its shards");
-    let queue = z4_types::QueueName::new("mail").expect("valid");
-    let task = z4_tasks::command::NewTask { payload: vec![7; 900 << 10].into(), ..Default::default() };
-    for _ in 0..6 {
-        let made = host.handle().create(queue.clone(), None, std::slice::from_ref(&task)).await;
-        assert!(made.expect("is taken")[0].is_ok());
+    for number in 0..400 {
+        let command =
+            z4_registry::Command::SetPolicy { pattern: "mail".into(), settings: vec![number as u8; 15_000] };
+        host.change(command).await.expect("is taken");
     }
     host.stop().expect("stops");
     drop(host);

@@ -6,11 +6,13 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytes::Bytes;
 use z4_registry::{Command, Refusal, Registry};
 use z4_transport::{Arrival, Boxed, Handler, Identity, Purpose, Reason};
-use z4_types::{ClusterId, HostId, Kind, ShardId};
+use z4_types::{ClusterId, HostId, Kind, ShardId, ShardKind};
 
 use super::{ASK, Cluster};
-use crate::ask::{Answer, Greeting, Question};
 use crate::error::Error;
+use crate::questions::{
+    DiskReport, Elsewhere, Greeting, Leaders, MachineCall, OfShard, PeerAnswer, Question, read_registry,
+};
 use crate::registry_shard::SHARD;
 
 /// Passes the transport's questions on to the [`Cluster`], which is created after the transport. Until then all
@@ -49,18 +51,17 @@ impl Handler for Answers {
     fn answer(&self, from: Identity, question: Bytes) -> Boxed<'static, Bytes> {
         let cluster = self.cluster();
         Box::pin(async move {
-            let answer = match (cluster, Question::decode(&question)) {
-                (None, _) => Answer::Failed(Kind::Unavailable, "the host is starting or stopping".into()),
-                (_, Err(error)) => Answer::Failed(Kind::Unsupported, error.to_string()),
-                (Some(cluster), Ok(question)) => cluster.answer(from, question).await,
+            let answer = match cluster {
+                Some(cluster) => cluster.answer(from, question).await,
+                None => Err(Error::Peer(Kind::Unavailable, "the host is starting or stopping".into())),
             };
-            Bytes::from(answer.encode())
+            answer.unwrap_or_else(PeerAnswer::failed).into_bytes()
         })
     }
 
     fn refused(&self, by: &HostId, refusal: &z4_transport::Refusal) {
         let Some(cluster) = self.cluster() else { return };
-        if refusal.reason == Reason::Removed && !cluster.removed.swap(true, Relaxed) {
+        if refusal.reason == Reason::Removed && !cluster.router.removed.swap(true, Relaxed) {
             tracing::error!(
                 %by,
                 "this host was removed from the cluster: {refusal}; stop it, and empty its directories before you add it again"
@@ -70,116 +71,100 @@ impl Handler for Answers {
 }
 
 impl Cluster {
-    async fn answer(self: &Arc<Self>, from: Identity, question: Question) -> Answer {
-        match question {
-            Question::Greet => self.greet(&from),
-            Question::Adopt(registry) => self.be_adopted(registry).await,
-            Question::Join { address } => self.let_join(&from, address).await,
-            Question::Propose(..)
-            | Question::Query(..)
-            | Question::Call(..)
-            | Question::HandOver(..)
-            | Question::Move(..)
-            | Question::Link(..)
-            | Question::Registry
-                if from.cluster != self.identity().cluster =>
-            {
-                Answer::Failed(Kind::Invalid, format!("host {} belongs to another cluster", from.host))
+    async fn answer(self: &Arc<Self>, from: Identity, question: Bytes) -> Result<PeerAnswer, Error> {
+        let question = Question::read(question)?;
+        let answer = match question {
+            Question::Greet(()) => Ok(self.greet(&from)),
+            Question::Adopt(registry) => self.be_adopted(read_registry(&registry)?).await,
+            Question::Join(address) => Box::pin(self.let_join(&from, address)).await,
+            Question::Clock(()) => Ok(PeerAnswer::Clock(self.clock.wall().0)),
+            Question::Disk(()) => {
+                let (disk, hanging) = (self.own_disk(), self.all_hanging().remove(&self.config.host));
+                let hanging = hanging.into_iter().flatten().map(OfShard::from).collect();
+                Ok(PeerAnswer::Disk(DiskReport {
+                    fullness: disk.fullness as u32,
+                    left_bytes: disk.left,
+                    hanging,
+                }))
             }
-            Question::Propose(SHARD, request) if Command::decode(&request.command).is_err() => {
-                let text = format!("host {} does not know this kind of change; upgrade it", self.config.host);
-                Answer::Failed(Kind::Unsupported, text)
-            }
-            Question::Propose(shard, request) => match self.vet(&from) {
-                Ok(()) => self.say(self.machines.propose(shard, request, None).await),
-                Err(refusal) => Self::turned_away(from.host, &refusal),
-            },
-            Question::Query(shard, question) => match self.vet(&from) {
-                Ok(()) => self.say(self.machines.query(shard, question, None).await),
-                Err(refusal) => Self::turned_away(from.host, &refusal),
-            },
-            Question::Call(SHARD, _) => {
-                Answer::Failed(Kind::Invalid, "the registry takes no such calls".into())
-            }
-            Question::Call(shard, call) => match self.vet(&from) {
-                Ok(()) => self.say(self.machines.serve(shard, call, None).await),
-                Err(refusal) => Self::turned_away(from.host, &refusal),
-            },
-            Question::Registry => match self.vet(&from) {
-                Ok(()) => Answer::Registry((*self.registry()).clone()),
-                Err(refusal) => Self::turned_away(from.host, &refusal),
-            },
-            Question::HandOver(shard, replica) => match self.vet(&from) {
-                Ok(()) => self.hand_over(shard, replica),
-                Err(refusal) => Self::turned_away(from.host, &refusal),
-            },
-            Question::Move(shard, step) => match self.vet(&from) {
-                Ok(()) => self
-                    .step_here(shard, *step)
-                    .await
-                    .map_or_else(|error| self.failed(error), Answer::MoveState),
-                Err(refusal) => Self::turned_away(from.host, &refusal),
-            },
-            Question::Link(shard, step) => match self.vet(&from) {
-                Ok(()) => {
-                    self.link_here(shard, step).await.map_or_else(|error| self.failed(error), Answer::Linked)
-                }
-                Err(refusal) => Self::turned_away(from.host, &refusal),
-            },
-            Question::Clock => Answer::Clock(self.clock.wall()),
-            Question::Disk => Answer::Disk(
-                self.own_disk(),
-                self.all_hanging().remove(&self.config.host).unwrap_or_default(),
-            ),
-            Question::Leaders => Answer::Leaders(
-                self.runner
+            Question::Leaders(()) => {
+                let leaders = self
+                    .runner
                     .leaders()
                     .all()
                     .into_iter()
-                    .map(|(shard, leader)| (shard, leader.replica))
-                    .collect(),
-            ),
+                    .map(|(shard, leader)| (shard, leader.replica).into());
+                Ok(PeerAnswer::Leaders(Leaders { leaders: leaders.collect() }))
+            }
+            question => {
+                self.require_member(&from)?;
+                self.answer_member(question).await
+            }
+        };
+        let Err(Error::NotLeader(shard)) = answer else { return answer };
+        let registry = self.registry();
+        let leader = self.router.other_leader(&registry, shard);
+        let leader = leader.map(|host| Elsewhere { host: host.id.0.clone(), address: host.address.clone() });
+        Ok(PeerAnswer::Elsewhere(leader.unwrap_or_default()))
+    }
+
+    async fn answer_member(&self, question: Question) -> Result<PeerAnswer, Error> {
+        match question {
+            Question::Registry(()) => Ok(self.tell_registry()),
+            Question::HandOver(OfShard { shard, number }) => self.hand_over(ShardId(shard), number),
+            Question::Leads(shard) if self.leads(ShardId(shard)) => Ok(PeerAnswer::Done(())),
+            Question::Leads(_) => Ok(PeerAnswer::Elsewhere(Elsewhere::default())),
+            Question::Machine(MachineCall { shard, wanted: Some(wanted) }) => {
+                let held = self.router.local.reserve_for(ShardId(shard), &wanted)?;
+                self.router.local.serve(ShardId(shard), wanted, held).await.map(PeerAnswer::Machine)
+            }
+            Question::Service(call) => self.router.answer(call).await.map(PeerAnswer::Service),
+            _ => Err(Error::unreadable()),
         }
     }
 
-    /// Returns the answer to a host that is not a member. If the host may have been added just now, the answer
-    /// allows it to ask again.
-    fn turned_away(host: HostId, refusal: &z4_transport::Refusal) -> Answer {
-        match refusal.reason {
-            Reason::Removed => Answer::Refused(Refusal::Removed(host)),
-            _ => Answer::Failed(Kind::Unavailable, refusal.text.clone()),
+    /// Refuses a host that is not a member. If it may have been added just now, the error allows it to ask again.
+    fn require_member(self: &Arc<Self>, from: &Identity) -> Result<(), Error> {
+        if from.cluster != self.identity().cluster {
+            return Err(Error::Peer(Kind::Invalid, format!("host {} belongs to another cluster", from.host)));
         }
+        self.vet(from).map_err(|refusal| match refusal.reason {
+            Reason::Removed => Refusal::Removed(from.host.clone()).into(),
+            _ => Error::Peer(Kind::Unavailable, refusal.text),
+        })
     }
 
-    fn greet(&self, from: &Identity) -> Answer {
-        let known = self.registry().host(&from.host).map_or(0, |host| host.instance);
-        let led = self.runner.leaders().of(ShardId(0)).is_some_and(|leader| leader.replica > 0);
-        Answer::Greeting(Greeting { member: self.identity().is_member(), your_instance: known, led })
+    fn tell_registry(&self) -> PeerAnswer {
+        PeerAnswer::Registry(self.registry().encode().into())
     }
 
-    async fn be_adopted(self: &Arc<Self>, registry: Registry) -> Answer {
+    fn greet(&self, from: &Identity) -> PeerAnswer {
+        PeerAnswer::Greeting(Greeting {
+            member: self.identity().is_member(),
+            your_instance: self.registry().host(&from.host).map_or(0, |host| host.instance),
+            led: self.router.local.elected(SHARD).is_some(),
+            runs_tasks: self.runs(ShardKind::TASKS),
+        })
+    }
+
+    async fn be_adopted(self: &Arc<Self>, registry: Registry) -> Result<PeerAnswer, Error> {
         if registry.name != self.config.cluster_name {
             let text = format!(
                 "host {} is configured for cluster {:?}, not {:?}: set its Z4_CLUSTER_NAME",
                 self.config.host, self.config.cluster_name, registry.name
             );
-            return Answer::Failed(Kind::Invalid, text);
+            return Err(Error::Peer(Kind::Invalid, text));
         }
-        if let Err(refusal) = registry.admit(&self.config.host, self.identity().instance) {
-            return Answer::Refused(refusal);
-        }
-        match self.become_member(registry, false).await {
-            Ok(()) => Answer::Done,
-            Err(error) => self.failed(error),
-        }
+        registry.admit(&self.config.host, self.identity().instance)?;
+        Box::pin(self.become_member(registry, false)).await.map(PeerAnswer::Done)
     }
 
     /// Makes the host that asks a member of the cluster, if this host leads shard 0.
-    async fn let_join(self: &Arc<Self>, from: &Identity, address: String) -> Answer {
+    async fn let_join(self: &Arc<Self>, from: &Identity, address: String) -> Result<PeerAnswer, Error> {
         let identity = self.identity();
         if !identity.is_member() {
             let text = format!("host {} does not belong to a cluster itself", identity.host);
-            return Answer::Failed(Kind::Unavailable, text);
+            return Err(Error::Peer(Kind::Unavailable, text));
         }
         if from.cluster_name != identity.cluster_name
             || from.cluster != ClusterId(0) && from.cluster != identity.cluster
@@ -189,31 +174,25 @@ impl Cluster {
                  directories",
                 from.host, from.cluster_name, from.cluster, identity.cluster_name, identity.cluster
             );
-            return Answer::Failed(Kind::Invalid, text);
+            return Err(Error::Peer(Kind::Invalid, text));
         }
         if !self.leads(SHARD) {
-            return self.failed(Error::NotLeader(SHARD));
+            return Err(Error::NotLeader(SHARD));
         }
-        if let Err(why) = self.reach(from, &address).await {
-            return Answer::Failed(Kind::Invalid, why);
-        }
-        let command = match self.admission(&from.host, from.instance, address) {
-            Ok(command) => command,
-            Err(refusal) => return Answer::Refused(refusal),
-        };
-        match self.change_here(&command).await {
-            Ok(()) => Answer::Registry((*self.registry()).clone()),
-            Err(error) => self.failed(error),
-        }
+        let greeting = self.reach(from, &address).await.map_err(|why| Error::Peer(Kind::Invalid, why))?;
+        self.change_here(&self.admission(from, greeting, address)?).await?;
+        Ok(self.tell_registry())
     }
 
     /// Checks that `host` can be reached at its address. If nobody could reach it, it would be a useless member.
     ///
     /// # Errors
     /// The text for the other host, with what to do.
-    async fn reach(&self, host: &Identity, address: &str) -> Result<(), String> {
-        let found = match self.ask(address, Some(&host.host), &Question::Greet, ASK).await {
-            Ok((found, _)) if found.instance == host.instance => return Ok(()),
+    async fn reach(&self, host: &Identity, address: &str) -> Result<Greeting, String> {
+        let found = match self.ask(address, Some(&host.host), Question::Greet(()), ASK).await {
+            Ok((found, PeerAnswer::Greeting(greeting))) if found.instance == host.instance => {
+                return Ok(greeting);
+            }
             Ok(_) => "another host answers there".to_owned(),
             Err(error) => error.to_string(),
         };
@@ -224,45 +203,31 @@ impl Cluster {
         ))
     }
 
-    /// Returns the command that brings `host` into the cluster with the data directory `instance`: as a new
-    /// member, or as a member that has lost its disk.
+    /// Returns the command that brings a host into the cluster: as a new member, or as a member that has lost its disk.
     ///
     /// # Errors
-    /// `WrongInstance` if the host's other data directory is still in use.
+    /// `WrongInstance` if the host's other data directory is still in use. `Invalid` if its program does not fit.
     pub(super) fn admission(
         &self,
-        host: &HostId,
-        instance: u64,
+        peer: &Identity,
+        greeting: Greeting,
         address: String,
     ) -> Result<Command, Refusal> {
-        let registry = self.registry();
-        let other = registry
-            .host(host)
-            .filter(|known| known.is_member() && known.instance != 0 && known.instance != instance);
-        if other.is_none() {
-            return Ok(Command::AddHost { host: host.clone(), address, instance: Some(instance) });
+        let (registry, host) = (self.registry(), &peer.host);
+        if !greeting.runs_tasks && registry.task_shards().next().is_some() {
+            return Err(Refusal::Invalid(format!(
+                "this cluster has task shards, and the program of host {host} cannot run them; add them to its configuration \
+                 with z4_service::with_tasks"
+            )));
         }
-        let lives = self.transport().is_ok_and(|transport| {
-            let status = transport.status();
-            status.peers.get(host).is_some_and(|peer| peer.from_urgent.connected || peer.from_bulk.connected)
-        });
-        if lives || *host == self.config.host {
+        let command = registry.admission(host, peer.instance, address);
+        let lives = || {
+            let peers = self.transport().map(|transport| transport.status().peers).unwrap_or_default();
+            peers.get(host).is_some_and(|peer| peer.from_urgent.connected || peer.from_bulk.connected)
+        };
+        if matches!(command, Command::ReplaceHost { .. }) && (lives() || *host == self.config.host) {
             return Err(Refusal::WrongInstance(host.clone()));
         }
-        Ok(Command::ReplaceHost { host: host.clone(), instance, address })
-    }
-
-    fn say(&self, answer: Result<z4_multiraft::Answer, Error>) -> Answer {
-        answer.map_or_else(|error| self.failed(error), Answer::Answered)
-    }
-
-    /// Converts an error into an answer for another host.
-    fn failed(&self, error: Error) -> Answer {
-        match error {
-            Error::Registry(refusal) => Answer::Refused(refusal),
-            Error::NotLeader(shard) => Answer::Elsewhere(self.leader_of(shard)),
-            Error::Unknown => Answer::Unknown,
-            error => Answer::Failed(error.kind(), error.to_string()),
-        }
+        Ok(command)
     }
 }

@@ -6,14 +6,15 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::sleep;
+use z4_multiraft::Mode;
 use z4_registry::{Command, Registry};
 use z4_transport::Identity;
 use z4_types::{HostId, Kind, ShardKind};
 
-use super::{ASK, Cluster};
-use crate::ask::{Answer, Greeting, Question};
+use super::{ANSWER, ASK, Cluster};
 use crate::error::Error;
-use crate::machine_calls::ANSWER;
+use crate::questions::{Greeting, PeerAnswer, Question};
+
 use crate::registry_shard::{self, SHARD};
 
 /// How long to wait before checking again whether a change has taken effect.
@@ -50,56 +51,28 @@ impl Cluster {
         let sent = match command {
             // If this host no longer leads, it may be the one that was cut off.
             Command::SetLiveness { .. } => self.change_here(&command).await,
-            _ => self.change(command.clone()).await,
+            _ => self.router.change(&command).await,
         };
         if let Err(error) = sent {
             tracing::debug!(?command, %error, "the registry could not be changed; this is tried again");
-            if matches!(command, Command::Announce { .. }) {
-                self.offer_to_all(&command).await;
-            }
         }
-    }
-
-    /// Changes the registry, whichever host leads it. Works like [`Cluster::propose`].
-    ///
-    /// # Errors
-    /// - `Registry`: the change was refused.
-    /// - `NotLeader`, `Stopping`: nothing was changed.
-    /// - `Unknown`: the change may have been made.
-    pub(crate) async fn change(&self, command: Command) -> Result<(), Error> {
-        let answer = self.propose(SHARD, registry_shard::request(&command), None).await?;
-        registry_shard::read_answer(&answer.bytes)
     }
 
     /// Changes the registry if this host leads it. Otherwise returns an error.
     ///
     /// # Errors
-    /// As [`Cluster::change`].
+    /// As [`crate::Handle::change`].
     pub(super) async fn change_here(&self, command: &Command) -> Result<(), Error> {
-        let answer = self.machines.propose(SHARD, registry_shard::request(command), None).await?;
+        let answer =
+            self.router.local.propose(Mode::default(), SHARD, registry_shard::request(command), None).await?;
         registry_shard::read_answer(&answer.bytes)
-    }
-
-    /// Sends a change to every other voter of the registry, so that it reaches the leader. A host with a new address
-    /// needs this: it cannot know the leader, whose messages still go to the old address.
-    pub(super) async fn offer_to_all(&self, command: &Command) {
-        let registry = self.registry();
-        let Some(shard) = registry.shard(SHARD) else { return };
-        let question = Question::Propose(SHARD, registry_shard::request(command));
-        let voters: Vec<_> = shard.voters().filter_map(|voter| registry.host(&voter.host)).collect();
-        for host in voters {
-            if host.id != self.config.host {
-                // The controller tries again until the registry shows the change.
-                drop(self.ask(&host.address, Some(&host.id), &question, ASK).await);
-            }
-        }
     }
 
     /// Adds the host at `address` to the cluster. That host must have the name `host`. If it does not answer, asks
     /// again until `patience` has passed.
     ///
     /// # Errors
-    /// `Peer` if there is no such host at this address. Otherwise as [`Cluster::change`].
+    /// `Peer` if there is no such host at this address. Otherwise as [`crate::Handle::change`].
     pub(crate) async fn add_peer(
         &self,
         host: HostId,
@@ -128,7 +101,7 @@ impl Cluster {
             );
             return Err(Error::Peer(Kind::Invalid, text));
         }
-        self.change(self.admission(&host, found.instance, address.clone())?).await?;
+        self.router.change(&self.admission(&found, greeting, address.clone())?).await?;
         if greeting.member {
             return Ok(());
         }
@@ -140,21 +113,13 @@ impl Cluster {
             let text = format!("host {host} was added, but this host does not know it yet; repeat the call");
             Error::Peer(Kind::Unavailable, text)
         })?;
-        let question = Question::Adopt(registry);
         loop {
-            return match self.ask(&address, Some(&host), &question, ANSWER).await? {
-                (_, Answer::Done) => Ok(()),
-                (_, Answer::Refused(refusal)) => Err(Error::Registry(refusal)),
-                (_, Answer::Failed(Kind::Unavailable, _)) if self.clock.monotonic_ns() < until => {
-                    sleep(LOOK_AGAIN).await;
-                    continue;
+            match self.ask(&address, Some(&host), Question::Adopt(registry.encode().into()), ANSWER).await {
+                Err(error) if error.kind() == Kind::Unavailable && self.clock.monotonic_ns() < until => {
+                    sleep(LOOK_AGAIN).await
                 }
-                (_, Answer::Failed(kind, text)) => Err(Error::Peer(kind, text)),
-                _ => Err(Error::Peer(
-                    Kind::Unsupported,
-                    format!("host {host} cannot be added in this way; upgrade it"),
-                )),
-            };
+                answer => return answer.map(drop),
+            }
         }
     }
 
@@ -167,10 +132,11 @@ impl Cluster {
     ) -> Result<(Identity, Greeting), Error> {
         loop {
             let left = Duration::from_nanos(until.saturating_sub(self.clock.monotonic_ns()));
-            let answer = self.ask(address, Some(host), &Question::Greet, ASK.min(left.max(LOOK_AGAIN))).await;
+            let answer =
+                self.ask(address, Some(host), Question::Greet(()), ASK.min(left.max(LOOK_AGAIN))).await;
             let error = match answer {
-                Ok((found, Answer::Greeting(greeting))) => return Ok((found, greeting)),
-                Ok((_, Answer::Failed(kind, text))) => Error::Peer(kind, format!("host {host}: {text}")),
+                Ok((found, PeerAnswer::Greeting(greeting))) => return Ok((found, greeting)),
+
                 Ok(_) => {
                     let text = format!(
                         "host {host} does not answer our greeting; does it run a version of z4 that fits this one?"
@@ -183,8 +149,7 @@ impl Cluster {
                 Err(error) => error,
             };
             // A greeting changes nothing. So it can also be repeated if the answer was lost.
-            let again = matches!(error.kind(), Kind::Unavailable | Kind::Overloaded | Kind::OutcomeUnknown);
-            if !again || left <= LOOK_AGAIN {
+            if !error.kind().is_temporary() || left <= LOOK_AGAIN {
                 return Err(error);
             }
             sleep(LOOK_AGAIN).await;

@@ -6,13 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use bytes::Bytes;
 use tokio::task::JoinSet;
 use z4_types::{HostId, Millis};
 
 use super::{ASK, Cluster};
-use crate::ask::{Answer, Question};
 use crate::clocks::{Clocks, Exchange, News, PeerClock};
+use crate::questions::{PeerAnswer, Question};
 
 /// The beginning of 2026, milliseconds. If a clock shows an earlier time, nobody has set it.
 const BUILT_AFTER: Millis = Millis(1_767_225_600_000);
@@ -87,14 +86,16 @@ impl Cluster {
     }
 
     async fn exchange(&self, host: &HostId, address: &str) -> Option<Exchange> {
-        let question = Bytes::from(Question::Clock.encode());
+        let question = Question::Clock(()).into_bytes();
         let answer = self.transport().ok()?.ask(address, Some(host), question, ASK).await.ok();
         // The clocks are read first, because any delay before that would look like a difference between the clocks.
         let (ours, at_ns) = (self.clock.wall(), self.clock.monotonic_ns());
-        self.routes().measured(host, answer.as_ref().map(|answer| answer.took));
+        self.router.routes().measured(host, answer.as_ref().map(|answer| answer.took));
         let answer = answer?;
-        match Answer::decode(&answer.body) {
-            Ok(Answer::Clock(theirs)) => Some(Exchange { theirs, ours, at_ns, took: answer.took }),
+        match PeerAnswer::read(answer.body) {
+            Ok(PeerAnswer::Clock(theirs)) => {
+                Some(Exchange { theirs: Millis(theirs), ours, at_ns, took: answer.took })
+            }
             // A version that does not know this question.
             _ => None,
         }

@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError};
 
 use tokio::task::JoinSet;
+use z4_multiraft::Fullness;
 use z4_types::HostId;
 
 use super::{ASK, Cluster};
-use crate::ask::{Answer, Question};
 use crate::disks::{HANGING_MAX, Hanging, HostDisk, for_most, too_full};
 use crate::machine::HostMachine;
+use crate::questions::{PeerAnswer, Question};
 
 impl Cluster {
     /// Returns how full this host's disk is.
@@ -78,13 +79,14 @@ impl Cluster {
         for (host, address) in peers {
             let this = Arc::clone(self);
             asked.spawn(async move {
-                if let Ok((_, Answer::Disk(disk, hanging))) =
-                    this.ask(&address, Some(&host), &Question::Disk, ASK).await
+                if let Ok((_, PeerAnswer::Disk(report))) =
+                    this.ask(&address, Some(&host), Question::Disk(()), ASK).await
+                    && let Some(fullness) = Fullness::from_number(report.fullness as u8)
                 {
                     let now = this.clock.monotonic_ns();
                     let mut disks = this.disks.lock().unwrap_or_else(PoisonError::into_inner);
-                    disks.hanging.insert(host.clone(), hanging);
-                    disks.heard(host, disk, now);
+                    disks.hanging.insert(host.clone(), report.hanging.into_iter().map(Into::into).collect());
+                    disks.heard(host, HostDisk { fullness, left: report.left_bytes }, now);
                 }
             });
         }

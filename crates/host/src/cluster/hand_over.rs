@@ -10,8 +10,8 @@ use z4_registry::Refusal;
 use z4_types::{HostId, Kind, ShardId};
 
 use super::{ASK, Cluster};
-use crate::ask::{Answer, Question};
 use crate::error::Error;
+use crate::questions::{PeerAnswer, Question};
 
 /// How long the new leader has to take over. This is enough for several attempts.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -26,18 +26,18 @@ impl Cluster {
         let no_voter = || Refusal::Invalid(format!("host {to} has no voter of shard {shard}"));
         let replica = voters.iter().find(|voter| voter.host == *to).ok_or_else(no_voter)?.id;
         let hosts: Vec<_> = voters.iter().filter_map(|voter| registry.host(&voter.host)).collect();
-        let question = Question::HandOver(shard, replica);
+        let question = Question::HandOver((shard, replica).into());
         let asking = async {
             loop {
                 for host in &hosts {
                     let answer = if host.id == self.config.host {
-                        Ok(self.hand_over(shard, replica))
+                        self.hand_over(shard, replica)
                     } else {
-                        self.ask(&host.address, Some(&host.id), &question, ASK)
+                        self.ask(&host.address, Some(&host.id), question.clone(), ASK)
                             .await
                             .map(|(_, answer)| answer)
                     };
-                    if answer == Ok(Answer::Done) {
+                    if answer == Ok(PeerAnswer::Done(())) {
                         return;
                     }
                 }
@@ -52,13 +52,13 @@ impl Cluster {
     }
 
     /// Hands over to `replica` if another replica leads on this host. Returns `Done` if `replica` leads here.
-    pub(super) fn hand_over(&self, shard: ShardId, replica: u64) -> Answer {
+    pub(super) fn hand_over(&self, shard: ShardId, replica: u64) -> Result<PeerAnswer, Error> {
         match self.runner.leaders().of(shard).filter(|leader| leader.here) {
-            Some(leader) if leader.replica == replica => return Answer::Done,
+            Some(leader) if leader.replica == replica => return Ok(PeerAnswer::Done(())),
             // If it is not possible now, we will be asked again.
             Some(_) => self.runner.look(move |driver| drop(driver.transfer_leader(shard, replica))),
             None => {}
         }
-        Answer::Elsewhere(None)
+        Err(Error::NotLeader(shard))
     }
 }

@@ -15,8 +15,8 @@ use tokio::task::JoinSet;
 use z4_registry::{Command, Host, Registry};
 
 use super::{ASK, Cluster};
-use crate::ask::{Answer, Greeting, Question};
 use crate::error::Error;
+use crate::questions::{Greeting, PeerAnswer, Question};
 use crate::registry_shard::SHARD;
 
 /// How long one attempt to add a host may take. If it fails, there will be another one.
@@ -35,7 +35,7 @@ impl Cluster {
         }
         for invited in self.registry().invited.clone() {
             // It has probably not started yet.
-            let Ok((found, _)) = self.ask(&invited.address, None, &Question::Greet, ASK).await else {
+            let Ok((found, _)) = self.ask(&invited.address, None, Question::Greet(()), ASK).await else {
                 continue;
             };
             match self.add_peer(found.host.clone(), invited.address.clone(), PATIENCE).await {
@@ -63,8 +63,8 @@ impl Cluster {
     }
 
     async fn add_if_empty(self: Arc<Self>, Host { id: host, address, .. }: Host) {
-        let answer = self.ask(&address, Some(&host), &Question::Greet, ASK).await;
-        let is_empty = matches!(answer, Ok((_, Answer::Greeting(Greeting { member: false, .. }))));
+        let answer = self.ask(&address, Some(&host), Question::Greet(()), ASK).await;
+        let is_empty = matches!(answer, Ok((_, PeerAnswer::Greeting(Greeting { member: false, .. }))));
         // An operator may have removed the host while we waited.
         if is_empty && self.registry().host(&host).is_some_and(is_missed) {
             match self.add_peer(host.clone(), address, PATIENCE).await {
@@ -78,13 +78,13 @@ impl Cluster {
     /// shows it.
     ///
     /// # Errors
-    /// As [`Cluster::change`].
+    /// As [`crate::Handle::change`].
     pub(crate) async fn change_and_hear(
         &self,
         command: Command,
         is_heard: impl Fn(&Registry) -> bool,
     ) -> Result<(), Error> {
-        self.change(command).await?;
+        self.router.change(&command).await?;
         // A host that was cut off hears of it later.
         drop(self.wait_for(is_heard).await);
         Ok(())

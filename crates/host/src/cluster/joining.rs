@@ -26,24 +26,22 @@ use tokio::time::sleep;
 use z4_registry::Registry;
 use z4_types::{HostId, Kind};
 
-use super::{ASK, Cluster};
-use crate::ask::{Answer, Greeting, Question};
+use super::{ANSWER, ASK, Cluster};
 use crate::error::Error;
+use crate::questions::{Greeting, PeerAnswer, Question, read_registry};
 
 /// How long a host without a cluster waits before it asks the configured hosts again.
 const ROUND: Duration = Duration::from_millis(300);
 /// How long the host waits for answers of all initial peers, nanoseconds. After that, answers from most of them are
 /// enough.
 const ALL_NS: u64 = 10_000_000_000;
-/// How long a leader has to make this host a member.
-const ANSWER: Duration = Duration::from_secs(8);
 /// How many hosts are asked, one after the other, to find the leader.
 const HOPS_MAX: usize = 4;
 /// While a host cannot form or join a cluster, it repeats the same log message after this many attempts.
 const SAY_ROUNDS: u32 = 30;
 
 /// What the host should do next, according to the answers of the other initial peers.
-enum Found {
+enum Decision {
     /// Form the cluster: enough hosts have answered, and none of them knows this host.
     Begin,
     /// The cluster exists already. This is the address of a member.
@@ -93,19 +91,19 @@ impl Cluster {
     async fn form_or_join(self: &Arc<Self>, most_are_enough: bool) -> Result<(), String> {
         let registry = self.config.first_registry().map_err(|error| error.to_string())?;
         match self.look_around(&registry, most_are_enough).await {
-            Found::Begin => self.become_member(registry, true).await.map_err(|error| error.to_string()),
-            Found::Lives(address) => self.join(&address).await.map_err(|error| error.to_string()),
-            Found::Wait(why) => Err(why),
+            Decision::Begin => self.become_member(registry, true).await.map_err(|error| error.to_string()),
+            Decision::Lives(address) => self.join(&address).await.map_err(|error| error.to_string()),
+            Decision::Wait(why) => Err(why),
         }
     }
 
-    async fn look_around(self: &Arc<Self>, registry: &Registry, most_are_enough: bool) -> Found {
+    async fn look_around(self: &Arc<Self>, registry: &Registry, most_are_enough: bool) -> Decision {
         let mut asked = JoinSet::new();
         for (host, address) in self.config.initial_peers.iter().filter(|(host, _)| *host != self.config.host)
         {
             let (this, host, address) = (Arc::clone(self), host.clone(), address.clone());
             asked.spawn(async move {
-                let answer = this.ask(&address, Some(&host), &Question::Greet, ASK).await;
+                let answer = this.ask(&address, Some(&host), Question::Greet(()), ASK).await;
                 (host, address, answer)
             });
         }
@@ -114,16 +112,16 @@ impl Cluster {
             let Ok((host, address, answer)) = answered else { continue };
             match answer {
                 Ok((from, _)) if from.cluster != registry.cluster => {
-                    return Found::Wait(format!(
+                    return Decision::Wait(format!(
                         "host {host} at {address} belongs to another cluster, or forms another one, {} ({}): give all hosts the same \
                          Z4_INITIAL_PEERS, Z4_CLUSTER_NAME and Z4_TASK_SHARDS",
                         from.cluster_name, from.cluster
                     ));
                 }
-                Ok((_, Answer::Greeting(Greeting { member: true, led: true, .. }))) => {
-                    return Found::Lives(address);
+                Ok((_, PeerAnswer::Greeting(Greeting { member: true, led: true, .. }))) => {
+                    return Decision::Lives(address);
                 }
-                Ok((_, Answer::Greeting(Greeting { your_instance, .. }))) => {
+                Ok((_, PeerAnswer::Greeting(Greeting { your_instance, .. }))) => {
                     heard += 1;
                     if your_instance != 0 {
                         known = Some(host);
@@ -136,15 +134,15 @@ impl Cluster {
         let silent: Vec<String> = silent.into_iter().map(|host| host.0).collect();
         let all = self.config.initial_peers.len();
         if let Some(host) = known {
-            return Found::Wait(format!(
+            return Decision::Wait(format!(
                 "host {host} knows this host with another disk, which is lost or was not registered yet: waiting for a leader \
                  that admits it anew"
             ));
         }
         if heard == all || most_are_enough && 2 * heard > all {
-            return Found::Begin;
+            return Decision::Begin;
         }
-        Found::Wait(format!("waiting for {} to form the cluster together", silent.join(", ")))
+        Decision::Wait(format!("waiting for {} to form the cluster together", silent.join(", ")))
     }
 
     /// Asks the configured members, one after the other, to let this host join.
@@ -169,16 +167,18 @@ impl Cluster {
     async fn join(self: &Arc<Self>, address: &str) -> Result<(), Error> {
         let (mut address, mut expects) = (address.to_owned(), None);
         for _ in 0..HOPS_MAX {
-            let question = Question::Join { address: self.config.advertise.clone() };
-            let (from, answer) = self.ask(&address, expects.as_ref(), &question, ANSWER).await?;
+            let question = Question::Join(self.config.advertise.clone());
+            let (from, answer) = self.ask(&address, expects.as_ref(), question, ANSWER).await?;
             match answer {
-                Answer::Registry(registry) => return self.become_member(registry, false).await,
-                Answer::Elsewhere(Some((host, at))) => (expects, address) = (Some(host), at),
-                Answer::Elsewhere(None) => {
+                PeerAnswer::Registry(registry) => {
+                    return self.become_member(read_registry(&registry)?, false).await;
+                }
+                PeerAnswer::Elsewhere(leader) if leader.host.is_empty() => {
                     return Err(Error::Peer(Kind::Unavailable, "the cluster has no leader now".into()));
                 }
-                Answer::Refused(refusal) => return Err(Error::Registry(refusal)),
-                Answer::Failed(kind, text) => return Err(Error::Peer(kind, text)),
+                PeerAnswer::Elsewhere(leader) => {
+                    (expects, address) = (Some(HostId(leader.host)), leader.address)
+                }
                 _ => {
                     let text = format!("host {} cannot add hosts in this way; upgrade it", from.host);
                     return Err(Error::Peer(Kind::Unsupported, text));

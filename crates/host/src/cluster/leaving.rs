@@ -16,8 +16,8 @@ use z4_registry::{Command, Refusal};
 use z4_types::{HostId, ShardId};
 
 use super::{ASK, Cluster};
-use crate::ask::{Answer, Question};
 use crate::error::Error;
+use crate::questions::{PeerAnswer, Question, read_registry};
 
 /// The shard of the registry.
 const REGISTRY: ShardId = ShardId(0);
@@ -29,9 +29,9 @@ impl Cluster {
     /// host. The host must keep running until no shard has one, or shards could lose their majority.
     ///
     /// # Errors
-    /// As [`Cluster::change`].
+    /// As [`crate::Handle::change`].
     pub(crate) async fn remove_peer(&self, host: &HostId) -> Result<usize, Error> {
-        self.change(Command::RemoveHost { host: host.clone() }).await?;
+        self.router.change(&Command::RemoveHost { host: host.clone() }).await?;
         self.shards_left_on(host).await
     }
 
@@ -44,11 +44,12 @@ impl Cluster {
         if self.leads(REGISTRY) {
             return Ok(self.registry().shards_on(host));
         }
-        let (leader, address) = self.leader_of(REGISTRY).ok_or(Error::NotLeader(REGISTRY))?;
-        match self.ask(&address, Some(&leader), &Question::Registry, ASK).await {
-            Ok((_, Answer::Registry(registry))) => Ok(registry.shards_on(host)),
+        let registry = self.registry();
+        let leader = self.router.other_leader(&registry, REGISTRY).ok_or(Error::NotLeader(REGISTRY))?;
+        match self.ask(&leader.address, Some(&leader.id), Question::Registry(()), ASK).await {
+            Ok((_, PeerAnswer::Registry(registry))) => Ok(read_registry(&registry)?.shards_on(host)),
             // This host is the one that was removed, and nobody needs it any more.
-            Ok((_, Answer::Refused(Refusal::Removed(_)))) if *host == self.config.host => Ok(0),
+            Err(Error::Registry(Refusal::Removed(_))) if *host == self.config.host => Ok(0),
             _ => Err(Error::NotLeader(REGISTRY)),
         }
     }
@@ -68,7 +69,8 @@ impl Cluster {
         let Ok(transport) = self.transport() else { return Vec::new() };
         let led = self.runner.leaders().all();
         let is_led = |shard: ShardId| {
-            led.get(&shard).map_or_else(|| self.reported_leader(shard).is_some(), |leader| leader.replica > 0)
+            led.get(&shard)
+                .map_or_else(|| self.router.reported_leader(shard).is_some(), |leader| leader.replica > 0)
         };
         let leaving =
             registry.hosts.iter().filter(|host| !host.is_member() && registry.holds_replicas(&host.id));

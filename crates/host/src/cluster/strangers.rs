@@ -29,7 +29,7 @@ use z4_transport::{Identity, Reason, Refusal};
 use z4_types::HostId;
 
 use super::{ASK, Cluster};
-use crate::ask::{Answer, Question};
+use crate::questions::{PeerAnswer, Question, read_registry};
 
 /// How many unknown hosts are asked for their registries at the same time.
 const ASKED_MAX: usize = 4;
@@ -132,8 +132,9 @@ impl Cluster {
     }
 
     async fn look_at_registry_of(&self, peer: &Identity) {
-        let answer = self.ask(&peer.address, Some(&peer.host), &Question::Registry, ASK).await;
-        let Ok((_, Answer::Registry(shown))) = answer else { return };
+        let answer = self.ask(&peer.address, Some(&peer.host), Question::Registry(()), ASK).await;
+        let Ok((_, PeerAnswer::Registry(shown))) = answer else { return };
+        let Ok(shown) = read_registry(&shown) else { return };
         if shown.admit(&peer.host, peer.instance).is_ok() && shown.continues(&self.registry()) {
             tracing::info!(host = %peer.host, "an unknown host has shown a newer registry, which lists it as a member");
             *self.strangers.shown.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(shown));

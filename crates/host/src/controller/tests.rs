@@ -105,7 +105,7 @@ fn controller(name: &str, instance: u64) -> Controller {
     let (address, doors) = (format!("{name}:1"), api(&format!("{name}:2")));
     Controller::new(
         Announcement { host: host(name), instance, address, doors, tags: Tags::new() },
-        Machines::new(),
+        Machines::new().with_native(ShardKind::TASKS, |_| unreachable!("no host starts")),
     )
 }
 

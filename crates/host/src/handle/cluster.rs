@@ -4,67 +4,35 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
 use std::time::Duration;
 
-use tokio::sync::oneshot;
-use z4_multiraft::Input;
 use z4_registry::{Command, Refusal, Registry};
-use z4_tasks::Settings;
-use z4_types::{HostId, Kind, ShardId};
+use z4_types::{HostId, ShardId};
 
 use super::Handle;
 use crate::clocks::PeerClock;
-use crate::cluster::{Cluster, policies};
+use crate::cluster::Cluster;
 use crate::disks::HostDisk;
 use crate::error::Error;
-use crate::registry_shard::{self, SHARD};
-
-/// Where to send a call for a shard.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Route {
-    /// This host leads the shard.
-    Here,
-    /// Another host leads the shard.
-    There {
-        /// The name of the leader's host.
-        host: HostId,
-        /// The address of the API on the leader's host, as host:port.
-        address: String,
-    },
-    /// No leader is known at the moment, or its address is not known yet.
-    Nowhere,
-}
 
 impl Handle {
     /// Returns whether this host leads `shard`, as far as it knows. The leader may have changed a moment ago.
     #[must_use]
     pub fn leads(&self, shard: ShardId) -> bool {
-        self.shared.runner.leaders().of(shard).is_some_and(|leader| leader.here)
+        self.router().local.leads(shard)
+    }
+
+    /// Returns the host that leads `shard`, as far as this host knows.
+    #[must_use]
+    pub fn leader(&self, shard: ShardId) -> Option<HostId> {
+        if self.leads(shard) {
+            return Some(self.identity().host.clone());
+        }
+        self.router().other_leader(&self.registry(), shard).map(|host| host.id.clone())
     }
 
     /// Returns the term of this host's replica of `shard`, or None if it has none.
     #[must_use]
     pub fn term(&self, shard: ShardId) -> Option<z4_types::Term> {
-        self.shared.runner.leaders().of(shard).map(|leader| leader.term)
-    }
-
-    /// Returns the leader of `shard` as far as this host knows, and the address of the API named `door` on its host.
-    /// The leader may have changed a moment ago.
-    #[must_use]
-    pub fn route(&self, shard: ShardId, door: &str) -> Route {
-        let known = self.shared.runner.leaders().of(shard);
-        if known.is_some_and(|leader| leader.here) {
-            return Route::Here;
-        }
-        let told = || self.shared.cluster.as_ref()?.reported_leader(shard);
-        let replica = known.map(|leader| leader.replica).filter(|id| *id > 0).or_else(told);
-        let registry = self.registry();
-        match replica.and_then(|id| registry.host_of_replica(shard, id)) {
-            // The leader must not be this host, or calls would go in circles: what this host knew is a moment old.
-            Some(host) if host.id != self.identity().host => match host.door(door) {
-                Some(address) => Route::There { host: host.id.clone(), address: address.to_owned() },
-                None => Route::Nowhere,
-            },
-            _ => Route::Nowhere,
-        }
+        self.router().local.runner.leaders().of(shard).map(|leader| leader.term)
     }
 
     /// Changes the registry, whichever host leads it. If there is no leader, waits some seconds for one.
@@ -77,60 +45,10 @@ impl Handle {
     /// - `NoPeerPort`: this host cannot get a replica of the new shard, because it has no port for other hosts and
     ///   thus no controller.
     pub async fn change(&self, command: Command) -> Result<(), Error> {
-        self.refuse_if_idle()?;
-        if let Some(cluster) = &self.shared.cluster {
-            return cluster.change(command).await;
-        }
         if let Command::CreateShard { .. } = command {
-            return Err(Error::NoPeerPort);
+            self.cluster()?;
         }
-        let answer = self.propose(SHARD, registry_shard::request(&command)).await?;
-        registry_shard::read_answer(&answer.bytes)
-    }
-
-    /// Sets the settings for all queues whose names match `pattern`. If a queue has a setting of its own, that one
-    /// applies instead. Earlier settings for the same pattern are replaced. All shards get the change within moments.
-    ///
-    /// # Errors
-    /// As [`Handle::change`].
-    pub async fn set_policy(&self, pattern: String, settings: &Settings) -> Result<(), Error> {
-        self.change_policy(Command::SetPolicy { pattern, settings: settings.encode() }).await
-    }
-
-    /// Deletes the settings for `pattern`.
-    ///
-    /// # Errors
-    /// As [`Handle::change`]. `Registry` if `pattern` has no settings.
-    pub async fn delete_policy(&self, pattern: String) -> Result<(), Error> {
-        self.change_policy(Command::DeletePolicy { pattern }).await
-    }
-
-    async fn change_policy(&self, command: Command) -> Result<(), Error> {
-        self.refuse_if_idle()?;
-        if let Some(cluster) = &self.shared.cluster {
-            return cluster.change_policy(command).await;
-        }
-        self.change(command).await?;
-        // Without a port for other hosts there is no controller that would do this.
-        let registry = self.registry();
-        let encoded = policies::command(&registry).map_err(|pattern| {
-            let what = format!("the policy of {pattern:?} was set by a newer version; upgrade this host");
-            Error::Storage(Kind::Unsupported, what)
-        })?;
-        for shard in registry.task_shards().map(|shard| shard.id) {
-            self.shared.runner.send(Input::Write(shard, policies::write(encoded.clone())));
-        }
-        Ok(())
-    }
-
-    /// Returns the policies that this host knows: their version, and the settings for each pattern. Settings that
-    /// were written by a newer version and cannot be read are left out.
-    #[must_use]
-    pub fn policies(&self) -> (u64, Vec<(String, Settings)>) {
-        let registry = self.registry();
-        let list = registry.policies.list.iter();
-        let known = list.filter_map(|(pattern, bytes)| Some((pattern.clone(), Settings::decode(bytes)?)));
-        (registry.policies.version, known.collect())
+        self.router().change(&command).await
     }
 
     /// Adds the host `host`, which waits at `address` (host:port for other hosts). If the host is a member
@@ -201,7 +119,7 @@ impl Handle {
     }
 
     /// Hands over the leadership of `shard` to the replica on host `to`. This host must be the leader. Returns when
-    /// the hand-over has started; [`Handle::route`] shows when it is done. That replica stays the preferred leader until
+    /// the hand-over has started; [`Handle::leader`] shows when it is done. That replica stays the preferred leader until
     /// the placement is updated, provided that the registry has a leader to record this.
     ///
     /// # Errors
@@ -243,9 +161,7 @@ impl Handle {
             );
             return Err(Refusal::Invalid(what).into());
         }
-        let (reply, answer) = oneshot::channel();
-        self.shared.runner.look(move |driver| drop(reply.send(driver.transfer_leader(shard, replica))));
-        match answer.await.map_err(|_| Error::Stopping)? {
+        match self.router().local.look(move |driver| driver.transfer_leader(shard, replica)).await? {
             Ok(()) => Ok(replica),
             Err(z4_consensus::Error::Refused(_, why)) => {
                 Err(Refusal::Invalid(format!("shard {shard} cannot be handed to host {to}: {why}")).into())
@@ -275,8 +191,7 @@ impl Handle {
         }
         warnings.extend(self.registry().warnings());
         let (registry, host) = (self.registry(), &self.identity().host);
-        let slow =
-            self.shared.runner.metrics().slow_machines.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let slow = self.runner_metrics().slow_machines.lock().unwrap_or_else(PoisonError::into_inner).clone();
         warnings.extend(slow.into_iter().filter_map(|(shard, seconds)| {
             let name = &registry.shard(shard)?.name;
             Some(format!(
@@ -320,6 +235,8 @@ impl Handle {
 
 #[cfg(test)]
 mod tests {
+    use z4_types::Kind;
+
     use super::*;
     use crate::config::Config;
     use crate::running::Host;
@@ -340,11 +257,10 @@ mod tests {
         assert_eq!(handle.remove_peer(&other).await, Err(Refusal::NotFound(other.clone()).into()));
         let last = handle.remove_peer(&HostId("one".into())).await.expect_err("is refused");
         assert!(matches!(last, Error::Registry(Refusal::LastVoter(_))), "{last}");
-        assert_eq!(handle.transfer_leader(ShardId(1), HostId("one".into())).await, Ok(()));
-        let error = handle.transfer_leader(ShardId(1), other).await.expect_err("there is no such host");
+        assert_eq!(handle.transfer_leader(ShardId(0), HostId("one".into())).await, Ok(()));
+        let error = handle.transfer_leader(ShardId(0), other).await.expect_err("there is no such host");
         assert_eq!(error.kind(), Kind::NotFound);
-        assert_eq!(handle.route(ShardId(1), "api"), Route::Here);
-        assert_eq!(handle.route(ShardId(999), "api"), Route::Nowhere);
+        assert_eq!(handle.leader(ShardId(999)), None);
         host.stop().expect("stops");
         assert_eq!(handle.change(Command::SetReplication { replication: 3 }).await, Err(Error::Stopping));
     }

@@ -8,7 +8,6 @@
 //! # Not here
 //! - Moving the replicas: `controller.rs`, on the host that leads each shard.
 
-use tokio::sync::oneshot;
 use z4_registry::{Command, Host, Refusal, Registry};
 use z4_types::HostId;
 
@@ -47,9 +46,7 @@ impl Handle {
     /// # Errors
     /// `Stopping`; `Registry` if there is no such host; `NotLeader` if this host cannot tell whether it is drained.
     pub async fn shards_that_need(&self, host: &HostId) -> Result<usize, Error> {
-        let (reply, answer) = oneshot::channel();
-        self.shared.runner.look(move |driver| drop(reply.send(driver.members(SHARD))));
-        let members = answer.await.map_err(|_| Error::Stopping)?;
+        let members = self.router().local.look(|driver| driver.members(SHARD)).await?;
         let registry = self.registry();
         let known = registry.host(host).ok_or_else(|| Refusal::NotFound(host.clone()))?;
         // A new leader may not have applied the command that drains the host yet.

@@ -3,20 +3,13 @@
 //! They work on any host and for any host. Each one changes what *should* be, and returns when [`Handle::registry`]
 //! shows that. The data moves afterwards. [`Handle::wait_until_settled`] waits until it has arrived.
 //!
-//! ```no_run
-//! # use z4_types::{HostId, ShardId};
-//! # async fn move_it(handle: z4_host::Handle, shard: ShardId, a: HostId, d: HostId) -> Result<(), z4_host::Error> {
-//! handle.move_replica(shard, &a, &d).await?;
-//! handle.wait_until_settled(shard, std::time::Duration::from_secs(60)).await?;
-//! # Ok(()) }
-//! ```
 //! # Not here
 //! - Adding, draining and removing hosts: `cluster.rs` and `draining.rs`. The rules: `z4-registry`.
 
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
-use z4_registry::{Command, Placement, Refusal, Registry, Tags};
+use z4_registry::{Command, Placement, Refusal, Registry};
 use z4_types::{HostId, Kind, ShardId, ShardKind};
 
 use super::Handle;
@@ -51,22 +44,6 @@ impl Handle {
         })
     }
 
-    /// Gives a shard a new placement. This also releases the replicas that were created or moved by hand.
-    ///
-    /// # Errors
-    /// `Registry` if no host fits the placement. Otherwise as [`Handle::change`].
-    pub async fn update_shard(&self, shard: ShardId, placement: Placement) -> Result<(), Error> {
-        self.operate(Command::UpdateShard { shard, placement }).await
-    }
-
-    /// Sets how many voters the shards have whose placement names no number. Replicas follow in the background.
-    ///
-    /// # Errors
-    /// `Registry` if the number is not 1 to 7. Otherwise as [`Handle::change`].
-    pub async fn set_replication(&self, replication: u32) -> Result<(), Error> {
-        self.operate(Command::SetReplication { replication }).await
-    }
-
     /// Changes the address at which the other hosts call `host`. At its next start, the host says itself where it is.
     ///
     /// # Errors
@@ -74,72 +51,6 @@ impl Handle {
     pub async fn set_address(&self, host: &HostId, address: &str) -> Result<(), Error> {
         let doors = self.registry().host(host).map(|known| known.doors.clone()).unwrap_or_default();
         self.operate(Command::SetAddress { host: host.clone(), address: address.into(), doors }).await
-    }
-
-    /// Deletes a shard. Its replicas stop and their data is deleted, on a host that is down when it comes back. A task
-    /// shard first moves its queues to the others, in the background: see [`Handle::bucket_progress`].
-    ///
-    /// # Errors
-    /// `Registry` if the cluster needs the shard. Otherwise as [`Handle::change`].
-    pub async fn delete_shard(&self, shard: ShardId) -> Result<(), Error> {
-        self.operate(Command::DeleteShard { shard }).await
-    }
-
-    /// Moves a replica to another host. Levelling does not move it again.
-    ///
-    /// # Errors
-    /// `Registry` if `from` has no replica or `to` cannot take it. Otherwise as [`Handle::change`].
-    pub async fn move_replica(&self, shard: ShardId, from: &HostId, to: &HostId) -> Result<(), Error> {
-        self.operate(Command::MoveReplica { shard, from: from.clone(), to: to.clone() }).await
-    }
-
-    /// Gives a shard one more voter or learner, on `host`.
-    ///
-    /// # Errors
-    /// `Registry` if the host has a replica already or cannot take one. Otherwise as [`Handle::change`].
-    pub async fn create_replica(&self, shard: ShardId, host: &HostId, learner: bool) -> Result<(), Error> {
-        self.operate(Command::CreateReplica { shard, host: host.clone(), learner }).await
-    }
-
-    /// Deletes the replica on `host`. It is not replaced, so the shard has one replica less.
-    ///
-    /// # Errors
-    /// `Registry` if the shard would have no working majority. Otherwise as [`Handle::change`].
-    pub async fn delete_replica(&self, shard: ShardId, host: &HostId) -> Result<(), Error> {
-        self.operate(Command::DeleteReplica { shard, host: host.clone() }).await
-    }
-
-    /// Turns the learner on `host` into an additional voter.
-    ///
-    /// # Errors
-    /// `Registry` if the host has no replica or cannot have a voter. Otherwise as [`Handle::change`].
-    pub async fn promote_replica(&self, shard: ShardId, host: &HostId) -> Result<(), Error> {
-        self.operate(Command::PromoteReplica { shard, host: host.clone() }).await
-    }
-
-    /// Turns the voter on `host` into a learner. The shard has one voter less.
-    ///
-    /// # Errors
-    /// `Registry` if the shard would have no working majority. Otherwise as [`Handle::change`].
-    pub async fn demote_replica(&self, shard: ShardId, host: &HostId) -> Result<(), Error> {
-        self.operate(Command::DemoteReplica { shard, host: host.clone() }).await
-    }
-
-    /// Sets and removes tags of a host. From then on, the tags in its configuration are ignored.
-    ///
-    /// # Errors
-    /// `Registry` if there is no such host or a tag is malformed. Otherwise as [`Handle::change`].
-    pub async fn tag_host(&self, host: &HostId, set: Tags, remove: Vec<String>) -> Result<(), Error> {
-        self.operate(Command::TagHost { host: host.clone(), set, remove }).await
-    }
-
-    /// Sets how long a host can be missing before its replicas are created again elsewhere. The default is 5 minutes.
-    ///
-    /// # Errors
-    /// `Registry` if the grace is longer than a year. Otherwise as [`Handle::change`].
-    pub async fn set_grace(&self, grace: Duration) -> Result<(), Error> {
-        self.operate(Command::SetGrace { grace_ms: u64::try_from(grace.as_millis()).unwrap_or(u64::MAX) })
-            .await
     }
 
     /// Waits until the Raft group of `shard` really has the members that the registry wants, and they have its data.
@@ -177,7 +88,11 @@ impl Handle {
         self.cluster()?.move_leader(shard, to).await
     }
 
-    async fn operate(&self, command: Command) -> Result<(), Error> {
+    /// Changes a shard, a replica, the tags of a host or a setting of the cluster, and waits until this host knows it.
+    ///
+    /// # Errors
+    /// `NoPeerPort`; otherwise as [`Handle::change`].
+    pub async fn operate(&self, command: Command) -> Result<(), Error> {
         // Without a port for other hosts there is no controller that would do what the registry says.
         self.cluster()?;
         self.change(command).await?;
@@ -187,7 +102,10 @@ impl Handle {
     }
 
     /// Waits until `holds` is true for this host's registry. Returns false if `patience` passes first.
-    async fn wait_for_registry(
+    ///
+    /// # Errors
+    /// `Stopping`, `Removed`.
+    pub async fn wait_for_registry(
         &self,
         patience: Duration,
         holds: impl Fn(&Registry) -> bool + Sync,

@@ -106,12 +106,7 @@ impl Handle {
                 || VITAL_KINDS.contains(&shard.kind.as_str()) && shard.on(&identity.host).is_some_and(works)
         };
         let needed = registry.shards.iter().filter(is_needed).map(|shard| shard.id);
-        needed.filter(|shard| self.leader_known_here(*shard).is_none()).collect()
-    }
-
-    /// Returns the replica that this host's own replica of `shard` takes for the leader.
-    fn leader_known_here(&self, shard: ShardId) -> Option<u64> {
-        self.shared.runner.leaders().of(shard).map(|leader| leader.replica).filter(|id| *id > 0)
+        needed.filter(|shard| self.router().local.elected(*shard).is_none()).collect()
     }
 }
 
@@ -178,8 +173,8 @@ impl Overview<'_> {
     }
 
     fn leader(&self, shard: &Shard) -> Option<HostId> {
-        let reported = || self.handle.shared.cluster.as_ref()?.reported_leader(shard.id);
-        let id = self.handle.leader_known_here(shard.id).or_else(reported)?;
+        let reported = || self.handle.router().reported_leader(shard.id);
+        let id = self.handle.router().local.elected(shard.id).or_else(reported)?;
         let replica = shard.replicas.iter().find(|replica| replica.id == id && replica.stopped.is_none())?;
         Some(replica.host.clone())
     }

@@ -3,23 +3,23 @@
 
 mod addresses;
 mod bootstrap;
-mod counter;
+
 mod leaving;
-mod library;
-mod machines;
-mod opening;
+
 mod placing;
 mod strangers;
 
 use std::time::Duration;
 
-use z4_host::{Config, Error, Handle, ListRequest, Route, ScheduleChange, SchedulePause};
+use z4_host::{Config, Handle};
 use z4_registry::{Command, Registry};
+use z4_service::{Listing, Session, Timing};
+use z4_task_shard::{ScheduleChange, SchedulePause};
 use z4_tasks::command::{NewTask, SetMode};
 use z4_tasks::{ListFilter, Overlap, ScheduleInfo, SchedulePatch, Settings, SlotFate};
 use z4_testkit::{PATIENCE, until};
 use z4_testkit_hosts::Hosts;
-use z4_types::{HostId, Kind, QueueName, ShardId, ShardKind};
+use z4_types::{BucketId, HostId, Kind, QueueName, ShardId, ShardKind, reason};
 
 /// The hosts of a test, and what the tests wait for.
 struct Machines {
@@ -58,59 +58,67 @@ impl Machines {
         .await;
     }
 
-    /// Pushes a task into `queue`, on any running host that accepts it. Returns the position of that host.
+    /// Returns a client of the first host that is alive.
+    fn session(&self) -> Session {
+        self.all.iter().find(|host| host.is_alive()).expect("one is alive").session()
+    }
+
+    /// Pushes a task into `queue` on the host that leads it. Returns the position of that host.
     async fn push(&self, queue: &QueueName) -> usize {
         until("a task is pushed", || async {
-            for (at, machine) in self.all.iter().enumerate().filter(|(_, machine)| machine.is_alive()) {
-                let handle = machine.handle();
-                if handle.leads(handle.shard_of(queue))
-                    && let Ok(created) = handle.create(queue.clone(), None, &[task()]).await
-                {
-                    assert!(created[0].is_ok(), "{created:?}");
-                    return Some(at);
-                }
-            }
-            None
+            let at = self.leader(queue)?;
+            let created =
+                self.all[at].session().call().tasks().push(queue.clone(), None, &[task()]).await.ok()?;
+            assert!(created[0].is_ok(), "{created:?}");
+            Some(at)
         })
         .await
     }
 
-    /// Waits until the leaders of all `queues` have applied a policy that allows this many attempts.
-    async fn follow(&self, queues: &[QueueName], attempts: u32) {
-        until("the policy holds for every queue", || async {
-            for queue in queues {
-                let mut allowed = None;
-                for handle in self.running() {
-                    if handle.leads(handle.shard_of(queue))
-                        && let Ok((_, setup)) = handle.queue_setup(queue.clone()).await
-                    {
-                        allowed = Some(setup.config.effective.max_attempts);
-                    }
-                }
-                if allowed != Some(attempts) {
-                    return None;
-                }
-            }
-            Some(())
+    /// Returns the position of the host that leads the shard of `queue`.
+    fn leader(&self, queue: &QueueName) -> Option<usize> {
+        self.all.iter().position(|host| {
+            host.is_alive() && shard_of(host.host(), queue).is_some_and(|shard| host.host().leads(shard))
         })
-        .await;
     }
 
-    /// Waits until the leader of `queue` says that this many tasks are waiting there.
-    async fn count(&self, queue: &QueueName, waiting: u64) {
-        until("the tasks are there", || async {
-            for handle in self.running() {
-                if handle.leads(handle.shard_of(queue))
-                    && let Ok((_, info)) = handle.queue(queue.clone()).await
-                {
-                    assert_eq!(info.stats.waiting, waiting, "every task exists exactly once");
-                    return Some(());
-                }
-            }
-            None
-        })
-        .await;
+    /// Waits until the leaders of all `queues` have applied a policy that allows this many attempts.
+    async fn follow(&self, queues: &[QueueName], attempts: u32) {
+        for queue in queues {
+            let setup = async || self.session().call().queues().setup(queue).await;
+            until("the policy holds", async || {
+                setup().await.is_ok_and(|setup| setup.config.effective.max_attempts == attempts)
+            })
+            .await;
+        }
     }
+
+    /// Checks that this many tasks are waiting in `queue`.
+    async fn count(&self, queue: &QueueName, waiting: u64) {
+        let counts =
+            until("the tasks are counted", async || self.session().call().queues().counts(queue).await.ok())
+                .await;
+        assert_eq!(counts.stats.waiting, waiting, "every task exists exactly once");
+    }
+
+    /// Waits until a schedule has created at least `count` tasks. Returns the schedule.
+    async fn fired(&self, queue: &QueueName, name: &str, count: u64) -> ScheduleInfo {
+        until("slots fire", || async {
+            let (_, info) = self.session().call().schedules().get(queue, name).await.ok()?;
+            (info.counts.fired >= count).then_some(info)
+        })
+        .await
+    }
+}
+
+fn shard_of(handle: &Handle, queue: &QueueName) -> Option<ShardId> {
+    handle.registry().buckets.holder(BucketId::of(queue))
+}
+
+/// Returns the reason for which `host` refuses a push.
+async fn refusal(host: &z4_testkit_hosts::TestHost) -> Option<String> {
+    let pushed = host.session().call().tasks().push(queue("mail"), None, &[task()]).await;
+    pushed.err().map(|failure| failure.reason.to_string())
 }
 
 fn task() -> NewTask {
@@ -169,20 +177,10 @@ async fn three_hosts_form_a_cluster_and_continue_without_one_of_them() {
     let mut machines = formed().await;
     let mail = queue("mail");
     let leader = machines.push(&mail).await;
-    let shard = machines.all[leader].handle().shard_of(&mail);
+    let shard = shard_of(machines.all[leader].host(), &mail).expect("has a shard");
     for machine in machines.all.iter() {
         let (handle, leader_id) = (machine.handle(), machines.all[leader].id());
-        until("every host knows the leader and its door", || async {
-            match handle.route(shard, "api") {
-                Route::Here => assert_eq!(handle.identity().host, leader_id),
-                Route::There { host, address } if host == leader_id => {
-                    assert_eq!(address, machines.all[leader].address());
-                }
-                _ => return None,
-            }
-            Some(())
-        })
-        .await;
+        until("every host knows the leader", async || handle.leader(shard) == Some(leader_id.clone())).await;
     }
     machines.all[leader].stop();
     let next = machines.push(&mail).await;
@@ -221,8 +219,7 @@ async fn a_cluster_grows_from_one_host_to_three_and_shrinks_again() {
     let (first, waiting) = (machines.all[0].handle(), machines.all[1].handle());
     let (b, at_b) = (machines.all[1].id(), machines.all[1].peer.address());
     assert!(!waiting.is_joined());
-    assert_eq!(waiting.create(mail.clone(), None, &[task()]).await.err(), Some(Error::NotJoined));
-    assert_eq!(waiting.route(waiting.shard_of(&mail), "api"), Route::Nowhere);
+    assert_eq!(refusal(&machines.all[1]).await.as_deref(), Some(reason::NOT_JOINED));
     let wrong = first
         .add_peer(HostId("x".into()), at_b.clone(), PATIENCE)
         .await
@@ -258,7 +255,7 @@ async fn a_cluster_grows_from_one_host_to_three_and_shrinks_again() {
     machines.all[0].start();
     let removed = machines.all[0].handle();
     until("it is told that it was removed", || async { (!removed.is_joined()).then_some(()) }).await;
-    assert_eq!(removed.create(mail.clone(), None, &[task()]).await.err(), Some(Error::Removed));
+    assert_eq!(refusal(&machines.all[0]).await.as_deref(), Some(reason::NOT_JOINED));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -297,42 +294,25 @@ async fn policies_apply_on_every_shard_also_under_a_new_leader() {
         machines.push(queue).await;
     }
     let set = |attempts| Settings { max_attempts: Some(attempts), ..Settings::default() };
-    let last = machines.all.len() - 1;
-    machines.all[last].handle().set_policy("mail/*".into(), &set(3)).await.expect("from any host");
+    let last = machines.all[2].session();
+    last.call().queues().set_policy("mail/*", Some(&set(3))).await.expect("from any host");
     assert_eq!(
-        machines.all[last].handle().policies().1,
+        last.call().queues().policies().expect("may").1,
         [("mail/*".to_owned(), set(3))],
         "the host that was asked knows the policy"
     );
     machines.follow(&queues, 3).await;
 
-    let shard = machines.all[0].handle().shard_of(&queues[0]);
-    let leader = machines.all.iter().position(|machine| machine.handle().leads(shard));
+    let leader = machines.leader(&queues[0]);
     machines.all[leader.expect("it is led")].stop();
-    let left = machines.running().remove(0);
+    let left = machines.session();
     until("the policy can be changed without the old leader", || async {
-        left.set_policy("mail/*".into(), &set(7)).await.ok()
+        left.call().queues().set_policy("mail/*", Some(&set(7))).await.ok()
     })
     .await;
     machines.follow(&queues, 7).await;
-    left.delete_policy("mail/*".into()).await.expect("is forgotten");
+    left.call().queues().set_policy("mail/*", None).await.expect("is forgotten");
     machines.follow(&queues, 20).await;
-}
-
-impl Machines {
-    /// Returns the interface of the host that leads the shard of `queue`.
-    fn leader(&self, queue: &QueueName) -> Option<Handle> {
-        self.running().into_iter().find(|handle| handle.leads(handle.shard_of(queue)))
-    }
-
-    /// Waits until a schedule has created at least `count` tasks. Returns the schedule.
-    async fn fired(&self, queue: &QueueName, name: &str, count: u64) -> ScheduleInfo {
-        until("slots fire", || async {
-            let (_, info) = self.leader(queue)?.schedule(queue.clone(), name.to_owned()).await.ok()?;
-            (info.counts.fired >= count).then_some(info)
-        })
-        .await
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -347,21 +327,20 @@ async fn a_schedule_fires_each_slot_once_although_the_leader_changes() {
         };
         let (queue, name) = (ticks.clone(), name.to_owned());
         let change = ScheduleChange { queue, name, mode: SetMode::Upsert, etag: None, patch };
-        machines.leader(&ticks)?.set_schedule(change).await.ok()?.ok()
+        machines.session().call().schedules().set(change).await.ok()
     })
     .await;
     let mut fired = 0;
     for _ in 0..3 {
         fired = machines.fired(&ticks, name, fired + 2).await.counts.fired;
-        let leader = machines.leader(&ticks).map(|handle| handle.identity().host.clone());
-        let Some(at) = machines.all.iter().position(|machine| Some(machine.id()) == leader) else { continue };
+        let Some(at) = machines.leader(&ticks) else { continue };
         machines.all[at].stop();
         fired = machines.fired(&ticks, name, fired + 2).await.counts.fired;
         machines.all[at].start();
     }
     // The schedule is paused, so that nothing changes while we read.
     let info = until("the schedule is paused", || async {
-        let leader = machines.leader(&ticks)?;
+        let session = machines.session();
         let pause = SchedulePause {
             queue: ticks.clone(),
             name: name.to_owned(),
@@ -370,22 +349,22 @@ async fn a_schedule_fires_each_slot_once_although_the_leader_changes() {
             note: String::new(),
             author: String::new(),
         };
-        leader.pause_schedule(pause).await.ok()?.ok()?;
-        leader.schedule(ticks.clone(), name.to_owned()).await.ok().map(|(_, info)| info)
+        session.call().schedules().pause(pause).await.ok()?;
+        session.call().schedules().get(&ticks, name).await.ok().map(|(_, info)| info)
     })
     .await;
     assert_eq!((info.counts.late, info.counts.overlapped, info.counts.refused), (0, 0, 0));
     let (rows, tasks) = until("they are read", || async {
-        let leader = machines.leader(&ticks)?;
-        let rows = leader.schedule_history(ticks.clone(), name.to_owned(), None, 100).await.ok()?;
-        let all = ListRequest {
+        let session = machines.session();
+        let rows = session.call().schedules().history(&ticks, name.to_owned(), 100).await.ok()?;
+        let all = Listing {
             queue: ticks.clone(),
-            filter: ListFilter::default(),
-            test: None,
-            after: None,
+            bounds: ListFilter::default(),
+            timing: Timing::Any,
+            filter: String::new(),
             limit: 1_000,
         };
-        let (_, page) = leader.list(all).await.ok()?;
+        let page = session.call().tasks().list(all, "").await.ok()?;
         Some((rows, page.tasks))
     })
     .await;
@@ -434,11 +413,8 @@ async fn a_leader_refuses_tasks_if_most_hosts_have_full_disks() {
         }
     })
     .await;
-    let mail = queue("mail");
-    until("a task is refused, by the host that has room", || async {
-        let handle = machines.all[0].handle();
-        let refused = handle.create(mail.clone(), None, &[task()]).await.err()?;
-        (refused == Error::DiskFull).then_some(())
+    until("a task is refused, by the host that has room", async || {
+        refusal(&machines.all[0]).await.as_deref() == Some(reason::DISK_FULL)
     })
     .await;
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use z4_host::{Apply, At, Fault, Outcome, Placement, Refusal, parse_tags};
-use z4_machine::{Read, Store};
+use z4_host::{Fault, Placement, Refusal, parse_tags};
+use z4_machine::{Apply, At, Outcome, Read, Store};
 use z4_types::{Index, Time};
 
 use super::*;
@@ -43,6 +43,10 @@ async fn with_note(zones: &[u8]) -> (Machines, ShardId) {
     (machines, shard)
 }
 
+fn operator(handle: &Handle) -> z4_embed::Handle {
+    handle.clone().into()
+}
+
 fn is_spread(registry: &Registry) -> bool {
     registry.shards.iter().all(|shard| {
         let hosts = shard.voters().filter_map(|voter| registry.host(&voter.host)).filter(|host| host.is_up());
@@ -71,7 +75,7 @@ async fn match_the_registry(machines: &Machines, shard: ShardId) {
 async fn six_hosts_keep_one_voter_a_zone_when_a_host_is_lost_and_comes_back() {
     let (mut machines, shard) = with_note(&[1, 1, 2, 2, 3, 3]).await;
     let handle = machines.all[5].handle();
-    handle.set_grace(Duration::from_secs(1)).await.expect("is set");
+    operator(&handle).set_grace(Duration::from_secs(1)).await.expect("is set");
     let victim = usize::from(handle.registry().replica_on(shard, &machines.all[0].id()).is_none());
     let (lost, mut feed) = (machines.all[victim].id(), handle.follow_changes(None));
     machines.all[victim].stop();
@@ -113,22 +117,28 @@ async fn replicas_are_changed_by_hand_from_a_host_that_has_none() {
         .await;
         match_the_registry(&machines, shard).await;
     };
-    handle.move_replica(shard, &old, &new).await.expect("moves");
+    operator(&handle).move_replica(shard, &old, &new).await.expect("moves");
     has(3, 0).await;
     handle.move_leader(shard, &new).await.expect("takes over");
-    let second = handle.create_replica(shard, &new, true).await;
+    let second = operator(&handle).create_replica(shard, &new, true).await;
     assert_eq!(second, Err(Refusal::ReplicaExists { host: new.clone(), shard }.into()));
-    handle.create_replica(shard, &old, true).await.expect("is created");
+    operator(&handle).create_replica(shard, &old, true).await.expect("is created");
     has(3, 1).await;
-    handle.promote_replica(shard, &old).await.expect("is promoted");
+    operator(&handle).promote_replica(shard, &old).await.expect("is promoted");
     has(4, 0).await;
-    handle.demote_replica(shard, &new).await.expect("is demoted");
+    operator(&handle).demote_replica(shard, &new).await.expect("is demoted");
     has(3, 1).await;
-    handle.delete_replica(shard, &new).await.expect("is deleted");
+    operator(&handle).delete_replica(shard, &new).await.expect("is deleted");
     has(3, 0).await;
     assert_eq!(handle.add_shard("note", "note", Placement::new()).await, Ok(shard));
-    handle.update_shard(shard, Placement::new().cover(&[("reads", "yes")])).await.expect("is updated");
-    handle.tag_host(&new, parse_tags("reads=yes").expect("a tag"), Vec::new()).await.expect("is tagged");
+    operator(&handle)
+        .update_shard(shard, Placement::new().cover(&[("reads", "yes")]))
+        .await
+        .expect("is updated");
+    operator(&handle)
+        .tag_host(&new, parse_tags("reads=yes").expect("a tag"), Vec::new())
+        .await
+        .expect("is tagged");
     handle.wait_until_settled(shard, PATIENCE).await.expect("settles");
     assert!(handle.registry().replica_on(shard, &new).is_some());
     match_the_registry(&machines, shard).await;
@@ -140,7 +150,7 @@ async fn a_deleted_shard_leaves_every_disk_also_that_of_a_host_that_was_away() {
     match_the_registry(&machines, old).await;
     machines.all[2].stop();
     let handle = machines.all[0].handle();
-    handle.delete_shard(old).await.expect("is deleted");
+    operator(&handle).delete_shard(old).await.expect("is deleted");
     let new = handle.add_shard("note", "note", Placement::new()).await.expect("the name is free");
     assert!(new > old);
     assert_eq!(until("the new shard answers", || async { handle.query(new, "").await.ok() }).await.bytes, "");
@@ -177,8 +187,5 @@ async fn a_host_without_a_replica_finds_the_leader_although_the_first_voter_is_d
     outsider.stop();
     outsider.start();
     let outsider = outsider.handle();
-    until("the leader is known", || async {
-        matches!(outsider.route(shard, "api"), Route::There { host, .. } if host != first).then_some(())
-    })
-    .await;
+    until("the leader is known", || async { outsider.leader(shard).filter(|host| *host != first) }).await;
 }

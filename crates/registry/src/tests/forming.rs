@@ -103,7 +103,8 @@ fn a_new_cluster_can_have_other_shards_that_have_no_queues() {
     assert_eq!(refused(vec![(ShardKind::REGISTRY, "b".into())], 4), "INVALID");
     assert_eq!(refused(vec![(KV, "tasks-1".into())], 4), "INVALID");
     assert_eq!(refused(vec![(KV, " ".into())], 4), "INVALID");
-    assert_eq!(refused(Vec::new(), 0), "INVALID");
+    let without = Registry::form_many("z4", peers(3), &Layout::of_tasks(0)).expect("needs no task shards");
+    assert_eq!(Registry::decode(&without.encode()).map(|read| read.task_shards().count()), Ok(0));
     assert_eq!(refused(Vec::new(), u32::from(BUCKETS) + 1), "INVALID");
 }
 

@@ -17,7 +17,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use z4_env::{Clock, Rng, SeededRng};
-use z4_host::{ConsumerId, HostRead, TaskProposal, Terms, Write, read_view};
+use z4_host::{HostRead, read_view};
+use z4_task_shard::{ConsumerId, TaskProposal, Terms, Write};
 use z4_tasks::command::{Command, NewTask, Settlement, Verdict};
 use z4_tasks::encode_create;
 use z4_types::{BucketId, Duration, Index, QueueName, RequestId, ShardId, TaskId};
@@ -448,7 +449,7 @@ impl Clients {
             let call = self.call(context, node, shard, Asked::Settle(settlements.clone()));
             let letters = context.nodes[node].letters.clone();
             let reply = letters.reply(move |answer| Letter::Settled(call, answer.map(settled)));
-            let proposal = TaskProposal::new(&Command::Settle(settlements), reply, permit);
+            let proposal = TaskProposal::new(&Command::Settle(settlements), reply, Some(permit.into()));
             context.write(node, shard, Write::Propose(proposal));
         }
     }
@@ -488,7 +489,7 @@ impl Clients {
         let call = self.call(context, node, shard, Asked::Cancel(vec![id]));
         let letters = context.nodes[node].letters.clone();
         let reply = letters.reply(move |answer| Letter::Cancelled(call, answer.map(cancelled)));
-        let proposal = TaskProposal::new(&Command::Cancel(vec![id]), reply, permit);
+        let proposal = TaskProposal::new(&Command::Cancel(vec![id]), reply, Some(permit.into()));
         context.write(node, shard, Write::Propose(proposal));
     }
 

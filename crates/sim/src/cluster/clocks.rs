@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use z4_env::{Clock, Rng};
-use z4_host::{ConsumerId, TaskProposal, Terms, Write};
+use z4_task_shard::{ConsumerId, TaskProposal, Terms, Write};
 use z4_tasks::command::{Command, Due, NewTask, Settlement, Verdict};
 use z4_tasks::encode_create;
 use z4_types::{Duration, Millis, QueueName, ShardId, TaskId};
@@ -272,7 +272,7 @@ impl Watch {
     fn settle(&mut self, settlements: Vec<Settlement>) {
         let Some(at) = self.leader() else { return };
         let permit = self.shell(at).budget.take_freeing(REQUEST_OVERHEAD).expect("the host is idle");
-        let proposal = TaskProposal::new(&Command::Settle(settlements), Box::new(drop), permit);
+        let proposal = TaskProposal::new(&Command::Settle(settlements), Box::new(drop), Some(permit.into()));
         self.shell(at).write(SHARD, Write::Propose(proposal));
     }
 }

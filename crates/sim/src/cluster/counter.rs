@@ -325,7 +325,7 @@ impl Watcher {
 fn counter<'a>(shown: &'a Applied<'_, HostMachine>) -> &'a Replicated {
     match &*shown.machine {
         HostMachine::Other(machine) => machine,
-        HostMachine::Tasks(_) => unreachable!("the shard is a counter"),
+        HostMachine::Native(_) => unreachable!("the shard is a counter"),
     }
 }
 

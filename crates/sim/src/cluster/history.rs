@@ -17,7 +17,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use z4_host::{Budget, Delivery, Permit};
+use z4_task_shard::Delivery;
 use z4_tasks::command::{NewTask, Settlement};
 use z4_tasks::outcome::{Refusal, Settled};
 use z4_tasks::{QueueStats, TaskInfo};
@@ -80,6 +80,7 @@ struct Fact {
 }
 
 /// Everything that clients were told. See the module documentation.
+#[derive(Default)]
 pub struct History {
     facts: BTreeMap<ShardId, Vec<Fact>>,
     /// The create requests that were sent, by shard and number, without those that certainly had no effect.
@@ -87,25 +88,8 @@ pub struct History {
     /// For each shard, the newest log entry that clients know of from an answer.
     known: BTreeMap<ShardId, Index>,
     next: u64,
-    /// A memory permit for zero bytes. Deliveries need a permit, but the memory of the original one is already free
-    /// again.
-    nothing: Arc<Permit>,
     /// How many facts clients were told so far.
     pub facts_told: u64,
-}
-
-impl Default for History {
-    fn default() -> Self {
-        let nothing = Arc::new(Budget::new(1).take_always(0));
-        Self {
-            facts: BTreeMap::new(),
-            creates: BTreeMap::new(),
-            known: BTreeMap::new(),
-            next: 0,
-            nothing,
-            facts_told: 0,
-        }
-    }
 }
 
 impl History {
@@ -151,7 +135,7 @@ impl History {
         *known = index.max(*known);
         let told = match told {
             Told::Delivered(queue, ttl, tasks) => {
-                let without = |task: Delivery| Delivery { held: Arc::clone(&self.nothing), ..task };
+                let without = |task: Delivery| Delivery { held: None, ..task };
                 Told::Delivered(queue, ttl, tasks.into_iter().map(without).collect())
             }
             other => other,

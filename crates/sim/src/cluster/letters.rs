@@ -6,8 +6,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use z4_host::{ConsumerId, Deliver, Delivery, Error, Reply};
+use z4_host::{Error, Reply};
 use z4_store::View;
+use z4_task_shard::{ConsumerId, Deliver, Delivery};
 use z4_tasks::outcome::{Refusal, Settled};
 use z4_tasks::{QueueStats, TaskInfo};
 use z4_types::{Index, Millis, QueueName, ShardId, TaskId};

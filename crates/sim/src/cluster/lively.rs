@@ -2,7 +2,8 @@
 //! claims to be the leader, and are cut off from hosts like all other clients.
 
 use z4_env::{Clock, Rng, SeededRng};
-use z4_host::{Permit, Write};
+use z4_host::Permit;
+use z4_task_shard::Write;
 use z4_types::{Millis, ShardId};
 
 use super::World;

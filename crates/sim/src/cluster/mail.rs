@@ -5,8 +5,9 @@
 
 use std::sync::Arc;
 
-use z4_host::{Error, ViewRows};
+use z4_host::{Error, Repeat, Retries};
 use z4_store::View;
+use z4_task_shard::ViewRows;
 use z4_tasks::outcome::Settled;
 use z4_tasks::{ListFilter, QueueStats, TaskInfo};
 use z4_types::{Index, Kind, QueueName, ShardId};
@@ -242,21 +243,22 @@ impl World {
         self.history.told(shard, index, waiting.floor, self.latest, told)
     }
 
-    /// Handles a request that a host has refused. Returns whether the request certainly had no effect.
+    /// Handles a request that a host has refused. Returns whether the request certainly had no effect. The rule of the real
+    /// router decides that, so the history checks it.
     fn failed(&mut self, at: usize, waiting: &Waiting, error: &Error) -> bool {
-        match error {
-            Error::NotLeader(_) | Error::NoSuchShard(_) => {
-                self.reached.reach("refused by a host that does not lead");
-                self.clients.not_leader(waiting.shard, at);
-            }
-            Error::Unknown => {
-                self.reached.reach("outcome unknown after a change of leader");
-                self.clients.not_leader(waiting.shard, at);
-                return false;
-            }
-            _ => {}
+        let mut retries = Retries::new(Repeat::Safe);
+        let goes_on = retries.failed(error, std::time::Duration::ZERO);
+        let is_in_doubt = retries.give_up(error.clone()).kind() == Kind::OutcomeUnknown;
+        // Clients of a moved bucket look at the registry instead.
+        if goes_on && !matches!(error, Error::BucketMoved(_)) {
+            self.reached.reach(if is_in_doubt {
+                "outcome unknown after a change of leader"
+            } else {
+                "refused by a host that does not lead"
+            });
+            self.clients.not_leader(waiting.shard, at);
         }
-        true
+        !is_in_doubt
     }
 
     /// Reads all tasks of a queue from a view. Returns `None` if the disk has failed meanwhile.

@@ -19,8 +19,9 @@ mod states;
 use std::sync::Arc;
 
 use z4_env::Rng;
-use z4_host::{Budget, Reply, TaskProposal, Write};
+use z4_host::{Budget, Reply};
 use z4_registry::{BucketCommand, Command as Change, Placement, Registry};
+use z4_task_shard::{TaskProposal, Write};
 use z4_tasks::Owner;
 use z4_tasks::command::{Command, NewTask, Settlement, Verdict};
 use z4_types::{BucketId, Duration, QueueName, RequestId, ShardId, ShardKind};
@@ -231,7 +232,7 @@ impl Scenario {
 
     fn ask(&mut self, bucket: BucketId, command: &Command, reply: Reply<z4_tasks::outcome::Outcome>) {
         let permit = Budget::new(1).take(0).expect("there is room");
-        self.write(bucket, Write::Propose(TaskProposal::new(command, reply, permit)));
+        self.write(bucket, Write::Propose(TaskProposal::new(command, reply, Some(permit.into()))));
     }
 
     /// Sends a request to the leader of a bucket's shard. It uses the clients' routes, which may be out of date.

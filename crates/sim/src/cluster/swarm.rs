@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use z4_env::{Rng, SeededRng};
-use z4_host::{Config, Machines};
+use z4_host::Config;
 use z4_types::HostId;
 
 use super::counter::{Counter, KIND};
@@ -264,7 +264,7 @@ impl Swarm {
         config.initial_peers = (0..self.hosts).map(|at| (Self::host(at), address(at))).collect();
         config.replication = self.replication;
         if self.has_counter {
-            config.machines = Machines::new().with_inline(KIND, |_| Counter).with_first_shard(KIND);
+            config.machines = config.machines.with_inline(KIND, |_| Counter).with_first_shard(KIND);
         }
         if self.has_kv {
             config.machines =

@@ -74,6 +74,6 @@ pub(super) fn decode(answer: &Answer) -> Result<z4_kv::KvAnswer, Error> {
 fn replicated(machine: &HostMachine) -> &Replicated {
     match machine {
         HostMachine::Other(machine) => machine,
-        HostMachine::Tasks(_) => unreachable!("the shard is a key-value store"),
+        HostMachine::Native(_) => unreachable!("the shard is a key-value store"),
     }
 }

@@ -10,10 +10,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use z4_env::{Rng, SeededRng};
-use z4_host::{ConsumerId, Deliver, Delivery, Error, Owner, TaskProposal, Terms, Write};
+use z4_host::Error;
+use z4_task_shard::{ConsumerId, Deliver, Delivery, TaskProposal, Terms, Write};
 use z4_tasks::command::{Command, NewTask, PurgeCursor, RunSchedule, Settlement, Verdict};
-use z4_tasks::encode;
 use z4_tasks::outcome::{Outcome, Purged, Settled};
+use z4_tasks::{Owner, encode};
 use z4_types::{BucketId, Duration, QueueName, RequestId, ShardId, TaskId, TaskStates};
 
 use super::Hosts;
@@ -224,7 +225,13 @@ impl Clients {
         let letters = Arc::clone(&self.letters);
         let reply = Box::new(move |answer| put(&letters, host, Letter::Answer(id, answer)));
         let (encoded_here, grows) = (encoded.clone(), command.grows());
-        let write = Write::Propose(TaskProposal { encoded: encoded_here, grows, due_now, reply, permit });
+        let write = Write::Propose(TaskProposal {
+            encoded: encoded_here,
+            grows,
+            due_now,
+            reply,
+            permit: Some(permit.into()),
+        });
         if is_own(&command) {
             context.ledger.sending(shard, &encoded);
         }

@@ -4,7 +4,7 @@
 //! - A lease may not reach its consumer because that is gone. The model notices this only by the numbers in the next
 //!   delivery, or in a read.
 
-use z4_host::Delivery;
+use z4_task_shard::Delivery;
 use z4_tasks::command::{Due, Settlement, Verdict};
 use z4_tasks::outcome::{Refusal, Settled};
 use z4_types::{Duration, Millis};

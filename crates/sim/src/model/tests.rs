@@ -1,9 +1,7 @@
 //! Checks that the model notices when a host breaks a promise.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
-use z4_host::{Budget, Delivery};
+use z4_task_shard::Delivery;
 use z4_tasks::Body;
 use z4_tasks::command::{Due, NewTask, Settlement, Verdict};
 use z4_tasks::outcome::{Pick, Refusal, Settled};
@@ -57,8 +55,7 @@ fn deliver(model: &mut Model, reached: &mut Reached, now: u64, token: u64, deliv
         priority: task.priority.unwrap_or_default(),
         created_at: Millis(100),
     };
-    let held = Arc::new(Budget::new(1).take(1).expect("an empty budget"));
-    let delivery = Delivery { pick, until: Millis(now) + LEASE, body, held };
+    let delivery = Delivery { pick, until: Millis(now) + LEASE, body, held: None };
     model.delivered(0, LEASE, &delivery, reached)
 }
 

@@ -3,8 +3,8 @@
 //! # Caveats
 //! - A view is read at once, so it shows exactly what the earlier answers have told.
 
-use z4_host::{Delivery, ViewRows};
 use z4_store::View;
+use z4_task_shard::{Delivery, ViewRows};
 use z4_tasks::ListFilter;
 use z4_types::{Duration, Millis, ShardId};
 

@@ -1,7 +1,8 @@
 //! Connects the lively queues (see [`crate::lively`]) to the simulation of one host.
 
 use z4_env::{Clock, SeededRng};
-use z4_host::{Permit, Write};
+use z4_host::Permit;
+use z4_task_shard::Write;
 use z4_types::{Millis, ShardId};
 
 use super::{Checked, Violation, World, ensure};

@@ -5,12 +5,13 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use z4_env::{Clock, MemoryDisk};
-use z4_host::{ConsumerId, Deliver, Delivery, Error, TaskProposal, Terms, Write};
+use z4_host::Error;
 use z4_sim::SimClock;
 use z4_sim::calls::create_tasks;
 use z4_sim::checks::Digests;
 use z4_sim::shell::Shell;
 use z4_sim::swarm::Swarm;
+use z4_task_shard::{ConsumerId, Deliver, Delivery, TaskProposal, Terms, Write};
 use z4_tasks::command::{Command, NewTask, SetGroup, Settlement, Verdict};
 use z4_tasks::{GroupFields, GroupPatch, GroupSettings, encode_create};
 use z4_types::{Duration, Millis, QueueName, ShardId};
@@ -85,7 +86,7 @@ impl Rig {
         let set = SetGroup { queue: self.queue.clone(), group: group.to_owned(), patch };
         let permit = self.shell.budget.take(1_000).expect("room");
         let reply = Box::new(|answer: Result<_, Error>| assert!(answer.is_ok()));
-        let proposal = TaskProposal::new(&Command::SetGroup(set), reply, permit);
+        let proposal = TaskProposal::new(&Command::SetGroup(set), reply, Some(permit.into()));
         self.shell.write(self.shard, Write::Propose(proposal));
         self.rest();
     }
@@ -135,7 +136,7 @@ impl Rig {
         }
         let permit = self.shell.budget.take(64 * acks.len()).expect("room");
         let reply = Box::new(|answer: Result<_, Error>| assert!(answer.is_ok()));
-        let proposal = TaskProposal::new(&Command::Settle(acks), reply, permit);
+        let proposal = TaskProposal::new(&Command::Settle(acks), reply, Some(permit.into()));
         self.shell.write(self.shard, Write::Propose(proposal));
         groups
     }

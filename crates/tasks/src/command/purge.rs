@@ -2,6 +2,7 @@
 //!
 //! The answer contains a cursor, and the caller passes it to the next command. `apply/purge.rs` does the work.
 
+use serde::{Deserialize, Serialize};
 use z4_types::{QueueName, TaskId, TaskState, TaskStates};
 
 /// The kinds of rows that a purge reads, in this order. For each kind: the states of the tasks that such rows
@@ -44,7 +45,7 @@ pub struct Purge {
 }
 
 /// Where the next batch of a purge continues. Callers pass it on without looking into it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PurgeCursor {
     /// The kind of row at which the purge continues, as the byte that [`WALK`] lists for this kind.
     pub(crate) place: u8,

@@ -9,6 +9,7 @@
 //! - A page covers a range of events, and has all of them that match the filter, in order. The next position is the
 //!   end of this range. The number of rows that are read is limited, not the number of events that match.
 
+use serde::{Deserialize, Serialize};
 use z4_types::{BucketId, QueueName, TaskId};
 
 use super::queue_number;
@@ -25,7 +26,7 @@ const ROWS_MAX: usize = 1_000;
 const PAGE_BYTES_MAX: usize = 128 << 10;
 
 /// The position of a reader in the events of a queue.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
     stream: u64,
     next: u64,
@@ -47,7 +48,7 @@ impl Position {
 }
 
 /// Where to start reading events.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Start {
     /// Start with the oldest event that is kept.
     Earliest,
@@ -58,7 +59,7 @@ pub enum Start {
 }
 
 /// Selects the events to show.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventFilter {
     /// Only events of these kinds. All kinds, if empty.
     pub kinds: Vec<EventKind>,
@@ -67,7 +68,7 @@ pub struct EventFilter {
 }
 
 /// A page of events.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventPage {
     /// The events of this page, in order.
     pub events: Vec<Event>,
@@ -78,7 +79,7 @@ pub struct EventPage {
 }
 
 /// The result of reading events.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Events {
     /// A page of events. It can be empty.
     Page(EventPage),

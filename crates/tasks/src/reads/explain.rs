@@ -9,6 +9,7 @@
 //! - Only up to [`AHEAD_MAX`] tasks and groups are counted. Beyond that the exact number does not matter.
 //! - If the queue has ageing, the tasks before this one are still counted by their original priority.
 
+use serde::{Deserialize, Serialize};
 use z4_types::{Millis, TaskId, TaskState, Time, Token};
 
 use crate::after::{BLOCKERS_SHOWN_MAX, blockers_of};
@@ -27,7 +28,7 @@ use crate::{Fault, Read};
 pub const AHEAD_MAX: usize = AHEAD_COUNTED_MAX;
 
 /// The reason why a task is not running.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Why {
     /// The task has ended.
     Finished {

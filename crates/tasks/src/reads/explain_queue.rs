@@ -7,6 +7,7 @@
 //! - If all groups with due tasks are held back, at most [`GROUPS_COUNTED_MAX`] of them are checked to find out
 //!   why.
 
+use serde::{Deserialize, Serialize};
 use z4_types::{BucketId, Millis, QueueName, Time, Token};
 
 use crate::fair::{Gate, Groups, Reason};
@@ -19,7 +20,7 @@ use crate::{Fault, Read};
 pub const GROUPS_COUNTED_MAX: usize = 10_000;
 
 /// A reason why a queue delivers nothing.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Hold {
     /// The queue is paused, by a user or by its circuit breaker.
     Paused(Paused),
@@ -50,7 +51,7 @@ pub enum Hold {
 }
 
 /// How many groups of a queue have due tasks that cannot be delivered now, counted by reason.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldGroups {
     /// How many groups have reached their concurrency limit.
     pub full: usize,

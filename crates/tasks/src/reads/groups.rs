@@ -7,6 +7,7 @@
 //! - Numbers are used again. If a group loses all its tasks and gets new ones between two pages, it may be missing
 //!   or be listed twice.
 
+use serde::{Deserialize, Serialize};
 use z4_types::{Millis, QueueName, TaskId};
 
 use crate::bucket::Bucket;
@@ -15,7 +16,7 @@ use crate::queue::Queue;
 use crate::settings::{GroupSettings, Rate};
 
 /// The tasks and limits of a group.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupInfo {
     /// The name of the group.
     pub name: String,
@@ -37,7 +38,7 @@ pub struct GroupInfo {
 }
 
 /// Where a page of groups has ended. The next page starts after it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GroupCursor {
     /// The last group of the page had tasks. It is identified by its number.
     Number(u32),
@@ -46,7 +47,7 @@ pub enum GroupCursor {
 }
 
 /// A page of groups.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupPage {
     /// The groups of this page.
     pub groups: Vec<GroupInfo>,

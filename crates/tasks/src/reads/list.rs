@@ -18,6 +18,7 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
 use z4_types::limits::LIST_PAGE_MAX;
 use z4_types::{Millis, QueueName, TaskId, TaskState, TaskStates, Time};
 
@@ -35,7 +36,7 @@ use crate::{Fault, Read};
 const PAGE_BYTES_MAX: usize = 2 << 20;
 
 /// Selects the tasks to list.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListFilter {
     /// Only tasks in one of these states.
     pub states: TaskStates,
@@ -62,14 +63,14 @@ impl Default for ListFilter {
 }
 
 /// Where a page of tasks has ended. The next page starts after it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PageToken {
     deliver_at: Millis,
     id: TaskId,
 }
 
 /// One page of the tasks of a queue.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Page {
     /// The tasks, sorted by `deliver_at`, then by id.
     pub tasks: Vec<TaskInfo>,

@@ -1,5 +1,6 @@
 //! The settings that apply to a queue, after its own settings, policies and defaults have been combined.
 
+use serde::{Deserialize, Serialize};
 use z4_types::limits::{LEASE_MS_DEFAULT, MAX_ATTEMPTS_DEFAULT};
 use z4_types::{Duration, Priority};
 
@@ -7,7 +8,7 @@ use super::{Breaker, Rate, Retention, Settings};
 use crate::command::Retry;
 
 /// The settings that apply to a queue. `None` means no limit, or that the feature is off.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Effective {
     /// Default lease duration, for consumers that do not ask for one.
     pub lease_duration: Duration,

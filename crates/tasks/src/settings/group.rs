@@ -1,6 +1,7 @@
 //! The settings that a single group of a queue can have. Where it has none, the `group_*` settings of the queue
 //! apply.
 
+use serde::{Deserialize, Serialize};
 use z4_types::QueueName;
 
 use super::check::{check_limit, check_rate, check_weight};
@@ -11,7 +12,7 @@ use crate::fair::{GroupLimits, Limits};
 use crate::task::check::check_group;
 
 /// The settings of one group. `None`: not set, so the setting of the queue applies.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupSettings {
     /// The share of the group when several groups have due tasks, from 1 to 1,000. With weight 2, it gets twice as
     /// many deliveries as with 1.

@@ -7,11 +7,13 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use super::{Effective, Settings};
 use crate::codec::{Malformed, Reader, put_len, put_long_text, put_u64};
 
 /// The policies of a cluster: settings for all queues whose names match a pattern. Every shard has a copy.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policies {
     /// Increases with every change of the policies, so that old ones never replace newer ones. 0: no policies were
     /// ever set.

@@ -16,6 +16,8 @@ use z4_types::{ClusterId, HostId};
 
 /// A handler that passes everything that it receives to the test.
 pub(crate) struct Recorder {
+    /// Each call that is being answered has a clone.
+    pub running: Arc<()>,
     arrivals: mpsc::UnboundedSender<(HostId, Arrival)>,
     /// The hosts to refuse, with the reason.
     pub refuse: Mutex<BTreeMap<HostId, Refusal>>,
@@ -36,7 +38,9 @@ impl Handler for Recorder {
     /// Answers with the name of the host that asked, followed by its request. There is no answer to the request
     /// "never", and a very long one to "long".
     fn answer(&self, from: Identity, question: Bytes) -> Boxed<'static, Bytes> {
+        let running = Arc::clone(&self.running);
         Box::pin(async move {
+            let _running = running;
             match &question[..] {
                 b"never" => std::future::pending().await,
                 b"long" => Bytes::from(vec![7; 3 << 20]),
@@ -88,8 +92,12 @@ pub(crate) fn config(name: &str) -> Config {
 /// Starts a host on `port`, which may have belonged to another one.
 pub(crate) fn start_on(config: Config, port: Arc<Port>) -> Node {
     let (sender, arrivals) = mpsc::unbounded_channel();
-    let recorder =
-        Arc::new(Recorder { arrivals: sender, refuse: Mutex::default(), refused: Mutex::default() });
+    let recorder = Arc::new(Recorder {
+        running: Arc::default(),
+        arrivals: sender,
+        refuse: Mutex::default(),
+        refused: Mutex::default(),
+    });
     let transport = Transport::start(config, port.listen(), recorder.clone()).expect("a good configuration");
     Node { transport, address: port.address(), recorder, arrivals, port }
 }

@@ -53,7 +53,7 @@ async fn a_question_that_cannot_be_answered_says_why_and_whether_it_was_sent() {
 async fn calls_overtake_a_slow_one_and_learn_whether_they_were_sent() {
     let (a, b) = (start("a"), start("b"));
     let (name, address) = (host("b"), b.address.clone());
-    let call = |question: &'static str| a.transport.call(&name, &address, question.into());
+    let call = |question: &'static str| a.transport.call(&name, &address, question.as_bytes());
     let others = async {
         let (long, one, two) = tokio::join!(call("long"), call("one"), call("two"));
         assert_eq!(long.expect("b answers").len(), 3 << 20);
@@ -65,4 +65,14 @@ async fn calls_overtake_a_slow_one_and_learn_whether_they_were_sent() {
     assert_eq!(call("one").await.expect_err("nobody there").kind(), Kind::Unavailable);
     let _b = start_on(config("b"), b.port.clone());
     assert_eq!(call("back").await.expect("connects again"), "a: back");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_call_that_is_dropped_is_cancelled_on_the_other_host() {
+    let (a, b) = (start("a"), start("b"));
+    let never = a.transport.call(&host("b"), &b.address, b"never");
+    until("the call has begun", async || std::sync::Arc::strong_count(&b.recorder.running) == 2).await;
+    drop(never);
+    until("the call has ended", async || std::sync::Arc::strong_count(&b.recorder.running) == 1).await;
+    assert_eq!(a.transport.call(&host("b"), &b.address, b"one").await.expect("goes on"), "a: one");
 }

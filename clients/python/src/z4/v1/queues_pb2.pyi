@@ -265,16 +265,14 @@ class GetQueueStatsResponse(_message.Message):
     def __init__(self, stats: _Optional[_Union[QueueStats, _Mapping]] = ..., forwarded_to: _Optional[str] = ...) -> None: ...
 
 class ListQueueStatsRequest(_message.Message):
-    __slots__ = ("page_size", "page_token", "shards", "buckets")
+    __slots__ = ("page_size", "page_token", "shards")
     PAGE_SIZE_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     SHARDS_FIELD_NUMBER: _ClassVar[int]
-    BUCKETS_FIELD_NUMBER: _ClassVar[int]
     page_size: int
     page_token: str
     shards: _containers.RepeatedScalarFieldContainer[int]
-    buckets: bytes
-    def __init__(self, page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., shards: _Optional[_Iterable[int]] = ..., buckets: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., shards: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ListQueueStatsResponse(_message.Message):
     __slots__ = ("queues", "next_page_token", "shards_without_leader", "forwarded_to")

@@ -639,16 +639,14 @@ class Queue(_message.Message):
     def __init__(self, name: _Optional[str] = ..., shard: _Optional[int] = ..., waiting: _Optional[int] = ..., leased: _Optional[int] = ..., dead: _Optional[int] = ..., oldest_due_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., finished: _Optional[int] = ...) -> None: ...
 
 class ListQueuesRequest(_message.Message):
-    __slots__ = ("page_size", "page_token", "shards", "buckets")
+    __slots__ = ("page_size", "page_token", "shards")
     PAGE_SIZE_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     SHARDS_FIELD_NUMBER: _ClassVar[int]
-    BUCKETS_FIELD_NUMBER: _ClassVar[int]
     page_size: int
     page_token: str
     shards: _containers.RepeatedScalarFieldContainer[int]
-    buckets: bytes
-    def __init__(self, page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., shards: _Optional[_Iterable[int]] = ..., buckets: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., shards: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ListQueuesResponse(_message.Message):
     __slots__ = ("queues", "next_page_token", "forwarded_to")

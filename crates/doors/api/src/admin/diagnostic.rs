@@ -3,30 +3,27 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use serde_json::{Value, json};
-use z4_grpc::{Call, Door};
-use z4_host::Snapshot;
-use z4_proto::status::Failure;
+use z4_grpc::Door;
 use z4_proto::v1;
+use z4_service::{Call, Snapshot};
+use z4_types::Failure;
 
 /// How many queues the diagnostic output shows. If there are more, those with the largest backlogs are shown.
 const QUEUES_MAX: usize = 1_000;
 
-pub(super) async fn diagnostic(
-    call: Call<'_>,
-    _: v1::DiagnosticRequest,
-) -> Result<v1::DiagnosticResponse, Failure> {
-    let snapshot = call.read(call.handle().snapshot()).await?;
-    let json = serde_json::to_string_pretty(&json(call.door, &snapshot))
-        .map_err(|error| z4_grpc::defect(&error.to_string()))?;
+pub(super) async fn diagnostic(door: &Door, call: Call<'_>) -> Result<v1::DiagnosticResponse, Failure> {
+    let snapshot = call.cluster().snapshot().await?;
+    let json = serde_json::to_string_pretty(&json(door, &snapshot))
+        .map_err(|error| z4_service::defect(&error.to_string()))?;
     Ok(v1::DiagnosticResponse { json })
 }
 
 fn json(door: &Door, snapshot: &Snapshot) -> Value {
-    let handle = door.handle();
+    let (service, handle) = (door.service(), door.service().handle());
     let registry = handle.registry();
     let identity = handle.identity();
     let threads = handle.runner_metrics();
-    let tasks = handle.task_metrics();
+    let tasks = service.task_metrics();
     let totals = tasks.totals();
     let mut queues: Vec<_> = snapshot.queues.iter().collect();
     queues.sort_by_key(|(_, stats)| std::cmp::Reverse(stats.waiting + stats.leased));
@@ -34,8 +31,8 @@ fn json(door: &Door, snapshot: &Snapshot) -> Value {
         "host": identity.host.to_string(),
         "cluster": { "name": identity.cluster_name, "id": identity.cluster.to_string() },
         "version": env!("CARGO_PKG_VERSION"),
-        "uptime_seconds": door.uptime().as_secs_f64(),
-        "stopping": door.is_stopping(),
+        "uptime_seconds": service.uptime().as_secs_f64(),
+        "stopping": service.is_stopping(),
         "hosts": registry.members().map(|host| json!({
             "id": host.id.to_string(),
             "address": host.address,
@@ -122,9 +119,9 @@ fn json(door: &Door, snapshot: &Snapshot) -> Value {
             "stalled_ms": threads.stalled_ns.load(Relaxed) / 1_000_000,
         },
         "calls": door.budget().calls(),
-        "waiting_calls": door.budget().waiting_calls(),
+        "waiting_calls": service.room().taken(),
         "message_bytes": door.budget().used(),
-        "request_bytes": handle.request_bytes(),
+        "request_bytes": handle.router().local.budget().used(),
         "wall_ahead_ms": threads.wall_ahead_ms.load(Relaxed).cast_signed(),
     })
 }

@@ -1,12 +1,10 @@
 //! Information about the host, its cluster and its replicas.
 
-use z4_grpc::{Call, Door};
-use z4_host::{HostStatus, Snapshot};
-use z4_proto::status::Failure;
+use z4_host::HostStatus;
 use z4_proto::v1;
-use z4_types::{Duration, ShardId};
+use z4_service::{API, Call};
+use z4_types::{Duration, Failure, ShardId};
 
-use super::shards::leader_of;
 use crate::cluster::pb_role;
 use crate::convert::pb_duration;
 
@@ -14,25 +12,17 @@ use crate::convert::pb_duration;
 const REGISTRY: ShardId = ShardId(0);
 
 pub(super) async fn info(call: Call<'_>, request: v1::InfoRequest) -> Result<v1::InfoResponse, Failure> {
-    if request.without_shards {
-        return Ok(of(call.door, None));
-    }
-    let snapshot = call.read(call.handle().snapshot()).await?;
-    Ok(of(call.door, Some(&snapshot)))
-}
-
-/// Returns the answer to an info request: what this host knows about itself and its cluster.
-pub(super) fn of(door: &Door, snapshot: Option<&Snapshot>) -> v1::InfoResponse {
-    let handle = door.handle();
+    let handle = call.cluster().inspect()?;
+    let replicas = if request.without_shards { Vec::new() } else { call.read(handle.replicas()).await? };
     let registry = handle.registry();
     let identity = handle.identity();
-    let leader = leader_of(door, REGISTRY);
+    let leader = handle.leader(REGISTRY);
     let leader_address = leader.as_ref().and_then(|leader| registry.host(leader));
     let silent = handle.silent_hosts();
     let members = registry.members().map(|host| v1::Member {
         id: host.id.to_string(),
         address: host.address.clone(),
-        service_address: host.door_for_clients(door.name()).unwrap_or_default().to_owned(),
+        service_address: host.door_for_clients(API).unwrap_or_default().to_owned(),
         role: registry
             .replica_on(REGISTRY, &host.id)
             .map_or(v1::ReplicaRole::Unspecified, |replica| pb_role(replica.role))
@@ -45,7 +35,7 @@ pub(super) fn of(door: &Door, snapshot: Option<&Snapshot>) -> v1::InfoResponse {
         liveness: host.liveness.to_string(),
         learner: host.status == HostStatus::Learner,
     });
-    let shards = snapshot.into_iter().flat_map(|snapshot| &snapshot.replicas).map(|status| {
+    let shards = replicas.iter().map(|status| {
         let leader = registry.host_of_replica(status.shard, status.leader);
         let role = match &status.membership {
             members if members.is_voter(status.replica) => v1::ReplicaRole::Voter,
@@ -69,7 +59,7 @@ pub(super) fn of(door: &Door, snapshot: Option<&Snapshot>) -> v1::InfoResponse {
             digests: digests.collect(),
         }
     });
-    v1::InfoResponse {
+    Ok(v1::InfoResponse {
         server_id: identity.host.to_string(),
         leader_address: leader_address.map(|host| host.address.clone()).unwrap_or_default(),
         members: members.collect(),
@@ -78,6 +68,8 @@ pub(super) fn of(door: &Door, snapshot: Option<&Snapshot>) -> v1::InfoResponse {
         shards: shards.collect(),
         grace: Some(pb_duration(Duration(registry.grace_ms))),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        uptime: Some(pb_duration(Duration(u64::try_from(door.uptime().as_millis()).unwrap_or(u64::MAX)))),
-    }
+        uptime: Some(pb_duration(Duration(
+            u64::try_from(call.service().uptime().as_millis()).unwrap_or(u64::MAX),
+        ))),
+    })
 }

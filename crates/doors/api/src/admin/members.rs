@@ -1,21 +1,14 @@
 //! Add a host to the cluster, drain it, or remove it.
 //!
-//! The host itself asks the leader of the registry, so these calls are not forwarded. Adding a host returns when
-//! it is a member. Removing one returns when no data is left on it.
-//!
-//! Draining is the exception. It is forwarded, because only the leader of the registry knows whether the host's vote
-//! is still needed.
+//! Adding a host returns when it is a member. Removing one returns when no data is left on it.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use z4_grpc::Call;
-use z4_proto::reason;
-use z4_proto::status::Failure;
-use z4_proto::v1;
-use z4_types::{HostId, Kind, ShardId};
+use z4_proto::{reason, v1};
+use z4_service::Call;
+use z4_types::{Failure, HostId, Kind, ShardId};
 
-use super::shards::leader_of;
 use crate::convert::duration;
 
 /// How often we check whether there still is data on a host that is being removed.
@@ -25,6 +18,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(100);
 const ANSWER: Duration = Duration::from_millis(300);
 
 pub(super) async fn add(call: Call<'_>, request: v1::AddPeerRequest) -> Result<v1::AddPeerResponse, Failure> {
+    call.session.authorize(z4_service::Verb::Operate, z4_service::Resource::Cluster)?;
     let host = host_id(request.id)?;
     refuse_leader(call, &host)?;
     if request.address.is_empty() {
@@ -32,7 +26,7 @@ pub(super) async fn add(call: Call<'_>, request: v1::AddPeerRequest) -> Result<v
         return Err(Failure::invalid("address", reason::FIELD_MISSING, what));
     }
     let patience = call.deadline.earlier(ANSWER).left();
-    call.write(call.handle().add_peer(host, request.address, patience)).await?;
+    call.cluster().change(|handle| handle.add_peer(host, request.address, patience)).await?;
     Ok(v1::AddPeerResponse {})
 }
 
@@ -46,11 +40,11 @@ pub(super) async fn remove(
         Some(wait) => call.deadline.within(Duration::from_millis(wait.0)),
         None => call.deadline.earlier(ANSWER).at(),
     };
-    let mut left = call.write(call.handle().remove_peer(&host)).await?;
+    let mut left = call.cluster().change(|handle| handle.remove_peer(&host)).await?;
     while left > 0 && Instant::now() + LOOK_AGAIN < until {
         sleep(LOOK_AGAIN).await;
         // If the registry has no leader, the last number counts.
-        left = call.handle().shards_left_on(&host).await.unwrap_or(left);
+        left = call.service().handle().shards_left_on(&host).await.unwrap_or(left);
     }
     if left > 0 && wait.is_none() {
         let what = format!(
@@ -66,19 +60,11 @@ pub(super) async fn drain(
     call: Call<'_>,
     request: v1::DrainHostRequest,
 ) -> Result<v1::DrainHostResponse, Failure> {
-    call.serve(ShardId(0), request, |request| drain_here(call, request)).await
-}
-
-async fn drain_here(call: Call<'_>, request: v1::DrainHostRequest) -> Result<v1::DrainHostResponse, Failure> {
-    let host = host_id(request.id)?;
-    if !request.progress_only {
-        call.write(call.handle().drain(&host)).await?;
-    }
-    let left = call.read(call.handle().shards_that_need(&host)).await?;
+    let (left, draining) = call.cluster().drain(host_id(request.id)?, !request.progress_only).await?;
     Ok(v1::DrainHostResponse {
         shards_left: u32::try_from(left).unwrap_or(u32::MAX),
-        draining: call.handle().registry().host(&host).is_some_and(|known| !known.is_active()),
-        forwarded_to: String::new(),
+        draining,
+        ..Default::default()
     })
 }
 
@@ -86,7 +72,8 @@ pub(super) async fn undrain(
     call: Call<'_>,
     request: v1::UndrainHostRequest,
 ) -> Result<v1::UndrainHostResponse, Failure> {
-    call.write(call.handle().undrain(&host_id(request.id)?)).await?;
+    let host = host_id(request.id)?;
+    call.cluster().change(|handle| handle.undrain(&host)).await?;
     Ok(v1::UndrainHostResponse {})
 }
 
@@ -94,11 +81,12 @@ pub(super) async fn undrain(
 /// answer may have been lost, or the host may have lost its disk. But if the host with this name answers this call
 /// or leads the cluster, two hosts have the same name.
 fn refuse_leader(call: Call<'_>, host: &HostId) -> Result<(), Failure> {
-    let leads = leader_of(call.door, ShardId(0)).as_ref() == Some(host);
-    if !leads && *host != call.handle().identity().host {
+    let handle = call.cluster().inspect()?;
+    let leads = handle.leader(ShardId(0)).as_ref() == Some(host);
+    if !leads && *host != handle.identity().host {
         return Ok(());
     }
-    let registry = call.handle().registry();
+    let registry = handle.registry();
     let at = registry.host(host).map_or("", |known| known.address.as_str());
     let what = format_args!(
         "there already is a host {host}, at {at}: it {}. Choose another name for the new host, and set it there as Z4_PEER_ID",

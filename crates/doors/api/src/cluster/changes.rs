@@ -12,13 +12,11 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
-use z4_grpc::{Call, Door};
-use z4_host::Route;
-use z4_proto::status::Failure;
+use z4_proto::status::FailureExt as _;
 use z4_proto::{reason, v1};
-use z4_types::{Kind, ShardId};
+use z4_service::{Call, Service, Session};
+use z4_types::{Failure, Kind, ShardId};
 
-use super::shards::catch_up;
 use crate::convert::timestamp;
 
 /// How many watches can be open. Each holds at most two pages.
@@ -59,12 +57,12 @@ impl Watches {
                 format!("{WATCHES_MAX} clients already watch the cluster on this host; use another host");
             Failure::new(Kind::Overloaded, reason::OVERLOADED, what).with_retry_after(HEARTBEAT)
         })?;
-        let after = request.after.unwrap_or_else(|| call.handle().registry().sequence);
+        let after = request.after.unwrap_or_else(|| call.service().handle().registry().sequence);
         refuse_future(call, after).await?;
-        let (door, (sender, receiver)) = (call.door.clone(), mpsc::channel(1));
+        let (session, (sender, receiver)) = (call.session.clone(), mpsc::channel(1));
         tokio::spawn(async move {
-            if let Err(failure) = send_pages(&door, after, &sender).await {
-                drop(sender.send(Err(failure.into())).await);
+            if let Err(failure) = send_pages(&session, after, &sender).await {
+                drop(sender.send(Err(failure.to_status())).await);
             }
             drop(place);
         });
@@ -73,28 +71,33 @@ impl Watches {
 }
 
 /// Sends pages until the client is gone.
-async fn send_pages(door: &Door, mut after: u64, sender: &mpsc::Sender<Message>) -> Result<(), Failure> {
+async fn send_pages(
+    session: &Session,
+    mut after: u64,
+    sender: &mpsc::Sender<Message>,
+) -> Result<(), Failure> {
     while let Ok(room) = sender.reserve().await {
-        let page = page(Call::begin(door, false), after, PAGE_CHANGES).await?;
+        let page = page(session.call(), after, PAGE_CHANGES).await?;
         after = page.last;
         room.send(Ok(page));
-        wait_for_change(door, after).await?;
+        wait_for_change(session.service(), after).await?;
     }
     Ok(())
 }
 
 /// Waits until there is a change after `after`, or it is time for a heartbeat.
-async fn wait_for_change(door: &Door, after: u64) -> Result<(), Failure> {
+async fn wait_for_change(service: &Service, after: u64) -> Result<(), Failure> {
     let heartbeat = Instant::now() + HEARTBEAT;
-    while door.handle().registry().sequence <= after {
-        if door.is_stopping() {
-            return Err(z4_grpc::draining());
+    while service.handle().registry().sequence <= after {
+        if service.is_stopping() {
+            return Err(z4_host::Error::Stopping.into());
         }
         if Instant::now() >= heartbeat {
-            return match door.route(ShardId(0)) {
-                Route::Nowhere => Err(z4_grpc::not_leader(ShardId(0), &Route::Nowhere)),
-                _ => Ok(()),
-            };
+            return service
+                .handle()
+                .leader(ShardId(0))
+                .map(drop)
+                .ok_or_else(|| z4_host::not_leader(ShardId(0), None));
         }
         sleep(LOOK_EVERY).await;
     }
@@ -103,10 +106,10 @@ async fn wait_for_change(door: &Door, after: u64) -> Result<(), Failure> {
 
 /// Refuses a number that no change has yet. It is from another cluster, and the client would silently miss changes.
 async fn refuse_future(call: Call<'_>, after: u64) -> Result<(), Failure> {
-    if after > call.handle().registry().sequence {
-        catch_up(call).await?;
+    if after > call.cluster().inspect()?.registry().sequence {
+        call.cluster().catch_up().await?;
     }
-    match call.handle().registry().sequence {
+    match call.service().handle().registry().sequence {
         newest if newest < after => {
             let what = format_args!("there is no change {after} yet; the newest of this cluster is {newest}");
             Err(Failure::invalid("after", reason::FIELD_INVALID, what))
@@ -116,7 +119,7 @@ async fn refuse_future(call: Call<'_>, after: u64) -> Result<(), Failure> {
 }
 
 async fn page(call: Call<'_>, after: u64, size: u32) -> Result<v1::ClusterChanges, Failure> {
-    let changes = call.read(call.handle().changes_stale(after, size as usize)).await?;
+    let changes = call.read(call.cluster().inspect()?.changes_stale(after, size as usize)).await?;
     let last = changes.last().map_or(after, |change| change.sequence);
     let changes = changes.into_iter().map(|change| v1::ClusterChange {
         sequence: change.sequence,
@@ -129,6 +132,6 @@ async fn page(call: Call<'_>, after: u64, size: u32) -> Result<v1::ClusterChange
     Ok(v1::ClusterChanges {
         changes: changes.collect(),
         last,
-        newest: call.handle().registry().sequence.max(last),
+        newest: call.service().handle().registry().sequence.max(last),
     })
 }

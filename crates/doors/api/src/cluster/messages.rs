@@ -1,9 +1,8 @@
 //! Converts between the registry's types and the messages of the API.
 
 use z4_host::{Learners, Overview, Placement, Role, ShardRecord};
-use z4_proto::status::Failure;
 use z4_proto::{reason, v1};
-use z4_types::HostId;
+use z4_types::{Failure, HostId};
 
 /// Returns the message for a shard, with its health.
 pub(crate) fn pb_shard(overview: &Overview<'_>, shard: &ShardRecord) -> v1::ShardPlacement {

@@ -1,11 +1,10 @@
 //! Converts events, and the requests for them.
 
 use z4_tasks::{Event, EventFilter, EventKind, Position, ResumeToken, Start};
-use z4_types::QueueName;
 
 use super::{task_id, timestamp};
-use z4_proto::status::Failure;
 use z4_proto::{reason, v1};
+use z4_types::{Failure, QueueName};
 
 /// Formats a resume token as text.
 pub(crate) fn resume_token(token: &ResumeToken) -> String {

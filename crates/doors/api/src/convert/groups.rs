@@ -1,14 +1,12 @@
 //! Converts the settings of groups, and the groups themselves.
 
-use z4_proto::FieldMask;
 use z4_tasks::command::SetGroup;
 use z4_tasks::{GroupFields, GroupInfo, GroupPatch, GroupSettings, Invalid};
-use z4_types::QueueName;
 
 use super::queues::{pb_rate, rate};
 use super::timestamp;
-use z4_proto::status::Failure;
-use z4_proto::{reason, v1};
+use z4_proto::{FieldMask, reason, v1};
+use z4_types::{Failure, QueueName};
 
 /// All settings of a group. Each has the name that an update mask uses for it, and its flag in `z4-tasks`.
 const PATHS: [(&str, GroupFields); 4] = [

@@ -7,14 +7,12 @@
 //! # Not here
 //! - The limits of each field: [`Settings::check`]. Here, its errors only get the field names of the request.
 
-use z4_proto::FieldMask;
 use z4_tasks::command::{SetMode, SetQueue};
 use z4_tasks::{Breaker, Effective, Fields, Invalid, Patch, Rate, Retention, Settings, check_pattern};
-use z4_types::{Duration, Priority, QueueName, TaskState, TaskStates};
 
 use super::{duration, pb_duration, pb_retry, retry};
-use z4_proto::status::Failure;
-use z4_proto::{reason, v1};
+use z4_proto::{FieldMask, reason, v1};
+use z4_types::{Duration, Failure, Priority, QueueName, TaskState, TaskStates};
 
 /// All settings of a queue. Each has the path that an update mask uses for it, and its flag in `z4-tasks`.
 const PATHS: [(&str, Fields); 17] = [
@@ -52,11 +50,6 @@ const BILLIONTHS_MAX: f64 = 9_007_199_254_740_992.0;
 /// Returns the path of a field in `QueueSettings`.
 pub(crate) fn field_path(field: Fields) -> &'static str {
     PATHS.iter().find(|(_, known)| *known == field).map_or("", |(path, _)| path)
-}
-
-/// Formats an etag as text.
-pub(crate) fn etag_text(etag: u64) -> String {
-    format!("{etag:016x}")
 }
 
 /// Parses an etag. An empty text means that there is none.
@@ -97,7 +90,7 @@ pub(crate) fn purge_states(states: &[i32]) -> Result<TaskStates, Failure> {
             Err(Failure::invalid("states", reason::FIELD_INVALID, what))
         }
     });
-    let all = all.try_fold(TaskStates::NONE, |all, states| Ok(all.or(states?)))?;
+    let all = all.try_fold(TaskStates::NONE, |all, states| states.map(|states| all.or(states)))?;
     Ok(if all.is_empty() { waiting } else { all })
 }
 
@@ -361,6 +354,8 @@ fn pb_breaker(breaker: Breaker) -> v1::Breaker {
 
 #[cfg(test)]
 mod tests {
+    use z4_service::etag_text;
+
     use super::*;
 
     fn queue() -> QueueName {

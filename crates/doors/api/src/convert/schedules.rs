@@ -9,18 +9,15 @@
 //!
 //! [`SetSchedule::check`]: z4_tasks::command::SetSchedule::check
 
-use z4_proto::FieldMask;
 use z4_tasks::command::{NewTask, Retry, check_schedule_name};
 use z4_tasks::{
-    Invalid, Overlap, Schedule, ScheduleCounts, ScheduleInfo, SchedulePatch, SlotFate, SlotRecord,
-    TemplateField,
+    Overlap, Schedule, ScheduleCounts, ScheduleInfo, SchedulePatch, SlotFate, SlotRecord, TemplateField,
 };
 use z4_types::limits::CATCH_UP_MS_DEFAULT;
-use z4_types::{Duration, Millis, QueueName};
 
 use super::{duration, etag_text, millis, new_task, pb_duration, pb_retry, timestamp};
-use z4_proto::status::Failure;
-use z4_proto::{reason, v1};
+use z4_proto::{FieldMask, reason, v1};
+use z4_types::{Duration, Failure, Millis, QueueName};
 
 /// The time zone of schedules that do not set one.
 const ZONE_DEFAULT: &str = "UTC";
@@ -137,21 +134,6 @@ fn below_schedule(mut failure: Failure) -> Failure {
     failure
 }
 
-/// Converts the state machine's error about a value beyond its limits, and names the field as the request does.
-pub(crate) fn schedule_out_of_limits(Invalid { field, problem }: &Invalid) -> Failure {
-    let field = match *field {
-        "etag" | "name" => return Failure::invalid(field, reason::FIELD_INVALID, problem),
-        "catch_up" => "catch_up_window".to_owned(),
-        "zone" => "time_zone".to_owned(),
-        "start" => "start_at".to_owned(),
-        "end" => "end_at".to_owned(),
-        "cron" | "jitter" => (*field).to_owned(),
-        field if field.starts_with("task.") => field.to_owned(),
-        field => format!("task.{field}"),
-    };
-    below_schedule(Failure::invalid(&field, reason::FIELD_INVALID, problem))
-}
-
 /// Converts a schedule to a message of the API. `next_slots` are the next times at which it creates tasks.
 pub(crate) fn pb_schedule_status(info: &ScheduleInfo, next_slots: &[Millis]) -> v1::ScheduleStatus {
     let ScheduleCounts { fired, overlapped, late, refused, buffered, dropped } = info.counts;
@@ -245,6 +227,9 @@ pub(crate) fn pb_slot_record(record: &SlotRecord) -> v1::SlotRecord {
 
 #[cfg(test)]
 mod tests {
+    use z4_task_shard::schedule_out_of_limits;
+    use z4_tasks::Invalid;
+
     use super::*;
     use z4_tasks::command::Due;
 

@@ -73,24 +73,6 @@ fn two_request_ids_in_one_create_must_be_equal() {
 }
 
 #[test]
-fn a_settlement_can_be_converted_both_ways() {
-    let verdicts = [
-        Verdict::Ack,
-        Verdict::Nack { delay: Some(Duration(1_250)), slow_group: None, reason: "no".into() },
-        Verdict::Nack { delay: None, slow_group: None, reason: String::new() },
-        Verdict::Release { delay: Duration(0) },
-        Verdict::Extend { ttl: Duration(5_000) },
-        Verdict::AckWith { result: Bytes::from_static(b"42") },
-        Verdict::NackDead { reason: "no such user".into() },
-        Verdict::ExtendWith { ttl: Duration(5_000), progress: "half".into() },
-    ];
-    for verdict in verdicts {
-        let word = Settlement { id: TaskId(77), token: Token(5), verdict };
-        assert_eq!(settlement(pb_settlement(word.clone())), Ok(word));
-    }
-}
-
-#[test]
 fn settlements_are_checked() {
     let id = TaskId(77).to_string();
     let word = |verdict| v1::Settlement { id: id.clone(), token: 5, verdict };

@@ -1,37 +1,14 @@
 //! Converts changes of existing tasks: ids with their etags, and the new values.
 
-use bytes::Bytes;
-use z4_proto::FieldMask;
-use z4_tasks::command::{Due, Target, UpdateTask};
-use z4_types::{Millis, Priority, TaskId};
+use z4_service::Change;
+use z4_tasks::command::{Due, Target};
 
 use super::{duration, etag, millis, out_of_limits, task_id};
-use z4_proto::status::Failure;
-use z4_proto::{reason, v1};
+use z4_proto::{FieldMask, reason, v1};
+use z4_types::{Failure, Millis, Priority, TaskId};
 
 /// The names of a task's fields that an update mask can contain.
 const PATHS: &str = "schedule, deliver_at, delay, priority, payload, metadata";
-
-/// New values for one or more tasks. Fields that are `None` stay as they are.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Change {
-    /// The new due time of the task.
-    pub(crate) due: Option<Due>,
-    /// The new priority of the task.
-    pub(crate) priority: Option<Priority>,
-    /// The new payload of the task.
-    pub(crate) payload: Option<Bytes>,
-    /// The new labels, sorted by key. They replace all old ones.
-    pub(crate) metadata: Option<Vec<(String, String)>>,
-}
-
-impl Change {
-    /// Returns the command that makes this change to one task.
-    pub(crate) fn of(&self, target: Target) -> UpdateTask {
-        let Self { due, priority, payload, metadata } = self.clone();
-        UpdateTask { target, due, priority, payload, metadata }
-    }
-}
 
 /// Converts the task ids of a request, each with its etag. If an id is invalid, only that task fails.
 ///
@@ -40,7 +17,7 @@ impl Change {
 pub(crate) fn targets<'a>(
     ids: &'a [String],
     etags: &'a [String],
-) -> Result<impl ExactSizeIterator<Item = Result<(TaskId, Option<u64>), Failure>> + use<'a>, Failure> {
+) -> Result<impl ExactSizeIterator<Item = Result<Target, Failure>> + use<'a>, Failure> {
     if !etags.is_empty() && etags.len() != ids.len() {
         let what = format_args!(
             "has {} etags for {} ids; set one for each id, which may be empty to match any, or none at all",
@@ -52,7 +29,7 @@ pub(crate) fn targets<'a>(
     Ok(ids.iter().enumerate().map(|(at, id)| {
         let id = task_id(id, "id")?;
         let etag = etags.get(at).map_or(Ok(None), |text| etag(text))?;
-        Ok((id, etag))
+        Ok(Target::id(id, etag))
     }))
 }
 
@@ -123,6 +100,10 @@ fn below_update(mut failure: Failure) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use z4_tasks::command::Which;
+
+    use bytes::Bytes;
+
     use super::*;
 
     fn mask(paths: &[&str]) -> FieldMask {
@@ -167,9 +148,10 @@ mod tests {
         let ids = [TaskId(1).to_string(), "x".to_owned()];
         let etags = ["0000000000000007".to_owned(), String::new()];
         let read: Vec<_> = targets(&ids, &etags).expect("one each").collect();
-        assert_eq!(read[0], Ok((TaskId(1), Some(7))));
+        let target = |etag| Target { which: Which::Id(TaskId(1)), etag };
+        assert_eq!(read[0], Ok(target(Some(7))));
         assert!(read[1].is_err());
-        assert_eq!(targets(&ids, &[]).expect("none").next(), Some(Ok((TaskId(1), None))));
+        assert_eq!(targets(&ids, &[]).expect("none").next(), Some(Ok(target(None))));
         assert!(targets(&ids, &etags[..1]).is_err());
     }
 }

@@ -1,6 +1,6 @@
 //! Watch the events of a queue as they happen.
 //!
-//! A watch is a series of calls for the next page (`list.rs`). Each is answered by the host that leads the shard
+//! A watch is a series of calls for the next page . Each is answered by the host that leads the shard
 //! at that time, so the stream continues when the leader changes. The next page is only asked for when the client
 //! has taken the previous one. So a slow client uses no more memory. It only falls behind, and is told so if
 //! events that it has not seen are deleted.
@@ -19,11 +19,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
-use z4_grpc::{Call, Door, Pauses};
-use z4_proto::reason;
-use z4_proto::status::Failure;
-use z4_proto::v1;
-use z4_types::Kind;
+use z4_proto::status::FailureExt as _;
+use z4_proto::{reason, v1};
+use z4_service::{Answerer, Pauses, Session};
+use z4_types::{Failure, Kind};
 
 use super::list;
 use crate::convert::{duration, event_filter, events_start, pb_duration, queue_name};
@@ -51,10 +50,9 @@ type Reply = Result<v1::WatchResponse, Status>;
 /// # Errors
 /// If the request is not valid, or there are too many streams. Errors of the queue are reported in the stream.
 pub(super) fn watch(
-    door: &Door,
+    session: Session,
     places: &Arc<Semaphore>,
     request: v1::WatchRequest,
-    forwarded: bool,
 ) -> Result<ReceiverStream<Reply>, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
     events_start(&queue, &request.resume_token, request.from)?;
@@ -65,8 +63,8 @@ pub(super) fn watch(
         let what = format_args!("is {heartbeat:?}; use {HEARTBEAT_MIN:?} to {HEARTBEAT_MAX:?}");
         return Err(Failure::invalid("heartbeat", reason::DURATION_OUT_OF_RANGE, what));
     }
-    if door.is_stopping() {
-        return Err(z4_grpc::draining());
+    if session.service().is_stopping() {
+        return Err(z4_host::Error::Stopping.into());
     }
     let place = Arc::clone(places).try_acquire_owned().map_err(|_| {
         let what = format!(
@@ -75,8 +73,7 @@ pub(super) fn watch(
         Failure::new(Kind::Overloaded, reason::OVERLOADED, what).with_retry_after(RETRY_AFTER)
     })?;
     let pages = Pages {
-        door: door.clone(),
-        forwarded,
+        session,
         request: v1::ListEventsRequest {
             queue: request.queue,
             resume_token: request.resume_token,
@@ -109,7 +106,7 @@ async fn run(
         };
         match page {
             Ok(page) => room.send(Ok(page)),
-            Err(failure) => return room.send(Err(failure.into())),
+            Err(failure) => return room.send(Err(failure.to_status())),
         }
         due = Instant::now() + heartbeat;
     }
@@ -117,9 +114,7 @@ async fn run(
 
 /// Fetches the events of one watch stream, page by page.
 struct Pages {
-    door: Door,
-    /// Whether another host has forwarded this stream to us.
-    forwarded: bool,
+    session: Session,
     /// The request for the next page.
     request: v1::ListEventsRequest,
 }
@@ -144,30 +139,20 @@ impl Pages {
 
     /// Asks for a page until a leader of the shard has answered.
     async fn page(&self) -> Result<v1::ListEventsResponse, Failure> {
-        let until = Instant::now() + PATIENCE;
-        let mut pauses = Pauses::default();
+        let (until, service) = (Instant::now() + PATIENCE, self.session.service());
+        let (mut pauses, answerer) = (Pauses::default(), Answerer::default());
         loop {
-            if self.door.is_stopping() {
-                return Err(z4_grpc::draining());
+            let page = list(self.session.call().noting(&answerer), self.request.clone()).await;
+            match page {
+                _ if service.is_stopping() => return Err(z4_host::Error::Stopping.into()),
+                Ok(page) => {
+                    return Ok(v1::ListEventsResponse { forwarded_to: answerer.address(service), ..page });
+                }
+                Err(failure) if failure.kind.is_temporary() && Instant::now() < until => {
+                    self.session.call().pause(&mut pauses, failure).await?
+                }
+                Err(failure) => return Err(failure),
             }
-            let call = Call::begin(&self.door, self.forwarded);
-            let failure = tokio::select! {
-                page = list::list(call, self.request.clone()) => match page {
-                    Err(failure) if may_pass(&failure) && !self.forwarded => failure,
-                    page => return page,
-                },
-                () = self.door.stopping() => return Err(z4_grpc::draining()),
-            };
-            if Instant::now() >= until {
-                return Err(failure);
-            }
-            pauses.wait(Call::begin(&self.door, self.forwarded), failure).await?;
         }
     }
-}
-
-/// Returns whether the failure is temporary, so that the same call may succeed a moment later. The call changes
-/// nothing, so it can be repeated.
-fn may_pass(failure: &Failure) -> bool {
-    matches!(failure.kind, Kind::Unavailable | Kind::OutcomeUnknown | Kind::Overloaded)
 }

@@ -1,15 +1,11 @@
 //! The groups of a queue: set the limits of one, get one, or list all.
 
-use z4_grpc::Call;
-use z4_proto::reason;
-use z4_proto::status::Failure;
 use z4_proto::v1;
+use z4_service::{Call, bad_token};
 use z4_tasks::GroupCursor;
-use z4_types::{BucketId, Kind, QueueName};
+use z4_types::{Failure, hex, unhex};
 
-use super::accepted;
-use crate::convert::{group_name, pb_group, queue_name, set_group};
-use crate::tasks::{bad_token, hex, page_size, unhex};
+use crate::convert::{group_name, page_size, pb_group, queue_name, set_group};
 
 /// In a list of groups, the first byte of the page token if the last group on the page has tasks. The number of
 /// the group follows.
@@ -23,20 +19,11 @@ pub(super) async fn set(
     request: v1::SetGroupRequest,
 ) -> Result<v1::SetGroupResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
-    let command = set_group(queue.clone(), &request.group, request.settings, request.update_mask.as_ref())?;
-    let bucket = BucketId::of(&queue);
-    let local = |request: v1::SetGroupRequest| async move {
-        accepted(call.write(call.handle().set_group(command)).await?)?;
-        // The change is done. So if the read fails, we must not say that nothing was done.
-        let request = v1::GetGroupRequest { queue: request.queue, group: request.group };
-        let found = crate::moves::read_back(call, request, get).await.map_err(|failure| {
-            let what =
-                format!("the group was changed, but its new state cannot be read: {}", failure.message);
-            Failure::new(Kind::OutcomeUnknown, reason::OUTCOME_UNKNOWN, what)
-        })?;
-        Ok(v1::SetGroupResponse { group: found.group, forwarded_to: String::new() })
-    };
-    call.serve(bucket, request, local).await
+    let set = set_group(queue, &request.group, request.settings, request.update_mask.as_ref())?;
+    Ok(v1::SetGroupResponse {
+        group: Some(pb_group(&call.queues().set_group(set).await?)),
+        ..Default::default()
+    })
 }
 
 pub(super) async fn get(
@@ -44,38 +31,21 @@ pub(super) async fn get(
     request: v1::GetGroupRequest,
 ) -> Result<v1::GetGroupResponse, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
-    let group = group_name(&queue, &request.group)?;
-    let bucket = BucketId::of(&queue);
-    let local = |_| async move {
-        let group = Some(one(call, queue, group).await?);
-        Ok(v1::GetGroupResponse { group, forwarded_to: String::new() })
-    };
-    call.serve(bucket, request, local).await
+    let group = call.queues().group(&queue, group_name(&queue, &request.group)?).await?;
+    Ok(v1::GetGroupResponse { group: Some(pb_group(&group)), ..Default::default() })
 }
 
 pub(super) async fn list(
     call: Call<'_>,
     request: v1::ListGroupsRequest,
 ) -> Result<v1::ListGroupsResponse, Failure> {
-    let queue = queue_name(&request.queue, "queue")?;
-    let after = cursor(&request.page_token)?;
-    let limit = page_size(request.page_size) as usize;
-    let bucket = BucketId::of(&queue);
-    let local = |_| async move {
-        let (_, page) = call.read(call.handle().groups_of(queue, after, limit)).await?;
-        Ok(v1::ListGroupsResponse {
-            groups: page.groups.iter().map(pb_group).collect(),
-            next_page_token: page.next.map(|next| token(&next)).unwrap_or_default(),
-            forwarded_to: String::new(),
-        })
-    };
-    call.serve(bucket, request, local).await
-}
-
-/// Returns a group of a queue. This host must lead the shard.
-async fn one(call: Call<'_>, queue: QueueName, group: String) -> Result<v1::Group, Failure> {
-    let (_, info) = call.read(call.handle().group_of(queue, group)).await?;
-    Ok(pb_group(&info))
+    let (queue, after) = (queue_name(&request.queue, "queue")?, cursor(&request.page_token)?);
+    let page = call.queues().groups(&queue, after, page_size(request.page_size) as usize).await?;
+    Ok(v1::ListGroupsResponse {
+        groups: page.groups.iter().map(pb_group).collect(),
+        next_page_token: page.next.map(|next| token(&next)).unwrap_or_default(),
+        ..Default::default()
+    })
 }
 
 fn token(cursor: &GroupCursor) -> String {

@@ -1,18 +1,13 @@
 //! Finds out which tasks a request is about. One task is named by its id, or by queue and key. Several tasks are
 //! named by their ids, by queue and keys, or by a filter.
-//!
-//! A queue is on one shard, so tasks that are named by their keys need one call there. Ids can be of any shard:
-//! see `split.rs`.
 
-use z4_proto::reason;
-use z4_proto::status::Failure;
 use z4_proto::v1;
+use z4_service::Selection;
 use z4_tasks::command::{Target, Which};
 use z4_types::limits::{BATCH_TASKS_MAX, KEY_BYTES_MAX};
-use z4_types::{BucketId, QueueName};
+use z4_types::{Failure, reason};
 
-use super::split::check_count;
-use crate::convert::{queue_name, task_id};
+use crate::convert::{queue_name, targets, task_id};
 
 /// The fields by which a request can name several tasks.
 pub(super) struct Names<'a> {
@@ -23,15 +18,34 @@ pub(super) struct Names<'a> {
     pub(super) selection: Option<&'a v1::Selection>,
 }
 
+/// The tasks that a request is about.
+pub(super) enum Named {
+    /// These. An id that is not valid fails alone.
+    Each(Vec<Result<Target, Failure>>),
+    /// All that match.
+    Matching(Selection),
+}
+
 impl Names<'_> {
-    /// Returns the queue and the tasks if they are named by their keys.
+    /// Returns the tasks.
     ///
     /// # Errors
-    /// If they are named in two ways, or if a key is not valid.
-    pub(super) fn by_key(self) -> Result<Option<(QueueName, Vec<Target>)>, Failure> {
+    /// If they are named in two ways or in none, or if a key is not valid.
+    pub(super) fn read(self) -> Result<Named, Failure> {
         let Self { ids, etags, queue, keys, selection } = self;
         if keys.is_empty() && queue.is_empty() {
-            return Ok(None);
+            if selection.is_none() {
+                check_count("ids", ids.len(), BATCH_TASKS_MAX)?;
+                return Ok(Named::Each(targets(ids, etags)?.collect()));
+            }
+            if !ids.is_empty() {
+                return Err(Failure::invalid(
+                    "selection",
+                    reason::FIELD_INVALID,
+                    "cannot be combined with ids; make two calls",
+                ));
+            }
+            return selected(selection).map(Named::Matching);
         }
         if !ids.is_empty() || selection.is_some() {
             let what = "give either ids, or a queue and keys, or a selection, but not two of these";
@@ -45,21 +59,39 @@ impl Names<'_> {
         let queue = queue_name(queue, "queue")?;
         let target = |(index, key): (usize, &String)| {
             check(key, format_args!("keys[{index}]"))?;
-            Ok(Target { which: Which::Key { queue: queue.clone(), key: key.clone() }, etag: None })
+            Ok(Ok(Target { which: Which::Key { queue: queue.clone(), key: key.clone() }, etag: None }))
         };
-        let targets = keys.iter().enumerate().map(target).collect::<Result<_, Failure>>()?;
-        Ok(Some((queue, targets)))
+        keys.iter().enumerate().map(target).collect::<Result<_, _>>().map(Named::Each)
     }
 }
 
-/// Returns the single task that a request is about, and its bucket.
+/// Returns the selection of a request that needs one.
+pub(super) fn selected(selection: Option<&v1::Selection>) -> Result<Selection, Failure> {
+    let missing =
+        || Failure::invalid("selection", reason::FIELD_MISSING, "is missing; give the queue and a filter");
+    let v1::Selection { queue, filter, dry_run, page_token } = selection.ok_or_else(missing)?.clone();
+    Ok(Selection { queue: queue_name(&queue, "selection.queue")?, filter, dry_run, page_token })
+}
+
+/// Returns an error if a batch is empty or has more than `limit` items.
+pub(super) fn check_count(field: &str, count: usize, limit: usize) -> Result<(), Failure> {
+    if count == 0 {
+        return Err(Failure::invalid(field, reason::BATCH_EMPTY, "holds nothing; give at least one"));
+    }
+    if count > limit {
+        let what = format_args!("holds {count}; split it into batches of at most {limit}");
+        return Err(Failure::invalid(field, reason::BATCH_TOO_LARGE, what));
+    }
+    Ok(())
+}
+
+/// Returns the single task that a request is about.
 ///
 /// # Errors
 /// If it names no task, or names it in two ways.
-pub(super) fn one(id: &str, queue: &str, key: &str) -> Result<(BucketId, Which), Failure> {
+pub(super) fn one(id: &str, queue: &str, key: &str) -> Result<Which, Failure> {
     if key.is_empty() && queue.is_empty() {
-        let id = task_id(id, "id")?;
-        return Ok((id.bucket(), Which::Id(id)));
+        return task_id(id, "id").map(Which::Id);
     }
     if !id.is_empty() {
         let what = "give either the id, or queue and key, but not both";
@@ -67,7 +99,7 @@ pub(super) fn one(id: &str, queue: &str, key: &str) -> Result<(BucketId, Which),
     }
     let queue = queue_name(queue, "queue")?;
     check(key, format_args!("key"))?;
-    Ok((BucketId::of(&queue), Which::Key { queue, key: key.to_owned() }))
+    Ok(Which::Key { queue, key: key.to_owned() })
 }
 
 fn check(key: &str, field: std::fmt::Arguments<'_>) -> Result<(), Failure> {

@@ -2,10 +2,10 @@
 //! other.
 //!
 //! ```text
-//!   requests ──► Session ──settle──► handle ──► answers ──┐
-//!                   │ credit                               ├──► Replies ──► socket
-//!                   ▼                                      │
-//!                shard ──leased tasks──► Sink ─► Arrivals ─┘
+//!   requests ──► Reader ──settle──► service ──► answers ──┐
+//!                   │ credit                              ├──► Replies ──► socket
+//!                   ▼                                     │
+//!                shard ──leased tasks───────► Arrivals ───┘
 //! ```
 //!
 //! Leased tasks go from the driver's thread directly to the stream that HTTP/2 polls. So it is known exactly which
@@ -36,19 +36,16 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Sleep, sleep, timeout};
 use tokio_stream::Stream;
 use tonic::Status;
-use z4_grpc::{Broken, CALL_DEFAULT, Call, Door, Messages, Served, protocol};
-use z4_host::{Consumer, Owner, Terms};
-use z4_proto::reason;
-use z4_proto::status::Failure;
+use z4_grpc::{Broken, Messages, protocol};
+use z4_proto::status::FailureExt as _;
 use z4_proto::v1;
 use z4_proto::v1::pull_reply::{Draining, Message as Out, Opened, Settled, Tasks};
-use z4_proto::v1::pull_request::{Credit, Detach, Message as In, Open, Settle};
-use z4_types::limits::{CONSUMER_CREDIT_BYTES_MAX, CONSUMER_CREDIT_TASKS_MAX, CONSUMER_ID_BYTES_MAX};
-use z4_types::{BucketId, QueueName, Token};
+use z4_proto::v1::pull_request::{Message as In, Open, Settle};
+use z4_service::{Answerer, Arrivals, CALL_DEFAULT, Consumer, Session, Subscription};
+use z4_types::limits::{CONSUMER_CREDIT_TASKS_MAX, CONSUMER_ID_BYTES_MAX};
+use z4_types::{Failure, Token, reason};
 
-use super::settle::settle;
-use crate::arrivals::{Arrivals, Sink, Unused, arrivals};
-use crate::consumers::Consumers;
+use super::changes::settle;
 use crate::convert::{consumer_name, lease_wish, pb_duration, queue_name};
 use crate::messages::leased_task;
 
@@ -66,8 +63,10 @@ const DRAIN_GRACE: Duration = Duration::from_secs(5);
 type Reply = Result<v1::PullReply, Status>;
 
 /// What is sent to a consumer over its stream, apart from tasks.
-enum Answer {
+enum Outgoing {
     Reply(Reply),
+    /// The consumer is open. Its tasks follow the reply.
+    Opened(Opened, Arrivals),
     /// The client has closed its side of the stream. The consumer is closed after the last answer, unless the call
     /// is cancelled.
     Leave(Consumer),
@@ -75,9 +74,8 @@ enum Answer {
 
 /// The messages that are sent to a consumer over its stream. HTTP/2 polls this for the next message.
 pub(crate) struct Replies {
-    door: Door,
-    answers: mpsc::Receiver<Answer>,
-    arrivals: Arrivals,
+    answers: mpsc::Receiver<Outgoing>,
+    arrivals: Option<Arrivals>,
     /// Set when no more tasks may be sent to the consumer, even if it has asked for some.
     void: Arc<AtomicBool>,
     /// Set when the client has closed its side of the stream. If the call is not cancelled before the timer ends,
@@ -87,18 +85,12 @@ pub(crate) struct Replies {
 }
 
 /// Reads and handles the requests of one pull stream, in a tokio task of its own.
-struct Session {
-    door: Door,
-    consumers: Arc<Consumers>,
-    /// Whether another host has forwarded this stream to us.
-    forwarded: bool,
-    answers: mpsc::Sender<Answer>,
+struct Reader {
+    session: Session,
+    answers: mpsc::Sender<Outgoing>,
     settles: Arc<Semaphore>,
-    unused: Arc<Unused>,
+
     void: Arc<AtomicBool>,
-    /// The end of the channel into which the shard puts leased tasks. It is handed to the shard when the consumer
-    /// is opened.
-    sink: Option<Sink>,
     consumer: Option<Consumer>,
     /// Whether the client has said that it continues on another stream.
     detached: bool,
@@ -114,30 +106,13 @@ enum Ended {
 }
 
 /// Serves one pull stream in the background, in a tokio task of its own.
-pub(super) fn pull(
-    door: &Door,
-    consumers: &Arc<Consumers>,
-    requests: Messages<v1::PullRequest>,
-    forwarded: bool,
-) -> Replies {
+pub(super) fn pull(session: Session, requests: Messages<v1::PullRequest>) -> Replies {
     let (answers, receiver) = mpsc::channel(SETTLES_MAX);
-    let unused = Arc::new(Unused::default());
-    let void = Arc::new(AtomicBool::new(false));
-    let (sink, arrivals) = arrivals(door.clone(), Arc::clone(&unused));
-    let session = Session {
-        door: door.clone(),
-        consumers: Arc::clone(consumers),
-        forwarded,
-        answers,
-        settles: Arc::new(Semaphore::new(SETTLES_MAX)),
-        unused,
-        void: Arc::clone(&void),
-        sink: Some(sink),
-        consumer: None,
-        detached: false,
-    };
-    tokio::spawn(session.run(requests));
-    Replies { door: door.clone(), answers: receiver, arrivals, void, leaving: None, ended: false }
+    let (void, settles) = (Arc::new(AtomicBool::new(false)), Arc::new(Semaphore::new(SETTLES_MAX)));
+    let reader =
+        Reader { session, answers, settles, void: Arc::clone(&void), consumer: None, detached: false };
+    tokio::spawn(reader.run(requests));
+    Replies { answers: receiver, arrivals: None, void, leaving: None, ended: false }
 }
 
 impl Replies {
@@ -145,8 +120,12 @@ impl Replies {
     fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Option<Reply>> {
         loop {
             match ready!(self.answers.poll_recv(cx)) {
-                Some(Answer::Reply(reply)) => return Poll::Ready(Some(reply)),
-                Some(Answer::Leave(consumer)) => {
+                Some(Outgoing::Reply(reply)) => return Poll::Ready(Some(reply)),
+                Some(Outgoing::Opened(opened, arrivals)) => {
+                    self.arrivals = Some(arrivals);
+                    return Poll::Ready(Some(Ok(reply(Out::Opened(opened)))));
+                }
+                Some(Outgoing::Leave(consumer)) => {
                     self.leaving = Some((consumer, Box::pin(sleep(CANCEL_WAIT))));
                 }
                 None => return Poll::Ready(None),
@@ -180,16 +159,18 @@ impl Stream for Replies {
             }
             Poll::Pending => {}
         }
-        if self.void.load(Relaxed) {
-            let why = ready!(self.arrivals.poll_closed(cx));
+        let is_void = self.void.load(Relaxed);
+        let Some(arrivals) = &mut self.arrivals else { return Poll::Pending };
+        if is_void {
+            let why = ready!(arrivals.poll_closed(cx));
             if self.leaving.is_some() {
                 // The client only waits for its last answers.
                 return Poll::Pending;
             }
             self.ended = true;
-            return Poll::Ready(Some(Err(self.door.failure(&why).into())));
+            return Poll::Ready(Some(Err(why.to_status())));
         }
-        match self.arrivals.poll_next(cx) {
+        match arrivals.poll_next(cx) {
             Poll::Pending => Poll::Pending,
             Poll::Ready(Some(Ok(tasks))) => {
                 let tasks = tasks.into_iter().map(leased_task).collect();
@@ -197,7 +178,7 @@ impl Stream for Replies {
             }
             Poll::Ready(Some(Err(why))) => {
                 self.ended = true;
-                Poll::Ready(Some(Err(self.door.failure(&why).into())))
+                Poll::Ready(Some(Err(why.to_status())))
             }
             // The consumer is closed, but there may still be answers.
             Poll::Ready(None) => Poll::Pending,
@@ -205,13 +186,13 @@ impl Stream for Replies {
     }
 }
 
-impl Session {
+impl Reader {
     async fn run(mut self, mut requests: Messages<v1::PullRequest>) {
         let result = self.converse(&mut requests).await;
         self.take_no_more();
         let answer = match result {
-            Ok(Ended::Closed) if !self.detached => self.consumer.take().map(Answer::Leave),
-            Err(Broken::Refused(failure)) => Some(Answer::Reply(Err(failure.into()))),
+            Ok(Ended::Closed) if !self.detached => self.consumer.take().map(Outgoing::Leave),
+            Err(Broken::Refused(failure)) => Some(Outgoing::Reply(Err(failure.to_status()))),
             // Otherwise, dropping the consumer says that its connection is lost.
             _ => None,
         };
@@ -229,19 +210,18 @@ impl Session {
         let refused = |what| Err(Broken::Refused(protocol(what)));
         match timeout(CALL_DEFAULT, requests.next()).await {
             Ok(first) => match first? {
-                Some((v1::PullRequest { message: Some(In::Open(open)) }, _)) => {
-                    if self.begin(open, requests).await? == Served::Elsewhere {
-                        return Ok(Ended::Closed);
-                    }
-                }
+                Some((v1::PullRequest { message: Some(In::Open(open)) }, _)) => tokio::select! {
+                opened = self.open(open) => self.consumer = Some(opened?),
+                () = self.answers.closed() => return Ok(Ended::Lost),
+                },
                 Some(_) => return refused("the first message of a pull stream must be `open`"),
                 None => return Ok(Ended::Closed),
             },
             Err(_) => return refused("the stream was opened, but `open` did not follow within ten seconds"),
         }
-        let door = self.door.clone();
+        let service = self.session.service().clone();
         let gone = self.answers.clone();
-        let mut stopping = pin!(door.stopping());
+        let mut stopping = pin!(service.stopping());
         loop {
             let message = tokio::select! {
                 message = requests.next() => message?,
@@ -258,83 +238,48 @@ impl Session {
             let message = tokio::select! {
                 message = requests.next() => message?,
                 () = gone.closed() => return Ok(Ended::Lost),
-                () = &mut grace => return Err(Broken::Refused(z4_grpc::draining())),
+                () = &mut grace => return Err(Broken::Refused(z4_host::Error::Stopping.into())),
             };
             let Some((request, _share)) = message else { return Ok(Ended::Closed) };
             self.take(request).await?;
         }
     }
 
-    /// Opens the consumer on the host that leads its shard. If that is another host, forwards the stream to it,
-    /// and returns when the stream has ended.
-    async fn begin(
-        &mut self,
-        open: Open,
-        requests: &mut Messages<v1::PullRequest>,
-    ) -> Result<Served, Broken> {
+    async fn open(&self, open: Open) -> Result<Consumer, Failure> {
         let queue = queue_name(&open.queue, "open.queue")?;
         consumer_name(&open.consumer, "open.consumer")?;
         let lease = lease_wish(open.lease_duration, "open.lease_duration")?;
         check_id(&open)?;
-        if self.door.is_stopping() {
-            return Err(z4_grpc::draining().into());
-        }
-        let door = self.door.clone();
-        let (call, bucket) = (Call::begin(&door, self.forwarded), BucketId::of(&queue));
-        let first = v1::PullRequest { message: Some(In::Open(open.clone())) };
-        // If this host stops or loses the client, the consumer may go on through another host.
-        let goodbye = v1::PullRequest { message: Some(In::Detach(Detach {})) };
-        let gone = || self.answers.closed();
-        let served = call.serve_stream(bucket, (&first, &goodbye), requests, gone).await?;
-        if served == Served::Here {
-            self.open(open, queue, lease).await?;
-        }
-        Ok(served)
-    }
-
-    async fn open(&mut self, open: Open, queue: QueueName, lease: z4_types::Duration) -> Result<(), Failure> {
-        let consumer = self.consumers.name(open.consumer);
-        let id = self.consumers.id(open.id);
-        let owner = if open.keep_leases { Owner::NONE } else { Owner::of(&queue, &id) };
         let held = open.held.map(|held| held.tokens.into_iter().map(Token).collect());
-        // The duration stays the same for the whole stream, because the client extends its leases by it.
-        let lease = if lease.0 > 0 { lease } else { self.lease_of(&queue).await? };
-        let opened = Opened {
-            consumer: consumer.clone(),
-            lease_duration: Some(pb_duration(lease)),
-            id,
-            // The host that has forwarded the stream does not look into our answers.
-            forwarded_to: if self.forwarded {
-                self.door.for_clients(&self.door.handle().identity().host, &self.door.address())
-            } else {
-                String::new()
-            },
-        };
-        // This is sent before the consumer exists, so that no task arrives before `opened`.
-        self.answer(Ok(reply(Out::Opened(opened)))).await;
-        let sink = self.sink.take().expect("a stream is opened once");
-        let consumer = self.door.handle().consume(
+        let subscription = Subscription {
             queue,
-            consumer,
+            name: open.consumer,
+            id: open.id,
             lease,
-            Terms { owner, held, once: false },
-            Box::new(sink),
-        );
-        self.consumer = Some(consumer.map_err(|error| self.door.failure(&error))?);
-        Ok(())
-    }
-
-    /// Returns the default lease duration of `queue`.
-    async fn lease_of(&self, queue: &QueueName) -> Result<z4_types::Duration, Failure> {
-        let call = Call::begin(&self.door, self.forwarded);
-        call.read(self.door.handle().lease_duration(queue.clone())).await
+            keep_leases: open.keep_leases,
+            held,
+        };
+        let answerer = Answerer::default();
+        let (consumer, arrivals) =
+            self.session.call().noting(&answerer).tasks().consume(subscription).await?;
+        let opened = Opened {
+            consumer: consumer.name.clone(),
+            lease_duration: Some(pb_duration(consumer.lease)),
+            id: consumer.id.clone(),
+            forwarded_to: answerer.address(self.session.service()),
+        };
+        // If the client is gone, the next read of its stream tells.
+        drop(self.answers.send(Outgoing::Opened(opened, arrivals)).await);
+        Ok(consumer)
     }
 
     async fn take(&mut self, request: v1::PullRequest) -> Result<(), Failure> {
         match request.message {
             // The client sent this credit before it knew that it can get no more tasks.
             Some(In::Credit(_)) if self.void.load(Relaxed) => Ok(()),
-            Some(In::Credit(credit)) => self.credit(&credit),
+            Some(In::Credit(credit)) => {
+                self.consumer.as_ref().map_or(Ok(()), |open| open.credit(credit.tasks, credit.bytes))
+            }
             Some(In::Drain(_)) => {
                 self.take_no_more();
                 Ok(())
@@ -354,44 +299,18 @@ impl Session {
         }
     }
 
-    fn credit(&self, credit: &Credit) -> Result<(), Failure> {
-        let bytes = i64::try_from(credit.bytes).unwrap_or(i64::MAX);
-        let tasks = i64::from(credit.tasks);
-        // Deliveries can only lower these numbers meanwhile.
-        let tasks_unused = self.unused.tasks.load(Relaxed).saturating_add(tasks);
-        let bytes_unused = self.unused.bytes.load(Relaxed).saturating_add(bytes);
-        let too_large = |field, sum: i64, limit| {
-            let what = format_args!("the unused credit would be {sum}; the limit is {limit}");
-            Err(Failure::invalid(field, reason::CREDIT_TOO_LARGE, what))
-        };
-        if tasks_unused > i64::from(CONSUMER_CREDIT_TASKS_MAX) {
-            return too_large("credit.tasks", tasks_unused, u64::from(CONSUMER_CREDIT_TASKS_MAX));
-        }
-        if bytes_unused > CONSUMER_CREDIT_BYTES_MAX.cast_signed() {
-            return too_large("credit.bytes", bytes_unused, CONSUMER_CREDIT_BYTES_MAX);
-        }
-        self.unused.tasks.fetch_add(tasks, Relaxed);
-        self.unused.bytes.fetch_add(bytes, Relaxed);
-        if let Some(consumer) = &self.consumer {
-            consumer.credit(credit.tasks, credit.bytes);
-        }
-        Ok(())
-    }
-
     /// Sends settlements to their shards, and waits for the answer in the background.
     async fn settle(&self, words: Settle) {
         let Ok(place) = Arc::clone(&self.settles).acquire_owned().await else { return };
-        let (door, answers, forwarded) = (self.door.clone(), self.answers.clone(), self.forwarded);
+        let (session, answers) = (self.session.clone(), self.answers.clone());
         let mut answer = Box::pin(async move {
             let Settle { seq, settlements } = words;
             let mut settled = Settled { seq, ..Settled::default() };
-            // The tasks may be of any shard. Those of other leaders are forwarded, unless the stream itself was.
-            let call = Call::begin(&door, forwarded);
-            match settle(call, v1::SettleRequest { settlements }).await {
+            match settle(session.call(), v1::SettleRequest { settlements }).await {
                 Ok(reply) => settled.errors = reply.errors,
                 Err(failure) => settled.failure = Some(failure.to_pb()),
             }
-            drop(answers.send(Answer::Reply(Ok(reply(Out::Settled(settled))))).await);
+            drop(answers.send(Outgoing::Reply(Ok(reply(Out::Settled(settled))))).await);
             drop(place);
         });
         // The first poll sends them, so they are sent in the order of the stream. See `push.rs`.
@@ -411,7 +330,7 @@ impl Session {
 
     async fn answer(&self, answer: Reply) {
         // If the client is gone, nobody needs the answer.
-        drop(self.answers.send(Answer::Reply(answer)).await);
+        drop(self.answers.send(Outgoing::Reply(answer)).await);
     }
 }
 

@@ -5,16 +5,14 @@
 //! HTTP/2 stops the client.
 //!
 //! # Invariants
-//! - If this host leads the shard, batches are queued there in the order of the stream.
+//! - Batches reach their shard in the order of the stream, also if another host leads it.
 //! - Each batch that was read is answered once, within ten seconds.
 //! - If the server ends the stream, it first answers all batches that it has read, and then says why. The others
 //!   were never proposed.
 //!
-//! # Not here
-//! - Batches for a shard that another host leads: each is forwarded as a call of its own (`z4-grpc`).
 //! # Caveats
-//! - Forwarded batches of one stream travel at the same time, so they can be created in another order. So can
-//!   batches that wait while their bucket moves to another shard, and those whose `after` names tasks of other queues.
+//! - Batches that wait for a leader or for their bucket can be created in another order. So can those whose `after` names
+//!   tasks of other queues.
 //! - If a client does not read the answers, its stream is not read either. It loses its connection if others need
 //!   the memory for their answers.
 
@@ -26,8 +24,10 @@ use std::task::{Context, Poll};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::Stream;
 use tonic::Status;
-use z4_grpc::{Broken, Call, Door, Link, Messages, Share, Unread};
+use z4_grpc::{Broken, Link, Messages, Share, Unread};
+use z4_proto::status::FailureExt as _;
 use z4_proto::v1;
+use z4_service::{Answerer, Session};
 
 use super::create::all;
 
@@ -56,27 +56,27 @@ impl Stream for Replies {
 }
 
 /// Serves one push stream in the background, in a tokio task of its own.
-pub(super) fn push(door: &Door, link: Option<Link>, batches: Messages<v1::PushRequest>) -> Replies {
+pub(super) fn push(session: Session, link: Option<Link>, batches: Messages<v1::PushRequest>) -> Replies {
     let (replies, receiver) = mpsc::channel(WINDOW_BATCHES as usize);
-    let door = door.clone();
-    tokio::spawn(async move { read(&door, link.as_ref(), batches, &replies).await });
+
+    tokio::spawn(async move { read(&session, link.as_ref(), batches, &replies).await });
     Replies(receiver)
 }
 
 async fn read(
-    door: &Door,
+    session: &Session,
     link: Option<&Link>,
     mut batches: Messages<v1::PushRequest>,
     replies: &mpsc::Sender<(Reply, Option<Unread>)>,
 ) {
     let slots = Arc::new(Semaphore::new(WINDOW_BATCHES as usize));
     let bytes = Arc::new(Semaphore::new(WINDOW_BYTES as usize));
-    let mut stopping = pin!(door.stopping());
+    let mut stopping = pin!(session.service().stopping());
     loop {
         let message = tokio::select! {
             message = batches.next() => message,
             () = replies.closed() => return,
-            () = &mut stopping => Err(Broken::Refused(z4_grpc::draining())),
+            () = &mut stopping => Err(Broken::Refused(z4_host::Error::Stopping.into())),
         };
         let (batch, share) = match message {
             Ok(Some(batch)) => batch,
@@ -84,7 +84,7 @@ async fn read(
                 // First we send the answers to all batches that we have read. So the client knows that the rest
                 // was never proposed.
                 drop(slots.acquire_many(WINDOW_BATCHES).await);
-                drop(replies.send((Err(failure.into()), None)).await);
+                drop(replies.send((Err(failure.to_status()), None)).await);
                 return;
             }
             // Batches in progress have clones of `replies`.
@@ -94,7 +94,7 @@ async fn read(
             places = places(link, &slots, &bytes, &batch) => places,
             () = replies.closed() => return,
         };
-        begin(door.clone(), link.cloned(), (batch, share), replies.clone(), places).await;
+        begin(session.clone(), link.cloned(), (batch, share), replies.clone(), places).await;
     }
 }
 
@@ -117,14 +117,14 @@ async fn places(
 
 /// Queues a batch of tasks at its shard, and waits for the answer in the background.
 async fn begin(
-    door: Door,
+    session: Session,
     link: Option<Link>,
     (batch, share): (v1::PushRequest, Option<Share>),
     replies: mpsc::Sender<(Reply, Option<Unread>)>,
     places: Places,
 ) {
     let mut answer = Box::pin(async move {
-        let reply = create(&door, batch, share).await;
+        let reply = create(&session, batch, share).await;
         let unread = link.map(|link| link.stream(reply.ids.len() * ID_BYTES));
         // If the client is gone, nobody needs the answer.
         drop(replies.send((Ok(reply), unread)).await);
@@ -138,11 +138,13 @@ async fn begin(
     }
 }
 
-async fn create(door: &Door, batch: v1::PushRequest, share: Option<Share>) -> v1::PushReply {
+async fn create(session: &Session, batch: v1::PushRequest, share: Option<Share>) -> v1::PushReply {
     let v1::PushRequest { seq, queue, tasks, request_id } = batch;
     let request = v1::BatchCreateTasksRequest { queue, tasks, request_id };
-    match all(Call::begin(door, false), request, share).await {
-        Ok(v1::BatchCreateTasksResponse { ids, errors, existed, forwarded_to }) => {
+    let answerer = Answerer::default();
+    match all(session.call().noting(&answerer), request, share).await {
+        Ok(v1::BatchCreateTasksResponse { ids, errors, existed, .. }) => {
+            let forwarded_to = answerer.address(session.service());
             v1::PushReply { seq, ids, errors, existed, failure: None, forwarded_to }
         }
         Err(failure) => v1::PushReply { seq, failure: Some(failure.to_pb()), ..v1::PushReply::default() },

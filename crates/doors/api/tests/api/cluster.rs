@@ -67,7 +67,12 @@ async fn every_host_answers_every_call() {
     }
     let (leader, shard) = (cluster.leader("mail").await, {
         let queue = QueueName::new("mail").expect("a name");
-        cluster.machines[0].handle().shard_of(&queue)
+        cluster.machines[0]
+            .handle()
+            .registry()
+            .buckets
+            .holder(z4_types::BucketId::of(&queue))
+            .expect("has a shard")
     });
     let to = (leader + 1) % NAMES.len();
     let other = cluster.client((leader + 2) % NAMES.len());

@@ -27,9 +27,8 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 use z4_client::{Client, Error, Kind};
 use z4_grpc::Port;
-use z4_host::{Handle, HostId, Route};
 use z4_proto::reason;
-use z4_proto::status::Failure;
+use z4_proto::status::FailureExt as _;
 use z4_proto::v1::admin_client::AdminClient;
 use z4_proto::v1::new_task::Schedule;
 use z4_proto::v1::queues_client::QueuesClient;
@@ -38,7 +37,7 @@ use z4_proto::v1::tasks_client::TasksClient;
 use z4_proto::v1::{self, pull_reply, pull_request};
 use z4_testkit::until;
 use z4_testkit_hosts::{Door, Hosts, TestHost};
-use z4_types::ShardId;
+use z4_types::Failure;
 
 /// A host whose task API is served on a port, for tests.
 struct Served {
@@ -50,27 +49,37 @@ struct Served {
 
 impl Served {
     async fn start() -> Self {
-        Self::start_with("a", |handle, shard, door| handle.route(shard, door)).await
+        let mut host = Self::hosts(1).remove(0);
+        (host.config.task_shards, host.config.sizes.segment_bytes) = (4, 16 << 20);
+        host.start_alone();
+        Self::new(host)
     }
 
-    /// Starts a host that forwards calls to the hosts that `routes` names.
-    async fn start_with(
-        name: &str,
-        routes: impl Fn(&Handle, ShardId, &str) -> Route + Clone + Send + Sync + 'static,
-    ) -> Self {
-        let open = move |Door { handle, listener, stopping }| {
-            let mut port = Port::with_routes(handle, stopping, routes.clone());
+    fn hosts(count: usize) -> Hosts<JoinHandle<()>> {
+        Hosts::with_doors(count, |Door { service, listener }| {
+            let mut port = Port::new(service);
             z4_api::open(&mut port);
             tokio::spawn(port.serve(listener))
-        };
-        let mut host = Hosts::with_doors(1, open).remove(0);
-        let config = &mut host.config;
-        (config.host, config.task_shards, config.sizes.segment_bytes) = (HostId(name.into()), 4, 16 << 20);
-        host.start_alone();
+        })
+    }
+
+    fn new(host: TestHost<JoinHandle<()>>) -> Self {
         let address = host.address();
         let endpoint = Channel::from_shared(format!("http://{address}")).expect("an address");
         // With a small window, answers stay at the server until the client reads them.
         Self { host, channel: endpoint.initial_stream_window_size(64 << 10).connect_lazy(), address }
+    }
+
+    /// Blocks the thread of all shards until the returned value is dropped. The ports of the host go on working.
+    async fn freeze(&self) -> std::sync::mpsc::Sender<()> {
+        let ((thaw, thawed), (entered, is_frozen)) =
+            (std::sync::mpsc::channel(), tokio::sync::oneshot::channel());
+        let handle = self.host.handle();
+        tokio::spawn(
+            async move { handle.router().local.look(move |_| (entered.send(()), thawed.recv())).await },
+        );
+        is_frozen.await.expect("the host runs");
+        thaw
     }
 
     fn tasks(&self) -> TasksClient<Channel> {

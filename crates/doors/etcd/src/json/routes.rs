@@ -108,18 +108,23 @@ fn routes(store: &Store, hub: &Arc<Hub>) -> Router {
     let ((observing, observed), (watching, watched)) = (shared(), shared());
     let (saving, renewing) = (store.clone(), store.clone());
     let observe = move |request: Request<LeaderRequest>| {
-        observe(&observing, &observed, request.into_inner(), false).boxed()
+        observe(observing.of(&request), &observed, request.into_inner()).boxed()
     };
     let watch = move |requests: Request<_>, needs_leader| {
-        watch_decoded(&watching, &watched, requests.into_inner(), needs_leader)
+        watch_decoded(watching.of(&requests), &watched, requests.into_inner(), needs_leader)
     };
     router
         .route("/kv/range", gateway.range())
         .route(
             "/maintenance/snapshot",
-            gateway.listening(move |_: Request<pb::SnapshotRequest>| snapshot(&saving, false).boxed()),
+            gateway.listening(move |request: Request<pb::SnapshotRequest>| {
+                snapshot(saving.of(&request)).boxed()
+            }),
         )
         .route("/election/observe", gateway.listening(observe))
-        .route(KEEP_ALIVE, gateway.talking(move |requests, _| renew_all(&renewing, requests.into_inner())))
+        .route(
+            KEEP_ALIVE,
+            gateway.talking(move |requests, _| renew_all(renewing.of(&requests), requests.into_inner())),
+        )
         .route(WATCH, gateway.talking(watch))
 }

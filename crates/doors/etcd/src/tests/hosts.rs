@@ -1,11 +1,12 @@
 //! Hosts in one process, each with this door.
 
 use z4_grpc::Port;
-use z4_host::{Machines, Route};
+use z4_service::{KEY_STORE, with_keys};
 use z4_testkit::until;
 use z4_testkit_hosts::{Door, Hosts, TestHost};
+use z4_types::HostId;
 
-use crate::{DOOR, STORE, Upkeep};
+use crate::{DOOR, Upkeep};
 
 pub(super) type Member = TestHost<Upkeep>;
 
@@ -18,8 +19,8 @@ pub(super) struct Cluster {
 impl Cluster {
     /// Forms a cluster, and waits until each member knows the leader of the store.
     pub(super) async fn start(hosts: usize) -> Self {
-        let open = |Door { handle, listener, stopping }| {
-            let mut port = Port::new(handle, stopping);
+        let open = |Door { service, listener }| {
+            let mut port = Port::new(service);
             let upkeep = crate::open(&mut port);
             tokio::spawn(port.serve(listener));
             upkeep
@@ -27,12 +28,11 @@ impl Cluster {
         let mut members = Hosts::with_doors(hosts + 1, open).configure(|config| {
             config.doors.insert(DOOR.to_owned(), config.doors["api"].clone());
             config.task_shards = 1;
-            config.machines =
-                Machines::new().with_inline(STORE, |_| z4_kv::Machine::new()).with_first_shard(STORE);
+            *config = with_keys(config.clone());
         });
         let this = Self { outsider: members.pop(), members: members.form() };
         until("everybody knows the leader", async || {
-            this.members.iter().all(|member| route(member) != Route::Nowhere)
+            this.members.iter().all(|member| leader_of(member).is_some())
         })
         .await;
         this
@@ -49,7 +49,7 @@ impl Cluster {
 
     /// Returns which member leads the store.
     pub(super) async fn leader(&self) -> usize {
-        let leads = |member: &Member| member.is_alive() && route(member) == Route::Here;
+        let leads = |member: &Member| member.is_alive() && leader_of(member) == Some(member.id());
         until("the store has a leader", async || self.members.iter().position(leads)).await
     }
 
@@ -62,8 +62,7 @@ impl Cluster {
     }
 }
 
-/// Returns where this member would send a call to the store.
-fn route(member: &Member) -> Route {
-    let handle = member.handle();
-    handle.registry().shard_named(STORE).map_or(Route::Nowhere, |shard| handle.route(shard.id, DOOR))
+/// Returns who leads the store, as far as this member knows.
+fn leader_of(member: &Member) -> Option<HostId> {
+    member.host().leader(member.host().registry().shard_named(KEY_STORE)?.id)
 }

@@ -6,12 +6,13 @@ use z4_types::HostId;
 
 use super::client::Client;
 use super::hosts::{Cluster, Member};
-use crate::{STORE, pb};
+use crate::pb;
+use z4_service::KEY_STORE;
 
 /// Returns the role that a member really has in the store's Raft group.
 fn role(member: &Member) -> Option<Role> {
     let (registry, host): (_, HostId) = (member.host().registry(), member.host().identity().host.clone());
-    registry.shard_named(STORE)?.on(&host)?.observed
+    registry.shard_named(KEY_STORE)?.on(&host)?.observed
 }
 
 /// Returns a cluster of a voter with one key and a learner, and the learner's number.

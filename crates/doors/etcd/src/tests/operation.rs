@@ -11,7 +11,6 @@ use crate::pb;
 use crate::pb::kv_client::KvClient;
 use crate::pb::request_op::Request as Operation;
 use crate::pb::watch_request::RequestUnion;
-use crate::proto::z4kv::RunRequest;
 
 fn put(key: &'static str) -> pb::PutRequest {
     pb::PutRequest { key: key.into(), ..Default::default() }
@@ -38,7 +37,7 @@ async fn the_store_compacts_as_its_leader_is_configured_and_the_metrics_show_it(
     for (name, value) in [("revision", 301), ("compacted_revision", 0), ("keys", 3), ("leases", 1)] {
         assert_eq!(metric(member, &format!("z4_kv_{name}")).await, value, "{name}");
     }
-    tokio::spawn(member.doors().clone().retain(Retention { revisions: 10, age_ms: 0 }));
+    member.doors().retain(Retention { revisions: 10, age_ms: 0 });
     let compacted = async || (metric(member, "z4_kv_compacted_revision").await == 291).then_some(());
     until("ten revisions are kept", compacted).await;
     cluster.stop();
@@ -59,19 +58,6 @@ async fn a_half_closed_watch_gets_its_events_and_leaves_nothing_behind() {
     drop(watch);
     until("the stream is gone", async || (metric(member, "z4_kv_watch_streams").await == 0).then_some(()))
         .await;
-    cluster.stop();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_relayed_command_that_cannot_be_decoded_does_not_reach_the_log() {
-    let cluster = Cluster::start(1).await;
-    let client = Client::new(&cluster.members[0].address());
-    let request =
-        RunRequest { command: "nonsense".into(), request_id: vec![7; 16].into(), ..Default::default() };
-    let refused =
-        client.call("z4kv.Relay/Run", request.encode_to_vec().into()).await.expect_err("is refused");
-    assert_eq!(refused.code(), Code::InvalidArgument, "{refused:?}");
-    client.ask::<pb::PutResponse>("KV/Put", &put("a")).await.expect("the host goes on");
     cluster.stop();
 }
 

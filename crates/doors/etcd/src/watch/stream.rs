@@ -7,16 +7,16 @@ use std::time::Duration;
 use futures_util::stream::{BoxStream, StreamExt as _};
 use prost::Message as _;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use z4_grpc::{Broken, Call, Messages, Served};
+use z4_grpc::{Broken, Messages};
 use z4_kv::{Body, History, KeyRange, Notice, NoticeKind, Question, Revision, Watchers};
-use z4_proto::status::Failure;
-use z4_types::Kind;
+use z4_service::{Resource, Verb};
+use z4_types::{Failure, Kind};
 
 use super::fragment::fragments;
 use super::outbox::{BATCH_BYTES, Sender};
 use crate::hub::{Hub, Subscription, Taken};
 use crate::pb::watch_request::RequestUnion;
-use crate::store::{Store, may_pass, unexpected};
+use crate::store::{Store, unexpected};
 use crate::{answers, failures, pb, requests};
 
 /// About how many changes are read from the history at a time.
@@ -45,8 +45,6 @@ pub(super) struct Stream {
     /// Options of each watcher, such as progress reports, by its id.
     wishes: BTreeMap<i64, Wishes>,
     responses: Sender,
-    /// Whether another host has forwarded the stream.
-    forwarded: bool,
     /// Whether the stream ends if there is no leader.
     needs_leader: bool,
     /// When we last saw that the store has a leader.
@@ -104,12 +102,7 @@ impl From<Broken> for End {
 }
 
 impl Stream {
-    pub(super) fn new(
-        store: Store,
-        hub: &Arc<Hub>,
-        responses: Sender,
-        (forwarded, needs_leader): (bool, bool),
-    ) -> Self {
+    pub(super) fn new(store: Store, hub: &Arc<Hub>, responses: Sender, needs_leader: bool) -> Self {
         Self {
             store,
             hub: Arc::clone(hub),
@@ -118,7 +111,6 @@ impl Stream {
             revision: Revision(0),
             wishes: BTreeMap::new(),
             responses,
-            forwarded,
             needs_leader,
             led: Instant::now(),
             looked: Instant::now(),
@@ -128,21 +120,19 @@ impl Stream {
     /// Serves the watch stream of one client until it ends.
     pub(super) async fn run(mut self, mut requests: Requests) {
         if let Err(End::Failed(failure)) = self.serve(&mut requests).await {
-            let status = self.store.door.status(failure, self.forwarded);
+            let status = failures::status(failure);
             // If the client is gone, nobody needs to know.
             drop(self.responses.send(Err(status)).await);
         }
     }
 
     async fn serve(&mut self, requests: &mut Requests) -> Result<(), End> {
-        let (door, responses) = (self.store.door.clone(), self.responses.clone());
-        if !self.store.is_here()? {
-            return self.forward(requests).await;
-        }
+        let (service, responses) = (self.store.service().clone(), self.responses.clone());
+        service.key_store()?;
         tokio::select! {
             () = self.begin() => {}
             () = responses.closed() => return Err(End::Gone),
-            () = door.stopping() => return Err(z4_grpc::draining().into()),
+            () = service.stopping() => return Err(Failure::from(z4_host::Error::Stopping).into()),
             () = sleep(LEADER_PATIENCE) => return Err(failures::no_leader().into()),
         }
         let mut is_half_closed = false;
@@ -151,8 +141,7 @@ impl Stream {
                 request = requests.next(), if !is_half_closed => match request? {
                     Some(request) => self.take(request).await?,
                     // As in etcd, a client that has no more requests still gets its events.
-                    None if !self.forwarded => is_half_closed = true,
-                    None => return Err(End::Gone),
+                    None => is_half_closed = true,
                 },
                 () = self.subscription.filled() => {
                     self.hub.turn().await;
@@ -160,7 +149,7 @@ impl Stream {
                 }
                 () = sleep_until(self.next_look()) => self.look().await?,
                 () = responses.closed() => return Err(End::Gone),
-                () = door.stopping() => return Err(z4_grpc::draining().into()),
+                () = service.stopping() => return Err(Failure::from(z4_host::Error::Stopping).into()),
             }
         }
     }
@@ -170,22 +159,6 @@ impl Stream {
         self.hub.reached(Revision(1)).await;
         self.revision = self.subscription.take().revision;
         self.watchers = Watchers::new(self.revision);
-    }
-
-    /// Forwards the stream to the leader until it ends. This host has no replica of the store, and so no events.
-    async fn forward(&self, requests: &mut Requests) -> Result<(), End> {
-        // For other clients, the replica was here a moment ago. They have to begin again.
-        let Requests::Stream(messages) = requests else { return Err(failures::no_leader().into()) };
-        let call = Call::begin(&self.store.door, self.forwarded);
-        let Some((first, _)) = messages.next().await? else { return Err(End::Gone) };
-        // The leader needs no goodbye. It ignores an empty request.
-        let goodbye = pb::WatchRequest::default();
-        let gone = || self.responses.closed();
-        match call.serve_stream(self.store.shard()?, (&first, &goodbye), messages, gone).await? {
-            Served::Elsewhere => Err(End::Gone),
-            // This host got a replica in the meantime, and even leads. The client has to begin again.
-            Served::Here => Err(failures::no_leader().into()),
-        }
     }
 
     async fn take(&mut self, request: pb::WatchRequest) -> Result<(), End> {
@@ -212,9 +185,7 @@ impl Stream {
     /// watches it does not get its own change as an event, whichever host it uses. Without a leader, nobody knows whether there
     /// are newer changes, so this gives up after a moment.
     async fn reach_the_present(&self) {
-        let call = Call::begin(&self.store.door, false);
-        let call = call.until(call.deadline.sooner(PRESENT_WAIT));
-        if let Ok(status) = self.store.status(call).await {
+        if let Ok(status) = self.store.own().within(PRESENT_WAIT).status().await {
             drop(timeout(PRESENT_WAIT, self.hub.reached(status.revision)).await);
         }
     }
@@ -225,6 +196,7 @@ impl Stream {
         if range.key.is_empty() {
             range.key = [0][..].into();
         }
+        self.store.session.authorize(Verb::Read, Resource::Keys(&range))?;
         // First the events of the other watchers, because the new one starts after them.
         let taken = self.subscription.watch(range.clone());
         self.deliver(taken).await?;
@@ -272,13 +244,13 @@ impl Stream {
     /// from the hub.
     async fn history(&self, question: &Question) -> Result<History, End> {
         loop {
-            match self.store.ask_here(Call::begin(&self.store.door, false), question).await {
+            match self.store.ask_here(question).await {
                 Ok(answer) if answer.revision < self.revision => {}
                 Ok(answer) => match answer.body {
                     Body::History(history) => return Ok(history),
                     body => return Err(unexpected(&body).into()),
                 },
-                Err(failure) if may_pass(&failure) && !self.store.door.is_stopping() => {}
+                Err(failure) if failure.kind.is_temporary() && !self.store.service().is_stopping() => {}
                 Err(failure) => return Err(failure.into()),
             }
             if self.responses.is_closed() {
@@ -319,7 +291,7 @@ impl Stream {
         Ok(())
     }
 
-    /// Returns when to check for due progress reports, for the leader, and for this host's replica.
+    /// Returns when to check for due progress reports, for the leader, and whether this host was removed.
     fn next_look(&self) -> Instant {
         let reports = self.wishes.values().filter_map(|wishes| wishes.progress_at).min();
         let leader = self.needs_leader.then(|| self.looked + LOOK_EVERY);
@@ -327,8 +299,8 @@ impl Stream {
     }
 
     async fn look(&mut self) -> Result<(), End> {
-        // Without a replica, no more events come. The client would take that for a quiet store, and wait for ever.
-        if !self.store.is_here()? || self.store.door.handle().is_removed() {
+        // A host that was removed gets no more events. The client would take that for a quiet store, and wait for ever.
+        if self.store.service().handle().is_removed() {
             let what =
                 "the store has moved away from this host; watch again, from the next revision that you need";
             return Err(failures::failure(Kind::Unavailable, what).into());

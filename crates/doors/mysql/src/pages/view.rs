@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use z4_grpc::Call;
-use z4_host::{Error, Freshness, Handle, View, ViewRows};
-use z4_proto::status::Failure;
+use z4_host::{Error, Freshness, Handle, View, applied};
+use z4_task_shard::{RowsRef, TaskShard, ViewRows};
 use z4_tasks::{Fault, Machine, Read};
-use z4_types::{BucketId, BucketSet, Kind, QueueName, ShardId};
+
+use z4_types::{BucketId, BucketSet, Index, Kind, QueueName, ShardId};
 
 use crate::pb::{OpenRequest, Opened};
 use crate::stop::Stop;
@@ -24,26 +24,25 @@ pub(crate) struct ShardView {
 }
 
 impl ShardView {
-    pub(crate) async fn take(call: Call<'_>, request: OpenRequest, stop: Arc<Stop>) -> Result<Self, Failure> {
-        let (handle, registry) = (call.handle().clone(), call.handle().registry());
+    pub(crate) async fn take(
+        handle: &Handle,
+        shard: ShardId,
+        request: OpenRequest,
+        stop: Arc<Stop>,
+    ) -> Result<Self, Error> {
+        let (handle, registry) = (handle.clone(), handle.registry());
         let bucket = request.bucket.and_then(|number| BucketId::new(number.try_into().ok()?));
-        let shard =
-            bucket.and_then(|bucket| registry.buckets.holder(bucket)).unwrap_or(ShardId(request.shard));
-        let (freshness, view) = if request.stale {
-            call.read(handle.take_stale_view(shard)).await?
-        } else {
-            call.read(handle.take_view(shard)).await?
-        };
+        let (freshness, view) = handle.router().local.view(shard, request.stale.then_some(Index(0))).await?;
         let mut buckets = BucketSet::NONE;
         if let Some(bucket) = bucket {
             let moves = z4_tasks::move_state(&ViewRows(&view));
-            let moves = moves.map_err(|fault| call.door.failure(&Error::Storage(fault.kind, fault.what)))?;
+            let moves = moves.map_err(|fault| Error::Storage(fault.kind, fault.what))?;
             let arrived =
                 registry.buckets.of(shard).filter(|each| registry.buckets.since(*each) <= moves.epoch());
             buckets = arrived.collect::<BucketSet>().without(&moves.closed);
             if !buckets.contains(bucket) {
                 let error = if request.stale { Error::NoReplica(shard) } else { Error::BucketMoved(bucket) };
-                return Err(call.door.failure(&error));
+                return Err(error);
             }
         }
         Ok(Self { shard, freshness, view, buckets, stop, handle, runtime: tokio::runtime::Handle::current() })
@@ -67,11 +66,15 @@ impl ShardView {
         look: impl FnOnce(&Machine, &dyn Read) -> Result<T, Fault> + Clone + Send + 'static,
     ) -> Result<T, Fault> {
         let (bucket, live) = (BucketId::of(queue), look.clone());
-        let asked = self.handle.look_at_tasks(self.shard, move |machine, rows| {
-            machine.serves(bucket).then(|| live(machine, rows)).transpose()
+        let shard = self.shard;
+        let asked = self.handle.router().local.look(move |driver| {
+            let (_, shown) = applied(driver, shard, Index(0))?;
+            let machine = shown.machine.native::<TaskShard>().ok_or(Error::NoSuchShard(shard))?.machine();
+            let seen = machine.serves(bucket).then(|| live(machine, &RowsRef(shown.store))).transpose();
+            seen.map_err(|fault| Error::Storage(fault.kind, fault.what))
         });
         let seen = self.runtime.block_on(self.stop.unless(asked));
-        match seen.map_err(|why| Fault { kind: Kind::Unavailable, what: why.message })? {
+        match seen.map_err(|why| Fault { kind: Kind::Unavailable, what: why.message })?.flatten() {
             Ok(Some(seen)) => Ok(seen),
             Ok(None) | Err(Error::NoReplica(_)) => {
                 look(&Machine::open_some(&self.rows(), &bucket.into())?, &self.rows())

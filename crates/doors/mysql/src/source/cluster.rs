@@ -3,19 +3,19 @@
 //! They show what this host knows, as `z4t host list` does. So they also work without a majority, which is when they
 //! are needed most.
 
-use z4_grpc::Door;
+use z4_host::Handle;
 
 use crate::pages::Builder;
 
-pub(super) fn hosts(door: &Door, page: &mut Builder<'_>) {
-    let (silent, disks) = (door.handle().silent_hosts(), door.handle().disks());
-    for host in door.handle().registry().members() {
+pub(super) fn hosts(handle: &Handle, page: &mut Builder<'_>) {
+    let (silent, disks) = (handle.silent_hosts(), handle.disks());
+    for host in handle.registry().members() {
         let tags: Vec<_> = host.tags.iter().map(|(key, value)| format!("{key}={value}")).collect();
         page.row(&[
             ("name", &host.id.0),
             ("address", &host.address),
             ("state", &host.status.to_string()),
-            ("service_address", &host.door_for_clients(door.name())),
+            ("service_address", &host.door_for_clients(z4_service::API)),
             ("reachable", &!silent.contains(&host.id)),
             ("disk_left_bytes", &disks.get(&host.id).map(|disk| disk.left)),
             ("liveness", &host.liveness.to_string()),
@@ -24,8 +24,8 @@ pub(super) fn hosts(door: &Door, page: &mut Builder<'_>) {
     }
 }
 
-pub(super) fn shards(door: &Door, page: &mut Builder<'_>) {
-    let overview = door.handle().overview();
+pub(super) fn shards(handle: &Handle, page: &mut Builder<'_>) {
+    let overview = handle.overview();
     for shard in overview.registry.shards.iter() {
         let health = overview.shard(shard);
         page.row(&[
@@ -41,8 +41,8 @@ pub(super) fn shards(door: &Door, page: &mut Builder<'_>) {
     }
 }
 
-pub(super) fn replicas(door: &Door, page: &mut Builder<'_>) {
-    let overview = door.handle().overview();
+pub(super) fn replicas(handle: &Handle, page: &mut Builder<'_>) {
+    let overview = handle.overview();
     for shard in overview.registry.shards.iter() {
         for replica in &shard.replicas {
             let (state, problem) = overview.replica(shard.id, replica);

@@ -13,21 +13,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
-use z4_grpc::{Call, Destination, Door, Pauses};
-use z4_proto::reason;
-use z4_proto::status::Failure;
-use z4_types::{BucketSet, HostId, Kind, Millis, ShardId};
+use z4_host::{Attempt, Destination, Repeat};
+use z4_service::{Service, Session};
+use z4_types::{BucketSet, Failure, HostId, Kind, Millis, ShardId};
 
 use crate::errno;
 use crate::memory::Memory;
 use crate::pages::{self, ShardView};
-use crate::pb::{CloseRequest, Closed, OpenRequest, Opened, Page, ReadRequest};
+use crate::pb::{OpenRequest, Opened, Page, ReadRequest};
 use crate::processes::Processes;
 use crate::stop::Stop;
+use crate::views::{CLOSE, OPEN, READ, decode, encode};
 
 /// The parts of the host that statements use.
 pub(crate) struct Surroundings {
-    pub(crate) door: Door,
+    pub(crate) service: Service,
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) processes: Processes,
     pub(crate) memory: Memory,
@@ -37,6 +37,7 @@ pub(crate) struct Surroundings {
 
 pub(super) struct Shards {
     pub(super) around: Arc<Surroundings>,
+    pub(super) caller: Session,
     pub(super) stop: Arc<Stop>,
     pub(super) stale: bool,
     /// When the statement's time is over.
@@ -60,14 +61,20 @@ impl Held {
     fn has(&self, to: Destination) -> bool {
         match to {
             Destination::Shard(shard) => self.opened.shard == shard.0,
-            Destination::Bucket(bucket) | Destination::Buckets(bucket) => self.buckets.contains(bucket),
+            Destination::Bucket(bucket) => self.buckets.contains(bucket),
         }
     }
 }
 
 impl Shards {
-    pub(super) fn new(around: Arc<Surroundings>, stop: Arc<Stop>, stale: bool, until: Instant) -> Self {
-        Self { around, stop, stale, until, views: RefCell::default() }
+    pub(super) fn new(
+        around: Arc<Surroundings>,
+        caller: Session,
+        stop: Arc<Stop>,
+        stale: bool,
+        until: Instant,
+    ) -> Self {
+        Self { around, caller, stop, stale, until, views: RefCell::default() }
     }
 
     /// Reads a page from the view that has the shard or bucket `to`. Also returns all buckets that are read from this view.
@@ -108,38 +115,26 @@ impl Shards {
     }
 
     async fn open(&self, to: Destination) -> Result<Held, Failure> {
-        let (call, left) =
-            (Call::begin(&self.around.door, false), self.until.saturating_duration_since(Instant::now()));
+        let (call, left) = (self.caller.call(), self.until.saturating_duration_since(Instant::now()));
         // We give up a little before the time limit, because our error says more.
-        let call = call.until(call.deadline.sooner(left.mul_f32(0.9)));
+        let way = call.until(call.deadline.sooner(left.mul_f32(0.9))).way(to, Repeat::Reads);
         let bucket = if let Destination::Bucket(bucket) = to { Some(bucket.number().into()) } else { None };
-        let request = OpenRequest {
-            shard: to.shard(call.handle()).0,
-            bucket,
-            stale: self.stale,
-            keep_ms: left.as_millis() as u64 + 1,
-        };
-        let here = &RefCell::new(None);
-        let take = |request| async move {
-            let view = ShardView::take(call, request, Arc::clone(&self.stop)).await?;
-            Ok(here.borrow_mut().insert(view).describe())
-        };
-        if self.stale {
-            return Ok(Held::new(call.serve_stale(to, request, take).await?, here.take()));
-        }
-        let mut pauses = Pauses::default();
-        loop {
-            match call.serve(to, request, take).await {
-                Ok(opened) => return Ok(Held::new(opened, here.take())),
-                // This host has just lost the leadership, or the bucket is moving.
-                Err(failure)
-                    if [reason::NOT_LEADER, reason::NO_LEADER, reason::BUCKET_MOVED]
-                        .contains(&&*failure.reason) =>
-                {
-                    pauses.wait(call, failure).await.map_err(suggest_stale)?;
-                }
-                Err(failure) => return Err(suggest_stale(failure)),
+        let request = OpenRequest { bucket, stale: self.stale, keep_ms: left.as_millis() as u64 + 1 };
+        let handle = self.around.service.handle();
+        let attempt = async |Attempt { shard, host }| match host {
+            Some(host) => Ok(Held::new(
+                decode(handle.router().call(&host, OPEN, shard, encode(&request)).await?)?,
+                None,
+            )),
+            None => {
+                let view = ShardView::take(handle, shard, request, Arc::clone(&self.stop)).await?;
+                Ok(Held::new(view.describe(), Some(view)))
             }
+        };
+        match handle.router().route(if self.stale { way.stale() } else { way }, attempt).await {
+            Ok((held, _)) => Ok(held),
+            Err(error) if self.stale => Err(self.around.service.failure(error)),
+            Err(error) => Err(suggest_stale(self.around.service.failure(error))),
         }
     }
 
@@ -151,7 +146,8 @@ impl Shards {
     ) -> Result<Page, Failure> {
         let (host, request) =
             (HostId(opened.host.clone()), ReadRequest { view: opened.view.clone(), ..request.clone() });
-        let page = Call::begin(&self.around.door, false).ask((&host, &opened.address), &request).await;
+        let asked = self.around.service.handle().router().call(&host, READ, shard, encode(&request));
+        let page = self.caller.call().read(async { decode(asked.await?) }).await;
         page.map_err(|failure| {
             let message = format!(
                 "cannot go on reading shard {shard} on host {host} ({}); run the statement again",
@@ -172,12 +168,15 @@ fn suggest_stale(mut failure: Failure) -> Failure {
 impl Drop for Shards {
     fn drop(&mut self) {
         for held in self.views.take().into_iter().filter(|held| held.here.is_none()) {
-            let (door, Opened { view, host, address, .. }) = (self.around.door.clone(), held.opened);
-            self.around.runtime.spawn(async move {
-                // If this fails, the view expires.
-                let call = Call::begin(&door, false);
-                drop(call.ask::<_, Closed>((&HostId(host), &address), &CloseRequest { view }).await);
-            });
+            let Opened { view, host, shard, .. } = held.opened;
+            let _runtime = self.around.runtime.enter();
+            // If this fails, the view expires.
+            tokio::spawn(self.around.service.handle().router().call(
+                &HostId(host),
+                CLOSE,
+                ShardId(shard),
+                view.into(),
+            ));
         }
     }
 }

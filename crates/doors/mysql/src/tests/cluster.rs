@@ -2,7 +2,7 @@
 
 use z4_sql::Table;
 use z4_testkit::until_blocking;
-use z4_types::QueueName;
+use z4_types::BucketId;
 
 use super::hosts::{MAIL, Member, ask, begin, code, dated, patient, start};
 use super::tables::{all_of, fill};
@@ -13,7 +13,8 @@ fn three() -> [Member; 3] {
     let mut hosts = start(patient(), None);
     hosts[0].push("mail", (0..2_000).map(dated));
     // A shard's leadership soon moves to its preferred host, and then stays there.
-    let shard = hosts[0].host.handle().shard_of(&QueueName::new("mail").expect("valid"));
+    let shard =
+        hosts[0].host.host().registry().buckets.holder(BucketId::of_name("mail")).expect("has a shard");
     hosts.swap(0, shard.0 as usize % 3);
     until_blocking("the preferred host leads", || hosts[0].host.handle().leads(shard));
     hosts
@@ -107,7 +108,7 @@ fn statements_see_every_queue_once_while_buckets_move() {
     let handle = hosts[0].host.handle();
     let new = hosts[0].call(handle.add_shard("tasks", "more", z4_host::Placement::new()));
     until_blocking("all buckets have moved", || {
-        let is_done = handle.bucket_progress(new).is_done();
+        let is_done = handle.registry().buckets.progress(new).is_done();
         clients.iter_mut().for_each(|client| assert_eq!(ask(client, count), "30,30,300"));
         is_done
     });

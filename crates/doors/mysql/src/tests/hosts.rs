@@ -2,7 +2,7 @@
 
 use z4_client::NewTask;
 use z4_grpc::Port;
-use z4_host::Machines;
+
 use z4_testkit::PATIENCE;
 use z4_testkit_hosts::{Door, Hosts, TestHost};
 use z4_types::{Millis, TaskId};
@@ -35,8 +35,8 @@ pub(super) fn one() -> Member {
 
 pub(super) fn start<const N: usize>(limits: Config, users: Option<&str>) -> [Member; N] {
     let users = users.map(str::to_owned);
-    let open = move |Door { handle, listener, stopping }| {
-        let mut port = Port::new(handle, stopping);
+    let open = move |Door { service, listener }| {
+        let mut port = Port::new(service);
         z4_api::open(&mut port);
         let (sql, mysql) = (crate::open(&mut port, limits), z4_testkit::Port::reserve());
         tokio::spawn(port.serve(listener));
@@ -47,7 +47,7 @@ pub(super) fn start<const N: usize>(limits: Config, users: Option<&str>) -> [Mem
     };
     let hosts = Hosts::with_doors(N, open).configure(|config| {
         config.sizes.segment_bytes = 16 << 20;
-        config.machines = Machines::new().with_inline("kv", |_| z4_kv::Machine::new()).with_first_shard("kv");
+        *config = z4_service::with_keys(config.clone());
     });
     let mut hosts = hosts.form();
     std::array::from_fn(|_| {

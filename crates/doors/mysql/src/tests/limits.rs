@@ -9,7 +9,7 @@ use super::hosts::{ENDLESS, MAIL, Member, ask, begin, code, dated, one, patient,
 use super::sessions::prepare;
 use crate::Config;
 use crate::client::Client;
-use crate::pb::{OpenRequest, views_server::Views as _};
+use crate::pb::OpenRequest;
 use crate::processes::{CONNECTIONS_MAX, Processes};
 
 fn busy(host: &Member) -> Client {
@@ -121,8 +121,8 @@ fn clients_that_hoard_prepared_statements_do_not_stop_reads() {
 #[test]
 fn a_view_that_is_never_read_expires_long_before_its_statement_would() {
     let host = one();
-    let request = OpenRequest { bucket: None, shard: 1, stale: true, keep_ms: u64::MAX };
-    host.call(host.sql.views.open(tonic::Request::new(request)));
+    let request = OpenRequest { bucket: None, stale: true, keep_ms: u64::MAX };
+    host.call(host.sql.views.lend(z4_types::ShardId(1), request));
     until_blocking("the view has expired", || host.metric("lent_views") == 0);
 }
 
@@ -141,10 +141,11 @@ fn idle_connections_hold_no_thread_and_half_a_login_is_ended() {
 
 #[test]
 fn connections_are_limited() {
-    let processes = Processes::default();
-    let mut open: Vec<_> =
-        (0..CONNECTIONS_MAX).map(|_| processes.add(String::new()).expect("has room")).collect();
-    assert_eq!(code(processes.add(String::new())), 1040);
+    let (host, processes) = (one(), Processes::default());
+    let mut open: Vec<_> = (0..CONNECTIONS_MAX)
+        .map(|_| processes.add(String::new(), host.host.session()).expect("has room"))
+        .collect();
+    assert_eq!(code(processes.add(String::new(), host.host.session())), 1040);
     open.pop();
-    assert!(processes.add(String::new()).is_ok());
+    assert!(processes.add(String::new(), host.host.session()).is_ok());
 }

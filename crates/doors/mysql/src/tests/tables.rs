@@ -77,8 +77,8 @@ fn a_shard_with_hundreds_of_queues_shows_them_all() {
     host.call(async {
         let mut created = tokio::task::JoinSet::new();
         for n in 0..600 {
-            let queue = z4_types::QueueName::new(&format!("q{n}")).expect("valid");
-            created.spawn(host.host.handle().create(queue, None, &[z4_tasks::command::NewTask::default()]));
+            let api = host.api.clone();
+            created.spawn(async move { api.create(&format!("q{n}"), NewTask::new("x")).await });
         }
         created.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()
     });

@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use z4_env::{Clock, RealClock};
 use z4_net::Listener;
-use z4_tasks::command::NewTask;
 use z4_testkit::until;
-use z4_types::{Millis, QueueName, ShardId};
+use z4_types::{Millis, ShardId};
 
 use super::*;
 use crate::config::Config;
@@ -73,7 +72,7 @@ async fn cluster(dir: &Path, ahead_ms: &[i64]) -> Vec<Machine> {
         let mut config = Config::single(name, &dir.join(name));
         config.bootstrap = false;
         config.advertise = listener.local_addr().expect("bound").to_string();
-        config.task_shards = 2;
+
         config.sizes.segment_bytes = 1 << 20;
         configs.push(config);
         listeners.push(listener);
@@ -86,39 +85,19 @@ async fn cluster(dir: &Path, ahead_ms: &[i64]) -> Vec<Machine> {
         config.initial_peers.clone_from(&peers);
         let clock = Arc::new(SetClock { real: RealClock::new(), ahead_ms: AtomicI64::new(*ahead_ms) });
         let network = Network { runtime: runtime.clone(), listener };
-        let host = Host::run(&config, Some(network), Arc::clone(&clock) as Arc<dyn Clock>, |_| {});
+        config.clock = clock.clone();
+        let host = Host::start_with(&config, network, |_| {});
         Machine { id: config.host, clock, host: host.expect("starts") }
     })
     .collect()
 }
 
-/// Pushes a task into a queue of each shard, on the host that leads it.
-async fn push(machines: &[Machine]) {
-    let queues = ["mail", "work"].map(|name| QueueName::new(name).expect("valid"));
-    let [mail, work] = &queues;
-    // Hosts compare clocks before they know the shards.
-    until("all hosts know a shard for each queue", async || {
-        machines.iter().all(|machine| machine.handle().shard_of(mail) != machine.handle().shard_of(work))
-    })
-    .await;
-    for queue in queues {
-        until("a task is pushed", async || {
-            for machine in machines {
-                let handle = machine.handle();
-                if handle.leads(handle.shard_of(&queue))
-                    && let Ok(created) = handle.create(queue.clone(), None, &[task()]).await
-                {
-                    return created[0].is_ok();
-                }
-            }
-            false
-        })
-        .await;
+/// Changes the registry through each host.
+async fn change(machines: &[Machine]) {
+    for machine in machines {
+        let command = z4_registry::Command::SetGrace { grace_ms: 600_000 };
+        until("a change is made", async || machine.handle().change(command.clone()).await.is_ok()).await;
     }
-}
-
-fn task() -> NewTask {
-    NewTask { payload: vec![7; 10].into(), ..NewTask::default() }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -137,11 +116,11 @@ async fn all_hosts_notice_a_clock_that_is_wrong_by_hours_and_when_it_is_correcte
     let warnings = c.handle().warnings();
     assert_eq!(warnings.len(), 2);
     assert!(warnings.iter().all(|text| text.contains("look there first")), "{warnings:?}");
-    push(&machines).await;
+    change(&machines).await;
     until("the host with the wrong clock gets no shards", async || {
         for machine in [a, b] {
-            if machine.handle().leads(ShardId(1)) {
-                let refused = machine.handle().transfer_leader(ShardId(1), c.id.clone()).await;
+            if machine.handle().leads(ShardId(0)) {
+                let refused = machine.handle().transfer_leader(ShardId(0), c.id.clone()).await;
                 return refused
                     .is_err_and(|error| error.to_string().contains("disagrees with those of most"));
             }
@@ -162,7 +141,7 @@ async fn all_hosts_notice_a_clock_that_is_wrong_by_hours_and_when_it_is_correcte
         a.sees(&[(b, true), (c, false)]) && b.sees(&[(a, true), (c, true)])
     })
     .await;
-    push(&machines).await;
+    change(&machines).await;
 }
 
 #[tokio::test]

@@ -1,8 +1,8 @@
 //! The state machine of the counter shard: a sum to which numbers are added, at once or after some time.
 
 use bytes::{Buf as _, Bytes};
-use z4_host::{Alarm, Apply, At, Fault, Lead, Outcome};
-use z4_machine::{Read, Store};
+use z4_host::Fault;
+use z4_machine::{Alarm, Apply, At, Lead, Outcome, Read, Store};
 use z4_types::{Duration, Millis, Time};
 
 /// The name of the shard, and of the kind of its state machine.

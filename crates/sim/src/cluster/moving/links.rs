@@ -4,7 +4,8 @@
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use z4_env::Rng;
-use z4_host::{Reply, Write};
+use z4_host::Reply;
+use z4_task_shard::Write;
 use z4_tasks::command::{Command, NewTask};
 use z4_tasks::outcome::Outcome;
 use z4_tasks::{LinkAnswer, LinkStep, Notice, Standings};

@@ -5,9 +5,9 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
 use z4_env::Rng;
-use z4_host::{MoveAction, MoveResult, Mover};
 use z4_multiraft::Input;
 use z4_registry::{Command, Move};
+use z4_task_shard::{MoveAction, MoveResult, Mover};
 use z4_tasks::{MoveStep, Step};
 use z4_types::ShardId;
 

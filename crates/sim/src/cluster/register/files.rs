@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use z4_env::{Disk as _, MemoryDisk, OpenMode};
-use z4_host::{At, Files, Index, Outcome, Time, Value};
+use z4_machine::{At, Files, Outcome, Value};
+use z4_types::{Index, Time};
 
 /// Keeps a value in one file, after the index of its last sync.
 pub(super) struct InFile<V> {

@@ -6,7 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::{Buf as _, Bytes};
 use z4_env::MemoryDisk;
-use z4_host::{Apply, At, Fault, InMemory, Machines, Outcome, Read, Store, Time, Value};
+use z4_host::{Fault, Machines};
+use z4_machine::{Apply, At, InMemory, Outcome, Read, Store, Value};
+use z4_types::Time;
 
 use super::files::InFile;
 use crate::linearizability::Call;

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use z4_env::Rng;
-use z4_host::{ScheduleChange, SchedulePause};
+use z4_task_shard::{ScheduleChange, SchedulePause};
 use z4_tasks::command::{Command, NewTask, RunSchedule, SetMode};
 use z4_tasks::{Overlap, ScheduleInfo, SchedulePatch, TemplateField};
 use z4_types::limits::{CATCH_UP_MS_MAX, CATCH_UP_MS_MIN};

@@ -8,11 +8,11 @@ use tonic::transport::Channel;
 use z4_client::{NewTask, QueuePatch};
 use z4_proto::convert::pb_duration;
 use z4_proto::reason;
-use z4_proto::status::Failure;
+use z4_proto::status::FailureExt as _;
 use z4_proto::v1::pull_request::{Credit, Drain, Message, Open, Settle};
 use z4_proto::v1::{self, events_client::EventsClient, tasks_client::TasksClient};
 use z4_testkit::{PATIENCE, until};
-use z4_types::{Duration, Kind};
+use z4_types::{Duration, Failure, Kind};
 
 use super::machines::{Cluster, NAMES};
 use super::split::{moving_queues, settled};

@@ -2,10 +2,13 @@
 
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use z4_client::{Client, Health};
-use z4_host::{Apply, At, Bytes, Fault, Handle, Machines, Outcome, Read, Store, Time};
+use z4_host::{Fault, Handle, Machines};
+use z4_machine::{Apply, At, Outcome, Read, Store};
 use z4_testkit::{PATIENCE, until};
 use z4_testkit_hosts::Hosts;
+use z4_types::Time;
 
 use super::machines::NAMES;
 
@@ -53,7 +56,7 @@ async fn a_machine_that_hangs_or_panics_is_named_and_the_host_stays_ready() {
     let (mut hosts, client) = start(&gate).await;
     client.create_shard("faulty", "mine", None).await.expect("is created");
     client.wait_for_shard("mine", |_| {}).await.expect("settles");
-    let shard = hosts[0].host().shard("mine").await.expect("is there");
+    let shard = z4_embed::Handle::from(hosts[0].handle()).shard("mine").await.expect("is there");
     let in_state =
         async |state: &str| client.get_shard("mine").await.ok().filter(|shard| shard.state == state);
 
@@ -95,7 +98,7 @@ async fn a_machine_that_is_not_deterministic_is_named_with_its_shard_and_host() 
     let (mut hosts, client) = start(&gate).await;
     client.create_shard("faulty", "mine", None).await.expect("is created");
     client.wait_for_shard("mine", |_| {}).await.expect("settles");
-    let shard = hosts[0].host().shard("mine").await.expect("is there");
+    let shard = z4_embed::Handle::from(hosts[0].handle()).shard("mine").await.expect("is there");
     shard.commit("differ").await.expect("is committed");
     let stopped = until("a replica has stopped", || async {
         let replicas = client.get_shard("mine").await.ok()?.replicas;

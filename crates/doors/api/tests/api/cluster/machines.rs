@@ -26,8 +26,8 @@ impl Cluster {
 
     /// As [`Cluster::start`], but with this many replicas of each task shard.
     pub(crate) async fn replicated(replication: u32) -> Self {
-        let open = |Door { handle, listener, stopping }| {
-            let mut port = Port::new(handle, stopping);
+        let open = |Door { service, listener }| {
+            let mut port = Port::new(service);
             z4_api::open(&mut port);
             tokio::spawn(port.serve(listener));
         };
@@ -58,7 +58,12 @@ impl Cluster {
         let queue = QueueName::new(queue).expect("a name");
         until("the queue's shard is led", || async {
             let asked = self.machines.iter().find(|machine| machine.is_alive()).expect("one lives");
-            let shard = asked.handle().shard_of(&queue);
+            let shard = asked
+                .handle()
+                .registry()
+                .buckets
+                .holder(z4_types::BucketId::of(&queue))
+                .expect("has a shard");
             let shards = Client::connect([asked.address()]).expect("address").list_shards().await.ok()?;
             let leader = shards.iter().find(|each| each.id == shard.0)?.leader.clone();
             NAMES.iter().position(|name| *name == leader)

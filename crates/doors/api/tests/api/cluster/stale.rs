@@ -7,11 +7,11 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 use z4_client::{Error, ListTasks, NewTask, TaskId};
-use z4_proto::status::Failure;
+use z4_proto::status::FailureExt as _;
 use z4_proto::v1::tasks_client::TasksClient;
 use z4_proto::{reason, v1};
 use z4_testkit::{PATIENCE, until};
-use z4_types::{Kind, QueueName};
+use z4_types::{Failure, Kind, QueueName};
 
 use super::machines::{Cluster, NAMES, QUEUES};
 
@@ -198,7 +198,12 @@ async fn a_host_without_a_majority_answers_only_stale_reads() {
 async fn a_host_without_a_replica_asks_the_hosts_that_have_one_until_one_answers() {
     let mut cluster = Cluster::replicated(2).await;
     let id = cluster.client(0).create("mail", NewTask::new("x")).await.expect("created");
-    let shard = cluster.machines[0].handle().shard_of(&QueueName::new("mail").expect("a name"));
+    let shard = cluster.machines[0]
+        .handle()
+        .registry()
+        .buckets
+        .holder(z4_types::BucketId::of(&QueueName::new("mail").expect("a name")))
+        .expect("has a shard");
     let registry = cluster.machines[0].handle().registry();
     let hosts: BTreeSet<&str> = registry.replicas_of(shard).iter().map(|each| &*each.host.0).collect();
     assert_eq!(hosts.len(), 2);

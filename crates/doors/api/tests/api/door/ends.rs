@@ -1,9 +1,6 @@
 //! Calls and streams that are ended by their client, by their deadline, or because the server stops.
 
-use std::sync::mpsc as std_mpsc;
-
 use tokio::time::timeout;
-use z4_host::{Deliver, Delivery, Error, Terms};
 
 use super::*;
 
@@ -64,23 +61,6 @@ async fn tasks_that_were_leased_but_not_sent_go_to_the_next_consumer_at_once() {
     z4.stop().await;
 }
 
-/// A consumer that blocks the thread of all shards at its first delivery.
-struct Stuck {
-    entered: std_mpsc::Sender<()>,
-    leave: std_mpsc::Receiver<()>,
-}
-
-impl Deliver for Stuck {
-    fn deliver(&mut self, _: Vec<Delivery>) -> bool {
-        self.entered.send(()).expect("the test waits");
-        // Returns when the test drops the sender.
-        self.leave.recv().expect_err("nothing is ever sent");
-        true
-    }
-
-    fn closed(&mut self, _: Error) {}
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiting_and_stuck_calls_end_by_their_deadline() {
     let z4 = Served::start().await;
@@ -93,19 +73,7 @@ async fn waiting_and_stuck_calls_end_by_their_deadline() {
     }
     z4.until_calls(0).await;
 
-    let (entered, is_stuck) = std_mpsc::channel();
-    let (release, leave) = std_mpsc::channel();
-    let queue = z4_types::QueueName::new("stuck").expect("a name");
-    let sink = Box::new(Stuck { entered, leave });
-    let consumer = z4
-        .host
-        .handle()
-        .consume(queue, "s".into(), z4_types::Duration(30_000), Terms::default(), sink)
-        .expect("opens");
-    consumer.credit(1, 1 << 20);
-    z4.create("stuck", task("x")).await.expect("created");
-    tokio::task::spawn_blocking(move || is_stuck.recv()).await.expect("no panic").expect("delivers");
-
+    let release = z4.freeze().await;
     let mut request = tonic::Request::new(v1::CreateTaskRequest {
         queue: "mail".into(),
         task: Some(task("y")),
@@ -124,7 +92,7 @@ async fn waiting_and_stuck_calls_end_by_their_deadline() {
         1,
         "one request id creates only one task"
     );
-    drop(consumer);
+
     z4.stop().await;
 }
 

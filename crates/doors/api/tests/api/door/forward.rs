@@ -1,69 +1,32 @@
 //! Tests calls that another host has to answer.
 //!
-//! There are two real hosts, each in a cluster of its own. The test makes the first one believe that the second one
-//! leads all shards. So the first host forwards every call, and the test can count what arrives at the second one.
+//! There are three real hosts and one task shard. The tests call `a`, and `b` leads.
 
-#![expect(clippy::disallowed_methods, reason = "the tests use bare sockets")]
-
-use std::sync::{Arc, Mutex};
-
-use tokio::io::AsyncReadExt as _;
-use z4_grpc::FORWARDED_BY;
-use z4_host::Route;
-use z4_types::{HostId, Kind};
+use z4_types::{Kind, ShardId};
 
 use super::*;
 
 /// The time limit for each step of these tests, much longer than a step takes.
 const SOON: Duration = Duration::from_secs(20);
 
-/// A host that believes what the test tells it about who leads the shards.
-struct Believer {
-    z4: Served,
-    belief: Arc<Mutex<Route>>,
-}
-
-impl std::ops::Deref for Believer {
-    type Target = Served;
-
-    fn deref(&self) -> &Served {
-        &self.z4
-    }
-}
-
-impl Believer {
-    async fn start(name: &str) -> Self {
-        let belief = Arc::new(Mutex::new(Route::Here));
-        let believed = Arc::clone(&belief);
-        let routes = move |_: &z4_host::Handle, _, _: &str| believed.lock().expect("no panic").clone();
-        Self { z4: Served::start_with(name, routes).await, belief }
-    }
-
-    fn believe(&self, route: Route) {
-        *self.belief.lock().expect("no panic") = route;
-    }
-
-    fn route_to(&self) -> Route {
-        let host = self.host.handle().identity().host.clone();
-        Route::There { host, address: self.address.clone() }
-    }
-
+impl Served {
     async fn waiting(&self, queue: &str) -> u64 {
         let request = v1::GetQueueRequest { queue: queue.into() };
         let reply = self.tasks().get_queue(request).await.expect("known").into_inner();
         reply.queue.expect("a queue").waiting
     }
-
-    async fn stop(self) {
-        self.z4.stop().await;
-    }
 }
 
-/// Returns two hosts. The first one believes that the second one leads all shards.
-async fn pair() -> (Believer, Believer) {
-    let (a, b) = (Believer::start("a").await, Believer::start("b").await);
-    a.believe(b.route_to());
-    (a, b)
+/// Returns three hosts. The second one leads the task shard.
+async fn cluster() -> [Served; 3] {
+    let mut hosts = Served::hosts(3)
+        .configure(|config| (config.task_shards, config.sizes.segment_bytes) = (1, 16 << 20))
+        .form();
+    let (session, b) = (hosts[0].session(), hosts[1].id());
+    hosts[0].host().wait_until_settled(ShardId(1), z4_testkit::PATIENCE).await.expect("is placed");
+    until("b leads", async || session.call().cluster().transfer_leader(ShardId(1), b.clone()).await.is_ok())
+        .await;
+    std::array::from_fn(|_| Served::new(hosts.remove(0)))
 }
 
 fn create(request_id: &str) -> v1::CreateTaskRequest {
@@ -76,7 +39,7 @@ fn ack_of(task: &v1::LeasedTask) -> v1::Settlement {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_unary_call_is_answered_by_the_leader_and_the_reply_names_it() {
-    let (a, b) = pair().await;
+    let [a, b, _c] = cluster().await;
     let mut client = a.tasks();
     let created = client.create_task(create("")).await.expect("created").into_inner();
     assert_eq!(created.forwarded_to, b.address);
@@ -148,7 +111,7 @@ async fn every_unary_call_is_answered_by_the_leader_and_the_reply_names_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changes_and_explanations_are_forwarded_to_the_leader_with_all_their_fields() {
-    let (a, b) = pair().await;
+    let [a, b, _c] = cluster().await;
     let mut client = a.tasks();
     let mut ids = Vec::new();
     for _ in 0..3 {
@@ -208,7 +171,7 @@ async fn changes_and_explanations_are_forwarded_to_the_leader_with_all_their_fie
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn push_batches_for_other_shards_are_forwarded_to_their_leader() {
-    let (a, b) = pair().await;
+    let [a, b, _c] = cluster().await;
     let batch = |seq| v1::PushRequest {
         seq,
         queue: "mail".into(),
@@ -265,7 +228,7 @@ impl Puller {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pull_stream_is_forwarded_to_the_leader_and_closed_properly() {
-    let (a, b) = pair().await;
+    let [a, b, _c] = cluster().await;
     let mut puller = Puller::open(&a).await;
     puller.opened().await;
     puller.say(pull_request::Message::Credit(pull_request::Credit { tasks: 100, bytes: 32 << 20 })).await;
@@ -290,196 +253,111 @@ async fn a_pull_stream_is_forwarded_to_the_leader_and_closed_properly() {
     assert!(puller.replies.message().await.expect("ends properly").is_none());
     assert_eq!(b.waiting("mail").await, 0);
 
-    // A host that stops lets its streams end properly too.
+    // A host that stops tells these consumers too.
     let mut puller = Puller::open(&a).await;
     puller.opened().await;
     a.host.close_doors();
-    let end = tokio::time::timeout(SOON, puller.replies.message()).await.expect("soon");
-    assert!(end.expect("ends properly").is_none());
+    assert!(matches!(puller.next().await, pull_reply::Message::Draining(_)));
+    drop(puller);
     a.stop().await;
     b.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn if_the_leader_dies_forwarded_streams_end_with_a_reason() {
-    let a = Believer::start("a").await;
-    let mut b = Believer::start("b").await;
-    a.believe(b.route_to());
+    let [a, mut b, _c] = cluster().await;
     let mut puller = Puller::open(&a).await;
     puller.opened().await;
-    b.z4.host.kill();
+    b.host.kill();
     let end = tokio::time::timeout(SOON, puller.replies.message()).await.expect("soon");
     let failure = Failure::from_status(&end.expect_err("says why"));
     assert_eq!((failure.kind, &*failure.reason), (Kind::Unavailable, reason::NO_LEADER), "{failure}");
     a.stop().await;
-    b.z4.host.stop();
+    b.host.stop();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_call_is_forwarded_only_once_and_then_refused_with_the_name_of_the_leader() {
-    let (a, b) = pair().await;
+async fn no_header_can_say_that_a_call_comes_from_a_host() {
+    let [a, b, _c] = cluster().await;
     let mut request = tonic::Request::new(create(""));
-    request.metadata_mut().insert(FORWARDED_BY, "c".parse().expect("a name"));
-    let failure = Failure::from_status(&a.tasks().create_task(request).await.expect_err("refused"));
-    assert_eq!((failure.kind, &*failure.reason), (Kind::Unavailable, reason::NOT_LEADER));
-    let leader = failure.leader.expect("is named");
-    assert_eq!((&*leader.host, &leader.address), ("b", &b.address));
-    assert!(failure.retry_after.is_some());
-
-    // If two hosts take each other for the leader, the call does not go in circles. It fails at its deadline.
-    b.believe(a.route_to());
-    let mut request = tonic::Request::new(create(""));
-    request.set_timeout(Duration::from_millis(500));
-    let failure = Failure::from_status(&a.tasks().create_task(request).await.expect_err("nobody leads"));
-    assert_eq!((failure.kind, &*failure.reason), (Kind::Unavailable, reason::NOT_LEADER), "{failure}");
-    a.stop().await;
-    b.stop().await;
+    request.metadata_mut().insert("z4-forwarded-by", "c".parse().expect("a name"));
+    assert_eq!(a.tasks().create_task(request).await.expect("created").into_inner().forwarded_to, b.address);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn p9_calls_wait_for_a_leader_as_long_as_their_deadline_allows_and_no_longer() {
-    let (a, b) = pair().await;
-    a.believe(Route::Nowhere);
+    let [a, mut b, mut c] = cluster().await;
+    b.host.stop();
+    c.host.stop();
+    until("nobody leads", async || a.host.host().leader(ShardId(1)).is_none()).await;
     let mut request = tonic::Request::new(create("late"));
     request.set_timeout(Duration::from_millis(500));
     let failure = Failure::from_status(&a.tasks().create_task(request).await.expect_err("nobody leads"));
     assert_eq!((failure.kind, &*failure.reason), (Kind::Unavailable, reason::NO_LEADER), "{failure}");
 
-    // The leader is dead, which is noticed at once. Then another one is elected.
-    a.believe(Route::There { host: HostId("dead".into()), address: "127.0.0.1:1".into() });
-    let mut client = a.tasks();
-    let waiting = tokio::spawn(async move { client.create_task(create("late")).await });
-    let mut puller = Puller::open(&a).await;
-    a.until_calls(2).await;
-    a.believe(b.route_to());
-    let created = waiting.await.expect("no panic").expect("an election does not cause an error").into_inner();
-    assert_eq!(created.forwarded_to, b.address);
-    puller.opened().await;
-    drop(puller);
-
-    // Now this host leads.
-    a.believe(Route::Nowhere);
-    let mut client = a.tasks();
-    let waiting = tokio::spawn(async move { client.create_task(create("late")).await });
+    let (mut client, mut request) = (a.tasks(), tonic::Request::new(create("late")));
+    request.set_timeout(3 * SOON);
+    let waiting = tokio::spawn(async move { client.create_task(request).await });
     a.until_calls(1).await;
-    a.believe(Route::Here);
-    let created = waiting.await.expect("no panic").expect("created").into_inner();
-    assert_eq!(created.forwarded_to, "");
-    a.stop().await;
-    b.stop().await;
-}
-
-/// A host whose process is frozen. Its operating system still accepts connections and data, but nobody answers.
-struct Frozen {
-    address: String,
-    taken: Arc<Mutex<Vec<u8>>>,
-}
-
-impl Frozen {
-    async fn start() -> Self {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let address = listener.local_addr().expect("bound").to_string();
-        let taken = Arc::<Mutex<Vec<u8>>>::default();
-        let theirs = Arc::clone(&taken);
-        tokio::spawn(async move {
-            while let Ok((mut stream, _)) = listener.accept().await {
-                let taken = Arc::clone(&theirs);
-                tokio::spawn(async move {
-                    let mut bytes = [0; 4_096];
-                    while let Ok(count @ 1..) = stream.read(&mut bytes).await {
-                        taken.lock().expect("no panic").extend_from_slice(&bytes[..count]);
-                    }
-                });
-            }
-        });
-        Self { address, taken }
-    }
-
-    /// Waits until a request that contains the text `words` has arrived at this host.
-    async fn until_asked(&self, words: &str) {
-        let has = || {
-            let taken = self.taken.lock().expect("no panic");
-            taken.windows(words.len()).any(|part| part == words.as_bytes())
-        };
-        until("the request has arrived", async || has()).await;
-    }
+    b.host.start();
+    waiting.await.expect("no panic").expect("an election does not cause an error");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn forwarded_requests_use_no_more_memory_than_others() {
-    const CALLS: usize = 32;
+async fn requests_that_wait_for_other_hosts_use_no_more_memory_than_others() {
     const BYTES_MAX: u64 = 48 << 20;
-    let a = Believer::start("a").await;
-    let frozen = Frozen::start().await;
-    a.believe(Route::There { host: HostId("frozen".into()), address: frozen.address.clone() });
+    let [a, b, c] = cluster().await;
+    let _frozen = [b.freeze().await, c.freeze().await];
     let large = v1::NewTask { payload: vec![7; 1 << 20].into(), ..Default::default() };
     let batch =
         v1::BatchCreateTasksRequest { queue: "mail".into(), tasks: vec![large; 7], ..Default::default() };
-    let mut calls = tokio::task::JoinSet::new();
-    for _ in 0..CALLS {
+    let (mut calls, mut refused) = (tokio::task::JoinSet::new(), 0);
+    for _ in 0..32 {
         let (mut client, batch) = (a.tasks(), batch.clone());
         calls.spawn(async move { client.batch_create_tasks(batch).await });
     }
-    let (mut sent, mut refused) = (0, 0);
     while !calls.is_empty() {
         tokio::select! {
             answer = calls.join_next() => {
-                let answer = answer.expect("one is left").expect("no panic");
-                match &*Failure::from_status(&answer.expect_err("nobody answers")).reason {
-                    reason::OVERLOADED => refused += 1,
-                    reason::OUTCOME_UNKNOWN => sent += 1,
-                    other => panic!("{other}"),
-                }
+                let status = answer.expect("one is left").expect("no panic").expect_err("nobody answers");
+                refused += u32::from(Failure::from_status(&status).kind == Kind::Overloaded);
             },
             held = a.number("message_bytes") => assert!(held <= BYTES_MAX, "{held}"),
         }
     }
-    assert!(sent > 0 && refused > 0, "{sent} were forwarded, {refused} had no room");
+    assert!((1..32).contains(&refused), "{refused} had no room");
     assert_eq!(a.number("message_bytes").await, 0, "all memory is released");
-    a.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_to_a_frozen_leader_are_repeated_at_the_next_one_if_that_is_safe() {
-    let (a, b) = pair().await;
-    b.tasks().create_task(create("")).await.expect("created");
-    let frozen = Frozen::start().await;
-    a.believe(Route::There { host: HostId("frozen".into()), address: frozen.address.clone() });
-
-    let mut client = a.tasks();
-    let named = tokio::spawn(async move { client.create_task(create("has-a-request-id")).await });
-    let mut client = a.tasks();
-    let read =
-        v1::ListTasksRequest { queue: "mail".into(), filter: "priority < 77".into(), ..Default::default() };
-    let read = tokio::spawn(async move { client.list_tasks(read).await });
-    let mut client = a.tasks();
-    let nameless = v1::CreateTaskRequest { task: Some(task("has-no-request-id")), ..create("") };
-    let nameless = tokio::spawn(async move { client.create_task(nameless).await });
-    for words in ["has-a-request-id", "priority < 77", "has-no-request-id"] {
-        frozen.until_asked(words).await;
-    }
-    a.believe(b.route_to());
-
-    let created = named.await.expect("no panic").expect("a failover does not cause an error").into_inner();
-    assert_eq!(created.forwarded_to, b.address);
-    let listed = read.await.expect("no panic").expect("a failover does not cause an error").into_inner();
-    assert_eq!(listed.forwarded_to, b.address);
-    let status = nameless.await.expect("no panic").expect_err("the outcome of this call is unknown");
-    let failure = Failure::from_status(&status);
-    assert_eq!((status.code(), failure.kind), (Code::Unavailable, Kind::OutcomeUnknown), "{failure}");
-    assert_eq!(failure.reason, reason::OUTCOME_UNKNOWN);
-    assert!(
-        failure.message.contains("host frozen") && failure.message.contains("outcome is unknown"),
-        "{failure}"
+    let [a, b, _c] = cluster().await;
+    a.tasks().create_task(create("")).await.expect("created");
+    let _frozen = b.freeze().await;
+    let list = v1::ListTasksRequest { queue: "mail".into(), ..Default::default() };
+    let [mut first, mut second, mut third] = [(); 3].map(|()| a.tasks());
+    let (named, listed, nameless) = tokio::join!(
+        first.create_task(create("once")),
+        second.list_tasks(list),
+        third.create_task(create(""))
     );
-    assert_eq!(b.waiting("mail").await, 2, "a call that may have been done is not repeated");
-    a.stop().await;
-    b.stop().await;
+    assert_ne!(named.expect("a failover does not cause an error").into_inner().forwarded_to, b.address);
+    assert_ne!(listed.expect("a failover does not cause an error").into_inner().forwarded_to, b.address);
+    // If this test was slow, the last call has begun after the election.
+    let created = match nameless {
+        Ok(_) => 3,
+        Err(status) => {
+            let failure = Failure::from_status(&status);
+            assert_eq!((status.code(), failure.kind), (Code::Unavailable, Kind::OutcomeUnknown), "{failure}");
+            2
+        }
+    };
+    assert_eq!(a.waiting("mail").await, created, "a call that may have been done is not repeated");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_call_that_waits_for_events_from_now_misses_none_when_it_is_repeated() {
-    let (a, b) = pair().await;
+    let [a, b, _c] = cluster().await;
     let client = z4_client::Client::connect([b.address.as_str()]).expect("an address");
     client.create_queue("mail", z4_client::QueuePatch::new().events_kept(10)).await.expect("made");
     b.create("mail", task("before")).await.expect("created");
@@ -491,16 +369,36 @@ async fn a_call_that_waits_for_events_from_now_misses_none_when_it_is_repeated()
     };
     let mut events = v1::events_client::EventsClient::new(a.channel.clone());
     let waiting = tokio::spawn(async move { events.list_events(request).await });
-    let waits = async { while b.number("waiting_calls").await == 0 {} };
-    tokio::time::timeout(SOON, waits).await.expect("waits soon");
-
-    let frozen = Frozen::start().await;
-    a.believe(Route::There { host: HostId("frozen".into()), address: frozen.address.clone() });
-    frozen.until_asked("mail").await;
-    let id = b.create("mail", task("meanwhile")).await.expect("created");
-    a.believe(b.route_to());
+    until("the call waits", async || a.number("waiting_calls").await > 0).await;
+    // This read follows the one that has found out what "now" is.
+    a.waiting("mail").await;
+    let _frozen = b.freeze().await;
+    let id = a.tasks().create_task(create("meanwhile")).await.expect("created").into_inner().id;
     let page = waiting.await.expect("no panic").expect("lists").into_inner();
     assert_eq!(page.events.into_iter().map(|event| event.task_id).collect::<Vec<_>>(), [id]);
-    a.stop().await;
-    b.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn consumers_that_do_not_read_hold_up_nobody_else_on_their_follower() {
+    let [a, b, _c] = cluster().await;
+    let large = v1::NewTask { payload: vec![7; 1 << 20].into(), ..Default::default() };
+    let mut stalled = Vec::new();
+    for number in 0..20 {
+        let queue = format!("stalled/{number}");
+        let batch = v1::BatchCreateTasksRequest {
+            queue: queue.clone(),
+            tasks: vec![large.clone(); 3],
+            ..Default::default()
+        };
+        b.tasks().batch_create_tasks(batch).await.expect("created");
+        let puller = super::Puller::open(&a, &queue).await;
+        puller.say(pull_request::Message::Credit(pull_request::Credit { tasks: 3, bytes: 4 << 20 })).await;
+        stalled.push(puller);
+    }
+    // On a connection of its own, because the window of the other one is used up.
+    let channel = Channel::from_shared(format!("http://{}", a.address)).expect("an address").connect_lazy();
+    let mut healthy = super::Puller::over(channel, "mail").await;
+    healthy.credit(1).await;
+    b.create("mail", large).await.expect("created");
+    assert_eq!(healthy.tasks(1).await.len(), 1);
 }

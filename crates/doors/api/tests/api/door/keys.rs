@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tonic::Code;
 use z4_client::{Client, Error, KeyPolicy, Kind, NewTask, Obstacle};
+use z4_proto::status::FailureExt as _;
 use z4_proto::v1::settlement::Verdict;
 use z4_proto::{reason, v1};
 
@@ -140,7 +141,7 @@ async fn the_key_fields_of_a_new_task_are_checked() {
     let z4 = Served::start().await;
     let check = async |task: v1::NewTask, field: &str| {
         let status = z4.create("mail", task).await.expect_err("is refused");
-        assert_eq!(z4_proto::status::Failure::from_status(&status).field.as_deref(), Some(field));
+        assert_eq!(z4_types::Failure::from_status(&status).field.as_deref(), Some(field));
     };
     let keyed = |key: &str| v1::NewTask { key: key.into(), ..task("x") };
     check(keyed(&"k".repeat(256)), "task.key").await;

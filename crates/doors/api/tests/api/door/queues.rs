@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use tonic::Code;
 use z4_client::{Client, Error, Kind, ListTasks, NewTask, PurgeState, QueuePatch, TaskState, Verdict};
-use z4_host::{Deliver, Delivery, Terms};
 use z4_proto::{reason, v1};
-use z4_types::QueueName;
 
 use super::{Served, refused, task};
 
@@ -125,17 +123,6 @@ async fn a_purge_deletes_only_tasks_that_existed_before_and_have_the_given_state
     z4.stop().await;
 }
 
-/// A consumer that blocks its whole host until the test lets it continue.
-struct Stuck(std::sync::mpsc::Receiver<()>);
-
-impl Deliver for Stuck {
-    fn deliver(&mut self, _: Vec<Delivery>) -> bool {
-        self.0.recv().is_ok()
-    }
-
-    fn closed(&mut self, _: z4_host::Error) {}
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_purge_is_answered_in_time_and_can_be_continued() {
     let z4 = Served::start().await;
@@ -144,25 +131,16 @@ async fn a_slow_purge_is_answered_in_time_and_can_be_continued() {
         let many = (0..8_000).map(|_| NewTask::new("x").delay(MINUTE)).collect();
         usual.create_batch("mail", many).await.expect("created");
     }
-    let (go_on, told) = std::sync::mpsc::channel();
-    let (queue, lease) = (QueueName::new("stuck").expect("valid"), z4_types::Duration(60_000));
-    let stuck = z4
-        .host
-        .handle()
-        .consume(queue, "s".into(), lease, Terms::default(), Box::new(Stuck(told)))
-        .expect("opens");
-    stuck.credit(1, 1_000);
-
     let client = Client::builder([z4.address.as_str()]).timeout(Duration::from_secs(3)).build();
     let client = client.expect("an address");
     let purging = client.clone();
     let purging = tokio::spawn(async move { purging.purge_queue_part("mail", &[], None).await });
     while usual.queue_stats("mail").await.expect("is there").cancelled_total == 0 {}
-    usual.create("stuck", NewTask::new("x")).await.expect("created");
+    let frozen = z4.freeze().await;
     let part = purging.await.expect("no panic").expect("the answer comes before the client's deadline");
     assert!(part.purged > 0 && part.next.is_some(), "{part:?}");
 
-    go_on.send(()).expect("the receiver is waiting");
+    drop(frozen);
     usual.create("mail", NewTask::new("later")).await.expect("created");
     let mut token = part.next;
     while token.is_some() {
@@ -173,7 +151,7 @@ async fn a_slow_purge_is_answered_in_time_and_can_be_continued() {
         1,
         "tasks that were created later are kept"
     );
-    drop(stuck);
+
     z4.stop().await;
 }
 

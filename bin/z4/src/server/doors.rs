@@ -1,0 +1,36 @@
+//! Opens all doors of a server. A new door is added here, and then the test below checks that it asks the policy.
+
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use z4_grpc::Port;
+use z4_http::MoreMetrics;
+use z4_kv::Retention;
+use z4_mysql::Sql;
+use z4_service::Service;
+
+/// The doors of a host. None of them listens yet.
+pub(super) struct Doors {
+    /// Everything on the service port.
+    pub(super) port: Port,
+    pub(super) sql: Sql,
+    /// The metrics of the doors.
+    pub(super) more: MoreMetrics,
+}
+
+pub(super) fn open(service: &Service, sql: z4_mysql::Config, retention: Retention) -> Doors {
+    let mut port = Port::new(service.clone());
+    z4_api::open(&mut port);
+    let store = z4_etcd::open(&mut port);
+    store.retain(retention);
+    let sql = z4_mysql::open(&mut port, sql);
+    let measured = sql.clone();
+    let more: MoreMetrics = Arc::new(move || {
+        let (store, sql) = (store.clone(), measured.metrics());
+        Box::pin(async move { [store.metrics().await, sql].concat() })
+    });
+    port.add_routes(z4_http::metrics_route(service.clone(), Arc::clone(&more)));
+    Doors { port, sql, more }
+}

@@ -1,0 +1,213 @@
+//! The methods that change existing tasks: settle, cancel, run now, redrive, update. In a batch, each item succeeds or fails
+//! alone, and its error has its position in the request.
+
+use z4_proto::status::FailureExt as _;
+use z4_proto::v1;
+use z4_service::{Action, Call, Matched, Selection, Spread, defect, refused};
+use z4_tasks::command::Target;
+use z4_tasks::outcome::Refusal;
+use z4_types::limits::{BATCH_BYTES_MAX, SETTLE_BATCH_MAX};
+use z4_types::{Duration, Failure, reason};
+
+use super::names::{self, Named, Names, check_count, selected};
+use crate::convert::{change, duration, etag, etag_text, settlement, timestamp};
+
+/// The rates that a caller can ask for, in tasks per second.
+const RATES: std::ops::RangeInclusive<f64> = 0.001..=1_000_000.0;
+
+/// The errors of a batch, while its valid items are on their way.
+pub(super) struct Sorted {
+    /// The position of each valid item in the request.
+    pub(super) positions: Vec<usize>,
+    errors: Vec<v1::ItemError>,
+}
+
+impl Sorted {
+    /// Separates the valid items of a batch from the others.
+    pub(super) fn out<T>(items: impl IntoIterator<Item = Result<T, Failure>>) -> (Vec<T>, Self) {
+        let items = items.into_iter();
+        let (mut valid, mut errors) = (Vec::with_capacity(items.size_hint().0), Vec::new());
+        let mut positions = Vec::with_capacity(valid.capacity());
+        for (at, item) in items.enumerate() {
+            match item {
+                Ok(item) => {
+                    valid.push(item);
+                    positions.push(at);
+                }
+                Err(failure) => errors.push(failure.to_item(at)),
+            }
+        }
+        (valid, Self { positions, errors })
+    }
+
+    /// Returns all errors, given the answers to the valid items.
+    pub(super) fn errors<T>(mut self, answers: &[Result<T, Refusal>]) -> Vec<v1::ItemError> {
+        let error =
+            |(answer, at): (&Result<T, Refusal>, usize)| Some(refused(answer.as_ref().err()?).to_item(at));
+        self.errors.extend(answers.iter().zip(self.positions).filter_map(error));
+        self.errors.sort_by_key(|error| error.index);
+        self.errors
+    }
+}
+
+pub(super) async fn settle(
+    call: Call<'_>,
+    request: v1::SettleRequest,
+) -> Result<v1::SettleResponse, Failure> {
+    check_count("settlements", request.settlements.len(), SETTLE_BATCH_MAX)?;
+    check_results(&request.settlements)?;
+    let (settlements, sorted) = Sorted::out(request.settlements.into_iter().map(settlement));
+    Ok(v1::SettleResponse {
+        errors: sorted.errors(&call.tasks().settle(settlements).await?),
+        ..Default::default()
+    })
+}
+
+pub(super) async fn cancel(
+    call: Call<'_>,
+    request: v1::CancelTasksRequest,
+) -> Result<v1::CancelTasksResponse, Failure> {
+    let (v1::CancelTasksRequest { ids, queue, keys, etags, selection }, mut response) =
+        (&request, v1::CancelTasksResponse::default());
+    match (Names { ids, etags, queue, keys, selection: selection.as_ref() }).read()? {
+        Named::Each(tasks) => {
+            let (tasks, sorted) = Sorted::out(tasks);
+            response.errors = sorted.errors(&call.tasks().cancel(tasks).await?);
+        }
+        Named::Matching(selection) if selection.filter.trim().is_empty() => {
+            let what =
+                "is empty, which would cancel all tasks. Give a filter, or purge the queue if you mean all";
+            return Err(Failure::invalid("selection.filter", reason::FIELD_MISSING, what));
+        }
+        Named::Matching(selection) => response.matched = all(call, selection, Action::Cancel).await?,
+    }
+    Ok(response)
+}
+
+pub(super) async fn run(
+    call: Call<'_>,
+    request: v1::RunTasksRequest,
+) -> Result<v1::RunTasksResponse, Failure> {
+    let (v1::RunTasksRequest { ids, queue, keys, etags, selection }, mut response) =
+        (&request, v1::RunTasksResponse::default());
+    match (Names { ids, etags, queue, keys, selection: selection.as_ref() }).read()? {
+        Named::Each(tasks) => {
+            let (tasks, sorted) = Sorted::out(tasks);
+            response.errors = sorted.errors(&call.tasks().run_now(tasks).await?);
+        }
+        Named::Matching(selection) => response.matched = all(call, selection, Action::Run).await?,
+    }
+    Ok(response)
+}
+
+pub(super) async fn redrive(
+    call: Call<'_>,
+    request: v1::RedriveTasksRequest,
+) -> Result<v1::RedriveTasksResponse, Failure> {
+    let v1::RedriveTasksRequest { ids, queue, keys, etags, selection, rate, .. } = &request;
+    let (spread, mut response) = (spread(*rate)?, v1::RedriveTasksResponse::default());
+    match (Names { ids, etags, queue, keys, selection: selection.as_ref() }).read()? {
+        Named::Each(tasks) => {
+            let delays = delays(&request, tasks.len(), spread)?;
+            let (tasks, sorted) =
+                Sorted::out(tasks.into_iter().zip(delays).map(|(task, delay)| Ok((task?, delay))));
+            response.errors = sorted.errors(&call.tasks().redrive(tasks).await?);
+        }
+        Named::Matching(selection) => {
+            response.matched = all(call, selection, Action::Redrive(spread)).await?
+        }
+    }
+    Ok(response)
+}
+
+pub(super) async fn update_one(
+    call: Call<'_>,
+    request: v1::UpdateTaskRequest,
+) -> Result<v1::UpdateTaskResponse, Failure> {
+    let target =
+        Target { which: names::one(&request.id, &request.queue, &request.key)?, etag: etag(&request.etag)? };
+    let update = change(request.update, request.update_mask.as_ref())?.of(target);
+    let answer =
+        call.tasks().update(vec![update]).await?.pop().ok_or_else(|| defect("an update has no answer"))?;
+    let updated = answer.map_err(|why| refused(&why))?;
+    let (etag, next_try) = (etag_text(updated.etag), Some(timestamp(updated.next_try)));
+    Ok(v1::UpdateTaskResponse { etag, next_try, ..Default::default() })
+}
+
+pub(super) async fn update_many(
+    call: Call<'_>,
+    request: v1::UpdateTasksRequest,
+) -> Result<v1::UpdateTasksResponse, Failure> {
+    let selection = selected(request.selection.as_ref())?;
+    let action = Action::Update(change(request.update, request.update_mask.as_ref())?);
+    Ok(v1::UpdateTasksResponse { matched: all(call, selection, action).await?, ..Default::default() })
+}
+
+async fn all(call: Call<'_>, selection: Selection, action: Action) -> Result<Option<v1::Matched>, Failure> {
+    let Matched { changed, skipped, next_page_token } = call.tasks().change_all(selection, action).await?;
+    Ok(Some(v1::Matched { changed, skipped, next_page_token }))
+}
+
+/// Returns an error if the results in a batch are together too large for one entry of the log.
+fn check_results(words: &[v1::Settlement]) -> Result<(), Failure> {
+    let result = |word: &v1::Settlement| match &word.verdict {
+        Some(v1::settlement::Verdict::Ack(ack)) => ack.result.len(),
+        _ => 0,
+    };
+    let bytes = words.iter().map(result).sum::<usize>();
+    if bytes > BATCH_BYTES_MAX {
+        let what = format_args!(
+            "the results have {bytes} bytes together; the limit for a batch is {BATCH_BYTES_MAX}, so split it"
+        );
+        return Err(Failure::invalid("settlements", reason::BATCH_TOO_LARGE, what));
+    }
+    Ok(())
+}
+
+fn spread(rate: f64) -> Result<Spread, Failure> {
+    match rate {
+        0.0 => Ok(Spread { per_second: None }),
+        rate if RATES.contains(&rate) => Ok(Spread { per_second: Some(rate) }),
+        rate => {
+            let what = format_args!(
+                "{rate} is not a valid rate; use 0.001 to 1,000,000 tasks per second, or 0 for all at once"
+            );
+            Err(Failure::invalid("rate", reason::FIELD_INVALID, what))
+        }
+    }
+}
+
+/// Returns for each task of a request how much later it is due.
+fn delays(request: &v1::RedriveTasksRequest, count: usize, spread: Spread) -> Result<Vec<Duration>, Failure> {
+    if request.delays.is_empty() {
+        return Ok((0..count as u64).map(|number| spread.delay(number)).collect());
+    }
+    if request.ids.is_empty() {
+        return Err(Failure::invalid(
+            "delays",
+            reason::FIELD_INVALID,
+            "only works with ids; use `rate` instead",
+        ));
+    }
+    if request.delays.len() != request.ids.len() || request.rate != 0.0 {
+        let what = "needs one value for each id, and no `rate`";
+        return Err(Failure::invalid("delays", reason::FIELD_INVALID, what));
+    }
+    request.delays.iter().map(|span| duration(*span, "delays")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_spreads_the_tasks_over_time_and_an_impossible_one_is_refused() {
+        let delays = |rate: f64| [0, 1, 10].map(|number| spread(rate).expect("fine").delay(number).0);
+        assert_eq!(delays(0.0), [0, 0, 0]);
+        assert_eq!(delays(10.0), [0, 100, 1_000]);
+        assert_eq!(delays(0.001), [0, 1_000_000, 10_000_000]);
+        for wrong in [-1.0, f64::NAN, f64::INFINITY, 1e-9, 1e9] {
+            assert_eq!(spread(wrong).expect_err("no rate").field.as_deref(), Some("rate"));
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! The body of a streaming request. A method finds it in the extensions, so that [`Messages`](crate::Messages) can read it
+//! instead of tonic.
+
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use http_body::Frame;
+use tonic::Status;
+
+use crate::meter::Meter;
+
+/// The body of a streaming request. tonic reads it, unless somebody takes it first.
+#[derive(Clone)]
+pub(crate) struct Handed(Arc<Mutex<Option<Meter>>>);
+
+impl Handed {
+    pub(crate) fn new(meter: Meter) -> Self {
+        Self(Arc::new(Mutex::new(Some(meter))))
+    }
+
+    /// Takes the body. Returns None if it was taken before.
+    pub(crate) fn take(&self) -> Option<Meter> {
+        self.lock().take()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Meter>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl http_body::Body for Handed {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let mut body = self.lock();
+        let Some(meter) = body.as_mut() else { return Poll::Ready(None) };
+        // tonic asks for more when it has decoded the previous message. So the memory of that one is free again.
+        while meter.next_share().is_some() {}
+        Pin::new(meter).poll_frame(cx)
+    }
+}

@@ -1,0 +1,110 @@
+//! A host as a program sees it. It shows only what a program with its own machines needs of `z4-host`.
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use z4_host::{BootError, Config, Error, Registry};
+use z4_types::{Fault, HostId};
+
+/// One member of a cluster, which runs in this process. It has all methods of its [`Handle`].
+pub struct Host {
+    running: z4_host::Host,
+    handle: Handle,
+}
+
+/// Gives access to the shards and the registry through a host. Clones are cheap, and can be used in other tasks.
+#[derive(Clone)]
+pub struct Handle(pub(crate) z4_host::Handle);
+
+impl Host {
+    /// Starts a host that listens at its address, and returns when it belongs to its cluster. A host that has joined
+    /// before returns at once. A new one waits for its peers as long as it takes, and logs what it waits for; drop the
+    /// future to give up.
+    ///
+    /// # Errors
+    /// See [`BootError`].
+    pub async fn start(config: Config) -> Result<Self, BootError> {
+        z4_host::Host::start(config).await.map(Self::new)
+    }
+
+    /// Does the same as [`Host::start`] with a port that is open already. Use it if the host listens at another address
+    /// than the one that others connect to, as in a container.
+    ///
+    /// # Errors
+    /// See [`BootError`].
+    pub async fn start_on(config: Config, listener: tokio::net::TcpListener) -> Result<Self, BootError> {
+        z4_host::Host::start_on(config, listener).await.map(Self::new)
+    }
+
+    fn new(running: z4_host::Host) -> Self {
+        Self { handle: running.handle().clone().into(), running }
+    }
+
+    /// Returns the handle, to clone it.
+    #[must_use]
+    pub fn handle(&self) -> &Handle {
+        &self.handle
+    }
+
+    /// Waits until the host has ended by itself, for example because its disk has failed, and returns the reason.
+    pub async fn failed(&self) -> Fault {
+        self.running.failed().await
+    }
+
+    /// Hands over the leadership of all shards, so that nobody has to wait for an election, and stops the host.
+    ///
+    /// # Errors
+    /// If the host has ended by itself before, returns the reason.
+    pub async fn shutdown(self) -> Result<(), Fault> {
+        self.running.shutdown().await
+    }
+}
+
+impl Handle {
+    /// Returns the name of this host.
+    #[must_use]
+    pub fn id(&self) -> &HostId {
+        &self.0.identity().host
+    }
+
+    /// Returns the hosts, shards and replicas, as this host knows them.
+    #[must_use]
+    pub fn registry(&self) -> Arc<Registry> {
+        self.0.registry()
+    }
+
+    /// Returns a registry that includes every change that was confirmed before this call.
+    ///
+    /// # Errors
+    /// `Unavailable` is the kind if the registry has no leader.
+    pub async fn newest_registry(&self) -> Result<Arc<Registry>, Error> {
+        self.0.newest_registry().await
+    }
+
+    /// Returns a sentence for each thing that an operator should look at, such as a full disk or a machine that hangs.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        self.0.warnings()
+    }
+}
+
+impl Deref for Host {
+    type Target = Handle;
+
+    fn deref(&self) -> &Handle {
+        &self.handle
+    }
+}
+
+impl From<z4_host::Handle> for Handle {
+    fn from(handle: z4_host::Handle) -> Self {
+        Self(handle)
+    }
+}
+
+/// For doors, such as the one for `z4t`.
+impl From<Handle> for z4_host::Handle {
+    fn from(handle: Handle) -> Self {
+        handle.0
+    }
+}

@@ -1,0 +1,108 @@
+//! Keeps a state machine of yours on several hosts: you write what a command does, and z4 does the rest.
+//!
+//! Say that your service hands out ticket numbers, and no number may be given twice, even if a server burns down. One
+//! server is not enough, and several would have to agree. The usual answer is a *replicated state machine*: the servers
+//! agree on a log of commands, and each runs them in the same order. A Raft library gives you that log, and leaves you
+//! with storage, snapshots, membership, routing and retries. This crate has all of those.
+//!
+//! Each process of your program runs a [`Host`]. The hosts form a cluster, which has any number of *shards*. A shard is
+//! one instance of your machine with a log of its own. Its copies, the *replicas*, are on some of the hosts, and every
+//! host can call it.
+//!
+//! # A whole program
+//! ```
+//! use z4_embed::{Config, Context, Fault, Host, Index, Json, Machines, Placement, Table, Typed};
+//!
+//! /// Hands out ticket numbers for each desk.
+//! struct Tickets;
+//!
+//! impl Typed for Tickets {
+//!     type Command = String; // take a ticket at this desk
+//!     type Answer = u64;
+//!     type Query = String; // which was the last ticket at this desk?
+//!     type Reply = Option<u64>;
+//!     type Event = (String, u64);
+//!
+//!     fn apply(&self, context: &mut Context<'_, Self::Event>, desk: String) -> Result<u64, Fault> {
+//!         let number = context.get(&desk)?.unwrap_or(0) + 1;
+//!         context.put(&desk, &number)?;
+//!         context.emit((desk, number));
+//!         Ok(number)
+//!     }
+//!
+//!     fn query(&self, table: &Table<'_>, desk: String) -> Result<Option<u64>, Fault> {
+//!         table.get(desk)
+//!     }
+//! }
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let dir = tempfile::tempdir()?;
+//!     let machines = Machines::new().with("tickets", |_shard| Json(Tickets));
+//!     let host = Host::start(Config::new("a", &dir, "127.0.0.1:0").with_machines(machines)).await?;
+//!     let tickets = host.create_shard("tickets", "town-hall", Placement::new()).await?.typed::<Tickets>();
+//!
+//!     let desk = "passports".to_owned();
+//!     assert_eq!(tickets.propose(&desk).await?.value, 1);
+//!     assert_eq!(tickets.query(&desk).await?.value, Some(1));
+//!     assert_eq!(tickets.watch(Index(0)).next().await?.items, [(desk, 1)]);
+//!     Ok(host.shutdown().await?)
+//! }
+//! ```
+//! This cluster has one host. For three, give each the same [`Config::with_peers`], and add more later with
+//! [`Config::with_join`]. Nothing else changes. The [`Placement`] says where replicas may be, for example
+//! `Placement::new().voters(3).spread("zone")`. If a host is gone for good, its replicas are made again elsewhere.
+//!
+//! # Writing a machine
+//! There is one rule: **the result of a command depends only on the state and the command.** Do not read a clock (the
+//! time is in [`At`]), draw random numbers, iterate over a hash map or call another service. And refuse a bad command
+//! with an answer. A [`Fault`] or a panic stops the replica, and the other replicas will run the same command.
+//!
+//! | To keep the state in | implement | and register it with |
+//! |---|---|---|
+//! | rows, with serde types | [`Typed`] | [`Machines::with`] and [`Json`] |
+//! | rows, as bytes | [`Apply`] | [`Machines::with`] |
+//! | a value in memory | [`Value`] | [`Machines::with`] and [`InMemory`] |
+//! | files of your own | [`Files`] | [`Machines::with_files`] |
+//!
+//! Machines run on threads of their own, so a slow one delays only its shard. [`MemoryStore`] tests one without a host.
+//!
+//! # Calling a shard
+//! | Method | Answered by | Returns |
+//! |---|---|---|
+//! | [`Shard::propose`] | the leader | the machine's answer, when the command is stored and applied |
+//! | [`Shard::commit`] | the leader | the index of the command in the log, as soon as it is stored |
+//! | [`Shard::query`] | the leader | an answer that includes every command confirmed before |
+//! | [`Shard::query_stale`] | the nearest healthy replica | an answer that may be old, even without a leader |
+//! | [`Shard::watch`] | the nearest healthy replica | the machine's events, each once and in order |
+//!
+//! Every answer has an [`Index`], its place in the log. Watch from the index of a query, and you miss no change since
+//! that answer. Pass the index of a proposal to [`Shard::wait_for`], and stale queries show your own write. For high
+//! rates, use [`Shard::propose_batch`] and the other batches.
+//!
+//! If the leader dies during a proposal, the library repeats it at the next leader, and a request id makes sure that it
+//! takes effect once. If your own process may die too, choose the id yourself ([`Request::with_id`]).
+//!
+//! A host has all methods of its [`Handle`]. [`Handle::registry`] lists the hosts, shards and replicas as this host knows
+//! them, and [`Handle::newest_registry`] asks the leader. `examples/locks` and `examples/ledger` are complete services.
+//!
+//! # Not here
+//! - Tasks and the key-value store. A program that wants them too uses `z4-service`, as the server `z4` does.
+//! - How hosts find each other and place shards: `z4-host`.
+
+mod host;
+mod operating;
+mod shard;
+mod typed;
+mod typed_shard;
+mod watch;
+
+pub use bytes::Bytes;
+pub use host::{Handle, Host};
+pub use shard::{Answers, Batch, Shard};
+pub use typed::{Context, Json, Table, Typed};
+pub use typed_shard::{Indexed, TypedShard};
+pub use watch::{Events, ShardWatch};
+pub use z4_host::{Answer, BootError, Config, Error, Machines, Placement, Registry, Request};
+pub use z4_machine::{Alarm, Apply, At, Files, InMemory, Lead, MemoryStore, Outcome, Read, Store, Value};
+pub use z4_types::{Duration, Fault, HostId, Index, Kind, Millis, RequestId, ShardId, Time};

@@ -1,0 +1,284 @@
+//! A shard as its callers see it: propose commands, ask questions, watch for events.
+//!
+//! The router of the host finds a replica that answers. So the methods work in the same way on every host of the cluster,
+//! with or without a replica.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use bytes::Bytes;
+use z4_multiraft::{Answer, Mode, pack, unpack};
+use z4_registry::{Placement, Registry};
+use z4_types::{HostId, Index, Kind, RequestId, ShardId, ShardKind};
+
+use crate::host::Handle;
+use crate::watch::ShardWatch;
+use z4_host::{Answered, Error, Repeat, Request, Way};
+
+/// The largest command, question or batch, bytes.
+const CALL_BYTES_MAX: usize = 4 << 20;
+
+/// A shard that runs a state machine of your program. Get it from [`Handle::create_shard`] or [`Handle::shard`]. Clones
+/// are cheap, and stay valid while replicas move and leaders change.
+///
+/// # Errors
+/// A call is tried again for ten seconds, so an election is a delay and not an error. [`Error::kind`] says what to do
+/// if it fails all the same:
+/// - `Unavailable`, `Overloaded`: nothing was done. Try again later.
+/// - `OutcomeUnknown`: the command may have been applied. Repeat it with the same request id.
+/// - `AlreadyExists`: the command was applied, but its first answer was lost, and was too long to be kept (over 1 KiB,
+///   or 1 MiB for a batch).
+/// - `Invalid`: nothing was done, because the call has more than 4 MiB, the machine has refused it, or its request id
+///   was used for another command.
+/// - `NotFound`: the shard was deleted.
+#[derive(Clone)]
+pub struct Shard {
+    handle: Handle,
+    id: ShardId,
+    /// The last entry that [`Shard::wait_for`] has waited for. Stale queries show at least this entry.
+    waited_for: Arc<AtomicU64>,
+}
+
+/// Commands that are proposed together. They are applied in order with no other command in between, and share one
+/// request id. Any list of byte strings converts into a batch.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Batch(pub(crate) Request);
+
+/// The answers to a batch of commands or questions.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Answers {
+    /// The entry that contained the commands, or the last entry that was applied when the questions were answered.
+    pub index: Index,
+    /// One answer for each command or question, in the same order.
+    pub items: Vec<Bytes>,
+}
+
+impl Handle {
+    /// Creates a shard that runs the state machine `kind`, and returns it. If the shard exists with the same kind and
+    /// placement, nothing changes. So every host can call this at every start, also after an operator has updated the
+    /// placement. The shard can be used at once: the first call waits for its leader.
+    ///
+    /// # Errors
+    /// `Registry` if the name is taken by a shard with another kind or placement, or if no host can run the shard.
+    /// `NotLeader` or `Unknown` if the registry has no leader.
+    pub async fn create_shard(&self, kind: &str, name: &str, placement: Placement) -> Result<Shard, Error> {
+        refuse_built_in(kind)?;
+        // If the registry has no leader, a host that restarts still gets the shards that it knows.
+        let registry = self.registry();
+        let same = registry.shard_named(name).filter(|old| old.is_created_by(kind, &placement));
+        match (self.0.add_shard(kind, name, placement).await, same) {
+            (Err(Error::NotLeader(_) | Error::Unknown), Some(same)) => Ok(Shard::new(self, same.id)),
+            (added, _) => Ok(Shard::new(self, added?)),
+        }
+    }
+
+    /// Returns the shard with this name, even if it was created on another host a moment ago.
+    ///
+    /// # Errors
+    /// `NoShardNamed`. `BadCall` if the shard holds tasks or the registry.
+    pub async fn shard(&self, name: &str) -> Result<Shard, Error> {
+        let find = |registry: Arc<Registry>| registry.shard_named(name).map(|shard| (shard.id, shard.kind));
+        let (id, kind) = match find(self.registry()) {
+            Some(found) => found,
+            None => {
+                find(self.newest_registry().await?).ok_or_else(|| Error::NoShardNamed(name.to_owned()))?
+            }
+        };
+        refuse_built_in(kind.as_str())?;
+        Ok(Shard::new(self, id))
+    }
+}
+
+impl Shard {
+    fn new(handle: &Handle, id: ShardId) -> Self {
+        Self { handle: handle.clone(), id, waited_for: Arc::default() }
+    }
+
+    /// Returns the id of the shard, which the registry and calls such as [`Handle::move_replica`] use.
+    #[must_use]
+    pub fn id(&self) -> ShardId {
+        self.id
+    }
+
+    /// Runs a command, and returns the answer of the state machine. The command is then on the disks of a majority. It
+    /// takes effect once, even if the leader dies during the call. Dropping the future does not cancel it.
+    pub async fn propose(&self, request: impl Into<Request>) -> Result<Answer, Error> {
+        self.send(Mode::default(), request.into()).await
+    }
+
+    /// Runs many commands for about the price of one, and returns their answers.
+    pub async fn propose_batch(&self, batch: impl Into<Batch>) -> Result<Answers, Error> {
+        Answers::read(self.send(Mode { batch: true, at_commit: false }, batch.into().0).await?)
+    }
+
+    /// Puts a command on the disks of a majority, and returns its index without waiting for the state machine. The
+    /// command will be applied, and every later [`Shard::query`] includes it.
+    ///
+    /// With a request id of your own it does wait, because only the machine knows whether the id is new.
+    pub async fn commit(&self, request: impl Into<Request>) -> Result<Index, Error> {
+        let request = request.into();
+        Ok(self.send(Mode { batch: false, at_commit: request.id.is_none() }, request).await?.index)
+    }
+
+    /// Does the same as [`Shard::commit`] for many commands.
+    pub async fn commit_batch(&self, batch: impl Into<Batch>) -> Result<Index, Error> {
+        let Batch(request) = batch.into();
+        Ok(self.send(Mode { batch: true, at_commit: request.id.is_none() }, request).await?.index)
+    }
+
+    /// Asks the state machine on the leader. The read is linearizable: the answer includes every command that was
+    /// confirmed to anybody before this call.
+    pub async fn query(&self, question: impl AsRef<[u8]>) -> Result<Answer, Error> {
+        self.query_batch([question]).await?.into_only()
+    }
+
+    /// Does the same as [`Shard::query`] for many questions. All answers show the same state.
+    pub async fn query_batch(
+        &self,
+        questions: impl IntoIterator<Item: AsRef<[u8]>>,
+    ) -> Result<Answers, Error> {
+        self.ask(None, questions).await
+    }
+
+    /// Asks the nearest healthy replica. This works without a leader, but the answer can be old, even older than the
+    /// one before. Its index says how old, and [`Shard::wait_for`] sets a limit.
+    pub async fn query_stale(&self, question: impl AsRef<[u8]>) -> Result<Answer, Error> {
+        self.query_stale_batch([question]).await?.into_only()
+    }
+
+    /// Does the same as [`Shard::query_stale`] for many questions. All answers show the same state.
+    pub async fn query_stale_batch(
+        &self,
+        questions: impl IntoIterator<Item: AsRef<[u8]>>,
+    ) -> Result<Answers, Error> {
+        self.ask(Some(Index(self.waited_for.load(Relaxed))), questions).await
+    }
+
+    /// Waits until a replica has applied the entry `index`; it is the nearest one, unless that lags behind. From then
+    /// on, all stale queries through this value and its clones include that entry.
+    pub async fn wait_for(&self, index: Index) -> Result<(), Error> {
+        self.ask(Some(index), [b""; 0]).await?;
+        self.waited_for.fetch_max(index.0, Relaxed);
+        Ok(())
+    }
+
+    /// Returns the host that leads the shard, as a majority has just confirmed. Waits for an election to end.
+    pub async fn leader(&self) -> Result<HostId, Error> {
+        Ok(self.read(None, Vec::new()).await?.host.unwrap_or_else(|| self.handle.id().clone()))
+    }
+
+    /// Watches the events of all entries that follow `after`. Pass the index of a query to get every change since its
+    /// answer, the index of the last events that you have handled to continue, or `Index(0)` to begin with the first.
+    #[must_use]
+    pub fn watch(&self, after: Index) -> ShardWatch {
+        self.watch_as(after, |event| Ok(event.clone()))
+    }
+
+    pub(crate) fn watch_as<E>(&self, after: Index, decode: fn(&Bytes) -> Result<E, Error>) -> ShardWatch<E> {
+        ShardWatch::new(self.handle.clone(), self.id, after, decode)
+    }
+
+    async fn send(&self, mode: Mode, request: Request) -> Result<Answer, Error> {
+        check_size(request.command.len())?;
+        let answered = self.handle.0.router().propose(Way::new(self.id, Repeat::Safe), request, mode).await;
+        answered.map_err(|error| self.handle.simplified(error, self.id))?.into_only()
+    }
+
+    async fn ask(
+        &self,
+        stale: Option<Index>,
+        questions: impl IntoIterator<Item: AsRef<[u8]>>,
+    ) -> Result<Answers, Error> {
+        let questions =
+            questions.into_iter().map(|question| Bytes::copy_from_slice(question.as_ref())).collect();
+        let Answered { index, answers, .. } = self.read(stale, questions).await?;
+        Ok(Answers { index, items: answers })
+    }
+
+    async fn read(&self, stale: Option<Index>, questions: Vec<Bytes>) -> Result<Answered, Error> {
+        check_size(questions.iter().map(|question| question.len() + size_of::<u32>()).sum())?;
+        let answered = self.handle.0.router().query(Way::new(self.id, Repeat::Reads), questions, stale).await;
+        answered.map_err(|error| self.handle.simplified(error, self.id))
+    }
+}
+
+fn check_size(bytes: usize) -> Result<(), Error> {
+    if bytes > CALL_BYTES_MAX {
+        return Err(Error::BadCall(format!(
+            "the call has {bytes} bytes, but at most {CALL_BYTES_MAX} are allowed; split it into smaller ones"
+        )));
+    }
+    Ok(())
+}
+
+impl Handle {
+    /// Returns one error for all the ways in which no replica of `shard` has answered.
+    pub(crate) fn simplified(&self, error: Error, shard: ShardId) -> Error {
+        let registry = self.registry();
+        let Some(shard) = registry.shard(shard) else { return error };
+        let stop = shard.replicas.iter().find_map(|replica| Some((&replica.host, replica.stopped.as_ref()?)));
+        let why = match (stop, error) {
+            (_, Error::Unanswered(_)) => return Error::Unknown,
+            (_, error @ (Error::Stopping | Error::Removed | Error::Machine(..))) => return error,
+            (_, error) if error != Error::Expired && error.kind() != Kind::Unavailable => return error,
+            (Some((host, stop)), _) => {
+                format!("its replica on host {host} has stopped at entry {}: {}", stop.index, stop.text)
+            }
+            (None, Error::NotLeader(_)) => "it has no leader".to_owned(),
+            (None, Error::Expired) => "no answer came in time".to_owned(),
+            (None, Error::Behind { at_least, .. }) => format!("no replica has applied entry {at_least}"),
+            (None, error) => error.to_string(),
+        };
+        Error::ShardUnavailable { name: shard.name.clone(), why }
+    }
+}
+
+impl fmt::Debug for Shard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Shard").field(&self.id.0).finish()
+    }
+}
+
+impl Batch {
+    /// Sets the request id of the whole batch. See [`Request::with_id`].
+    #[must_use]
+    pub fn with_id(self, id: RequestId) -> Self {
+        Self(self.0.with_id(id))
+    }
+
+    /// Marks the batch as one that takes no disk space for good. See [`Request::freeing`].
+    #[must_use]
+    pub fn freeing(self) -> Self {
+        Self(self.0.freeing())
+    }
+}
+
+impl<C: IntoIterator<Item: AsRef<[u8]>>> From<C> for Batch {
+    fn from(commands: C) -> Self {
+        Self(pack(commands).into())
+    }
+}
+
+impl Answers {
+    fn read(Answer { index, bytes }: Answer) -> Result<Self, Error> {
+        Ok(Self { index, items: unpack(bytes).ok_or_else(Error::unreadable)? })
+    }
+
+    fn into_only(mut self) -> Result<Answer, Error> {
+        Ok(Answer { index: self.index, bytes: self.items.pop().ok_or_else(Error::unreadable)? })
+    }
+}
+
+/// Returns an error for the built-in kinds. A command that their machines cannot read would stop all replicas.
+fn refuse_built_in(kind: &str) -> Result<(), Error> {
+    if kind == "kv" {
+        return Err(Error::BadCall(
+            "the kind kv is z4's key-value store; use an etcd client, or choose another kind for your machine".into(),
+        ));
+    }
+    if [ShardKind::REGISTRY, ShardKind::TASKS].iter().any(|own| own.as_str() == kind) {
+        return Err(Error::BadCall(format!("shards of the kind {kind} take no commands from programs")));
+    }
+    Ok(())
+}

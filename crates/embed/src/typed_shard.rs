@@ -1,0 +1,152 @@
+//! The caller's side of a [`Typed`] state machine: the methods of a [`Shard`], with types instead of bytes.
+
+use std::marker::PhantomData;
+use std::ops::Deref;
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use z4_multiraft::Answer;
+use z4_types::{Index, RequestId};
+
+use crate::shard::{Answers, Batch, Shard};
+use crate::typed::Typed;
+use crate::watch::ShardWatch;
+use z4_host::{Error, Request};
+
+/// A [`Shard`] that runs the machine `M`. Besides the errors of a shard, its calls return `BadCall` if the shard does not
+/// have the types of `M`.
+#[derive(Debug)]
+pub struct TypedShard<M> {
+    shard: Shard,
+    request: Option<RequestId>,
+    machine: PhantomData<fn() -> M>,
+}
+
+/// An answer, with the entry of the log that it belongs to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Indexed<T> {
+    /// The entry that contained the command, or the last entry that was applied when the query was answered.
+    pub index: Index,
+    /// The answer.
+    pub value: T,
+}
+
+impl Shard {
+    /// Returns this shard with the types of the machine `M`.
+    #[must_use]
+    pub fn typed<M: Typed>(self) -> TypedShard<M> {
+        TypedShard { shard: self, request: None, machine: PhantomData }
+    }
+}
+
+impl<M: Typed> TypedShard<M> {
+    /// Returns a copy for one proposal that you may have to repeat: `shard.with_id(id).propose(&command)`. See
+    /// [`Request::with_id`].
+    #[must_use]
+    pub fn with_id(&self, id: RequestId) -> Self {
+        Self { request: Some(id), ..self.clone() }
+    }
+
+    /// Runs a command. See [`Shard::propose`].
+    pub async fn propose(&self, command: &M::Command) -> Result<Indexed<M::Answer>, Error> {
+        one(self.shard.propose(self.request(command)?).await?)
+    }
+
+    /// Runs many commands. See [`Shard::propose_batch`].
+    pub async fn propose_batch(&self, commands: &[M::Command]) -> Result<Indexed<Vec<M::Answer>>, Error> {
+        many(self.shard.propose_batch(self.batch(commands)?).await?)
+    }
+
+    /// Commits a command without waiting for its answer. See [`Shard::commit`].
+    pub async fn commit(&self, command: &M::Command) -> Result<Index, Error> {
+        self.shard.commit(self.request(command)?).await
+    }
+
+    /// Commits many commands. See [`Shard::commit_batch`].
+    pub async fn commit_batch(&self, commands: &[M::Command]) -> Result<Index, Error> {
+        self.shard.commit_batch(self.batch(commands)?).await
+    }
+
+    /// Asks the leader. See [`Shard::query`].
+    pub async fn query(&self, query: &M::Query) -> Result<Indexed<M::Reply>, Error> {
+        one(self.shard.query(encode(query)?).await?)
+    }
+
+    /// Asks the leader many queries. See [`Shard::query_batch`].
+    pub async fn query_batch(&self, queries: &[M::Query]) -> Result<Indexed<Vec<M::Reply>>, Error> {
+        many(self.shard.query_batch(encode_all(queries)?).await?)
+    }
+
+    /// Asks the nearest replica. See [`Shard::query_stale`].
+    pub async fn query_stale(&self, query: &M::Query) -> Result<Indexed<M::Reply>, Error> {
+        one(self.shard.query_stale(encode(query)?).await?)
+    }
+
+    /// Asks the nearest replica many queries. See [`Shard::query_stale_batch`].
+    pub async fn query_stale_batch(&self, queries: &[M::Query]) -> Result<Indexed<Vec<M::Reply>>, Error> {
+        many(self.shard.query_stale_batch(encode_all(queries)?).await?)
+    }
+
+    /// Watches the events of all entries that follow `after`. See [`Shard::watch`].
+    #[must_use]
+    pub fn watch(&self, after: Index) -> ShardWatch<M::Event> {
+        self.shard.watch_as(after, decode)
+    }
+
+    fn request(&self, command: &M::Command) -> Result<Request, Error> {
+        Ok(Request { command: encode(command)?.into(), grows: M::grows(command), id: self.request })
+    }
+
+    fn batch(&self, commands: &[M::Command]) -> Result<Batch, Error> {
+        let Batch(packed) = encode_all(commands)?.into();
+        Ok(Batch(Request { grows: commands.iter().any(M::grows), id: self.request, ..packed }))
+    }
+}
+
+impl<M> Clone for TypedShard<M> {
+    fn clone(&self) -> Self {
+        Self { shard: self.shard.clone(), request: self.request, machine: PhantomData }
+    }
+}
+
+/// For the methods that need no types, such as [`Shard::leader`] and [`Shard::wait_for`].
+impl<M> Deref for TypedShard<M> {
+    type Target = Shard;
+
+    fn deref(&self) -> &Shard {
+        &self.shard
+    }
+}
+
+fn one<T: DeserializeOwned>(Answer { index, bytes }: Answer) -> Result<Indexed<T>, Error> {
+    Ok(Indexed { index, value: decode_answer(&bytes)? })
+}
+
+fn many<T: DeserializeOwned>(Answers { index, items }: Answers) -> Result<Indexed<Vec<T>>, Error> {
+    Ok(Indexed { index, value: items.iter().map(decode_answer).collect::<Result<_, _>>()? })
+}
+
+fn encode(value: &impl Serialize) -> Result<Vec<u8>, Error> {
+    serde_json::to_vec(value)
+        .map_err(|error| Error::BadCall(format!("the call cannot be written as JSON: {error}")))
+}
+
+fn encode_all(values: &[impl Serialize]) -> Result<Vec<Vec<u8>>, Error> {
+    values.iter().map(encode).collect()
+}
+
+fn decode_answer<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, Error> {
+    decode::<Result<T, String>>(bytes)?.map_err(|why| wrong_type(&format!("the call was refused: {why}")))
+}
+
+fn decode<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, Error> {
+    serde_json::from_slice(bytes)
+        .map_err(|error| wrong_type(&format!("the shard has sent another type: {error}")))
+}
+
+fn wrong_type(what: &str) -> Error {
+    Error::BadCall(format!(
+        "{what}; check the kind of the shard, and that all hosts run the same version of it"
+    ))
+}

@@ -1,0 +1,270 @@
+//! Calls to shards from any host, while hosts fail and replicas move.
+
+use std::sync::Arc;
+
+use tokio::sync::RwLock;
+use tokio::time::timeout;
+use z4_embed::{
+    Apply, At, Batch, Bytes, Context, Error, Fault, Handle, HostId, Index, Json, Kind, Lead, Machines,
+    Millis, Outcome, Placement, Read, RequestId, Shard, ShardId, ShardWatch, Store, Table, Time, Typed,
+};
+use z4_testkit::{PATIENCE, until};
+use z4_testkit_hosts::Hosts;
+
+/// Counts its commands. The answer and the event are the new count; a long command is its own event.
+struct Count {
+    /// The name of the host, which is the answer to the question "where".
+    host: String,
+    /// Commands wait while a test holds this.
+    gate: Arc<RwLock<()>>,
+}
+
+impl Apply for Count {
+    fn apply(&mut self, rows: &mut dyn Store, _: &At, command: &Bytes) -> Result<Outcome, Fault> {
+        drop(self.gate.blocking_read());
+        let count = Bytes::from((rows.get(b"count")?.map_or(0, |row| number(&row)) + 1).to_string());
+        rows.put(b"count", &count);
+        Ok(Outcome::from(count.clone()).with_event(if command.len() > 100 { command.clone() } else { count }))
+    }
+
+    fn query(&self, rows: &dyn Read, _: Time, question: &Bytes) -> Result<Bytes, Fault> {
+        let count = rows.get(b"count")?.unwrap_or_default().into_owned();
+        Ok(if question == "where" { self.host.clone().into() } else { count.into() })
+    }
+}
+
+/// Keeps words. By itself, it deletes the word "old" and reports that as an event.
+struct Words;
+
+impl Typed for Words {
+    type Command = (String, bool);
+    type Answer = ();
+    type Query = usize;
+    type Reply = Vec<String>;
+    type Event = String;
+
+    fn apply(&self, context: &mut Context<'_, String>, (word, keep): (String, bool)) -> Result<(), Fault> {
+        if keep {
+            return context.put(&word, &word);
+        }
+        context.delete(&word);
+        context.emit(word);
+        Ok(())
+    }
+
+    fn query(&self, table: &Table<'_>, limit: usize) -> Result<Vec<String>, Fault> {
+        Ok(table.range(b"", None, limit)?.into_iter().map(|(_, word)| word).collect())
+    }
+
+    fn alarm(&self, table: &Table<'_>, lead: &Lead) -> Result<Option<(Millis, (String, bool))>, Fault> {
+        Ok(table.get("old")?.map(|word| (lead.since, (word, false))))
+    }
+}
+
+struct Cluster {
+    hosts: Hosts,
+    gate: Arc<RwLock<()>>,
+}
+
+impl Cluster {
+    fn host(&self, at: usize) -> Handle {
+        self.hosts[at].handle().into()
+    }
+
+    /// Starts the first host alone, and lets the others join it.
+    async fn start(count: usize) -> Self {
+        let gate = Arc::<RwLock<()>>::default();
+        let mut hosts = Hosts::new(count).configure(|config| {
+            let (host, gate) = (config.host.0.clone(), Arc::clone(&gate));
+            let count = move |_| Count { host: host.clone(), gate: Arc::clone(&gate) };
+            config.machines = Machines::new().with("count", count).with("words", |_| Json(Words));
+            (config.task_shards, config.sizes.segment_bytes, config.bootstrap) = (0, 4 << 20, true);
+        });
+        // With port 0, a new host does not listen for an older cluster first.
+        hosts[0].config.advertise = "127.0.0.1:0".into();
+        for at in 0..count {
+            if at > 0 {
+                let registry = hosts[0].host().registry();
+                hosts[at].config =
+                    hosts[at].config.clone().with_join(registry.members().map(|member| &member.address));
+            }
+            hosts[at].start_as_library().await;
+            hosts[at]
+                .host()
+                .wait_until_settled(ShardId(0), PATIENCE)
+                .await
+                .expect("the registry is in place");
+            until("the registry knows the kinds of all hosts", async || {
+                hosts[0]
+                    .host()
+                    .newest_registry()
+                    .await
+                    .map(|registry| registry.members().all(|member| member.announced))
+            })
+            .await;
+        }
+        Self { hosts, gate }
+    }
+
+    /// Creates a shard with replicas on these hosts, and returns it as the last host sees it.
+    async fn count_on(&self, hosts: &[&str]) -> Shard {
+        let placement =
+            hosts.iter().fold(Placement::new().voters(hosts.len() as u32), |all, host| all.pin(*host));
+        let created = self.host(0).create_shard("count", "count", placement).await.expect("creates");
+        self.host(0).wait_until_settled(created.id(), PATIENCE).await.expect("is placed");
+        self.host(self.hosts.len() - 1).shard("count").await.expect("exists")
+    }
+
+    /// Stops a host without a hand-over.
+    fn stop(&mut self, name: &[u8]) {
+        self.hosts.iter_mut().find(|host| host.id().0.as_bytes() == name).expect("a host").stop();
+    }
+}
+
+fn number(bytes: &[u8]) -> u64 {
+    std::str::from_utf8(bytes).expect("text").parse().expect("a number")
+}
+
+async fn next(watch: &mut ShardWatch) -> Vec<u64> {
+    let events = timeout(PATIENCE, watch.next()).await.expect("events arrive").expect("watches");
+    events.items.iter().map(|event| number(event)).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_host_without_a_replica_writes_reads_and_watches_while_others_fail() {
+    let mut cluster = Cluster::start(4).await;
+    let shard = cluster.count_on(&["a", "b", "c"]).await;
+    let mut watch = shard.watch(Index(0));
+    let batch = Batch::from(vec!["add"; 500]).with_id(RequestId(1));
+    let first = shard.propose_batch(batch.clone()).await.expect("proposes");
+    assert!(first.items.iter().map(|answer| number(answer)).eq(1..=500));
+    assert!(next(&mut watch).await.into_iter().eq(1..=500));
+    // The shard can go to its preferred leader between two calls.
+    let leader = until("the leader is the one that answers", || async {
+        let leader = shard.leader().await.expect("has a leader");
+        let answers = shard.query_batch(["", "where"]).await.expect("answers").items;
+        assert_eq!(answers[0], "500");
+        (answers[1] == leader.0).then_some(leader)
+    })
+    .await;
+
+    cluster.stop(leader.0.as_bytes());
+    assert_eq!(shard.propose_batch(batch).await, Ok(first), "the next leader knows the request");
+    let (events, index) = tokio::join!(next(&mut watch), shard.commit("add"));
+    assert_eq!(events, [501]);
+    let index = index.expect("commits");
+    for host in &cluster.hosts.running()[..2] {
+        until("the replica has the entry", || async { host.query_stale(shard.id(), "", index).await.ok() })
+            .await;
+        let here =
+            Handle::from(host.clone()).shard("count").await.expect("exists").query_stale("where").await;
+        assert_eq!(here.expect("answers").bytes, host.identity().host.0, "no replica is nearer than its own");
+    }
+
+    shard.wait_for(index).await.expect("is applied");
+    cluster.stop(&shard.query_stale("where").await.expect("answers").bytes);
+    assert_eq!(shard.query_stale("").await.expect("the last replica answers").bytes, "501");
+    let error = shard.query("").await.expect_err("there is no majority");
+    assert!(matches!(error, Error::ShardUnavailable { .. }), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watcher_continues_after_the_only_replica_has_moved() {
+    let cluster = Cluster::start(3).await;
+    let (shard, host) = (cluster.count_on(&["a"]).await, cluster.host(2));
+    let mut watch = shard.watch(Index(0));
+    shard.propose("add").await.expect("proposes");
+    assert_eq!(next(&mut watch).await, [1]);
+    shard.propose("add").await.expect("proposes");
+    host.move_replica(shard.id(), &HostId("a".into()), &HostId("b".into())).await.expect("moves");
+    host.wait_until_settled(shard.id(), PATIENCE).await.expect("has moved");
+    assert_eq!(shard.query("where").await.expect("answers").bytes, "b");
+    shard.propose("add").await.expect("proposes");
+    assert_eq!([next(&mut watch).await, next(&mut watch).await], [[2], [3]]);
+
+    host.delete_shard(shard.id()).await.expect("deletes");
+    assert_eq!(watch.next().await, Err(Error::NoSuchShard(shard.id())));
+    assert_eq!(shard.propose("add").await, Err(Error::NoSuchShard(shard.id())));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watcher_on_a_learner_that_is_cut_off_does_not_believe_that_nothing_happens() {
+    let mut cluster = Cluster::start(2).await;
+    let (shard, host) = (cluster.count_on(&["a"]).await, cluster.host(1));
+    host.create_replica(shard.id(), &HostId("b".into()), true).await.expect("is created");
+    host.wait_until_settled(shard.id(), PATIENCE).await.expect("has its copy");
+    let index = shard.propose("add").await.expect("proposes").index;
+    until("the learner has the entry", || async {
+        cluster.hosts[1].host().query_stale(shard.id(), "", index).await.ok()
+    })
+    .await;
+    cluster.stop(b"a");
+    let mut watch = shard.watch(Index(0));
+    assert_eq!(next(&mut watch).await, [1], "the learner tells what it has");
+    let error = timeout(PATIENCE, watch.next()).await.expect("ends").expect_err("no voter answers");
+    assert!(matches!(error, Error::ShardUnavailable { .. }), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watcher_beyond_the_history_is_told_so_and_the_rest_survives_a_restart() {
+    let mut cluster = Cluster::start(1).await;
+    let (shard, mut indexes) = (cluster.count_on(&["a"]).await, Vec::new());
+    for _ in 0..20 {
+        indexes.push(shard.propose(vec![7; 1_000_000]).await.expect("proposes").index);
+    }
+    cluster.hosts[0].take().shutdown().await.expect("stops");
+    assert_eq!(shard.query("").await, Err(Error::Stopping));
+    drop(shard);
+    cluster.hosts[0].start_as_library().await;
+    let shard = cluster.host(0).shard("count").await.expect("exists");
+    let gone = Error::EventsGone { shard: shard.id(), up_to: indexes[3] };
+    assert_eq!(shard.watch(indexes[2]).next().await.err(), Some(gone));
+    let mut watch = shard.watch(indexes[3]);
+    for index in &indexes[4..] {
+        assert_eq!(watch.next().await.expect("is kept").index, *index);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commit_answers_while_the_machine_is_busy() {
+    let cluster = Cluster::start(1).await;
+    let shard = cluster.count_on(&["a"]).await;
+    shard.propose("add").await.expect("proposes");
+    let closed = cluster.gate.write().await;
+    let first = shard.commit("add").await.expect("commits");
+    let second =
+        shard.commit_batch(["add", "add"]).await.expect("commits behind an entry that is not applied");
+    assert!(first < second);
+    let (answer, ()) = tokio::join!(shard.query(""), async { drop(closed) });
+    assert_eq!(answer.expect("answers").bytes, "4");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_typed_machine_works_and_bad_calls_harm_nothing() {
+    let cluster = Cluster::start(1).await;
+    let host = cluster.host(0);
+    assert_eq!(host.registry().shards.iter().count(), 1, "there are no task shards");
+    assert_eq!(host.shard("words").await.err(), Some(Error::NoShardNamed("words".into())));
+    let create = |kind, name| host.create_shard(kind, name, Placement::new());
+    let bytes = create("words", "words").await.expect("creates");
+    assert_eq!(create("words", "words").await.expect("exists").id(), bytes.id());
+    assert!(matches!(create("count", "words").await, Err(Error::Registry(_))), "the name is taken");
+    assert!(matches!(create("wrods", "other").await, Err(Error::Registry(_))), "no host has this kind");
+    assert!(matches!(host.shard(&host.registry().shards[ShardId(0)].name).await, Err(Error::BadCall(_))));
+    assert!(matches!(
+        cluster.hosts[0].host().propose(ShardId(0), "no command").await,
+        Err(Error::BadCall(_))
+    ));
+    assert!(matches!(create("kv", "kv").await, Err(Error::BadCall(_))), "the kind is built in");
+    assert_eq!(bytes.propose(vec![0; 5 << 20]).await.expect_err("too large").kind(), Kind::Invalid);
+    assert_eq!(bytes.propose("no JSON").await.expect_err("is refused").kind(), Kind::Invalid);
+    let other = create("count", "count").await.expect("creates").typed::<Words>();
+    assert!(matches!(other.query(&1).await, Err(Error::BadCall(_))), "it has other types");
+
+    let words = bytes.typed::<Words>();
+    let added =
+        words.propose_batch(&["two", "old", "one"].map(|word| (word.into(), true))).await.expect("proposes");
+    assert_eq!(words.watch(added.index).next().await.expect("the alarm rings").items, ["old"]);
+    let lists = words.query_batch(&[0, 1, 9]).await.expect("answers").value;
+    assert_eq!(lists, [vec![], vec!["one"], vec!["one", "two"]]);
+}

@@ -1,0 +1,180 @@
+//! Users' state machines that hang and panic on real threads. `multiraft/src/worker/tests.rs` has the details.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use tokio::sync::RwLock;
+use z4_embed::{Apply, At, Bytes, Config, Fault, Host, Machines, Outcome, Placement, Read, Store, Time};
+use z4_testkit::until;
+
+/// The places where a user's code runs. Each is also the kind of a machine that has trouble there.
+const PLACES: [&str; 6] = ["new", "reload", "apply", "query", "alarm", "drop"];
+
+/// Stores the length of its last command. It calls its function with the name of each place that it gets to.
+struct Troubled(Arc<dyn Fn(&str) + Send + Sync>);
+
+impl Apply for Troubled {
+    fn apply(&mut self, rows: &mut dyn Store, _: &At, command: &Bytes) -> Result<Outcome, Fault> {
+        rows.put(b"length", command.len().to_string().as_bytes());
+        (self.0)("apply");
+        Ok(Outcome::default())
+    }
+
+    fn query(&self, rows: &dyn Read, _: Time, _: &Bytes) -> Result<Bytes, Fault> {
+        (self.0)("query");
+        Ok(rows.get(b"length")?.unwrap_or_default().into_owned().into())
+    }
+
+    fn reload(&mut self, _: &dyn Read) -> Result<(), Fault> {
+        (self.0)("reload");
+        Ok(())
+    }
+
+    fn alarm(&self, _: &dyn Read, _: &z4_embed::Lead) -> Result<Option<z4_embed::Alarm>, Fault> {
+        (self.0)("alarm");
+        Ok(None)
+    }
+}
+
+impl Drop for Troubled {
+    fn drop(&mut self) {
+        (self.0)("drop");
+    }
+}
+
+/// Starts a host with the kind "healthy", and with `kinds`, whose machines call `trouble` at their place.
+async fn start(
+    dir: &Path,
+    kinds: &[&'static str],
+    trouble: impl Fn() + Clone + Send + Sync + 'static,
+) -> Host {
+    let _ = tracing_subscriber::fmt().with_test_writer().try_init();
+    let machines = kinds.iter().chain(&["healthy"]).fold(Machines::new(), |machines, &kind| {
+        let trouble = trouble.clone();
+        let visit = Arc::new(move |place: &str| (place == kind).then(&trouble).unwrap_or_default());
+        machines.with(kind, move |_| {
+            visit("new");
+            Troubled(visit.clone())
+        })
+    });
+    let mut config = Config::new("a", dir, "127.0.0.1:0").with_machines(machines);
+    (config.sizes.segment_bytes, config.sizes.log_segments_max) = (1 << 20, 4);
+    Host::start(config).await.expect("starts")
+}
+
+/// Creates a shard for each place and calls it. Returns when the health report names the `stopped` ones with `why`.
+async fn provoke(host: &Host, stopped: &[&str], why: &str) {
+    for kind in PLACES {
+        let shard = host.create_shard(kind, kind, Placement::new()).await.expect("creates");
+        tokio::spawn(async move {
+            shard.propose(vec![0; 300_000]).await?;
+            shard.query("").await
+        });
+    }
+    for name in stopped {
+        let names_it = |warning: &String| warning.contains(&format!("({name})")) && warning.contains(why);
+        until(name, || async { host.warnings().into_iter().find(names_it) }).await;
+    }
+}
+
+/// Writes to a healthy shard until the first log files, which have the entries of the others, were given back.
+async fn outlive_the_log(host: &Host, dir: &Path) {
+    let healthy = host.create_shard("healthy", "healthy", Placement::new()).await.expect("creates");
+    let wal = Config::single("a", dir).peer_dir.join("wal");
+    let files = std::fs::read_dir(wal).expect("is there").map(|file| file.expect("is listed").path());
+    let newest =
+        files.filter(|path| path.extension().is_some_and(|end| end == "wal")).max().expect("a log file");
+    until("the log moves on", || async {
+        healthy.propose(vec![0; 100_000]).await.expect("is not delayed");
+        (!newest.exists()).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn machines_that_hang_delay_neither_other_shards_nor_checkpoints_nor_the_stop() {
+    let (dir, gate) = (tempfile::tempdir().expect("a directory"), Arc::new(RwLock::new(())));
+    let _closed = Arc::clone(&gate).write_owned().await;
+    let host = start(dir.path(), &PLACES, move || drop(gate.blocking_read())).await;
+    provoke(&host, &["apply", "query", "alarm"], "hangs").await;
+    // A machine may take minutes to open.
+    provoke(&host, &["new", "reload"], "slow").await;
+    outlive_the_log(&host, dir.path()).await;
+    host.shutdown().await.expect("stops");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mended_machine_goes_on_at_the_entry_that_panicked_whatever_happened_in_between() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let host = start(dir.path(), &PLACES, || panic!("a bug")).await;
+    provoke(&host, &["new", "reload", "apply", "alarm"], "panicked: a bug").await;
+    for name in ["apply", "query"] {
+        let error = host.shard(name).await.expect("exists").query("").await.expect_err("fails");
+        assert!(error.to_string().contains("panicked: a bug"), "{error}");
+    }
+    outlive_the_log(&host, dir.path()).await;
+    host.shutdown().await.expect("stops");
+
+    let host = start(dir.path(), &[], || {}).await;
+    let says_so = |warning: &String| warning.contains("no state machine for the kind apply");
+    until("the missing kind is named", || async { host.warnings().into_iter().find(says_so) }).await;
+    outlive_the_log(&host, dir.path()).await;
+    host.shutdown().await.expect("stops");
+
+    let host = start(dir.path(), &PLACES, || {}).await;
+    let is_well = || !host.warnings().iter().any(|warning| warning.contains("state machine"));
+    until("all replicas run", || async { is_well().then_some(()) }).await;
+    assert_eq!(host.shard("apply").await.expect("exists").query("").await.expect("answers").bytes, "300000");
+}
+
+#[test]
+fn the_code_in_the_guide_is_the_whole_example() {
+    let blocks = include_str!("../../../../docs/guide/machines.md").split("```rust\n").skip(1);
+    let shown: Vec<&str> = blocks.filter_map(|block| block.split("```").next()).collect();
+    let example = include_str!("../../examples/guide.rs").split_once("\n\n").expect("it has a comment").1;
+    assert_eq!(shown.join("\n"), example);
+}
+
+/// A machine that adds its commands. The old build knows only small numbers, and the new one all.
+struct Adder<N>(std::marker::PhantomData<fn() -> N>);
+
+impl<N: serde::Serialize + serde::de::DeserializeOwned + Into<u64> + 'static> z4_embed::Typed for Adder<N> {
+    type Command = N;
+    type Answer = ();
+    type Query = ();
+    type Reply = u64;
+    type Event = ();
+
+    fn apply(&self, context: &mut z4_embed::Context<'_, ()>, number: N) -> Result<(), Fault> {
+        context.put("sum", &(context.get("sum")?.unwrap_or(0) + number.into()))
+    }
+
+    fn query(&self, table: &z4_embed::Table<'_>, (): ()) -> Result<u64, Fault> {
+        Ok(table.get("sum")?.unwrap_or(0))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_that_is_refused_never_gets_into_the_log_and_an_id_is_for_one_command() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let old = Machines::new().with("adder", |_| z4_embed::Json(Adder::<u8>(std::marker::PhantomData)));
+    let host =
+        Host::start(Config::new("a", dir.path(), "127.0.0.1:0").with_machines(old)).await.expect("starts");
+    let new =
+        host.create_shard("adder", "sum", Placement::new()).await.expect("creates").typed::<Adder<u64>>();
+    let once = new.with_id(z4_embed::RequestId(7));
+    let first = once.propose(&1).await.expect("both builds know it").index;
+    let refused = [
+        new.propose(&1_000).await.err(),
+        new.propose_batch(&[1, 1_000]).await.err(),
+        new.commit(&1_000).await.err(),
+    ];
+    assert_eq!(new.query(&()).await.expect("answers").index, first, "the log has not grown");
+    let reused =
+        [once.propose(&2).await.err(), once.commit(&2).await.err(), once.propose_batch(&[1]).await.err()];
+    for error in refused.into_iter().chain(reused) {
+        assert_eq!(error.map(|error| error.kind()), Some(z4_embed::Kind::Invalid));
+    }
+    assert_eq!(once.propose(&1).await.expect("is a repeat").index, first);
+    assert_eq!(new.query(&()).await.expect("answers").value, 1);
+}

@@ -1,0 +1,5 @@
+//! The library as a program uses it, with real hosts.
+
+mod calls;
+mod machines;
+mod opening;

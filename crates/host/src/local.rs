@@ -1,0 +1,310 @@
+//! The replicas on this host, for async code: send them a write, ask them a question, or take a view.
+//!
+//! Everything here is one attempt. A user's machine answers questions on its own thread, and ours on the driver's. If one
+//! of ours says that a question takes long, it is answered here, from a frozen view.
+//!
+//! # Invariants
+//! - At most [`VIEWS_MAX`] views exist at a time.
+//!
+//! # Not here
+//! - Finding the leader, and trying again: `routing.rs`.
+
+mod serving;
+mod views;
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, PoisonError};
+
+use bytes::Bytes;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use z4_env::Clock;
+use z4_machine::{Apply as _, LongQuery};
+use z4_multiraft::{
+    Answer, Applied, Driver, Fault, Input, MachineRows, Mode, Proposal, Replicated, Runner, Unasked, unpack,
+};
+use z4_registry::Registry;
+use z4_store::{ShardStore, View};
+use z4_types::{Index, Kind, RequestId, ShardId, Time};
+
+use crate::budget::{Budget, Permit};
+use crate::config::Config;
+use crate::error::{Error, RETRY_AFTER};
+use crate::machine::{HostMachine, HostRead, HostWrite};
+use crate::machines::{Check, Machines};
+use crate::registry_shard::{Published, RegistryMachine, SHARD};
+use crate::request::Request;
+pub(crate) use serving::EVENTS_WAIT;
+pub use views::{Freshness, applied};
+
+/// How many frozen views of shards can exist at a time; more readers wait. A view keeps old pages of the database
+/// and old rows in memory.
+const VIEWS_MAX: usize = 16;
+
+/// The memory that is counted for a request besides its payload, bytes.
+const REQUEST_OVERHEAD: usize = 512;
+
+/// The replicas on this host. See the documentation of the module.
+pub struct LocalReplicas {
+    pub(crate) runner: Arc<Runner<HostMachine>>,
+    pub(crate) clock: Arc<dyn Clock>,
+    machines: Machines,
+    registry: Published,
+    /// The memory for requests that are not answered yet.
+    budget: Arc<Budget>,
+    views: Arc<Semaphore>,
+    /// A random number in front of each request id, so that no two processes use the same ids.
+    process: u64,
+    next_request: AtomicU64,
+}
+
+/// What the driver's thread returns for a question.
+enum Looked {
+    Answers(Index, Vec<Bytes>),
+    /// The question takes long, and there are too many frozen views. Ask again with a permit for a view.
+    Busy,
+    /// The question takes long and should be answered from this view.
+    View {
+        index: Index,
+        reads: Vec<LongQuery>,
+        view: View,
+        permit: OwnedSemaphorePermit,
+    },
+}
+
+impl LocalReplicas {
+    /// `process` must be a random number; it becomes part of each request id.
+    pub(crate) fn new(
+        config: &Config,
+        runner: Arc<Runner<HostMachine>>,
+        registry: Published,
+        process: u64,
+    ) -> Self {
+        Self {
+            runner,
+            clock: Arc::clone(&config.clock),
+            machines: config.machines.clone(),
+            registry,
+            budget: Budget::new(config.sizes.inbox_bytes),
+            views: Arc::new(Semaphore::new(VIEWS_MAX)),
+            process,
+            next_request: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn registry(&self) -> Arc<Registry> {
+        Arc::clone(&self.registry.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) fn leads(&self, shard: ShardId) -> bool {
+        self.runner.leaders().of(shard).is_some_and(|leader| leader.here)
+    }
+
+    /// Returns the id of the replica that leads `shard`, if this host has a replica that knows it.
+    pub(crate) fn elected(&self, shard: ShardId) -> Option<u64> {
+        self.runner.leaders().of(shard).map(|leader| leader.replica).filter(|id| *id > 0)
+    }
+
+    /// Returns the memory for requests that are not answered yet.
+    #[must_use]
+    pub fn budget(&self) -> &Arc<Budget> {
+        &self.budget
+    }
+
+    /// Reserves memory for a request with `bytes` of payload. One that `frees` data may use the reserve. The permit
+    /// belongs to the request and not to its caller: keep it until the answer is there, even if nobody waits any more.
+    ///
+    /// # Errors
+    /// `Overloaded`.
+    pub fn reserve(&self, bytes: usize, frees: bool) -> Result<Arc<Permit>, Error> {
+        let bytes = bytes + REQUEST_OVERHEAD;
+        let permit = if frees { self.budget.take_freeing(bytes) } else { self.budget.take(bytes) };
+        permit.map(Arc::new).ok_or(Error::Overloaded(RETRY_AFTER))
+    }
+
+    /// Sends a write to a replica. It is refused unless the replica leads.
+    pub fn write(&self, shard: ShardId, write: impl Into<HostWrite>) {
+        self.runner.send(Input::Write(shard, write.into()));
+    }
+
+    /// Sends a read to a replica. It runs when a majority has confirmed that the replica leads.
+    pub fn read(&self, shard: ShardId, read: HostRead) {
+        self.runner.send(Input::Read(shard, read));
+    }
+
+    /// Runs `look` on the driver's thread, so it must be quick.
+    ///
+    /// # Errors
+    /// `Stopping`.
+    pub async fn look<T: Send + 'static>(
+        &self,
+        look: impl FnOnce(&mut Driver<HostMachine>) -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let (reply, answer) = oneshot::channel();
+        self.runner.look(move |driver| drop(reply.send(look(driver))));
+        answer.await.map_err(|_| Error::Stopping)
+    }
+
+    /// Returns a new request id.
+    pub fn request_id(&self) -> RequestId {
+        let number = self.next_request.fetch_add(1, Relaxed);
+        RequestId(u128::from(self.process) << 64 | u128::from(number))
+    }
+
+    /// Proposes a command to a shard that this host leads, once. `held` is kept until the answer is there, even if
+    /// nobody waits for it any more.
+    pub(crate) async fn propose(
+        &self,
+        mode: Mode,
+        shard: ShardId,
+        request: Request,
+        held: Option<Arc<Permit>>,
+    ) -> Result<Answer, Error> {
+        self.check(shard, &request.command, mode.batch)?;
+        let (sender, answer) = oneshot::channel();
+        let reply = Box::new(move |answer| {
+            drop(sender.send(answer));
+            drop(held);
+        });
+        let Request { command, grows, id } = request;
+        let proposal = Proposal { command, grows, request: id, mode, reply };
+        self.runner.send(Input::Write(shard, HostWrite::Other(proposal)));
+        // A host that stops drops the reply. The command may have been proposed before.
+        let answer = answer.await.map_err(|_| Error::Unknown)?;
+        answer.map_err(|why| Error::from_unanswered(why, shard))
+    }
+
+    /// Keeps a command that this build does not understand out of the log. One such command refuses its whole batch.
+    fn check(&self, shard: ShardId, command: &Bytes, is_batch: bool) -> Result<(), Error> {
+        let check = match shard {
+            SHARD => Some(RegistryMachine::check as Check),
+            _ => self.registry().shard(shard).and_then(|shard| self.machines.check(shard.kind)),
+        };
+        // A malformed batch in the log would stop every replica too.
+        let check = check.unwrap_or(|_| Ok(()));
+        let checked = match is_batch {
+            true => unpack(command.clone()).ok_or_else(Error::unreadable)?.iter().try_for_each(check),
+            false => check(command),
+        };
+        checked.map_err(|why| {
+            // The leader may run a newer build.
+            match self.leads(shard) {
+                true => Error::BadCall(format!(
+                    "the state machine has refused the command, so nothing was done: {why}"
+                )),
+                false => Error::NotLeader(shard),
+            }
+        })
+    }
+
+    /// Asks several questions about the same state, and returns its index and the answers. The read is linearizable,
+    /// unless `stale` names the entry that the replica must have applied.
+    pub(crate) async fn query(
+        &self,
+        shard: ShardId,
+        questions: Vec<Bytes>,
+        stale: Option<Index>,
+        held: Option<Arc<Permit>>,
+    ) -> Result<(Index, Vec<Bytes>), Error> {
+        let (mut permit, mut is_retry) = (None, false);
+        loop {
+            let (reply, found) = oneshot::channel();
+            let views = Arc::clone(&self.views);
+            let asking = Asking { shard, questions: questions.clone(), permit: permit.take(), views, reply };
+            if let Some(at_least) = stale {
+                self.runner.look(move |driver| {
+                    // The caller is told about a fault. A stale read does not stop the host.
+                    drop(asking.ask(applied(driver, shard, at_least).map(|(_, shown)| shown)));
+                });
+            } else {
+                let refused = move |why| Error::from_refused(why, shard);
+                self.runner
+                    .send(Input::Read(shard, Box::new(move |shown| asking.ask(shown.map_err(refused)))));
+            }
+            let (index, reads, view, held_by_view) = match found.await.unwrap_or(Err(Error::Stopping))? {
+                Looked::Answers(index, answers) => return Ok((index, answers)),
+                Looked::Busy => {
+                    let free = Arc::clone(&self.views).acquire_owned().await;
+                    permit = Some(free.map_err(|_| Error::Stopping)?);
+                    continue;
+                }
+                Looked::View { index, reads, view, permit } => (index, reads, view, (permit, held.clone())),
+            };
+            let answer = tokio::task::spawn_blocking(move || {
+                let answer: Result<_, _> = reads.into_iter().map(|read| read(&MachineRows(&view))).collect();
+                // Even if the caller has stopped waiting, the view counts until it is gone.
+                drop(view);
+                drop(held_by_view);
+                answer
+            });
+            match answer.await.map_err(|_| Error::Stopping)? {
+                // The base was reopened, and the view with it.
+                Err(Fault { kind: Kind::Unavailable, .. }) if !is_retry => is_retry = true,
+                answer => return answer.map(|answers| (index, answers)).map_err(Error::from),
+            }
+        }
+    }
+}
+
+/// Questions on their way to the driver's thread.
+struct Asking {
+    shard: ShardId,
+    questions: Vec<Bytes>,
+    permit: Option<OwnedSemaphorePermit>,
+    views: Arc<Semaphore>,
+    reply: oneshot::Sender<Result<Looked, Error>>,
+}
+
+impl Asking {
+    /// Answers the questions, prepares a view for them, or leaves them for a machine on another thread.
+    fn ask(self, shown: Result<Applied<'_, HostMachine>, Error>) -> Result<(), Fault> {
+        let Self { shard, questions, permit, views, reply } = self;
+        let Ok(Applied { machine: HostMachine::Other(machine), store, now }) = shown else {
+            drop(reply.send(Err(shown.err().unwrap_or(Error::NoSuchShard(shard)))));
+            return Ok(());
+        };
+        if machine.is_inline() {
+            let found =
+                find(machine, store, now, &questions, || permit.or_else(|| views.try_acquire_owned().ok()));
+            let fault = found.as_ref().err().cloned();
+            drop(reply.send(found.map_err(Error::from)));
+            return fault.map_or(Ok(()), Err);
+        }
+        let answer = move |answers| {
+            drop(reply.send(match answers {
+                Ok((index, answers)) => Ok(Looked::Answers(index, answers)),
+                Err(Unasked::Refused(why)) => Err(Error::from_refused(why, shard)),
+                Err(Unasked::Failed(why)) => Err(Error::Machine(shard, why)),
+            }));
+        };
+        machine.ask(store, now, questions, Box::new(answer));
+        Ok(())
+    }
+}
+
+/// Asks a machine on the driver's thread, or prepares a view if any of the questions takes long.
+fn find(
+    machine: &Replicated,
+    store: &mut ShardStore,
+    now: Time,
+    questions: &[Bytes],
+    permit: impl FnOnce() -> Option<OwnedSemaphorePermit>,
+) -> Result<Looked, Fault> {
+    let index = store.meta().applied;
+    if let [question] = questions
+        && let Some(answer) = machine.short_query(store, question)?
+    {
+        return Ok(Looked::Answers(index, vec![answer]));
+    }
+    let query = |question| machine.query(store, now, question);
+    if questions.iter().all(|question| machine.long_query(now, question).is_none()) {
+        return Ok(Looked::Answers(index, questions.iter().map(query).collect::<Result<_, _>>()?));
+    }
+    let Some(permit) = permit() else { return Ok(Looked::Busy) };
+    let read = |question| {
+        machine.long_query(now, question).unwrap_or_else(|| {
+            let answer = query(question);
+            Box::new(|_| answer)
+        })
+    };
+    Ok(Looked::View { index, reads: questions.iter().map(read).collect(), view: store.view()?, permit })
+}

@@ -1,0 +1,106 @@
+//! Frozen views of the replicas on this host, for reads that take long. They are read on another thread, so that nobody
+//! has to wait for them.
+//!
+//! A *stale* read shows what the replica has applied, without asking the leader. Everything that is applied is committed,
+//! so it shows a state that was once true. It works without a majority, even on a host that is cut off.
+//!
+//! # Invariants
+//! - A replica that has no complete data, because it waits for a snapshot or is installing one, refuses stale reads.
+//! # Caveats
+//! - After a restart, a replica continues from its last checkpoint until it learns what is committed. So its index
+//!   can go back.
+
+use std::sync::Arc;
+
+use z4_multiraft::{Applied, Driver, StateMachine as _};
+use z4_store::View;
+use z4_types::{Index, Kind, Millis, ShardId};
+
+use super::LocalReplicas;
+use crate::error::Error;
+use crate::machine::{HostMachine, read, reply};
+
+/// Which state of the shard a read has returned, and how old it is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Freshness {
+    /// The log index of the state. The state includes all entries up to this one, and none after it.
+    pub applied: Index,
+    /// The wall time of the last entry up to that index, or 0 if there is none. If nothing happens in the shard,
+    /// this time is old although the replica is up to date.
+    pub time: Millis,
+    /// The current wall time of this host. It decides which tasks are due.
+    pub now: Millis,
+}
+
+impl LocalReplicas {
+    /// Returns a view of a shard. It has all changes that were confirmed before the call, unless `stale` names the entry
+    /// that the replica must have applied. The caller must limit how many views it holds, and for how long.
+    ///
+    /// # Errors
+    /// `NotLeader`, or for a stale view `NoReplica` and `Behind`. `Overloaded`, `Stopping`, `Storage`.
+    pub async fn view(&self, shard: ShardId, stale: Option<Index>) -> Result<(Freshness, View), Error> {
+        let permit = self.reserve(0, false)?;
+        let take = move |shown: Applied<'_, HostMachine>| {
+            drop(permit);
+            Ok((Freshness::of(&shown), shown.store.view()?))
+        };
+        let Some(at_least) = stale else {
+            let (reply, answer) = reply();
+            self.read(shard, read(shard, reply, |shown| take(shown).map(Ok)));
+            return answer.await.unwrap_or(Err(Error::Stopping));
+        };
+        self.look(move |driver| Ok(take(applied(driver, shard, at_least)?.1)?)).await?
+    }
+
+    /// Takes a [`LocalReplicas::view`], and gives it to `read` on another thread. If the database has dropped the view in
+    /// the meantime, takes a new one, once.
+    ///
+    /// # Errors
+    /// Those of the view, and of `read`.
+    pub async fn read_view<T: Send + 'static>(
+        &self,
+        shard: ShardId,
+        stale: Option<Index>,
+        read: impl Fn(Freshness, &View) -> Result<T, Error> + Send + Sync + 'static,
+    ) -> Result<T, Error> {
+        let permit = self.reserve(0, false)?;
+        let turn = Arc::clone(&self.views).acquire_owned().await.map_err(|_| Error::Stopping)?;
+        // The thread keeps these until the view is gone, even if the caller has stopped waiting.
+        let shared = Arc::new((read, permit, turn));
+        let once = async || {
+            let ((freshness, view), shared) = (self.view(shard, stale).await?, Arc::clone(&shared));
+            let reading = tokio::task::spawn_blocking(move || (shared.0)(freshness, &view));
+            reading.await.unwrap_or(Err(Error::Stopping))
+        };
+        match once().await {
+            Err(Error::Storage(Kind::Unavailable, _)) => once().await,
+            result => result,
+        }
+    }
+}
+
+impl Freshness {
+    fn of(shown: &Applied<'_, HostMachine>) -> Self {
+        Self { applied: shown.store.meta().applied, time: shown.machine.time().wall, now: shown.now.wall }
+    }
+}
+
+/// Returns the state that this host's replica of `shard` has applied, and how fresh it is.
+///
+/// # Errors
+/// `NoReplica`, `ReplicaStopped`, or `Behind` if the replica has not applied `at_least`.
+pub fn applied(
+    driver: &mut Driver<HostMachine>,
+    shard: ShardId,
+    at_least: Index,
+) -> Result<(Freshness, Applied<'_, HostMachine>), Error> {
+    if driver.is_stopped(shard) {
+        return Err(Error::ReplicaStopped(shard));
+    }
+    let shown = driver.applied(shard).ok_or(Error::NoReplica(shard))?;
+    let applied = shown.store.meta().applied;
+    if applied < at_least {
+        return Err(Error::Behind { shard, applied, at_least });
+    }
+    Ok((Freshness::of(&shown), shown))
+}

@@ -1,0 +1,354 @@
+//! Questions that hosts ask each other, besides the messages of their replicas: who are you, join this cluster, please
+//! propose this, what time is it.
+//!
+//! They are protobuf, so a host skips the fields that only a newer version knows. Never use a number again.
+//!
+//! # Not here
+//! - Asking and answering: `cluster/` and `routing/`. Who asks: the handshake of the connection tells.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::{Message, Oneof};
+use z4_registry::Registry;
+use z4_types::{BucketId, Failure, Kind, ShardId, TaskId, reason};
+
+use crate::error::Error;
+
+/// A question from one host to another.
+#[derive(Clone, PartialEq, Oneof)]
+pub(crate) enum Question {
+    /// Asks the other host who it is.
+    #[prost(message, tag = "1")]
+    Greet(()),
+    /// Tells the other host that it is now a member of the cluster with this registry.
+    #[prost(bytes = "bytes", tag = "2")]
+    Adopt(Bytes),
+    /// Asks the other host to make the asking host a member, which is reached at this address.
+    #[prost(string, tag = "3")]
+    Join(String),
+    /// Asks for the time on the other host's wall clock.
+    #[prost(message, tag = "4")]
+    Clock(()),
+    /// Asks how full the other host's disk is.
+    #[prost(message, tag = "5")]
+    Disk(()),
+    /// Asks for the leaders of all shards of which the other host has replicas.
+    #[prost(message, tag = "6")]
+    Leaders(()),
+    /// Asks for the registry that the other host knows. From here on, only members get an answer.
+    #[prost(message, tag = "7")]
+    Registry(()),
+    /// Asks the other host to hand over a shard to this replica, if it leads the shard.
+    #[prost(message, tag = "8")]
+    HandOver(OfShard),
+    /// Asks whether the other host leads this shard.
+    #[prost(uint32, tag = "9")]
+    Leads(u32),
+    #[prost(message, tag = "10")]
+    Machine(MachineCall),
+    #[prost(message, tag = "11")]
+    Service(ServiceCall),
+}
+
+/// A call to a state machine with the trait [`z4_machine::Apply`].
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct MachineCall {
+    #[prost(uint32, tag = "1")]
+    pub(crate) shard: u32,
+    #[prost(oneof = "Wanted", tags = "2, 3, 4")]
+    pub(crate) wanted: Option<Wanted>,
+}
+
+/// What a caller wants from a state machine.
+#[derive(Clone, PartialEq, Oneof)]
+pub(crate) enum Wanted {
+    #[prost(message, tag = "2")]
+    Propose(Propose),
+    #[prost(message, tag = "3")]
+    Query(Query),
+    /// Asks for the events that follow this entry.
+    #[prost(uint64, tag = "4")]
+    Events(u64),
+}
+
+/// Proposes a command, or a packed batch of them. See [`crate::Request`] and [`z4_multiraft::Mode`].
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Propose {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(crate) command: Bytes,
+    #[prost(bool, tag = "2")]
+    pub(crate) grows: bool,
+    #[prost(fixed64, tag = "3")]
+    pub(crate) id_high: u64,
+    #[prost(fixed64, tag = "4")]
+    pub(crate) id_low: u64,
+    #[prost(bool, tag = "5")]
+    pub(crate) batch: bool,
+    #[prost(bool, tag = "6")]
+    pub(crate) at_commit: bool,
+}
+
+/// Asks any number of questions about the same state.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Query {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub(crate) questions: Vec<Bytes>,
+    /// If this is set, any replica that has applied that entry may answer.
+    #[prost(uint64, optional, tag = "2")]
+    pub(crate) stale: Option<u64>,
+}
+
+/// A call to a function that the layer above has offered. See [`crate::Router::offer`].
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ServiceCall {
+    #[prost(string, tag = "1")]
+    pub(crate) name: String,
+    #[prost(uint32, tag = "2")]
+    pub(crate) shard: u32,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub(crate) arguments: Bytes,
+}
+
+/// An answer to another host's [`Question`].
+#[derive(Clone, PartialEq, Oneof)]
+pub(crate) enum PeerAnswer {
+    #[prost(message, tag = "1")]
+    Done(()),
+    #[prost(message, boxed, tag = "2")]
+    Failed(Box<Failed>),
+    /// This host does not lead the shard.
+    #[prost(message, tag = "3")]
+    Elsewhere(Elsewhere),
+    #[prost(message, tag = "4")]
+    Greeting(Greeting),
+    #[prost(bytes = "bytes", tag = "5")]
+    Registry(Bytes),
+    /// The time of the host's wall clock, in milliseconds.
+    #[prost(uint64, tag = "6")]
+    Clock(u64),
+    #[prost(message, tag = "7")]
+    Disk(DiskReport),
+    #[prost(message, tag = "8")]
+    Leaders(Leaders),
+    #[prost(message, tag = "9")]
+    Machine(MachineAnswer),
+    #[prost(bytes = "bytes", tag = "10")]
+    Service(Bytes),
+}
+
+/// The name of the leader's host, and its address for other hosts. Both are empty if no leader is known.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Elsewhere {
+    #[prost(string, tag = "1")]
+    pub(crate) host: String,
+    #[prost(string, tag = "2")]
+    pub(crate) address: String,
+}
+
+/// What a host says about itself.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct Greeting {
+    /// Whether the host belongs to a cluster. The handshake tells which one.
+    #[prost(bool, tag = "1")]
+    pub(crate) member: bool,
+    /// The instance id of the asker according to this host's registry, or 0.
+    #[prost(fixed64, tag = "2")]
+    pub(crate) your_instance: u64,
+    /// Whether the host knows a leader of shard 0.
+    #[prost(bool, tag = "3")]
+    pub(crate) led: bool,
+    /// Whether the host's program can run task shards.
+    #[prost(bool, tag = "4")]
+    pub(crate) runs_tasks: bool,
+}
+
+/// How full a host's disk is, and for how many seconds some of its state machines have hung.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct DiskReport {
+    #[prost(uint32, tag = "1")]
+    pub(crate) fullness: u32,
+    #[prost(uint64, tag = "2")]
+    pub(crate) left_bytes: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub(crate) hanging: Vec<OfShard>,
+}
+
+/// The id of the leading replica of each shard.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Leaders {
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) leaders: Vec<OfShard>,
+}
+
+/// A number that belongs to a shard.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct OfShard {
+    #[prost(uint32, tag = "1")]
+    pub(crate) shard: u32,
+    #[prost(uint64, tag = "2")]
+    pub(crate) number: u64,
+}
+
+/// The answer to a [`MachineCall`].
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct MachineAnswer {
+    /// The entry of the command, the state of the answers, or the entry after which to ask for more events.
+    #[prost(uint64, tag = "1")]
+    pub(crate) index: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) term: u64,
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub(crate) answers: Vec<Bytes>,
+    #[prost(message, repeated, tag = "4")]
+    pub(crate) entries: Vec<EntryEvents>,
+}
+
+/// The events of one entry. If there are none, those up to this entry are no longer kept.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct EntryEvents {
+    #[prost(uint64, tag = "1")]
+    pub(crate) index: u64,
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub(crate) events: Vec<Bytes>,
+}
+
+/// An error of another host: the fields of a [`Failure`], and what this host needs to act on it.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Failed {
+    /// The position in [`KINDS`].
+    #[prost(uint32, tag = "1")]
+    kind: u32,
+    #[prost(string, tag = "2")]
+    reason: String,
+    #[prost(string, tag = "3")]
+    message: String,
+    #[prost(uint64, optional, tag = "4")]
+    retry_after_ms: Option<u64>,
+    #[prost(string, optional, tag = "5")]
+    field: Option<String>,
+    #[prost(string, optional, tag = "6")]
+    task: Option<String>,
+    /// The refusal of the registry, as JSON.
+    #[prost(string, optional, tag = "7")]
+    refusal: Option<String>,
+    #[prost(uint32, optional, tag = "8")]
+    moved_bucket: Option<u32>,
+}
+
+/// All kinds of errors. Add new ones at the end.
+const KINDS: [Kind; 12] = [
+    Kind::Internal,
+    Kind::Invalid,
+    Kind::Unsupported,
+    Kind::NotFound,
+    Kind::AlreadyExists,
+    Kind::Conflict,
+    Kind::Unavailable,
+    Kind::Overloaded,
+    Kind::OutcomeUnknown,
+    Kind::Corrupt,
+    Kind::Unauthenticated,
+    Kind::Denied,
+];
+
+#[derive(Message)]
+struct Asked {
+    #[prost(oneof = "Question", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    question: Option<Question>,
+}
+
+#[derive(Message)]
+struct Said {
+    #[prost(oneof = "PeerAnswer", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    answer: Option<PeerAnswer>,
+}
+
+impl Question {
+    pub(crate) fn into_bytes(self) -> Bytes {
+        Asked { question: Some(self) }.encode_to_vec().into()
+    }
+
+    /// Reads a question. Fails if this version does not know it.
+    pub(crate) fn read(bytes: Bytes) -> Result<Self, Error> {
+        Asked::decode(bytes).ok().and_then(|asked| asked.question).ok_or_else(Error::unreadable)
+    }
+}
+
+impl PeerAnswer {
+    pub(crate) fn into_bytes(self) -> Bytes {
+        Said { answer: Some(self) }.encode_to_vec().into()
+    }
+
+    /// Reads an answer. If the other host has failed, returns its error.
+    pub(crate) fn read(bytes: Bytes) -> Result<Self, Error> {
+        match Said::decode(bytes).ok().and_then(|said| said.answer) {
+            Some(Self::Failed(failed)) => Err(failed.into_error()),
+            answer => answer.ok_or_else(Error::unreadable),
+        }
+    }
+
+    /// Returns the answer that tells another host about an error.
+    pub(crate) fn failed(error: Error) -> Self {
+        let (refusal, moved_bucket) = match &error {
+            Error::Registry(refusal) => (serde_json::to_string(refusal).ok(), None),
+            Error::BucketMoved(bucket) => (None, Some(bucket.number().into())),
+            _ => (None, None),
+        };
+        let Failure { kind, reason, message, retry_after, field, task, .. } = error.into();
+        Self::Failed(Box::new(Failed {
+            kind: KINDS.iter().position(|each| *each == kind).unwrap_or(0) as u32,
+            reason: reason.into_owned(),
+            message,
+            retry_after_ms: retry_after.map(|wait| wait.as_millis() as u64),
+            field,
+            task: task.map(|id| id.to_string()),
+            refusal,
+            moved_bucket,
+        }))
+    }
+}
+
+impl Failed {
+    fn into_error(self) -> Error {
+        if let Some(refusal) = self.refusal.and_then(|json| serde_json::from_str(&json).ok()) {
+            return Error::Registry(refusal);
+        }
+        if let Some(bucket) = self.moved_bucket.and_then(|number| BucketId::new(number.try_into().ok()?)) {
+            return Error::BucketMoved(bucket);
+        }
+        let kind = KINDS.get(self.kind as usize).copied().unwrap_or(Kind::Internal);
+        match (kind, &*self.reason) {
+            (_, reason::OUTCOME_UNKNOWN) => Error::Unknown,
+            (_, reason::DISK_FULL) => Error::DiskFull,
+            (_, reason::PEER_FAILED) => Error::Peer(kind, self.message),
+            (Kind::AlreadyExists, reason::INTERNAL) => Error::AnswerNotKept,
+            _ => Error::from(Failure {
+                retry_after: self.retry_after_ms.map(Duration::from_millis),
+                field: self.field,
+                task: self.task.and_then(|id| id.parse::<TaskId>().ok()).map(Box::new),
+                ..Failure::new(kind, self.reason, self.message)
+            }),
+        }
+    }
+}
+
+impl From<(ShardId, u64)> for OfShard {
+    fn from((shard, number): (ShardId, u64)) -> Self {
+        Self { shard: shard.0, number }
+    }
+}
+
+impl From<OfShard> for (ShardId, u64) {
+    fn from(OfShard { shard, number }: OfShard) -> Self {
+        (ShardId(shard), number)
+    }
+}
+
+/// Reads a registry that another host has sent, and checks it.
+pub(crate) fn read_registry(bytes: &[u8]) -> Result<Registry, Error> {
+    Registry::decode(bytes).ok().filter(|registry| registry.check().is_ok()).ok_or_else(Error::unreadable)
+}
+
+#[cfg(test)]
+mod tests;

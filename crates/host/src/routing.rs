@@ -1,0 +1,383 @@
+//! Takes a call to a replica that can answer it, on whichever host that is. Every call of every door goes this way.
+//!
+//! Writes and linearizable reads need the leader. A host with a replica knows it from Raft, and the others ask. Stale reads
+//! and watchers can use any replica, so they take the nearest healthy one (`routes.rs`).
+//!
+//! If an attempt fails, `retries.rs` says whether to make another one. When no host is left to try, there is a pause and
+//! another round. That is how a caller waits for an election, for a new shard, or for a bucket that moves.
+//!
+//! # Invariants
+//! - A call is passed on only once. The other host answers it or refuses it, so it cannot go in circles.
+//! - A call for the leader goes only to a host that somebody has named as the leader. Trying the others would find it too,
+//!   but each silent one would leave the outcome unknown.
+//!
+//! Sources: ADR-0030.
+
+mod machines;
+mod peers;
+mod retries;
+mod routes;
+mod waiting;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout_at};
+use z4_registry::{Host, Liveness, Registry, Replica, Role};
+use z4_transport::Transport;
+use z4_types::{BucketId, Failure, HostId, Kind, ShardId, reason};
+
+use crate::error::Error;
+use crate::failures::{ELECTION_WAIT, not_leader};
+use crate::local::LocalReplicas;
+pub use machines::Answered;
+use peers::Offered;
+pub use retries::{Repeat, Retries};
+use routes::Routes;
+pub use waiting::{Pauses, Waiting, WaitingRoom};
+
+/// How long a replica has for a stale read while there are others to ask.
+const STALE_ANSWER: Duration = Duration::from_secs(2);
+
+/// For how long a host with a replica only waits for Raft to name the leader. After that it asks the other hosts too,
+/// because its own replica may be cut off or stopped.
+const TRUST_OWN_REPLICA: Duration = Duration::from_secs(2);
+
+/// How often a call that waits for the leader's answer checks whether another one was elected.
+const LEADER_CHECK: Duration = Duration::from_millis(100);
+
+/// What a call is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Destination {
+    /// This shard.
+    Shard(ShardId),
+    /// Whichever shard holds this bucket. If the bucket moves, the call follows it (ADR-0022).
+    Bucket(BucketId),
+}
+
+/// Where a call has to go, and for how long it is tried.
+#[derive(Debug, Clone, Copy)]
+pub struct Way<'a> {
+    /// What the call is about.
+    pub to: Destination,
+    /// What happens if the call is made twice.
+    pub repeat: Repeat,
+    /// When the call has to be answered.
+    pub deadline: Instant,
+    /// Where the call waits, if it is a client's.
+    pub room: Option<&'a WaitingRoom>,
+    who: Who,
+}
+
+/// Which replicas can answer a call. The duration is how long a replica may wait on purpose before it answers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Who {
+    Leader,
+    AnyReplica(Duration),
+    AnyVoter(Duration),
+}
+
+/// Where one attempt is made.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Attempt {
+    /// The shard that the destination stands for now.
+    pub shard: ShardId,
+    /// The host to ask, or None for this one.
+    pub host: Option<HostId>,
+}
+
+/// Takes calls to replicas. See the documentation of the module.
+pub struct Router {
+    /// The replicas on this host.
+    pub local: LocalReplicas,
+    own: HostId,
+    /// The connections to other hosts. None if the host has no port for them, or was stopped.
+    transport: RwLock<Option<Arc<Transport>>>,
+    routes: Mutex<Routes>,
+    /// The leaders of shards that have no replica here, as replica ids. Other hosts have reported them.
+    pub(crate) reported_leaders: RwLock<BTreeMap<ShardId, u64>>,
+    /// The functions that other hosts can call, by name.
+    offered: RwLock<BTreeMap<&'static str, Offered>>,
+    pub(crate) stopping: AtomicBool,
+    /// Whether another host has said that this one was removed. A Raft group does not tell a member that.
+    pub(crate) removed: AtomicBool,
+}
+
+impl From<ShardId> for Destination {
+    fn from(shard: ShardId) -> Self {
+        Self::Shard(shard)
+    }
+}
+
+impl From<BucketId> for Destination {
+    fn from(bucket: BucketId) -> Self {
+        Self::Bucket(bucket)
+    }
+}
+
+impl Destination {
+    /// Returns the shard to ask now.
+    ///
+    /// # Errors
+    /// `NotJoined`, `NoTaskShards`, or `NoSuchShard` if the shard was deleted.
+    pub fn shard(self, registry: &Registry) -> Result<ShardId, Error> {
+        match self {
+            _ if !registry.is_known() => Err(Error::NotJoined),
+            Self::Shard(shard) if registry.is_deleted(shard) => Err(Error::NoSuchShard(shard)),
+            Self::Shard(shard) => Ok(shard),
+            Self::Bucket(bucket) => registry.buckets.holder(bucket).ok_or(Error::NoTaskShards),
+        }
+    }
+}
+
+impl Way<'_> {
+    /// Returns the way to the leader, for a call that is tried for ten seconds.
+    pub fn new(to: impl Into<Destination>, repeat: Repeat) -> Self {
+        Self::until(to, repeat, Instant::now() + retries::DOUBT_MAX)
+    }
+
+    /// Returns the way to the leader, for a call with this deadline.
+    pub fn until(to: impl Into<Destination>, repeat: Repeat, deadline: Instant) -> Self {
+        Self { to: to.into(), repeat, deadline, room: None, who: Who::Leader }
+    }
+
+    /// Lets any replica answer. That works without a leader.
+    #[must_use]
+    pub fn stale(self) -> Self {
+        Self { who: Who::AnyReplica(Duration::ZERO), ..self }
+    }
+}
+
+impl Router {
+    pub(crate) fn new(local: LocalReplicas, own: HostId, transport: Option<Transport>) -> Self {
+        Self {
+            local,
+            own,
+            transport: RwLock::new(transport.map(Arc::new)),
+            routes: Mutex::default(),
+            reported_leaders: RwLock::default(),
+            offered: RwLock::default(),
+            stopping: AtomicBool::new(false),
+            removed: AtomicBool::new(false),
+        }
+    }
+
+    /// Makes attempts until one is answered. `attempt` works on [`Router::local`], or calls [`Router::call`]. Returns the
+    /// answer, and where it was given. Dropping the future does not undo what was proposed.
+    ///
+    /// # Errors
+    /// That of the last attempt, or `NotLeader` if there was nobody to ask. If the kind is `Unavailable` or `Overloaded`,
+    /// nothing was done.
+    pub async fn route<T, Tried: Future<Output = Result<T, Error>>>(
+        self: &Arc<Self>,
+        way: Way<'_>,
+        mut attempt: impl FnMut(Attempt) -> Tried,
+    ) -> Result<(T, Attempt), Error> {
+        let (mut retries, mut pauses, began) = (Retries::new(way.repeat), Pauses::default(), Instant::now());
+        // The hosts that have failed in this round, and the last error.
+        let (mut tried, mut last) = (Vec::new(), None);
+        let error = loop {
+            let (shard, next) = match self.next_attempt(way, &tried) {
+                Ok(next) => next,
+                Err(error) => break error,
+            };
+            if let Some((at, until)) = next {
+                let attempted = timeout_at(until, self.unless_replaced(way, &at, attempt(at.clone()))).await;
+                let error = match attempted {
+                    Ok(Ok(answer)) => return Ok((answer, at)),
+                    Ok(Err(error)) => error,
+                    // The earlier failure says more than that the time is over.
+                    Err(_) if way.repeat == Repeat::Reads => last.take().unwrap_or(Error::Expired),
+                    Err(_) => at.host.clone().map_or(Error::Unknown, Error::Unanswered),
+                };
+                let is_busy = way.who != Who::Leader && error.kind() == Kind::Overloaded;
+                let has_left = matches!((way.to, &error), (Destination::Shard(_), Error::BucketMoved(_)));
+                if !(retries.failed(&error, began.elapsed()) || is_busy) || has_left {
+                    break error;
+                }
+                tried.push(self.note_failure(way, at, &error));
+                last = Some(error);
+                if Instant::now() < way.deadline {
+                    continue;
+                }
+            }
+            tried.clear();
+            match self.end_round(way, shard, &mut pauses).await {
+                Ok(true) => {}
+                Ok(false) => break self.unanswered(way, shard, last),
+                Err(error) => break error,
+            }
+        };
+        Err(retries.give_up(error))
+    }
+
+    /// Returns the shard of a call. Also returns where to try next and until when, unless the round is over.
+    fn next_attempt(
+        &self,
+        way: Way<'_>,
+        tried: &[HostId],
+    ) -> Result<(ShardId, Option<(Attempt, Instant)>), Error> {
+        self.refuse_if_idle()?;
+        let registry = self.local.registry();
+        let shard = way.to.shard(&registry)?;
+        let is_new = |host: &&HostId| !tried.contains(host);
+        let at =
+            |host: &HostId| Attempt { shard, host: Some(host).filter(|host| **host != self.own).cloned() };
+        let wait = match way.who {
+            Who::AnyReplica(wait) | Who::AnyVoter(wait) => wait,
+            Who::Leader if tried.is_empty() && self.local.leads(shard) => {
+                return Ok((shard, Some((at(&self.own), way.deadline))));
+            }
+            Who::Leader => {
+                let (elected, reported, routes) =
+                    (self.local.elected(shard), self.reported_leader(shard), self.routes());
+                let host = |replica| Some(&registry.host_of_replica(shard, replica)?.id);
+                let named = [elected.and_then(host), routes.leader(shard), reported.and_then(host)];
+                return Ok((
+                    shard,
+                    named.into_iter().flatten().find(is_new).map(|host| (at(host), way.deadline)),
+                ));
+            }
+        };
+        let all = registry.replicas_of(shard).iter();
+        let fit = all.filter(|replica| {
+            is_new(&&replica.host) && (way.who == Who::AnyReplica(wait) || !is_learner(replica))
+        });
+        // A host that has lost its power must not use up the time of the next ones. The last one gets all that is left,
+        // because a question can be slow on every replica.
+        let until = match fit.clone().count() as u32 {
+            0 | 1 => way.deadline,
+            hosts => {
+                let now = Instant::now();
+                way.deadline.min(now + wait + STALE_ANSWER.min(way.deadline.duration_since(now) / hosts))
+            }
+        };
+        let fit = fit.map(|replica| (&replica.host, is_healthy(&registry, replica)));
+        let nearest = self.routes().nearest(&self.own, shard, fit, self.local.clock.monotonic_ns());
+        Ok((shard, nearest.map(|host| (at(host), until))))
+    }
+
+    /// Waits for an attempt. If the call can be repeated, gives up when another host has taken over: one that has lost its
+    /// power does not close its connections, and the election is over before they time out.
+    async fn unless_replaced<T>(
+        &self,
+        way: Way<'_>,
+        at: &Attempt,
+        attempt: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let asked = at.host.as_ref().filter(|_| way.who == Who::Leader && way.repeat != Repeat::Unsafe);
+        // `select!` may yield before it polls anything. Calls to this host rely on their first poll for their order.
+        let Some(asked) = asked else { return attempt.await };
+        let replaced = async {
+            let replica = self.local.registry().replica_on(at.shard, asked).map(|replica| replica.id);
+            let expected = [None, self.local.elected(at.shard), replica];
+            while expected.contains(&self.local.elected(at.shard)) {
+                sleep(LEADER_CHECK).await;
+            }
+            // A host that has just handed over still answers earlier calls.
+            sleep(LEADER_CHECK).await;
+            Error::Unanswered(asked.clone())
+        };
+        let mut attempt = std::pin::pin!(attempt);
+        tokio::select! {
+            biased;
+            answer = &mut attempt => answer,
+            error = replaced => Err(error),
+        }
+    }
+
+    /// Remembers that a host has failed, for later calls. Returns its name.
+    fn note_failure(&self, way: Way<'_>, at: Attempt, error: &Error) -> HostId {
+        let host = at.host.unwrap_or_else(|| self.own.clone());
+        match way.who {
+            Who::Leader if matches!(error, Error::BucketMoved(_)) => {}
+            Who::Leader => self.routes().doubt_leader(at.shard, &host),
+            // Asking again costs nothing if the answer comes at once.
+            _ if host == self.own && matches!(error, Error::NoReplica(_)) => {}
+            _ => self.routes().avoid(at.shard, &host, self.local.clock.monotonic_ns()),
+        }
+        host
+    }
+
+    /// Pauses after a round, and lets the other hosts tell who leads. Returns false if the call should give up.
+    async fn end_round(
+        self: &Arc<Self>,
+        way: Way<'_>,
+        shard: ShardId,
+        pauses: &mut Pauses,
+    ) -> Result<bool, Error> {
+        let registry = self.local.registry();
+        if registry.shard(shard).is_some_and(|shard| shard.failed_at().is_some()) {
+            return Ok(false);
+        }
+        let has_replica = registry.replica_on(shard, &self.own).is_some_and(|own| is_healthy(&registry, own));
+        if way.who == Who::Leader && (!has_replica || pauses.total >= TRUST_OWN_REPLICA) {
+            self.search_leader(&registry, shard);
+        }
+        Ok(pauses.wait(way.deadline, way.room).await?)
+    }
+
+    /// Returns the error of a call that has found nobody to answer it. `last` is that of its last attempt.
+    fn unanswered(&self, way: Way<'_>, shard: ShardId, last: Option<Error>) -> Error {
+        let exists = self.local.registry().shard(shard).is_some();
+        match (last, way.who) {
+            _ if !exists => Error::NoSuchShard(shard),
+            (
+                Some(Error::Unreachable(host, _) | Error::Unanswered(host)),
+                Who::AnyReplica(_) | Who::AnyVoter(_),
+            ) => {
+                let what = format!(
+                    "no host with a replica of shard {shard} has answered; the last one asked was {host}"
+                );
+                Failure::new(Kind::Unavailable, reason::NO_REPLICA, what)
+                    .with_retry_after(ELECTION_WAIT)
+                    .into()
+            }
+            (Some(error), _) if error.kind() == Kind::NotFound => Error::NotLeader(shard),
+            // Whoever was named as the leader is gone, so do not name it to the caller.
+            (Some(Error::Unreachable(..) | Error::Unanswered(_)), _) => not_leader(shard, None).into(),
+            (last, _) => last.unwrap_or(Error::NotLeader(shard)),
+        }
+    }
+
+    /// Returns an error if the host is stopping or does not belong to a cluster.
+    ///
+    /// # Errors
+    /// `Stopping`, `Removed`, `NotJoined`.
+    pub fn refuse_if_idle(&self) -> Result<(), Error> {
+        match () {
+            () if self.stopping.load(Relaxed) => Err(Error::Stopping),
+            () if self.removed.load(Relaxed) => Err(Error::Removed),
+            () if !self.local.registry().is_known() => Err(Error::NotJoined),
+            () => Ok(()),
+        }
+    }
+
+    /// Returns the leader of a shard that has no replica on this host, as another host has reported it. It is given as a
+    /// replica id.
+    pub(crate) fn reported_leader(&self, shard: ShardId) -> Option<u64> {
+        self.reported_leaders.read().unwrap_or_else(PoisonError::into_inner).get(&shard).copied()
+    }
+
+    /// Returns the host that leads a shard. None if the leader is this host or is not known.
+    pub(crate) fn other_leader<'r>(&self, registry: &'r Registry, shard: ShardId) -> Option<&'r Host> {
+        let replica = self.local.elected(shard).or_else(|| self.reported_leader(shard))?;
+        registry.host_of_replica(shard, replica).filter(|host| host.id != self.own)
+    }
+
+    /// Returns what this host knows about the way to replicas.
+    pub(crate) fn routes(&self) -> MutexGuard<'_, Routes> {
+        self.routes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn is_learner(replica: &Replica) -> bool {
+    replica.role != Role::Voter && replica.observed != Some(Role::Voter)
+}
+
+fn is_healthy(registry: &Registry, replica: &Replica) -> bool {
+    let is_up = registry.host(&replica.host).is_some_and(|host| host.liveness == Liveness::Up);
+    is_up && replica.is_wanted() && replica.stopped.is_none()
+}

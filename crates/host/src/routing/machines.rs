@@ -1,0 +1,162 @@
+//! Calls to shards that run a state machine of the trait [`z4_machine::Apply`], from any host.
+//!
+//! Each proposal has a request id. The shard recognizes it and does not run the command twice, so every proposal is safe
+//! to repeat at the next leader.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use z4_multiraft::{Answer, Mode, News};
+use z4_registry::Command;
+use z4_types::{HostId, Index, Kind, ShardId, Term};
+
+use super::{Attempt, Repeat, Router, Way, Who, is_learner};
+use crate::error::Error;
+use crate::local::EVENTS_WAIT;
+use crate::questions::{MachineAnswer, MachineCall, PeerAnswer, Propose, Query, Question, Wanted};
+use crate::registry_shard::{self, SHARD};
+use crate::request::Request;
+
+/// What a state machine has answered.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Answered {
+    /// The entry that contained the command, or the last entry that was applied when the questions were answered.
+    pub index: Index,
+    /// The term of the replica that has answered.
+    pub term: Term,
+    /// The answer to the command, or one for each question.
+    pub answers: Vec<Bytes>,
+    /// The host that has answered, or None for this one.
+    pub host: Option<HostId>,
+}
+
+impl Answered {
+    /// Returns the answer to a command, or to a single question.
+    ///
+    /// # Errors
+    /// If another host has sent none.
+    pub fn into_only(mut self) -> Result<Answer, Error> {
+        Ok(Answer { index: self.index, bytes: self.answers.pop().ok_or_else(Error::unreadable)? })
+    }
+
+    fn new((answer, at): (MachineAnswer, Attempt)) -> Self {
+        Self { index: Index(answer.index), term: Term(answer.term), answers: answer.answers, host: at.host }
+    }
+}
+
+impl Router {
+    /// Runs a command. It takes effect once, even if the leader is lost.
+    ///
+    /// # Errors
+    /// As [`Router::route`]. `AnswerNotKept` if the request id was used before, and the answer was too long to be kept.
+    pub async fn propose(
+        self: &Arc<Self>,
+        way: Way<'_>,
+        request: Request,
+        mode: Mode,
+    ) -> Result<Answered, Error> {
+        let (Request { command, grows, id }, Mode { batch, at_commit }) = (request, mode);
+        let id = id.unwrap_or_else(|| self.local.request_id()).0;
+        let propose =
+            Propose { command, grows, id_high: (id >> 64) as u64, id_low: id as u64, batch, at_commit };
+        self.call_machine(way, Wanted::Propose(propose)).await.map(Answered::new)
+    }
+
+    /// Asks questions about one state. The read is linearizable, unless `stale` names an entry: then any replica that has
+    /// applied it may answer.
+    ///
+    /// # Errors
+    /// As [`Router::route`].
+    pub async fn query(
+        self: &Arc<Self>,
+        way: Way<'_>,
+        questions: Vec<Bytes>,
+        stale: Option<Index>,
+    ) -> Result<Answered, Error> {
+        let way = if stale.is_some() { way.stale() } else { way };
+        let query = Query { questions, stale: stale.map(|index| index.0) };
+        self.call_machine(way, Wanted::Query(query)).await.map(Answered::new)
+    }
+
+    /// Returns some events that follow the entry `after`, and the entry to ask with next. If nothing happens for some
+    /// seconds, there are none. All replicas have the same events, so it does not matter which one answers next time.
+    ///
+    /// # Errors
+    /// As [`Router::route`].
+    pub async fn events(self: &Arc<Self>, shard: ShardId, after: Index) -> Result<(Index, Vec<News>), Error> {
+        let ask =
+            |who| self.call_machine(Way { who, ..Way::new(shard, Repeat::Reads) }, Wanted::Events(after.0));
+        let (mut answer, at) = ask(Who::AnyReplica(EVENTS_WAIT)).await?;
+        // A quiet learner proves nothing. It has no election timeout, so it does not notice when it is cut off.
+        let host = at.host.as_ref().unwrap_or(&self.own);
+        if answer.index == after.0
+            && answer.entries.is_empty()
+            && self.local.registry().replica_on(shard, host).is_some_and(is_learner)
+        {
+            answer = ask(Who::AnyVoter(EVENTS_WAIT)).await?.0;
+        }
+        let news = answer.entries.into_iter().map(|entry| match entry.events.is_empty() {
+            true => News::Missed(Index(entry.index)),
+            false => News::Events { index: Index(entry.index), events: entry.events.into() },
+        });
+        Ok((Index(answer.index), news.collect()))
+    }
+
+    /// Changes the registry.
+    ///
+    /// # Errors
+    /// `Registry` if the change was refused. `Unknown` if it may have been made. Otherwise nothing was changed.
+    pub(crate) async fn change(self: &Arc<Self>, command: &Command) -> Result<(), Error> {
+        let answer = self.propose_patiently(SHARD, registry_shard::request(command)).await?;
+        registry_shard::read_answer(&answer.bytes)
+    }
+
+    /// Does the work of [`crate::Handle::propose`].
+    pub(crate) async fn propose_patiently(
+        self: &Arc<Self>,
+        shard: ShardId,
+        request: Request,
+    ) -> Result<Answer, Error> {
+        let answered = self.propose(Way::new(shard, Repeat::Safe), request, Mode::default()).await;
+        answered.map_err(|error| without_hosts(error, shard))?.into_only()
+    }
+
+    /// Does the work of [`crate::Handle::query`].
+    pub(crate) async fn query_patiently(
+        self: &Arc<Self>,
+        shard: ShardId,
+        question: Bytes,
+    ) -> Result<Answer, Error> {
+        let answered = self.query(Way::new(shard, Repeat::Reads), vec![question], None).await;
+        answered.map_err(|error| without_hosts(error, shard))?.into_only()
+    }
+
+    async fn call_machine(
+        self: &Arc<Self>,
+        way: Way<'_>,
+        wanted: Wanted,
+    ) -> Result<(MachineAnswer, Attempt), Error> {
+        self.refuse_if_idle()?;
+        let (wanted, held) =
+            (&wanted, &self.local.reserve_for(way.to.shard(&self.local.registry())?, &wanted)?);
+        let attempt = |Attempt { shard, host }| async move {
+            let Some(host) = host else { return self.local.serve(shard, wanted.clone(), held.clone()).await };
+            let question = Question::Machine(MachineCall { shard: shard.0, wanted: Some(wanted.clone()) });
+            let PeerAnswer::Machine(answer) = self.ask(&host, shard, question).await? else {
+                return Err(Error::unreadable());
+            };
+            Ok(answer)
+        };
+        self.route(way, attempt).await
+    }
+}
+
+/// Simplifies an error for callers that do not care which host has failed.
+fn without_hosts(error: Error, shard: ShardId) -> Error {
+    match error {
+        Error::Unanswered(_) => Error::Unknown,
+        Error::Unreachable(..) | Error::Expired => Error::NotLeader(shard),
+        Error::Failed(failure) if failure.kind == Kind::Unavailable => Error::NotLeader(shard),
+        error => error,
+    }
+}

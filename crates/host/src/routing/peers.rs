@@ -1,0 +1,126 @@
+//! Calls between members, over the connection that all calls to a host share.
+
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use z4_registry::Registry;
+use z4_transport::{Boxed, Transport};
+use z4_types::{HostId, Kind, ShardId};
+
+use super::Router;
+use crate::error::Error;
+use crate::questions::{PeerAnswer, Question, ServiceCall};
+
+/// How long a replica has to say whether it leads.
+const SEARCH_MAX: Duration = Duration::from_secs(1);
+
+/// A function that other hosts can call.
+pub(super) type Offered = Arc<dyn Fn(ShardId, Bytes) -> Boxed<'static, Result<Bytes, Error>> + Send + Sync>;
+
+impl Router {
+    /// Lets other members call `function` under `name`, until the host stops. Calls from one host begin in their order, and
+    /// a call's future is dropped if nobody waits for it any more.
+    pub fn offer<Called: Future<Output = Result<Bytes, Error>> + Send + 'static>(
+        &self,
+        name: &'static str,
+        function: impl Fn(ShardId, Bytes) -> Called + Send + Sync + 'static,
+    ) {
+        let function: Offered = Arc::new(move |shard, arguments| Box::pin(function(shard, arguments)));
+        self.offered.write().unwrap_or_else(PoisonError::into_inner).insert(name, function);
+    }
+
+    /// Calls a function that another member has offered, once. The call is queued before this returns, and has no time limit.
+    ///
+    /// # Errors
+    /// That of the function. `Unreachable` if the host has not received the call, and `Unanswered` if it may have.
+    pub fn call(
+        self: &Arc<Self>,
+        host: &HostId,
+        name: &str,
+        shard: ShardId,
+        arguments: Bytes,
+    ) -> impl Future<Output = Result<Bytes, Error>> + Send + use<> {
+        let question = Question::Service(ServiceCall { name: name.to_owned(), shard: shard.0, arguments });
+        let answer = self.ask(host, shard, question);
+        async {
+            let PeerAnswer::Service(answer) = answer.await? else { return Err(Error::unreadable()) };
+            Ok(answer)
+        }
+    }
+
+    /// Answers another member's call to a function.
+    pub(crate) async fn answer(&self, call: ServiceCall) -> Result<Bytes, Error> {
+        self.refuse_if_idle()?;
+        let function = self.offered.read().unwrap_or_else(PoisonError::into_inner).get(&*call.name).cloned();
+        let function = function.ok_or_else(|| {
+            let what = format!(
+                "host {} cannot answer {} yet: it is starting, or runs another program",
+                self.own, call.name
+            );
+            Error::Peer(Kind::Unavailable, what)
+        })?;
+        function(ShardId(call.shard), call.arguments).await
+    }
+
+    /// Asks another member about `shard`. If it names another leader, that one is tried next.
+    pub(super) fn ask(
+        self: &Arc<Self>,
+        host: &HostId,
+        shard: ShardId,
+        question: Question,
+    ) -> impl Future<Output = Result<PeerAnswer, Error>> + Send + use<> {
+        let (this, host, registry) = (Arc::clone(self), host.clone(), self.local.registry());
+        let called = self.transport().and_then(|transport| {
+            let address = &registry.host(&host).ok_or(Error::NotLeader(shard))?.address;
+            Ok(transport.call(&host, address, &question.into_bytes()))
+        });
+        async move {
+            let answer = called?.await.map_err(|error| match error.kind() {
+                Kind::OutcomeUnknown => Error::Unanswered(host),
+                Kind::Unavailable => Error::Unreachable(host, error.to_string()),
+                Kind::Overloaded => Error::Overloaded(crate::error::RETRY_AFTER),
+                kind => Error::Peer(kind, error.to_string()),
+            })?;
+            match PeerAnswer::read(answer)? {
+                PeerAnswer::Elsewhere(leader) => {
+                    if !leader.host.is_empty() {
+                        this.routes().set_leader(shard, HostId(leader.host));
+                    }
+                    Err(Error::NotLeader(shard))
+                }
+                answer => Ok(answer),
+            }
+        }
+    }
+
+    /// Asks the other replicas of a shard in the background whether they lead it, unless that was done a moment ago.
+    pub(super) fn search_leader(self: &Arc<Self>, registry: &Registry, shard: ShardId) {
+        if !self.routes().may_search(shard, self.local.clock.monotonic_ns()) {
+            return;
+        }
+        for host in registry
+            .replicas_of(shard)
+            .iter()
+            .map(|replica| replica.host.clone())
+            .filter(|host| *host != self.own)
+        {
+            let (this, asked) = (Arc::clone(self), self.ask(&host, shard, Question::Leads(shard.0)));
+            tokio::spawn(async move {
+                if let Ok(Ok(PeerAnswer::Done(()))) = tokio::time::timeout(SEARCH_MAX, asked).await {
+                    this.routes().set_leader(shard, host);
+                }
+            });
+        }
+    }
+
+    pub(crate) fn transport(&self) -> Result<Arc<Transport>, Error> {
+        self.transport.read().unwrap_or_else(PoisonError::into_inner).clone().ok_or(Error::Stopping)
+    }
+
+    /// Closes all connections, and drops the offered functions, which may hold the host alive.
+    pub(crate) fn close(&self) {
+        drop(self.transport.write().unwrap_or_else(PoisonError::into_inner).take());
+        drop(std::mem::take(&mut *self.offered.write().unwrap_or_else(PoisonError::into_inner)));
+    }
+}

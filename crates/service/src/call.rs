@@ -1,0 +1,130 @@
+//! One call of a client: who makes it, and by when it must be answered.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::time::timeout_at;
+use z4_host::{Destination, Error, Handle, Pauses, Repeat, Waiting, Way};
+use z4_types::{Failure, HostId};
+
+use crate::access::{Resource, Verb};
+use crate::deadline::Deadline;
+use crate::service::{Service, Session};
+
+/// One call of a client. See the documentation of the crate.
+#[derive(Clone, Copy)]
+pub struct Call<'a> {
+    /// Who makes the call.
+    pub session: &'a Session,
+    /// When the call has to be answered.
+    pub deadline: Deadline,
+    answerer: Option<&'a Answerer>,
+}
+
+/// Learns which other host has answered a call, so that the client can go there next time. See [`Call::noting`].
+#[derive(Debug, Default)]
+pub struct Answerer(Mutex<Option<HostId>>);
+
+impl Session {
+    /// Begins a call with the default deadline.
+    #[must_use]
+    pub fn call(&self) -> Call<'_> {
+        self.call_until(Deadline::of(None, Duration::ZERO))
+    }
+
+    /// Begins a call with this deadline.
+    #[must_use]
+    pub fn call_until(&self, deadline: Deadline) -> Call<'_> {
+        Call { session: self, deadline, answerer: None }
+    }
+}
+
+impl Answerer {
+    /// Returns the address for clients of the other host. Empty if this host has answered, or if several have.
+    #[must_use]
+    pub fn address(&self, service: &Service) -> String {
+        let host = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        host.map(|host| service.address_of(&host)).unwrap_or_default()
+    }
+}
+
+impl<'a> Call<'a> {
+    /// Returns this call with another deadline.
+    #[must_use]
+    pub fn until(self, deadline: Deadline) -> Self {
+        Self { deadline, ..self }
+    }
+
+    /// Lets `answerer` learn where this call is answered.
+    #[must_use]
+    pub fn noting(self, answerer: &'a Answerer) -> Self {
+        Self { answerer: Some(answerer), ..self }
+    }
+
+    /// Returns the service.
+    #[must_use]
+    pub fn service(self) -> &'a Service {
+        self.session.service()
+    }
+
+    /// Marks this call as one that waits for something to happen, as long as the returned value exists.
+    ///
+    /// # Errors
+    /// `Overloaded` if too many calls wait.
+    pub fn wait(self) -> Result<Waiting, Failure> {
+        self.service().room().enter()
+    }
+
+    /// Waits until it is time to look again for something that has not happened yet.
+    ///
+    /// # Errors
+    /// `failure` if the deadline is too close, or the host stops. `Overloaded` if too many calls wait.
+    pub async fn pause(self, pauses: &mut Pauses, failure: Failure) -> Result<(), Failure> {
+        if pauses.wait(self.deadline.at(), Some(self.service().room())).await? {
+            Ok(())
+        } else {
+            Err(failure)
+        }
+    }
+
+    /// Waits for a read of the host, but not longer than the deadline.
+    ///
+    /// # Errors
+    /// The error of `read`, or that the deadline has passed.
+    pub async fn read<T>(self, read: impl Future<Output = Result<T, Error>>) -> Result<T, Failure> {
+        let read = timeout_at(self.deadline.at(), read).await.unwrap_or(Err(Error::Expired));
+        read.map_err(|error| self.service().failure(error))
+    }
+
+    /// Waits for a change by the host, but not longer than the deadline.
+    pub(crate) async fn write<T>(self, write: impl Future<Output = Result<T, Error>>) -> Result<T, Failure> {
+        let written = timeout_at(self.deadline.at(), write).await.unwrap_or(Err(Error::Unknown));
+        written.map_err(|error| self.service().failure(error))
+    }
+
+    /// Returns the way to the leader of `to`, for a part of this call.
+    pub fn way(self, to: impl Into<Destination>, repeat: Repeat) -> Way<'a> {
+        let mut way = Way::until(to, repeat, self.deadline.at());
+        way.room = Some(self.service().room());
+        way
+    }
+
+    pub(crate) fn handle(self) -> &'a Handle {
+        self.service().handle()
+    }
+
+    pub(crate) fn authorize(self, verb: Verb, resource: Resource<'_>) -> Result<(), Failure> {
+        self.session.authorize(verb, resource)
+    }
+
+    /// Returns this call for parts that go to other shards than the one that the client has asked about.
+    pub(crate) fn aside(self) -> Self {
+        Self { answerer: None, ..self }
+    }
+
+    pub(crate) fn note(self, host: Option<HostId>) {
+        if let Some(answerer) = self.answerer {
+            *answerer.0.lock().unwrap_or_else(PoisonError::into_inner) = host;
+        }
+    }
+}

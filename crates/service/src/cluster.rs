@@ -1,0 +1,181 @@
+//! Calls about the cluster: its hosts, shards and replicas.
+//!
+//! Most changes are methods of [`Handle`], which work on any host. [`Cluster::change`] gives a door access to them. No
+//! call waits for data to move, because that can take hours. Clients ask for the progress instead.
+//!
+//! # Not here
+//! - Whether a change is possible: the registry decides that.
+
+mod snapshot;
+mod verify;
+
+use std::time::Duration;
+
+use tokio::time::timeout_at;
+use z4_host::{Error, Handle, Pauses, Placement, Registry, Repeat};
+use z4_registry::{BucketCommand, Command};
+use z4_types::{Failure, HostId, Kind, ShardId, reason};
+
+use crate::access::{Resource, Verb};
+use crate::call::Call;
+use crate::service::Service;
+use crate::step::Step;
+pub use snapshot::Snapshot;
+pub use verify::{Agreement, ReplicaDigest, ShardVerdict};
+
+/// How long a call that can do without the newest registry waits for it.
+const NEWEST_WAIT: Duration = Duration::from_secs(1);
+
+/// The calls about the cluster. See [`Call::cluster`].
+#[derive(Clone, Copy)]
+pub struct Cluster<'a>(Call<'a>);
+
+static TRANSFER: Step<HostId, ()> =
+    Step::new("cluster.transfer", |here, to| Box::pin(here.service.handle().transfer_leader(here.shard, to)));
+
+/// Only the leader of the registry knows whether a host's vote is still needed.
+static DRAIN: Step<(HostId, bool), (usize, bool)> = Step::new("cluster.drain", |here, (host, begins)| {
+    Box::pin(async move {
+        let handle = here.service.handle();
+        if !handle.leads(here.shard) {
+            return Err(Error::NotLeader(here.shard));
+        }
+        if begins {
+            handle.drain(&host).await?;
+        }
+        let left = handle.shards_that_need(&host).await?;
+        Ok((left, handle.registry().host(&host).is_some_and(|known| !known.is_active())))
+    })
+});
+
+pub(crate) fn offer(service: &Service) {
+    TRANSFER.offer(service);
+    DRAIN.offer(service);
+    verify::DIGESTS.offer(service);
+}
+
+impl<'a> Call<'a> {
+    /// Returns the calls about the cluster.
+    #[must_use]
+    pub fn cluster(self) -> Cluster<'a> {
+        Cluster(self)
+    }
+}
+
+impl<'a> Cluster<'a> {
+    /// Returns the host, to read what it knows. This works without a majority.
+    pub fn inspect(self) -> Result<&'a Handle, Failure> {
+        self.0.authorize(Verb::Monitor, Resource::Cluster).map(|()| self.0.handle())
+    }
+
+    /// Returns the state of all replicas and queues of this host.
+    pub async fn snapshot(self) -> Result<Snapshot, Failure> {
+        self.0.read(snapshot::snapshot(self.inspect()?)).await
+    }
+
+    /// Changes the cluster with a method of the host, within the deadline.
+    pub async fn change<T, Changed>(self, change: impl FnOnce(&'a Handle) -> Changed) -> Result<T, Failure>
+    where
+        Changed: Future<Output = Result<T, Error>>,
+    {
+        self.0.authorize(Verb::Operate, Resource::Cluster)?;
+        self.0.write(change(self.0.handle())).await
+    }
+
+    /// Changes a shard, a replica, the tags of a host or a setting of the cluster. Returns when this host knows the change.
+    pub async fn operate(self, command: Command) -> Result<(), Failure> {
+        self.begin_change().await?;
+        self.change(|handle| handle.operate(command)).await
+    }
+
+    /// Creates a shard. If it exists with the same kind and placement, nothing changes.
+    pub async fn create_shard(
+        self,
+        kind: &str,
+        name: &str,
+        placement: Placement,
+    ) -> Result<ShardId, Failure> {
+        self.begin_change().await?;
+        self.change(|handle| handle.add_shard(kind, name, placement)).await
+    }
+
+    /// Creates a task shard with this name, which gets half of the buckets of `shard` in the background (ADR-0022).
+    pub async fn split_shard(self, shard: ShardId, name: &str) -> Result<ShardId, Failure> {
+        self.operate(Command::Buckets(BucketCommand::Split { shard, name: name.to_owned() })).await?;
+        Ok(self.0.handle().registry().shard_named(name).ok_or(Error::Unknown)?.id)
+    }
+
+    /// Returns the shard that has this name or number. Unless the `newest` registry is required, this works without a majority.
+    pub async fn find_shard(self, shard: &str, newest: bool) -> Result<ShardId, Failure> {
+        let handle = self.inspect()?;
+        let deadline = if newest { self.0.deadline } else { self.0.deadline.part(2).sooner(NEWEST_WAIT) };
+        match (self.0.until(deadline).cluster().catch_up().await, look_up(&handle.registry(), shard)) {
+            (Err(_), Ok(shard)) if !newest => Ok(shard),
+            // Only the newest registry proves that there is no such shard.
+            (caught_up, found) => caught_up.and(found),
+        }
+    }
+
+    /// Returns the shard that has this name or number, for a caller that is going to change it.
+    pub async fn shard_to_change(self, shard: &str) -> Result<ShardId, Failure> {
+        self.begin_change().await?;
+        look_up(&self.0.handle().registry(), shard)
+    }
+
+    /// Waits until this host has the newest registry.
+    pub async fn catch_up(self) -> Result<(), Failure> {
+        let handle = self.0.handle();
+        let newest = timeout_at(self.0.deadline.part(2).at(), handle.newest_registry()).await;
+        if newest.unwrap_or(Err(Error::NotLeader(ShardId(0))))?.sequence > handle.registry().sequence {
+            let what = "this host is still catching up with the cluster; try again, or use another host";
+            return Err(Failure::new(Kind::Unavailable, reason::STARTING, what).with_retry_after(NEWEST_WAIT));
+        }
+        Ok(())
+    }
+
+    /// Hands the leadership of a shard over to the host `to`, and waits until that host leads.
+    pub async fn transfer_leader(self, shard: ShardId, to: HostId) -> Result<(), Failure> {
+        let (call, mut pauses) = (self.0, Pauses::default());
+        call.authorize(Verb::Operate, Resource::Cluster)?;
+        call.handle().registry().shard(shard).ok_or(Error::NoSuchShard(shard))?;
+        call.run(call.way(shard, Repeat::Unsafe), &TRANSFER, || to.clone()).await?;
+        while call.handle().leader(shard).as_ref() != Some(&to) {
+            let what = format!(
+                "host {to} did not take over shard {shard} in time; check who leads it with `z4t shard list`, then try again"
+            );
+            call.pause(&mut pauses, Failure::new(Kind::OutcomeUnknown, reason::OUTCOME_UNKNOWN, what))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Returns how many shards may still need `host`, and whether it is draining. If the drain `begins` with this call, its
+    /// replicas move away from now on.
+    pub async fn drain(self, host: HostId, begins: bool) -> Result<(usize, bool), Failure> {
+        self.0.authorize(if begins { Verb::Operate } else { Verb::Monitor }, Resource::Cluster)?;
+        let repeat = if begins { Repeat::Safe } else { Repeat::Reads };
+        self.0.run(self.0.way(ShardId(0), repeat), &DRAIN, || (host.clone(), begins)).await
+    }
+
+    /// Changes begin with a read. So without a majority their caller hears that nothing was done, and not that the outcome is
+    /// unknown.
+    async fn begin_change(self) -> Result<(), Failure> {
+        self.0.authorize(Verb::Operate, Resource::Cluster)?;
+        self.catch_up().await
+    }
+}
+
+fn look_up(registry: &Registry, shard: &str) -> Result<ShardId, Failure> {
+    if shard.is_empty() {
+        return Err(Failure::invalid(
+            "shard",
+            reason::FIELD_MISSING,
+            "is empty; give the name or number of a shard",
+        ));
+    }
+    let found = registry.shard_named(shard).or_else(|| registry.shard(ShardId(shard.parse().ok()?)));
+    found.map(|found| found.id).ok_or_else(|| {
+        let what = format!("there is no shard {shard:.100}; `z4t shard list` shows the shards");
+        Failure::new(Kind::NotFound, reason::SHARD_NOT_FOUND, what)
+    })
+}

@@ -1,0 +1,288 @@
+//! The two ways to get tasks. A *consumer* stays connected, and gets tasks as long as it has credit. A *lease* call is, to
+//! the shard, a consumer that exists as long as the call and gets one delivery.
+//!
+//! Both work on any host. Tasks that were leased but never handed to the caller go back to their queue at once, as if they
+//! had not been leased (`arrivals.rs`).
+//!
+//! # Caveats
+//! - A consumer belongs to one leader. If the leader changes or the bucket moves, its arrivals end with `Unavailable`, and it
+//!   has two seconds to connect again and keep its leases (ADR-0013).
+//! - A lease call that does not wait first checks whether anything is due. If so, it gives the delivery a moment. If other
+//!   consumers are faster, it returns nothing, as it would have done a moment later.
+
+mod arrivals;
+mod local;
+mod remote;
+mod table;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::time::{Instant, timeout};
+use z4_host::{Attempt, Error, Repeat};
+use z4_task_shard::{Delivery, Terms};
+use z4_tasks::Owner;
+use z4_types::limits::{CONSUMER_CREDIT_BYTES_MAX, CONSUMER_CREDIT_TASKS_MAX, LEASE_TASKS_MAX};
+use z4_types::{BucketId, Failure, QueueName, Token, reason};
+
+use crate::access::{Resource, Verb};
+use crate::service::Service;
+use crate::step::{Here, Step};
+use crate::tasks::Tasks;
+pub use arrivals::Arrivals;
+use arrivals::{MESSAGE_BYTES_TARGET, Unused, arrivals};
+use local::{LocalConsumer, Opening, Order};
+pub(crate) use table::ConsumerTable;
+
+/// How long a lease call can wait for the first task.
+pub const LEASE_WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// How long a lease call that asks not to wait still waits for tasks that are just being leased. This is enough for a
+/// few commits.
+const NO_WAIT: Duration = Duration::from_millis(250);
+
+/// How many bytes of tasks a lease call can ask for.
+const LEASE_BYTES_MAX: u64 = 16 << 20;
+
+/// A request to lease tasks once.
+#[derive(Debug, Clone)]
+pub struct Lease {
+    /// The queue.
+    pub queue: QueueName,
+    /// The name of the consumer, which `explain` shows. If it is empty, the host chooses one.
+    pub consumer: String,
+    /// The duration of the leases, or zero for that of the queue.
+    pub duration: z4_types::Duration,
+    /// The largest number of tasks. Zero means one.
+    pub tasks: u32,
+    /// About how many bytes the tasks may have together. Zero means 2 MiB.
+    pub bytes: u64,
+    /// How long to wait for the first task.
+    pub wait: Duration,
+}
+
+impl Lease {
+    /// Returns a request that has the defaults of the queue, and does not wait.
+    #[must_use]
+    pub fn new(queue: QueueName) -> Self {
+        Self {
+            queue,
+            consumer: String::new(),
+            duration: z4_types::Duration(0),
+            tasks: 0,
+            bytes: 0,
+            wait: Duration::ZERO,
+        }
+    }
+}
+
+/// A request to open a consumer.
+#[derive(Debug, Clone)]
+pub struct Subscription {
+    /// The queue.
+    pub queue: QueueName,
+    /// The name of the consumer, which `explain` shows. If it is empty, the host chooses one.
+    pub name: String,
+    /// The id with which the consumer connects again. If it is empty, the host chooses one.
+    pub id: String,
+    /// The duration of the leases, or zero for that of the queue.
+    pub lease: z4_types::Duration,
+    /// Whether the leases stay valid when the consumer is gone.
+    pub keep_leases: bool,
+    /// If the consumer was connected before: the leases that it knows. Its others are given back.
+    pub held: Option<Vec<Token>>,
+}
+
+/// An open consumer. Dropping it means that its connection was lost.
+pub struct Consumer {
+    /// Its name.
+    pub name: String,
+    /// The id with which it can connect again.
+    pub id: String,
+    /// The duration of its leases. It stays the same, because clients extend their leases by it.
+    pub lease: z4_types::Duration,
+    unused: Arc<Unused>,
+    seat: Seat,
+}
+
+/// Where the shard of a consumer is led.
+enum Seat {
+    Here(LocalConsumer),
+    There(UnboundedSender<Order>),
+}
+
+/// The arguments are the consumer, its credit, and how long it waits.
+static LEASE: Step<(Opening, u32, u64, Duration), Vec<Delivery>> =
+    Step::new("tasks.lease", |here, (opening, tasks, bytes, wait)| {
+        Box::pin(lease(here, opening, (tasks, bytes), wait))
+    });
+
+static LEASE_DURATION: Step<QueueName, z4_types::Duration> =
+    Step::new("queues.lease_duration", |here, queue| {
+        Box::pin(async move {
+            let (_, setup) =
+                here.read([BucketId::of(&queue)], move |tasks| Ok(tasks.shard.setup(&queue))).await?;
+            Ok(setup.config.effective.lease_duration)
+        })
+    });
+
+pub(crate) fn offer(service: &Service) {
+    LEASE.offer(service);
+    LEASE_DURATION.offer(service);
+    remote::offer(service);
+}
+
+impl Tasks<'_> {
+    /// Leases the tasks that are due, or waits for the first one. Returns none if the wait is over, or the host stops.
+    pub async fn lease(self, lease: Lease) -> Result<Vec<Delivery>, Failure> {
+        let (call, began, Lease { queue, consumer, duration, tasks, bytes, wait }) =
+            (self.0, Instant::now(), lease);
+        call.authorize(Verb::Consume, Resource::Queue(&queue))?;
+        if tasks > LEASE_TASKS_MAX {
+            let what = format_args!("{tasks} is over the limit of {LEASE_TASKS_MAX}");
+            return Err(Failure::invalid("max_tasks", reason::FIELD_INVALID, what));
+        }
+        if call.service().is_stopping() {
+            return Err(Error::Stopping.into());
+        }
+        let _waiting = if wait.is_zero() { None } else { Some(call.wait()?) };
+        let (way, name) =
+            (call.way(BucketId::of(&queue), Repeat::Unsafe), call.service().0.consumers.name(consumer));
+        let opening =
+            Opening { queue, name, lease: duration, terms: Terms { once: true, ..Terms::default() } };
+        let bytes = if bytes == 0 { MESSAGE_BYTES_TARGET as u64 } else { bytes.min(LEASE_BYTES_MAX) };
+        let arguments = || {
+            (opening.clone(), tasks.max(1), bytes, call.deadline.wait_left(wait.min(LEASE_WAIT_MAX), began))
+        };
+        tokio::select! {
+            biased;
+            leased = call.run(way, &LEASE, arguments) => leased,
+            () = call.service().stopping() => Ok(Vec::new()),
+        }
+    }
+
+    /// Opens a consumer. It gets no tasks until it has credit.
+    pub async fn consume(self, subscription: Subscription) -> Result<(Consumer, Arrivals), Failure> {
+        let (call, service) = (self.0, self.0.service());
+        let Subscription { queue, name, id, lease, keep_leases, held } = subscription;
+        call.authorize(Verb::Consume, Resource::Queue(&queue))?;
+        if service.is_stopping() {
+            return Err(Error::Stopping.into());
+        }
+        let (bucket, name, id) =
+            (BucketId::of(&queue), service.0.consumers.name(name), service.0.consumers.id(id));
+        let lease =
+            if lease.0 > 0 { lease } else { call.ask(bucket, &LEASE_DURATION, queue.clone()).await? };
+        let owner = if keep_leases { Owner::NONE } else { Owner::of(&queue, &id) };
+        let opening =
+            &Opening { queue, name: name.clone(), lease, terms: Terms { owner, held, once: false } };
+        let open = |Attempt { shard, host }| async move {
+            let unused = Arc::new(Unused::default());
+            let (sink, arrivals) = arrivals(service.clone(), Arc::clone(&unused));
+            let seat = match host {
+                None => Seat::Here(LocalConsumer::open(
+                    Here { service, shard, is_sent: false },
+                    opening.clone(),
+                    sink,
+                )?),
+                Some(host) => Seat::There(remote::open(service, (host, shard), opening.clone(), sink).await?),
+            };
+            Ok((seat, unused, arrivals))
+        };
+        // A consumer without credit changes nothing, so it can be opened again like a read.
+        let opened = call.handle().router().route(call.way(bucket, Repeat::Reads), open).await;
+        let ((seat, unused, arrivals), at) = opened.map_err(|error| service.failure(error))?;
+        call.note(at.host);
+        Ok((Consumer { name, id, lease, unused, seat }, arrivals))
+    }
+}
+
+async fn lease(
+    here: Here<'_>,
+    opening: Opening,
+    (tasks, bytes): (u32, u64),
+    wait: Duration,
+) -> Result<Vec<Delivery>, Error> {
+    let (queue, (sink, mut arrived)) =
+        (opening.queue.clone(), arrivals(here.service.clone(), Arc::default()));
+    let consumer = LocalConsumer::open(here, opening, sink)?;
+    consumer.tell(Order::Credit(tasks, bytes));
+    let waiting = async {
+        if wait.is_zero() {
+            let bucket = BucketId::of(&queue);
+            let (now, due) = here
+                .read([bucket], move |tasks| tasks.shard.machine().next_due(&tasks.rows(), &queue))
+                .await?;
+            if due.is_none_or(|at| at > now) {
+                return Ok(());
+            }
+        }
+        timeout(if wait.is_zero() { NO_WAIT } else { wait }, arrived.some())
+            .await
+            .ok()
+            .flatten()
+            .unwrap_or(Ok(()))
+    };
+    let waited = waiting.await;
+    // The credit is for payloads, but metadata needs room as well. What does not fit is given back.
+    let tasks = arrived.take(usize::try_from(bytes).unwrap_or(usize::MAX));
+    // The consumer is closed before `arrived` is dropped, so that nothing more is leased for it.
+    drop(consumer);
+    // Tasks that were leased just before their bucket or its leader changed are still valid.
+    if tasks.is_empty() { waited.map(|()| tasks) } else { Ok(tasks) }
+}
+
+impl Consumer {
+    /// Allows the consumer to get more tasks. A task is delivered if there is credit for both the task and its bytes.
+    ///
+    /// # Errors
+    /// `Invalid` if the consumer would have too much unused credit.
+    pub fn credit(&self, tasks: u32, bytes: u64) -> Result<(), Failure> {
+        let more = [
+            ("credit.tasks", &self.unused.tasks, u64::from(tasks), u64::from(CONSUMER_CREDIT_TASKS_MAX)),
+            ("credit.bytes", &self.unused.bytes, bytes, CONSUMER_CREDIT_BYTES_MAX),
+        ];
+        for (field, unused, more, limit) in more {
+            // Deliveries can only lower this number meanwhile.
+            let sum = unused.load(Relaxed).saturating_add_unsigned(more);
+            if sum > limit.cast_signed() {
+                let what = format_args!("the unused credit would be {sum}; the limit is {limit}");
+                return Err(Failure::invalid(field, reason::CREDIT_TOO_LARGE, what));
+            }
+        }
+        self.unused.tasks.fetch_add(tasks.into(), Relaxed);
+        self.unused.bytes.fetch_add(bytes.cast_signed(), Relaxed);
+        self.seat.tell(Order::Credit(tasks, bytes));
+        Ok(())
+    }
+
+    /// Stops the delivery of new tasks. The consumer keeps the leases that it has.
+    pub fn close(&self) {
+        self.seat.tell(Order::Close);
+    }
+
+    /// Disconnects the consumer. Tasks that it still has are given to others at once, as nobody's fault.
+    pub fn leave(self) {
+        self.seat.tell(Order::Leave { in_order: true });
+    }
+}
+
+impl Seat {
+    fn tell(&self, order: Order) {
+        match self {
+            Self::Here(consumer) => consumer.tell(order),
+            // If the visit is over, the arrivals say why.
+            Self::There(orders) => drop(orders.send(order)),
+        }
+    }
+}
+
+impl Drop for Seat {
+    fn drop(&mut self) {
+        if let Self::There(_) = self {
+            self.tell(Order::Leave { in_order: false });
+        }
+    }
+}

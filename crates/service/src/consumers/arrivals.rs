@@ -1,0 +1,281 @@
+//! Leased tasks on their way from the driver's thread to the socket of a consumer.
+//!
+//! The driver puts them into a channel through a [`Sink`], and the stream that writes to the socket takes them
+//! from [`Arrivals`]. The channel itself has no limit. The consumer's credit is the limit, because it only gets
+//! what it has asked for.
+//!
+//! # Invariants
+//! - Each task is either sent or given back. What is left when [`Arrivals`] is dropped returns to its queue at
+//!   once, as if it had not been leased.
+//! - `Unused` is the credit that was granted, minus what was delivered.
+//!
+//! # Caveats
+//! - "Sent" means that HTTP/2 has taken the task. If the connection breaks after that, the consumer opens another
+//!   one and says which tasks have arrived. If it does not come back, its leases end.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::{Notify, OwnedSemaphorePermit};
+use z4_host::Error;
+use z4_task_shard::{Deliver, Delivery};
+use z4_tasks::command::{Settlement, Verdict};
+use z4_types::limits::SETTLE_BATCH_MAX;
+use z4_types::{Failure, Kind};
+
+use crate::access::Caller;
+use crate::service::Service;
+
+/// When a message has this many bytes of tasks, no further ones are added. Even with one large task more, it has
+/// less than the 4 MiB that gRPC clients accept by default.
+pub(crate) const MESSAGE_BYTES_TARGET: usize = 2 << 20;
+/// Bytes that each task counts in addition to its payload and metadata: the most that its other fields need, not
+/// counting texts that users choose. So a message can also be full with empty tasks.
+const TASK_OVERHEAD: usize = 128;
+/// Bytes that each pair of metadata counts in addition to its texts.
+const PAIR_OVERHEAD: usize = 8;
+/// How often we try to give tasks back, before we let their leases expire.
+const RELEASE_TRIES: u32 = 5;
+const RELEASE_RETRY: Duration = Duration::from_millis(100);
+
+enum Event {
+    /// If they come from another host, the permit lets more of them be fetched when these are taken.
+    Tasks(
+        Vec<Delivery>,
+        #[expect(dead_code, reason = "is given back when the event is dropped")] Option<OwnedSemaphorePermit>,
+    ),
+    Closed(Error),
+}
+
+/// How many more tasks and bytes a consumer accepts: the credit that it has granted, minus what was delivered. The
+/// bytes are negative if a large task has used more than were left.
+#[derive(Debug, Default)]
+pub(crate) struct Unused {
+    pub(crate) tasks: AtomicI64,
+    pub(crate) bytes: AtomicI64,
+    /// Whether the client has taken all tasks and waits for more, and the signal that this has become true.
+    is_waiting: AtomicBool,
+    waits: Notify,
+}
+
+/// The sending end of the channel for leased tasks. The thread that runs the shards puts the tasks in here.
+pub(crate) struct Sink {
+    events: UnboundedSender<Event>,
+    unused: Arc<Unused>,
+}
+
+/// The tasks that were leased for a consumer. Take them only when they can be sent: those that are left when this value is
+/// dropped go back to their queue at once.
+pub struct Arrivals {
+    service: Service,
+    events: UnboundedReceiver<Event>,
+    unused: Arc<Unused>,
+    /// Tasks that were taken from the channel, but not sent yet.
+    rest: VecDeque<Delivery>,
+}
+
+/// Returns the two ends of a channel for leased tasks.
+pub(crate) fn arrivals(service: Service, unused: Arc<Unused>) -> (Sink, Arrivals) {
+    let (sender, receiver) = unbounded_channel();
+    (
+        Sink { events: sender, unused: Arc::clone(&unused) },
+        Arrivals { service, events: receiver, unused, rest: VecDeque::new() },
+    )
+}
+
+impl Sink {
+    /// Waits until the client is ready for tasks, or is gone.
+    pub(crate) async fn wanted(&self) {
+        while !self.unused.is_waiting.load(Relaxed) {
+            tokio::select! {
+                () = self.unused.waits.notified() => {}
+                () = self.events.closed() => return,
+            }
+        }
+    }
+
+    /// Passes tasks on. Returns them if the consumer is gone.
+    pub(crate) fn pass(
+        &self,
+        tasks: Vec<Delivery>,
+        turn: Option<OwnedSemaphorePermit>,
+    ) -> Option<Vec<Delivery>> {
+        let bytes: usize = tasks.iter().map(|task| task.body.payload.len()).sum();
+        self.unused.tasks.fetch_sub(i64::try_from(tasks.len()).unwrap_or(i64::MAX), Relaxed);
+        self.unused.bytes.fetch_sub(i64::try_from(bytes).unwrap_or(i64::MAX), Relaxed);
+        self.unused.is_waiting.store(false, Relaxed);
+        let Event::Tasks(tasks, _) = self.events.send(Event::Tasks(tasks, turn)).err()?.0 else {
+            return None;
+        };
+        Some(tasks)
+    }
+}
+
+impl Deliver for Sink {
+    fn deliver(&mut self, tasks: Vec<Delivery>) -> bool {
+        self.pass(tasks, None).is_none()
+    }
+
+    fn closed(&mut self, why: Error) {
+        // If the consumer is gone, nobody needs to be told.
+        drop(self.events.send(Event::Closed(why)));
+    }
+}
+
+impl Arrivals {
+    /// Waits for tasks, and returns as many as fit into one message. `None` if there will be no more.
+    ///
+    /// # Errors
+    /// The reason why the consumer was closed.
+    pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Vec<Delivery>, Failure>>> {
+        let some = ready!(self.poll_some(cx));
+        Poll::Ready(some.map(|some| {
+            some.map(|()| self.message(MESSAGE_BYTES_TARGET)).map_err(|why| self.service.failure(why))
+        }))
+    }
+
+    /// Returns the first tasks that fit into a message of `bytes`, but at least one.
+    pub(crate) fn message(&mut self, bytes: usize) -> Vec<Delivery> {
+        self.cut(bytes, weight)
+    }
+
+    /// Waits until there are tasks. `None` if there will be no more. Cancel safe.
+    ///
+    /// # Errors
+    /// The reason why the consumer was closed.
+    pub(crate) async fn some(&mut self) -> Option<Result<(), Error>> {
+        std::future::poll_fn(|cx| self.poll_some(cx)).await
+    }
+
+    fn poll_some(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<(), Error>>> {
+        while self.rest.is_empty() {
+            let event = self.events.poll_recv(cx);
+            if event.is_pending() && !self.unused.is_waiting.swap(true, Relaxed) {
+                self.unused.waits.notify_one();
+            }
+            match ready!(event) {
+                Some(Event::Tasks(tasks, _)) => self.rest = tasks.into(),
+                Some(Event::Closed(why)) => return Poll::Ready(Some(Err(why))),
+                None => return Poll::Ready(None),
+            }
+        }
+        Poll::Ready(Some(Ok(())))
+    }
+
+    /// Returns the tasks that have arrived and fit into `bytes` of payload and metadata, but at least one if there
+    /// is one. Does not wait.
+    pub(crate) fn take(&mut self, bytes: usize) -> Vec<Delivery> {
+        while let Ok(event) = self.events.try_recv() {
+            if let Event::Tasks(tasks, _) = event {
+                self.rest.extend(tasks);
+            }
+        }
+        self.cut(bytes, size)
+    }
+
+    /// Gives back all tasks that arrive, until the shard closes the consumer. Returns the reason for that.
+    pub fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<Failure> {
+        loop {
+            match ready!(self.poll_some(cx)) {
+                Some(Ok(())) => release(&self.service, std::mem::take(&mut self.rest).into()),
+                Some(Err(why)) => return Poll::Ready(self.service.failure(why)),
+                // The consumer has left by itself.
+                None => return Poll::Pending,
+            }
+        }
+    }
+
+    /// Gives back all tasks that were not sent.
+    fn release(&mut self) {
+        let tasks = self.take(usize::MAX);
+        release(&self.service, tasks);
+    }
+
+    /// Returns the first tasks that together fit into `bytes`, but at least one. `weight` returns the size of a task.
+    fn cut(&mut self, bytes: usize, weight: impl Fn(&Delivery) -> usize) -> Vec<Delivery> {
+        let count = fitting(self.rest.iter().map(weight), bytes);
+        if count == self.rest.len() {
+            return std::mem::take(&mut self.rest).into();
+        }
+        self.rest.drain(..count).collect()
+    }
+}
+
+/// Returns the bytes of a task in a message.
+pub(crate) fn weight(task: &Delivery) -> usize {
+    size(task) + framing(task)
+}
+
+/// Returns the bytes of a task's payload and metadata.
+fn size(task: &Delivery) -> usize {
+    let texts = task.body.metadata.iter().map(|(key, value)| key.len() + value.len());
+    task.body.payload.len() + texts.sum::<usize>()
+}
+
+/// Returns how many bytes a task needs at most in a message besides its payload and metadata.
+fn framing(task: &Delivery) -> usize {
+    TASK_OVERHEAD + task.body.metadata.len() * PAIR_OVERHEAD
+}
+
+/// Returns how many items fit into `bytes`, given the size of each, but at least one if there is one.
+fn fitting(weights: impl Iterator<Item = usize>, bytes: usize) -> usize {
+    let mut sum = 0_usize;
+    let mut first = true;
+    weights
+        .take_while(|weight| {
+            sum = sum.saturating_add(*weight);
+            std::mem::take(&mut first) || sum <= bytes
+        })
+        .count()
+}
+
+impl Drop for Arrivals {
+    fn drop(&mut self) {
+        // Close first. Then later deliveries are refused, and the driver gives the tasks back itself.
+        self.events.close();
+        self.release();
+    }
+}
+
+/// Gives leased tasks back to their queue in the background, wherever it is served now.
+pub(crate) fn release(service: &Service, tasks: Vec<Delivery>) {
+    let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+    if tasks.is_empty() {
+        return;
+    }
+    let unsent =
+        |task: Delivery| Settlement { id: task.pick.id, token: task.pick.token, verdict: Verdict::Unsent };
+    let (session, words) = (service.session(Caller::Host), tasks.into_iter().map(unsent).collect::<Vec<_>>());
+    runtime.spawn(async move {
+        for chunk in words.chunks(SETTLE_BATCH_MAX) {
+            for _ in 0..RELEASE_TRIES {
+                match session.call().tasks().settle(chunk.to_vec()).await {
+                    Err(error) if matches!(error.kind, Kind::Overloaded | Kind::Unavailable) => {
+                        tokio::time::sleep(RELEASE_RETRY).await;
+                    }
+                    Err(error) => {
+                        tracing::debug!(%error, tasks = chunk.len(), "cannot give back tasks that were not sent; they are delivered again when their leases end");
+                        return;
+                    }
+                    Ok(_) => break,
+                }
+            }
+        }
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_has_a_limited_size_but_at_least_one_task() {
+        assert_eq!(fitting([5, 5, 1].into_iter(), 10), 2);
+        assert_eq!(fitting([11, 1].into_iter(), 10), 1, "a task that is too large is sent alone");
+        assert_eq!(fitting([].into_iter(), 10), 0);
+    }
+}

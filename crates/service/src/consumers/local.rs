@@ -1,0 +1,67 @@
+//! A consumer on the host that leads its shard.
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::OwnedSemaphorePermit;
+use z4_host::Error;
+use z4_task_shard::{ConsumerId, Terms, Write};
+use z4_types::{Duration, QueueName, ShardId};
+
+use super::arrivals::Sink;
+use crate::service::Service;
+use crate::step::Here;
+
+/// What a shard needs to know about a new consumer.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Opening {
+    pub(super) queue: QueueName,
+    pub(super) name: String,
+    pub(super) lease: Duration,
+    pub(super) terms: Terms,
+}
+
+/// What a consumer tells its shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Order {
+    /// It can take this many more tasks and bytes.
+    Credit(u32, u64),
+    /// It wants no more tasks, but keeps its leases.
+    Close,
+    /// It is gone. Unless it has left `in_order`, it may come back.
+    Leave { in_order: bool },
+}
+
+/// A consumer that a shard on this host knows. Dropping it means that its connection was lost.
+pub(super) struct LocalConsumer {
+    service: Service,
+    shard: ShardId,
+    id: ConsumerId,
+    _place: OwnedSemaphorePermit,
+}
+
+impl LocalConsumer {
+    /// Opens a consumer. It gets no tasks until it has credit. If the shard refuses it, `sink` is told.
+    pub(super) fn open(here: Here<'_>, opening: Opening, sink: Sink) -> Result<Self, Error> {
+        let (table, Opening { queue, name, lease, terms }) = (&here.service.0.consumers, opening);
+        let (place, id) = (table.enter()?, ConsumerId(table.number()));
+        here.local()
+            .write(here.shard, Write::Open { consumer: id, queue, name, lease, terms, sink: Box::new(sink) });
+        Ok(Self { service: here.service.clone(), shard: here.shard, id, _place: place })
+    }
+
+    pub(super) fn tell(&self, order: Order) {
+        let consumer = self.id;
+        let write = match order {
+            Order::Credit(tasks, bytes) => Write::Credit { consumer, tasks, bytes },
+            Order::Close => Write::Close { consumer },
+            Order::Leave { in_order } => Write::Leave { consumer, in_order },
+        };
+        self.service.handle().router().local.write(self.shard, write);
+    }
+}
+
+impl Drop for LocalConsumer {
+    fn drop(&mut self) {
+        // If the consumer has left already, the shard no longer knows it.
+        self.tell(Order::Leave { in_order: false });
+    }
+}

@@ -1,0 +1,173 @@
+//! A consumer that is connected to another host than the leader of its shard. There it is a *guest*.
+//!
+//! ```text
+//! client ── follower ──┬─ STAY ────> leader     open as long as the consumer lives
+//!                      ├─ TELL ────>            credit, close, leave: one call at a time, in their order
+//!                      └─ FETCH ───>            a message of tasks, when the client has taken the ones before
+//! ```
+//! If the follower dies, its connection ends, and `STAY` with it. The shard then treats the consumer as lost, like one whose
+//! own connection has broken. Tasks that the client does not read wait on the leader, within its limits for consumers.
+//!
+//! # Invariants
+//! - Each task that arrives here is passed on or given back, also after the consumer has left.
+//! - Tasks that no client is ready for take at most half of the follower's outbox. So stalled clients hold up nobody else.
+
+use std::sync::Arc;
+
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::{Mutex, Semaphore};
+use z4_host::{ELECTION_WAIT, Error};
+use z4_task_shard::{Deliver as _, Delivery};
+use z4_types::{Failure, HostId, Kind, RequestId, ShardId, reason};
+
+use super::arrivals::{Arrivals, Sink, arrivals, release, weight};
+use super::local::{LocalConsumer, Opening, Order};
+use crate::service::Service;
+use crate::step::{Here, Step};
+
+/// How many bytes of tasks are fetched at a time, and how many such messages can wait for the client.
+const MESSAGE_BYTES: usize = 256 << 10;
+const MESSAGES_AHEAD: usize = 2;
+/// About the largest message. Its last task may have the largest payload.
+const MESSAGE_BYTES_MAX: usize = MESSAGE_BYTES + z4_types::limits::PAYLOAD_BYTES_MAX;
+
+/// A consumer of a shard on this host that is connected to another host.
+pub(super) struct Guest {
+    consumer: LocalConsumer,
+    arrivals: Mutex<Arrivals>,
+}
+
+/// Removes a guest when it is dropped.
+struct Staying<'a>(&'a Service, RequestId);
+
+static STAY: Step<(RequestId, Opening), ()> = Step::new("consumer.stay", |here, (id, opening)| {
+    Box::pin(async move {
+        if !here.service.handle().leads(here.shard) {
+            return Err(Error::NotLeader(here.shard));
+        }
+        let (sink, arrivals) = arrivals(here.service.clone(), Arc::default());
+        let guest =
+            Guest { consumer: LocalConsumer::open(here, opening, sink)?, arrivals: Mutex::new(arrivals) };
+        here.service.0.consumers.guests().insert(id, Arc::new(guest));
+        let _staying = Staying(here.service, id);
+        std::future::pending().await
+    })
+});
+
+static TELL: Step<(RequestId, Vec<Order>), ()> = Step::new("consumer.tell", |here, (id, orders)| {
+    Box::pin(async move {
+        guest(here, id).map(|guest| orders.into_iter().for_each(|order| guest.consumer.tell(order)))
+    })
+});
+
+/// The answer is None when the consumer has left.
+static FETCH: Step<RequestId, Option<Vec<Delivery>>> = Step::new("consumer.fetch", |here, id| {
+    Box::pin(async move {
+        let guest = guest(here, id)?;
+        let mut arrivals = guest.arrivals.lock().await;
+        Ok(arrivals.some().await.transpose()?.map(|()| arrivals.message(MESSAGE_BYTES)))
+    })
+});
+
+pub(super) fn offer(service: &Service) {
+    STAY.offer(service);
+    TELL.offer(service);
+    FETCH.offer(service);
+}
+
+fn guest(here: Here<'_>, id: RequestId) -> Result<Arc<Guest>, Error> {
+    here.service.0.consumers.guests().get(&id).cloned().ok_or(Error::NotLeader(here.shard))
+}
+
+impl Drop for Staying<'_> {
+    fn drop(&mut self) {
+        let guest = self.0.0.consumers.guests().remove(&self.1);
+        drop(guest);
+    }
+}
+
+/// Opens a consumer on `host`, and serves it in the background. Returns where to send its orders; the last must be `Leave`.
+pub(super) async fn open(
+    service: &Service,
+    (host, shard): (HostId, ShardId),
+    opening: Opening,
+    mut sink: Sink,
+) -> Result<UnboundedSender<Order>, Error> {
+    let (id, place) = (service.handle().router().local.request_id(), service.0.consumers.enter()?);
+    let mut staying = Box::pin(STAY.send(service, &host, shard, &(id, opening)));
+    // Calls begin in their order. So if this one is answered, the guest is there.
+    let greeting = TELL.send(service, &host, shard, &(id, Vec::new()));
+    tokio::select! {
+        biased;
+        refused = &mut staying => refused?,
+        greeted = greeting => greeted?,
+    }
+    let (sender, orders) = unbounded_channel();
+    let visit = Visit { service: service.clone(), host, shard, id };
+    tokio::spawn(async move {
+        let serving = async { tokio::try_join!(visit.tell(orders), visit.fetch(&sink)) };
+        let ended = tokio::select! {
+            ended = staying => ended,
+            ended = serving => ended.map(drop),
+        };
+        match ended {
+            Ok(()) => {}
+            Err(Error::Unanswered(host) | Error::Unreachable(host, _)) => {
+                let what = format!("the stream from the leader, host {host}, broke; open it again");
+                sink.closed(
+                    Failure::new(Kind::Unavailable, reason::NO_LEADER, what)
+                        .with_retry_after(ELECTION_WAIT)
+                        .into(),
+                );
+            }
+            Err(error) => sink.closed(error),
+        }
+        drop(place);
+    });
+    Ok(sender)
+}
+
+/// The follower's side of a guest.
+struct Visit {
+    service: Service,
+    host: HostId,
+    shard: ShardId,
+    id: RequestId,
+}
+
+impl Visit {
+    /// Sends the consumer's orders until it is gone. Those that arrive during a call go together with the next one.
+    async fn tell(&self, mut orders: UnboundedReceiver<Order>) -> Result<(), Error> {
+        loop {
+            let mut some = Vec::new();
+            if orders.recv_many(&mut some, usize::MAX).await == 0 {
+                return Ok(());
+            }
+            TELL.send(&self.service, &self.host, self.shard, &(self.id, some)).await?;
+        }
+    }
+
+    /// Fetches tasks as fast as the client takes them, until the consumer has left.
+    async fn fetch(&self, sink: &Sink) -> Result<(), Error> {
+        let (turns, outbox) = (Arc::new(Semaphore::new(MESSAGES_AHEAD)), &self.service.0.tasks.outbox);
+        loop {
+            let turn = Arc::clone(&turns).acquire_owned().await.ok();
+            let ahead = (outbox.free() > outbox.limit() / 2).then(|| outbox.take_always(MESSAGE_BYTES_MAX));
+            if ahead.is_none() {
+                sink.wanted().await;
+            }
+            let mut fetching = std::pin::pin!(FETCH.send(&self.service, &self.host, self.shard, &self.id));
+            let fetched = tokio::select! {
+                fetched = &mut fetching => fetched,
+                () = sink.wanted() => {
+                    drop(ahead);
+                    fetching.await
+                }
+            };
+            let Some(mut tasks) = fetched? else { return Ok(()) };
+            let held = Arc::new(outbox.take_always(tasks.iter().map(weight).sum()));
+            tasks.iter_mut().for_each(|task| task.held = Some(Arc::clone(&held)));
+            release(&self.service, sink.pass(tasks, turn).unwrap_or_default());
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Calls to the key-value store.
+//!
+//! Commands and normal questions go to the leader of the store. Each command has a request id, so if the leader is lost,
+//! it is sent to the next one, and is done once all the same. Only stale reads and the feed use the replica on this host.
+//!
+//! What the store itself refuses is an answer, and not a failure of the call. Each door has its own words for that.
+
+mod feed;
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use z4_host::{Answered, Config, Error, Mode, Repeat, Request};
+use z4_kv::{Command, KeyRange, KvAnswer, Operation, Question, Txn, decode_answer};
+use z4_types::{Failure, Index, Kind, RequestId, ShardId, Term, reason};
+
+use crate::access::{Resource, Verb};
+use crate::call::Call;
+use crate::refusals::defect;
+use crate::service::Service;
+pub use feed::{KeyFeed, KeyNews};
+
+/// The name and the kind of the shard with the key-value store.
+pub const KEY_STORE: &str = "kv";
+
+/// The largest size of a command in bytes. etcd accepts 1.5 MiB.
+const COMMAND_BYTES_MAX: usize = 8 << 20;
+/// How long a read from this host's replica waits until the replica has all changes that clients made through this
+/// host.
+const OWN_CHANGES_WAIT: Duration = Duration::from_millis(500);
+/// How often a read checks whether this host's replica has all changes that clients made through this host. Followers
+/// usually apply a change one network delay after the leader.
+const OWN_CHANGES_PAUSE: Duration = Duration::from_millis(2);
+/// The calls to the key-value store. See [`Call::keys`].
+#[derive(Clone, Copy)]
+pub struct Keys<'a>(Call<'a>);
+
+/// What the store has answered, or why it has refused.
+type Reply = Result<KvAnswer, z4_kv::Error>;
+
+/// What this host knows about the key-value store from the answers that it has passed on.
+#[derive(Debug, Default)]
+pub(crate) struct Seen {
+    /// The highest term in an answer of the leader, or 0. A replica on this host may know a higher one.
+    term: AtomicU64,
+    /// The highest index in an answer of the leader.
+    index: AtomicU64,
+    /// The newest revision that was created by a change through this host.
+    changed: AtomicU64,
+}
+
+/// Lets the host run the key-value store. If it forms a new cluster, that gets one.
+#[must_use]
+pub fn with_keys(mut config: Config) -> Config {
+    config.machines =
+        config.machines.with_inline(KEY_STORE, |_| z4_kv::Machine::new()).with_first_shard(KEY_STORE);
+    config
+}
+
+impl Service {
+    /// Returns the shard that holds the key-value store.
+    ///
+    /// # Errors
+    /// If this host does not belong to a cluster yet.
+    pub fn key_store(&self) -> Result<ShardId, Failure> {
+        Ok(self.handle().registry().shard_named(KEY_STORE).ok_or(Error::NotJoined)?.id)
+    }
+
+    /// Returns the highest term and index that the leader of the key-value store has named in an answer to this host.
+    #[must_use]
+    pub fn key_store_seen(&self) -> (Term, Index) {
+        (Term(self.0.keys.term.load(Relaxed)), Index(self.0.keys.index.load(Relaxed)))
+    }
+}
+
+impl<'a> Call<'a> {
+    /// Returns the calls to the key-value store.
+    #[must_use]
+    pub fn keys(self) -> Keys<'a> {
+        Keys(self)
+    }
+}
+
+impl Keys<'_> {
+    /// Runs a command, unless one with the request id `id` was run before.
+    pub async fn run(self, command: &Command, id: Option<RequestId>) -> Result<Reply, Failure> {
+        match command {
+            Command::Put(put) => self.may_change(&KeyRange::key(put.key.clone()), put.previous),
+            Command::Delete(delete) => self.may_change(&delete.range, delete.previous),
+            Command::Txn(txn) => self.may_run(txn),
+            Command::Grant { .. } | Command::Renew { .. } | Command::Revoke { .. } => {
+                self.0.authorize(Verb::Change, Resource::KeyStore)
+            }
+            _ => self.0.authorize(Verb::Operate, Resource::KeyStore),
+        }?;
+        // Invalid commands should not get into the log.
+        if let Err(invalid) = command.check() {
+            return Ok(Err(invalid));
+        }
+        let request = Request { command: command.encode(), grows: command.grows(), id };
+        if request.command.len() > COMMAND_BYTES_MAX {
+            let what = format!("the request has more than {COMMAND_BYTES_MAX} bytes, the limit");
+            return Err(Failure::new(Kind::Invalid, reason::BATCH_TOO_LARGE, what));
+        }
+        let way = self.0.way(self.0.service().key_store()?, Repeat::Safe);
+        // This future is large. Without the box, each of the callers would copy it.
+        let reply =
+            self.read(Box::pin(self.0.handle().router().propose(way, request, Mode::default())).await)?;
+        if let Ok(answer) = &reply {
+            self.0.service().0.keys.changed.fetch_max(answer.revision.0, Relaxed);
+        }
+        Ok(reply)
+    }
+
+    /// Asks the leader. The answer includes every change that was confirmed before.
+    pub async fn ask(self, question: &Question) -> Result<Reply, Failure> {
+        self.may_ask(question)?;
+        let way = self.0.way(self.0.service().key_store()?, Repeat::Reads);
+        self.read(Box::pin(self.0.handle().router().query(way, vec![question.encode()], None)).await)
+    }
+
+    /// Asks the replica on this host. This works without a leader, but the answer can be old. It usually includes the changes
+    /// that were made through this host. If there is no replica here, the leader is asked.
+    pub async fn ask_stale(self, question: &Question) -> Result<Reply, Failure> {
+        self.may_ask(question)?;
+        let (service, until) = (self.0.service(), self.0.deadline.within(OWN_CHANGES_WAIT));
+        let changed = service.0.keys.changed.load(Relaxed);
+        loop {
+            let reply = match self
+                .0
+                .read(service.handle().query_stale(service.key_store()?, question.encode(), Index(0)))
+                .await
+            {
+                Err(failure) if failure.reason == reason::NO_REPLICA => return self.ask(question).await,
+                answer => decode(&answer?.bytes)?,
+            };
+            if !reply.as_ref().is_ok_and(|answer| answer.revision.0 < changed) || Instant::now() >= until {
+                return Ok(reply);
+            }
+            sleep(OWN_CHANGES_PAUSE).await;
+        }
+    }
+
+    /// Decodes an answer of the leader, and notes its term and its index.
+    fn read(self, answered: Result<Answered, Error>) -> Result<Reply, Failure> {
+        let (answered, seen) =
+            (answered.map_err(|error| self.0.service().failure(error))?, &self.0.service().0.keys);
+        seen.term.fetch_max(answered.term.0, Relaxed);
+        seen.index.fetch_max(answered.index.0, Relaxed);
+        decode(&answered.into_only()?.bytes)
+    }
+
+    fn may(self, verb: Verb, range: &KeyRange) -> Result<(), Failure> {
+        self.0.authorize(verb, Resource::Keys(range))
+    }
+
+    /// A change that returns the `previous` pairs also reads them.
+    fn may_change(self, range: &KeyRange, previous: bool) -> Result<(), Failure> {
+        self.may(Verb::Change, range)?;
+        if previous { self.may(Verb::Read, range) } else { Ok(()) }
+    }
+
+    fn may_ask(self, question: &Question) -> Result<(), Failure> {
+        match question {
+            Question::Range(range) | Question::Part { range, .. } => self.may(Verb::Read, &range.range),
+            Question::Txn(txn) => self.may_run(txn),
+            Question::History { ranges, .. } => {
+                ranges.iter().try_for_each(|range| self.may(Verb::Read, range))
+            }
+            Question::Lease { .. } | Question::Leases => self.0.authorize(Verb::Read, Resource::KeyStore),
+            Question::Status | Question::Hash { .. } => self.0.authorize(Verb::Monitor, Resource::KeyStore),
+        }
+    }
+
+    /// Checks both branches, as etcd does. Which one runs is not known yet.
+    fn may_run(self, txn: &Txn) -> Result<(), Failure> {
+        txn.then.iter().chain(&txn.otherwise).try_for_each(|operation| match operation {
+            Operation::Put(put) => self.may_change(&KeyRange::key(put.key.clone()), put.previous),
+            Operation::Delete(delete) => self.may_change(&delete.range, delete.previous),
+            Operation::Range(range) => self.may(Verb::Read, &range.range),
+            Operation::Txn(inner) => self.may_run(inner),
+        })?;
+        txn.compares.iter().try_for_each(|compare| self.may(Verb::Read, &compare.range))
+    }
+}
+
+fn decode(bytes: &bytes::Bytes) -> Result<Reply, Failure> {
+    decode_answer(bytes).map_err(|error| defect(&error.to_string()))
+}

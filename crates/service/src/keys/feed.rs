@@ -1,0 +1,96 @@
+//! The changes of the key-value store, for the watchers of a host.
+//!
+//! If the host has a replica, the feed listens to it, which costs nothing. Otherwise it asks the nearest replica for the
+//! events after the last ones, again and again. That brings all changes over the network, so drop such a feed when nobody
+//! watches.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use z4_host::{Error, News, Repeat, Watch, Way};
+use z4_kv::{Question, Revision, decode_answer};
+use z4_types::{Failure, Index, ShardId};
+
+use crate::refusals::defect;
+use crate::service::Service;
+
+/// All changes of the key-value store. A door has one for all its watchers, and checks what each of them may read.
+pub struct KeyFeed {
+    service: Service,
+    shard: ShardId,
+    source: Source,
+}
+
+enum Source {
+    Here(Watch),
+    /// The entry after which to ask next, and the news up to there that were not returned yet.
+    Elsewhere(Index, VecDeque<News>),
+}
+
+/// What has happened in the key-value store.
+#[derive(Debug, Clone)]
+pub enum KeyNews {
+    /// The next revisions, each as the bytes of [`z4_kv::Events`].
+    Revisions(Arc<[Bytes]>),
+    /// The changes up to this revision are not in the feed; read the history for them. This is always the first news.
+    Missed(Revision),
+}
+
+impl KeyFeed {
+    /// Opens a feed.
+    ///
+    /// # Errors
+    /// If this host does not belong to a cluster, is stopping, or has too many watchers.
+    pub async fn open(service: &Service) -> Result<Self, Failure> {
+        let shard = service.key_store()?;
+        let source = match service.handle().watch(shard, None).await {
+            Err(Error::NoReplica(_)) => Source::Elsewhere(Index(0), [News::Missed(Index(0))].into()),
+            watch => Source::Here(watch?),
+        };
+        Ok(Self { service: service.clone(), shard, source })
+    }
+
+    /// Returns whether the feed listens to a replica on this host.
+    #[must_use]
+    pub fn is_here(&self) -> bool {
+        matches!(self.source, Source::Here(_))
+    }
+
+    /// Waits for the next news.
+    ///
+    /// # Errors
+    /// If the replica has left this host, or no other one answers. Open another feed then.
+    pub async fn next(&mut self) -> Result<KeyNews, Failure> {
+        let (handle, status) = (self.service.handle(), || Question::Status.encode());
+        let news = match &mut self.source {
+            Source::Here(watch) => watch.next().await?,
+            Source::Elsewhere(after, received) => loop {
+                if let Some(news) = received.pop_front() {
+                    break news;
+                }
+                let (index, news) = handle.router().events(self.shard, *after).await?;
+                (*after, *received) = (index, news.into());
+            },
+        };
+        let missed = match news {
+            News::Events { events, .. } => return Ok(KeyNews::Revisions(events)),
+            News::Missed(index) => index,
+        };
+        let state = match &mut self.source {
+            Source::Here(watch) => handle
+                .query_stale(self.shard, status(), missed)
+                .await
+                .inspect(|state| watch.skip_to(state.index))?,
+            Source::Elsewhere(after, _) => {
+                let answered = handle
+                    .router()
+                    .query(Way::new(self.shard, Repeat::Reads), vec![status()], Some(missed))
+                    .await?;
+                answered.into_only().inspect(|state| *after = state.index)?
+            }
+        };
+        let answer = decode_answer(&state.bytes).ok().and_then(Result::ok);
+        Ok(KeyNews::Missed(answer.ok_or_else(|| defect("the store has not told its revision"))?.revision))
+    }
+}

@@ -1,0 +1,65 @@
+//! What the leader of a task shard does in the background: it copies policies to its shard, sends notices to other
+//! shards (`links.rs`), and moves buckets away (`moves.rs`). None of these jobs keeps anything that the next leader needs.
+
+mod links;
+mod moves;
+
+use z4_host::{Error, Leadership, applied, reply};
+use z4_task_shard::{TaskProposal, TaskShard, Write, policies};
+use z4_types::{Index, ShardId, ShardKind};
+
+use crate::access::Caller;
+use crate::service::{Service, Session};
+pub(crate) use links::link;
+
+pub(crate) fn start(service: &Service) {
+    fn lead<Job: Future<Output = ()> + Send + 'static>(
+        service: &Service,
+        job: fn(Session, Leadership) -> Job,
+    ) {
+        let session = service.session(Caller::Host);
+        service.handle().while_leading(ShardKind::TASKS, move |leadership| job(session.clone(), leadership));
+    }
+    lead(service, keep_policies);
+    lead(service, links::courier);
+    lead(service, moves::run);
+}
+
+async fn keep_policies(session: Session, mut leadership: Leadership) {
+    let mut told = 0;
+    loop {
+        let version = session.service().handle().registry().policies.version;
+        if version > told && tell_policies(session.service(), leadership.shard).await.is_err() {
+            return;
+        }
+        told = version;
+        leadership.registry_changed().await;
+    }
+}
+
+/// Copies the policies from the registry to a shard that this host leads, unless the shard has them.
+pub(crate) async fn tell_policies(service: &Service, shard: ShardId) -> Result<(), Error> {
+    let (registry, local) = (service.handle().registry(), &service.handle().router().local);
+    let known = local.look(move |driver| {
+        let tasks = applied(driver, shard, Index(0)).ok()?.1.machine.native::<TaskShard>()?;
+        Some(tasks.machine().policies().version)
+    });
+    if known.await?.ok_or(Error::NoReplica(shard))? >= registry.policies.version {
+        return Ok(());
+    }
+    match policies::command(&registry) {
+        Ok(command) => {
+            let (reply, answer) = reply();
+            // The registry has accepted the policies already, so they are copied even if the disk is full.
+            local.write(
+                shard,
+                Write::Propose(TaskProposal { grows: false, ..TaskProposal::new(&command, reply, None) }),
+            );
+            answer.await.unwrap_or(Err(Error::Unknown)).map(drop)
+        }
+        Err(pattern) => {
+            tracing::warn!(%shard, pattern, "a newer version has set a policy, so the shard keeps those it knows; upgrade this host");
+            Ok(())
+        }
+    }
+}

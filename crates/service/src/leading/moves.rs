@@ -1,0 +1,90 @@
+//! Moves buckets away from a task shard that this host leads, by doing what a [`Mover`] says.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+use z4_env::LogLimiter;
+use z4_host::{Error, Leadership, Repeat, reply};
+use z4_registry::{Command, Move};
+use z4_task_shard::{MoveAction, MoveResult, Mover};
+use z4_types::Failure;
+
+use crate::call::Call;
+use crate::service::Session;
+use crate::step::{Proposal, outcome};
+
+/// How many rows one step copies or deletes. Other calls wait meanwhile, so larger steps make a move faster and the
+/// slowest pushes slower.
+const STEP_ROWS: u32 = 256;
+/// How long it usually takes until this host's copy of the registry shows a change.
+const REGISTRY_LAG: Duration = Duration::from_millis(5);
+/// How often the log says that a move is held up.
+const WARNING_GAP: Duration = Duration::from_secs(10);
+
+/// How often a move that cannot begin yet is looked at again.
+const LOOK_AGAIN: Duration = Duration::from_millis(100);
+
+/// Carries out the moves whose source is this shard.
+pub(super) async fn run(session: Session, mut leadership: Leadership) {
+    let (handle, shard) = (session.service().handle(), leadership.shard);
+    loop {
+        let registry = handle.registry();
+        if let Some(order) = registry.buckets.current_move().filter(|order| order.from == shard) {
+            carry_out(&session, *order).await;
+            sleep(REGISTRY_LAG).await;
+        } else if let Some(next) = registry.next_move().filter(|next| next.from == shard) {
+            sleep(if begin(session.call(), next).await { REGISTRY_LAG } else { LOOK_AGAIN }).await;
+        } else {
+            leadership.registry_changed().await;
+        }
+    }
+}
+
+/// Begins a part of the move `next`. Returns whether it has.
+async fn begin(call: Call<'_>, next: Move) -> bool {
+    // A move cannot be called off, so it does not begin before the target works.
+    if call.handle().leader(next.to).is_none() {
+        return false;
+    }
+    let chosen = call.handle().router().local.look(move |driver| Mover::choose(next, driver)).await;
+    let Ok(Some(begin)) = chosen else { return false };
+    call.handle().change(Command::Buckets(begin)).await.is_ok()
+}
+
+async fn carry_out(session: &Session, order: Move) {
+    let (Move { from, to, buckets, .. }, started) = (order, Instant::now());
+    let (mut mover, warnings) = (Mover::new(order, STEP_ROWS), LogLimiter::new(WARNING_GAP));
+    while let Some(action) = mover.action().filter(|_| session.service().handle().leads(from)) {
+        let began = Instant::now();
+        let result = timeout(mover.patience(), act(session.call(), order, action)).await;
+        let result = result.unwrap_or_else(|_| Err(Error::Unknown.into())).unwrap_or_else(|error| {
+            if warnings.allow(started.elapsed().as_nanos() as u64).is_some() {
+                tracing::warn!(%buckets, %from, %to, %error, "a step of moving buckets has failed; it is repeated");
+            }
+            MoveResult::Failed
+        });
+        let rest = mover.done(result, began.elapsed());
+        if !rest.is_zero() {
+            sleep(rest).await;
+        }
+    }
+}
+
+async fn act(call: Call<'_>, order: Move, action: MoveAction) -> Result<MoveResult, Failure> {
+    let local = &call.handle().router().local;
+    Ok(match action {
+        MoveAction::Source(step) => {
+            let (reply, answer) = reply();
+            local.write(order.from, Mover::proposal(step, reply));
+            MoveResult::State(answer.await.unwrap_or(Err(Error::Unknown))?)
+        }
+        MoveAction::Target(step) => {
+            let proposal = Proposal::own(&z4_tasks::command::Command::Move(Box::new(step)));
+            MoveResult::State(call.propose(order.to, Repeat::Safe, proposal, outcome!(MoveState)).await?)
+        }
+        MoveAction::Read(read) => local.look(move |driver| read.run(driver)).await?,
+        MoveAction::Registry(command) => {
+            call.handle().change(Command::Buckets(command)).await.map(|()| MoveResult::Registered)?
+        }
+    })
+}

@@ -1,0 +1,74 @@
+//! Everything that a client can ask of a cluster, as typed calls that work on any host. Doors only translate.
+//!
+//! A door has a [`Session`] for each caller. It begins a [`Call`], which has a deadline, and uses one of its parts:
+//!
+//! | part | is about |
+//! |---|---|
+//! | [`Call::tasks`] | pushing, leasing, consuming, settling, listing, changing and explaining tasks |
+//! | [`Call::queues`] | settings, groups, policies, counters, purges and events |
+//! | [`Call::schedules`] | schedules and their history |
+//! | [`Call::keys`] | the key-value store |
+//! | [`Call::cluster`] | hosts, shards and replicas |
+//!
+//! ```
+//! use z4_service::{Caller, Service, with_tasks};
+//! use z4_tasks::command::NewTask;
+//!
+//! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let dir = tempfile::tempdir()?;
+//! let host = z4_host::Host::start(with_tasks(z4_host::Config::new("a", &dir, "127.0.0.1:0"), 1)).await?;
+//! let (_stop, stopping) = tokio::sync::watch::channel(false);
+//! let session = Service::start(host.handle().clone(), stopping).session(Caller::Anonymous);
+//!
+//! let task = NewTask { payload: "hello".into(), ..NewTask::default() };
+//! let made = session.call().tasks().push(z4_types::QueueName::new("mail")?, None, &[task]).await?;
+//! assert!(made[0].is_ok());
+//! # Ok(()) }
+//! ```
+//! `examples/line-door` is a whole door.
+//!
+//! # What every call does
+//! It asks the [`Policy`] whether its caller may. Then it runs on the host that the client has reached, in *steps*: one
+//! command, or one read (`step.rs`). The host's router takes each step to the leader of its shard, waits for elections,
+//! and follows buckets that move.
+//!
+//! # Errors
+//! Every call returns a [`Failure`](z4_types::Failure), whose kind says what to do. After `Unavailable` and `Overloaded`,
+//! nothing was done. After `OutcomeUnknown`, it may have been. The documentation of a call names only further errors.
+//!
+//! # Not here
+//! - Protocols, and limits for connections: the doors. What a command does: `z4-tasks` and `z4-kv`.
+//!
+//! Sources: ADR-0030.
+
+mod access;
+mod batches;
+mod call;
+mod cluster;
+mod consumers;
+mod deadline;
+mod keys;
+mod leading;
+mod queues;
+mod refusals;
+mod schedules;
+mod service;
+mod start;
+mod step;
+mod tasks;
+
+pub use access::{AllowAll, Caller, Policy, Resource, Verb};
+pub use call::{Answerer, Call};
+pub use cluster::{Agreement, Cluster, ReplicaDigest, ShardVerdict, Snapshot};
+pub use consumers::{Arrivals, Consumer, LEASE_WAIT_MAX, Lease, Subscription};
+pub use deadline::{CALL_DEFAULT, CALL_MAX, Deadline};
+pub use keys::{KEY_STORE, KeyFeed, KeyNews, Keys, with_keys};
+pub use queues::{EVENTS_WAIT_MAX, Purged, QueuePage, QueueStatus, Queues};
+pub use refusals::{bad_token, defect, etag_text, refused};
+pub use schedules::Schedules;
+pub use service::{API, Service, Session};
+pub use tasks::{
+    Action, Change, Listing, Matched, Selection, Spread, Staleness, TaskFound, TaskPage, Tasks, Timing,
+};
+pub use z4_host::{Pauses, Waiting};
+pub use z4_task_shard::{Delivery, with_tasks};

@@ -1,0 +1,211 @@
+//! Calls about queues: their settings, groups, policies and counters. Reads are linearizable, and none creates a queue.
+
+mod events;
+mod list;
+mod purge;
+
+use futures_util::future::join_all;
+use z4_host::{Error, Repeat};
+use z4_registry::Command as RegistryCommand;
+use z4_task_shard::{Held, QueueCounts, QueueSetup, RowsRef, TasksShown};
+use z4_tasks::command::{Command, Pause, SetGroup, SetQueue};
+use z4_tasks::{GroupCursor, GroupInfo, GroupPage, Settings, check_pattern};
+use z4_types::{BucketId, Failure, Fault, Millis, QueueName};
+
+use crate::access::{Resource, Verb};
+use crate::call::Call;
+use crate::leading::tell_policies;
+use crate::refusals::{accepted, after_change, of_queue, valid};
+use crate::service::Service;
+use crate::step::{Here, Sent, Step, outcome};
+pub use events::EVENTS_WAIT_MAX;
+pub use list::{QueuePage, QueueStatus};
+pub use purge::Purged;
+
+/// How long a change of a policy waits until this host's registry shows it. After that, the call returns anyway.
+const SEEN_MAX: std::time::Duration = std::time::Duration::from_secs(3);
+
+/// The calls about queues. See [`Call::queues`].
+#[derive(Clone, Copy)]
+pub struct Queues<'a>(Call<'a>);
+
+pub(crate) static SETUP: Step<QueueName, (Millis, QueueSetup)> =
+    Step::new("queues.setup", |here, queue| {
+        Box::pin(here.read_queue(queue, |tasks, queue| {
+            Ok(Some(tasks.shard.setup(queue)).filter(|setup| setup.exists))
+        }))
+    });
+
+static COUNTS: Step<QueueName, (Millis, QueueCounts)> = Step::new("queues.counts", |here, queue| {
+    Box::pin(
+        here.read_queue(queue, |tasks, queue| tasks.shard.counts(&RowsRef(tasks.store), queue, tasks.now)),
+    )
+});
+
+static EXPLAIN: Step<QueueName, (Millis, Held)> = Step::new("queues.explain", |here, queue| {
+    Box::pin(here.read_queue(queue, |tasks, queue| tasks.shard.held(&tasks.rows(), queue, tasks.now)))
+});
+
+static GROUP: Step<(QueueName, String), (Millis, GroupInfo)> =
+    Step::new("queues.group", |here, (queue, group)| {
+        Box::pin(here.read_queue(queue, move |tasks, queue| Ok(tasks.shard.machine().group(queue, &group))))
+    });
+
+pub(crate) static GROUPS: Step<(QueueName, Option<GroupCursor>, usize), (Millis, GroupPage)> =
+    Step::new("queues.groups", |here, (queue, after, limit)| {
+        Box::pin(here.read_queue(queue, move |tasks, queue| {
+            Ok(tasks.shard.machine().groups(queue, after.as_ref(), limit))
+        }))
+    });
+
+pub(crate) fn offer(service: &Service) {
+    SETUP.offer(service);
+    COUNTS.offer(service);
+    EXPLAIN.offer(service);
+    GROUP.offer(service);
+    GROUPS.offer(service);
+    events::EVENTS.offer(service);
+    list::NAMES.offer(service);
+    list::STATUSES.offer(service);
+}
+
+impl Here<'_> {
+    /// Reads something about a queue. If `look` finds nothing, there is no such queue.
+    async fn read_queue<T: Send + 'static>(
+        self,
+        queue: QueueName,
+        look: impl FnOnce(TasksShown<'_>, &QueueName) -> Result<Option<T>, Fault> + Send + 'static,
+    ) -> Result<(Millis, T), Error> {
+        let asked = queue.clone();
+        let (now, found) = self.read([BucketId::of(&queue)], move |tasks| look(tasks, &asked)).await?;
+        Ok((now, of_queue(&queue, found)?))
+    }
+}
+
+impl<'a> Call<'a> {
+    /// Returns the calls about queues.
+    #[must_use]
+    pub fn queues(self) -> Queues<'a> {
+        Queues(self)
+    }
+}
+
+impl Queues<'_> {
+    /// Returns the settings of a queue, the values that result from them, and where each comes from.
+    pub async fn setup(self, queue: &QueueName) -> Result<QueueSetup, Failure> {
+        self.read(queue, &SETUP, queue.clone()).await
+    }
+
+    /// Returns the counters of a queue. This takes the same time for any backlog.
+    pub async fn counts(self, queue: &QueueName) -> Result<QueueCounts, Failure> {
+        self.read(queue, &COUNTS, queue.clone()).await
+    }
+
+    /// Returns what keeps the tasks of a queue from running.
+    pub async fn explain(self, queue: &QueueName) -> Result<Held, Failure> {
+        self.read(queue, &EXPLAIN, queue.clone()).await
+    }
+
+    /// Returns a group. If it has no tasks and no limits of its own, it has those of its queue.
+    pub async fn group(self, queue: &QueueName, group: String) -> Result<GroupInfo, Failure> {
+        self.read(queue, &GROUP, (queue.clone(), group)).await
+    }
+
+    /// Returns a page with the groups of a queue.
+    pub async fn groups(
+        self,
+        queue: &QueueName,
+        after: Option<GroupCursor>,
+        limit: usize,
+    ) -> Result<GroupPage, Failure> {
+        self.read(queue, &GROUPS, (queue.clone(), after, limit)).await
+    }
+
+    /// Creates a queue or changes its settings, and returns them.
+    pub async fn set(self, set: SetQueue) -> Result<QueueSetup, Failure> {
+        let queue = self.may_configure(&set.queue)?;
+        valid(set.check())?;
+        accepted(
+            self.0
+                .manage(&queue, Repeat::Unsafe, Command::SetQueue(Box::new(set)), outcome!(QueueSet))
+                .await?,
+        )?;
+        let read = self.0.ask(BucketId::of(&queue), &SETUP, queue).await;
+        Ok(read.map_err(|failure| after_change("queue", &failure))?.1)
+    }
+
+    /// Sets the limits of a group, which can be empty, and returns the group.
+    pub async fn set_group(self, set: SetGroup) -> Result<GroupInfo, Failure> {
+        let (queue, group) = (self.may_configure(&set.queue)?, set.group.clone());
+        valid(set.check())?;
+        accepted(self.0.manage(&queue, Repeat::Safe, Command::SetGroup(set), outcome!(GroupSet)).await?)?;
+        let read = self.0.ask(BucketId::of(&queue), &GROUP, (queue, group)).await;
+        Ok(read.map_err(|failure| after_change("group", &failure))?.1)
+    }
+
+    /// Deletes a queue that has no tasks. If an etag is given, the queue must have it.
+    pub async fn delete(self, queue: &QueueName, etag: Option<u64>) -> Result<(), Failure> {
+        let command = Command::DeleteQueue { queue: self.may_configure(queue)?, etag };
+        accepted(self.0.manage(queue, Repeat::Unsafe, command, outcome!(QueueDeleted)).await?)
+    }
+
+    /// Pauses or resumes the deliveries of a queue.
+    pub async fn pause(self, pause: Pause) -> Result<(), Failure> {
+        let queue = self.may_configure(&pause.queue)?;
+        accepted(self.0.manage(&queue, Repeat::Safe, Command::Pause(pause), outcome!(QueuePaused)).await?)
+    }
+
+    /// Returns the policies that this host knows: their version, and the settings for each pattern. Those that a newer
+    /// version has written, and this one cannot read, are left out.
+    pub fn policies(self) -> Result<(u64, Vec<(String, Settings)>), Failure> {
+        self.0.authorize(Verb::Read, Resource::Queues)?;
+        let policies = &self.0.handle().registry().policies;
+        let known = policies
+            .list
+            .iter()
+            .filter_map(|(pattern, bytes)| Some((pattern.clone(), Settings::decode(bytes)?)));
+        Ok((policies.version, known.collect()))
+    }
+
+    /// Sets the settings for all queues whose names match `pattern`, or deletes them. If a queue has a setting of its own,
+    /// that one applies instead. All shards get the change within moments.
+    pub async fn set_policy(self, pattern: &str, settings: Option<&Settings>) -> Result<(), Failure> {
+        self.0.authorize(Verb::Configure, Resource::Queues)?;
+        settings.map_or(Ok(()), |settings| valid(check_pattern(pattern).and(settings.check())))?;
+        let (handle, settings) = (self.0.handle(), settings.map(Settings::encode));
+        let command = match settings.clone() {
+            Some(settings) => RegistryCommand::SetPolicy { pattern: pattern.to_owned(), settings },
+            None => RegistryCommand::DeletePolicy { pattern: pattern.to_owned() },
+        };
+        self.0.write(handle.change(command)).await?;
+        // From here on the change is made, and the leaders' jobs would bring it to their shards too. But a client of a single
+        // host expects it to apply at once.
+        let spreading = async {
+            handle
+                .wait_for_registry(SEEN_MAX, |registry| {
+                    registry.policies.list.get(pattern) == settings.as_ref()
+                })
+                .await?;
+            let registry = handle.registry();
+            let led = registry.task_shards().map(|shard| shard.id).filter(|shard| handle.leads(*shard));
+            join_all(led.map(|shard| tell_policies(self.0.service(), shard)).collect::<Vec<_>>()).await;
+            Ok(())
+        };
+        drop(self.0.read(spreading).await);
+        Ok(())
+    }
+
+    async fn read<A: Sent + Clone, R: Sent>(
+        self,
+        queue: &QueueName,
+        step: &Step<A, (Millis, R)>,
+        arguments: A,
+    ) -> Result<R, Failure> {
+        self.0.authorize(Verb::Read, Resource::Queue(queue))?;
+        Ok(self.0.ask(BucketId::of(queue), step, arguments).await?.1)
+    }
+
+    fn may_configure(self, queue: &QueueName) -> Result<QueueName, Failure> {
+        self.0.authorize(Verb::Configure, Resource::Queue(queue)).map(|()| queue.clone())
+    }
+}

@@ -1,0 +1,90 @@
+//! Lists the events of a queue, and waits for the first one if the caller wants that.
+//!
+//! A page is read on the driver's thread. That is quick, because readers usually want the newest events, which are in memory.
+//!
+//! # Invariants
+//! - A call that waits registers as a watcher before it reads. Both go through the same inbox, so no event is missed.
+//! - A call that waits has a fixed place in the events. So it misses none if it is repeated at another leader or shard.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout_at};
+use z4_host::{Error, RETRY_AFTER, Repeat};
+use z4_task_shard::{Bell, EventsRequest, WatcherId, Write};
+use z4_tasks::{Events, Start};
+use z4_types::{BucketId, Failure};
+
+use super::Queues;
+use crate::access::{Resource, Verb};
+use crate::step::{Here, Step};
+
+/// How long a call can wait for the first event.
+pub const EVENTS_WAIT_MAX: Duration = Duration::from_secs(60);
+
+pub(super) static EVENTS: Step<(EventsRequest, Duration), Events> =
+    Step::new("queues.events", |here, (request, wait)| Box::pin(events(here, request, wait)));
+
+/// Removes a watcher from its shard when it is dropped.
+struct Watching<'a>(Here<'a>, WatcherId);
+
+impl Queues<'_> {
+    /// Returns a page of the events of a queue. If there are none yet, waits for `wait` at most, or until the host stops.
+    pub async fn events(self, mut request: EventsRequest, wait: Duration) -> Result<Events, Failure> {
+        let (call, bucket, began) = (self.0, BucketId::of(&request.queue), Instant::now());
+        call.authorize(Verb::Read, Resource::Queue(&request.queue))?;
+        if wait.is_zero() {
+            return call.ask(bucket, &EVENTS, (request, wait)).await;
+        }
+        let _waiting = call.wait()?;
+        if request.start == Start::Now {
+            match call.ask(bucket, &EVENTS, (request.clone(), Duration::ZERO)).await? {
+                Events::Page(page) => request.start = Start::At(page.next),
+                none => return Ok(none),
+            }
+        }
+        let arguments = || (request.clone(), call.deadline.wait_left(wait.min(EVENTS_WAIT_MAX), began));
+        tokio::select! {
+            biased;
+            events = call.run(call.way(bucket, Repeat::Reads), &EVENTS, arguments) => events,
+            () = call.service().stopping() => call.ask(bucket, &EVENTS, (request.clone(), Duration::ZERO)).await,
+        }
+    }
+}
+
+async fn events(here: Here<'_>, mut request: EventsRequest, wait: Duration) -> Result<Events, Error> {
+    let (until, bell) = (Instant::now() + wait, Arc::new(Bell::default()));
+    let _watching = if wait.is_zero() {
+        None
+    } else {
+        let place = here.service.0.watchers.try_acquire().map_err(|_| Error::Overloaded(RETRY_AFTER))?;
+        let watcher = WatcherId(here.service.0.consumers.number());
+        here.local().write(
+            here.shard,
+            Write::Watch { watcher, queue: request.queue.clone(), bell: Arc::clone(&bell) },
+        );
+        Some((place, Watching(here, watcher)))
+    };
+    loop {
+        let EventsRequest { queue, start, filter, limit } = request.clone();
+        let reading = here.read([BucketId::of(&queue)], move |tasks| {
+            z4_tasks::events(&tasks.rows(), &queue, start, &filter, limit)
+        });
+        let (_, found) = reading.await?;
+        let Events::Page(page) = &found else { return Ok(found) };
+        if !page.events.is_empty() || Instant::now() >= until {
+            return Ok(found);
+        }
+        request.start = Start::At(page.next);
+        if !page.more {
+            let Ok(rung) = timeout_at(until, bell.rung()).await else { return Ok(found) };
+            rung?;
+        }
+    }
+}
+
+impl Drop for Watching<'_> {
+    fn drop(&mut self) {
+        self.0.local().write(self.0.shard, Write::Unwatch { watcher: self.1 });
+    }
+}

@@ -1,0 +1,175 @@
+//! Lists queues by name. The leader of each shard returns a whole page of its queues, and we keep the first of all these.
+//!
+//! Shards are asked at different times. If each were asked for all that it has, a moving bucket could be shown twice or
+//! never. So we keep the set of buckets that are still unread, and ask each shard for exactly its part of them.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use z4_host::{Destination, Error, Pauses, Repeat};
+use z4_task_shard::{QueueCounts, QueueSetup, RowsRef, TasksShown};
+use z4_tasks::QueueStats;
+use z4_types::{BucketId, BucketSet, Failure, Kind, QueueName, ShardId, hex, reason, unhex};
+
+use super::Queues;
+use crate::access::{Resource, Verb};
+use crate::refusals::{bad_token, has_moved};
+
+use crate::step::{Here, Sent, Step};
+
+/// How many queues the driver's thread is asked about at a time. It needs some microseconds for each.
+const AT_ONCE: usize = 64;
+
+/// How long a list of statuses waits for a shard to elect a leader. If one shard does not, we do not wait for others, which
+/// probably miss the same hosts.
+const ELECTION: Duration = Duration::from_secs(1);
+
+/// A page of queues.
+#[derive(Debug, Clone)]
+pub struct QueuePage<T> {
+    /// Each queue with its shard, ordered by name.
+    pub queues: Vec<(QueueName, ShardId, T)>,
+    /// Where the next page begins. Empty after the last one.
+    pub next_page_token: String,
+    /// The shards whose queues are missing, because they have no leader.
+    pub without_leader: Vec<ShardId>,
+}
+
+/// The counters and the settings of a queue.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct QueueStatus {
+    /// The counters.
+    pub counts: QueueCounts,
+    /// The settings.
+    pub setup: QueueSetup,
+}
+
+/// The arguments are the buckets, the last queue of the page before, and the limit. The answer says whether there are more.
+type PartStep<T> = Step<(BucketSet, Option<QueueName>, usize), (Vec<(QueueName, T)>, bool)>;
+
+pub(super) static NAMES: PartStep<QueueStats> =
+    Step::new("queues.names", |here, part| Box::pin(names(here, part)));
+
+pub(super) static STATUSES: PartStep<QueueStatus> = Step::new("queues.statuses", |here, part| {
+    Box::pin(async move {
+        let ((names, more), mut statuses) = (names(here, part).await?, Vec::new());
+        for some in names.chunks(AT_ONCE) {
+            let some: Vec<QueueName> = some.iter().map(|(name, _)| name.clone()).collect();
+            let buckets: Vec<BucketId> = some.iter().map(BucketId::of).collect();
+            let read = move |TasksShown { shard, store, now }: TasksShown<'_>| {
+                // A queue without counters was deleted in the meantime.
+                let status =
+                    |queue: QueueName| {
+                        let counts = shard.counts(&RowsRef(store), &queue, now).transpose()?;
+                        Some(counts.map(|counts| {
+                            (queue.clone(), QueueStatus { counts, setup: shard.setup(&queue) })
+                        }))
+                    };
+                some.into_iter().filter_map(status).collect::<Result<Vec<_>, _>>()
+            };
+            statuses.extend(here.read(buckets, read).await?.1);
+        }
+        Ok((statuses, more))
+    })
+});
+
+async fn names(
+    here: Here<'_>,
+    (buckets, after, limit): (BucketSet, Option<QueueName>, usize),
+) -> Result<(Vec<(QueueName, QueueStats)>, bool), Error> {
+    // We read one queue more than we return, to see whether there is a next page.
+    let found = here
+        .view(buckets, move |rows, _| Ok(z4_tasks::queues_in(rows, &buckets, after.as_ref(), limit + 1)?))
+        .await?;
+    let more = found.len() > limit;
+    Ok((found.into_iter().take(limit).map(|info| (info.name, info.stats)).collect(), more))
+}
+
+impl Queues<'_> {
+    /// Returns a page of the queues in `shards` with their counters. If `shards` is empty, all are meant.
+    pub async fn list(
+        self,
+        shards: &[ShardId],
+        page_token: &str,
+        limit: usize,
+    ) -> Result<QueuePage<QueueStats>, Failure> {
+        self.gather(&NAMES, shards, (page_token, limit), false).await
+    }
+
+    /// Does the same as [`Queues::list`] with more about each queue. People look at this when something is wrong. So if a
+    /// shard has no leader, the page has the queues of the other shards, and names this one.
+    pub async fn statuses(
+        self,
+        shards: &[ShardId],
+        page_token: &str,
+        limit: usize,
+    ) -> Result<QueuePage<QueueStatus>, Failure> {
+        self.gather(&STATUSES, shards, (page_token, limit), true).await
+    }
+
+    async fn gather<T: Sent>(
+        self,
+        step: &PartStep<T>,
+        shards: &[ShardId],
+        (page_token, limit): (&str, usize),
+        skips_leaderless: bool,
+    ) -> Result<QueuePage<T>, Failure> {
+        let (call, handle) = (self.0.aside(), self.0.handle());
+        call.authorize(Verb::Read, Resource::Queues)?;
+        let (after, mut unread) = (after(page_token)?, self.buckets_of(shards)?);
+        let (mut queues, mut more, mut without_leader, mut pauses) =
+            (Vec::new(), false, Vec::new(), Pauses::default());
+        while let Some(first) = unread.first() {
+            let registry = handle.registry();
+            let shard = Destination::Bucket(first).shard(&registry)?;
+            let buckets = unread.intersection(&registry.buckets.of(shard).collect());
+            let mut way = call.way(shard, Repeat::Reads);
+            if skips_leaderless && handle.leader(shard).is_none() {
+                // The first attempt needs some time even so.
+                way.deadline =
+                    call.deadline.within(if without_leader.is_empty() { ELECTION } else { ELECTION / 20 });
+            }
+            match call.run(way, step, || (buckets, after.clone(), limit)).await {
+                Ok((some, has_more)) => {
+                    queues.extend(some.into_iter().map(|(name, about)| (name, shard, about)));
+                    // The page is shortened after each shard, so that there are never more than two pages in memory.
+                    queues.sort_by(|a, b| a.0.cmp(&b.0));
+                    more |= has_more || queues.len() > limit;
+                    queues.truncate(limit);
+                }
+                Err(failure) if has_moved(&failure) => {
+                    call.pause(&mut pauses, failure).await?;
+                    continue;
+                }
+                Err(failure) if skips_leaderless && failure.kind == Kind::Unavailable => {
+                    without_leader.push(shard)
+                }
+                Err(failure) => return Err(failure),
+            }
+            unread = unread.without(&buckets);
+        }
+        let next_page_token =
+            queues.last().filter(|_| more).map(|last| hex(last.0.as_str().as_bytes())).unwrap_or_default();
+        Ok(QueuePage { queues, next_page_token, without_leader })
+    }
+
+    fn buckets_of(self, shards: &[ShardId]) -> Result<BucketSet, Failure> {
+        self.0.handle().router().refuse_if_idle()?;
+        let registry = self.0.handle().registry();
+        if let Some(unknown) = shards.iter().find(|shard| !registry.has_task_shard(**shard)) {
+            let what = format_args!("there is no shard {unknown} with tasks; `z4t shard list` shows them");
+            return Err(Failure::invalid("shards", reason::FIELD_INVALID, what));
+        }
+        let is_named = |holder| shards.is_empty() || shards.contains(&holder);
+        Ok(BucketId::all().filter(|bucket| registry.buckets.holder(*bucket).is_some_and(is_named)).collect())
+    }
+}
+
+/// Reads a page token: the name of the last queue on the previous page.
+fn after(token: &str) -> Result<Option<QueueName>, Failure> {
+    if token.is_empty() {
+        return Ok(None);
+    }
+    let name = unhex(token).and_then(|bytes| String::from_utf8(bytes).ok()).ok_or_else(bad_token)?;
+    QueueName::new(&name).map(Some).map_err(|_| bad_token())
+}

@@ -1,0 +1,190 @@
+//! What callers are told if a shard refuses a command, or if something does not exist.
+//!
+//! # Not here
+//! - Errors that have nothing to do with tasks: `failures.rs` in `z4-host`.
+
+use std::time::Duration;
+
+use z4_host::{ELECTION_WAIT, Error};
+use z4_tasks::Invalid;
+use z4_tasks::command::Which;
+use z4_tasks::outcome::Refusal;
+use z4_types::{Failure, Kind, QueueName, reason};
+
+/// After how long a caller should try again if there are too many queues. Somebody has to delete some, which takes
+/// a while.
+const TOO_MANY_QUEUES_WAIT: Duration = Duration::from_secs(60);
+/// After how long a caller should try again if a queue has too many tasks. Its consumers are working on them.
+const QUEUE_FULL_WAIT: Duration = Duration::from_secs(1);
+/// After how long a caller should try again if the disk is full. Checkpoints and people free space, and both take
+/// a while.
+const DISK_WAIT: Duration = Duration::from_secs(5);
+
+/// Converts the refusal of a command into the failure that the caller gets.
+#[must_use]
+pub fn refused(why: &Refusal) -> Failure {
+    match why {
+        Refusal::NotFound(_) => Failure::new(Kind::NotFound, reason::TASK_NOT_FOUND, why.to_string()),
+        Refusal::TooManyQueues(_) => Failure::new(Kind::Overloaded, reason::TOO_MANY_QUEUES, why.to_string())
+            .with_retry_after(TOO_MANY_QUEUES_WAIT),
+        Refusal::TooManyGroups(_) => Failure::new(Kind::Overloaded, reason::TOO_MANY_GROUPS, why.to_string())
+            .with_retry_after(QUEUE_FULL_WAIT),
+        Refusal::TooManyGroupsSet { .. } => {
+            Failure::new(Kind::Overloaded, reason::TOO_MANY_GROUPS, why.to_string())
+        }
+        Refusal::NoRoomForResult(_) => {
+            Failure::new(Kind::Overloaded, reason::DISK_FULL, why.to_string()).with_retry_after(DISK_WAIT)
+        }
+        Refusal::RequestReused { .. } => Failure::invalid("request_id", reason::REQUEST_ID_REUSED, why),
+        Refusal::BacklogFull { .. } => Failure::new(Kind::Overloaded, reason::QUEUE_FULL, why.to_string())
+            .with_retry_after(QUEUE_FULL_WAIT),
+        Refusal::QueueNotFound(_) => Failure::new(Kind::NotFound, reason::QUEUE_NOT_FOUND, why.to_string()),
+        Refusal::QueueExists(_) => Failure::new(Kind::AlreadyExists, reason::QUEUE_EXISTS, why.to_string()),
+        Refusal::QueueChanged { queue, etag, given } => {
+            let (etag, given) = (etag_text(*etag), etag_text(*given));
+            let what = format!(
+                "queue {queue} has etag {etag}, not {given}: somebody has changed it; read it again, then repeat your change"
+            );
+            Failure::new(Kind::Conflict, reason::ETAG_MISMATCH, what)
+        }
+        Refusal::QueueNotEmpty { .. } => {
+            Failure::new(Kind::Conflict, reason::QUEUE_NOT_EMPTY, why.to_string())
+        }
+        Refusal::KeyTaken { id, .. } | Refusal::KeyLeased { id, .. } | Refusal::KeyUsed { id, .. } => {
+            Failure::new(Kind::AlreadyExists, reason::KEY_TAKEN, why.to_string()).with_task(*id)
+        }
+        Refusal::KeyNotFound { .. } => Failure::new(Kind::NotFound, reason::TASK_NOT_FOUND, why.to_string()),
+        Refusal::KeysNotEmpty(_) => Failure::new(Kind::Conflict, reason::QUEUE_NOT_EMPTY, why.to_string()),
+        Refusal::TaskChanged { id, etag, given } => {
+            let (etag, given) = (etag_text(*etag), etag_text(*given));
+            let what = format!(
+                "task {id} has etag {etag}, not {given}: somebody has changed it; read it again, then repeat your change"
+            );
+            Failure::new(Kind::Conflict, reason::TASK_CHANGED, what)
+        }
+        Refusal::TaskLeased { id, until } => {
+            let until = until.rfc3339();
+            let what =
+                format!("task {id} is leased until {until}; wait until it is given back, or cancel it");
+            Failure::new(Kind::Conflict, reason::TASK_LEASED, what)
+        }
+        Refusal::QueueHasSchedules { .. } => {
+            Failure::new(Kind::Conflict, reason::QUEUE_HAS_SCHEDULES, why.to_string())
+        }
+        Refusal::ScheduleNotFound { .. } => {
+            Failure::new(Kind::NotFound, reason::SCHEDULE_NOT_FOUND, why.to_string())
+        }
+        Refusal::ScheduleExists { .. } => {
+            Failure::new(Kind::AlreadyExists, reason::SCHEDULE_EXISTS, why.to_string())
+        }
+        Refusal::ScheduleChanged { queue, schedule, etag, given } => {
+            let (etag, given) = (etag_text(*etag), etag_text(*given));
+            let what = format!(
+                "schedule {schedule:?} of queue {queue} has etag {etag}, not {given}: somebody has changed it; read it again, then repeat your change"
+            );
+            Failure::new(Kind::Conflict, reason::ETAG_MISMATCH, what)
+        }
+        Refusal::ScheduleMoved { .. } => {
+            Failure::new(Kind::Conflict, reason::SCHEDULE_MOVED, why.to_string())
+        }
+        Refusal::ScheduleOverlaps { .. } => {
+            Failure::new(Kind::Conflict, reason::SCHEDULE_OVERLAPS, why.to_string())
+        }
+        Refusal::TooManySchedules(_) => {
+            Failure::new(Kind::Overloaded, reason::TOO_MANY_SCHEDULES, why.to_string())
+                .with_retry_after(TOO_MANY_QUEUES_WAIT)
+        }
+        Refusal::TaskDead(_) | Refusal::TaskNotDead(_) => {
+            Failure::new(Kind::Conflict, reason::TASK_STATE, why.to_string())
+        }
+        Refusal::TaskBlocked { first, .. } => {
+            Failure::new(Kind::Conflict, reason::TASK_BLOCKED, why.to_string()).with_task(*first)
+        }
+        Refusal::AfterUnknown(id) | Refusal::AfterFuture(id) | Refusal::AfterElsewhere(id) => {
+            Failure::new(Kind::Conflict, reason::AFTER_UNKNOWN, why.to_string()).with_task(*id)
+        }
+        Refusal::AfterFailed(id) => {
+            Failure::new(Kind::Conflict, reason::AFTER_FAILED, why.to_string()).with_task(*id)
+        }
+        Refusal::BucketMoved(bucket) => Error::BucketMoved(*bucket).into(),
+        Refusal::QueueAwaited(_) => Failure::new(Kind::Conflict, reason::QUEUE_NOT_EMPTY, why.to_string()),
+        Refusal::LeaseLost { .. } => Failure::new(Kind::Conflict, reason::LEASE_LOST, why.to_string()),
+    }
+}
+
+/// Converts the answer to a command. If the shard has refused the command, the call fails.
+pub(crate) fn accepted<T>(answer: Result<T, Refusal>) -> Result<T, Failure> {
+    answer.map_err(|why| refused(&why))
+}
+
+/// Converts the check of a value's limits. A door usually checks first, because it knows what its clients call the field.
+pub(crate) fn valid(checked: Result<(), Invalid>) -> Result<(), Failure> {
+    checked.map_err(|Invalid { field, problem }| Failure::invalid(field, reason::FIELD_INVALID, problem))
+}
+
+/// Returns what a read of `queue` has found, or that there is no such queue.
+pub(crate) fn of_queue<T>(queue: &QueueName, found: Option<T>) -> Result<T, Failure> {
+    found.ok_or_else(|| {
+        let what = format!("queue {queue} does not exist: no task was ever created in it, or it was deleted");
+        Failure::new(Kind::NotFound, reason::QUEUE_NOT_FOUND, what)
+    })
+}
+
+/// Returns what a read of a task has found, or that there is no such task.
+pub(crate) fn of_task<T>(which: &Which, found: Option<T>) -> Result<T, Failure> {
+    found.ok_or_else(|| {
+        let what = match which {
+            Which::Id(id) => format!(
+                "task {id} does not exist: it was never created, or it was acked, cancelled or has expired"
+            ),
+            Which::Key { queue, key } => {
+                format!("queue {queue} has no task with the key {key}: there never was one, or it has ended")
+            }
+        };
+        Failure::new(Kind::NotFound, reason::TASK_NOT_FOUND, what)
+    })
+}
+
+/// Converts the failure of a read that follows a change. The change is done, so we must not say that nothing was done.
+pub(crate) fn after_change(what: &str, failure: &Failure) -> Failure {
+    let what = format!("the {what} was changed, but its new state cannot be read: {}", failure.message);
+    Failure::new(Kind::OutcomeUnknown, reason::OUTCOME_UNKNOWN, what)
+}
+
+/// Converts the failure of one part into the failure of the whole batch. The result must not say that nothing was
+/// done, because the other parts may have been done.
+pub(crate) fn in_part(failure: Failure) -> Failure {
+    if !matches!(failure.kind, Kind::Unavailable | Kind::Overloaded) {
+        return failure;
+    }
+    let what = format!(
+        "only a part of the batch may have been done; it is safe to try again, and items that were done say so then: {}",
+        failure.message
+    );
+    let wait = failure.retry_after.unwrap_or(ELECTION_WAIT);
+    Failure::new(Kind::OutcomeUnknown, reason::OUTCOME_UNKNOWN, what).with_retry_after(wait)
+}
+
+/// Returns an etag as clients see it.
+#[must_use]
+pub fn etag_text(etag: u64) -> String {
+    format!("{etag:016x}")
+}
+
+/// Returns the failure for a page token that we have never returned.
+#[must_use]
+pub fn bad_token() -> Failure {
+    let what = "is not a token that z4 has returned; start again without it";
+    Failure::invalid("page_token", reason::PAGE_TOKEN_INVALID, what)
+}
+
+/// Returns the failure for something that only a bug in z4 can cause.
+#[must_use]
+pub fn defect(what: &str) -> Failure {
+    Failure::new(Kind::Internal, reason::INTERNAL, format!("this is a bug in z4, please report it: {what}"))
+}
+
+/// Returns whether a shard no longer has the buckets that it was asked about. It may have been deleted after they had left.
+pub(crate) fn has_moved(failure: &Failure) -> bool {
+    [reason::BUCKET_MOVED, reason::SHARD_NOT_FOUND].contains(&&*failure.reason)
+}

@@ -1,0 +1,188 @@
+//! Calls about schedules. Reads are linearizable.
+//!
+//! A change is worked out from the schedule as it is now, and proposed under the condition that it is still the same. If it
+//! has fired or was changed in the meantime, we read it again.
+//!
+//! # Not here
+//! - Computing the times: `schedules.rs` in `z4-task-shard`.
+
+use z4_host::{Error, Repeat};
+use z4_task_shard::{ScheduleChange, SchedulePause};
+use z4_tasks::command::{Command, RunSchedule, check_schedule_name};
+use z4_tasks::outcome::{Outcome, Refusal, ScheduleRun};
+use z4_tasks::{ScheduleInfo, SlotRecord};
+use z4_types::{BucketId, Failure, Kind, Millis, QueueName, RequestId, reason};
+
+use crate::access::{Resource, Verb};
+use crate::call::Call;
+use crate::refusals::{accepted, after_change, of_queue, valid};
+use crate::service::Service;
+use crate::step::{Step, outcome};
+
+/// How many times we try to change a schedule, if it fires during each attempt. Even a schedule that fires every
+/// second rarely does so during one round trip.
+const ATTEMPTS: usize = 8;
+
+/// The calls about schedules. See [`Call::schedules`].
+#[derive(Clone, Copy)]
+pub struct Schedules<'a>(Call<'a>);
+
+static FIND: Step<(QueueName, String), (Millis, Option<ScheduleInfo>)> =
+    Step::new("schedules.find", |here, (queue, name)| {
+        Box::pin(here.view(BucketId::of(&queue).into(), move |rows, now| {
+            Ok((now, z4_tasks::schedule(rows, &queue, &name)?))
+        }))
+    });
+
+/// A queue, the schedule after which a page begins, and its size.
+type Paging = (QueueName, Option<String>, usize);
+
+static LIST: Step<Paging, (Millis, Vec<ScheduleInfo>)> =
+    Step::new("schedules.list", |here, (queue, after, limit)| {
+        Box::pin(here.view(BucketId::of(&queue).into(), move |rows, now| {
+            Ok((now, of_queue(&queue, z4_tasks::schedules(rows, &queue, after.as_deref(), limit)?)?))
+        }))
+    });
+
+static HISTORY: Step<(QueueName, String, usize), Vec<SlotRecord>> =
+    Step::new("schedules.history", |here, (queue, name, limit)| {
+        Box::pin(here.view(BucketId::of(&queue).into(), move |rows, _| {
+            Ok(z4_tasks::schedule_history(rows, &queue, &name, None, limit)?
+                .ok_or_else(|| not_found(&queue, &name))?)
+        }))
+    });
+
+pub(crate) fn offer(service: &Service) {
+    FIND.offer(service);
+    LIST.offer(service);
+    HISTORY.offer(service);
+}
+
+impl<'a> Call<'a> {
+    /// Returns the calls about schedules.
+    #[must_use]
+    pub fn schedules(self) -> Schedules<'a> {
+        Schedules(self)
+    }
+}
+
+impl Schedules<'_> {
+    /// Returns a schedule, and the wall time of the answer.
+    pub async fn get(self, queue: &QueueName, name: &str) -> Result<(Millis, ScheduleInfo), Failure> {
+        self.0.authorize(Verb::Read, Resource::Queue(queue))?;
+        self.existing(queue, name).await
+    }
+
+    /// Returns up to `limit` schedules of a queue after `after`, ordered by name, and the wall time of the answer. There are
+    /// fewer if they are large.
+    pub async fn list(
+        self,
+        queue: &QueueName,
+        after: Option<String>,
+        limit: usize,
+    ) -> Result<(Millis, Vec<ScheduleInfo>), Failure> {
+        self.0.authorize(Verb::Read, Resource::Queue(queue))?;
+        self.0.ask(BucketId::of(queue), &LIST, (queue.clone(), after, limit)).await
+    }
+
+    /// Returns the last `limit` times at which a schedule fired, or should have, with the result. The newest comes first.
+    pub async fn history(
+        self,
+        queue: &QueueName,
+        name: String,
+        limit: usize,
+    ) -> Result<Vec<SlotRecord>, Failure> {
+        self.0.authorize(Verb::Read, Resource::Queue(queue))?;
+        self.0.ask(BucketId::of(queue), &HISTORY, (queue.clone(), name, limit)).await
+    }
+
+    /// Returns the next `count` times at which a cron expression fires in a time zone.
+    pub fn preview(self, cron: &str, zone: &str, count: usize) -> Result<Vec<Millis>, Failure> {
+        self.0.authorize(Verb::Read, Resource::Queues)?;
+        Ok(z4_task_shard::preview_slots(cron, zone, self.0.handle().wall(), count)?)
+    }
+
+    /// Creates or changes a schedule. Returns it, and the wall time of the answer.
+    pub async fn set(self, change: ScheduleChange) -> Result<(Millis, ScheduleInfo), Failure> {
+        let command = |found: Option<&_>, now| {
+            Ok(change.worked_out(found, now)?.map(|set| Command::SetSchedule(Box::new(set))))
+        };
+        self.change(
+            (&change.queue, &change.name, change.etag),
+            Repeat::Unsafe,
+            command,
+            outcome!(ScheduleSet),
+        )
+        .await?;
+        self.existing(&change.queue, &change.name).await.map_err(|failure| after_change("schedule", &failure))
+    }
+
+    /// Pauses or resumes a schedule. Returns its new etag.
+    pub async fn pause(self, pause: SchedulePause) -> Result<u64, Failure> {
+        let command = |found: Option<&_>, now| Ok(pause.worked_out(found, now)?.map(Command::PauseSchedule));
+        let repeat = Repeat::safe_if(pause.etag.is_none());
+        self.change((&pause.queue, &pause.name, pause.etag), repeat, command, outcome!(SchedulePaused)).await
+    }
+
+    /// Creates the task of a schedule now, even if the schedule is paused.
+    pub async fn run(
+        self,
+        queue: &QueueName,
+        name: String,
+        request: Option<RequestId>,
+    ) -> Result<ScheduleRun, Failure> {
+        self.0.authorize(Verb::Push, Resource::Queue(queue)).and(valid(check_schedule_name(&name)))?;
+        let command = Command::RunSchedule(RunSchedule { queue: queue.clone(), name, request });
+        accepted(self.0.manage(queue, Repeat::Unsafe, command, outcome!(ScheduleRun)).await?)
+    }
+
+    /// Deletes a schedule and its history. Its tasks stay.
+    pub async fn delete(self, queue: &QueueName, name: String, etag: Option<u64>) -> Result<(), Failure> {
+        self.0.authorize(Verb::Configure, Resource::Queue(queue)).and(valid(check_schedule_name(&name)))?;
+        let command = Command::DeleteSchedule { queue: queue.clone(), name, etag };
+        accepted(self.0.manage(queue, Repeat::Unsafe, command, outcome!(ScheduleDeleted)).await?)
+    }
+
+    /// Reads a schedule and proposes the `command` for it, until nobody has come in between.
+    async fn change<T>(
+        self,
+        (queue, name, etag): (&QueueName, &str, Option<u64>),
+        repeat: Repeat,
+        command: impl Fn(Option<&ScheduleInfo>, Millis) -> Result<Result<Command, Refusal>, Error>,
+        take: fn(Outcome) -> Option<Result<T, Refusal>>,
+    ) -> Result<T, Failure> {
+        self.0.authorize(Verb::Configure, Resource::Queue(queue))?;
+        let mut attempts = ATTEMPTS;
+        loop {
+            attempts -= 1;
+            let (now, found) =
+                self.0.ask(BucketId::of(queue), &FIND, (queue.clone(), name.to_owned())).await?;
+            match self.0.manage(queue, repeat, accepted(command(found.as_ref(), now)?)?, take).await? {
+                Err(refusal) if attempts > 0 && is_passing(&refusal, etag) => {}
+                answer => return accepted(answer),
+            }
+        }
+    }
+
+    async fn existing(self, queue: &QueueName, name: &str) -> Result<(Millis, ScheduleInfo), Failure> {
+        let (now, found) = self.0.ask(BucketId::of(queue), &FIND, (queue.clone(), name.to_owned())).await?;
+        Ok((now, found.ok_or_else(|| not_found(queue, name))?))
+    }
+}
+
+fn not_found(queue: &QueueName, name: &str) -> Failure {
+    let what = format!(
+        "queue {queue} has no schedule {name:?}; list the queue's schedules, or create this one first"
+    );
+    Failure::new(Kind::NotFound, reason::SCHEDULE_NOT_FOUND, what)
+}
+
+/// Returns whether a change was refused only because the schedule has fired or was changed in the meantime, so that
+/// it can be tried again. If the caller has given an `etag`, only firing counts.
+fn is_passing(refusal: &Refusal, etag: Option<u64>) -> bool {
+    match refusal {
+        Refusal::ScheduleMoved { .. } => true,
+        Refusal::ScheduleChanged { .. } => etag.is_none(),
+        _ => false,
+    }
+}

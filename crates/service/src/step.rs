@@ -1,0 +1,253 @@
+//! The steps of calls: functions that run on the host with the right replica.
+//!
+//! A step has a name, and arguments and an answer that `serde` can write. On this host it is simply called. For another
+//! host, both are encoded with `postcard`, and go over the peer port. Each module offers its steps when the service starts.
+//!
+//! # Caveats
+//! - `postcard` writes no field names. If the types of a step change, it needs a new name, or hosts of two versions misread
+//!   each other.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use z4_host::{Attempt, Destination, Error, LocalReplicas, Permit, Repeat, View, Way, reply};
+use z4_task_shard::{TaskProposal, TasksShown, ViewRows, Write, read_tasks};
+use z4_tasks::command::Command;
+use z4_tasks::outcome::Outcome;
+use z4_tasks::{EntryBuilder, decode_entry, encode};
+use z4_types::{BucketId, BucketSet, Failure, Fault, HostId, Millis, QueueName, ShardId, Time};
+
+use crate::call::Call;
+use crate::refusals::defect;
+use crate::service::Service;
+
+/// A function with the arguments `A` and the answer `R`. See the documentation of the module.
+pub(crate) struct Step<A, R> {
+    name: &'static str,
+    run: Run<A, R>,
+}
+
+type Run<A, R> = for<'a> fn(Here<'a>, A) -> BoxFuture<'a, Result<R, Error>>;
+
+/// What can be sent to another host.
+pub(crate) trait Sent: Serialize + DeserializeOwned + Send + 'static {}
+
+impl<T: Serialize + DeserializeOwned + Send + 'static> Sent for T {}
+
+/// Where a step runs.
+#[derive(Clone, Copy)]
+pub(crate) struct Here<'a> {
+    pub(crate) service: &'a Service,
+    pub(crate) shard: ShardId,
+    /// Whether another host has sent the step.
+    pub(crate) is_sent: bool,
+}
+
+/// An encoded command for a task shard.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Proposal {
+    pub(crate) encoded: Bytes,
+    /// See [`TaskProposal`].
+    pub(crate) grows: bool,
+    pub(crate) due_now: Option<(QueueName, u32)>,
+    /// How much memory to count for the command, and whether it may use the reserve. None for z4's own small commands.
+    pub(crate) weight: Option<(usize, bool)>,
+    /// The memory that this host has reserved for it.
+    #[serde(skip)]
+    pub(crate) held: Option<Arc<Permit>>,
+}
+
+static PROPOSE: Step<Proposal, Outcome> =
+    Step::new("tasks.propose", |here, proposal| Box::pin(here.propose(proposal)));
+
+pub(crate) fn offer(service: &Service) {
+    PROPOSE.offer(service);
+}
+
+impl<A: Sent, R: Sent> Step<A, R> {
+    pub(crate) const fn new(name: &'static str, run: Run<A, R>) -> Self {
+        Self { name, run }
+    }
+
+    /// Lets other hosts run this step here.
+    pub(crate) fn offer(&'static self, service: &Service) {
+        let shared = service.clone();
+        service.handle().router().offer(self.name, move |shard, arguments| {
+            let service = shared.clone();
+            async move {
+                let running = (self.run)(Here { service: &service, shard, is_sent: true }, read(arguments)?);
+                Ok(written(&running.await?))
+            }
+        });
+    }
+
+    /// Runs this step once, without a time limit.
+    pub(crate) fn run_at<'a>(
+        &self,
+        service: &'a Service,
+        at: Attempt,
+        arguments: A,
+    ) -> BoxFuture<'a, Result<R, Error>> {
+        match at.host {
+            None => (self.run)(Here { service, shard: at.shard, is_sent: false }, arguments),
+            Some(host) => Box::pin(self.send(service, &host, at.shard, &arguments)),
+        }
+    }
+
+    /// Sends this step to another host, at once.
+    pub(crate) fn send(
+        &self,
+        service: &Service,
+        host: &HostId,
+        shard: ShardId,
+        arguments: &A,
+    ) -> impl Future<Output = Result<R, Error>> + Send + use<A, R> {
+        let answer = service.handle().router().call(host, self.name, shard, written(arguments));
+        async { read(answer.await?) }
+    }
+}
+
+fn written(value: &impl Serialize) -> Bytes {
+    postcard::to_allocvec(value).expect("the lengths of all lists are known").into()
+}
+
+fn read<T: DeserializeOwned>(bytes: Bytes) -> Result<T, Error> {
+    postcard::from_bytes(&bytes).map_err(|_| Error::unreadable())
+}
+
+impl Call<'_> {
+    /// Runs a step wherever `way` leads. `arguments` is called for each attempt.
+    pub(crate) async fn run<A: Sent, R: Sent>(
+        self,
+        way: Way<'_>,
+        step: &Step<A, R>,
+        arguments: impl Fn() -> A,
+    ) -> Result<R, Failure> {
+        let routed =
+            self.handle().router().route(way, |at| step.run_at(self.service(), at, arguments())).await;
+        let (answer, at) = routed.map_err(|error| self.service().failure(error))?;
+        self.note(at.host);
+        Ok(answer)
+    }
+
+    /// Runs a step that only reads, on the leader of a bucket.
+    pub(crate) async fn ask<A: Sent + Clone, R: Sent>(
+        self,
+        bucket: BucketId,
+        step: &Step<A, R>,
+        arguments: A,
+    ) -> Result<R, Failure> {
+        self.run(self.way(bucket, Repeat::Reads), step, move || arguments.clone()).await
+    }
+
+    /// Proposes a command to a task shard. `take` extracts the answer from its outcome.
+    pub(crate) async fn propose<T>(
+        self,
+        to: impl Into<Destination>,
+        repeat: Repeat,
+        proposal: Proposal,
+        take: fn(Outcome) -> Option<T>,
+    ) -> Result<T, Failure> {
+        let outcome = self.run(self.way(to, repeat), &PROPOSE, || proposal.clone()).await?;
+        take(outcome).ok_or_else(|| defect("a shard has given the answer to another command"))
+    }
+
+    /// Encodes a command, and reserves its memory and `extra` bytes. One that `frees` data may use the reserve.
+    pub(crate) fn prepare(self, command: &Command, extra: usize, frees: bool) -> Result<Proposal, Failure> {
+        let mut proposal = Proposal::own(command);
+        proposal.weight = Some((proposal.encoded.len() + extra, frees));
+        Ok(proposal.reserved(&self.handle().router().local)?)
+    }
+
+    /// Proposes a command about a queue. It may use reserved memory, because it is small and somebody waits for it.
+    pub(crate) async fn manage<T>(
+        self,
+        queue: &QueueName,
+        repeat: Repeat,
+        command: Command,
+        take: fn(Outcome) -> Option<T>,
+    ) -> Result<T, Failure> {
+        self.propose(BucketId::of(queue), repeat, self.prepare(&command, 0, true)?, take).await
+    }
+}
+
+/// Returns the function that takes the answer out of an outcome of this kind.
+macro_rules! outcome {
+    ($kind:ident) => {
+        |outcome| if let z4_tasks::outcome::Outcome::$kind(answer) = outcome { Some(answer) } else { None }
+    };
+}
+pub(crate) use outcome;
+
+impl Proposal {
+    /// Returns the proposal for a command of z4 itself.
+    pub(crate) fn own(command: &Command) -> Self {
+        Self { encoded: encode(command), grows: command.grows(), due_now: None, weight: None, held: None }
+    }
+
+    /// Reserves the memory for this proposal.
+    pub(crate) fn reserved(self, local: &LocalReplicas) -> Result<Self, Error> {
+        Ok(Self { held: self.weight.map(|(bytes, frees)| local.reserve(bytes, frees)).transpose()?, ..self })
+    }
+}
+
+impl<'a> Here<'a> {
+    pub(crate) fn local(self) -> &'a LocalReplicas {
+        &self.service.handle().router().local
+    }
+
+    async fn propose(self, mut proposal: Proposal) -> Result<Outcome, Error> {
+        if self.is_sent {
+            proposal = proposal.reserved(self.local())?;
+            // The other host may be newer, and an entry that cannot be read would stop every replica.
+            let mut entry = EntryBuilder::new(Time::default());
+            entry.push_encoded(&proposal.encoded);
+            decode_entry(&entry.finish()).map_err(|_| Error::unreadable())?;
+        }
+        let (Proposal { encoded, grows, due_now, held, .. }, (reply, answer)) = (proposal, reply());
+        self.local()
+            .write(self.shard, Write::Propose(TaskProposal { encoded, grows, due_now, reply, permit: held }));
+        // If the host stops, the reply is dropped. The command may have been proposed.
+        answer.await.unwrap_or(Err(Error::Unknown))
+    }
+
+    /// Reads from `buckets`, after a majority has confirmed that this host leads their shard. Returns the wall time of the
+    /// answer, and the result of `look`. That function runs on the driver's thread, so it must be quick.
+    pub(crate) async fn read<T: Send + 'static>(
+        self,
+        buckets: impl IntoIterator<Item = BucketId> + Send + 'static,
+        look: impl FnOnce(TasksShown<'_>) -> Result<T, Fault> + Send + 'static,
+    ) -> Result<(Millis, T), Error> {
+        let (permit, (reply, answer)) = (self.local().reserve(0, false)?, reply());
+        let look = move |tasks: TasksShown<'_>| {
+            drop(permit);
+            if let Some(bucket) = buckets.into_iter().find(|bucket| !tasks.shard.machine().serves(*bucket)) {
+                return Ok(Err(Error::BucketMoved(bucket)));
+            }
+            let now = tasks.now.wall;
+            look(tasks).map(|found| Ok((now, found)))
+        };
+        self.local().read(self.shard, read_tasks(self.shard, reply, look));
+        answer.await.unwrap_or(Err(Error::Stopping))?
+    }
+
+    /// Reads a frozen view of `buckets` on another thread, for reads that take longer. `read` also gets the wall time.
+    pub(crate) async fn view<T: Send + 'static>(
+        self,
+        buckets: BucketSet,
+        read: impl Fn(&ViewRows<'_>, Millis) -> Result<T, Error> + Send + Sync + 'static,
+    ) -> Result<T, Error> {
+        let held: BucketSet = self.service.handle().registry().buckets.of(self.shard).collect();
+        let checked = move |freshness: z4_host::Freshness, view: &View| {
+            let served = held.without(&z4_tasks::move_state(&ViewRows(view))?.closed);
+            match buckets.without(&served).first() {
+                Some(bucket) => Err(Error::BucketMoved(bucket)),
+                None => read(&ViewRows(view), freshness.now),
+            }
+        };
+        self.local().read_view(self.shard, None, checked).await
+    }
+}

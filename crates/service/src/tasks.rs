@@ -1,0 +1,180 @@
+//! Calls about tasks. Leasing and consuming are in `consumers.rs`.
+
+mod blocked;
+mod filters;
+mod list;
+mod push;
+mod selection;
+mod split;
+mod stale;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use z4_host::Repeat;
+use z4_task_shard::Explained;
+use z4_tasks::TaskInfo;
+use z4_tasks::command::{Command, Settlement, Target, UpdateTask, Which};
+use z4_tasks::outcome::{Refusal, Settled, Updated};
+use z4_types::{BucketId, Duration, Failure, Millis, TaskId};
+
+use crate::access::{Resource, Verb};
+use crate::call::Call;
+use crate::refusals::{in_part, of_task, valid};
+use crate::service::Service;
+use crate::step::{Step, outcome};
+pub use list::{Listing, TaskPage, Timing};
+pub use selection::{Action, Change, Matched, Selection, Spread};
+use split::{ITEM_OVERHEAD, each};
+pub use stale::Staleness;
+
+/// The answers of a call about several tasks, in their order. Each succeeds or is refused alone; see [`crate::refused`].
+pub(crate) type Each<T> = Vec<Result<T, Refusal>>;
+
+/// The calls about tasks. See [`Call::tasks`].
+#[derive(Clone, Copy)]
+pub struct Tasks<'a>(pub(crate) Call<'a>);
+
+/// Everything that is known about a task.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct TaskFound {
+    /// The task.
+    pub task: TaskInfo,
+    /// The result that was sent with its ack, as long as that is kept.
+    pub result: Option<Bytes>,
+    /// The wall time of the answer. It decides whether a waiting task is due.
+    pub now: Millis,
+    /// Set if the read was stale.
+    pub staleness: Option<Staleness>,
+}
+
+static GET: Step<Which, TaskFound> = Step::new("tasks.get", |here, which| {
+    Box::pin(async move {
+        let asked = which.clone();
+        let (now, found) =
+            here.read([bucket_of(&which)], move |tasks| stale::with_result(&tasks.rows(), &asked)).await?;
+        let (task, result) = of_task(&which, found)?;
+        Ok(TaskFound { task, result, now, staleness: None })
+    })
+});
+
+static EXPLAIN: Step<Which, (Millis, Option<Explained>)> = Step::new("tasks.explain", |here, which| {
+    Box::pin(
+        here.read([bucket_of(&which)], move |tasks| tasks.shard.explain(&tasks.rows(), &which, tasks.now)),
+    )
+});
+
+pub(crate) fn offer(service: &Service) {
+    GET.offer(service);
+    EXPLAIN.offer(service);
+    list::LIST.offer(service);
+    stale::GET.offer(service);
+    stale::LIST.offer(service);
+}
+
+impl<'a> Call<'a> {
+    /// Returns the calls about tasks.
+    #[must_use]
+    pub fn tasks(self) -> Tasks<'a> {
+        Tasks(self)
+    }
+}
+
+impl Tasks<'_> {
+    /// Returns a task in any state. Linearizable.
+    pub async fn get(self, which: Which) -> Result<TaskFound, Failure> {
+        self.0.authorize(Verb::Read, resource(&which))?;
+        self.0.ask(bucket_of(&which), &GET, which).await
+    }
+
+    /// Returns a task as the nearest replica knows it. This works without a leader.
+    pub async fn get_stale(self, id: TaskId) -> Result<TaskFound, Failure> {
+        self.0.authorize(Verb::Read, Resource::Task(id))?;
+        self.0.run(self.0.way(id.bucket(), Repeat::Reads).stale(), &stale::GET, || id).await
+    }
+
+    /// Returns why a task is not running, and the wall time of the answer. Linearizable.
+    pub async fn explain(self, which: Which) -> Result<(Millis, Explained), Failure> {
+        self.0.authorize(Verb::Read, resource(&which))?;
+        let (now, found) = self.0.ask(bucket_of(&which), &EXPLAIN, which.clone()).await?;
+        Ok((now, of_task(&which, found)?))
+    }
+
+    /// Ends or extends leases, as their consumers ask. They can belong to any shards. After `OutcomeUnknown` it is safe to
+    /// repeat the call: for those that were settled, the answer is then `LeaseLost` or `NotFound`.
+    pub async fn settle(self, settlements: Vec<Settlement>) -> Result<Each<Settled>, Failure> {
+        for settlement in &settlements {
+            self.0.authorize(Verb::Consume, Resource::Task(settlement.id))?;
+            valid(settlement.check())?;
+        }
+        each(self.0, settlements, |settlement| settlement.id.bucket(), Command::Settle, outcome!(Settled))
+            .await
+    }
+
+    /// Cancels tasks, whatever their state. If an etag is given, the task must have it.
+    pub async fn cancel(self, tasks: Vec<Target>) -> Result<Each<()>, Failure> {
+        self.may_change(&tasks)?;
+        // Ids alone take less room in the log.
+        let command = |tasks: Vec<Target>| {
+            let id = |task: &Target| {
+                if let (Which::Id(id), None) = (&task.which, task.etag) { Some(*id) } else { None }
+            };
+            tasks.iter().map(id).collect::<Option<_>>().map_or(Command::CancelIf(tasks), Command::Cancel)
+        };
+        each(self.0, tasks, |task| bucket_of(&task.which), command, outcome!(Cancelled)).await
+    }
+
+    /// Makes waiting tasks due now.
+    pub async fn run_now(self, tasks: Vec<Target>) -> Result<Each<Updated>, Failure> {
+        self.may_change(&tasks)?;
+        each(self.0, tasks, |task| bucket_of(&task.which), Command::RunNow, outcome!(MadeDue)).await
+    }
+
+    /// Gives dead tasks all their attempts again. Each is due after its delay. Returns when that is.
+    pub async fn redrive(self, tasks: Vec<(Target, Duration)>) -> Result<Each<Millis>, Failure> {
+        self.may_change(tasks.iter().map(|task| &task.0))?;
+        each(self.0, tasks, |task| bucket_of(&task.0.which), Command::Redrive, outcome!(Redriven)).await
+    }
+
+    /// Changes tasks that are waiting. After `OutcomeUnknown`, compare their etags to find out which were changed.
+    pub async fn update(self, updates: Vec<UpdateTask>) -> Result<Each<Updated>, Failure> {
+        self.may_change(updates.iter().map(|update| &update.target))?;
+        // An update contains a payload, so each is a command of its own. They still share a log entry.
+        let prepare = |update: UpdateTask| {
+            valid(update.check())?;
+            let bucket = bucket_of(&update.target.which);
+            Ok((bucket, self.0.prepare(&Command::UpdateTask(Box::new(update)), ITEM_OVERHEAD, false)?))
+        };
+        let prepared: Vec<_> = updates.into_iter().map(prepare).collect::<Result<_, Failure>>()?;
+        let propose =
+            |(bucket, proposal)| self.0.propose(bucket, Repeat::Unsafe, proposal, outcome!(Updated));
+        let answers = join_all(prepared.into_iter().map(propose)).await;
+        let is_partial = answers.iter().any(|answer| {
+            answer.as_ref().err().is_none_or(|failure| failure.kind == z4_types::Kind::OutcomeUnknown)
+        });
+        answers
+            .into_iter()
+            .collect::<Result<_, _>>()
+            .map_err(|failure| if is_partial { in_part(failure) } else { failure })
+    }
+
+    fn may_change<'t>(self, tasks: impl IntoIterator<Item = &'t Target>) -> Result<(), Failure> {
+        tasks.into_iter().try_for_each(|task| {
+            self.0.authorize(Verb::Change, resource(&task.which)).and(valid(task.check()))
+        })
+    }
+}
+
+fn bucket_of(which: &Which) -> BucketId {
+    match which {
+        Which::Id(id) => id.bucket(),
+        Which::Key { queue, .. } => BucketId::of(queue),
+    }
+}
+
+fn resource(which: &Which) -> Resource<'_> {
+    match which {
+        Which::Id(id) => Resource::Task(*id),
+        Which::Key { queue, .. } => Resource::Queue(queue),
+    }
+}

@@ -1,0 +1,163 @@
+//! Lists the tasks of a queue in order of `deliver_at`, page by page.
+//!
+//! For the state machine, scheduled and due tasks have the same state. Only the shard's clock tells them apart. So the
+//! filter is worked out when the view is there, with the time of that view.
+//!
+//! # Not here
+//! - What a page token contains: `z4-tasks`. Stale lists have other tokens: `stale.rs`.
+
+use serde::{Deserialize, Serialize};
+use z4_host::{Error, Repeat};
+use z4_tasks::{ListFilter, Page, PageToken, Read, TaskInfo};
+use z4_types::limits::LIST_PAGE_MAX;
+use z4_types::{BucketId, Duration, Failure, Fault, Millis, QueueName, hex, unhex};
+
+use super::Tasks;
+use super::filters::{self, Wanted};
+use super::stale::{self, Staleness};
+use crate::access::{Resource, Verb};
+use crate::refusals::{bad_token, of_queue};
+use crate::step::Step;
+
+/// If a request to list tasks has a test, about this many tasks are tested for one page, or up to a thousand more.
+/// This takes about a tenth of a second.
+const LOOKED_MAX: usize = 10_000;
+/// If the request has a test, tasks are read at most this many times for a page. Each time, up to a thousand tasks
+/// or 2 MiB are read.
+const READS_MAX: usize = 32;
+/// If the request has a test, a page ends when its tasks have this many bytes. The last read can add 2 MiB.
+const PASSED_BYTES_MAX: usize = 1 << 20;
+
+/// Which tasks to list.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Listing {
+    /// The queue.
+    pub queue: QueueName,
+    /// The states and times of the tasks.
+    pub bounds: ListFilter,
+    /// Whether only scheduled or only due tasks are wanted.
+    pub timing: Timing,
+    /// A filter in the language of `z4-filter`, or empty. The number of tasks that are tested for a page is limited, so a
+    /// page can be empty although there are more.
+    pub filter: String,
+    /// The largest number of tasks on a page. Without a filter, there are never more than a thousand.
+    pub limit: u32,
+}
+
+/// Which of the waiting tasks to list.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Timing {
+    /// All of them.
+    Any,
+    /// Those whose time has come.
+    Due,
+    /// The others.
+    Scheduled,
+}
+
+/// A page of tasks.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct TaskPage {
+    /// The tasks.
+    pub tasks: Vec<TaskInfo>,
+    /// The time that decides which of them are due.
+    pub now: Millis,
+    /// Where the next page begins. Empty after the last one.
+    pub next_page_token: String,
+    /// Set if the list is stale.
+    pub staleness: Option<Staleness>,
+}
+
+type Paging = (Listing, Option<PageToken>, Option<Millis>);
+
+/// The arguments are the listing, the end of the previous page, and the time for the filter if it is fixed already.
+pub(super) static LIST: Step<Paging, (Millis, Page)> =
+    Step::new("tasks.list", |here, (listing, after, at)| {
+        let bucket = BucketId::of(&listing.queue);
+        Box::pin(here.view(bucket.into(), move |rows, now| {
+            let now = at.unwrap_or(now);
+            Ok((now, of_queue(&listing.queue, listing.page(rows, after, now)?)?))
+        }))
+    });
+
+impl Tasks<'_> {
+    /// Returns a page of tasks. Each page is linearizable. `page_token` is empty for the first one.
+    pub async fn list(self, listing: Listing, page_token: &str) -> Result<TaskPage, Failure> {
+        self.0.authorize(Verb::Read, Resource::Queue(&listing.queue))?;
+        filters::check(&listing.filter)?;
+        let (now, page) =
+            self.0.ask(BucketId::of(&listing.queue), &LIST, (listing, after(page_token)?, None)).await?;
+        let next_page_token = page.next.map(|token| hex(&token.to_bytes())).unwrap_or_default();
+        Ok(TaskPage { tasks: page.tasks, now, next_page_token, staleness: None })
+    }
+
+    /// Returns a page of tasks as the nearest replica knows them. No page is older than the one before it.
+    pub async fn list_stale(self, listing: Listing, page_token: &str) -> Result<TaskPage, Failure> {
+        self.0.authorize(Verb::Read, Resource::Queue(&listing.queue))?;
+        filters::check(&listing.filter)?;
+        let (way, before) =
+            (self.0.way(BucketId::of(&listing.queue), Repeat::Reads), stale::Position::of(page_token)?);
+        self.0.run(way.stale(), &stale::LIST, || (listing.clone(), before)).await
+    }
+}
+
+impl Listing {
+    /// Reads the page that follows `after`, at the time `now`. Returns None if there is no such queue.
+    pub(super) fn page(
+        &self,
+        rows: &dyn Read,
+        after: Option<PageToken>,
+        now: Millis,
+    ) -> Result<Option<Page>, Error> {
+        if z4_tasks::queue(rows, &self.queue)?.is_none() {
+            return Ok(None);
+        }
+        let next = Some(now + Duration(1));
+        let bounds = match self.timing {
+            Timing::Any => self.bounds,
+            Timing::Due => ListFilter { tried_to: next, ..self.bounds },
+            Timing::Scheduled => ListFilter { tried_from: next, ..self.bounds },
+        };
+        Ok(Some(match filters::wanted(&self.filter, bounds, now)? {
+            None => Page { tasks: Vec::new(), next: None },
+            Some(Wanted { filter, test: None }) => {
+                z4_tasks::list(rows, &self.queue, filter, after.as_ref(), self.limit)?
+            }
+            Some(wanted) => self.tested_page(rows, after, &wanted)?,
+        }))
+    }
+
+    /// Reads tasks until enough have passed the test, or enough were tested.
+    fn tested_page(&self, rows: &dyn Read, after: Option<PageToken>, wanted: &Wanted) -> Result<Page, Fault> {
+        let limit = self.limit.max(1) as usize;
+        let mut page = Page { tasks: Vec::new(), next: after };
+        let (mut looked, mut bytes) = (0, 0);
+        for _ in 0..READS_MAX {
+            let found = z4_tasks::list(rows, &self.queue, wanted.filter, page.next.as_ref(), LIST_PAGE_MAX)?;
+            looked += found.tasks.len();
+            for task in found.tasks.into_iter().filter(|task| wanted.passes(task)) {
+                if page.tasks.len() == limit {
+                    page.next = page.tasks.last().map(PageToken::after);
+                    return Ok(page);
+                }
+                bytes += task.weight();
+                page.tasks.push(task);
+            }
+            page.next = found.next;
+            let enough = page.tasks.len() == limit || looked >= LOOKED_MAX || bytes >= PASSED_BYTES_MAX;
+            if page.next.is_none() || enough {
+                break;
+            }
+        }
+        Ok(page)
+    }
+}
+
+fn after(text: &str) -> Result<Option<PageToken>, Failure> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let bytes = unhex(text).ok_or_else(bad_token)?;
+    stale::refuse_token(&bytes)?;
+    PageToken::from_bytes(&bytes).map(Some).map_err(|_| bad_token())
+}

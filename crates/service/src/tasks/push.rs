@@ -1,0 +1,126 @@
+//! Creates tasks. If they wait for tasks of other buckets, the links come first, and then the tasks (ADR-0026).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use z4_host::{Error, RETRY_AFTER, Repeat};
+use z4_tasks::command::{Due, NewTask};
+use z4_tasks::outcome::{Made, Outcome, Refusal};
+use z4_tasks::{encode_create, with_standings};
+use z4_types::limits::{BATCH_LINKS_MAX, BATCH_TASKS_MAX};
+use z4_types::{BucketId, Failure, Millis, QueueName, RequestId, TaskId, reason};
+
+use super::Tasks;
+use super::split::ITEM_OVERHEAD;
+use crate::access::{Resource, Verb};
+use crate::leading::link;
+use crate::refusals::valid;
+use crate::step::{Proposal, outcome};
+
+/// The memory that is counted for each id in `after`, bytes. Even the largest batch must still fit into the budget.
+const AFTER_OVERHEAD: usize = 32;
+
+/// How often a create gets new links. It needs them only if one of its predecessors has ended meanwhile.
+const LINK_ATTEMPTS: u32 = 16;
+
+impl<'a> Tasks<'a> {
+    /// Creates tasks in a queue, and returns an answer for each. With a request id, for the batch or for each task, the call
+    /// is safe to repeat, and the loss of a leader only delays it.
+    ///
+    /// The tasks are encoded at once, so the future does not borrow them. Its first poll queues them at their shard.
+    pub fn push(
+        self,
+        queue: QueueName,
+        request: Option<RequestId>,
+        tasks: &[NewTask],
+    ) -> impl Future<Output = Result<Vec<Result<Made, Refusal>>, Failure>> + Send + use<'a> {
+        let bucket = BucketId::of(&queue);
+        let repeat = Repeat::safe_if(request.is_some() || tasks.iter().all(|task| task.request.is_some()));
+        let elsewhere: BTreeSet<TaskId> =
+            tasks.iter().flat_map(|task| &task.after).filter(|id| id.bucket() != bucket).copied().collect();
+        let proposal = self.encode(queue, request, tasks);
+        async move {
+            if elsewhere.is_empty() {
+                return self.0.propose(bucket, repeat, proposal?, outcome!(Created)).await;
+            }
+            Box::pin(self.push_linked(bucket, repeat, proposal?, elsewhere)).await
+        }
+    }
+
+    fn encode(
+        self,
+        queue: QueueName,
+        request: Option<RequestId>,
+        tasks: &[NewTask],
+    ) -> Result<Proposal, Failure> {
+        self.0.authorize(Verb::Push, Resource::Queue(&queue))?;
+        if tasks.len() > BATCH_TASKS_MAX {
+            let what =
+                format_args!("holds {}; split it into batches of at most {BATCH_TASKS_MAX}", tasks.len());
+            return Err(Failure::invalid("tasks", reason::BATCH_TOO_LARGE, what));
+        }
+        let (mut bytes, mut due_now, now) = (0, 0, self.0.handle().wall());
+        for task in tasks {
+            valid(task.check())?;
+            bytes += task.weight() + ITEM_OVERHEAD + AFTER_OVERHEAD * task.after.len();
+            due_now += u32::from(task.after.is_empty() && is_due(task.due, now));
+        }
+        let held = Some(self.0.handle().router().local.reserve(bytes, false)?);
+        let encoded = encode_create(&queue, request, tasks);
+        Ok(Proposal {
+            encoded,
+            grows: true,
+            due_now: Some((queue, due_now)),
+            weight: Some((bytes, false)),
+            held,
+        })
+    }
+
+    async fn push_linked(
+        self,
+        bucket: BucketId,
+        repeat: Repeat,
+        create: Proposal,
+        predecessors: BTreeSet<TaskId>,
+    ) -> Result<Vec<Result<Made, Refusal>>, Failure> {
+        if predecessors.len() > BATCH_LINKS_MAX {
+            return Err(Failure::from(Error::BadCall(format!(
+                "the batch waits for {} tasks of other queues, but the limit is {BATCH_LINKS_MAX}; send smaller batches",
+                predecessors.len()
+            ))));
+        }
+        let take = |outcome| match outcome {
+            Outcome::Created(made) => Some(Some(made)),
+            Outcome::LinksTooOld => Some(None),
+            _ => None,
+        };
+        // A shard looks at the links before the request id. So "too old" can be the answer to a repeat of what it has created.
+        let mut may_be_done = false;
+        let attempts = async {
+            for _ in 0..LINK_ATTEMPTS {
+                let encoded =
+                    with_standings(&create.encoded, &link(self.0.aside(), bucket, &predecessors).await?);
+                // The batch was admitted already. So its copy is counted, but never refused.
+                let held = Some(Arc::new(self.0.handle().router().local.budget().take_always(encoded.len())));
+                match self
+                    .0
+                    .propose(bucket, repeat, Proposal { encoded, held, ..create.clone() }, take)
+                    .await?
+                {
+                    Some(made) => return Ok(made),
+                    None => may_be_done = repeat == Repeat::Safe,
+                }
+            }
+            Err(Failure::from(Error::Overloaded(RETRY_AFTER)))
+        };
+        attempts.await.map_err(|failure| if may_be_done { Error::Unknown.into() } else { failure })
+    }
+}
+
+fn is_due(due: Due, now: Millis) -> bool {
+    match due {
+        Due::Now => true,
+        Due::At(at) => at <= now,
+        Due::After(delay) => delay.0 == 0,
+    }
+}

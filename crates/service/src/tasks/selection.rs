@@ -1,0 +1,315 @@
+//! Change all tasks of a queue that match a filter.
+//!
+//! This works page by page: list some tasks that match, change them, and continue. The log knows nothing about
+//! filters (ADR-0011). An entry only contains the ids of the listed tasks and their etags. If a task has changed
+//! since it was listed, its etag is wrong, and it is counted as skipped.
+//!
+//! Each page is a batch of its own, and calls of others are served between the batches (`batches.rs`). If the time
+//! for the call is up, the answer contains a token. It says where to continue, when the first call began, and how
+//! many tasks are done. Delays count from the first call.
+//!
+//! # Invariants
+//! - No task is changed twice. Cancelled and redriven tasks no longer match, and tasks that were made due come
+//!   before the place where the list continues. A task that was postponed may be listed again, but then it already
+//!   is as requested.
+//! # Caveats
+//! - If the answer to a batch is lost, some tasks are changed but not counted.
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use z4_tasks::command::{Due, Target, UpdateTask};
+use z4_tasks::outcome::Refusal;
+use z4_tasks::{ListFilter, PageToken, TaskInfo};
+use z4_types::{BucketId, Duration, Failure, Millis, Priority, QueueName, TaskState, TaskStates, hex, unhex};
+
+use super::blocked::BlockedGroups;
+use super::list::{LIST, Listing, Timing};
+use super::{Tasks, filters};
+use crate::access::{Resource, Verb};
+use crate::batches::Batches;
+use crate::queues::SETUP;
+use crate::refusals::bad_token;
+
+/// The first byte of the page token of a call that changes all tasks that match a filter. The page tokens of lists
+/// begin with other bytes.
+const TOKEN_VERSION: u8 = 3;
+/// How many bytes a page token has before the part that belongs to the list: version, time and count.
+const TOKEN_HEAD: usize = 17;
+
+/// How many tasks one batch changes. That takes the shard a few milliseconds. With four times as many, others who
+/// push tasks at the same time would have to wait ten times as long.
+const BATCH: u32 = 500;
+/// The longest pause after a batch, which is several times the work of the shard. If a batch takes longer than
+/// that, it is waiting for the disk, and others are served in the meantime.
+const REST_MAX: std::time::Duration = std::time::Duration::from_millis(40);
+/// How many bytes of new payloads and metadata a batch can have. This is a part of the host's memory for requests.
+const BATCH_BYTES: usize = 4 << 20;
+
+/// What to do with the selected tasks.
+#[derive(Debug, Clone)]
+pub enum Action {
+    /// Cancel all tasks that have not ended.
+    Cancel,
+    /// Change all waiting tasks that do not have these values already.
+    Update(Change),
+    /// Make tasks due that cannot be delivered yet, because of their time or their group.
+    Run,
+    /// Redrive the dead tasks.
+    Redrive(Spread),
+}
+
+/// New values for one or more tasks. Fields that are `None` stay as they are.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Change {
+    /// The new due time of the task.
+    pub due: Option<Due>,
+    /// The new priority of the task.
+    pub priority: Option<Priority>,
+    /// The new payload of the task.
+    pub payload: Option<Bytes>,
+    /// The new labels, sorted by key. They replace all old ones.
+    pub metadata: Option<Vec<(String, String)>>,
+}
+
+impl Change {
+    /// Returns the command that makes this change to one task.
+    #[must_use]
+    pub fn of(&self, target: Target) -> UpdateTask {
+        let Self { due, priority, payload, metadata } = self.clone();
+        UpdateTask { target, due, priority, payload, metadata }
+    }
+}
+
+/// How redriven tasks are spread over time.
+#[derive(Debug, Clone, Copy)]
+pub struct Spread {
+    /// How many tasks per second are redriven. None if all are due at once.
+    pub per_second: Option<f64>,
+}
+
+impl Spread {
+    /// Returns how much later than the first task the task with this number becomes due.
+    #[must_use]
+    pub fn delay(self, number: u64) -> Duration {
+        // No overflow here: other code limits durations to what the calendar can represent.
+        self.per_second.map_or(Duration(0), |rate| Duration((number as f64 * 1_000.0 / rate) as u64))
+    }
+}
+
+/// The tasks of a queue that match a filter.
+#[derive(Debug, Clone)]
+pub struct Selection {
+    /// The queue.
+    pub queue: QueueName,
+    /// A filter in the language of `z4-filter`. If it is empty, all tasks match.
+    pub filter: String,
+    /// Whether to count the tasks without changing them.
+    pub dry_run: bool,
+    /// Where to continue. Empty at first.
+    pub page_token: String,
+}
+
+/// How far a change of many tasks has come in one call.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Matched {
+    /// How many tasks were changed.
+    pub changed: u64,
+    /// How many were left alone, because somebody else had changed them.
+    pub skipped: u64,
+    /// Where to continue. Empty if all is done.
+    pub next_page_token: String,
+}
+
+impl Tasks<'_> {
+    /// Applies `action` to all tasks that match the selection, as long as there is time. Fails only if nothing could be done.
+    pub async fn change_all(self, selection: Selection, action: Action) -> Result<Matched, Failure> {
+        let Selection { queue, filter, dry_run, page_token } = selection;
+        self.0.authorize(Verb::Change, Resource::Queue(&queue))?;
+        filters::check(&filter)?;
+        let (mut at, batches) = (Position::of(&page_token)?, Batches::of(self.0, &page_token));
+        let (call, bucket) = (batches.call, BucketId::of(&queue));
+        let (now, _) = call.ask(bucket, &SETUP, queue.clone()).await?;
+        let began = *at.began.get_or_insert(now);
+        let action = action.since(began);
+        let blocked = match action {
+            Action::Run => BlockedGroups::of(call, &queue).await?,
+            _ => BlockedGroups::default(),
+        };
+        let bounds = action.concerns(&blocked, began, now);
+        let listing = Listing { queue, bounds, timing: Timing::Any, filter, limit: action.batch() };
+        let mut matched = Matched::default();
+        loop {
+            let batch_began = Instant::now();
+            let batch = async {
+                let (_, mut page) = call.ask(bucket, &LIST, (listing.clone(), at.after, Some(now))).await?;
+                page.tasks.retain(|task| action.changes(&blocked, task));
+                if dry_run || page.tasks.is_empty() {
+                    return Ok(((page.tasks.len() as u64, 0), page.next));
+                }
+                Ok((action.apply(call.tasks(), page.tasks, began, at.done).await?, page.next))
+            };
+            let ((changed, skipped), next) = match batch.await {
+                Ok(done) => done,
+                Err(failure) if batches.is_part(&failure, matched != Matched::default()) => break,
+                Err(failure) => return Err(failure),
+            };
+            matched.changed += changed;
+            matched.skipped += skipped;
+            at.done += changed;
+            let Some(next) = next else { return Ok(matched) };
+            at.after = Some(next);
+            let is_work = !dry_run && changed > 0;
+            if !batches
+                .rest(if is_work { batch_began.elapsed().min(REST_MAX) } else { std::time::Duration::ZERO })
+                .await
+            {
+                break;
+            }
+        }
+        Ok(Matched { next_page_token: at.to_text(), ..matched })
+    }
+}
+
+impl Action {
+    /// Converts the delays in an action into fixed times, counted from the time of the first call. So if a task is
+    /// listed again, it has the requested time already and is not changed again.
+    fn since(self, began: Millis) -> Self {
+        match self {
+            Self::Update(Change { due: Some(Due::After(delay)), priority, payload, metadata }) => {
+                Self::Update(Change { due: Some(Due::At(began + delay)), priority, payload, metadata })
+            }
+            Self::Update(Change { due: Some(Due::Now), priority, payload, metadata }) => {
+                Self::Update(Change { due: Some(Due::At(began)), priority, payload, metadata })
+            }
+            action => action,
+        }
+    }
+
+    /// Returns how many tasks a batch can have. Each update contains all new values, so there are fewer if these
+    /// are large.
+    fn batch(&self) -> u32 {
+        let Self::Update(Change { payload, metadata, .. }) = self else { return BATCH };
+        let pairs = metadata.iter().flatten().map(|(key, value)| key.len() + value.len());
+        let bytes = payload.as_ref().map_or(0, |payload| payload.len()) + pairs.sum::<usize>();
+        BATCH.min(u32::try_from(BATCH_BYTES / bytes.max(1)).unwrap_or(BATCH)).max(1)
+    }
+
+    /// Returns a filter for the tasks that the action can change. `began` is the time of the first call.
+    fn concerns(&self, blocked: &BlockedGroups, began: Millis, now: Millis) -> ListFilter {
+        let of = |state| ListFilter { states: TaskStates::of(&[state]), ..ListFilter::OPEN };
+        match self {
+            Self::Cancel => ListFilter::OPEN,
+            Self::Update(_) => of(TaskState::Waiting),
+            Self::Run => {
+                let tried_from = if blocked.is_any() { None } else { Some(now + Duration(1)) };
+                ListFilter { tried_from, ..of(TaskState::Waiting) }
+            }
+            // Leave out tasks that are created and die after the first call.
+            Self::Redrive(_) => ListFilter { to: Some(began + Duration(1)), ..of(TaskState::Dead) },
+        }
+    }
+
+    /// Returns whether the action would change a task. Tasks that have ended are not cancelled, even if the filter
+    /// matches them.
+    fn changes(&self, blocked: &BlockedGroups, task: &TaskInfo) -> bool {
+        match self {
+            Self::Cancel => !task.state.is_finished(),
+            Self::Run => blocked.makes_wait(task),
+            Self::Redrive(_) => true,
+            Self::Update(Change { due, priority, payload, metadata }) => {
+                due.is_some_and(|due| due != Due::At(task.next_try().unwrap_or(task.due)))
+                    || priority.is_some_and(|priority| priority != task.priority)
+                    || payload.as_ref().is_some_and(|payload| *payload != task.payload)
+                    || metadata.as_ref().is_some_and(|metadata| *metadata != task.metadata)
+            }
+        }
+    }
+
+    /// Changes a batch of tasks. Returns how many were changed, and how many were skipped because somebody else
+    /// has changed them.
+    async fn apply(
+        &self,
+        calls: Tasks<'_>,
+        tasks: Vec<TaskInfo>,
+        began: Millis,
+        done: u64,
+    ) -> Result<(u64, u64), Failure> {
+        let targets: Vec<_> =
+            tasks.into_iter().map(|task| Target::id(task.id, Some(task.revision.into()))).collect();
+        Ok(match self {
+            Self::Cancel => count(&calls.cancel(targets).await?),
+            Self::Update(change) => {
+                count(&calls.update(targets.into_iter().map(|task| change.of(task)).collect()).await?)
+            }
+            Self::Run => count(&calls.run_now(targets).await?),
+            Self::Redrive(spread) => {
+                // Delays count from the first call.
+                let passed = calls.0.handle().wall().since(began);
+                let delays = (done..).map(|number| Duration(spread.delay(number).0.saturating_sub(passed.0)));
+                count(&calls.redrive(targets.into_iter().zip(delays).collect()).await?)
+            }
+        })
+    }
+}
+
+/// Counts the changed and the skipped tasks.
+fn count<T>(answers: &[Result<T, Refusal>]) -> (u64, u64) {
+    let changed = answers.iter().filter(|answer| answer.is_ok()).count() as u64;
+    (changed, answers.len() as u64 - changed)
+}
+
+/// How far a change of many tasks has come. The page token contains this.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Position {
+    /// The last task that was listed. None at the beginning.
+    after: Option<PageToken>,
+    /// When the first call for this change began. None if this is the first call.
+    began: Option<Millis>,
+    /// How many tasks were changed so far, by all calls together.
+    done: u64,
+}
+
+impl Position {
+    fn of(text: &str) -> Result<Self, Failure> {
+        if text.is_empty() {
+            return Ok(Self { after: None, began: None, done: 0 });
+        }
+        let bytes = unhex(text).ok_or_else(bad_token)?;
+        let (head, after) = bytes.split_at_checked(TOKEN_HEAD).ok_or_else(bad_token)?;
+        let number = |from: usize| head[from..from + 8].try_into().map(u64::from_le_bytes);
+        let after = if after.is_empty() { Ok(None) } else { PageToken::from_bytes(after).map(Some) };
+        match (head[0], number(1), number(9), after) {
+            (TOKEN_VERSION, Ok(began), Ok(done), Ok(after)) => {
+                Ok(Self { after, began: Some(Millis(began)), done })
+            }
+            _ => Err(bad_token()),
+        }
+    }
+
+    fn to_text(self) -> String {
+        let mut bytes = vec![TOKEN_VERSION];
+        bytes.extend(self.began.unwrap_or_default().0.to_le_bytes());
+        bytes.extend(self.done.to_le_bytes());
+        bytes.extend(self.after.iter().flat_map(|token| token.to_bytes()));
+        hex(&bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_can_be_read_back_and_one_of_a_list_is_refused() {
+        let mut plain = vec![1];
+        plain.extend([7; 24]);
+        let after = PageToken::from_bytes(&plain).expect("a plain token");
+        for after in [None, Some(after)] {
+            let position = Position { after, began: Some(Millis(5)), done: 300 };
+            assert_eq!(Position::of(&position.to_text()), Ok(position));
+        }
+        for wrong in ["0", "03", "zz", &hex(&plain)] {
+            assert_eq!(Position::of(wrong), Err(bad_token()), "{wrong}");
+        }
+    }
+}

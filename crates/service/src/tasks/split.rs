@@ -1,0 +1,85 @@
+//! Splits a batch of settlements, cancels or redrives, because its tasks may be on several shards.
+//!
+//! Each shard gets one command with its items, all at the same time. Items whose bucket is moving are divided again after a
+//! pause.
+//!
+//! # Invariants
+//! - A part goes to the shard for which it was made, and does not follow a bucket. That shard has held all its buckets, so
+//!   it knows which of them have left. Another shard would say that their tasks do not exist.
+//! - If a part of a batch may have been done, the answer never says "nothing was done". The caller would repeat
+//!   the call, and take the second answer for the first.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use z4_host::{Destination, Error, Pauses, Repeat};
+use z4_tasks::command::Command;
+use z4_tasks::outcome::{Outcome, Refusal};
+use z4_types::{BucketId, Failure, Kind, ShardId};
+
+use crate::call::Call;
+use crate::refusals::{has_moved, in_part};
+
+/// The memory that is counted for each task, ack or nack of a request besides its bytes.
+pub(super) const ITEM_OVERHEAD: usize = 96;
+
+/// Proposes a `command` for the items of each shard, and returns the answers in the order of the items.
+pub(super) async fn each<I: Clone, T>(
+    call: Call<'_>,
+    items: Vec<I>,
+    bucket_of: fn(&I) -> BucketId,
+    command: fn(Vec<I>) -> Command,
+    take: fn(Outcome) -> Option<super::Each<T>>,
+) -> Result<Vec<Result<T, Refusal>>, Failure> {
+    let mut answers: Vec<_> = items.iter().map(|item| Err(Refusal::BucketMoved(bucket_of(item)))).collect();
+    let (mut pauses, mut is_begun) = (Pauses::default(), false);
+    let failure = loop {
+        let (registry, mut parts) = (call.handle().registry(), BTreeMap::<ShardId, Vec<usize>>::new());
+        for (at, bucket) in unanswered(&answers) {
+            parts.entry(Destination::Bucket(bucket).shard(&registry)?).or_default().push(at);
+        }
+        let call = if parts.len() > 1 { call.aside() } else { call };
+        // Memory is reserved for all parts first. So if there is too little, nothing was proposed.
+        let prepare = |part: &Vec<usize>| {
+            let command = command(part.iter().map(|at| items[*at].clone()).collect());
+            call.prepare(&command, part.len() * ITEM_OVERHEAD, true)
+        };
+        let proposals = match parts.values().map(prepare).collect::<Result<Vec<_>, _>>() {
+            Ok(proposals) => proposals,
+            Err(failure) => break failure,
+        };
+        let asked: Vec<_> = parts
+            .keys()
+            .zip(proposals)
+            .map(|(shard, proposal)| call.propose(*shard, Repeat::Unsafe, proposal, take))
+            .collect();
+        let mut failed = None;
+        for (answer, part) in join_all(asked).await.into_iter().zip(parts.into_values()) {
+            match answer {
+                Ok(some) => part.into_iter().zip(some).for_each(|(at, answer)| answers[at] = answer),
+                Err(failure) if has_moved(&failure) => {}
+                Err(failure) => {
+                    is_begun |= failure.kind == Kind::OutcomeUnknown;
+                    failed = Some(failure);
+                }
+            }
+        }
+        is_begun |= unanswered(&answers).count() < items.len();
+        let Some((_, bucket)) = unanswered(&answers).next() else { return Ok(answers) };
+        if let Some(failure) = failed {
+            break failure;
+        }
+        if let Err(failure) = call.pause(&mut pauses, Error::BucketMoved(bucket).into()).await {
+            break failure;
+        }
+    };
+    Err(if is_begun { in_part(failure) } else { failure })
+}
+
+/// Returns the positions and buckets of the items that no shard has handled yet.
+fn unanswered<T>(answers: &[Result<T, Refusal>]) -> impl Iterator<Item = (usize, BucketId)> {
+    answers.iter().enumerate().filter_map(|(at, answer)| match answer {
+        Err(Refusal::BucketMoved(bucket)) => Some((at, *bucket)),
+        _ => None,
+    })
+}

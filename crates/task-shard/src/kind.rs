@@ -1,0 +1,80 @@
+//! Plugs task shards into a host, which does not know their types.
+
+use std::sync::Arc;
+
+use z4_host::{Budget, Config, Error, HostRead, HostWrite, NativeKind, NativeMachine, read};
+use z4_store::ShardStore;
+use z4_types::{Fault, ShardId, ShardKind, Time};
+
+use crate::rows::RowsRef;
+use crate::shard::{TaskMetrics, TaskShard, Write};
+
+/// What the task shards of a host share. [`z4_host::Handle::native`] returns it.
+#[derive(Debug)]
+pub struct TaskKind {
+    /// The counters of the task shards.
+    pub metrics: Arc<TaskMetrics>,
+    /// Limits the memory for tasks that are being delivered.
+    pub outbox: Arc<Budget>,
+}
+
+/// What a read of a task shard can see.
+pub struct TasksShown<'a> {
+    /// The shard, at its applied index.
+    pub shard: &'a mut TaskShard,
+    /// The rows of the shard.
+    pub store: &'a mut ShardStore,
+    /// The current time of the shard.
+    pub now: Time,
+}
+
+/// Lets the host run task shards. If it forms a new cluster, that gets this many.
+#[must_use]
+pub fn with_tasks(mut config: Config, shards: u32) -> Config {
+    config.machines =
+        config.machines.with_native(ShardKind::TASKS, |outbox_bytes| TaskKind::new(outbox_bytes));
+    config.task_shards = shards;
+    config
+}
+
+impl TaskKind {
+    /// Returns new counters, and an outbox of this many bytes.
+    #[must_use]
+    pub fn new(outbox_bytes: usize) -> Arc<Self> {
+        Arc::new(Self { metrics: Arc::default(), outbox: Budget::new(outbox_bytes) })
+    }
+}
+
+impl NativeKind for TaskKind {
+    fn open(&self, shard: ShardId, store: &ShardStore) -> Result<Box<dyn NativeMachine>, Fault> {
+        Ok(Box::new(TaskShard::open(shard, store, Arc::clone(&self.metrics), Arc::clone(&self.outbox))?))
+    }
+}
+
+impl NativeMachine for TaskShard {}
+
+impl From<Write> for HostWrite {
+    fn from(write: Write) -> Self {
+        Self::native(write)
+    }
+}
+
+impl TasksShown<'_> {
+    /// Returns the rows, for functions of `z4-tasks` that read them.
+    #[must_use]
+    pub fn rows(&self) -> RowsRef<'_> {
+        RowsRef(self.store)
+    }
+}
+
+/// Returns a read of a task shard. `look` computes the answer, and `reply` gets it, or an error.
+pub fn read_tasks<T>(
+    shard: ShardId,
+    reply: impl FnOnce(Result<T, Error>) + Send + 'static,
+    look: impl FnOnce(TasksShown<'_>) -> Result<T, Fault> + Send + 'static,
+) -> HostRead {
+    read(shard, reply, move |shown| match shown.machine.native() {
+        Some(tasks) => look(TasksShown { shard: tasks, store: shown.store, now: shown.now }).map(Ok),
+        None => Ok(Err(Error::NoSuchShard(shard))),
+    })
+}

@@ -1,0 +1,26 @@
+//! The leader's half of tasks. `z4-tasks` says what a command does. This crate decides which commands go into the log, and
+//! when: it packs calls into entries, gives tasks to waiting consumers, fires schedules and moves buckets.
+//!
+//! Nothing here waits or starts a thread, so the simulator runs the same code as a server. Begin with the essay of
+//! `shard.rs`.
+//!
+//! # Not here
+//! - Async calls that work on any host, and the jobs that a leader runs in the background: `z4-service`.
+
+mod kind;
+mod mover;
+pub mod policies;
+mod rows;
+mod schedules;
+mod shard;
+mod times;
+
+pub use kind::{TaskKind, TasksShown, read_tasks, with_tasks};
+pub use mover::{ChunkRead, MoveAction, MoveResult, Mover};
+pub use rows::{Rows, RowsRef, ViewRows};
+pub use schedules::{ScheduleChange, SchedulePause, next_slots, preview_slots};
+pub use shard::{
+    Bell, ConsumerId, Deliver, Delivery, EventsRequest, Explained, Held, QueueCounts, QueueSetup, Rates,
+    TaskMetrics, TaskProposal, TaskShard, Terms, Waiters, WatcherId, Write,
+};
+pub use times::schedule_out_of_limits;

@@ -1,0 +1,481 @@
+//! A shard with tasks: the state machine of `z4-tasks`, and the work that only its leader does. The hard idea here
+//! is how a new task reaches a waiting consumer with a single commit.
+//!
+//! # The problem
+//! A consumer, Alice, is waiting for a task of the queue `mail`. Now somebody pushes one. Two facts must be
+//! written to the Raft log: the task itself, and the *lease*, which says that this task belongs to Alice for the
+//! next 30 seconds. Both must be *committed*, that is, on the disks of a majority. If only the leader knew about
+//! the lease and died, the next leader would give the same task to somebody else.
+//!
+//! # The simplest solution
+//! Do one after the other:
+//! ```text
+//! push ──> entry 1: create the task ──commit──> answer the producer
+//!                                          └──> Alice is waiting ──> entry 2: lease it to her ──commit──> deliver it
+//! ```
+//!
+//! # Why that is not enough
+//! A commit is the slowest thing that we do. The entry travels to other hosts, they write it to their disks with
+//! `fsync`, and their answers travel back. Everything else takes microseconds. With two commits, every task needs
+//! twice as long to reach its consumer, and all disks have twice as much to do.
+//!
+//! Could one entry say "create task 7, and lease task 7 to Alice"? Then the leader would have to know the result
+//! of commands that are not applied yet. Perhaps the task will be refused, because its key is taken. Perhaps a
+//! more urgent task from an earlier entry must go first, or the queue will have used up its rate.
+//!
+//! # Our solution
+//! The leader does not say which task. It writes: "Alice takes up to 5 tasks of `mail`". The state machine chooses
+//! the tasks when it applies this command, and every replica chooses the same ones. So the command can be written
+//! before the tasks exist. The leader only has to estimate how many there will be, and for that it counts the
+//! creates on their way.
+//!
+//! When the driver asks for the next entry (`TaskShard::entry`), everything that is waiting goes into it: first
+//! what is due because of the time, then the requests in their order, and last the leases. So the leases find the
+//! tasks that the same entry has just created:
+//! ```text
+//! push ──> entry 1: create the task, lease up to 5 tasks to Alice ──commit──> answer the producer, deliver the task
+//! ```
+//!
+//! # An example
+//! Alice can take 5 tasks. Two producers push one task each at the same time.
+//! ```text
+//! entry 41   create t1 in mail · create t2 in mail · lease up to 2 tasks of mail to Alice
+//! apply      t1 and t2 exist, and the lease finds both: each producer gets its answer, and Alice gets t1 and t2
+//! entry 42   nobody pushes anything, so there is none. Alice can still take 3 tasks
+//! ```
+//! If t2 had been refused, the lease would have found only t1, and Alice could still take 4 tasks. If there had been
+//! more tasks than expected, the next entry would contain another lease. A wrong estimate costs time, but never a task.
+//!
+//! # If the leader dies in between
+//! - *Before entry 41 is committed.* Perhaps the next leader has the entry and commits it, perhaps it is lost.
+//!   Task and lease share the same fate. The producer has no answer and repeats its push with the same request id,
+//!   which creates the task only if it does not exist.
+//! - *After that, but before Alice has received the tasks.* The next leader has applied the entry, so it knows
+//!   that they belong to Alice. She connects to it and lists the leases that she has received. These two are not
+//!   among them, so they are given back and delivered again at once. If she does not come back within two seconds,
+//!   all her leases end (`owners.rs`).
+//!
+//! # Invariants
+//! - `inflight` has one item for each entry that was proposed in this leadership and is not applied yet, in log order.
+//! - Every request is answered exactly once: with its outcome, or with `Unknown` if leadership was lost.
+//! # Not here
+//! - What commands do: `z4-tasks`. It chooses the tasks for a lease in `apply/lease.rs`.
+//! - Which consumers are waiting, and how many tasks each can take: `delivery.rs`.
+//!
+//! Sources: ADR-0005, ADR-0013.
+
+mod agenda;
+mod answers;
+mod delivery;
+mod firing;
+mod metrics;
+mod moves;
+mod notices;
+mod owners;
+mod rates;
+mod reads;
+mod requests;
+mod room;
+mod spent;
+impl StateMachine for TaskShard {
+    type Write = HostWrite;
+
+    fn write(&mut self, write: HostWrite) {
+        let write: Write = match write.into_native() {
+            Ok(write) => write,
+            Err(other) => return other.refuse(self.shard, Refused::NoSuchShard),
+        };
+        if let Write::Open { queue, .. } | Write::Watch { queue, .. } = &write
+            && let bucket = BucketId::of(queue)
+            && !self.machine.serves(bucket)
+        {
+            return write.answer(Error::BucketMoved(bucket));
+        }
+        match write {
+            Write::Propose(proposal) => self.propose(proposal),
+            Write::Freeze(proposal) => self.freeze(proposal),
+            Write::Open { consumer, queue, name, lease, terms, sink } => {
+                let Terms { owner, held, once } = terms;
+                let before = self.owners.came(owner, consumer, held);
+                if let Some(mut before) = before.and_then(|before| self.consumers.close(before)) {
+                    let what = "another consumer has connected to this queue with the same id; give each consumer its own id";
+                    before.sink.closed(Failure::new(Kind::Conflict, reason::CONSUMER_REPLACED, what).into());
+                }
+                self.consumers.open(consumer, queue, name, lease, (owner, once), sink);
+            }
+            Write::Credit { consumer, tasks, bytes } => self.consumers.credit(consumer, tasks, bytes),
+            Write::Close { consumer } => self.consumers.drain(consumer),
+            Write::Leave { consumer, in_order } => {
+                self.consumers.close(consumer);
+                self.owners.went(consumer, in_order);
+            }
+            Write::Watch { watcher, queue, bell } => self.watchers.open(watcher, queue, bell),
+            Write::AwaitNotices { busy, reply } => self.courier.wait(*busy, reply),
+            Write::Unwatch { watcher } => self.watchers.close(watcher),
+        }
+    }
+
+    fn admit(&mut self, admission: Admission) {
+        self.admission = admission;
+    }
+
+    fn entry(&mut self, store: &ShardStore, now: Time) -> Result<Option<Bytes>, Fault> {
+        assert!(
+            self.packed.is_empty(),
+            "the driver tells the index of an entry before it asks for the next one"
+        );
+        let rows = RowsRef(store);
+        let mut entry = EntryBuilder::new(now);
+        self.courier.look(&self.machine, &rows)?;
+        self.activity.advance(now.elapsed, &self.machine);
+        if !self.advancing && self.next_advance(&rows, now)?.is_some_and(|at| at <= now.wall) {
+            entry.push(&Command::Advance { limit: ADVANCE_LIMIT });
+            self.packed.push(Waiter::Nobody);
+            self.advancing = true;
+        }
+        self.fire_slots(&rows, now.wall, &mut entry)?;
+        self.end_leases_of_the_gone(&rows, now.elapsed)?;
+        while let Some(next) = self.pending.front() {
+            if entry.commands() > 0 && entry.bytes() + next.encoded.len() > ENTRY_BYTES_TARGET {
+                break;
+            }
+            let next = self.pending.pop_front().expect("looked at above");
+            entry.push_encoded(&next.encoded);
+            if let Waiter::Caller { due_now: Some((queue, due_now)), .. } = &next.waiter {
+                self.activity.watch(queue, &self.machine);
+                self.consumers.coming(queue, *due_now);
+            }
+            self.packed.push(next.waiter);
+        }
+        self.ask_for_consumers(&rows, now, &mut entry)?;
+        Ok((entry.commands() > 0).then(|| entry.finish()))
+    }
+
+    fn proposed(&mut self, index: Index, term: Term) {
+        self.inflight.push_back((index, term, std::mem::take(&mut self.packed)));
+    }
+
+    fn apply(&mut self, store: &mut ShardStore, entry: &Entry, leading: bool) -> Result<(), Fault> {
+        let closed = self.machine.move_state().closed;
+        let outcomes = self.machine.apply(&mut Rows(store), &entry.data)?;
+        for queue in self.machine.take_touched() {
+            self.consumers.touched(queue);
+        }
+        for queue in self.machine.take_eventful() {
+            self.watchers.happened(queue);
+        }
+        if self.machine.take_new_notices() || closed != self.machine.move_state().closed {
+            self.courier.wake();
+            self.courier.look(&self.machine, &RowsRef(store))?;
+        }
+        let ours = leading
+            && self
+                .inflight
+                .front()
+                .is_some_and(|(index, term, _)| (*index, *term) == (entry.index, entry.term));
+        if !ours {
+            // The entry comes from another leader, or is applied again. Nobody here waits for it.
+            return Ok(());
+        }
+        let (.., waiters) = self.inflight.pop_front().expect("looked at above");
+        assert_eq!(waiters.len(), outcomes.len(), "one outcome per command");
+        self.metrics.applied(self.machine.tallies());
+        for (waiter, outcome) in waiters.into_iter().zip(outcomes) {
+            self.answer(store, waiter, outcome)?;
+        }
+        self.propose_freezes(entry.index);
+        if closed != self.machine.move_state().closed {
+            self.buckets_changed(&closed);
+        }
+        Ok(())
+    }
+
+    /// Reads the rows of a snapshot. Nobody waits for answers, because this replica is not the leader.
+    fn reload(&mut self, store: &ShardStore) -> Result<(), Fault> {
+        self.machine = Machine::open(&RowsRef(store))?;
+        Ok(())
+    }
+
+    fn lead(&mut self) {
+        assert!(self.inflight.is_empty(), "a new leader has proposed nothing");
+        self.owners.lead();
+    }
+
+    fn follow(&mut self) {
+        for (.., waiters) in self.inflight.drain(..) {
+            for waiter in waiters {
+                waiter.fail(&Error::Unknown);
+            }
+        }
+        let refused = Error::from_refused(Refused::NotLeader, self.shard);
+        for pending in self.pending.drain(..).chain(self.freezes.drain(..).map(|(_, freeze)| freeze)) {
+            pending.waiter.fail(&refused);
+        }
+        for mut consumer in self.consumers.close_all() {
+            consumer.sink.closed(refused.clone());
+        }
+        self.owners.follow();
+        self.machine.stop_copying();
+        self.watchers.close_all(&refused);
+        self.courier.close(&refused);
+        (self.advancing, self.firing) = (false, 0);
+        self.activity.clear();
+    }
+
+    fn stop(&mut self) {
+        for mut consumer in self.consumers.close_all() {
+            consumer.sink.closed(Error::Stopping);
+        }
+        self.watchers.close_all(&Error::Stopping);
+        self.courier.close(&Error::Stopping);
+    }
+
+    fn deadline(&mut self, store: &ShardStore, now: Time) -> Result<Option<Millis>, Fault> {
+        if !self.pending.is_empty() || self.courier.must_look() {
+            return Ok(Some(Millis(0)));
+        }
+        let rows = RowsRef(store);
+        let mut at = None;
+        if !self.advancing {
+            at = self.next_advance(&rows, now)?;
+        }
+        let slot = if self.may_fire() { self.machine.next_slot(&rows)? } else { None };
+        let looks =
+            self.consumers.next_look().into_iter().chain(self.owners.next_look()).map(|at| now.wall_at(at));
+        Ok(at.into_iter().chain(slot).chain(looks).min())
+    }
+
+    fn time(&self) -> Time {
+        self.machine.time()
+    }
+}
+
+#[cfg(test)]
+mod tests;
+mod watchers;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use z4_multiraft::{Admission, Fault, Refuse as _, Refused, StateMachine};
+use z4_store::ShardStore;
+use z4_tasks::command::{Command, Settlement, Verdict};
+use z4_tasks::outcome::{Leased, Outcome, Pick};
+use z4_tasks::{EntryBuilder, Machine, encode};
+use z4_types::limits::ENTRY_BYTES_TARGET;
+use z4_types::{BucketId, Entry, Failure, Index, Kind, Millis, QueueName, ShardId, Term, Time, reason};
+
+use crate::rows::{Rows, RowsRef};
+use delivery::{Asked, Backlog, Consumers};
+use notices::Courier;
+use owners::Owners;
+use rates::Activity;
+use room::{DELIVERY_OVERHEAD, metadata_weight};
+use z4_host::{Budget, Error, HostWrite, Permit, Reply};
+
+pub use delivery::{ConsumerId, Deliver};
+pub use metrics::TaskMetrics;
+pub use rates::Rates;
+pub use requests::{
+    Delivery, EventsRequest, Explained, Held, QueueCounts, QueueSetup, TaskProposal, Terms, Waiters, Write,
+};
+use watchers::Watchers;
+pub use watchers::{Bell, WatcherId};
+
+/// How many leases and tasks one log entry can end or delete because their time is over. The next entry continues
+/// with the rest.
+const ADVANCE_LIMIT: u32 = 2_000;
+
+/// Tasks are read from the database in batches of this many. Each batch first gets memory reserved.
+const PIECE_TASKS: usize = 64;
+
+/// A command that waits for the next log entry.
+struct Pending {
+    encoded: Bytes,
+    waiter: Waiter,
+}
+
+/// Who gets the outcome of a command.
+enum Waiter {
+    Caller {
+        due_now: Option<(QueueName, u32)>,
+        reply: Reply<Outcome>,
+        _permit: Option<Arc<Permit>>,
+    },
+    Lease(Asked),
+    /// Nobody waits: the command creates the task of a schedule.
+    Slot,
+    Nobody,
+}
+
+/// A shard with tasks. See the documentation of the module.
+pub struct TaskShard {
+    shard: ShardId,
+    machine: Machine,
+    pending: VecDeque<Pending>,
+    /// Who waits for the results of the log entry that was built last. Its index is not known yet.
+    packed: Vec<Waiter>,
+    inflight: VecDeque<(Index, Term, Vec<Waiter>)>,
+    /// Steps that freeze buckets. Each waits until the entry with this index has been applied (`moves.rs`).
+    freezes: VecDeque<(Index, Pending)>,
+    consumers: Consumers,
+    owners: Owners,
+    watchers: Watchers,
+    courier: Courier,
+    /// Whether an Advance command, which ends leases that have run out, is proposed and not applied yet. One is
+    /// enough.
+    advancing: bool,
+    /// How many commands of schedules are proposed and not applied yet. While there are any, schedules propose no
+    /// further ones.
+    firing: usize,
+    metrics: Arc<TaskMetrics>,
+    activity: Activity,
+    /// Limits the memory of all deliveries of the host.
+    outbox: Arc<Budget>,
+    /// What the shard accepts, depending on the free disk space.
+    admission: Admission,
+}
+
+/// The tasks of a lease that can be delivered.
+#[derive(Default)]
+struct HandedOver {
+    deliveries: Vec<Delivery>,
+    /// The size of the largest metadata of these tasks, bytes.
+    metadata: usize,
+    payload_bytes: u64,
+}
+
+impl TaskShard {
+    /// Opens a task shard, and loads its state from its rows.
+    ///
+    /// # Errors
+    /// If storage fails or the rows cannot be understood.
+    pub fn open(
+        shard: ShardId,
+        store: &ShardStore,
+        metrics: Arc<TaskMetrics>,
+        outbox: Arc<Budget>,
+    ) -> Result<Self, Fault> {
+        Ok(Self {
+            shard,
+            machine: Machine::open(&RowsRef(store))?,
+            pending: VecDeque::new(),
+            packed: Vec::new(),
+            inflight: VecDeque::new(),
+            freezes: VecDeque::new(),
+            consumers: Consumers::new(Arc::clone(&outbox)),
+            owners: Owners::default(),
+            watchers: Watchers::default(),
+            courier: Courier::default(),
+            advancing: false,
+            firing: 0,
+            metrics,
+            activity: Activity::default(),
+            outbox,
+            admission: Admission::All,
+        })
+    }
+
+    /// Returns the state machine, for checks.
+    #[must_use]
+    pub fn machine(&self) -> &Machine {
+        &self.machine
+    }
+
+    pub(crate) fn machine_mut(&mut self) -> &mut Machine {
+        &mut self.machine
+    }
+
+    /// Returns the rates of a queue over the last minute, as far as this host was the leader. `now` is the wall time.
+    /// Returns how many tasks of a queue were created, delivered and acknowledged per second lately.
+    pub fn rates(&mut self, queue: &QueueName, now: Millis) -> Rates {
+        self.activity.rates(queue, self.time().elapsed_at(now), &self.machine)
+    }
+
+    /// Returns the wall time at which the next Advance command, which ends leases that have run out, should be
+    /// proposed. If the clock was set since the last entry, that is now.
+    fn next_advance(&self, rows: &RowsRef<'_>, now: Time) -> Result<Option<Millis>, Fault> {
+        if now.ahead_ms() != self.machine.time().ahead_ms() {
+            return Ok(Some(now.wall));
+        }
+        self.machine.next_deadline(rows)
+    }
+
+    fn propose(&mut self, mut proposal: TaskProposal) {
+        if proposal.grows && self.admission != Admission::All {
+            return (proposal.reply)(Err(Error::DiskFull));
+        }
+        if self.admission == Admission::BareOnly {
+            proposal = spent::spare(proposal);
+        }
+        let TaskProposal { encoded, due_now, reply, permit, .. } = proposal;
+        self.pend(encoded, Waiter::Caller { due_now, reply, _permit: permit });
+    }
+
+    fn pend(&mut self, encoded: Bytes, waiter: Waiter) {
+        self.pending.push_back(Pending { encoded, waiter });
+    }
+
+    /// Returns whether schedules may create tasks now. They have to wait while the disk is full. If that takes too
+    /// long, they skip the tasks.
+    fn may_fire(&self) -> bool {
+        self.firing == 0 && self.admission == Admission::All
+    }
+
+    /// Adds the commands for schedules that are due.
+    fn fire_slots(&mut self, rows: &RowsRef<'_>, now: Millis, entry: &mut EntryBuilder) -> Result<(), Fault> {
+        if !self.may_fire() || self.machine.next_slot(rows)?.is_none_or(|at| at > now) {
+            return Ok(());
+        }
+        let due = self.machine.due_slots(rows, now, firing::SCHEDULES_PER_PASS)?;
+        for slot in &due {
+            self.activity.watch(&slot.queue, &self.machine);
+        }
+        for command in firing::firings(due, now) {
+            entry.push(&command);
+            self.packed.push(Waiter::Slot);
+            self.firing += 1;
+        }
+        Ok(())
+    }
+
+    /// Ends the leases of consumers that are gone, after everything that they have sent.
+    fn end_leases_of_the_gone(&mut self, rows: &RowsRef<'_>, now: Millis) -> Result<(), Fault> {
+        if self.owners.tick(now) {
+            let mut words = self.owners.look(rows, now)?;
+            // The consumers of an arriving bucket are not gone. They are still connected to its old shard.
+            words.retain(|word| self.machine.serves(word.id.bucket()));
+            if !words.is_empty() {
+                self.pend(encode(&Command::Settle(words)), Waiter::Nobody);
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds commands that lease tasks to waiting consumers: tasks that are due already, and those that this log
+    /// entry makes due.
+    fn ask_for_consumers(
+        &mut self,
+        rows: &RowsRef<'_>,
+        now: Time,
+        entry: &mut EntryBuilder,
+    ) -> Result<(), Fault> {
+        let machine = &self.machine;
+        let leases = self.consumers.ask_all(now.elapsed, |queue| {
+            let next_due = machine.next_due(rows, queue)?.map(|at| now.elapsed_at(at));
+            Ok::<_, Fault>(Backlog {
+                next_due,
+                waiting: machine.stats(queue).map_or(0, |stats| stats.waiting),
+            })
+        });
+        for (command, asked) in leases? {
+            if let Command::Lease { queue, .. } = &command {
+                self.activity.watch(queue, &self.machine);
+            }
+            entry.push(&command);
+            self.packed.push(Waiter::Lease(asked));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,135 @@
+//! Answers: when an entry has been applied, each result goes to its caller, and leased tasks go to their consumers.
+//!
+//! # Invariants
+//! - Leased tasks that no consumer gets are given back with the next entry.
+
+use super::*;
+
+impl TaskShard {
+    pub(super) fn answer(
+        &mut self,
+        store: &ShardStore,
+        waiter: Waiter,
+        outcome: Outcome,
+    ) -> Result<(), Fault> {
+        match (waiter, outcome) {
+            (Waiter::Caller { due_now, reply, _permit }, outcome) => {
+                if let Some((queue, due_now)) = due_now {
+                    self.consumers.came(&queue, due_now);
+                }
+                match &outcome {
+                    Outcome::Settled(results) => self.metrics.settled(results),
+                    Outcome::MoveState(_) => self.step_applied(),
+                    _ => {}
+                }
+                reply(match outcome {
+                    Outcome::BucketMoved(bucket) => Err(Error::BucketMoved(bucket)),
+                    outcome => Ok(outcome),
+                });
+            }
+            (Waiter::Lease(asked), Outcome::Leased(leased)) => self.hand_over(store, asked, leased)?,
+            (Waiter::Lease(asked), Outcome::BucketMoved(_)) => self.consumers.answered(&asked, 0, 0),
+            (Waiter::Slot, outcome) => {
+                self.firing = self.firing.saturating_sub(1);
+                if let Outcome::SlotFired(fired) = outcome {
+                    self.metrics.fired(fired);
+                }
+            }
+            (Waiter::Nobody, Outcome::Advanced { .. }) => self.advancing = false,
+            (Waiter::Nobody, _) => {}
+            _ => unreachable!("an outcome is of its command's kind"),
+        }
+        Ok(())
+    }
+
+    /// Delivers leased tasks to their consumer. If there is not enough memory for all of them, the others go back
+    /// to the queue. If the consumer is gone, all of them do.
+    fn hand_over(&mut self, store: &ShardStore, mut asked: Asked, leased: Leased) -> Result<(), Fault> {
+        let Leased { until, mut picks, .. } = leased;
+        let largest = picks.iter().map(|pick| pick.payload_bytes).max();
+        let mut gone = true;
+        let mut held = HandedOver::default();
+        if let Some(consumer) = self.consumers.get_mut(asked.consumer) {
+            let own = Arc::clone(&consumer.outbox);
+            held = self.hold(store, &own, &mut asked.reserved, until, &picks)?;
+        }
+        let handed = held.deliveries.len();
+        self.consumers.answered(
+            &asked,
+            u32::try_from(handed).expect("a lease has fewer than 2^32 tasks"),
+            held.payload_bytes,
+        );
+        let Some(largest) = largest else { return Ok(()) };
+        self.consumers.learn(&asked, largest as usize, held.metadata);
+        if let Some(consumer) = self.consumers.get_mut(asked.consumer) {
+            gone = handed > 0 && !consumer.sink.deliver(held.deliveries);
+        }
+        if let (false, Some(first)) = (gone, picks.first()) {
+            self.owners.granted(asked.consumer, first.token);
+        }
+        let back = picks.split_off(if gone { 0 } else { handed });
+        self.metrics.delivered(self.machine.time().wall, &picks);
+        if gone {
+            self.consumers.drain(asked.consumer);
+        }
+        if !back.is_empty() {
+            let release =
+                |pick: &Pick| Settlement { id: pick.id, token: pick.token, verdict: Verdict::Unsent };
+            self.pend(encode(&Command::Settle(back.iter().map(release).collect())), Waiter::Nobody);
+        }
+        Ok(())
+    }
+
+    /// Reads the content of as many of the first `picks` as there is memory for: the memory that was `reserved`,
+    /// and what is free. If nothing else is being delivered, a single task can have any size.
+    fn hold(
+        &self,
+        store: &ShardStore,
+        own: &Arc<Budget>,
+        reserved: &mut Permit,
+        until: Millis,
+        picks: &[Pick],
+    ) -> Result<HandedOver, Fault> {
+        let mut held = HandedOver { deliveries: Vec::with_capacity(picks.len()), ..HandedOver::default() };
+        for piece in picks.chunks(PIECE_TASKS) {
+            let alone = held.deliveries.is_empty() && self.outbox.used() == reserved.bytes();
+            let room = reserved.bytes().saturating_add(self.outbox.free());
+            let mut bytes = 0;
+            let fitting = piece.iter().enumerate().take_while(|(at, pick)| {
+                bytes += pick.payload_bytes as usize + DELIVERY_OVERHEAD;
+                bytes <= room || (alone && *at == 0)
+            });
+            let fitting = &piece[..fitting.count()];
+            // Leases are the last commands of an entry, so these tasks still exist.
+            let bodies: Option<Vec<_>> = z4_tasks::hydrate(&RowsRef(store), fitting)?.into_iter().collect();
+            let bodies = bodies.ok_or_else(|| Fault::corrupt("a leased task has no body"))?;
+            let metadata = || bodies.iter().map(metadata_weight);
+            let payload: usize = bodies.iter().map(|body| body.payload.len()).sum();
+            let weight = payload + fitting.len() * DELIVERY_OVERHEAD + metadata().sum::<usize>();
+            held.metadata = held.metadata.max(metadata().max().unwrap_or(0));
+            held.payload_bytes += payload as u64;
+            reserved.shrink(weight);
+            let permit = Arc::new(own.take_always(weight));
+            let deliveries = fitting.iter().zip(bodies).map(|(pick, body)| Delivery {
+                pick: *pick,
+                until,
+                body,
+                held: Some(Arc::clone(&permit)),
+            });
+            held.deliveries.extend(deliveries);
+            if fitting.len() < piece.len() {
+                break;
+            }
+        }
+        Ok(held)
+    }
+}
+
+impl Waiter {
+    pub(super) fn fail(self, error: &Error) {
+        match self {
+            Self::Caller { reply, .. } => reply(Err(error.clone())),
+            Self::Lease(_) | Self::Slot | Self::Nobody => {}
+        }
+    }
+}

@@ -1,0 +1,422 @@
+//! Delivery: which consumers wait for tasks, how many tasks they can take, and which leases to propose for them.
+//!
+//! The consumers of a queue form a line. Those that can take a task take turns, so that the work is spread evenly.
+//! When a lease is proposed, the consumer's credit is reduced. When it is applied, the consumer gets back what it did
+//! not use. Nothing here is replicated: a new leader starts with the consumers that connect to it.
+//!
+//! # Invariants
+//! - A consumer is in the ring of its line, once, if and only if it is hungry: it has credit, and it had memory left
+//!   for deliveries when that was last checked. The ring can also contain consumers that are closed.
+//! - `Line::asked` and `Line::coming` count what is proposed and not applied yet: tasks that leases ask for, and
+//!   tasks that creates make due. A new line may lack some of them. That costs a round trip, but no task is lost.
+//! - If a lease may be useful for a line, the line is on the agenda. So everything that makes a consumer hungry or a
+//!   task due must mark the line.
+//! # Not here
+//! - Which task is next: the state machine decides, in the same way on every replica.
+//! - How much memory deliveries can use: `room.rs`.
+
+#[cfg(test)]
+mod tests;
+mod waiting;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use z4_tasks::Owner;
+use z4_tasks::command::Command;
+use z4_types::limits::CONSUMER_OUTBOX_BYTES_MAX;
+use z4_types::{BucketId, BucketSet, Duration, Millis, QueueName};
+
+use super::agenda::{Agenda, LineId};
+use super::requests::{Delivery, Waiters};
+use super::room::{Room, Weights, room};
+use waiting::Waiting;
+use z4_host::{Budget, Error, Permit};
+
+/// One log entry leases at most this many tasks, for all queues together. This limits the work of applying it.
+const LEASED_PER_ENTRY_MAX: u64 = 4_096;
+/// A consumer that wants a single delivery gets at most this much memory, because it cannot come back for the
+/// rest. This is enough for the largest request of LeaseTasks, and for what the tasks need besides their payload.
+const ONCE_BYTES_MAX: usize = 17 << 20;
+/// While many tasks are due, a consumer leases at least this many at once, even if other consumers are waiting too.
+const SHARE_MIN: u64 = 16;
+/// How long deliveries pause when they use too much memory. Then the driver checks again, because nothing tells it
+/// when clients have read some of the data.
+const OUTBOX_RETRY: Duration = Duration(10);
+/// Up to this many consumers that have not read their tasks are checked again at every opportunity. For each
+/// further group of this size, the pause between two checks is one millisecond longer.
+const SATED_CHEAP: usize = 64;
+/// How many closed consumers may stay in a queue's ring of waiting consumers, in addition to one for each consumer
+/// that could take a task.
+const RING_SLACK: usize = 16;
+
+/// The id of a consumer. It is unique on a host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ConsumerId(pub u64);
+
+/// Receives the tasks of a consumer. Called on the driver's thread, so it must not block.
+pub trait Deliver: Send {
+    /// Takes tasks. Returns false if the consumer is gone. The tasks are then given back at once.
+    fn deliver(&mut self, tasks: Vec<Delivery>) -> bool;
+    /// Called when this leader stops serving the consumer, even if the consumer wants no more tasks.
+    fn closed(&mut self, why: Error);
+}
+
+struct Line {
+    queue: QueueName,
+    bucket: BucketId,
+    /// How many consumers the queue has.
+    members: usize,
+    ring: VecDeque<ConsumerId>,
+    /// How many of the queue's consumers could take a task now.
+    hungry: u64,
+    asked: u64,
+    /// How many tasks that are due now will be created by commands that are proposed but not applied yet.
+    coming: u64,
+    weights: Weights,
+}
+
+/// A lease that was proposed.
+#[derive(Debug)]
+pub(crate) struct Asked {
+    pub(crate) consumer: ConsumerId,
+    line: LineId,
+    pub(crate) tasks: u32,
+    pub(crate) bytes: u64,
+    /// The memory that is reserved for the tasks of the lease.
+    pub(crate) reserved: Permit,
+}
+
+/// The tasks of a queue, as far as they matter for its consumers.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Backlog {
+    /// When the earliest task is due, or None if there is none.
+    pub(crate) next_due: Option<Millis>,
+    /// Number of waiting tasks, whether or not they are due.
+    pub(crate) waiting: u64,
+}
+
+/// All consumers of a shard.
+pub(crate) struct Consumers {
+    by_id: BTreeMap<ConsumerId, Waiting>,
+    /// Consumers that take no more tasks. They are in no line, but must hear of a new leader to keep their leases.
+    draining: BTreeMap<ConsumerId, (BucketId, Waiting)>,
+    /// The buckets in which nothing is leased, because they are about to be frozen.
+    paused: BucketSet,
+    lines: BTreeMap<LineId, Line>,
+    names: BTreeMap<QueueName, LineId>,
+    agenda: Agenda,
+    next_line: u64,
+    /// Consumers that have credit but have not read their tasks.
+    sated: BTreeSet<ConsumerId>,
+    /// When the consumers in `sated` are checked again.
+    sated_until: Millis,
+    /// If deliveries used too much memory: when that is checked again.
+    full_until: Option<Millis>,
+    /// Limits the memory of all deliveries of the host.
+    outbox: Arc<Budget>,
+}
+
+impl Consumers {
+    pub(crate) fn new(outbox: Arc<Budget>) -> Self {
+        Self {
+            by_id: BTreeMap::new(),
+            draining: BTreeMap::new(),
+            paused: BucketSet::NONE,
+            lines: BTreeMap::new(),
+            names: BTreeMap::new(),
+            agenda: Agenda::default(),
+            next_line: 0,
+            sated: BTreeSet::new(),
+            sated_until: Millis(0),
+            full_until: None,
+            outbox,
+        }
+    }
+
+    pub(crate) fn open(
+        &mut self,
+        id: ConsumerId,
+        queue: QueueName,
+        name: String,
+        lease: Duration,
+        (owner, once): (Owner, bool),
+        sink: Box<dyn Deliver>,
+    ) {
+        let line = *self.names.entry(queue).or_insert_with_key(|queue| {
+            let line = LineId(self.next_line);
+            self.next_line += 1;
+            self.lines.insert(line, Line::new(queue.clone()));
+            line
+        });
+        self.lines.get_mut(&line).expect("every name in the map has a line").members += 1;
+        let consumer = Waiting::new(line, name, lease, (owner, once), self.outbox.part(), sink);
+        self.by_id.insert(id, consumer);
+    }
+
+    /// Stops deliveries to a consumer that stays connected.
+    pub(crate) fn drain(&mut self, id: ConsumerId) {
+        let Some(consumer) = self.by_id.get(&id) else { return };
+        let bucket = self.lines[&consumer.line].bucket;
+        let consumer = self.close(id).expect("looked at above");
+        self.draining.insert(id, (bucket, consumer));
+    }
+
+    /// Stops leasing in these buckets, and resumes it in all others.
+    pub(crate) fn pause(&mut self, buckets: &BucketSet) {
+        let resumed = std::mem::replace(&mut self.paused, *buckets).without(buckets);
+        if resumed != BucketSet::NONE {
+            for (id, _) in self.lines.iter().filter(|(_, line)| resumed.contains(line.bucket)) {
+                self.agenda.mark(*id);
+            }
+        }
+    }
+
+    pub(crate) fn close(&mut self, id: ConsumerId) -> Option<Waiting> {
+        let Some(consumer) = self.by_id.remove(&id) else {
+            return self.draining.remove(&id).map(|(_, consumer)| consumer);
+        };
+        self.sated.remove(&id);
+        let line = self.lines.get_mut(&consumer.line).expect("every consumer is in a line");
+        line.members -= 1;
+        line.hungry -= u64::from(consumer.hungry);
+        if line.members == 0 {
+            self.names.remove(&line.queue);
+            self.lines.remove(&consumer.line);
+            self.agenda.forget(consumer.line);
+        } else if line.ring.len() > 2 * line.hungry as usize + RING_SLACK {
+            line.ring.retain(|other| self.by_id.contains_key(other));
+        }
+        Some(consumer)
+    }
+
+    pub(crate) fn close_all(&mut self) -> impl Iterator<Item = Waiting> + use<> {
+        let next_line = self.next_line;
+        let all = std::mem::replace(self, Self { next_line, ..Self::new(Arc::clone(&self.outbox)) });
+        all.by_id.into_values().chain(all.draining.into_values().map(|(_, consumer)| consumer))
+    }
+
+    /// Returns the consumers of queues in these buckets.
+    pub(crate) fn in_buckets(&self, buckets: &BucketSet) -> Vec<(ConsumerId, BucketId)> {
+        let taking = self.by_id.iter().map(|(id, consumer)| (*id, self.lines[&consumer.line].bucket));
+        let draining = self.draining.iter().map(|(id, (bucket, _))| (*id, *bucket));
+        taking.chain(draining).filter(|(_, bucket)| buckets.contains(*bucket)).collect()
+    }
+
+    pub(crate) fn credit(&mut self, id: ConsumerId, tasks: u32, bytes: u64) {
+        self.change(id, |consumer| consumer.credit(tasks, bytes));
+    }
+
+    /// Returns the number of consumers of a queue, and how many of them would take a task.
+    pub(crate) fn waiting(&self, queue: &QueueName) -> Waiters {
+        let line = self.names.get(queue).and_then(|line| self.lines.get(line));
+        line.map_or(Waiters::default(), |line| Waiters {
+            consumers: line.members as u64,
+            hungry: line.hungry,
+        })
+    }
+
+    /// Notes that a create request with `tasks` tasks that are due now was proposed.
+    pub(crate) fn coming(&mut self, queue: &QueueName, tasks: u32) {
+        let Some(line) = self.names.get(queue) else { return };
+        self.lines.get_mut(line).expect("every name in the map has a line").coming += u64::from(tasks);
+        self.agenda.mark(*line);
+    }
+
+    /// Notes that a create request with `tasks` tasks that are due now was applied.
+    pub(crate) fn came(&mut self, queue: &QueueName, tasks: u32) {
+        let Some(line) = self.names.get(queue) else { return };
+        let line = self.lines.get_mut(line).expect("every name in the map has a line");
+        line.coming = line.coming.saturating_sub(tasks.into());
+    }
+
+    /// Notes that a task was added to the queue. It may be due before all others.
+    pub(crate) fn touched(&mut self, queue: &QueueName) {
+        if let Some(line) = self.names.get(queue) {
+            self.agenda.mark(*line);
+        }
+    }
+
+    pub(crate) fn get_mut(&mut self, id: ConsumerId) -> Option<&mut Waiting> {
+        self.by_id.get_mut(&id)
+    }
+
+    /// Returns the elapsed time at which [`Consumers::ask_all`] should be called next.
+    pub(crate) fn next_look(&self) -> Option<Millis> {
+        let next = self.full_until.or_else(|| self.agenda.first());
+        let sated = (!self.sated.is_empty()).then_some(self.sated_until);
+        next.into_iter().chain(sated).min()
+    }
+
+    /// Returns the leases that a log entry at the elapsed time `now` should contain. `backlog` returns the tasks
+    /// of a queue.
+    ///
+    /// # Errors
+    /// Those of `backlog`.
+    pub(crate) fn ask_all<E>(
+        &mut self,
+        now: Millis,
+        mut backlog: impl FnMut(&QueueName) -> Result<Backlog, E>,
+    ) -> Result<Vec<(Command, Asked)>, E> {
+        self.look_at_sated(now);
+        let mut out = Vec::new();
+        // The first line finds out whether there is still too little memory.
+        self.full_until = None;
+        self.agenda.advance(now);
+        let mut tasks = LEASED_PER_ENTRY_MAX;
+        for _ in 0..self.agenda.marks() {
+            let Some(id) = self.agenda.next() else { break };
+            let Some(line) = self.lines.get(&id) else { continue };
+            if line.hungry == 0 || self.paused.contains(line.bucket) {
+                continue;
+            }
+            let found = backlog(&line.queue)?;
+            self.ask(id, found, now, &mut tasks, &mut out);
+            if tasks == 0 || self.full_until.is_some() {
+                break;
+            }
+        }
+        Ok(out)
+    }
+
+    /// Adds the leases for the consumers of one queue. Tasks that earlier leases ask for are not counted again, and
+    /// tasks of create requests that are being applied are counted already.
+    fn ask(
+        &mut self,
+        id: LineId,
+        found: Backlog,
+        now: Millis,
+        room_tasks: &mut u64,
+        out: &mut Vec<(Command, Asked)>,
+    ) {
+        let line = self.lines.get_mut(&id).expect("the caller looked");
+        let due = found.next_due.is_some_and(|at| at <= now);
+        let expected = if due { found.waiting } else { 0 };
+        let wanted = (expected + line.coming).saturating_sub(line.asked);
+        let mut rest = wanted.min(*room_tasks);
+        let share = if rest == 0 { 0 } else { rest.div_ceil(line.hungry).max(rest.min(SHARE_MIN)) };
+        let mut left = wanted;
+        for _ in 0..line.ring.len() {
+            if rest == 0 {
+                break;
+            }
+            let Some(name) = line.ring.pop_front() else { break };
+            let Some(consumer) = self.by_id.get_mut(&name) else { continue };
+            let most = if consumer.once { ONCE_BYTES_MAX } else { CONSUMER_OUTBOX_BYTES_MAX };
+            let bytes = match room(&self.outbox, &consumer.outbox, line.weights.one(), most) {
+                Room::Bytes(bytes) => bytes,
+                Room::Sated => {
+                    (consumer.sated, consumer.hungry) = (true, false);
+                    line.hungry -= 1;
+                    if self.sated.is_empty() {
+                        self.sated_until = now + OUTBOX_RETRY;
+                    }
+                    self.sated.insert(name);
+                    continue;
+                }
+                Room::Full => {
+                    // This consumer is the first when there is memory again. Otherwise the small tasks of others
+                    // could keep a large one waiting for ever.
+                    line.ring.push_front(name);
+                    self.full_until = Some(now + OUTBOX_RETRY);
+                    self.agenda.mark_first(id);
+                    return;
+                }
+            };
+            let (command, asked) = consumer.lease(name, line, share, bytes);
+            consumer.hungry = consumer.can_take();
+            if consumer.hungry {
+                line.ring.push_back(name);
+            } else {
+                line.hungry -= 1;
+            }
+            let tasks = u64::from(asked.tasks);
+            line.asked += tasks;
+            left = left.saturating_sub(tasks);
+            rest = rest.saturating_sub(tasks);
+            *room_tasks = room_tasks.saturating_sub(tasks);
+            out.push((command, asked));
+        }
+        if left > 0 && line.hungry > 0 {
+            self.agenda.mark(id);
+        } else if let Some(at) = found.next_due.filter(|_| !due) {
+            self.agenda.at(id, at);
+        }
+        // In other cases the line is marked later: by the answer to these leases, or by new credit.
+    }
+
+    /// Updates a consumer's credit after its lease was applied. `tasks` tasks with `bytes` bytes were delivered.
+    pub(crate) fn answered(&mut self, asked: &Asked, tasks: u32, bytes: u64) {
+        if let Some(line) = self.lines.get_mut(&asked.line) {
+            line.asked = line.asked.saturating_sub(u64::from(asked.tasks));
+            self.agenda.mark(asked.line);
+        }
+        // The memory that was reserved may be free again.
+        self.full_until = None;
+        self.sated.remove(&asked.consumer);
+        self.change(asked.consumer, |consumer| consumer.answered(asked, tasks, bytes));
+    }
+
+    /// Learns the size of tasks from a lease: its largest payload and its largest metadata, in bytes.
+    pub(crate) fn learn(&mut self, asked: &Asked, payload: usize, metadata: usize) {
+        if let Some(line) = self.lines.get_mut(&asked.line) {
+            line.weights.learn(payload, metadata);
+        }
+    }
+
+    /// Checks which consumers have read their tasks, and lets these get new ones.
+    fn look_at_sated(&mut self, now: Millis) {
+        if self.sated.len() > SATED_CHEAP && now < self.sated_until {
+            return;
+        }
+        self.sated_until = now + OUTBOX_RETRY + Duration((self.sated.len() / SATED_CHEAP) as u64);
+        let (by_id, lines, outbox) = (&self.by_id, &self.lines, &self.outbox);
+        let ready = |id: &ConsumerId| {
+            let consumer = &by_id[id];
+            let one = lines[&consumer.line].weights.one();
+            room(outbox, &consumer.outbox, one, CONSUMER_OUTBOX_BYTES_MAX) != Room::Sated
+        };
+        let ready: Vec<ConsumerId> = self.sated.iter().copied().filter(ready).collect();
+        for id in ready {
+            self.sated.remove(&id);
+            self.change(id, |consumer| consumer.sated = false);
+        }
+    }
+
+    /// Changes what a consumer can take, and adds it to the waiting consumers of its queue if it could take a task
+    /// now. If the consumer is not known, it was closed in the meantime.
+    fn change(&mut self, id: ConsumerId, change: impl FnOnce(&mut Waiting)) {
+        let Some(consumer) = self.by_id.get_mut(&id) else { return };
+        change(consumer);
+        let can_take = consumer.can_take();
+        if can_take == consumer.hungry {
+            return;
+        }
+        consumer.hungry = can_take;
+        let line = self.lines.get_mut(&consumer.line).expect("every consumer is in a line");
+        if can_take {
+            line.hungry += 1;
+            line.ring.push_back(id);
+            self.agenda.mark(consumer.line);
+        } else {
+            line.hungry -= 1;
+            line.ring.retain(|other| *other != id);
+        }
+    }
+}
+
+impl Line {
+    fn new(queue: QueueName) -> Self {
+        let weights = Weights::default();
+        Self {
+            bucket: BucketId::of(&queue),
+            queue,
+            members: 0,
+            ring: VecDeque::new(),
+            hungry: 0,
+            asked: 0,
+            coming: 0,
+            weights,
+        }
+    }
+}

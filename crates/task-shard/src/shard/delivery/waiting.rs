@@ -1,0 +1,104 @@
+//! One waiting consumer: its credit, and the lease that it asks for when its turn has come.
+
+use std::sync::Arc;
+
+use z4_tasks::Owner;
+use z4_tasks::command::Command;
+use z4_types::Duration;
+use z4_types::limits::LEASE_TASKS_MAX;
+
+use super::{Asked, ConsumerId, Deliver, Line, LineId};
+use z4_host::Budget;
+
+pub(crate) struct Waiting {
+    pub(super) line: LineId,
+    name: String,
+    lease: Duration,
+    owner: Owner,
+    /// Whether the consumer wants a single delivery.
+    pub(super) once: bool,
+    /// For a consumer that wants a single delivery: whether its lease is proposed, or has found tasks.
+    asked: bool,
+    tasks: u32,
+    /// How many more payload bytes the consumer can take. This is negative if the last lease found a task that was
+    /// larger than the credit. The difference counts against later credit.
+    bytes: i64,
+    /// Whether the consumer still had unread tasks when that was last checked.
+    pub(super) sated: bool,
+    /// Whether the consumer could take a task now. If so, the consumer is in the queue's `ring` of waiting consumers.
+    pub(super) hungry: bool,
+    /// The memory that the consumer's deliveries use, and what is reserved for its leases.
+    pub(crate) outbox: Arc<Budget>,
+    pub(crate) sink: Box<dyn Deliver>,
+}
+
+impl Waiting {
+    /// Creates a consumer that has no credit yet.
+    pub(super) fn new(
+        line: LineId,
+        name: String,
+        lease: Duration,
+        (owner, once): (Owner, bool),
+        outbox: Arc<Budget>,
+        sink: Box<dyn Deliver>,
+    ) -> Self {
+        Self {
+            line,
+            name,
+            lease,
+            owner,
+            once,
+            asked: false,
+            tasks: 0,
+            bytes: 0,
+            sated: false,
+            hungry: false,
+            outbox,
+            sink,
+        }
+    }
+
+    pub(super) fn credit(&mut self, tasks: u32, bytes: u64) {
+        self.tasks = self.tasks.saturating_add(tasks);
+        self.bytes = self.bytes.saturating_add_unsigned(bytes);
+    }
+
+    /// Gives back the credit that a lease has not used. It has delivered `tasks` tasks with `bytes` bytes.
+    pub(super) fn answered(&mut self, asked: &Asked, tasks: u32, bytes: u64) {
+        self.sated = false;
+        self.asked &= tasks > 0;
+        self.credit(asked.tasks.saturating_sub(tasks), asked.bytes);
+        self.bytes = self.bytes.saturating_sub_unsigned(bytes);
+    }
+
+    pub(super) fn can_take(&self) -> bool {
+        self.tasks > 0 && self.bytes > 0 && !self.sated && !self.asked
+    }
+
+    /// Creates the command that leases at most `share` tasks to a consumer. They can use `room` bytes of memory.
+    /// Also reduces the consumer's credit, and reserves the memory.
+    pub(super) fn lease(&mut self, id: ConsumerId, line: &Line, share: u64, room: usize) -> (Command, Asked) {
+        let most = u32::try_from(share).unwrap_or(u32::MAX).min(self.tasks).min(LEASE_TASKS_MAX);
+        let (tasks, fitting) = line.weights.fit(room, most, self.once);
+        // Its share of the credit in bytes. A lease finds at least one task, however large that is.
+        let credit = if self.once {
+            self.bytes.cast_unsigned()
+        } else {
+            (self.bytes.cast_unsigned() / u64::from(self.tasks)).saturating_mul(u64::from(tasks))
+        };
+        let bytes = credit.min(fitting as u64).max(1);
+        self.asked = self.once;
+        let command = Command::Lease {
+            queue: line.queue.clone(),
+            consumer: self.name.clone(),
+            owner: self.owner,
+            max: tasks,
+            max_bytes: bytes,
+            ttl: self.lease,
+        };
+        self.tasks -= tasks;
+        self.bytes = self.bytes.saturating_sub_unsigned(bytes);
+        let reserved = self.outbox.take_always(line.weights.reserve(tasks, bytes));
+        (command, Asked { consumer: id, line: self.line, tasks, bytes, reserved })
+    }
+}

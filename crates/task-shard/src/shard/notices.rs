@@ -1,0 +1,52 @@
+//! Hands a shard's notices to the task that sends them to other buckets (`cluster/links.rs`).
+//!
+//! That task waits here, as a long poll does. So a shard without notices costs nothing.
+
+use z4_tasks::{Fault, Machine, Notice, Read};
+use z4_types::BucketSet;
+
+use z4_host::{Error, Reply};
+
+/// How many notices are sent at a time. They take 35 bytes each.
+const NOTICES_MAX: usize = 1_024;
+
+/// Whoever waits for the notices of a shard.
+#[derive(Default)]
+pub(super) struct Courier {
+    /// The buckets that the courier is busy with, and the reply that gets notices for all others.
+    waiting: Option<(BucketSet, Reply<Vec<Notice>>)>,
+    /// Whether the rows may have notices that the courier has not been given yet.
+    may_have_notices: bool,
+}
+
+impl Courier {
+    pub(super) fn wait(&mut self, busy: BucketSet, reply: Reply<Vec<Notice>>) {
+        *self = Self { waiting: Some((busy, reply)), may_have_notices: true };
+    }
+
+    /// Notes that a log entry has added notices, or has opened buckets that may have some.
+    pub(super) fn wake(&mut self) {
+        self.may_have_notices = true;
+    }
+
+    pub(super) fn must_look(&self) -> bool {
+        self.may_have_notices && self.waiting.is_some()
+    }
+
+    /// Answers the courier if there are notices for it.
+    pub(super) fn look(&mut self, machine: &Machine, rows: &dyn Read) -> Result<(), Fault> {
+        let Some((busy, _)) = self.waiting.as_ref().filter(|_| self.may_have_notices) else { return Ok(()) };
+        let notices = machine.notices(rows, busy, NOTICES_MAX)?;
+        self.may_have_notices = false;
+        if let Some((_, reply)) = self.waiting.take_if(|_| !notices.is_empty()) {
+            reply(Ok(notices));
+        }
+        Ok(())
+    }
+
+    pub(super) fn close(&mut self, why: &Error) {
+        if let Some((_, reply)) = self.waiting.take() {
+            reply(Err(why.clone()));
+        }
+    }
+}

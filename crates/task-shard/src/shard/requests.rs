@@ -1,0 +1,225 @@
+//! Requests to a task shard, and their answers.
+//!
+//! Answers go to boxed functions instead of channels. So doors can use the channels of their runtime, and the
+//! simulator needs none.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use z4_multiraft::{Refuse, Refused};
+use z4_tasks::command::Command;
+use z4_tasks::outcome::Outcome;
+use z4_tasks::{
+    Body, DueCounts, EventFilter, Fields, Hold, Notice, Owner, QueueConfig, QueueStats, Start, TaskInfo, Why,
+    encode,
+};
+use z4_types::{BucketSet, Duration, Millis, QueueName, ShardId, TaskId, Token};
+
+use super::delivery::{ConsumerId, Deliver};
+use super::rates::Rates;
+use super::watchers::{Bell, WatcherId};
+use z4_host::{Error, Permit, Reply};
+
+/// A command for a task shard.
+pub struct TaskProposal {
+    /// The bytes of the command.
+    pub encoded: Bytes,
+    /// Whether the command takes disk space for good ([`Command::grows`]). If so, the command is refused while the
+    /// disk is full.
+    pub grows: bool,
+    /// If the command creates tasks that are due now: their queue, and how many. Consumers that wait there can
+    /// lease these tasks with the same log entry.
+    pub due_now: Option<(QueueName, u32)>,
+    /// Receives the outcome of the command.
+    pub reply: Reply<Outcome>,
+    /// The memory that is reserved for the request. None for the few small commands of z4 itself.
+    pub permit: Option<Arc<Permit>>,
+}
+
+impl TaskProposal {
+    /// Returns the proposal for a command that creates no tasks that are due now.
+    #[must_use]
+    pub fn new(command: &Command, reply: Reply<Outcome>, permit: Option<Arc<Permit>>) -> Self {
+        Self { encoded: encode(command), grows: command.grows(), due_now: None, reply, permit }
+    }
+}
+
+/// A request to a task shard that is not a read.
+pub enum Write {
+    /// Proposes a command.
+    Propose(TaskProposal),
+    /// Proposes the step that freezes the buckets of a move, as soon as no lease is on its way for them.
+    Freeze(TaskProposal),
+    /// Adds a consumer. It has no credit yet.
+    Open {
+        /// The id of the consumer. The caller chooses it, and it must be unique on this host.
+        consumer: ConsumerId,
+        /// The queue whose tasks the consumer wants.
+        queue: QueueName,
+        /// The name of the consumer, which `explain` shows.
+        name: String,
+        /// The duration of the consumer's leases, or zero for that of the queue.
+        lease: Duration,
+        /// Further settings of the consumer.
+        terms: Terms,
+        /// Receives the tasks of the consumer.
+        sink: Box<dyn Deliver>,
+    },
+    /// Allows a consumer to get more tasks. If the consumer is not known, it was closed in the meantime.
+    Credit {
+        /// The consumer.
+        consumer: ConsumerId,
+        /// How many more tasks the consumer can take.
+        tasks: u32,
+        /// How many more payload bytes the consumer can take.
+        bytes: u64,
+    },
+    /// Stops the delivery of tasks to a consumer. The consumer keeps the tasks that it has. Tasks that were leased
+    /// for it but not delivered yet go back to the queue. Its sink is still told if it has to connect again.
+    Close {
+        /// The consumer.
+        consumer: ConsumerId,
+    },
+    /// Removes a consumer, whether or not it was closed. The consumer's leases end, unless they have no owner.
+    Leave {
+        /// The consumer.
+        consumer: ConsumerId,
+        /// Whether the consumer has said goodbye. If not, its connection was lost and it may come back.
+        in_order: bool,
+    },
+    /// Adds a watcher for the events of a queue. The queue does not have to exist.
+    Watch {
+        /// The id of the watcher. The caller chooses it, and it must be unique on this host.
+        watcher: WatcherId,
+        /// The queue.
+        queue: QueueName,
+        /// Wakes the watcher.
+        bell: Arc<Bell>,
+    },
+    /// Waits until the shard has notices for other buckets, and returns some. It replaces an earlier request of this
+    /// kind, whose reply is dropped.
+    AwaitNotices {
+        /// The buckets whose notices are not wanted now.
+        busy: Box<BucketSet>,
+        /// Receives the notices, or an error if this host does not lead the shard any more.
+        reply: Reply<Vec<Notice>>,
+    },
+    /// Removes a watcher.
+    Unwatch {
+        /// The watcher.
+        watcher: WatcherId,
+    },
+}
+
+/// Settings of a consumer.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Terms {
+    /// The owner of the consumer's leases. If another consumer with the same owner is connected, that one is closed.
+    pub owner: Owner,
+    /// If the consumer was connected before: the leases that it knows. Other leases of the same owner are given
+    /// back. None: all leases of the owner stay.
+    pub held: Option<Vec<Token>>,
+    /// Whether the consumer wants only one delivery, with as many tasks as its credit allows.
+    pub once: bool,
+}
+
+/// A request for events.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EventsRequest {
+    /// The queue.
+    pub queue: QueueName,
+    /// With which event the answer begins.
+    pub start: Start,
+    /// Which events to return.
+    pub filter: EventFilter,
+    /// The largest number of events to return.
+    pub limit: usize,
+}
+
+/// The settings of a queue, the values that result from them, and where each of them comes from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueueSetup {
+    /// Whether the queue has settings of its own. If not, policies may still apply.
+    pub exists: bool,
+    /// The settings, and the values that result from them.
+    pub config: QueueConfig,
+    /// For each field that does not have its default value: the pattern of the policy that has set it, or None if
+    /// the queue itself has.
+    pub sources: Vec<(Fields, Option<String>)>,
+    /// An id that the next task could have. All existing tasks have smaller ones.
+    pub next_task: TaskId,
+}
+
+/// Why a task is not running.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Explained {
+    /// Why the task is not running.
+    pub why: Why,
+    /// The task that is not running.
+    pub task: TaskInfo,
+    /// The consumers that could take the task.
+    pub waiting: Waiters,
+}
+
+/// What keeps the tasks of a queue from running.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Held {
+    /// The obstacles, in the order in which they must be removed. If there are none, a consumer would get a task.
+    pub holds: Vec<Hold>,
+    /// The consumers that could take a task.
+    pub waiting: Waiters,
+}
+
+/// The consumers of a queue. All of them are connected to the leader of its shard.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Waiters {
+    /// Number of consumers.
+    pub consumers: u64,
+    /// How many of the consumers would take a task now.
+    pub hungry: u64,
+}
+
+/// The counters of a queue.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub struct QueueCounts {
+    /// The numbers of tasks in the queue, and its totals.
+    pub stats: QueueStats,
+    /// How many tasks of the queue are due now, and how many will be due soon.
+    pub due: DueCounts,
+    /// How many tasks were created, delivered and acknowledged per second, over the last minute.
+    pub rates: Rates,
+}
+
+/// A task that is delivered to a consumer.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Delivery {
+    /// The id of the task, its lease and its number of attempts.
+    pub pick: z4_tasks::outcome::Pick,
+    /// When the lease of the task ends.
+    pub until: Millis,
+    /// The parts of the task that never change, such as payload and metadata.
+    pub body: Body,
+    /// The memory that is reserved for the delivery. Dropping this value gives the memory back.
+    #[serde(skip)]
+    pub held: Option<Arc<Permit>>,
+}
+
+impl Refuse for Write {
+    fn refuse(self, shard: ShardId, why: Refused) {
+        self.answer(Error::from_refused(why, shard));
+    }
+}
+
+impl Write {
+    pub(crate) fn answer(self, error: Error) {
+        match self {
+            Self::Propose(proposal) | Self::Freeze(proposal) => (proposal.reply)(Err(error)),
+            Self::AwaitNotices { reply, .. } => reply(Err(error)),
+            Self::Open { mut sink, .. } => sink.closed(error),
+            // Nobody waits for an answer to these.
+            Self::Credit { .. } | Self::Close { .. } | Self::Leave { .. } | Self::Unwatch { .. } => {}
+            Self::Watch { bell, .. } => bell.close(error),
+        }
+    }
+}

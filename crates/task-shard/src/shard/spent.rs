@@ -1,0 +1,58 @@
+//! Shortens what consumers send when the reserved disk space runs out.
+//!
+//! Acks empty a full disk, so they are accepted as long as possible. But the result of an ack, or the reason of a
+//! failure, is stored with its task, and a million of them take a gigabyte. So when half of the reserve is used, acks
+//! with a result are refused, and consumers can ack without one. Reasons and progress texts are cut. This does not
+//! affect other acks.
+//!
+//! # Caveats
+//! - If a reason was cut, it does not match the queue's list of non-retryable reasons any more. Give those short
+//!   names.
+
+use z4_tasks::command::{Command, Verdict};
+use z4_tasks::outcome::{Outcome, Refusal};
+use z4_tasks::{EntryBuilder, decode_entry, encode};
+use z4_types::Time;
+
+use super::requests::TaskProposal;
+
+/// How many bytes of a reason or progress text are kept when half of the reserved disk space is used.
+const TEXT_BYTES: usize = 128;
+
+/// Shortens a proposal of acks and nacks, because half of the reserved disk space is used: cuts its texts, and refuses
+/// acks with a result. The reply adds these refusals to the answers.
+pub(super) fn spare(proposal: TaskProposal) -> TaskProposal {
+    let mut entry = EntryBuilder::new(Time::default());
+    entry.push_encoded(&proposal.encoded);
+    let command = decode_entry(&entry.finish()).map(|(_, mut commands)| commands.pop());
+    let Ok(Some(Command::Settle(settlements))) = command else { return proposal };
+    let (mut taken, mut refused) = (Vec::with_capacity(settlements.len()), Vec::new());
+    for (at, mut settlement) in settlements.into_iter().enumerate() {
+        match &mut settlement.verdict {
+            Verdict::AckWith { result } if !result.is_empty() => {
+                refused.push((at, Refusal::NoRoomForResult(settlement.id)));
+                continue;
+            }
+            Verdict::Nack { reason: text, .. }
+            | Verdict::NackDead { reason: text }
+            | Verdict::ExtendWith { progress: text, .. } => {
+                let end = (0..=TEXT_BYTES.min(text.len())).rfind(|at| text.is_char_boundary(*at));
+                text.truncate(end.unwrap_or(0));
+            }
+            _ => {}
+        }
+        taken.push(settlement);
+    }
+    let (encoded, reply) = (encode(&Command::Settle(taken)), proposal.reply);
+    let reply = Box::new(move |outcome| {
+        reply(match outcome {
+            Ok(Outcome::Settled(mut answers)) => {
+                // The earliest comes first, so that each one is inserted at the right position.
+                refused.into_iter().for_each(|(at, refusal)| answers.insert(at, Err(refusal)));
+                Ok(Outcome::Settled(answers))
+            }
+            other => other,
+        });
+    });
+    TaskProposal { encoded, reply, ..proposal }
+}

@@ -1,0 +1,287 @@
+//! Tests of leases whose consumer is gone.
+
+use z4_tasks::{Attempt, MoveStep, Owner, Step};
+use z4_types::limits::CONSUMER_ABSENCE_MS;
+
+use super::*;
+use crate::mover::Mover;
+
+const ABSENCE: Duration = Duration(CONSUMER_ABSENCE_MS);
+/// A moment less than the time that a consumer has to come back.
+const ALMOST: Duration = Duration(CONSUMER_ABSENCE_MS - 1);
+const LONG: Duration = Duration(2 * CONSUMER_ABSENCE_MS);
+const ALICE: Owner = Owner(7);
+const BOB: Owner = Owner(8);
+
+fn as_who(owner: Owner) -> Terms {
+    Terms { owner, ..Terms::default() }
+}
+
+/// The settings of a consumer that has come back with these leases.
+fn back(owner: Owner, held: &[Delivery]) -> Terms {
+    Terms { held: Some(held.iter().map(|task| task.pick.token).collect()), ..as_who(owner) }
+}
+
+impl Rig {
+    /// Connects a consumer to `mail`, and returns what it gets at once.
+    fn get(&mut self, terms: Terms, tasks: u32) -> (ConsumerId, Receiver<Vec<Delivery>>, Vec<Delivery>) {
+        let (consumer, reader) = self.consume_on(terms, "mail", tasks, 64 << 20);
+        self.rest();
+        let came = reader.try_iter().flatten().collect();
+        (consumer, reader, came)
+    }
+
+    fn leave(&mut self, consumer: ConsumerId, in_order: bool) {
+        self.write(Write::Leave { consumer, in_order });
+        self.rest();
+    }
+
+    /// Another host becomes the leader. It has the rows and nothing else.
+    fn change_leader(&mut self) {
+        self.apply();
+        self.shard.follow();
+        let outbox = Arc::clone(&self.outbox);
+        self.shard = TaskShard::open(SHARD, &self.store, Arc::default(), outbox).expect("opens");
+        self.shard.lead();
+        self.rest();
+    }
+
+    /// Sends a step of the first move, as the mover does.
+    fn step(&mut self, step: Step) {
+        let step = MoveStep { attempt: Attempt { number: 1, count: 1 }, step };
+        self.shard.write(Mover::proposal(step, Box::new(drop)));
+    }
+
+    fn start_moving(&mut self, queue: &str) {
+        self.step(Step::Start(BucketId::of_name(queue).into()));
+        self.rest();
+    }
+
+    /// Closes the moving bucket and opens it again. To the leader, this is as if the bucket had left and come back.
+    fn freeze_and_thaw(&mut self) {
+        for step in [Step::Freeze(0), Step::Thaw(0)] {
+            let closed = self.shard.machine().move_state().closed;
+            self.step(step);
+            self.rest();
+            assert_ne!(self.shard.machine().move_state().closed, closed);
+        }
+    }
+
+    fn pass(&mut self, span: Duration) {
+        self.now = self.now + span;
+        self.rest();
+    }
+
+    /// Returns the numbers of failures and attempts of the tasks that are delivered now.
+    fn counts(&mut self) -> Vec<(u32, u32)> {
+        let (consumer, _reader, came) = self.get(Terms::default(), 10_000);
+        self.write(Write::Close { consumer });
+        came.iter().map(|task| (task.pick.failures, task.pick.deliveries)).collect()
+    }
+}
+
+#[test]
+fn the_tasks_of_a_consumer_that_leaves_properly_are_released_without_a_failure() {
+    let mut rig = Rig::new(48 << 20);
+    rig.create("mail", 3, &task(10));
+    let (consumer, _reader, came) = rig.get(as_who(ALICE), 10);
+    // The ack that the consumer sent before its goodbye counts.
+    rig.settle(&came[..1], &Verdict::Ack);
+    rig.leave(consumer, true);
+    assert_eq!(rig.counts(), [(0, 2), (0, 2)]);
+}
+
+#[test]
+fn a_lost_consumer_has_two_seconds_to_return_before_its_tasks_have_failed() {
+    let mut rig = Rig::new(48 << 20);
+    rig.create("mail", 2, &task(10));
+    let (consumer, _reader, _) = rig.get(as_who(ALICE), 10);
+    rig.leave(consumer, false);
+    rig.pass(ALMOST);
+    assert_eq!(rig.counts(), []);
+    let deadline = rig.shard.deadline(&rig.store, rig.now.into()).expect("tells");
+    assert_eq!(deadline, Some(rig.now + Duration(1)), "nobody else would wake the shard");
+    rig.pass(Duration(1));
+    assert_eq!(rig.counts(), [(1, 2), (1, 2)]);
+}
+
+#[test]
+fn a_consumer_that_returns_in_time_keeps_only_the_tasks_that_it_has_received() {
+    let mut rig = Rig::new(48 << 20);
+    rig.create("mail", 3, &task(10));
+    let (consumer, _reader, came) = rig.get(as_who(ALICE), 10);
+    rig.leave(consumer, false);
+    rig.pass(ALMOST);
+    // It has no credit, so the tasks that were lost on their way to it go to others.
+    let (_, _reader, none) = rig.get(back(ALICE, &came[..2]), 0);
+    assert!(none.is_empty());
+    assert_eq!(rig.counts(), [(0, 2)]);
+    rig.pass(LONG);
+    assert_eq!(rig.counts(), []);
+    rig.settle(&came[..2], &Verdict::Ack);
+    rig.rest();
+    assert_eq!(rig.shard.machine().totals().acked, 2);
+}
+
+/// The tasks that a consumer gets on its new stream must not be mistaken for those that were lost with the old stream.
+#[test]
+fn a_consumer_that_returns_keeps_the_tasks_of_its_new_stream() {
+    let mut rig = Rig::new(48 << 20);
+    rig.create("mail", 4, &task(10));
+    let (consumer, _reader, _) = rig.get(as_who(ALICE), 2);
+    rig.leave(consumer, false);
+    let (_, _reader, came) = rig.get(back(ALICE, &[]), 4);
+    assert_eq!(
+        came.len(),
+        4,
+        "two were never delivered, and the consumer says that it never got the other two"
+    );
+    rig.pass(LONG);
+    assert_eq!(rig.counts(), []);
+}
+
+#[test]
+fn a_new_leader_waits_for_all_consumers_and_releases_the_tasks_of_those_that_are_gone() {
+    let mut rig = Rig::new(48 << 20);
+    rig.create("mail", 4, &task(10));
+    let (_, _reader, alices) = rig.get(as_who(ALICE), 1);
+    let (_, _reader, _) = rig.get(as_who(BOB), 2);
+    let (_, _reader, _) = rig.get(Terms::default(), 1);
+    // It does not matter how long there was no leader.
+    rig.now = rig.now + Duration(10_000);
+    rig.change_leader();
+    rig.pass(ALMOST);
+    assert_eq!(rig.counts(), []);
+    let (_, _reader, _) = rig.get(back(ALICE, &alices), 0);
+    rig.pass(Duration(1));
+    assert_eq!(
+        rig.counts(),
+        [(1, 2), (1, 2)],
+        "Bob's tasks are released; the last task was leased without a consumer id, so it stays leased"
+    );
+    // This leader knows the consumer Alice now. So if she is gone, her tasks are given back as for any other consumer.
+    rig.pass(ABSENCE);
+    assert_eq!(rig.counts(), []);
+}
+
+#[test]
+fn a_consumer_that_leaves_a_new_leader_also_releases_its_older_tasks() {
+    let mut rig = Rig::new(48 << 20);
+    rig.create("mail", 2, &task(10));
+    let (_, _reader, _) = rig.get(as_who(ALICE), 2);
+    rig.change_leader();
+    let (consumer, _reader, _) = rig.get(as_who(ALICE), 0);
+    rig.leave(consumer, true);
+    assert_eq!(rig.counts(), [(0, 2), (0, 2)]);
+}
+
+#[test]
+fn a_new_stream_of_a_consumer_replaces_its_old_one() {
+    let mut rig = Rig::new(48 << 20);
+    rig.create("mail", 1, &task(10));
+    let (first, old, came) = rig.get(as_who(ALICE), 5);
+    let (_, new, _) = rig.get(back(ALICE, &came), 5);
+    rig.create("mail", 1, &task(10));
+    rig.rest();
+    assert_eq!((old.try_iter().count(), new.try_iter().count()), (0, 1));
+    // Only now does the host notice that the old connection was lost.
+    rig.leave(first, false);
+    rig.pass(LONG);
+    assert_eq!(rig.counts(), []);
+}
+
+#[test]
+fn many_leases_are_released_in_several_commands() {
+    let mut rig = Rig::new(48 << 20);
+    rig.create("mail", 5_000, &task(1));
+    let (consumer, _reader, came) = rig.get(as_who(ALICE), 5_000);
+    assert_eq!(came.len(), 5_000);
+    drop(came);
+    rig.leave(consumer, true);
+    assert_eq!(rig.shard.machine().totals().leased, 0);
+    let (consumer, _reader, _) = rig.get(as_who(BOB), 5_000);
+    rig.leave(consumer, true);
+    // The next pass starts after a short pause, because the first one has checked many leases.
+    rig.pass(Duration(20));
+    assert_eq!(rig.shard.machine().totals().leased, 0);
+}
+
+/// A consumer that only reports why it was closed.
+struct Told(Sender<Error>);
+
+impl Deliver for Told {
+    fn deliver(&mut self, _: Vec<Delivery>) -> bool {
+        true
+    }
+    fn closed(&mut self, why: Error) {
+        self.0.send(why).expect("the test listens");
+    }
+}
+
+#[test]
+fn a_draining_consumer_is_told_when_its_leader_changes_or_its_bucket_moves() {
+    let told_after = |change: fn(&mut Rig)| {
+        let mut rig = Rig::new(48 << 20);
+        rig.create("mail", 1, &task(10));
+        rig.start_moving("mail");
+        let (consumer, (sender, told)) = (ConsumerId(0), channel());
+        let (queue, sink) = (QueueName::new("mail").expect("valid"), Box::new(Told(sender)));
+        rig.write(Write::Open {
+            consumer,
+            queue,
+            name: "c".into(),
+            lease: LEASE,
+            terms: as_who(ALICE),
+            sink,
+        });
+        rig.write(Write::Credit { consumer, tasks: 1, bytes: 100 });
+        assert!(rig.pack(), "a lease is on its way");
+        rig.write(Write::Close { consumer });
+        rig.rest();
+        change(&mut rig);
+        told.try_recv().expect("it is told")
+    };
+    assert!(matches!(told_after(Rig::change_leader), Error::NotLeader(_)));
+    assert!(matches!(told_after(Rig::freeze_and_thaw), Error::BucketMoved(_)));
+}
+
+#[test]
+fn tasks_that_nobody_has_received_do_not_stay_leased_in_a_frozen_bucket() {
+    for is_proposed in [false, true] {
+        let mut rig = Rig::new(48 << 20);
+        rig.create("mail", 2, &task(10));
+        rig.start_moving("mail");
+        drop(rig.consume("mail", 2, 100));
+        if is_proposed {
+            assert!(rig.pack());
+        }
+        rig.freeze_and_thaw();
+        assert_eq!(rig.counts(), [(0, 1), (0, 1)]);
+    }
+}
+
+#[test]
+fn deliveries_go_on_after_a_freeze_that_was_ignored() {
+    let mut rig = Rig::new(48 << 20);
+    rig.create("mail", 1, &task(10));
+    rig.start_moving("mail");
+    rig.step(Step::Freeze(9));
+    assert_eq!(rig.counts(), [(0, 1)]);
+}
+
+#[test]
+fn a_bucket_that_arrives_gives_more_time_only_to_its_own_consumers() {
+    let mut rig = Rig::new(48 << 20);
+    rig.create("mail", 1, &task(10));
+    rig.create("news", 2, &task(10));
+    let _bob = rig.consume_on(as_who(BOB), "news", 2, 100);
+    let _alice = rig.get(as_who(ALICE), 1);
+    rig.change_leader();
+    rig.pass(ALMOST);
+    rig.start_moving("news");
+    rig.freeze_and_thaw();
+    rig.pass(Duration(1));
+    assert_eq!(rig.shard.machine().totals().leased, 2, "only Alice's time is over");
+    rig.pass(ALMOST);
+    assert_eq!(rig.shard.machine().totals().leased, 0);
+}

@@ -1,0 +1,89 @@
+//! An error as clients get it: what to do, a stable name, and a text for people.
+//!
+//! # Not here
+//! - How a failure is sent. `z4-proto` converts it for gRPC, and each other door for its own protocol.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use crate::id::TaskId;
+use crate::kind::Kind;
+
+/// An error, and what the caller should do about it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Failure {
+    /// What the caller should do.
+    pub kind: Kind,
+    /// The stable name of the error: one of [`crate::reason`], unless it comes from a newer server or a proxy.
+    pub reason: Cow<'static, str>,
+    /// The message for people.
+    pub message: String,
+    /// How long to wait at least before trying again.
+    pub retry_after: Option<Duration>,
+    /// The field of the request that is wrong.
+    pub field: Option<String>,
+    /// The leader that should have been asked. Boxed, because it is rarely set.
+    pub leader: Option<Box<Leader>>,
+    /// The task that is the reason for the error, such as the one that already has the key.
+    pub task: Option<Box<TaskId>>,
+}
+
+/// The leader of the shard that a call was about.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Leader {
+    /// The name of the host.
+    pub host: String,
+    /// The address of the leader's gRPC API, as host:port.
+    pub address: String,
+}
+
+impl Failure {
+    /// Creates a failure without a delay or a field.
+    #[must_use]
+    pub fn new(kind: Kind, reason: impl Into<Cow<'static, str>>, message: impl Into<String>) -> Self {
+        let (reason, message) = (reason.into(), message.into());
+        Self { kind, reason, message, retry_after: None, field: None, leader: None, task: None }
+    }
+
+    /// Creates a failure of kind `Invalid` for `field`, whose name is put before the message.
+    #[must_use]
+    pub fn invalid(field: &str, reason: &'static str, message: impl std::fmt::Display) -> Self {
+        Self::new(Kind::Invalid, reason, format!("{field}: {message}")).with_field(field)
+    }
+
+    /// Sets how long to wait before trying again.
+    #[must_use]
+    pub fn with_retry_after(mut self, delay: Duration) -> Self {
+        self.retry_after = Some(delay);
+        self
+    }
+
+    /// Sets the wrong field.
+    #[must_use]
+    pub fn with_field(mut self, field: impl Into<String>) -> Self {
+        self.field = Some(field.into());
+        self
+    }
+
+    /// Sets the leader that the caller should ask instead.
+    #[must_use]
+    pub fn with_leader(mut self, host: impl Into<String>, address: impl Into<String>) -> Self {
+        self.leader = Some(Box::new(Leader { host: host.into(), address: address.into() }));
+        self
+    }
+
+    /// Sets the task that is the reason for the error.
+    #[must_use]
+    pub fn with_task(mut self, id: TaskId) -> Self {
+        self.task = Some(Box::new(id));
+        self
+    }
+}
+
+impl std::fmt::Display for Failure {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} ({})", self.message, self.reason)
+    }
+}
+
+impl std::error::Error for Failure {}
