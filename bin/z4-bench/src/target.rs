@@ -21,7 +21,7 @@ use crate::usage;
 /// How many queue names to try until one belongs to a shard that the measured host leads.
 const NAMES_MAX: usize = 200;
 
-/// A new cluster of z4 spreads its leaders after five seconds. A measurement that began earlier would not know who leads.
+/// A new cluster of z4 spreads its leaders after five seconds. Until then, the leader of a queue can still change.
 pub(crate) const LEADERS_SETTLE: Duration = Duration::from_secs(7);
 
 /// How long new hosts may take to create their spare log files.

@@ -30,7 +30,7 @@ impl Request {
         self
     }
 
-    /// Marks the command as one that takes no disk space for good, such as a delete.
+    /// Marks the command as one that does not make the data grow, such as a delete.
     #[must_use]
     pub fn freeing(mut self) -> Self {
         self.grows = false;

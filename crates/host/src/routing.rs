@@ -82,13 +82,13 @@ enum Who {
 /// Where one attempt is made.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attempt {
-    /// The shard that the destination stands for now.
+    /// The shard to ask. For a bucket, it is the one that holds the bucket at this moment.
     pub shard: ShardId,
     /// The host to ask, or None for this one.
     pub host: Option<HostId>,
 }
 
-/// Takes calls to replicas. See the documentation of the module.
+/// Finds a replica that can answer a call, sends the call there, and tries again if that is safe.
 pub struct Router {
     /// The replicas on this host.
     pub local: LocalReplicas,

@@ -134,7 +134,7 @@ impl Queues<'_> {
         Ok(read.map_err(|failure| after_change("queue", &failure))?.1)
     }
 
-    /// Sets the limits of a group, which can be empty, and returns the group.
+    /// Sets the limits of a group, and returns the group. It does not need to have tasks yet.
     pub async fn set_group(self, set: SetGroup) -> Result<GroupInfo, Failure> {
         let (queue, group) = (self.may_configure(&set.queue)?, set.group.clone());
         valid(set.check())?;

@@ -148,7 +148,7 @@ async fn set_grace(call: Call<'_>, request: v1::SetGraceRequest) -> Result<v1::S
     Ok(v1::SetGraceResponse {})
 }
 
-/// Makes a change to the shard that has this name or number.
+/// Changes a shard, given by its name or number.
 async fn change(
     call: Call<'_>,
     shard: &str,

@@ -41,7 +41,7 @@ impl Json {
     /// Creates a converter for the messages in an encoded `FileDescriptorSet`.
     ///
     /// # Panics
-    /// Panics if it cannot be decoded, which cannot happen if the compiler of the .proto files made it.
+    /// Panics if the descriptors are not valid. Those from the protobuf compiler always are.
     #[must_use]
     pub fn new(descriptors: &[u8], style: JsonStyle) -> Self {
         let descriptors = DescriptorPool::decode(descriptors).expect("a compiler has made the descriptors");
