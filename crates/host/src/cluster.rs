@@ -140,6 +140,9 @@ pub(crate) struct Cluster {
     commanding: AtomicBool,
     /// Held while this host joins a cluster, so that it does not join two.
     joining_now: tokio::sync::Mutex<()>,
+    /// The instance ids with which the other initial peers answered just before this host formed the cluster. Empty if
+    /// it has not done that since it started.
+    first_instances: Mutex<BTreeMap<HostId, u64>>,
     /// Limits how often the log says that a removed host was stopped too early.
     leaving_lines: LogLimiter,
 }
@@ -188,6 +191,7 @@ impl Cluster {
             commanding: AtomicBool::new(false),
             joining_now: tokio::sync::Mutex::new(()),
 
+            first_instances: Mutex::default(),
             leaving_lines: LogLimiter::new(leaving::LINES_GAP),
         }
     }

@@ -160,7 +160,7 @@ pub(crate) fn first_replicas(registry: &Registry, host: &HostId) -> Vec<NewRepli
 
 /// Returns the first replicas that an initial peer still has to start, if it comes after the others have formed the
 /// cluster of `first`. They must not begin empty: a shard whose voters are all late would never elect a leader. A host
-/// that has lost its disk has replicas with other ids `now`, and gets none. The registry is left out; it has a leader.
+/// that was replaced has replicas with other ids `now`, and gets none. The registry is left out; it has a leader.
 pub(crate) fn late_replicas(first: &Registry, now: &Registry, host: &HostId) -> Vec<NewReplica> {
     let mut replicas = first_replicas(first, host);
     replicas.retain(|new| {

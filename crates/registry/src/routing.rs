@@ -102,10 +102,17 @@ impl Registry {
     /// For a new host this is [`Command::AddHost`], and for a member that has lost its disk
     /// [`Command::ReplaceHost`]. The caller must have made sure that no running host uses an older data directory of
     /// `host`.
+    ///
+    /// A member whose directory was never recorded may have voted before it lost its disk. So it is replaced as well,
+    /// unless the other hosts need its vote. Then we have to assume that it merely starts late.
     #[must_use]
     pub fn admission(&self, host: &HostId, instance: u64, address: String) -> Command {
-        if self.host(host).is_some_and(|known| known.is_member() && ![0, instance].contains(&known.instance))
-        {
+        let is_replaced = match self.host(host).filter(|known| known.is_member()) {
+            None => false,
+            Some(known) if known.instance == 0 => self.can_renew_replicas(host),
+            Some(known) => known.instance != instance,
+        };
+        if is_replaced {
             Command::ReplaceHost { host: host.clone(), instance, address }
         } else {
             Command::AddHost { host: host.clone(), address, instance: Some(instance) }

@@ -220,6 +220,12 @@ impl Cluster {
                  with z4_service::with_tasks"
             )));
         }
+        // Such a host has lost no disk; the registry has just not recorded it yet. New replicas would leave its shards
+        // without a spare voter for a while.
+        let has_first_disk = greeting.member || self.is_first_instance(host, peer.instance);
+        if has_first_disk && registry.host(host).is_some_and(|known| known.instance == 0) {
+            return Ok(Command::AddHost { host: host.clone(), address, instance: Some(peer.instance) });
+        }
         let command = registry.admission(host, peer.instance, address);
         let lives = || {
             let peers = self.transport().map(|transport| transport.status().peers).unwrap_or_default();

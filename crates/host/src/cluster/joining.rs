@@ -7,18 +7,22 @@
 //! ids, it would have forgotten how it has voted.
 //!
 //! So the host asks the others first:
-//! - If one of them knows a leader, the cluster exists already. The host asks to join. If the registry knows its
-//!   old disk, it gets new replica ids and starts empty. Otherwise it is merely late, and starts its first replicas now.
+//! - If one of them knows a leader, the cluster exists already. The host asks to join. It gets new replica ids and starts
+//!   empty, even if the registry knows no old disk: that may have been lost before it was recorded. There are two exceptions
+//!   for a host without a recorded disk, in which it starts its first replicas now. Either the leader saw this very
+//!   directory before it formed the cluster, so the host is merely late. Or some shard needs the host's vote.
 //! - If all others answer and none of them knows this host, the host starts.
 //! - After a while, it is enough if most of them have answered.
 //!
 //! # Caveats
 //! - The last rule can be wrong: perhaps the hosts that know this one are down, and those that answer have never
 //!   heard of it. But for that, two of three disks must be lost or offline at the same moment.
-//! - A host that loses its disk before the registry has recorded it looks like one that is late, and starts again under
-//!   its old replica ids. Recording takes a moment after the first start, or as long as the registry has no leader.
+//! - A host that loses its disk before the registry has recorded it starts again under its old replica ids if its vote is
+//!   needed, or if nobody knows a leader. Recording takes a moment after the first start, or as long as the registry has no
+//!   leader.
 
-use std::sync::{Arc, Weak};
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError, Weak};
 use std::time::Duration;
 
 use tokio::task::JoinSet;
@@ -42,8 +46,8 @@ const SAY_ROUNDS: u32 = 30;
 
 /// What the host should do next, according to the answers of the other initial peers.
 enum Decision {
-    /// Form the cluster: enough hosts have answered, and none of them knows this host.
-    Begin,
+    /// Form the cluster: enough hosts have answered, and none of them knows this host. These are their instance ids.
+    Begin(BTreeMap<HostId, u64>),
     /// The cluster exists already. This is the address of a member.
     Lives(String),
     /// The host has to wait, for this reason.
@@ -91,7 +95,10 @@ impl Cluster {
     async fn form_or_join(self: &Arc<Self>, most_are_enough: bool) -> Result<(), String> {
         let registry = self.config.first_registry().map_err(|error| error.to_string())?;
         match self.look_around(&registry, most_are_enough).await {
-            Decision::Begin => self.become_member(registry, true).await.map_err(|error| error.to_string()),
+            Decision::Begin(instances) => {
+                *self.first_instances.lock().unwrap_or_else(PoisonError::into_inner) = instances;
+                self.become_member(registry, true).await.map_err(|error| error.to_string())
+            }
             Decision::Lives(address) => self.join(&address).await.map_err(|error| error.to_string()),
             Decision::Wait(why) => Err(why),
         }
@@ -107,7 +114,7 @@ impl Cluster {
                 (host, address, answer)
             });
         }
-        let (mut heard, mut silent, mut known): (usize, Vec<HostId>, Option<HostId>) = (1, Vec::new(), None);
+        let (mut instances, mut silent, mut known) = (BTreeMap::new(), Vec::new(), None);
         while let Some(answered) = asked.join_next().await {
             let Ok((host, address, answer)) = answered else { continue };
             match answer {
@@ -121,8 +128,8 @@ impl Cluster {
                 Ok((_, PeerAnswer::Greeting(Greeting { member: true, led: true, .. }))) => {
                     return Decision::Lives(address);
                 }
-                Ok((_, PeerAnswer::Greeting(Greeting { your_instance, .. }))) => {
-                    heard += 1;
+                Ok((from, PeerAnswer::Greeting(Greeting { your_instance, .. }))) => {
+                    instances.insert(host.clone(), from.instance);
                     if your_instance != 0 {
                         known = Some(host);
                     }
@@ -132,7 +139,7 @@ impl Cluster {
         }
         silent.sort();
         let silent: Vec<String> = silent.into_iter().map(|host| host.0).collect();
-        let all = self.config.initial_peers.len();
+        let (heard, all) = (1 + instances.len(), self.config.initial_peers.len());
         if let Some(host) = known {
             return Decision::Wait(format!(
                 "host {host} knows this host with another disk, which is lost or was not registered yet: waiting for a leader \
@@ -140,9 +147,14 @@ impl Cluster {
             ));
         }
         if heard == all || most_are_enough && 2 * heard > all {
-            return Decision::Begin;
+            return Decision::Begin(instances);
         }
         Decision::Wait(format!("waiting for {} to form the cluster together", silent.join(", ")))
+    }
+
+    /// Returns whether `host` had the directory `instance` already when this host formed the cluster.
+    pub(super) fn is_first_instance(&self, host: &HostId, instance: u64) -> bool {
+        self.first_instances.lock().unwrap_or_else(PoisonError::into_inner).get(host) == Some(&instance)
     }
 
     /// Asks the configured members, one after the other, to let this host join.

@@ -80,6 +80,12 @@ impl Registry {
         Ok(())
     }
 
+    /// Returns whether every shard would still have a leader if the replicas of `host` were replaced by new ones.
+    pub(crate) fn can_renew_replicas(&self, host: &HostId) -> bool {
+        let needs_disk = |shard: &Shard| depends_on(shard, host) || self.needs_vote_of(shard, host);
+        self.can_do_without(host) && !self.shards.iter().any(needs_disk)
+    }
+
     /// Returns whether the other hosts can elect leaders without `host`. For this, each shard with a replica on
     /// `host` needs most of its voters on other hosts whose data directories are recorded. Replicas that are leaving
     /// count as voters, and so do the replicas of the registry on hosts that are being drained, because their votes

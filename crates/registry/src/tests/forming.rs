@@ -208,3 +208,24 @@ fn a_host_remembers_a_limited_number_of_former_instances() {
     let known = registry.host(&host(1)).expect("a member");
     assert_eq!(known.former, (36..=99).collect::<Vec<_>>());
 }
+
+#[test]
+fn a_member_that_was_never_recorded_gets_new_replicas_unless_its_vote_is_needed() {
+    // The first `recorded` hosts are known with their directories. Then the third one comes with an empty one.
+    let keeps_replica = |recorded: u8, replication| {
+        let layout = Layout { replication, ..Layout::of_tasks(3) };
+        let mut registry = Registry::form_many("z4", peers(3), &layout).expect("these can form a cluster");
+        for n in 1..=recorded {
+            let add =
+                crate::Command::AddHost { host: host(n), address: address(n), instance: Some(n.into()) };
+            registry.apply(&add).expect("it is a member");
+        }
+        let id = |registry: &Registry| registry.replica_on(ShardId(0), &host(3)).expect("it is a member").id;
+        let before = id(&registry);
+        registry.apply(&registry.admission(&host(3), 99, address(3))).expect("it is never refused");
+        id(&registry) == before
+    };
+    assert!(!keeps_replica(2, 3), "it may have voted, and the others can do without it");
+    assert!(keeps_replica(1, 3), "one host alone cannot elect a leader");
+    assert!(keeps_replica(2, 1), "it has the only replica of a shard");
+}
