@@ -73,7 +73,7 @@ impl World {
         self.calm_kv(KvClients::leave_a_lease)?;
         self.note(format_args!("last loss of power"));
         let all: Vec<usize> = (0..self.nodes.len()).collect();
-        self.consensus.exclude(BTreeSet::new());
+        self.consensus.exclude(BTreeSet::new(), BTreeSet::new());
         self.lose_power(&all)?;
         self.converge()?;
         self.run_with_removed_hosts()?;
@@ -167,7 +167,9 @@ impl World {
             return Ok(());
         }
         self.note(format_args!("{outsiders:?} were removed and go on sending messages"));
-        self.consensus.exclude(outsiders);
+        let registry = self.newest_registry().expect("it has named the removed hosts");
+        let deleted = (0..registry.next_shard).map(ShardId).filter(|shard| registry.is_deleted(*shard));
+        self.consensus.exclude(outsiders, deleted.collect());
         for _ in 0..OUTSIDERS_TICKS {
             self.tick()?;
         }

@@ -16,6 +16,8 @@
 //! # Caveats
 //! - C6 is checked only if the members have not changed since the entry. Otherwise it is not visible from outside which
 //!   of them had to agree.
+//! - C10 is not checked for a deleted shard. A host that was away while it was removed never hears of the deletion. Several
+//!   such hosts can be a majority of that shard and elect a leader, but no member has a replica that they could disturb.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,6 +69,8 @@ pub struct Consensus {
     /// Hosts that were removed from the cluster, and that all other hosts know to be removed. They must not start a
     /// new term.
     outsiders: BTreeSet<usize>,
+    /// The shards that had been deleted when `outsiders` was set.
+    deleted: BTreeSet<ShardId>,
     leaders: BTreeMap<(ShardId, Term), u64>,
     /// The terms of applied entries.
     terms: BTreeMap<(ShardId, Index), Term>,
@@ -123,10 +127,10 @@ impl Consensus {
         led.map(|((_, term), id)| (*term, *id))
     }
 
-    /// Notes that all other hosts now know that `hosts` were removed, so these must not start a new term. An empty
-    /// set turns this check off.
-    pub fn exclude(&mut self, hosts: BTreeSet<usize>) {
-        self.outsiders = hosts;
+    /// Notes that all other hosts now know that `hosts` were removed, so these must not start a new term, except
+    /// in the shards that were `deleted`. An empty set of hosts turns this check off.
+    pub fn exclude(&mut self, hosts: BTreeSet<usize>, deleted: BTreeSet<ShardId>) {
+        (self.outsiders, self.deleted) = (hosts, deleted);
     }
 
     /// Checks that a host which was started again with `disk` has forgotten nothing that its replicas had promised.
@@ -202,7 +206,9 @@ impl Consensus {
             // The first replica that is seen in a term has started it, because it has not sent any messages yet.
             let newest = self.newest.entry(status.shard).or_default();
             ensure!(
-                status.term <= *newest || !self.outsiders.contains(&disk.0),
+                status.term <= *newest
+                    || !self.outsiders.contains(&disk.0)
+                    || self.deleted.contains(&status.shard),
                 "C10",
                 "shard {}: replica {} of host {}, which was removed, starts term {} after term {newest}",
                 status.shard,
