@@ -388,7 +388,7 @@ impl Judge {
                 let queue = self.queues.remove(name).expect("looked at above");
                 self.spend_etag(name, None, queue.etag);
                 for id in queue.open {
-                    self.tasks.get_mut(&id).expect("it was open").state = State::Ended(PURGE);
+                    self.change(id, |task| task.state = State::Ended(PURGE));
                     self.doubted.remove(&id);
                 }
                 reached.reach("queue deleted");
