@@ -153,6 +153,7 @@ impl Judge {
                     let open = self.queues.get(&purge.queue).map(|queue| queue.open.clone());
                     open.into_iter().flatten().for_each(|id| self.doubt(id));
                 }
+                self.doubt_cancelled_by_key(behind, &outcomes[at + 1..]);
             }
             self.command(rows, command, outcome, reached)?;
             self.release_slots();
@@ -162,6 +163,17 @@ impl Judge {
         self.adopt(machine, rows);
         self.compare(machine, rows, reached)?;
         if self.moving { Ok(()) } else { self.stay_due(reached) }
+    }
+
+    /// Notes that tasks are uncertain whose keys these commands have cancelled. The answer does not say which task that
+    /// was, so a purge before them may or may not have removed it.
+    fn doubt_cancelled_by_key(&mut self, commands: &[Command], outcomes: &[Outcome]) {
+        for (command, outcome) in commands.iter().zip(outcomes) {
+            if let (Command::CancelIf(asked), Outcome::Cancelled(answers)) = (command, outcome) {
+                let cancelled = asked.iter().zip(answers).filter(|(_, answer)| answer.is_ok());
+                cancelled.for_each(|(target, _)| self.doubt_holders(target));
+            }
+        }
     }
 
     /// Moves the time forward. If the wall clock was set meanwhile, everything that lasts for some duration (leases,

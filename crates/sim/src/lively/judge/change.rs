@@ -114,7 +114,7 @@ impl Judge {
     }
 
     /// Notes that the state of all tasks with a key is uncertain, because the change may have reached any of them.
-    fn doubt_holders(&mut self, target: &Target) {
+    pub(super) fn doubt_holders(&mut self, target: &Target) {
         let Which::Key { queue, key } = &target.which else { return };
         for id in self.holders(queue, key) {
             self.doubt(id);
