@@ -11,7 +11,7 @@ image:
 	docker build -t z4:local deploy
 
 ## Starts three hosts, peer1 to peer3, with gRPC on ports 6355, 6455 and 6555, and SQL on 3306, 3307 and 3308.
-## peer1 forms a cluster; the others wait until they are added.
+## peer1 forms a cluster; the others wait until they are added. They are not secured, and listen on 127.0.0.1 only.
 compose_up: image
 	$(COMPOSE) up -d
 
@@ -21,7 +21,7 @@ compose_down:
 
 ## Uses the SQL port with both ODBC drivers, Django, mysqlshow and other clients, which it installs first.
 ## `make sql_clients CLIENTS=` also runs the clients in Java and Rust.
-CLIENTS ?= odbc_oracle odbc_mariadb django mysqlshow prompt pymysql connector connector_c sqlalchemy
+CLIENTS ?= odbc_oracle odbc_mariadb django mysql mysqlshow prompt pymysql connector connector_c sqlalchemy
 sql_clients:
 	cargo build -p xtask -p z4 -p z4t
 	xtask/sql-clients/run.sh clients $(CLIENTS)

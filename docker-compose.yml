@@ -7,10 +7,16 @@ x-host: &host
   # On SIGTERM a host hands over leadership and writes a checkpoint before it ends.
   stop_grace_period: 15s
 
+# These hosts have no TLS and no logins, so their ports are published on 127.0.0.1 only. Before you publish them
+# elsewhere, replace this setting by a cluster secret: see docs/guide/security.md.
+x-insecure: &insecure
+  Z4_INSECURE: "true"
+
 services:
   peer1:
     <<: *host
     environment:
+      <<: *insecure
       Z4_PEER_ID: peer1
       Z4_PEER_ADVERTISE_ADDR: peer1:6356
       Z4_CLIENT_ADVERTISE_ADDR: 127.0.0.1:6355
@@ -20,6 +26,7 @@ services:
   peer2:
     <<: *host
     environment:
+      <<: *insecure
       Z4_PEER_ID: peer2
       Z4_PEER_ADVERTISE_ADDR: peer2:6356
       Z4_CLIENT_ADVERTISE_ADDR: 127.0.0.1:6455
@@ -28,6 +35,7 @@ services:
   peer3:
     <<: *host
     environment:
+      <<: *insecure
       Z4_PEER_ID: peer3
       Z4_PEER_ADVERTISE_ADDR: peer3:6356
       Z4_CLIENT_ADVERTISE_ADDR: 127.0.0.1:6555

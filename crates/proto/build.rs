@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use prost::Message as _;
 use tonic_prost_build::{Config, configure};
 
-const FILES: [&str; 7] = [
+const FILES: [&str; 8] = [
     "z4/v1/tasks.proto",
     "z4/v1/queues.proto",
     "z4/v1/schedules.proto",
@@ -15,6 +15,7 @@ const FILES: [&str; 7] = [
     "z4/v1/admin.proto",
     "z4/v1/cluster.proto",
     "z4/v1/sql.proto",
+    "z4/v1/access.proto",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -1,4 +1,5 @@
-//! Compares this build with another one: `z4-bench --against OLD_Z4`.
+//! Compares this build with another one: `z4-bench --against OLD_Z4`. In the same way, `--against-open` compares
+//! secured servers with open ones.
 //!
 //! The speed of a shared machine changes from one minute to the next, so figures from two days say little. Instead,
 //! the builds take turns under the same load generator. Each round gives one ratio. The median of these ratios is the
@@ -8,17 +9,21 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::report::{SERVER_CPU, Sample, median};
+use crate::report::{SERVER_CPU, Sample, median, number};
 
 /// How this build did in one benchmark, compared with another build. All ratios are ours divided by theirs.
 #[derive(Debug, Serialize)]
 pub(crate) struct Comparison {
-    /// The path of the other program.
+    /// The path of the other program, or `open servers`.
     pub(crate) against: String,
     /// What was measured.
     name: String,
     /// The number of rounds in which both builds had a result.
     pairs: usize,
+    /// The medians of our main values and of theirs.
+    medians: [f64; 2],
+    /// The medians of our CPU time for each operation and of theirs, microseconds, if it was measured.
+    cpu_medians_us: Option<[f64; 2]>,
     /// The ratio of the main values, such as throughputs.
     value: Spread,
     /// The ratio of the servers' CPU time for each operation, if it was measured.
@@ -45,6 +50,13 @@ impl Spread {
     }
 }
 
+/// Returns the median of what `pick` finds in our samples, and the one of theirs. Returns `None` if a sample lacks it.
+fn medians(pairs: &[(&Sample, &Sample)], pick: fn(&Sample) -> Option<f64>) -> Option<[f64; 2]> {
+    let picked = pairs.iter().map(|(ours, theirs)| pick(ours).zip(pick(theirs)));
+    let (ours, theirs) = picked.collect::<Option<(Vec<_>, Vec<_>)>>()?;
+    Some([median(ours), median(theirs)])
+}
+
 /// Compares two builds. `ours` and `theirs` have the samples of each round; a round that failed has none.
 pub(crate) fn compare(against: &str, ours: &[Vec<Sample>], theirs: &[Vec<Sample>]) -> Vec<Comparison> {
     let mut benchmarks: Vec<Vec<(&Sample, &Sample)>> = Vec::new();
@@ -62,6 +74,8 @@ pub(crate) fn compare(against: &str, ours: &[Vec<Sample>], theirs: &[Vec<Sample>
             against: against.to_owned(),
             name: pairs[0].0.name.clone(),
             pairs: pairs.len(),
+            medians: medians(pairs, |sample| Some(sample.value))?,
+            cpu_medians_us: medians(pairs, |sample| sample.details.get(SERVER_CPU).copied()),
             value: Spread::of(pairs, |sample| Some(sample.value))?,
             cpu: Spread::of(pairs, |sample| sample.details.get(SERVER_CPU).copied()),
             p99: Spread::of(pairs, |sample| Some(sample.latency.as_ref()?.p99_ms)),
@@ -78,7 +92,12 @@ impl fmt::Display for Comparison {
                 write!(f, " · {what} {spread}")?;
             }
         }
-        write!(f, " · pairs {}", self.pairs)
+        let [ours, theirs] = self.medians.map(number);
+        write!(f, " · pairs {}\n      medians {ours} and {theirs}", self.pairs)?;
+        if let Some([ours, theirs]) = self.cpu_medians_us {
+            write!(f, " · CPU {ours:.2} and {theirs:.2} µs for each operation")?;
+        }
+        Ok(())
     }
 }
 
@@ -101,6 +120,7 @@ mod tests {
         assert_eq!(found.len(), 1);
         assert_eq!(found[0].pairs, 3);
         assert_eq!(found[0].value, Spread { median: 2.0, min: 1.0, max: 3.0 });
+        assert_eq!(found[0].medians, [60.0, 20.0]);
         assert_eq!(found[0].cpu, None);
     }
 }

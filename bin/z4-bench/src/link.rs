@@ -24,11 +24,14 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::transport::{Channel, Endpoint};
+use tonic::service::interceptor::InterceptedService;
+use tonic::transport::Endpoint;
 use tonic::{Request, Response, Status, Streaming};
+use z4_proto::v1::admin_client::AdminClient;
 use z4_proto::v1::pull_request::{Credit, Message, Open};
 use z4_proto::{gather, v1};
 
+use crate::login::{Bearer, Login};
 use crate::report::{Micros, micros, record};
 use crate::wire::{self, Frame, ID_BYTES, Leases, PullAnswer, PushAnswer, Raw, Reply};
 
@@ -51,19 +54,39 @@ pub(crate) fn now_ns() -> u64 {
     u64::try_from(ORIGIN.get_or_init(Instant::now).elapsed().as_nanos()).expect("584 years")
 }
 
-/// Connects to a server at `address`, which is `host:port`.
+/// A connection to a server, on which every call has the token of its [`Login`].
+pub(crate) type Channel = InterceptedService<tonic::transport::Channel, Bearer>;
+
+/// Connects to a server at `address`, which is `host:port` and not secured.
 ///
 /// # Errors
 /// If the address is not valid, or no server is listening there.
 pub(crate) async fn connect(address: &str) -> Result<Channel> {
+    connect_as(address, &Login::default()).await
+}
+
+/// Does the same as [`connect`] with a login.
+///
+/// # Errors
+/// As [`connect`].
+pub(crate) async fn connect_as(address: &str, login: &Login) -> Result<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .with_context(|| format!("{address:?} is no host:port"))?
         .connect_timeout(Duration::from_secs(5))
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-    gather::connect(&endpoint)
-        .await
-        .with_context(|| format!("cannot reach {address}; is the server running there?"))
+    let unreachable = || format!("cannot reach {address}; is the server running there?");
+    let channel = match &login.tls {
+        None => gather::connect(&endpoint).await.with_context(unreachable)?,
+        Some(tls) => {
+            let channel = gather::secured_channel(&endpoint, tls);
+            // It connects at its first call, and the handshake should not be measured.
+            let mut admin = AdminClient::with_interceptor(channel.clone(), login.bearer());
+            admin.ping(v1::PingRequest {}).await.with_context(unreachable)?;
+            channel
+        }
+    };
+    Ok(Channel::new(channel, login.bearer()))
 }
 
 type Opening<R> = Pin<Box<dyn Future<Output = Result<Response<Streaming<R>>, Status>> + Send>>;

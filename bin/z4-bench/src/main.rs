@@ -20,6 +20,7 @@ mod hardware;
 mod kv;
 mod large;
 mod link;
+mod login;
 mod machine;
 mod neighbour;
 mod overload;
@@ -127,6 +128,11 @@ impl What {
     const KV: [Self; 6] =
         [Self::Kv, Self::KvPages, Self::KvLarge, Self::KvCompaction, Self::KvWatchers, Self::KvLeases];
 
+    /// Returns whether the benchmark can run with `--secured`: all that it measures goes through connections with a login.
+    fn can_be_secured(self) -> bool {
+        Self::STANDARD.contains(&self) || matches!(self, Self::Groups | Self::Neighbour)
+    }
+
     /// Returns whether the benchmark takes so long that it is run only once, even if `--runs` asks for more.
     fn is_long(self) -> bool {
         matches!(
@@ -158,6 +164,7 @@ pub(crate) enum Output {
   z4-bench                                   the default benchmarks on a new server, about four minutes
   z4-bench push consume --runs 5             only these two, median of five runs
   z4-bench sync --against ./z4-old --runs 7  is this build faster than that one?
+  z4-bench cycle sync --against-open         what do TLS and a login cost?
   z4-bench cycle --data /mnt/nvme            use another disk
   z4-bench e2e --rate 5000 -o json           JSON on stdout, progress on stderr
   z4-bench push -t db1:6355                  measure a running host, in new queues
@@ -189,6 +196,13 @@ struct Arguments {
     /// in the same folder. Can be given several times. Example: --against ./z4-old
     #[arg(long, value_name = "PROGRAM", value_parser = |path: &str| std::fs::canonicalize(path), conflicts_with = "target")]
     against: Vec<PathBuf>,
+    /// Give the servers a cluster secret. The load then uses TLS, and the token of a user who may only use the queues
+    /// z4-bench/*. For the default benchmarks, groups and neighbour
+    #[arg(long, conflicts_with = "target")]
+    secured: bool,
+    /// The same as --secured, and compare with servers that are not secured: both take turns
+    #[arg(long, conflicts_with = "target")]
+    against_open: bool,
     /// Where to create the temporary folder for the servers' data. This decides which disk is measured. Example: --data
     /// /mnt/nvme
     #[arg(long, value_name = "DIR")]
@@ -252,6 +266,29 @@ struct Arguments {
     /// Memory limit for the started server; needs Linux and root. Example: --memory 512M
     #[arg(long, value_name = "SIZE", value_parser = cgroup::parse_size, conflicts_with = "target")]
     memory: Option<u64>,
+}
+
+/// A build of z4 and its security. These take turns in a comparison.
+struct Contender<'a> {
+    /// What it is called in comparisons.
+    name: String,
+    program: &'a Path,
+    is_secured: bool,
+}
+
+impl Arguments {
+    fn is_secured(&self) -> bool {
+        self.secured || self.against_open
+    }
+
+    /// Returns what is measured: first the build `ours`, then all that it is compared with.
+    fn contenders<'a>(&'a self, ours: &'a Path) -> Vec<Contender<'a>> {
+        let builds = [ours].into_iter().chain(self.against.iter().map(PathBuf::as_path)).map(|program| {
+            Contender { name: program.display().to_string(), program, is_secured: self.is_secured() }
+        });
+        let open = Contender { name: "open servers".to_owned(), program: ours, is_secured: false };
+        builds.chain(self.against_open.then_some(open)).collect()
+    }
 }
 
 /// Processes that the benchmarks start.
@@ -359,6 +396,10 @@ async fn measure(arguments: &Arguments) -> Result<Document> {
             .push(format!("the machine was already busy before the benchmark (load {})", hardware.load_1min));
     }
     let wanted = wanted(&arguments.what);
+    ensure!(
+        !arguments.is_secured() || wanted.iter().all(|what| what.can_be_secured()),
+        "only push, consume, cycle, e2e, delayed, sync, groups and neighbour can run on secured servers"
+    );
     let program =
         std::env::current_exe().context("cannot find the path of this program")?.with_file_name("z4");
     ensure!(
@@ -372,7 +413,7 @@ async fn measure(arguments: &Arguments) -> Result<Document> {
     }
     if let Source::Running(_) = source {
         // Check this first, so that a wrong address does not cost the user half a minute.
-        Target::open(&source, None, &program).await?;
+        Target::open(&source, None, &program, false).await?;
     }
     let mut ceilings = Vec::new();
     // The key-value store is compared with etcd instead, and SQL with MariaDB.
@@ -385,9 +426,10 @@ async fn measure(arguments: &Arguments) -> Result<Document> {
         eprintln!("ceilings …");
         ceilings = figures(&ceilings::run(&plan, &dir).await.context("ceilings")?, &[]);
     }
-    let (rounds, failures) = take_turns(arguments, &wanted, &plan, &source, &program).await;
-    let others = arguments.against.iter().zip(&rounds[1..]);
-    let comparisons = others.flat_map(|(path, theirs)| compare(&path.to_string_lossy(), &rounds[0], theirs));
+    let contenders = arguments.contenders(&program);
+    let (rounds, failures) = take_turns(arguments, &wanted, &plan, &source, &contenders).await;
+    let others = contenders.iter().zip(&rounds).skip(1);
+    let comparisons = others.flat_map(|(other, theirs)| compare(&other.name, &rounds[0], theirs));
     Ok(Document {
         format: FORMAT,
         program: concat!("z4-bench ", env!("CARGO_PKG_VERSION")),
@@ -401,26 +443,24 @@ async fn measure(arguments: &Arguments) -> Result<Document> {
     })
 }
 
-/// Runs the benchmarks on this build and on those of `--against`. Returns the samples by build and round, with this
-/// build first, and what has failed.
+/// Runs the benchmarks on all contenders. Returns the samples by contender and round, and what has failed.
 async fn take_turns(
     arguments: &Arguments,
     wanted: &[What],
     plan: &Plan,
     source: &Source,
-    ours: &Path,
+    contenders: &[Contender<'_>],
 ) -> (Vec<Vec<Vec<Sample>>>, Vec<String>) {
-    let others = arguments.against.iter().map(PathBuf::as_path);
-    let mut builds: Vec<_> = [ours].into_iter().chain(others).enumerate().collect();
+    let mut builds: Vec<_> = contenders.iter().enumerate().collect();
     let (mut rounds, mut failures) = (vec![Vec::new(); builds.len()], Vec::new());
     for what in wanted {
         let runs = if what.is_long() { 1 } else { arguments.runs };
         for run in 1..=runs {
-            for &(build, program) in &builds {
-                let with = if build == 0 { String::new() } else { format!(" with {}", program.display()) };
+            for &(build, contender) in &builds {
+                let with = if build == 0 { String::new() } else { format!(" with {}", contender.name) };
                 let run = format!("run {run} of {runs}{with}");
                 let found =
-                    one(*what, plan, source, arguments.memory, program).await.unwrap_or_else(|error| {
+                    one(*what, plan, source, arguments.memory, contender).await.unwrap_or_else(|error| {
                         let failure = format!("{what:?}, {run}: {error:#}");
                         eprintln!("{failure}");
                         failures.push(failure);
@@ -467,9 +507,11 @@ async fn one(
     plan: &Plan,
     source: &Source,
     memory: Option<u64>,
-    program: &Path,
+    &Contender { program, is_secured, .. }: &Contender<'_>,
 ) -> Result<Vec<Sample>> {
-    let target = async { Target::open(source, memory, program).await?.through_follower(plan.follower).await };
+    let target = async {
+        Target::open(source, memory, program, is_secured).await?.through_follower(plan.follower).await
+    };
     match what {
         What::All | What::Ceilings => Ok(Vec::new()),
         What::Push | What::Consume => throughput::push_and_consume(plan, &target.await?).await,
@@ -518,6 +560,7 @@ fn settings(arguments: &Arguments) -> BTreeMap<&'static str, serde_json::Value> 
     });
     let mut settings = BTreeMap::from([
         ("target", target.into()),
+        ("secured", arguments.is_secured().into()),
         ("fsync_before_ok", "always".into()),
         ("payload_bytes", arguments.payload.into()),
         ("batch_tasks", arguments.batch.into()),

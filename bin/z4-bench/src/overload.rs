@@ -15,14 +15,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use tonic::transport::Channel;
 use tonic::{Code, Status};
 use z4_client::{Client, NewTask};
 use z4_proto::status::FailureExt as _;
 use z4_types::Failure;
 
 use crate::Plan;
-use crate::link::{Link, PUSH, body};
+use crate::link::{Channel, Link, PUSH, body};
 use crate::report::{Latency, Micros, Sample, micros, record};
 use crate::target::Target;
 use crate::wire::{PushAnswer, push_frame};

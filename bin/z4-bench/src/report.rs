@@ -296,7 +296,7 @@ fn figure_lines(line: &mut impl FnMut(String), figure: &Figure) {
 }
 
 /// Formats large numbers with commas, and small ones with three digits.
-fn number(value: f64) -> String {
+pub(crate) fn number(value: f64) -> String {
     if value.abs() < 100.0 && value.fract() != 0.0 {
         return format!("{value:.2}");
     }

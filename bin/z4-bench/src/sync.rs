@@ -12,7 +12,8 @@ use z4_proto::v1::tasks_client::TasksClient;
 
 use crate::Plan;
 use crate::ceilings::{UNARY_ECHO_1, UNARY_ECHO_MANY};
-use crate::link::connect;
+use crate::link::connect_as;
+use crate::login::Login;
 use crate::report::{Micros, SERVER_CPU, Sample, micros, record};
 use crate::target::Target;
 
@@ -25,6 +26,7 @@ const CONNECTIONS: usize = 4;
 /// If nobody is listening, or a call fails.
 pub(crate) async fn load(
     address: &str,
+    login: &Login,
     queue: &str,
     callers: usize,
     payload: usize,
@@ -32,7 +34,7 @@ pub(crate) async fn load(
 ) -> Result<(f64, Micros)> {
     let mut channels = Vec::new();
     for _ in 0..CONNECTIONS.min(callers) {
-        channels.push(connect(address).await?);
+        channels.push(connect_as(address, login).await?);
     }
     let over = Arc::new(AtomicBool::new(false));
     let begin = Instant::now();
@@ -75,7 +77,8 @@ pub(crate) async fn run(plan: &Plan, target: &Target) -> Result<Vec<Sample>> {
     for (callers, ceiling) in [(plan.callers, UNARY_ECHO_MANY), (1, UNARY_ECHO_1)] {
         let queue = target.queue("sync").await?;
         let cpu = target.cpu_seconds();
-        let (rate, times) = load(target.address(), &queue, callers, plan.payload, time).await?;
+        let (rate, times) =
+            load(target.address(), target.login(), &queue, callers, plan.payload, time).await?;
         let sample = Sample::new(format!("sync x{callers}"), rate, "calls/s")
             .detail(SERVER_CPU, (target.cpu_seconds() - cpu) * 1e6 / times.len() as f64);
         samples.push(sample.latency("call to OK", &times).ceiling(ceiling));

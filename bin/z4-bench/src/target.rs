@@ -15,7 +15,8 @@ use z4_client::Client;
 use z4_testkit::{PATIENCE, Server, Servers, leads};
 
 use crate::cgroup::Cgroup;
-use crate::link::connect;
+use crate::link::{Channel, connect_as};
+use crate::login::Login;
 use crate::usage;
 
 /// How many queue names to try until one belongs to a shard that the measured host leads.
@@ -45,17 +46,24 @@ pub(crate) struct Target {
     /// The index of the server that is measured. It leads a shard.
     measured: usize,
     address: String,
+    /// How the load connects.
+    login: Login,
     /// Whether the load goes to a host that does not lead its queue.
     is_follower: bool,
 }
 
 impl Target {
     /// Starts a server, or checks that the running one answers. `memory` is the limit for a new server, bytes.
-    /// `program` is the build of z4 to start.
+    /// `program` is the build of z4 to start. If `is_secured`, new servers get a cluster secret.
     ///
     /// # Errors
     /// If the server is not ready in time, or the memory limit cannot be set.
-    pub(crate) async fn open(source: &Source, memory: Option<u64>, program: &Path) -> Result<Self> {
+    pub(crate) async fn open(
+        source: &Source,
+        memory: Option<u64>,
+        program: &Path,
+        is_secured: bool,
+    ) -> Result<Self> {
         match source {
             Source::Running(address) => {
                 ensure!(memory.is_none(), "--memory limits a child server; leave out --target");
@@ -66,24 +74,36 @@ impl Target {
                     _cgroup: None,
                     measured: 0,
                     address: address.clone(),
+                    login: Login::default(),
                     is_follower: false,
                 })
             }
             Source::Child(dir, hosts) => {
                 let cgroup = memory.map(Cgroup::with_memory).transpose()?;
                 let mut cluster = Servers::new(dir, *hosts, || command(program, cgroup.as_ref()))?;
+                let secret = is_secured.then(|| cluster.secure()).transpose()?;
                 cluster.start().await?;
                 let measured = cluster.leader_of(&fresh_queue("start")).await?;
                 let address = cluster.addresses().swap_remove(measured);
+                let admin = cluster[measured].admin();
+                let login = match secret {
+                    Some(secret) => Login::create(&admin, &secret).await?,
+                    None => Login::default(),
+                };
                 if *hosts > 1 {
                     // The first write after the start can begin a new log file. Its successor is then created, which takes a core.
                     tokio::time::sleep(LOG_FILE_TIME).await;
-                    Client::connect([address.clone()])?
-                        .create(&fresh_queue("start"), z4_client::NewTask::new("x"))
-                        .await?;
+                    admin.create(&fresh_queue("start"), z4_client::NewTask::new("x")).await?;
                     tokio::time::sleep(LOG_FILE_TIME).await;
                 }
-                Ok(Self { cluster: Some(cluster), _cgroup: cgroup, measured, address, is_follower: false })
+                Ok(Self {
+                    cluster: Some(cluster),
+                    _cgroup: cgroup,
+                    measured,
+                    address,
+                    login,
+                    is_follower: false,
+                })
             }
         }
     }
@@ -119,7 +139,11 @@ impl Target {
     pub(crate) async fn queue(&self, what: &str) -> Result<String> {
         for _ in 0..NAMES_MAX {
             let queue = fresh_queue(what);
-            if leads(&self.address, &queue).await? != self.is_follower {
+            let is_leader = match &self.cluster {
+                Some(cluster) => cluster[self.measured].leads(&queue).await?,
+                None => leads(&self.address, &queue).await?,
+            };
+            if is_leader != self.is_follower {
                 return Ok(queue);
             }
         }
@@ -133,6 +157,11 @@ impl Target {
     /// Returns the address of the measured server, `host:port`.
     pub(crate) fn address(&self) -> &str {
         &self.address
+    }
+
+    /// Returns how the load connects.
+    pub(crate) fn login(&self) -> &Login {
+        &self.login
     }
 
     /// Returns the process of the measured server, if this program has started it.
@@ -156,22 +185,25 @@ impl Target {
         self.cluster.as_ref().map(Servers::folder)
     }
 
-    /// Returns a client for the measured servers.
+    /// Returns a client for the measured servers, which may do everything.
     ///
     /// # Errors
     /// If the address is not valid.
     pub(crate) fn client(&self) -> Result<Client> {
-        Ok(Client::connect([self.address.clone()])?)
+        match &self.cluster {
+            Some(cluster) => Ok(cluster[self.measured].admin()),
+            None => Ok(Client::connect([self.address.clone()])?),
+        }
     }
 
     /// Opens `count` connections to the measured server.
     ///
     /// # Errors
     /// If nobody is listening.
-    pub(crate) async fn channels(&self, count: usize) -> Result<Vec<tonic::transport::Channel>> {
+    pub(crate) async fn channels(&self, count: usize) -> Result<Vec<Channel>> {
         let mut channels = Vec::with_capacity(count);
         for _ in 0..count {
-            channels.push(connect(&self.address).await?);
+            channels.push(connect_as(&self.address, &self.login).await?);
         }
         Ok(channels)
     }

@@ -12,13 +12,12 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
-use tonic::transport::Channel;
 use z4_client::{Kind, QueuePatch};
 
 use crate::Plan;
 use crate::ceilings::{PULL_ECHO, PUSH_ECHO};
 use crate::link::{
-    Batch, Consumer, Goal, PATIENCE, Producer, Pushed, body, grouped_body, now_ns, stamp_of, stamped,
+    Batch, Channel, Consumer, Goal, PATIENCE, Producer, Pushed, body, grouped_body, now_ns, stamp_of, stamped,
 };
 use crate::report::{Micros, SERVER_CPU, Sample, micros, record};
 use crate::target::Target;

@@ -4,6 +4,7 @@
 
 mod config;
 mod demo;
+mod secret;
 mod server;
 
 use std::io::Write as _;
@@ -30,6 +31,9 @@ struct Cli {
 enum Verb {
     /// Run one host
     Server(server::Arguments),
+    /// Make the secret that secures a cluster
+    #[command(subcommand)]
+    Secret(secret::Arguments),
     /// Push and consume tasks, kill the leader half-way, and show that nothing is lost
     Demo(demo::Arguments),
     /// Print a script for command-line completion, for example: z4 completions bash > /etc/bash_completion.d/z4
@@ -51,6 +55,7 @@ fn main() -> ExitCode {
     };
     let (name, result) = match verb {
         Verb::Server(arguments) => ("server", server::run(&arguments)),
+        Verb::Secret(arguments) => ("secret", secret::run(&arguments)),
         Verb::Demo(arguments) => ("demo", demo::run(&arguments)),
         Verb::Completions { shell } => ("completions", completions(shell)),
     };

@@ -7,6 +7,8 @@
 //! The options that every command has are hidden from the commands' own help, which would drown in them: it names them
 //! in its last line, and `z4t --help` explains them.
 
+mod access;
+mod connection;
 mod consume;
 mod help;
 mod hints;
@@ -30,6 +32,8 @@ use z4_client::TaskId;
 use crate::output::Format;
 use crate::time::parse_span;
 
+pub(crate) use access::{Audit, QuotaFlags, RoleVerb, Targets, UserCreate, UserVerb};
+pub(crate) use connection::{ConnectionFlags, ContextVerb};
 pub(crate) use consume::Consume;
 pub(crate) use host::{HostAdd, HostDrain, HostRemove, HostVerb};
 pub(crate) use kv::{KeyVerb, KvRead, KvScan, KvSet, KvVerb, KvWatch};
@@ -41,13 +45,10 @@ pub(crate) use queue::{
 };
 pub(crate) use schedule::{Named, OverlapFlag, ScheduleFlags, ScheduleSet, ScheduleVerb};
 pub(crate) use settings::SettingFlags;
-pub(crate) use shard::{ClusterEvents, Listed, ReplicaVerb, ShardVerb, Wait};
+pub(crate) use shard::{ClusterEvents, Feed, Listed, ReplicaVerb, ShardVerb, Wait};
 pub(crate) use task::{
     List, NamedTask, NamedTasks, QueueRedrive, Redrive, State, Tail, TaskVerb, Update, Which,
 };
-
-/// The address of the server if neither -t nor Z4_TARGET is given.
-const TARGET_DEFAULT: &str = "localhost:6355";
 
 /// Talk to a z4 server: push tasks, look at them, run the cluster.
 #[derive(Debug, Parser)]
@@ -64,9 +65,8 @@ pub(crate) struct Cli {
 /// Options that every command accepts.
 #[derive(Debug, Args)]
 pub(crate) struct Everywhere {
-    /// Address of any host of the cluster, or several separated by commas, which are tried in turn
-    #[arg(short, long, global = true, hide = true, value_delimiter = ',', value_name = "HOST:PORT")]
-    target: Vec<String>,
+    #[command(flatten)]
+    pub(crate) connection: ConnectionFlags,
 
     /// Output format: a table, a wide table with all columns, or JSON
     #[arg(short, long, global = true, hide = true, value_enum)]
@@ -76,21 +76,6 @@ pub(crate) struct Everywhere {
     #[arg(long, global = true, hide = true, default_value = "5s", value_parser = parse_timeout)]
     #[arg(value_name = "DURATION")]
     pub(crate) timeout: Duration,
-}
-
-impl Everywhere {
-    /// Returns the server addresses to try, in this order.
-    pub(crate) fn targets(&self) -> Vec<String> {
-        if self.target.is_empty() { targets(None) } else { self.target.clone() }
-    }
-}
-
-/// Returns the addresses in `named`, or else those in Z4_TARGET. Clap could read the variable, but would then show -t
-/// in every usage line.
-pub(crate) fn targets(named: Option<&str>) -> Vec<String> {
-    let variable = std::env::var("Z4_TARGET").ok().filter(|text| !text.is_empty());
-    let text = named.map(str::to_owned).or(variable).unwrap_or_else(|| TARGET_DEFAULT.to_owned());
-    text.split(',').map(str::to_owned).collect()
 }
 
 #[derive(Debug, Subcommand)]
@@ -139,12 +124,44 @@ Examples:
         stale: bool,
     },
 
-    /// Read a password from standard input, and print a line for the file in Z4_SQL_USERS
-    #[command(after_help = "Example:\n  z4t sql-password grafana < password.txt")]
-    SqlPassword {
-        /// The name of the user
-        name: String,
+    /// Create users, give them roles, tokens and quotas, and remove them
+    #[command(subcommand, visible_alias = "users", after_help = "Example:\n  z4t user list")]
+    User(UserVerb),
+
+    /// Look at roles (what users may do), and make your own
+    #[command(subcommand, visible_alias = "roles", after_help = "Example:\n  z4t role list")]
+    Role(RoleVerb),
+
+    /// Show who you are for the cluster, and what you may do
+    #[command(after_help = "Example:\n  z4t whoami")]
+    Whoami,
+
+    /// Show who has changed what, and when: queues, schedules, users, hosts and shards
+    #[command(after_help = "\
+Examples:
+  z4t audit
+  z4t audit --user ann --after 0 -o json
+
+This needs the verb `audit`. To copy the trail elsewhere without a gap, use
+--follow, and continue with --after and the last number that you have.")]
+    Audit(Audit),
+
+    /// Print the CA of the cluster, for programs that need it in a file
+    #[command(after_help = "\
+Examples:
+  z4t ca --secret-file z4.secret > ca.pem
+  z4t ca --secret-file z4.secret --hash
+
+It comes from a host. If none answers, it comes from the secret. The CA is public.")]
+    Ca {
+        /// Print its SHA-256 instead, as it follows ?ca= in a URL
+        #[arg(long)]
+        hash: bool,
     },
+
+    /// Keep several clusters and their logins under names, and switch between them
+    #[command(subcommand, visible_alias = "contexts", after_help = connection::CONTEXT_HELP)]
+    Context(ContextVerb),
 
     /// Look at the hosts of the cluster; add, tag, drain and remove them
     #[command(subcommand, visible_alias = "hosts", aliases = ["node", "nodes", "peers", "members"])]
@@ -178,7 +195,11 @@ For what has happened to tasks, see `z4t queue events`.")]
 
     /// Check that a host is ready to work; the exit code is 6 if it is not
     #[command(after_help = "Example:\n  z4t health && echo up")]
-    Health,
+    Health {
+        /// Do not ask for warnings. That needs a login, so use this for probes
+        #[arg(long)]
+        no_warnings: bool,
+    },
 
     /// Show all details of a host, as JSON, for troubleshooting
     #[command(after_help = "Example:\n  z4t diagnostic")]

@@ -2,7 +2,7 @@
 //!
 //! The scripts that `z4t completions` prints know nothing themselves. They call `z4t __complete`, with the words typed
 //! so far, and offer the lines that it prints. So they never get out of date, and can offer what only the server knows:
-//! names of queues, schedules, groups and hosts.
+//! names of queues, schedules, groups, hosts, users and roles.
 //!
 //! The name of an argument in the help says what it needs: an argument called QUEUE is completed with names of queues.
 //!
@@ -12,6 +12,8 @@
 use std::ffi::OsString;
 
 use clap::{Arg, Command};
+
+use crate::args::ConnectionFlags;
 
 /// The hidden command with which a shell asks z4t for completions.
 const COMMAND: &str = "__complete";
@@ -86,10 +88,21 @@ impl Request {
         self.words.last().map_or("", String::as_str)
     }
 
-    /// Returns the server address that the user has typed after `-t`, if any.
-    pub(crate) fn target(&self) -> Option<&str> {
-        let place = self.words.iter().position(|word| ["-t", "--target"].contains(&word.as_str()))?;
-        self.words.get(place + 1).map(String::as_str)
+    /// Returns what the user has typed about the cluster and the login. The shell has not expanded it, so a variable or a `~` in it will fail.
+    pub(crate) fn connection(&self) -> ConnectionFlags {
+        let typed = self.words.split_last().map_or(&[][..], |(_, typed)| typed);
+        let text = |name: &str| typed.windows(2).find(|pair| pair[0] == name).map(|pair| pair[1].clone());
+        let file = |name| text(name).map(Into::into);
+        ConnectionFlags {
+            target: text("-t").or_else(|| text("--target")).into_iter().collect(),
+            url: text("--url"),
+            context: text("--context"),
+            token: text("--token"),
+            ca_file: file("--ca-file"),
+            secret_file: file("--secret-file"),
+            cert_file: file("--cert-file"),
+            key_file: file("--key-file"),
+        }
     }
 
     /// Returns the completions for the word that is being typed. `root` is the definition of all commands, after
@@ -230,5 +243,8 @@ mod tests {
         names("schedule get shop/reports ", "SCHEDULE", Some("shop/reports"));
         names("queue group get shop/mail ", "GROUP", Some("shop/mail"));
         names("task explain ", "ID", None);
+        names("user remove ", "USER", None);
+        names("user grant ann --role ", "ROLE", Some("ann"));
+        names("--context ", "CONTEXT", None);
     }
 }

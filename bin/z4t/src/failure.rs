@@ -22,7 +22,7 @@ pub(crate) enum Failure {
     NotFound(String),
     /// The condition of a change did not hold.
     Conflict(String),
-    /// The host answers, but is not ready to serve calls.
+    /// The host is not ready to serve calls, or has not said what became of one.
     NotServing(String),
     /// Nobody reads the output any more, as in `z4t … | head -1`: end quietly.
     Closed,
@@ -43,6 +43,11 @@ impl Failure {
             Self::Partly(code) => *code,
             Self::Api(error) => code_of(error),
         }
+    }
+
+    /// Returns whether the login has failed, or the user lacks a right.
+    pub(crate) fn is_refusal(&self) -> bool {
+        matches!(self, Self::Api(error) if error.is_refusal())
     }
 
     /// Prints the error on stderr and returns the exit code.

@@ -3,14 +3,17 @@
 //!
 //! Each command has a file of its own in `verbs/`. What they share is here: `args` reads the command line, `output`
 //! prints tables and JSON, `time` and `settings` read and write what people type, `ask` asks before much is removed,
-//! and `failure` turns errors into exit codes.
+//! `connection` decides which cluster is meant, and `failure` turns errors into exit codes.
 //!
 //! # Not here
 //! - Finding the leader, trying again, deadlines: `z4-client`.
 
+mod access;
 mod args;
 mod ask;
 mod complete;
+mod connection;
+mod contexts;
 mod failure;
 mod output;
 mod pairs;

@@ -24,6 +24,9 @@ pub(crate) use progress::Progress;
 pub(crate) use table::{Column, Table, cut, fields};
 pub(crate) use terminal::{Mark, Text, columns, is_person};
 
+/// What is shown in place of a payload that the server has left out.
+pub(crate) const HIDDEN: &str = "(hidden: needs the verb read-payloads)";
+
 /// How data is printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Format {

@@ -153,7 +153,10 @@ fn pairs(status: &ScheduleStatus, clock: Clock) -> Vec<(&'static str, String)> {
     pairs.extend(catch_up.map(|span| ("catch-up", span)));
     pairs.extend(span(schedule.jitter.as_ref()).map(|span| ("jitter", format_exact(span))));
     if let Some(task) = &schedule.task {
-        pairs.push(("payload", output::payload(&task.payload)));
+        pairs.push((
+            "payload",
+            if status.payload_hidden { output::HIDDEN.into() } else { output::payload(&task.payload) },
+        ));
         pairs.extend(task.priority.map(|priority| ("priority", priority.to_string())));
         pairs.extend(task.max_attempts.map(|attempts| ("max-attempts", attempts.to_string())));
         let retry = task.retry.and_then(retry_json);
@@ -225,7 +228,7 @@ pub(crate) fn status_json(status: &ScheduleStatus) -> Value {
         "catch_up": text(span(schedule.catch_up_window.as_ref())),
         "jitter": text(span(schedule.jitter.as_ref())),
         "task": TaskOfSlot {
-            payload: Payload::new(&task.payload),
+            payload: Payload::unless_hidden(&task.payload, status.payload_hidden),
             metadata: &task.metadata,
             priority: task.priority,
             max_attempts: task.max_attempts,

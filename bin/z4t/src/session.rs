@@ -6,6 +6,7 @@ use std::time::Duration;
 use z4_client::Client;
 
 use crate::args::Everywhere;
+use crate::connection::Connection;
 use crate::failure::Failure;
 use crate::output::{self, Format, Mark};
 use crate::time::Clock;
@@ -16,6 +17,8 @@ const ROWS_DEFAULT: u64 = 100;
 /// What every command needs: the client for the server, and the options that all commands share.
 pub(crate) struct Session {
     pub(crate) client: Client,
+    /// What the client was made from.
+    pub(crate) connection: Connection,
     /// The output format from `-o`. `None`: each command chooses its own.
     pub(crate) format: Option<Format>,
     pub(crate) timeout: Duration,
@@ -25,10 +28,11 @@ impl Session {
     /// Creates a session. Nothing is sent yet.
     ///
     /// # Errors
-    /// If an address of a server is not valid.
+    /// If an address, a URL, a context or a file for TLS cannot be used.
     pub(crate) fn new(all: &Everywhere) -> Result<Self, Failure> {
-        let client = Client::builder(all.targets()).timeout(all.timeout).fail_fast(true).build()?;
-        Ok(Self { client, format: all.output, timeout: all.timeout })
+        let connection = Connection::chosen(&all.connection)?;
+        let client = connection.builder()?.timeout(all.timeout).fail_fast(true).build()?;
+        Ok(Self { client, connection, format: all.output, timeout: all.timeout })
     }
 
     pub(crate) fn is_json(&self) -> bool {

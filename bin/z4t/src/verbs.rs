@@ -1,9 +1,11 @@
 //! The commands, one file each. This module only selects the right one.
 
 mod add_peer;
+mod ca;
 mod cluster_events;
 mod completions;
 mod consume;
+mod context;
 mod diagnostic;
 mod exec;
 mod follow;
@@ -37,6 +39,7 @@ mod queue_stats;
 mod queue_top;
 mod remove_peer;
 mod replica;
+mod role;
 mod schedule_create;
 mod schedule_delete;
 mod schedule_get;
@@ -52,7 +55,6 @@ mod shard_show;
 mod shard_transfer_leader;
 mod shard_verify;
 mod sql;
-mod sql_password;
 mod status;
 mod task_cancel;
 mod task_explain;
@@ -62,7 +64,10 @@ mod task_redrive;
 mod task_run;
 mod task_tail;
 mod task_update;
+mod user;
+mod user_certificate;
 mod version;
+mod whoami;
 
 use crate::args::{
     Cli, GroupVerb, HostVerb, KeyVerb, KvVerb, QueueVerb, ScheduleVerb, ShardVerb, TaskVerb, Verb,
@@ -82,14 +87,21 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
     if cli.all.output == Some(Format::Csv) && !matches!(verb, Verb::Sql { .. }) {
         return Err(Failure::Usage("only `z4t sql` prints CSV; use -o json".to_owned()));
     }
+    if let Verb::Context(verb) = verb {
+        return context::run(&cli.all, verb);
+    }
     let z4 = Session::new(&cli.all)?;
     match verb {
         Verb::Status => status::run(&z4).await,
         Verb::Sql { statement, stale } => sql::run(&z4, &statement, stale).await,
-        Verb::SqlPassword { name } => sql_password::run(&name),
+        Verb::User(verb) => user::run(&z4, verb).await,
+        Verb::Role(verb) => role::run(&z4, verb).await,
+        Verb::Whoami => whoami::run(&z4).await,
+        Verb::Audit(audit) => cluster_events::audit(&z4, audit).await,
+        Verb::Ca { hash } => ca::run(&z4, hash).await,
         Verb::Info => info::run(&z4).await,
         Verb::Ping => ping::run(&z4).await,
-        Verb::Health => health::run(&z4).await,
+        Verb::Health { no_warnings } => health::run(&z4, no_warnings).await,
         Verb::Diagnostic => diagnostic::run(&z4).await,
         Verb::Version => version::run(&z4).await,
         Verb::AddPeer(add) | Verb::Host(HostVerb::Add(add)) => add_peer::run(&z4, add).await,
@@ -114,7 +126,7 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
         Verb::Key(verb) | Verb::Kv(KvVerb::Key(verb)) => key(&z4, verb).await,
         Verb::Kv(KvVerb::Watch(watch)) => kv_watch::run(&z4, watch).await,
         Verb::Kv(KvVerb::Txn) => kv_txn::run(&z4).await,
-        Verb::Completions { .. } => unreachable!("answered above, without a client"),
+        Verb::Completions { .. } | Verb::Context(_) => unreachable!("answered above, without a client"),
     }
 }
 

@@ -22,6 +22,12 @@ use z4_proto::v1::tasks_server::{Tasks, TasksServer};
 use z4_proto::{reason, v1};
 use z4_types::{Failure, Kind, TaskId};
 
+fn z4t() -> Command {
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_z4t"));
+    z4_testkit::isolate(&mut command);
+    command.into()
+}
+
 /// The server's side of one Pull stream.
 struct Session {
     requests: Streaming<v1::PullRequest>,
@@ -103,7 +109,7 @@ impl Fake {
 
     /// Starts `z4t consume` with these arguments.
     fn consume(&self, args: &[&str]) -> Child {
-        Command::new(env!("CARGO_BIN_EXE_z4t"))
+        z4t()
             .args(["-t", &self.address, "-q", "jobs", "--timeout", "1h", "consume"])
             .args(args)
             .stdin(Stdio::null())
@@ -328,12 +334,7 @@ async fn idle_begins_again_when_a_line_is_out() {
 #[tokio::test]
 async fn words_about_a_key_need_the_key() {
     for args in [&["push", "jobs", "hello", "--key-policy", "keep"][..], &["get", "--key", "order-7"][..]] {
-        let output = Command::new(env!("CARGO_BIN_EXE_z4t"))
-            .arg("task")
-            .args(args)
-            .output()
-            .await
-            .expect("the program was built");
+        let output = z4t().arg("task").args(args).output().await.expect("the program was built");
         assert_eq!(output.status.code(), Some(2), "{args:?}");
     }
 }
@@ -344,7 +345,7 @@ async fn stale_is_asked_for_and_the_answer_says_how_fresh_it_is() {
     let id = TaskId(1).to_string();
     let run = async |args: &[&str]| {
         let target = ["-t", &fake.address, "task"];
-        let program = Command::new(env!("CARGO_BIN_EXE_z4t")).args(target).args(args).output().await;
+        let program = z4t().args(target).args(args).output().await;
         let output = program.expect("the program was built");
         let text = |bytes| String::from_utf8(bytes).expect("text");
         assert_eq!(output.status.code(), Some(0));

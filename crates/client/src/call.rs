@@ -20,6 +20,7 @@ use crate::Error;
 use crate::backoff::Backoff;
 use crate::channel::Channel;
 use crate::endpoints::{About, Endpoints};
+use crate::tls::{Round, TLS_FAILED};
 
 /// The server is told a deadline that is this much later than ours. Otherwise the timer of the gRPC library would end
 /// the call first, and its message does not name the host. A server answers up to 100 ms before the deadline it was
@@ -94,7 +95,7 @@ where
 {
     let timeout = if again == Again::SameIdBriefly { rules.timeout.min(BRIEFLY) } else { rules.timeout };
     let until = Instant::now() + timeout;
-    let mut backoff = Backoff::default();
+    let (mut backoff, mut round) = (Backoff::default(), Round::default());
     let (mut refused, mut hops) = (0, 0);
     let mut doubt = None;
     let mut told: Option<Error> = None;
@@ -104,12 +105,13 @@ where
         attempt.set_timeout(until.saturating_duration_since(Instant::now()) + TIMER_GRACE);
         let error = match timeout_at(until, send(channel, attempt)).await {
             Ok(Ok(response)) => return Ok(response.into_inner()),
-            Ok(Err(status)) => named(status.into(), &address),
+            Ok(Err(status)) => round.failed(endpoints, &address, status.into()),
             Err(_) => late(deadline(&address, timeout, again), told.as_ref()),
         };
         let led = learn(endpoints, about, &address, &error);
         if !again.allows(&error) {
-            return Err(error);
+            let is_in_doubt = error.is_refusal() && doubt.is_some() && again != Again::Always;
+            return Err(if is_in_doubt { error.after_doubt() } else { error });
         }
         let error = match &doubt {
             Some(earlier) => in_doubt(earlier, &error),
@@ -120,6 +122,9 @@ where
         }
         if led && hops < HOPS_MAX {
             hops += 1;
+            continue;
+        }
+        if round.is_searching() && Instant::now() + ATTEMPT_MIN < until {
             continue;
         }
         if error.reason() == reason::UNREACHABLE {
@@ -197,6 +202,9 @@ pub(crate) fn named(error: Error, address: &str) -> Error {
     const CLIENT_PORT: &str = "the port of the client API, 6355 unless set otherwise";
 
     let said = error.message();
+    if error.reason() == TLS_FAILED {
+        return Error::new(error.kind(), TLS_FAILED, format!("cannot use TLS with {address}: {said}"));
+    }
     if error.reason() == reason::UNREACHABLE {
         let what = format!("cannot reach {address}: {said}; is the server running there?");
         return Error::new(Kind::Unavailable, reason::UNREACHABLE, what);

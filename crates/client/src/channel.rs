@@ -2,6 +2,8 @@
 //!
 //! Answers name their cluster. We keep the first name, and send it with every later call to any address. A host of
 //! another cluster refuses these calls before it does anything, with the reason `OTHER_CLUSTER` (ADR-0028).
+//!
+//! Every call also carries the token, if the client has one.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -10,18 +12,43 @@ use std::task::{Context, Poll, ready};
 
 use tonic::body::Body;
 use tonic::codegen::Service;
+use tonic::codegen::http::header::AUTHORIZATION;
 use tonic::codegen::http::{HeaderValue, Request, Response};
+use tonic::transport::Endpoint;
 use tonic::transport::channel::ResponseFuture;
-use z4_proto::CLUSTER;
+use z4_net::ClientTls;
+use z4_proto::{CLUSTER, gather};
+
+use crate::tls::Dial;
 
 /// The cluster that a client has met, if any. All its channels share this.
 pub(crate) type Cluster = Arc<OnceLock<HeaderValue>>;
 
+/// How a client connects to a secured cluster.
+#[derive(Debug)]
+pub(crate) struct Login {
+    pub(crate) tls: ClientTls,
+    /// The header with the token. It is marked as sensitive, so `Debug` does not show it.
+    pub(crate) authorization: Option<HeaderValue>,
+}
+
 /// See the documentation of the module. It reconnects by itself. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Channel {
-    pub(crate) inner: tonic::transport::Channel,
-    pub(crate) cluster: Cluster,
+    inner: tonic::transport::Channel,
+    cluster: Cluster,
+    authorization: Option<HeaderValue>,
+}
+
+impl Channel {
+    /// Returns a channel that connects when it is first used. This must be called inside a tokio runtime.
+    pub(crate) fn new(endpoint: &Endpoint, cluster: Cluster, login: Option<&Login>) -> Self {
+        let Some(Login { tls, authorization }) = login else {
+            return Self { inner: gather::channel(endpoint), cluster, authorization: None };
+        };
+        let inner = endpoint.connect_with_connector_lazy(Dial(tls.clone()));
+        Self { inner, cluster, authorization: authorization.clone() }
+    }
 }
 
 /// Waits for the headers of an answer.
@@ -41,6 +68,9 @@ impl Service<Request<Body>> for Channel {
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Answering {
+        if let Some(value) = &self.authorization {
+            request.headers_mut().insert(AUTHORIZATION, value.clone());
+        }
         let known = self.cluster.get();
         if let Some(name) = known {
             request.headers_mut().insert(CLUSTER, name.clone());

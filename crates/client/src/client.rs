@@ -1,6 +1,7 @@
 //! The client itself: most of its calls, and how to get a producer, a consumer or a stream.
 //!
 //! # Not here
+//! - How to get a client: `builder.rs`.
 //! - Calls about the hosts of a cluster: `members.rs`.
 
 use std::sync::Arc;
@@ -25,8 +26,6 @@ use crate::{
     Settlement, StoredTask, Task, TaskState, random,
 };
 
-/// The deadline of a call if the builder sets none.
-const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 /// The deadline when we ask for the hosts of the cluster. This happens in the background.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
 /// A call that waits for tasks can take this much longer than it waits, because of the round trip.
@@ -42,38 +41,6 @@ pub struct Client {
 struct Inner {
     endpoints: Endpoints,
     rules: Rules,
-}
-
-/// Sets up a [`Client`]. See [`Client::builder`].
-#[derive(Debug, Clone)]
-#[must_use]
-pub struct ClientBuilder {
-    addresses: Vec<String>,
-    rules: Rules,
-}
-
-impl ClientBuilder {
-    /// Sets how long a call can take. The default is 5 s, and the limit is 24 h.
-    pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.rules.timeout = timeout.min(SPAN_MAX);
-        self
-    }
-
-    /// Makes calls fail as soon as every address has refused the connection, instead of trying until the deadline.
-    /// This is good for command-line tools, where somebody is waiting.
-    pub fn fail_fast(mut self, on: bool) -> Self {
-        self.rules.fail_fast = on;
-        self
-    }
-
-    /// Returns the client. Nothing is sent yet.
-    ///
-    /// # Errors
-    /// `Invalid` if an address is not `host:port`, or there is none.
-    pub fn build(self) -> Result<Client, Error> {
-        let endpoints = Endpoints::new(&self.addresses)?;
-        Ok(Client { inner: Arc::new(Inner { endpoints, rules: self.rules }) })
-    }
 }
 
 /// Which tasks to lease; see [`Client::lease`].
@@ -218,21 +185,8 @@ pub(crate) fn created(
 }
 
 impl Client {
-    /// Returns a client of the cluster with hosts at `addresses`, each `host:port` or `host` for port 6355. Nothing is
-    /// sent yet: the client connects when it needs to, and again when a connection breaks.
-    ///
-    /// # Errors
-    /// `Invalid` if an address is not `host:port`, or there is none.
-    pub fn connect<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> Result<Self, Error> {
-        Self::builder(addresses).build()
-    }
-
-    /// Returns a builder for a client, with which you can set a deadline, for example.
-    pub fn builder<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> ClientBuilder {
-        ClientBuilder {
-            addresses: addresses.into_iter().map(Into::into).collect(),
-            rules: Rules { timeout: TIMEOUT_DEFAULT, fail_fast: false },
-        }
+    pub(crate) fn new(endpoints: Endpoints, rules: Rules) -> Self {
+        Self { inner: Arc::new(Inner { endpoints, rules }) }
     }
 
     /// Returns a builder for a producer, which pushes many tasks into `queue` in batches.
@@ -303,7 +257,7 @@ impl Client {
         tokio::spawn(async move {
             let rules = Rules { timeout: LOOK_TIMEOUT, fail_fast: true };
             let send = |c, r| async move { admin(c).info(r).await };
-            let request = v1::InfoRequest { without_shards: true };
+            let request = v1::InfoRequest { without_shards: true, addresses_only: true };
             let info = call(client.endpoints(), rules, About::Nothing, Again::IfNotDone, request, send).await;
             if let Ok(info) = &info {
                 client.endpoints().learn(services(info));

@@ -11,10 +11,11 @@ use z4_proto::{reason, v1};
 use z4_types::Kind;
 
 use crate::backoff::Backoff;
-use crate::call::{Again, deadline, named};
+use crate::call::{Again, deadline};
 use crate::channel::Channel;
 use crate::endpoints::About;
 use crate::shards::cluster;
+use crate::tls::Round;
 use crate::{Client, ClusterChanges, Error};
 
 /// A host that sends nothing for this long has failed. That is three heartbeats.
@@ -60,13 +61,13 @@ impl ClusterWatch {
     /// again after any error.
     pub async fn next(&mut self) -> Result<ClusterChanges, Error> {
         let until = Instant::now() + if self.began { PATIENCE } else { self.client.timeout() };
-        let mut backoff = Backoff::default();
+        let (mut backoff, mut round) = (Backoff::default(), Round::default());
         loop {
             let (other, channel) = self.client.endpoints().to(About::Nothing);
             let address = self.open.as_ref().map_or(other, |(address, _)| address.clone());
             let error = match timeout(SILENCE_MAX, self.receive(&address, channel)).await {
                 Ok(Ok(batch)) => return Ok(batch),
-                Ok(Err(error)) => named(error, &address),
+                Ok(Err(error)) => round.failed(self.client.endpoints(), &address, error),
                 Err(_) => deadline(&address, SILENCE_MAX, Again::Always),
             };
             self.open = None;

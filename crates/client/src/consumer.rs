@@ -289,7 +289,8 @@ impl Consumer {
     /// it.
     ///
     /// # Errors
-    /// `Invalid` or `Unsupported` if the server will never serve this consumer.
+    /// `Invalid` or `Unsupported` if the server will never serve this consumer. `Unauthenticated` or `Denied` if it has no login or
+    /// no right to consume, or has lost it. Running handlers are then cut off, because their tasks cannot be settled.
     pub async fn wait(self) -> Result<Counts, Error> {
         let Self { stop, driver } = self;
         let result = driver.await;

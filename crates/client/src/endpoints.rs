@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tonic::transport::Endpoint;
-use z4_proto::{gather, reason};
+use z4_proto::reason;
 use z4_types::{BucketId, Kind, ShardId, TaskId};
 
 use crate::Error;
-use crate::channel::{Channel, Cluster};
+use crate::channel::{Channel, Cluster, Login};
 
 /// The port of an address that does not have one.
 const DEFAULT_PORT: u16 = 6355;
@@ -35,7 +35,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(60);
 /// How soon we ask the cluster for its hosts after a failure.
 const LOOK_AGAIN: Duration = Duration::from_secs(2);
 /// If a host does not accept a connection within this time, it is considered down.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// If no message has arrived over a connection for this long, we test it. If there is no answer within the same
 /// time, we close it. This is needed because a host that has lost its power does not close its connections.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
@@ -48,6 +48,8 @@ const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
 pub(crate) struct Endpoints {
     state: Mutex<State>,
     cluster: Cluster,
+    /// None if the client speaks no TLS.
+    login: Option<Login>,
 }
 
 /// What a call is about. This tells us which host is the leader for it.
@@ -107,6 +109,11 @@ struct Address {
 
 impl Address {
     fn parse(text: &str) -> Result<Self, Error> {
+        if text.contains('@') || z4_net::is_secret(text) {
+            let what =
+                "an address has a token or a secret in it; give host:port, or a URL that begins with z4://";
+            return Err(Error::new(Kind::Invalid, reason::FIELD_INVALID, what));
+        }
         let bad = |why: String| {
             Error::new(
                 Kind::Invalid,
@@ -115,7 +122,7 @@ impl Address {
             )
         };
         let bare = text.strip_prefix("http://").unwrap_or(text).trim_end_matches('/');
-        if bare.is_empty() || bare.contains(['/', ' ', '@']) {
+        if bare.is_empty() || bare.contains(['/', ' ']) {
             return Err(bad("not of the form host:port".to_owned()));
         }
         let parse = |address: &str| {
@@ -139,6 +146,11 @@ impl Address {
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
         Ok(Self { text, endpoint, channel: None, given: true, alone_until: None })
     }
+}
+
+/// Returns whether `text` is `host` or `host:port`.
+pub(crate) fn is_address(text: &str) -> bool {
+    !text.contains('/') && Address::parse(text).is_ok()
 }
 
 impl State {
@@ -187,7 +199,12 @@ impl Endpoints {
         Ok(Self {
             state: Mutex::new(State { list, current: 0, leaders, look_at }),
             cluster: Cluster::default(),
+            login: None,
         })
+    }
+
+    pub(crate) fn with_login(self, login: Option<Login>) -> Self {
+        Self { login, ..self }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -211,7 +228,7 @@ impl Endpoints {
         let mut state = self.lock();
         let at = state.leader(about, Instant::now()).unwrap_or(state.current);
         let address = &mut state.list[at];
-        let connect = || Channel { inner: gather::channel(&address.endpoint), cluster: self.cluster.clone() };
+        let connect = || Channel::new(&address.endpoint, self.cluster.clone(), self.login.as_ref());
         let channel = address.channel.get_or_insert_with(connect).clone();
         (address.text.clone(), channel)
     }
@@ -233,6 +250,23 @@ impl Endpoints {
                 state.current = next;
             }
         }
+    }
+
+    /// Leaves `address` alone for a while, even if the user has given it, because TLS has failed there.
+    pub(crate) fn shun(&self, address: &str) {
+        let mut state = self.lock();
+        if let Some(at) = state.find(address) {
+            state.list[at].alone_until = Some(Instant::now() + LEFT_ALONE);
+        }
+    }
+
+    /// Makes calls go to an address that is not among `tried`. Returns whether there is one.
+    pub(crate) fn turn_from(&self, tried: &[String]) -> bool {
+        let (mut state, now) = (self.lock(), Instant::now());
+        let others = (0..state.list.len()).filter(|at| !tried.contains(&state.list[*at].text));
+        let next = others.min_by_key(|at| (!state.usable(*at, now), *at != state.current));
+        state.current = next.unwrap_or(state.current);
+        next.is_some()
     }
 
     /// Remembers that the host at `address` leads the queue, task or shard in `about`. `address` is empty if the

@@ -7,6 +7,7 @@ use z4_proto::status::FailureExt as _;
 use z4_types::{Failure, Kind, TaskId};
 
 use crate::call::SPAN_MAX;
+use crate::tls::TLS_FAILED;
 
 /// Why a call failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -34,6 +35,12 @@ impl Error {
                 .message
                 .push_str(&format!("; to create it only once, try again with request id {request_id}"));
         }
+        self
+    }
+
+    /// Returns the same refusal for a request that was sent before, and may have been done then.
+    pub(crate) fn after_doubt(mut self) -> Self {
+        self.0.message.push_str("; the request was sent before this refusal, and may have been done");
         self
     }
 
@@ -85,6 +92,12 @@ impl Error {
         matches!(self.kind(), Kind::Unavailable | Kind::Overloaded | Kind::OutcomeUnknown)
     }
 
+    /// Returns whether the client cannot log in, or its user lacks a right. It takes a person to change that.
+    #[must_use]
+    pub fn is_refusal(&self) -> bool {
+        matches!(self.kind(), Kind::Unauthenticated | Kind::Denied)
+    }
+
     /// Returns whether the host is the problem, and not the request. Then another host may be able to answer.
     pub(crate) fn blames_host(&self) -> bool {
         let host = [
@@ -108,7 +121,11 @@ impl From<Failure> for Error {
 
 impl From<tonic::Status> for Error {
     fn from(status: tonic::Status) -> Self {
-        Self(Failure::from_status(&status))
+        let mut causes = std::iter::successors(std::error::Error::source(&status), |cause| cause.source());
+        match causes.find_map(|cause| cause.downcast_ref()) {
+            Some(z4_net::Error::Untrusted(advice)) => Self::new(Kind::Unauthenticated, TLS_FAILED, advice),
+            _ => Self(Failure::from_status(&status)),
+        }
     }
 }
 

@@ -18,11 +18,12 @@ use z4_proto::{reason, v1};
 use z4_types::{Kind, Millis, TaskId, Token};
 
 use crate::backoff::Backoff;
-use crate::call::{Again, deadline, learn, named};
+use crate::call::{Again, deadline, learn};
 use crate::channel::Channel;
 use crate::client::incomplete;
 use crate::endpoints::About;
 use crate::task::pb_duration;
+use crate::tls::Round;
 use crate::{Client, Error, EventType};
 
 /// If nothing has arrived for this many heartbeats, the stream is closed and opened again.
@@ -254,6 +255,7 @@ impl EventStream {
         let patience = if self.began { patience } else { patience.min(self.client.timeout()) };
         let until = Instant::now() + patience;
         let (mut backoff, mut refused) = (Backoff::default(), 0);
+        let mut round = Round::default();
         loop {
             let (address, error) = match self.receive().await {
                 Ok(batch) => return Ok(batch),
@@ -261,6 +263,7 @@ impl EventStream {
             };
             self.open = None;
             let endpoints = self.client.endpoints();
+            let error = round.failed(endpoints, &address, error);
             let led = learn(endpoints, About::Queue(&self.wish.queue), &address, &error);
             refused += usize::from(error.reason() == reason::UNREACHABLE);
             let nobody = !self.began && self.client.fails_fast() && refused >= endpoints.len();
@@ -282,7 +285,7 @@ impl EventStream {
             none => none.insert(open(&self.client, &self.wish).await?),
         };
         let address = open.address.clone();
-        let failed = |error| (address.clone(), named(error, &address));
+        let failed = |error| (address.clone(), error);
         let silence = self.wish.heartbeat.saturating_mul(HEARTBEATS_MISSED_MAX).max(self.client.timeout());
         let message = match timeout(silence, open.stream.message()).await {
             Ok(Ok(Some(message))) => message,
@@ -318,10 +321,7 @@ async fn open(client: &Client, wish: &WatchEvents) -> Result<Open, (String, Erro
             client.look_around();
             Ok(Open { address, stream: response.into_inner() })
         }
-        Ok(Err(status)) => {
-            let error = named(status.into(), &address);
-            Err((address, error))
-        }
+        Ok(Err(status)) => Err((address, status.into())),
         Err(_) => {
             let error = deadline(&address, client.timeout(), Again::Always);
             Err((address, error))

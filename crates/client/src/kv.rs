@@ -13,6 +13,7 @@
 mod watch;
 
 use tonic::{Code, Request, Status};
+use tonic_types::StatusExt as _;
 use z4_proto::etcd::cluster_client::ClusterClient;
 use z4_proto::etcd::kv_client::KvClient;
 use z4_proto::etcd::{self, RangeRequest, RangeResponse, TxnRequest, TxnResponse};
@@ -84,6 +85,9 @@ fn kv(channel: Channel) -> KvClient<Channel> {
 /// Gives an error of etcd's API the kind and the reason that z4's own errors have. Only its text tells what happened.
 fn translated(status: Status) -> Status {
     let Some(text) = status.message().strip_prefix("etcdserver: ") else { return status };
+    // etcd's texts do not say which login or right is missing, so a host sends its own along.
+    let own = status.get_details_localized_message().map(|details| details.message);
+    let own = own.as_deref().unwrap_or(text);
     let (kind, reason, text) = match text {
         "no leader" => {
             let what = "the key-value store has no leader; check that most hosts run, or read stale data";
@@ -98,6 +102,9 @@ fn translated(status: Status) -> Status {
             reason::REVISION_COMPACTED,
             "this revision is not kept any more; read a newer one",
         ),
+        "user name is empty" => (Kind::Unauthenticated, reason::UNAUTHENTICATED, own),
+        "invalid auth token" => (Kind::Unauthenticated, reason::LOGIN_FAILED, own),
+        "permission denied" => (Kind::Denied, reason::PERMISSION_DENIED, own),
         text if text.starts_with("the answer would be larger") => {
             (Kind::Invalid, reason::BATCH_TOO_LARGE, text)
         }

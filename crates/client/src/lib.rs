@@ -33,15 +33,19 @@
 //! # }
 //! ```
 //!
+//! A secured cluster needs TLS and a login. One [`Url`] has all that a client needs for that: [`Client::from_env`] reads it from `Z4_URL`.
+//! If the client is refused, the error is `Unauthenticated` or `Denied`. It is not retried, and it ends consumers and streams.
+//!
 //! # Not here
-//! - TLS and tokens.
 //! - Finding the shard of a queue: any host forwards the call, and the next one goes directly to the host that
 //!   answered.
 //!
 //! # Caveats
 //! - Build producers and consumers, and await calls, inside a tokio runtime.
 
+mod access;
 mod backoff;
+mod builder;
 mod call;
 mod changes;
 mod channel;
@@ -68,9 +72,12 @@ mod shards;
 mod sql;
 mod stored;
 mod task;
+mod tls;
+mod url;
 
+pub use builder::ClientBuilder;
 pub use changes::{Matched, Selection, TaskPatch, Updated};
-pub use client::{Client, ClientBuilder, Health, Lease, ListTasks, Page, Ping};
+pub use client::{Client, Health, Lease, ListTasks, Page, Ping};
 pub use cluster_changes::ClusterWatch;
 pub use consumer::{Consumer, ConsumerBuilder, Counts, Done, HandlerError};
 pub use error::Error;
@@ -84,8 +91,15 @@ pub use random::request_id;
 pub use schedules::{SchedulePatch, ScheduleRun};
 pub use stored::{Freshness, Queue, StoredTask};
 pub use task::{Created, KeyPolicy, NewTask, OnFailure, RetryPolicy, Settlement, Task, Verdict};
+pub use tls::TLS_FAILED;
+pub use url::Url;
 
+pub use z4_net::{CaHash, ClientTls, Secret, Source};
 pub use z4_proto::v1::shard_verdict::Result as Verified;
+pub use z4_proto::v1::{
+    AccessChanged, CreateUserRequest as NewUser, Grant, Quota, Role, Target, TokenInfo, User, UserRole,
+    WhoAmIResponse as WhoAmI, target,
+};
 pub use z4_proto::v1::{
     Breaker, ExplainQueueResponse, Explanation, Group, GroupSettings, Obstacle, Pause, Policy, PurgeState,
     QueueConfig, QueueSettings, QueueStats, QueueStatus,

@@ -18,7 +18,20 @@ impl Client {
     /// An error of any kind.
     pub async fn cluster_info(&self) -> Result<Info, Error> {
         let send = |c, r| async move { admin(c).info(r).await };
-        self.call(About::Nothing, Again::Always, v1::InfoRequest { without_shards: true }, send).await
+        self.call(
+            About::Nothing,
+            Again::Always,
+            v1::InfoRequest { without_shards: true, addresses_only: false },
+            send,
+        )
+        .await
+    }
+
+    /// Returns the names and the addresses of the hosts, and nothing else. Every user may ask for them.
+    pub(crate) async fn addresses(&self) -> Result<Info, Error> {
+        let request = v1::InfoRequest { without_shards: true, addresses_only: true };
+        let send = |c, r| async move { admin(c).info(r).await };
+        self.call(About::Nothing, Again::Always, request, send).await
     }
 
     /// Adds a host to the cluster. The host must be running and waiting to be added. `id` is its name, and

@@ -18,11 +18,12 @@ use z4_proto::v1::{self, pull_reply, pull_request};
 use z4_proto::{convert, reason};
 use z4_types::{Kind, TaskId, Token};
 
-use crate::call::{Again, HOPS_MAX, deadline, learn, named};
+use crate::call::{Again, HOPS_MAX, deadline, learn};
 use crate::client::tasks;
 use crate::duplex::Duplex;
 use crate::endpoints::About;
 use crate::task::pb_duration;
+use crate::tls::Round;
 use crate::{Client, Error, Settlement, Task, Verdict, random};
 
 /// How many requests can wait to be sent. If there are more, sending has to wait.
@@ -139,7 +140,7 @@ impl PullStream {
     /// leader, we close it and open one at the leader instead.
     pub(crate) async fn open(client: &Client, pull: Pull) -> Result<Self, Error> {
         let (endpoints, about) = (client.endpoints(), About::Queue(&pull.queue));
-        let mut hops = 0;
+        let (mut hops, mut round) = (0, Round::default());
         loop {
             let (mut stream, opened) = Self::open_once(client, &pull).await;
             let last = hops >= HOPS_MAX;
@@ -150,13 +151,14 @@ impl PullStream {
                     opened.forwarded_to
                 }
                 Err(error) => {
+                    let error = round.failed(endpoints, &stream.address, error);
                     let led = learn(endpoints, about, &stream.address, &error);
                     // We cannot reach the leader that was named, so another host has to pass the stream on.
                     let alone = error.reason() == reason::UNREACHABLE && hops > 1;
-                    if (led || alone) && !last {
+                    if ((led || alone) && !last) || round.is_searching() {
                         continue;
                     }
-                    return Err(named(error, &stream.address));
+                    return Err(error);
                 }
             };
             client.look_around();

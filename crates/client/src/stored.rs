@@ -20,6 +20,8 @@ pub struct StoredTask {
     pub state: TaskState,
     /// The payload: the data for the consumer.
     pub payload: Bytes,
+    /// Whether `payload` and `result` were left out, because the caller lacks the verb `read-payloads`.
+    pub payload_hidden: bool,
     /// The labels of the task.
     pub metadata: BTreeMap<String, String>,
     /// The priority. Tasks with lower numbers go first.
@@ -103,6 +105,7 @@ impl StoredTask {
             result: Some(task.result).filter(|result| !result.is_empty()),
             queue: task.queue,
             payload: task.payload,
+            payload_hidden: task.payload_hidden,
             metadata: task.metadata,
         })
     }

@@ -34,7 +34,9 @@ impl Config {
         }
         let is_loopback = listener.local_addr().is_ok_and(|address| address.ip().is_loopback());
         let patience = if is_loopback { LOOPBACK_WAIT } else { NETWORK_WAIT };
-        if let Some(member) = expected_by(listener, &self.host, &self.cluster_name, patience).await {
+        if let Some(member) =
+            expected_by(listener, self.tls.as_ref(), &self.host, &self.cluster_name, patience).await
+        {
             tracing::warn!(
                 "the data directory is empty, but host {} knows this host as a member of cluster {:?}; so this host forms no \
                  new cluster and waits to be added again",

@@ -36,6 +36,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
+use tokio::task::JoinHandle;
 use z4_env::{Clock, Disk, LogLimiter};
 use z4_multiraft::Runner;
 use z4_registry::Registry;
@@ -77,6 +78,8 @@ const INVITED_PASSES: u32 = 10;
 const EMPTIED_PASSES: u32 = 30;
 /// Once in this many passes of the controller, new replicas that could not be opened are tried again.
 const REOPEN_PASSES: u32 = 10;
+/// Once in this many passes, the secrets and certificates are read again.
+const TLS_PASSES: u32 = 10;
 /// How long another host has for an answer that needs a change of the registry. There may be an election in between.
 const ANSWER: Duration = Duration::from_secs(8);
 
@@ -158,6 +161,7 @@ impl Cluster {
             address: config.advertise.clone(),
             doors: config.doors.clone(),
             tags: config.tags.clone(),
+            secured: config.tls.is_some(),
         };
         let controller = Controller::new(own, config.machines.clone());
         let clocks = Mutex::new(Clocks::new(config.host.clone()));
@@ -203,6 +207,7 @@ impl Cluster {
             drop(cluster);
         }
 
+        let mut refreshing = None;
         for pass in 0_u32.. {
             let Some(cluster) = this.upgrade().filter(|cluster| !cluster.is_stopped()) else { return };
             cluster.pass(pass).await;
@@ -212,6 +217,11 @@ impl Cluster {
                 let needs_hint =
                     |shard| registry.shard(shard).is_some() && cluster.router.local.elected(shard).is_none();
                 cluster.router.routes().forget_old(needs_hint, now_ns);
+            }
+            if let Some(tls) = cluster.config.tls.clone().filter(|_| pass.is_multiple_of(TLS_PASSES))
+                && refreshing.as_ref().is_none_or(JoinHandle::is_finished)
+            {
+                refreshing = Some(tokio::task::spawn_blocking(move || tls.refresh()));
             }
             // This runs in the background, so that a host that does not answer delays nothing else.
             let compare = pass.is_multiple_of(CLOCKS_PASSES)
@@ -401,6 +411,13 @@ impl Cluster {
         for known in [Some(&registry), shown.as_ref()].into_iter().flatten() {
             let speak = known.hosts.iter().filter(|host| host.is_member() || known.holds_replicas(&host.id));
             wanted.extend(speak.map(|host| (host.id.clone(), host.address.clone())));
+        }
+        if let Some(tls) = &self.config.tls {
+            let allowed = registry.open_hosts().any(|host| host.id != self.config.host);
+            if tls.allow_plain_hosts(allowed) && !allowed {
+                // A restart begins with the registry of the last checkpoint, which would open the port again.
+                self.runner.look(|driver| driver.want_checkpoint());
+            }
         }
         transport.set_peers(&wanted);
         *self.peers.lock().unwrap_or_else(PoisonError::into_inner) = wanted;

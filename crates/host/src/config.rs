@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use z4_env::{Clock, Disk, RealClock, RealDisk};
 use z4_multiraft::{LogMode, Reserve, Settings};
+use z4_net::Tls;
 use z4_registry::{Layout, REPLICATION_DEFAULT, Registry, Tags};
 use z4_types::HostId;
 use z4_types::limits::{INBOX_BYTES_MAX, OUTBOX_BYTES_MAX};
@@ -54,6 +55,8 @@ pub struct Config {
     pub disk: Arc<dyn Disk>,
     /// Tells the time. A test can pass one that it moves.
     pub clock: Arc<dyn Clock>,
+    /// If set, every port speaks TLS, and every call needs a user. See [`Config::with_secret`].
+    pub tls: Option<Tls>,
 }
 
 /// Limits for memory and disk.
@@ -145,6 +148,7 @@ impl Config {
             sizes: Sizes::default(),
             disk: Arc::new(RealDisk),
             clock: Arc::new(RealClock::new()),
+            tls: None,
         }
     }
 

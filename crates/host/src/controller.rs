@@ -73,6 +73,8 @@ pub struct Announcement {
     pub doors: BTreeMap<String, String>,
     /// The tags in the host's configuration.
     pub tags: Tags,
+    /// Whether the host speaks TLS and asks for logins.
+    pub secured: bool,
 }
 
 /// Work that the controller leaves to its caller, because it needs the disk or another host.
@@ -239,6 +241,7 @@ impl Controller {
         }
         let same = (known.instance, &known.address, &known.doors) == (own.instance, &own.address, &own.doors)
             && known.announced
+            && known.secured == own.secured
             && (known.tagged_by_operator || known.tags == own.tags)
             && known.kinds.iter().copied().eq(self.machines.kinds());
         self.announced_passes = self.announced_passes.saturating_add((same && is_led).into());
@@ -252,6 +255,7 @@ impl Controller {
             doors: own.doors.clone(),
             tags: own.tags.clone(),
             kinds: self.machines.kinds().collect(),
+            secured: own.secured,
         }))
     }
 

@@ -214,6 +214,9 @@ impl From<Fault> for Error {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BootError {
+    /// The cluster secret cannot be used.
+    #[error(transparent)]
+    Secret(#[from] z4_net::Invalid),
     /// Another process uses the directory.
     #[error("{} is in use by another z4 server; stop that one, or choose another directory", .0.display())]
     Locked(PathBuf),

@@ -54,7 +54,7 @@ impl From<Error> for Failure {
             Error::Storage(Kind::Unavailable, _) => (reason::INTERNAL, Some(ELECTION_WAIT)),
             _ => (reason::INTERNAL, None),
         };
-        Self { retry_after: wait, ..Self::new(error.kind(), reason, error.to_string()) }
+        Self { retry_after: wait, ..Self::new(error.kind(), reason.to_owned(), error.to_string()) }
     }
 }
 

@@ -18,7 +18,8 @@ use std::sync::{Arc, RwLock};
 
 use tokio::sync::Semaphore;
 use z4_multiraft::{Metrics, ReplicaStatus};
-use z4_registry::Registry;
+use z4_net::Tls;
+use z4_registry::{Command, Registry};
 use z4_types::Millis;
 
 use crate::call_counts::CallCounts;
@@ -41,6 +42,8 @@ const WATCHERS_MAX: usize = 4_096;
 #[derive(Clone)]
 pub struct Handle {
     shared: Arc<Shared>,
+    /// See [`Handle::by`].
+    user: Option<Arc<str>>,
 }
 
 struct Shared {
@@ -53,6 +56,7 @@ struct Shared {
     warnings: RwLock<Vec<String>>,
     /// The part that connects this host to its cluster. None if the host has no port for other hosts.
     cluster: Option<Arc<Cluster>>,
+    tls: Option<Tls>,
 }
 
 impl Handle {
@@ -61,10 +65,34 @@ impl Handle {
         opener: Opener,
         identity: Identity,
         cluster: Option<Arc<Cluster>>,
+        tls: Option<Tls>,
     ) -> Self {
         let (calls, warnings, watchers) =
             (CallCounts::default(), RwLock::default(), Arc::new(Semaphore::new(WATCHERS_MAX)));
-        Self { shared: Arc::new(Shared { router, opener, identity, calls, watchers, warnings, cluster }) }
+        Self {
+            shared: Arc::new(Shared { router, opener, identity, calls, watchers, warnings, cluster, tls }),
+            user: None,
+        }
+    }
+
+    /// Returns a handle whose changes of the registry name `user` in the audit trail. It checks no rights.
+    #[must_use]
+    pub fn by(&self, user: &str) -> Self {
+        Self { shared: Arc::clone(&self.shared), user: Some(user.into()) }
+    }
+
+    /// Returns the TLS of this host, if it is secured.
+    #[must_use]
+    pub fn tls(&self) -> Option<&Tls> {
+        self.shared.tls.as_ref()
+    }
+
+    /// Adds the user of this handle to a command.
+    fn signed(&self, command: Command) -> Command {
+        match &self.user {
+            Some(user) => Command::By { user: user.to_string(), command: Box::new(command) },
+            None => command,
+        }
     }
 
     /// Returns the way to all replicas, here and on other hosts.

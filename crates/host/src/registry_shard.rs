@@ -19,8 +19,10 @@ use crate::error::Error;
 use crate::machine::{HostWrite, Reply};
 use crate::request::Request;
 
-/// The key of the row that stores everything but the shards and the changes.
+/// The key of the row that stores everything but the shards, the users and the changes.
 const MAIN_ROW: &[u8] = b"registry";
+/// The key of the row with the users and roles. There is none before the first of them.
+const ACCESS_ROW: &[u8] = b"access";
 /// The first bytes of the keys of shards and of changes.
 const SHARD_ROWS: u8 = b's';
 const CHANGE_ROWS: u8 = b'c';
@@ -89,8 +91,11 @@ impl RegistryMachine {
     }
 
     /// Writes the rows that differ from `before`, and adds the differences to the feed.
-    fn write(&self, rows: &mut dyn Store, before: &Registry, at: &At) {
-        rows.put(MAIN_ROW, &self.registry.encode_without_shards());
+    fn write(&self, rows: &mut dyn Store, before: &Registry, at: &At, user: &str) {
+        rows.put(MAIN_ROW, &self.registry.encode_main());
+        if self.registry.access.version != before.access.version {
+            rows.put(ACCESS_ROW, &self.registry.encode_access());
+        }
         for id in self.registry.shards.changed_since(&before.shards) {
             match self.registry.shard(id) {
                 Some(shard) => rows.put(&shard_key(id), &shard.encode()),
@@ -98,8 +103,14 @@ impl RegistryMachine {
             }
         }
         for change in self.registry.changes_since(before, at.time.wall) {
-            if at.answered && change.shard.is_none() {
-                tracing::info!(change = change.sequence, "{}", change.text);
+            let change = Change { user: user.into(), ..change };
+            if at.answered && (change.shard.is_none() || !user.is_empty()) {
+                tracing::info!(
+                    change = change.sequence,
+                    user = Some(user).filter(|user| !user.is_empty()),
+                    "{}",
+                    change.text
+                );
             }
             rows.insert(&change_key(change.sequence), &change.encode());
             if change.sequence > CHANGES_KEPT {
@@ -153,7 +164,7 @@ impl Apply for RegistryMachine {
         let changed = self.registry.apply(&command);
         match &changed {
             Ok(true) => {
-                self.write(rows, &before, at);
+                self.write(rows, &before, at, command.parts().0);
                 self.publish();
             }
             Ok(false) => {}
@@ -174,6 +185,9 @@ impl Apply for RegistryMachine {
     fn reload(&mut self, rows: &dyn Read) -> Result<(), Fault> {
         let row = rows.get(MAIN_ROW)?.ok_or_else(|| Fault::corrupt("shard 0 has no registry row"))?;
         let mut registry = Registry::decode(&row).map_err(|error| Fault::corrupt(error.to_string()))?;
+        if let Some(row) = rows.get(ACCESS_ROW)? {
+            registry.decode_access(&row).map_err(|error| Fault::corrupt(error.to_string()))?;
+        }
         let mut read = Ok(());
         rows.scan(&[SHARD_ROWS], Some(&[SHARD_ROWS + 1]), &mut |_, row| {
             read = Shard::decode(row).map(|shard| registry.shards.insert(shard));
@@ -191,7 +205,7 @@ impl Apply for RegistryMachine {
 /// Returns the keys and values of the rows that shard 0 of a new cluster begins with.
 pub(crate) fn first_rows(registry: &Registry) -> Vec<(Vec<u8>, Vec<u8>)> {
     let shards = registry.shards.iter().map(|shard| (shard_key(shard.id), shard.encode()));
-    shards.chain([(MAIN_ROW.to_vec(), registry.encode_without_shards())]).collect()
+    shards.chain([(MAIN_ROW.to_vec(), registry.encode_main())]).collect()
 }
 
 fn shard_key(shard: ShardId) -> Vec<u8> {
@@ -204,8 +218,7 @@ fn change_key(sequence: u64) -> Vec<u8> {
 
 /// Returns the request for a change of the registry. Changes of members must also work while the disk is full.
 pub(crate) fn request(command: &Command) -> Request {
-    let is_long_policy =
-        matches!(command, Command::SetPolicy { settings, .. } if settings.len() > SHORT_POLICY_BYTES);
+    let is_long_policy = matches!(command.parts().1, Command::SetPolicy { settings, .. } if settings.len() > SHORT_POLICY_BYTES);
     Request { command: command.encode().into(), grows: is_long_policy, id: None }
 }
 

@@ -122,7 +122,7 @@ impl Host {
                 },
                 draw as u64,
             );
-            speaks.clock = Arc::clone(&clock);
+            (speaks.clock, speaks.tls) = (Arc::clone(&clock), config.tls.clone());
             if let Some(first_registry) = first_registry {
                 speaks.set_cluster(first_registry.cluster);
             }
@@ -170,7 +170,7 @@ impl Host {
             (cluster, living.abort_handle())
         });
         let (cluster, living) = cluster.unzip();
-        let handle = Handle::new(router, boot.opener, boot.identity, cluster);
+        let handle = Handle::new(router, boot.opener, boot.identity, cluster, config.tls.clone());
         Ok(Self { handle, runner, clock, living, fault, store, _locks: boot.locks })
     }
 

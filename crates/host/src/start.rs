@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use tokio::task::spawn_blocking;
-use z4_net::Listener;
+use z4_net::{Listener, Source, Tls, TlsConfig, machine};
 use z4_types::{Fault, HostId, Kind};
 
 use crate::config::Config;
@@ -58,6 +58,19 @@ impl Config {
     ) -> Self {
         self.tags = tags.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
         self
+    }
+
+    /// Secures the host with the cluster secret in `file`, which `z4 secret new` has printed. Then only hosts with that secret can
+    /// connect. The file is read again when it changes.
+    ///
+    /// # Errors
+    /// If the file has no secret.
+    pub fn with_secret(mut self, file: impl AsRef<Path>) -> Result<Self, BootError> {
+        let (secrets, names) =
+            (Some(Source::File(file.as_ref().into())), vec![machine(&self.advertise).into()]);
+        self.tls =
+            Some(Tls::open(TlsConfig { host: self.host.0.clone(), secrets, names, ..TlsConfig::default() })?);
+        Ok(self)
     }
 
     /// Sets the state machines that the host can run.

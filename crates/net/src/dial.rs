@@ -7,21 +7,11 @@ use std::time::Duration;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
+use crate::error::Error;
 use crate::stream::Stream;
 
 /// How many addresses we try if a host name has several.
 const ADDRESSES_MAX: usize = 8;
-
-/// Why no connection was made. The other side has seen nothing, so the caller can always try again.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// The host name could not be resolved.
-    #[error("dns error")]
-    Unresolved(#[source] io::Error),
-    /// Nobody is listening at this address, or packets get lost.
-    #[error("tcp connect error")]
-    Unreachable(#[source] io::Error),
-}
 
 /// Connects to `address` (host:port). Resolving the name may take as long as `patience`, and so may connecting.
 ///
@@ -35,13 +25,22 @@ pub async fn dial(address: &str, patience: Duration) -> Result<Stream, Error> {
     for target in &targets {
         // Each address gets its share of the time, so that one which never answers leaves some for the next.
         match within(patience / targets.len() as u32, TcpStream::connect(target)).await {
-            Ok(socket) => return Ok(Stream::new(socket)),
+            Ok(socket) => return Ok(Stream::new(socket, *target)),
             Err(error) => last = error,
         }
     }
     Err(Error::Unreachable(last))
 }
 
-async fn within<T>(patience: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+pub(crate) async fn within<T>(
+    patience: Duration,
+    work: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
     timeout(patience, work).await.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()))
+}
+
+/// Returns the name or the IP address in `address` (host:port), without the brackets of IPv6.
+#[must_use]
+pub fn machine(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(machine, _)| machine).trim_matches(['[', ']'])
 }

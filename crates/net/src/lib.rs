@@ -3,17 +3,42 @@
 //! Both return a [`Stream`], which does not show the socket behind it. So whatever must hold for every connection is written
 //! once, here. Clippy refuses tokio's own `accept` and `connect` in the other crates.
 //!
+//! # TLS
+//! A secured host has a [`Tls`], made from a cluster [`Secret`] or from the operator's files. It turns an accepted stream into an
+//! encrypted one, and [`Stream::remote`] then says what the other side has proved. Clients have a [`ClientTls`].
+//!
+//! ```text
+//! secret ──signs──> a host's certificate (for servers)  ──> Proof::Host: a peer, or an admin on the other ports
+//!        └─signs──> a user's certificate (for clients)  ──> Proof::User
+//! ```
+//!
 //! # Not here
 //! - How many connections a port allows, and when it closes idle ones. Each port has its own rules for that.
 //! - TCP keepalive. The protocols that need to notice a dead connection send their own pings.
+//! - Tokens, and what a user may do: `z4-service`.
 //!
-//! # Caveats
-//! - There is only plain TCP so far, so nothing is encrypted and nobody proves who they are. TLS belongs in this crate.
+//! Sources: ADR-0031.
 
+mod certificate;
+mod client;
 mod dial;
+mod error;
 mod listener;
+mod material;
+mod secret;
+mod source;
 mod stream;
+mod tls;
+mod trust;
+mod verifier;
 
-pub use dial::{Error, dial};
+pub use certificate::CaHash;
+pub use client::ClientTls;
+pub use dial::{dial, machine};
+pub use error::{Error, Invalid};
 pub use listener::Listener;
-pub use stream::{Reader, Stream, Writer};
+pub use material::{Files, TlsConfig};
+pub use secret::{Secret, UserCertificate};
+pub use source::{Source, is_secret};
+pub use stream::{Proof, Reader, Remote, Stream, Writer};
+pub use tls::{Protocol, Tls};

@@ -38,7 +38,7 @@ impl Listener {
     #[expect(clippy::disallowed_methods, reason = "the one place that accepts")]
     pub async fn accept(&self) -> Option<(Stream, SocketAddr)> {
         match self.0.accept().await {
-            Ok((socket, from)) => Some((Stream::new(socket), from)),
+            Ok((socket, from)) => Some((Stream::new(socket, from), from)),
             Err(error) => {
                 let port = self.local_addr().ok().map(|address| address.port());
                 tracing::warn!(port, %error, "cannot accept a connection");

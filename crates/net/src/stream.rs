@@ -1,36 +1,190 @@
-//! The bytes of one connection, in both directions.
+//! The bytes of one connection, in both directions, with or without TLS.
 
-use std::io::{self, IoSlice};
+use std::io::{self, Cursor, ErrorKind, IoSlice};
+use std::net::SocketAddr;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, ServerConfig};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, BufReader, Chain, Join, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
+
+use crate::certificate::Certificate;
+use crate::dial::machine;
+use crate::error::advice;
+use crate::tls::Tls;
+
+/// rustls reads 4 KiB at a time. With a buffer of this size in between, a large batch needs an eighth of the system calls.
+const READ_BYTES: usize = 32 << 10;
+/// The first byte of a TLS handshake.
+const TLS_HANDSHAKE: u8 = 22;
 
 /// The half of a [`Stream`] that reads.
 pub type Reader = Box<dyn AsyncRead + Send + Unpin>;
 /// The half of a [`Stream`] that writes.
 pub type Writer = Box<dyn AsyncWrite + Send + Unpin>;
 
-/// An open connection. Dropping it closes the connection.
-#[derive(Debug)]
-pub struct Stream(TcpStream);
+/// An open connection. Dropping it closes the connection. What is written may stay in a buffer until it is flushed.
+pub struct Stream {
+    wire: Wire,
+    remote: Remote,
+    voucher: Option<Voucher>,
+}
+
+enum Wire {
+    Plain(TcpStream),
+    Encrypted(Box<TlsStream<Buffered>>),
+}
+
+/// A socket, and in front of it the bytes that were read before TLS began.
+type Buffered = Join<Chain<Cursor<Vec<u8>>, BufReader<OwnedReadHalf>>, OwnedWriteHalf>;
+
+/// The other side of a connection.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Remote {
+    /// Its address.
+    pub address: SocketAddr,
+    /// What it has proved about itself.
+    pub proof: Proof,
+}
+
+/// What the other side has proved to a host in the TLS handshake.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Proof {
+    /// There was no handshake, and the connection is not encrypted.
+    Plaintext,
+    /// The connection is encrypted, but the other side has shown no certificate.
+    Nothing,
+    /// It has a trusted certificate with this common name.
+    User(Arc<str>),
+    /// It has the certificate of a host. If the cluster secret has signed it, this is the name of the host.
+    Host(Option<Arc<str>>),
+}
+
+/// Who has accepted the other side's proof, and how often it had lost trust in something by then.
+pub(crate) struct Voucher {
+    pub(crate) tls: Tls,
+    pub(crate) checked: u64,
+}
+
+/// Calls a method of the socket, whichever kind it is.
+macro_rules! on_wire {
+    ($stream:expr, $method:ident($($argument:expr),*)) => {
+        match &mut $stream.wire {
+            Wire::Plain(socket) => Pin::new(socket).$method($($argument),*),
+            Wire::Encrypted(socket) => Pin::new(socket).$method($($argument),*),
+        }
+    };
+}
 
 impl Stream {
-    pub(crate) fn new(socket: TcpStream) -> Self {
+    pub(crate) fn new(socket: TcpStream, address: SocketAddr) -> Self {
         // Our protocols collect small messages themselves, so the system should send at once. If this setting fails,
         // messages are late, but not wrong.
         if let Err(error) = socket.set_nodelay(true) {
             tracing::debug!(%error, "cannot set TCP_NODELAY");
         }
-        Self(socket)
+        Self { wire: Wire::Plain(socket), remote: Remote { address, proof: Proof::Plaintext }, voucher: None }
+    }
+
+    /// Returns the other side.
+    #[must_use]
+    pub fn remote(&self) -> &Remote {
+        &self.remote
     }
 
     /// Returns two halves that can be used at the same time. Dropping both closes the connection.
     #[must_use]
     pub fn split(self) -> (Reader, Writer) {
-        let (reader, writer) = self.0.into_split();
-        (Box::new(reader), Box::new(writer))
+        match self {
+            // These halves need no lock.
+            Self { wire: Wire::Plain(socket), voucher: None, .. } => {
+                let (reader, writer) = socket.into_split();
+                (Box::new(reader), Box::new(writer))
+            }
+            whole => {
+                let (reader, writer) = tokio::io::split(whole);
+                (Box::new(reader), Box::new(writer))
+            }
+        }
+    }
+
+    /// Waits for the first byte, and leaves it to be read.
+    pub(crate) async fn begins_with_tls(&self) -> io::Result<bool> {
+        let (Wire::Plain(socket), mut first) = (&self.wire, [0]) else { return Ok(false) };
+        match socket.peek(&mut first).await? {
+            0 => Err(ErrorKind::UnexpectedEof.into()),
+            _ => Ok(first == [TLS_HANDSHAKE]),
+        }
+    }
+
+    /// Does the server's part of a handshake. `read` is what was already read of it.
+    pub(crate) async fn accept(self, config: Arc<ServerConfig>, read: Vec<u8>) -> io::Result<Self> {
+        let address = self.remote.address;
+        Ok(Self::encrypted(TlsAcceptor::from(config).accept(self.buffered(read)?).await?.into(), address))
+    }
+
+    /// Does the client's part of a handshake.
+    pub(crate) async fn connect(self, config: Arc<ClientConfig>, to: &str) -> io::Result<Self> {
+        let address = self.remote.address;
+        let connected =
+            TlsConnector::from(config).connect(server_name(to), self.buffered(Vec::new())?).await?;
+        Ok(Self::encrypted(connected.into(), address))
+    }
+
+    fn buffered(self, read: Vec<u8>) -> io::Result<Buffered> {
+        let Wire::Plain(socket) = self.wire else { return Err(io::Error::other("TLS has begun already")) };
+        let (reader, writer) = socket.into_split();
+        Ok(tokio::io::join(Cursor::new(read).chain(BufReader::with_capacity(READ_BYTES, reader)), writer))
+    }
+
+    fn encrypted(socket: TlsStream<Buffered>, address: SocketAddr) -> Self {
+        Self {
+            wire: Wire::Encrypted(Box::new(socket)),
+            remote: Remote { address, proof: Proof::Nothing },
+            voucher: None,
+        }
+    }
+
+    /// Returns the certificates that the other side has shown.
+    pub(crate) fn certificates(&self) -> &[Certificate] {
+        match &self.wire {
+            Wire::Plain(_) => &[],
+            Wire::Encrypted(socket) => socket.get_ref().1.peer_certificates().unwrap_or_default(),
+        }
+    }
+
+    pub(crate) fn vouched(self, proof: Proof, voucher: Voucher) -> Self {
+        Self { remote: Remote { proof, ..self.remote }, voucher: Some(voucher), ..self }
+    }
+
+    /// Fails if the other side is no longer what it has proved to be.
+    fn check_trust(&mut self) -> io::Result<()> {
+        let Some(voucher) = &self.voucher else { return Ok(()) };
+        let distrusts = voucher.tls.distrusts();
+        if distrusts != voucher.checked {
+            if voucher.tls.proof(self.certificates())? != self.remote.proof {
+                return Err(ErrorKind::PermissionDenied.into());
+            }
+            self.voucher.iter_mut().for_each(|voucher| voucher.checked = distrusts);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the name that the certificate at `address` (host:port) must have.
+pub(crate) fn server_name(address: &str) -> ServerName<'static> {
+    let unnamed = || ServerName::try_from("invalid").expect("it is a DNS name");
+    ServerName::try_from(machine(address).to_owned()).unwrap_or_else(|_| unnamed())
+}
+
+impl std::fmt::Debug for Stream {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Stream").field(&self.remote).finish()
     }
 }
 
@@ -40,13 +194,20 @@ impl AsyncRead for Stream {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, buf)
+        self.check_trust()?;
+        Poll::Ready(ready!(on_wire!(self, poll_read(cx, buf))).or_else(|error| match advice(&error) {
+            Some(advice) => Err(io::Error::new(ErrorKind::PermissionDenied, advice)),
+            // Few programs end TLS properly. All our protocols notice a message that is cut short.
+            None if error.kind() == ErrorKind::UnexpectedEof => Ok(()),
+            None => Err(error),
+        }))
     }
 }
 
 impl AsyncWrite for Stream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, buf)
+        self.check_trust()?;
+        on_wire!(self, poll_write(cx, buf))
     }
 
     fn poll_write_vectored(
@@ -54,18 +215,19 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write_vectored(cx, bufs)
+        self.check_trust()?;
+        on_wire!(self, poll_write_vectored(cx, bufs))
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.0.is_write_vectored()
+        true
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
+        on_wire!(self, poll_flush(cx))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
+        on_wire!(self, poll_shutdown(cx))
     }
 }

@@ -12,6 +12,7 @@
 //! Sources: google.protobuf.Timestamp and Duration, for the valid ranges.
 
 use prost_types::{Duration as PbDuration, Timestamp};
+use sha2::{Digest as _, Sha256};
 use z4_types::limits::{
     CONSUMER_NAME_BYTES_MAX, LEASE_MS_DEFAULT, LEASE_MS_MAX, LEASE_MS_MIN, REQUEST_ID_BYTES_MAX,
 };
@@ -149,8 +150,9 @@ pub fn task_id(text: &str, field: &str) -> Result<TaskId, Failure> {
 }
 
 /// Converts a request id to 128 bits: 32 hexadecimal digits are read as a number, and any other text is hashed with
-/// XXH3-128. An empty text means that there is none. The hash of the queue's name is mixed in, so the same text in two
-/// queues stands for two requests, even if one shard has both queues.
+/// XXH3-128. An empty text means that there is none. The name of the queue is mixed in with SHA-256, so the same text in two
+/// queues stands for two requests, and nobody can use up the ids of a queue from another one. Ids that differ only in their lower
+/// half stay close together, which keeps their rows close.
 ///
 /// # Errors
 /// `Invalid` if it is longer than 128 bytes.
@@ -168,8 +170,14 @@ pub fn request_id(text: &str, queue: &QueueName, field: &str) -> Result<Option<R
     // `from_str_radix` would also accept a sign.
     let hex = text.len() == 32 && text.bytes().all(|b| b.is_ascii_hexdigit());
     let number = if hex { u128::from_str_radix(text, 16).ok() } else { None };
-    let hash = |text: &str| xxhash_rust::xxh3::xxh3_128(text.as_bytes());
-    Ok(Some(RequestId(number.unwrap_or_else(|| hash(text)) ^ hash(queue.as_str()))))
+    let number = number.unwrap_or_else(|| xxhash_rust::xxh3::xxh3_128(text.as_bytes()));
+    let mask = Sha256::new()
+        .chain_update(((number >> 64) as u64).to_le_bytes())
+        .chain_update(queue.as_str())
+        .finalize();
+    Ok(Some(RequestId(
+        u128::from_le_bytes(*mask.first_chunk().expect("SHA-256 is longer")) ^ u128::from(number as u64),
+    )))
 }
 
 /// Returns how many bytes a task counts towards `BATCH_BYTES_MAX`: its payload, metadata and group, and a fixed part

@@ -31,6 +31,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::codegen::http::Uri;
 use tonic::codegen::{BoxFuture, Service};
 use tonic::transport::{Channel, Endpoint};
+use z4_net::ClientTls;
 
 /// Pieces of up to this many bytes are copied into the buffer. Larger ones, such as the frames of a batch of tasks,
 /// are written without a copy.
@@ -128,7 +129,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for Gather<S> {
 /// used. This must be called inside a tokio runtime.
 #[must_use]
 pub fn channel(endpoint: &Endpoint) -> Channel {
-    endpoint.connect_with_connector_lazy(Dial(endpoint.get_connect_timeout()))
+    endpoint.connect_with_connector_lazy(Dial(endpoint.get_connect_timeout(), None))
+}
+
+/// Does the same as [`channel`] with TLS. The scheme of `endpoint` does not matter.
+#[must_use]
+pub fn secured_channel(endpoint: &Endpoint, tls: &ClientTls) -> Channel {
+    endpoint.connect_with_connector_lazy(Dial(endpoint.get_connect_timeout(), Some(tls.clone())))
 }
 
 /// Connects to `endpoint`, and returns a channel like that of [`channel`].
@@ -136,12 +143,12 @@ pub fn channel(endpoint: &Endpoint) -> Channel {
 /// # Errors
 /// If nobody listens there.
 pub async fn connect(endpoint: &Endpoint) -> Result<Channel, tonic::transport::Error> {
-    endpoint.connect_with_connector(Dial(endpoint.get_connect_timeout())).await
+    endpoint.connect_with_connector(Dial(endpoint.get_connect_timeout(), None)).await
 }
 
-/// Opens connections that collect small writes and send them together. The value is how long that may take.
+/// Opens connections that collect small writes and send them together. The first value is how long that may take.
 #[derive(Clone)]
-struct Dial(Option<Duration>);
+struct Dial(Option<Duration>, Option<ClientTls>);
 
 impl Service<Uri> for Dial {
     type Response = TokioIo<Gather<z4_net::Stream>>;
@@ -153,10 +160,14 @@ impl Service<Uri> for Dial {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let patience = self.0.unwrap_or(Duration::MAX);
+        let (patience, tls) = (self.0.unwrap_or(Duration::MAX), self.1.clone());
         Box::pin(async move {
             let address = uri.authority().map_or("", |authority| authority.as_str());
-            Ok(TokioIo::new(Gather::new(z4_net::dial(address, patience).await?)))
+            let stream = match tls {
+                Some(tls) => tls.dial(address, &[b"h2"], patience).await?,
+                None => z4_net::dial(address, patience).await?,
+            };
+            Ok(TokioIo::new(Gather::new(stream)))
         })
     }
 }

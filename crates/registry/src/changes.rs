@@ -35,21 +35,33 @@ pub struct Change {
     pub shard: Option<ShardId>,
     /// What has happened, for people.
     pub text: String,
+    /// The user whose command has caused the change. Empty if z4 has made it by itself.
+    pub user: String,
+}
+
+impl Change {
+    /// Returns whether the change is only about hosts, shards and replicas. The others name queues and users.
+    #[must_use]
+    pub fn is_about_placement(&self) -> bool {
+        let subject = self.kind.split('-').next().unwrap_or_default();
+        ["host", "shard", "replica", "replication", "grace", "invitation", "buckets"].contains(&subject)
+    }
 }
 
 /// Kinds and texts of changes.
-type Descriptions = Vec<(&'static str, String)>;
+type Descriptions<'a> = Vec<(&'a str, String)>;
 
 impl Registry {
-    /// Returns the changes that one command has made to `before`, at the wall time `time`.
+    /// Returns the changes that one command has made to `before`, at the wall time `time`. They have no user yet.
     #[must_use]
     pub fn changes_since(&self, before: &Self, time: Millis) -> Vec<Change> {
         let mut changes = Vec::new();
-        let mut add = |host: Option<&HostId>, shard: Option<ShardId>, found: Descriptions| {
+        let mut add = |host: Option<&HostId>, shard: Option<ShardId>, found: Descriptions<'_>| {
             for (kind, mut text) in found {
                 text.truncate(cut(&text, CHANGE_TEXT_BYTES_MAX).len());
                 let sequence = before.sequence + changes.len() as u64 + 1;
-                changes.push(Change { sequence, time, kind: kind.into(), host: host.cloned(), shard, text });
+                let (kind, host, user) = (kind.into(), host.cloned(), String::new());
+                changes.push(Change { sequence, time, kind, host, shard, text, user });
             }
         };
         add(None, None, self.of_cluster(before));
@@ -74,7 +86,7 @@ impl Registry {
         changes
     }
 
-    fn of_cluster(&self, old: &Self) -> Descriptions {
+    fn of_cluster(&self, old: &Self) -> Descriptions<'_> {
         let mut found = Descriptions::new();
         if self.replication != old.replication {
             found.push(("replication-set", format!("shards have {} voters by default", self.replication)));
@@ -101,10 +113,14 @@ impl Registry {
             found.push(("host-invited", format!("the host at {} may join", new.address)));
         }
         found.extend(self.buckets.change_since(&old.buckets));
+        found.extend(self.access.changes_since(&old.access));
+        found.extend(
+            (self.note.number != old.note.number).then(|| (&*self.note.kind, self.note.text.clone())),
+        );
         found
     }
 
-    fn of_host(&self, old: Option<&Host>, new: &Host) -> Descriptions {
+    fn of_host(&self, old: Option<&Host>, new: &Host) -> Descriptions<'static> {
         let (id, address) = (&new.id, &new.address);
         let Some(old) = old.filter(|old| old.is_member() || !new.is_member()) else {
             return vec![("host-added", format!("host {id} at {address} was added"))];
@@ -129,6 +145,12 @@ impl Registry {
             };
             found.push(("host-tagged", format!("host {id} has {tags}")));
         }
+        if new.secured != old.secured {
+            found.push((
+                "host-secured",
+                format!("host {id} is {}secured", if new.secured { "" } else { "no longer " }),
+            ));
+        }
         if new.liveness != old.liveness {
             let kind = match new.liveness {
                 Liveness::Up => "host-returned",
@@ -141,7 +163,7 @@ impl Registry {
     }
 }
 
-fn of_shard(old: Option<&Shard>, new: &Shard) -> Descriptions {
+fn of_shard(old: Option<&Shard>, new: &Shard) -> Descriptions<'static> {
     let Some(old) = old else {
         return vec![(
             "shard-created",
@@ -163,7 +185,7 @@ fn of_shard(old: Option<&Shard>, new: &Shard) -> Descriptions {
     found
 }
 
-fn of_replica(shard: &Shard, old: Option<&Replica>, new: &Replica) -> Descriptions {
+fn of_replica(shard: &Shard, old: Option<&Replica>, new: &Replica) -> Descriptions<'static> {
     let say = |kind, what: &str| (kind, about(shard, new, what));
     let Some(old) = old else { return vec![say("replica-added", &format!("was added as a {}", new.role))] };
     let mut found = Descriptions::new();

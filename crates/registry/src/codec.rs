@@ -16,6 +16,7 @@ mod protobuf;
 
 use std::sync::Arc;
 
+use z4_access::{Access, Password, Quota, Scope, Target, Token, User, Verbs};
 use z4_types::{BUCKETS, BucketSet, ClusterId, HostId, Index, Millis, ShardId, ShardKind, Term};
 
 pub use protobuf::Malformed;
@@ -27,7 +28,7 @@ use crate::command::Command;
 use crate::host::{Host, HostStatus, Liveness};
 use crate::placement::{Learners, Placement, Tags};
 use crate::plan::VoterMove;
-use crate::registry::{Invitation, Policies, Registry};
+use crate::registry::{Invitation, Note, Policies, Registry};
 use crate::role::Role;
 use crate::shard::{Replica, Shard, Stop};
 use crate::shards::Shards;
@@ -38,11 +39,11 @@ const VERSION: u8 = 7;
 messages! {
     Registry {
         1 cluster, 2 first_instance, 3 name, 4 replication, 5 hosts, 6 shards, 7 next_shard, 8 grace_ms, 9 backlog,
-        10 sequence, 11 buckets, 12 next_replica, 13 policies, 14 invited
+        10 sequence, 11 buckets, 12 next_replica, 13 policies, 14 invited, 15 access, 16 note
     }
     Host {
         1 id, 2 address, 3 doors, 4 tags, 5 tagged_by_operator, 6 kinds, 7 announced, 8 liveness, 9 instance, 10 status,
-        11 former
+        11 former, 12 secured
     }
     Shard {
         1 id, 2 kind, 3 name, 4 epoch, 5 claimed, 6 founders, 7 first_placement, 8 placement, 9 adjusted,
@@ -58,13 +59,21 @@ messages! {
     Assignment { 1 holder, 2 wanted, 3 since }
     Move { 1 number, 2 from, 3 to, 4 buckets }
     VoterMove { 1 shard, 2 from, 3 to }
-    Change { 1 sequence, 2 time, 3 kind, 4 host, 5 shard, 6 text }
+    Change { 1 sequence, 2 time, 3 kind, 4 host, 5 shard, 6 text, 7 user }
+    Note { 1 number, 2 kind, 3 text }
+    Access { 1 version, 2 users, 3 roles }
+    User { 1 roles, 2 tokens, 3 password, 4 quota }
+    z4_access::Role { 1 grants }
+    Scope { 1 targets }
+    Token { 1 sha256, 2 sha1, 3 created_at }
+    Password { 1 salt, 2 iterations, 3 token }
+    Quota { 1 pushes_per_second, 2 tasks, 3 bytes, 4 connections }
 }
 
 one_of! {
     Command, "this command is unknown; install a newer version of z4" {
         1 SetAddress { 1 host, 2 address, 3 doors }
-        2 Announce { 1 host, 2 instance, 3 address, 4 doors, 5 tags, 6 kinds }
+        2 Announce { 1 host, 2 instance, 3 address, 4 doors, 5 tags, 6 kinds, 7 secured }
         3 AddHost { 1 host, 2 address, 3 instance }
         4 RemoveHost { 1 host }
         5 ReplaceHost { 1 host, 2 instance, 3 address }
@@ -94,6 +103,28 @@ one_of! {
         29 Claim { 1 shard, 2 term }
         30 PreferLeader { 1 shard, 2 replica }
         31 Buckets(1 command)
+        32 Access(1 command)
+        33 Note { 1 kind, 2 text }
+        34 By { 1 user, 2 command }
+    }
+    z4_access::Command, "this command about users is unknown" {
+        1 CreateUser { 1 name, 2 user }
+        2 RemoveUser { 1 name }
+        3 GrantRole { 1 user, 2 role, 3 scope }
+        4 RevokeRole { 1 user, 2 role }
+        5 AddToken { 1 user, 2 token }
+        6 RevokeToken { 1 user, 2 id }
+        7 SetPassword { 1 user, 2 password }
+        8 SetQuota { 1 user, 2 quota }
+        9 CreateRole { 1 name, 2 role }
+        10 RemoveRole { 1 name }
+        11 SetGrant { 1 role, 2 target, 3 verbs }
+    }
+    Target, "this target of a role is unknown" {
+        1 Queues(1 pattern)
+        2 Keys { 1 key, 2 end }
+        3 Shards(1 pattern)
+        4 Cluster
     }
     BucketCommand, "this command about buckets is unknown" {
         1 Split { 1 shard, 2 name }
@@ -109,13 +140,14 @@ enums! {
     HostStatus, "unknown status of a host" { 1 Active, 2 Draining, 3 Removed, 4 Learner }
 }
 
-wrappers! { ClusterId, HostId, Index, Millis, ShardId, Term }
+wrappers! { ClusterId, HostId, Index, Millis, ShardId, Term, Verbs }
 
 values! {
     ShardKind: |kind| Wire::Bytes(kind.as_str().as_bytes().into()),
         |wire| Self::new(&String::from_wire(wire)?).map_err(|_| Malformed("this is not a kind of shard"));
     BucketSet: |set| Wire::Bytes(set.as_bytes().into()),
         |wire| Self::from_bytes(wire.bytes()).ok_or(Malformed("this is not a set of buckets"));
+    Arc<Access>: |access| Access::to_wire(access), |wire| Access::from_wire(wire).map(Self::new);
 }
 
 impl Registry {
@@ -125,10 +157,24 @@ impl Registry {
         encode(self)
     }
 
-    /// Returns the bytes of the registry as if it had no shards. On disk, each shard has a row of its own.
+    /// Returns the bytes of the registry as if it had no shards and no users. On disk, those have rows of their own.
     #[must_use]
-    pub fn encode_without_shards(&self) -> Vec<u8> {
-        encode(&Self { shards: Shards::default(), ..self.clone() })
+    pub fn encode_main(&self) -> Vec<u8> {
+        encode(&Self { shards: Shards::default(), access: Arc::default(), ..self.clone() })
+    }
+
+    /// Returns the users and roles as bytes.
+    #[must_use]
+    pub fn encode_access(&self) -> Vec<u8> {
+        encode(&self.access)
+    }
+
+    /// Replaces the users and roles with the bytes that [`Registry::encode_access`] returned.
+    ///
+    /// # Errors
+    /// If the bytes are something else.
+    pub fn decode_access(&mut self, bytes: &[u8]) -> Result<(), Malformed> {
+        decode(bytes).map(|access| self.access = access)
     }
 
     /// Reads a registry from the bytes that [`Registry::encode`] returned.

@@ -4,6 +4,7 @@
 //! does is explained in its own file in `commands/`. This file only calls them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use z4_types::{HostId, ShardId, ShardKind, Term};
 
@@ -12,7 +13,7 @@ use crate::host::Liveness;
 use crate::placement::{Placement, Tags};
 use crate::plan::VoterMove;
 use crate::refusal::Refusal;
-use crate::registry::Registry;
+use crate::registry::{Note, Registry};
 use crate::role::Role;
 use crate::shard::Stop;
 
@@ -47,6 +48,8 @@ pub enum Command {
         tags: Tags,
         /// The kinds of shards that the host can run, besides the registry and tasks.
         kinds: BTreeSet<ShardKind>,
+        /// Whether the host speaks TLS and asks for logins.
+        secured: bool,
     },
     /// A new host joins the cluster, or a removed host comes back with an empty data directory.
     AddHost {
@@ -241,16 +244,38 @@ pub enum Command {
         /// What [`Registry::next_levelling`] has returned.
         step: VoterMove,
     },
+    /// Changes users or roles.
+    Access(z4_access::Command),
+    /// Writes a change of another shard to the feed.
+    Note {
+        /// What happens, for programs.
+        kind: String,
+        /// What happens, for people.
+        text: String,
+    },
+    /// Does another command for a user, whom its changes name in the feed.
+    By {
+        /// The name of the user.
+        user: String,
+        /// The command.
+        command: Box<Command>,
+    },
 }
 
 impl Command {
+    /// Returns the user who has given the command, or an empty text if z4 itself has, and the command without its user.
+    #[must_use]
+    pub fn parts(&self) -> (&str, &Self) {
+        if let Self::By { user, command } = self { (user, command) } else { ("", self) }
+    }
+
     /// Changes the registry as the command says, but does not move replicas yet: the placement plan does that
     /// afterwards. If it returns an error, `registry` may be half changed.
     pub(crate) fn run(&self, registry: &mut Registry) -> Result<(), Refusal> {
         match self {
             Self::SetAddress { host, address, doors } => registry.set_address(host, address, doors),
-            Self::Announce { host, instance, address, doors, tags, kinds } => {
-                registry.announce(host, *instance, address, doors, tags, kinds)
+            Self::Announce { host, instance, address, doors, tags, kinds, secured } => {
+                registry.announce(host, *instance, address, doors, tags, (kinds, *secured))
             }
             Self::AddHost { host, address, instance } => registry.add_host(host, address, *instance),
             Self::RemoveHost { host } => registry.remove_host(host),
@@ -289,6 +314,13 @@ impl Command {
                 registry.level(step);
                 Ok(())
             }
+            Self::Access(command) => Ok(Arc::make_mut(&mut registry.access).apply(command)?),
+            Self::Note { kind, text } => {
+                registry.note =
+                    Note { number: registry.note.number + 1, kind: kind.clone(), text: text.clone() };
+                Ok(())
+            }
+            Self::By { command, .. } => command.run(registry),
             Self::Invite { address, learner } => registry.invite(address, *learner),
             Self::Withdraw { address } => {
                 registry.withdraw(address);

@@ -123,6 +123,8 @@ impl Registry {
             next_replica: 1,
             policies: Policies::default(),
             invited: Vec::new(),
+            access: Default::default(),
+            note: Default::default(),
         }
     }
 

@@ -34,6 +34,8 @@ pub struct Host {
     pub kinds: BTreeSet<ShardKind>,
     /// Whether the host has announced itself. Until then its tags and kinds are not known for sure.
     pub announced: bool,
+    /// Whether the host has announced that it speaks TLS and asks for logins.
+    pub secured: bool,
     /// Whether the host answers the leader of the registry.
     pub liveness: Liveness,
     /// The instance id of the host's data directory. 0 until the host has announced itself.
@@ -85,6 +87,7 @@ impl Host {
             tagged_by_operator: false,
             kinds: BTreeSet::new(),
             announced: false,
+            secured: false,
             liveness: Liveness::Up,
             instance: 0,
             status: HostStatus::Active,

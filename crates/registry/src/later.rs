@@ -13,7 +13,7 @@
 //! ```
 //! # Caveats
 //! - This protects against mistakes, not against attackers. Whoever has read the registry can make up a later one.
-//!   Only encrypted connections with certificates keep attackers out.
+//!   The cluster secret keeps attackers out (ADR-0031).
 
 use crate::limits::FORMER_INSTANCES_MAX;
 use crate::registry::Registry;
@@ -26,6 +26,7 @@ impl Registry {
             && self.name == earlier.name
             && self.next_replica >= earlier.next_replica
             && self.policies.version >= earlier.policies.version
+            && self.access.version >= earlier.access.version
             && self.next_shard >= earlier.next_shard
             && self.sequence >= earlier.sequence
             && self.shards.iter().filter(|now| now.id.0 < earlier.next_shard).all(|now| {

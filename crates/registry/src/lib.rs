@@ -30,6 +30,10 @@
 //! Each shard has a name and a kind. The kind says which state machine it runs. Every queue belongs to one of
 //! 1,024 buckets by the hash of its name, and the registry knows which task shard holds each bucket ([`Buckets`]).
 //!
+//! # Users
+//! The registry also holds the table of users and roles (`z4-access`). A command can name the user who has given it
+//! ([`Command::By`]), which makes the feed of changes an audit trail (ADR-0031).
+//!
 //! # Invariants
 //! - Ids of shards and replicas are never used again. Shard 0 is the registry itself. A shard has at most one
 //!   replica per host, and at least one voter that is not leaving. [`Registry::check`] runs after every command in
@@ -76,7 +80,7 @@ pub use limits::{
 pub use placement::{Learners, Placement, Tags, parse_tags};
 pub use plan::VoterMove;
 pub use refusal::Refusal;
-pub use registry::{Invitation, Policies, Registry};
+pub use registry::{Invitation, Note, Policies, Registry};
 pub use role::Role;
 pub use shard::{Replica, Shard, Stop};
 pub use shards::{Shards, Usage};

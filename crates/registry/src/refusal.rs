@@ -140,14 +140,31 @@ pub enum Refusal {
         "there are {0} policies, and there is no room for this one; replace several by one with a more general pattern"
     )]
     TooManyPolicies(usize),
+    /// A change of users or roles is not possible: the parts of a [`z4_access::Refusal`].
+    #[error("{text}")]
+    Access {
+        /// What the caller should do.
+        kind: Kind,
+        /// The name of the reason.
+        reason: String,
+        /// What is wrong.
+        text: String,
+    },
+}
+
+impl From<z4_access::Refusal> for Refusal {
+    fn from(refusal: z4_access::Refusal) -> Self {
+        Self::Access { kind: refusal.kind(), reason: refusal.reason.into(), text: refusal.text }
+    }
 }
 
 impl Refusal {
     /// Returns the name of the reason, such as `HOST_NOT_FOUND`. Clients see it, so it never changes.
     #[must_use]
-    pub fn reason(&self) -> &'static str {
+    pub fn reason(&self) -> &str {
         match self {
             Self::Invalid(_) => "INVALID",
+            Self::Access { reason, .. } => reason,
             Self::NotFound(_) => "HOST_NOT_FOUND",
             Self::AlreadyMember { .. } => "ALREADY_MEMBER",
             Self::AddressInUse { .. } => "ADDRESS_IN_USE",
@@ -194,6 +211,7 @@ impl Refusal {
             | Self::NoReplica { .. }
             | Self::ChangesGone { .. } => Kind::NotFound,
             Self::StillMoving(_) | Self::TooManyMoves => Kind::Unavailable,
+            Self::Access { kind, .. } => *kind,
         }
     }
 }

@@ -1,7 +1,9 @@
 //! The registry itself, and how a command changes it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use z4_access::Access;
 use z4_types::{ClusterId, Millis, ShardId};
 
 use crate::buckets::Buckets;
@@ -45,6 +47,21 @@ pub struct Registry {
     pub policies: Policies,
     /// Hosts that may join when they start, by address. Invariant: none of them is the address of a member.
     pub invited: Vec<Invitation>,
+    /// The users and roles.
+    pub access: Arc<Access>,
+    /// The last change in another shard that was written to the feed.
+    pub note: Note,
+}
+
+/// A change that happens in another shard. The feed has it too, because it is also the audit trail.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Note {
+    /// How many notes there have been, with this one.
+    pub number: u64,
+    /// See [`Change::kind`](crate::Change::kind).
+    pub kind: String,
+    /// See [`Change::text`](crate::Change::text).
+    pub text: String,
 }
 
 /// A host that may join when it starts.

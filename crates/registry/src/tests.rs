@@ -42,32 +42,33 @@ fn command() -> impl Strategy<Value = Command> {
     let placed = || (0..HOSTS, 0..20u8).prop_map(|(n, odd)| (host(n), address(if odd == 0 { 0 } else { n })));
     let instance = || 0..12u64;
     prop_oneof![
-        1 => (id(), at()).prop_map(|(host, address)| Command::SetAddress { host, address, doors: BTreeMap::new() }),
-        2 => (placed(), instance()).prop_map(|((host, address), instance)| Command::Announce {
-            host,
-            instance,
-            address,
-            doors: BTreeMap::from([("api".into(), "door:6355".into())]),
-            tags: [("disk".to_owned(), "ssd".to_owned())].into(),
-            kinds: [LOCKS].into(),
-        }),
-        6 => (placed(), proptest::option::of(instance()))
-            .prop_map(|((host, address), instance)| Command::AddHost { host, address, instance }),
-        2 => id().prop_map(|host| Command::RemoveHost { host }),
-        1 => (placed(), instance())
-            .prop_map(|((host, address), instance)| Command::ReplaceHost { host, instance, address }),
-        1 => (0..6u32).prop_map(|replication| Command::SetReplication { replication }),
-        2 => id().prop_map(|host| Command::DrainHost { host }),
-        2 => id().prop_map(|host| Command::UndrainHost { host }),
-        2 => (pattern(), proptest::collection::vec(any::<u8>(), 0..4))
-            .prop_map(|(pattern, settings)| Command::SetPolicy { pattern, settings }),
-        1 => pattern().prop_map(|pattern| Command::DeletePolicy { pattern }),
-        1 => shard().prop_map(|(kind, name)| Command::CreateShard { kind, name, placement: Placement::new() }),
-        2 => (at(), any::<bool>()).prop_map(|(address, learner)| Command::Invite { address, learner }),
-        1 => at().prop_map(|address| Command::Withdraw { address }),
-        1 => (0..7u32, proptest::collection::vec(0..40u64, 0..4))
-            .prop_map(|(shard, replicas)| Command::Left { shard: z4_types::ShardId(shard), term: z4_types::Term(9), replicas }),
-    ]
+            1 => (id(), at()).prop_map(|(host, address)| Command::SetAddress { host, address, doors: BTreeMap::new() }),
+            2 => (placed(), instance()).prop_map(|((host, address), instance)| Command::Announce {
+    secured: false,
+                host,
+                instance,
+                address,
+                doors: BTreeMap::from([("api".into(), "door:6355".into())]),
+                tags: [("disk".to_owned(), "ssd".to_owned())].into(),
+                kinds: [LOCKS].into(),
+            }),
+            6 => (placed(), proptest::option::of(instance()))
+                .prop_map(|((host, address), instance)| Command::AddHost { host, address, instance }),
+            2 => id().prop_map(|host| Command::RemoveHost { host }),
+            1 => (placed(), instance())
+                .prop_map(|((host, address), instance)| Command::ReplaceHost { host, instance, address }),
+            1 => (0..6u32).prop_map(|replication| Command::SetReplication { replication }),
+            2 => id().prop_map(|host| Command::DrainHost { host }),
+            2 => id().prop_map(|host| Command::UndrainHost { host }),
+            2 => (pattern(), proptest::collection::vec(any::<u8>(), 0..4))
+                .prop_map(|(pattern, settings)| Command::SetPolicy { pattern, settings }),
+            1 => pattern().prop_map(|pattern| Command::DeletePolicy { pattern }),
+            1 => shard().prop_map(|(kind, name)| Command::CreateShard { kind, name, placement: Placement::new() }),
+            2 => (at(), any::<bool>()).prop_map(|(address, learner)| Command::Invite { address, learner }),
+            1 => at().prop_map(|address| Command::Withdraw { address }),
+            1 => (0..7u32, proptest::collection::vec(0..40u64, 0..4))
+                .prop_map(|(shard, replicas)| Command::Left { shard: z4_types::ShardId(shard), term: z4_types::Term(9), replicas }),
+        ]
 }
 
 /// Like [`command`], but also with placements, changes of single replicas, and failures.
@@ -129,6 +130,7 @@ fn placement() -> impl Strategy<Value = Placement> {
 fn announce(registry: &Registry, host: &HostId, tags: &str) -> Command {
     let known = registry.host(host).expect("a member");
     Command::Announce {
+        secured: false,
         host: host.clone(),
         instance: if known.instance == 0 { 100 + known.former.len() as u64 } else { known.instance },
         address: known.address.clone(),

@@ -4,12 +4,13 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::timeout_at;
+use z4_access::{Resource, Verb};
 use z4_host::{Destination, Error, Handle, Pauses, Repeat, Waiting, Way};
-use z4_types::{Failure, HostId};
+use z4_types::{Failure, HostId, QueueName};
 
-use crate::access::{Resource, Verb};
 use crate::deadline::Deadline;
-use crate::service::{Service, Session};
+use crate::service::Service;
+use crate::session::Session;
 
 /// One call of a client. See the documentation of the crate.
 #[derive(Clone, Copy)]
@@ -115,6 +116,12 @@ impl<'a> Call<'a> {
 
     pub(crate) fn authorize(self, verb: Verb, resource: Resource<'_>) -> Result<(), Failure> {
         self.session.authorize(verb, resource)
+    }
+
+    /// Returns whether the caller may see the payloads and results in `queue`.
+    #[must_use]
+    pub fn shows_payloads(self, queue: &QueueName) -> bool {
+        self.session.allows(Verb::ReadPayloads, Resource::Queue(queue.as_str()))
     }
 
     /// Returns this call for parts that go to other shards than the one that the client has asked about.

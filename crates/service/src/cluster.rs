@@ -12,12 +12,13 @@ mod verify;
 use std::time::Duration;
 
 use tokio::time::timeout_at;
+use z4_access::{Realm, Resource, Verb};
 use z4_host::{Error, Handle, Pauses, Placement, Registry, Repeat};
 use z4_registry::{BucketCommand, Command};
-use z4_types::{Failure, HostId, Kind, ShardId, reason};
+use z4_types::{Failure, HostId, Kind, QueueName, ShardId, reason};
 
-use crate::access::{Resource, Verb};
 use crate::call::Call;
+use crate::refusals::defect;
 use crate::service::Service;
 use crate::step::Step;
 pub use snapshot::Snapshot;
@@ -28,25 +29,28 @@ const NEWEST_WAIT: Duration = Duration::from_secs(1);
 
 /// The calls about the cluster. See [`Call::cluster`].
 #[derive(Clone, Copy)]
-pub struct Cluster<'a>(Call<'a>);
+pub struct Cluster<'a>(pub(crate) Call<'a>);
 
-static TRANSFER: Step<HostId, ()> =
-    Step::new("cluster.transfer", |here, to| Box::pin(here.service.handle().transfer_leader(here.shard, to)));
-
-/// Only the leader of the registry knows whether a host's vote is still needed.
-static DRAIN: Step<(HostId, bool), (usize, bool)> = Step::new("cluster.drain", |here, (host, begins)| {
-    Box::pin(async move {
-        let handle = here.service.handle();
-        if !handle.leads(here.shard) {
-            return Err(Error::NotLeader(here.shard));
-        }
-        if begins {
-            handle.drain(&host).await?;
-        }
-        let left = handle.shards_that_need(&host).await?;
-        Ok((left, handle.registry().host(&host).is_some_and(|known| !known.is_active())))
-    })
+/// The arguments are the new leader, and the user.
+static TRANSFER: Step<(HostId, String), ()> = Step::new("cluster.transfer", |here, (to, user)| {
+    Box::pin(async move { here.service.handle().by(&user).transfer_leader(here.shard, to).await })
 });
+
+/// Only the leader of the registry knows whether a host's vote is still needed. The user is given if the drain begins.
+static DRAIN: Step<(HostId, Option<String>), (usize, bool)> =
+    Step::new("cluster.drain", |here, (host, user)| {
+        Box::pin(async move {
+            let handle = here.service.handle();
+            if !handle.leads(here.shard) {
+                return Err(Error::NotLeader(here.shard));
+            }
+            if let Some(user) = user {
+                handle.by(&user).drain(&host).await?;
+            }
+            let left = handle.shards_that_need(&host).await?;
+            Ok((left, handle.registry().host(&host).is_some_and(|known| !known.is_active())))
+        })
+    });
 
 pub(crate) fn offer(service: &Service) {
     TRANSFER.offer(service);
@@ -68,9 +72,14 @@ impl<'a> Cluster<'a> {
         self.0.authorize(Verb::Monitor, Resource::Cluster).map(|()| self.0.handle())
     }
 
-    /// Returns the state of all replicas and queues of this host.
+    /// Returns the state of all replicas of this host, and of the queues that the caller may read.
     pub async fn snapshot(self) -> Result<Snapshot, Failure> {
-        self.0.read(snapshot::snapshot(self.inspect()?)).await
+        let mut snapshot = self.0.read(snapshot::snapshot(self.inspect()?)).await?;
+        let is_shown = |queue: &QueueName| self.0.session.allows(Verb::Read, Resource::Queue(queue.as_str()));
+        snapshot.queues.retain(|(queue, _)| is_shown(queue));
+        snapshot.rates.retain(|queue, _| is_shown(queue));
+        snapshot.due.retain(|(queue, _)| is_shown(queue));
+        Ok(snapshot)
     }
 
     /// Changes the cluster with a method of the host, within the deadline.
@@ -79,13 +88,30 @@ impl<'a> Cluster<'a> {
         Changed: Future<Output = Result<T, Error>>,
     {
         self.0.authorize(Verb::Operate, Resource::Cluster)?;
-        self.0.write(change(self.0.handle())).await
+        self.0.write(change(self.0.session.signed_handle())).await
     }
 
     /// Changes a shard, a replica, the tags of a host or a setting of the cluster. Returns when this host knows the change.
     pub async fn operate(self, command: Command) -> Result<(), Failure> {
+        match &command {
+            Command::Buckets(BucketCommand::Split { shard, name }) => {
+                self.0.authorize(Verb::Operate, Resource::Shard(name))?;
+                self.may(Verb::Operate, &shard.to_string())
+            }
+            Command::UpdateShard { shard, .. }
+            | Command::DeleteShard { shard }
+            | Command::MoveReplica { shard, .. }
+            | Command::CreateReplica { shard, .. }
+            | Command::DeleteReplica { shard, .. }
+            | Command::PromoteReplica { shard, .. }
+            | Command::DemoteReplica { shard, .. } => self.may(Verb::Operate, &shard.to_string()),
+            Command::Access(_) | Command::Note { .. } | Command::By { .. } => {
+                Err(defect("this command has a call of its own"))
+            }
+            _ => self.0.authorize(Verb::Operate, Resource::Cluster),
+        }?;
         self.begin_change().await?;
-        self.change(|handle| handle.operate(command)).await
+        self.0.write(self.0.session.signed_handle().operate(command)).await
     }
 
     /// Creates a shard. If it exists with the same kind and placement, nothing changes.
@@ -95,8 +121,9 @@ impl<'a> Cluster<'a> {
         name: &str,
         placement: Placement,
     ) -> Result<ShardId, Failure> {
+        self.0.authorize(Verb::Operate, Resource::Shard(name))?;
         self.begin_change().await?;
-        self.change(|handle| handle.add_shard(kind, name, placement)).await
+        self.0.write(self.0.session.signed_handle().add_shard(kind, name, placement)).await
     }
 
     /// Creates a task shard with this name, which gets half of the buckets of `shard` in the background (ADR-0022).
@@ -107,9 +134,12 @@ impl<'a> Cluster<'a> {
 
     /// Returns the shard that has this name or number. Unless the `newest` registry is required, this works without a majority.
     pub async fn find_shard(self, shard: &str, newest: bool) -> Result<ShardId, Failure> {
-        let handle = self.inspect()?;
+        self.0.authorize(Verb::Monitor, Resource::Any(Realm::Shards))?;
+        let handle = self.0.handle();
         let deadline = if newest { self.0.deadline } else { self.0.deadline.part(2).sooner(NEWEST_WAIT) };
-        match (self.0.until(deadline).cluster().catch_up().await, look_up(&handle.registry(), shard)) {
+        let caught_up = self.0.until(deadline).cluster().catch_up().await;
+        self.may(Verb::Monitor, shard)?;
+        match (caught_up, look_up(&handle.registry(), shard)) {
             (Err(_), Ok(shard)) if !newest => Ok(shard),
             // Only the newest registry proves that there is no such shard.
             (caught_up, found) => caught_up.and(found),
@@ -119,6 +149,7 @@ impl<'a> Cluster<'a> {
     /// Returns the shard that has this name or number, for a caller that is going to change it.
     pub async fn shard_to_change(self, shard: &str) -> Result<ShardId, Failure> {
         self.begin_change().await?;
+        self.may(Verb::Operate, shard)?;
         look_up(&self.0.handle().registry(), shard)
     }
 
@@ -136,9 +167,10 @@ impl<'a> Cluster<'a> {
     /// Hands the leadership of a shard over to the host `to`, and waits until that host leads.
     pub async fn transfer_leader(self, shard: ShardId, to: HostId) -> Result<(), Failure> {
         let (call, mut pauses) = (self.0, Pauses::default());
-        call.authorize(Verb::Operate, Resource::Cluster)?;
+        self.may(Verb::Operate, &shard.to_string())?;
         call.handle().registry().shard(shard).ok_or(Error::NoSuchShard(shard))?;
-        call.run(call.way(shard, Repeat::Unsafe), &TRANSFER, || to.clone()).await?;
+        call.run(call.way(shard, Repeat::Unsafe), &TRANSFER, || (to.clone(), call.session.name().into()))
+            .await?;
         while call.handle().leader(shard).as_ref() != Some(&to) {
             let what = format!(
                 "host {to} did not take over shard {shard} in time; check who leads it with `z4t shard list`, then try again"
@@ -154,14 +186,28 @@ impl<'a> Cluster<'a> {
     pub async fn drain(self, host: HostId, begins: bool) -> Result<(usize, bool), Failure> {
         self.0.authorize(if begins { Verb::Operate } else { Verb::Monitor }, Resource::Cluster)?;
         let repeat = if begins { Repeat::Safe } else { Repeat::Reads };
-        self.0.run(self.0.way(ShardId(0), repeat), &DRAIN, || (host.clone(), begins)).await
+        self.0
+            .run(self.0.way(ShardId(0), repeat), &DRAIN, || {
+                (host.clone(), begins.then(|| self.0.session.name().into()))
+            })
+            .await
     }
 
     /// Changes begin with a read. So without a majority their caller hears that nothing was done, and not that the outcome is
     /// unknown.
     async fn begin_change(self) -> Result<(), Failure> {
-        self.0.authorize(Verb::Operate, Resource::Cluster)?;
+        self.0.authorize(Verb::Operate, Resource::Any(Realm::Shards))?;
         self.catch_up().await
+    }
+
+    /// Checks that the caller may do `verb` to the shard with this name or number. A refusal does not tell whether it exists.
+    fn may(self, verb: Verb, shard: &str) -> Result<(), Failure> {
+        let registry = self.0.handle().registry();
+        let name = look_up(&registry, shard).map_or(shard, |id| &registry.shards[id].name);
+        if self.0.session.account()?.rights.allows(verb, Resource::Shard(name)) {
+            return Ok(());
+        }
+        Err(self.0.session.deny(verb, Realm::Shards, &Resource::Shard(shard)))
     }
 }
 

@@ -21,13 +21,13 @@ use std::time::Duration;
 
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, timeout};
+use z4_access::{Resource, Verb};
 use z4_host::{Attempt, Error, Repeat};
 use z4_task_shard::{Delivery, Terms};
 use z4_tasks::Owner;
 use z4_types::limits::{CONSUMER_CREDIT_BYTES_MAX, CONSUMER_CREDIT_TASKS_MAX, LEASE_TASKS_MAX};
 use z4_types::{BucketId, Failure, QueueName, Token, reason};
 
-use crate::access::{Resource, Verb};
 use crate::service::Service;
 use crate::step::{Here, Step};
 use crate::tasks::Tasks;
@@ -139,7 +139,7 @@ impl Tasks<'_> {
     pub async fn lease(self, lease: Lease) -> Result<Vec<Delivery>, Failure> {
         let (call, began, Lease { queue, consumer, duration, tasks, bytes, wait }) =
             (self.0, Instant::now(), lease);
-        call.authorize(Verb::Consume, Resource::Queue(&queue))?;
+        call.authorize(Verb::Consume, Resource::Queue(queue.as_str()))?;
         if tasks > LEASE_TASKS_MAX {
             let what = format_args!("{tasks} is over the limit of {LEASE_TASKS_MAX}");
             return Err(Failure::invalid("max_tasks", reason::FIELD_INVALID, what));
@@ -150,6 +150,7 @@ impl Tasks<'_> {
         let _waiting = if wait.is_zero() { None } else { Some(call.wait()?) };
         let (way, name) =
             (call.way(BucketId::of(&queue), Repeat::Unsafe), call.service().0.consumers.name(consumer));
+        let checked = call.checked_queue(&queue);
         let opening =
             Opening { queue, name, lease: duration, terms: Terms { once: true, ..Terms::default() } };
         let bytes = if bytes == 0 { MESSAGE_BYTES_TARGET as u64 } else { bytes.min(LEASE_BYTES_MAX) };
@@ -157,17 +158,19 @@ impl Tasks<'_> {
             (opening.clone(), tasks.max(1), bytes, call.deadline.wait_left(wait.min(LEASE_WAIT_MAX), began))
         };
         tokio::select! {
-            biased;
-            leased = call.run(way, &LEASE, arguments) => leased,
-            () = call.service().stopping() => Ok(Vec::new()),
+                   biased;
+                   leased = call.run(way, &LEASE, arguments) => {
+        leased.inspect(|tasks| checked.iter().for_each(|queue| call.service().0.task_queues.delivered(queue, tasks)))
         }
+                   () = call.service().stopping() => Ok(Vec::new()),
+               }
     }
 
     /// Opens a consumer. It gets no tasks until it has credit.
     pub async fn consume(self, subscription: Subscription) -> Result<(Consumer, Arrivals), Failure> {
         let (call, service) = (self.0, self.0.service());
         let Subscription { queue, name, id, lease, keep_leases, held } = subscription;
-        call.authorize(Verb::Consume, Resource::Queue(&queue))?;
+        call.authorize(Verb::Consume, Resource::Queue(queue.as_str()))?;
         if service.is_stopping() {
             return Err(Error::Stopping.into());
         }
@@ -193,8 +196,9 @@ impl Tasks<'_> {
         };
         // A consumer without credit changes nothing, so it can be opened again like a read.
         let opened = call.handle().router().route(call.way(bucket, Repeat::Reads), open).await;
-        let ((seat, unused, arrivals), at) = opened.map_err(|error| service.failure(error))?;
+        let ((seat, unused, mut arrivals), at) = opened.map_err(|error| service.failure(error))?;
         call.note(at.host);
+        arrivals.checked = call.checked_queue(&opening.queue);
         Ok((Consumer { name, id, lease, unused, seat }, arrivals))
     }
 }

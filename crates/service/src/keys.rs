@@ -6,20 +6,23 @@
 //! What the store itself refuses is an answer, and not a failure of the call. Each door has its own words for that.
 
 mod feed;
+mod seen;
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+use z4_access::{Realm, Resource, Verb};
 use z4_host::{Answered, Config, Error, Mode, Repeat, Request};
-use z4_kv::{Command, KeyRange, KvAnswer, Operation, Question, Txn, decode_answer};
+use z4_kv::{Body, Command, KeyRange, KvAnswer, Operation, Put, Question, Txn, decode_answer};
 use z4_types::{Failure, Index, Kind, RequestId, ShardId, Term, reason};
 
-use crate::access::{Resource, Verb};
 use crate::call::Call;
 use crate::refusals::defect;
 use crate::service::Service;
 pub use feed::{KeyFeed, KeyNews};
+pub(crate) use seen::Seen;
 
 /// The name and the kind of the shard with the key-value store.
 pub const KEY_STORE: &str = "kv";
@@ -38,17 +41,6 @@ pub struct Keys<'a>(Call<'a>);
 
 /// What the store has answered, or why it has refused.
 type Reply = Result<KvAnswer, z4_kv::Error>;
-
-/// What this host knows about the key-value store from the answers that it has passed on.
-#[derive(Debug, Default)]
-pub(crate) struct Seen {
-    /// The highest term in an answer of the leader, or 0. A replica on this host may know a higher one.
-    term: AtomicU64,
-    /// The highest index in an answer of the leader.
-    index: AtomicU64,
-    /// The newest revision that was created by a change through this host.
-    changed: AtomicU64,
-}
 
 /// Lets the host run the key-value store. If it forms a new cluster, that gets one.
 #[must_use]
@@ -85,15 +77,24 @@ impl<'a> Call<'a> {
 impl Keys<'_> {
     /// Runs a command, unless one with the request id `id` was run before.
     pub async fn run(self, command: &Command, id: Option<RequestId>) -> Result<Reply, Failure> {
+        let mut leases = BTreeSet::new();
         match command {
-            Command::Put(put) => self.may_change(&KeyRange::key(put.key.clone()), put.previous),
+            Command::Put(put) => self.may_put(put, &mut leases),
             Command::Delete(delete) => self.may_change(&delete.range, delete.previous),
-            Command::Txn(txn) => self.may_run(txn),
-            Command::Grant { .. } | Command::Renew { .. } | Command::Revoke { .. } => {
-                self.0.authorize(Verb::Change, Resource::KeyStore)
+            Command::Txn(txn) => self.may_run(txn, &mut leases).and(self.0.session.require_login()),
+            Command::Grant { .. } => self.0.authorize(Verb::Change, Resource::Any(Realm::Keys)),
+            Command::Renew { id } | Command::Revoke { id } => {
+                leases.insert(*id);
+                self.0.authorize(Verb::Change, Resource::Any(Realm::Keys))
             }
-            _ => self.0.authorize(Verb::Operate, Resource::KeyStore),
+            Command::Compact { .. } => self.0.authorize(Verb::Change, Resource::ALL_KEYS),
+            Command::EndLeases | Command::Sweep | Command::Retain(_) => {
+                self.0.authorize(Verb::Operate, Resource::Cluster)
+            }
         }?;
+        if !leases.is_empty() && !self.0.session.allows(Verb::Change, Resource::ALL_KEYS) {
+            Box::pin(self.may_use_leases(leases)).await?;
+        }
         // Invalid commands should not get into the log.
         if let Err(invalid) = command.check() {
             return Ok(Err(invalid));
@@ -116,6 +117,10 @@ impl Keys<'_> {
     /// Asks the leader. The answer includes every change that was confirmed before.
     pub async fn ask(self, question: &Question) -> Result<Reply, Failure> {
         self.may_ask(question)?;
+        self.may_see(self.ask_leader(question).await?)
+    }
+
+    async fn ask_leader(self, question: &Question) -> Result<Reply, Failure> {
         let way = self.0.way(self.0.service().key_store()?, Repeat::Reads);
         self.read(Box::pin(self.0.handle().router().query(way, vec![question.encode()], None)).await)
     }
@@ -136,7 +141,7 @@ impl Keys<'_> {
                 answer => decode(&answer?.bytes)?,
             };
             if !reply.as_ref().is_ok_and(|answer| answer.revision.0 < changed) || Instant::now() >= until {
-                return Ok(reply);
+                return self.may_see(reply);
             }
             sleep(OWN_CHANGES_PAUSE).await;
         }
@@ -152,7 +157,7 @@ impl Keys<'_> {
     }
 
     fn may(self, verb: Verb, range: &KeyRange) -> Result<(), Failure> {
-        self.0.authorize(verb, Resource::Keys(range))
+        self.0.authorize(verb, Resource::Keys(&range.key, &range.end))
     }
 
     /// A change that returns the `previous` pairs also reads them.
@@ -161,25 +166,59 @@ impl Keys<'_> {
         if previous { self.may(Verb::Read, range) } else { Ok(()) }
     }
 
+    /// Adds the lease of the put to `leases`, which have to be checked too.
+    fn may_put(self, put: &Put, leases: &mut BTreeSet<i64>) -> Result<(), Failure> {
+        leases.extend(Some(put.lease).filter(|lease| *lease != 0));
+        self.may_change(&KeyRange::key(put.key.clone()), put.previous)
+    }
+
+    /// Whoever uses a lease must be allowed to change all its keys, as in etcd.
+    async fn may_use_leases(self, leases: BTreeSet<i64>) -> Result<(), Failure> {
+        for id in leases {
+            if let Ok(answer) = self.ask_leader(&Question::Lease { id, with_keys: true }).await? {
+                self.may_keys_of_lease(Verb::Change, &answer)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn may_keys_of_lease(self, verb: Verb, answer: &KvAnswer) -> Result<(), Failure> {
+        match &answer.body {
+            Body::LeaseState { keys, .. }
+                if !keys.iter().all(|key| self.0.session.allows(verb, Resource::Keys(key, &[]))) =>
+            {
+                Err(self.0.session.deny(verb, Realm::Keys, &"all keys of the lease"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks the answer to a question that does not name its keys.
+    fn may_see(self, reply: Reply) -> Result<Reply, Failure> {
+        reply.iter().try_for_each(|answer| self.may_keys_of_lease(Verb::Read, answer)).map(|()| reply)
+    }
+
     fn may_ask(self, question: &Question) -> Result<(), Failure> {
+        self.0.session.require_login()?;
         match question {
             Question::Range(range) | Question::Part { range, .. } => self.may(Verb::Read, &range.range),
-            Question::Txn(txn) => self.may_run(txn),
+            Question::Txn(txn) => self.may_run(txn, &mut BTreeSet::new()),
             Question::History { ranges, .. } => {
                 ranges.iter().try_for_each(|range| self.may(Verb::Read, range))
             }
-            Question::Lease { .. } | Question::Leases => self.0.authorize(Verb::Read, Resource::KeyStore),
-            Question::Status | Question::Hash { .. } => self.0.authorize(Verb::Monitor, Resource::KeyStore),
+            Question::Lease { .. } => self.0.authorize(Verb::Read, Resource::Any(Realm::Keys)),
+            Question::Leases | Question::Hash { .. } => self.0.authorize(Verb::Read, Resource::ALL_KEYS),
+            Question::Status => Ok(()),
         }
     }
 
     /// Checks both branches, as etcd does. Which one runs is not known yet.
-    fn may_run(self, txn: &Txn) -> Result<(), Failure> {
+    fn may_run(self, txn: &Txn, leases: &mut BTreeSet<i64>) -> Result<(), Failure> {
         txn.then.iter().chain(&txn.otherwise).try_for_each(|operation| match operation {
-            Operation::Put(put) => self.may_change(&KeyRange::key(put.key.clone()), put.previous),
+            Operation::Put(put) => self.may_put(put, leases),
             Operation::Delete(delete) => self.may_change(&delete.range, delete.previous),
             Operation::Range(range) => self.may(Verb::Read, &range.range),
-            Operation::Txn(inner) => self.may_run(inner),
+            Operation::Txn(inner) => self.may_run(inner, leases),
         })?;
         txn.compares.iter().try_for_each(|compare| self.may(Verb::Read, &compare.range))
     }

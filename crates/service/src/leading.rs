@@ -8,8 +8,8 @@ use z4_host::{Error, Leadership, applied, reply};
 use z4_task_shard::{TaskProposal, TaskShard, Write, policies};
 use z4_types::{Index, ShardId, ShardKind};
 
-use crate::access::Caller;
-use crate::service::{Service, Session};
+use crate::service::Service;
+use crate::session::{Caller, Session};
 pub(crate) use links::link;
 
 pub(crate) fn start(service: &Service) {

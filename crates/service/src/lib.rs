@@ -1,6 +1,6 @@
 //! Everything that a client can ask of a cluster, as typed calls that work on any host. Doors only translate.
 //!
-//! A door has a [`Session`] for each caller. It begins a [`Call`], which has a deadline, and uses one of its parts:
+//! A door gets a [`Session`] for each caller from [`Service::login`]. It begins a [`Call`], which has a deadline, and uses one of its parts:
 //!
 //! | part | is about |
 //! |---|---|
@@ -8,7 +8,8 @@
 //! | [`Call::queues`] | settings, groups, policies, counters, purges and events |
 //! | [`Call::schedules`] | schedules and their history |
 //! | [`Call::keys`] | the key-value store |
-//! | [`Call::cluster`] | hosts, shards and replicas |
+//! | [`Call::cluster`] | hosts, shards and replicas, and the audit trail |
+//! | [`Call::users`] | users, roles, tokens and quotas |
 //!
 //! ```
 //! use z4_service::{Caller, Service, with_tasks};
@@ -28,7 +29,7 @@
 //! `examples/line-door` is a whole door.
 //!
 //! # What every call does
-//! It asks the [`Policy`] whether its caller may. Then it runs on the host that the client has reached, in *steps*: one
+//! It asks [`Session::authorize`] whether its caller may. Then it runs on the host that the client has reached, in *steps*: one
 //! command, or one read (`step.rs`). The host's router takes each step to the leader of its shard, waits for elections,
 //! and follows buckets that move.
 //!
@@ -39,36 +40,52 @@
 //! # Not here
 //! - Protocols, and limits for connections: the doors. What a command does: `z4-tasks` and `z4-kv`.
 //!
-//! Sources: ADR-0030.
+//! Sources: ADR-0030, ADR-0031.
 
-mod access;
+mod accounts;
+mod audit;
 mod batches;
 mod call;
 mod cluster;
 mod consumers;
 mod deadline;
+mod denials;
+mod ids;
 mod keys;
 mod leading;
+mod login;
+mod passwords;
 mod queues;
+mod quotas;
 mod refusals;
 mod schedules;
 mod service;
+mod session;
 mod start;
 mod step;
+mod task_queues;
 mod tasks;
+mod tokens;
+mod usage;
+mod users;
 
-pub use access::{AllowAll, Caller, Policy, Resource, Verb};
 pub use call::{Answerer, Call};
 pub use cluster::{Agreement, Cluster, ReplicaDigest, ShardVerdict, Snapshot};
 pub use consumers::{Arrivals, Consumer, LEASE_WAIT_MAX, Lease, Subscription};
 pub use deadline::{CALL_DEFAULT, CALL_MAX, Deadline};
+pub use denials::DenialCounts;
 pub use keys::{KEY_STORE, KeyFeed, KeyNews, Keys, with_keys};
 pub use queues::{EVENTS_WAIT_MAX, Purged, QueuePage, QueueStatus, Queues};
+pub use quotas::USER_CALLS_MAX;
 pub use refusals::{bad_token, defect, etag_text, refused};
 pub use schedules::Schedules;
-pub use service::{API, Service, Session};
+pub use service::{API, Service};
+pub use session::{Caller, Session};
 pub use tasks::{
     Action, Change, Listing, Matched, Selection, Spread, Staleness, TaskFound, TaskPage, Tasks, Timing,
 };
+pub use usage::{CountedCall, CountedConnection};
+pub use users::Users;
+pub use z4_access::{Names, Realm, Resource, Verb};
 pub use z4_host::{Pauses, Waiting};
 pub use z4_task_shard::{Delivery, with_tasks};

@@ -5,6 +5,7 @@ mod list;
 mod purge;
 
 use futures_util::future::join_all;
+use z4_access::{Realm, Resource, Target, Verb};
 use z4_host::{Error, Repeat};
 use z4_registry::Command as RegistryCommand;
 use z4_task_shard::{Held, QueueCounts, QueueSetup, RowsRef, TasksShown};
@@ -12,10 +13,10 @@ use z4_tasks::command::{Command, Pause, SetGroup, SetQueue};
 use z4_tasks::{GroupCursor, GroupInfo, GroupPage, Settings, check_pattern};
 use z4_types::{BucketId, Failure, Fault, Millis, QueueName};
 
-use crate::access::{Resource, Verb};
+use crate::audit::set_fields;
 use crate::call::Call;
 use crate::leading::tell_policies;
-use crate::refusals::{accepted, after_change, of_queue, valid};
+use crate::refusals::{after_change, of_queue, valid};
 use crate::service::Service;
 use crate::step::{Here, Sent, Step, outcome};
 pub use events::EVENTS_WAIT_MAX;
@@ -125,11 +126,17 @@ impl Queues<'_> {
     pub async fn set(self, set: SetQueue) -> Result<QueueSetup, Failure> {
         let queue = self.may_configure(&set.queue)?;
         valid(set.check())?;
-        accepted(
-            self.0
-                .manage(&queue, Repeat::Unsafe, Command::SetQueue(Box::new(set)), outcome!(QueueSet))
-                .await?,
-        )?;
+        let cleared: String = set.patch.clear.names().map(|name| format!(" {name}=default")).collect();
+        let text = format!("set queue {queue}{}{cleared}", set_fields(&set.patch.set));
+        self.0
+            .manage_audited(
+                ("queue-set", text),
+                &queue,
+                Repeat::Unsafe,
+                Command::SetQueue(Box::new(set)),
+                outcome!(QueueSet),
+            )
+            .await?;
         let read = self.0.ask(BucketId::of(&queue), &SETUP, queue).await;
         Ok(read.map_err(|failure| after_change("queue", &failure))?.1)
     }
@@ -138,7 +145,16 @@ impl Queues<'_> {
     pub async fn set_group(self, set: SetGroup) -> Result<GroupInfo, Failure> {
         let (queue, group) = (self.may_configure(&set.queue)?, set.group.clone());
         valid(set.check())?;
-        accepted(self.0.manage(&queue, Repeat::Safe, Command::SetGroup(set), outcome!(GroupSet)).await?)?;
+        let text = format!("set group {group} of queue {queue}{}", set_fields(&set.patch.set));
+        self.0
+            .manage_audited(
+                ("group-set", text),
+                &queue,
+                Repeat::Safe,
+                Command::SetGroup(set),
+                outcome!(GroupSet),
+            )
+            .await?;
         let read = self.0.ask(BucketId::of(&queue), &GROUP, (queue, group)).await;
         Ok(read.map_err(|failure| after_change("group", &failure))?.1)
     }
@@ -146,23 +162,44 @@ impl Queues<'_> {
     /// Deletes a queue that has no tasks. If an etag is given, the queue must have it.
     pub async fn delete(self, queue: &QueueName, etag: Option<u64>) -> Result<(), Failure> {
         let command = Command::DeleteQueue { queue: self.may_configure(queue)?, etag };
-        accepted(self.0.manage(queue, Repeat::Unsafe, command, outcome!(QueueDeleted)).await?)
+        self.0
+            .manage_audited(
+                ("queue-deleted", format!("delete queue {queue}")),
+                queue,
+                Repeat::Unsafe,
+                command,
+                outcome!(QueueDeleted),
+            )
+            .await
     }
 
     /// Pauses or resumes the deliveries of a queue.
     pub async fn pause(self, pause: Pause) -> Result<(), Failure> {
         let queue = self.may_configure(&pause.queue)?;
-        accepted(self.0.manage(&queue, Repeat::Safe, Command::Pause(pause), outcome!(QueuePaused)).await?)
+        let (kind, verb) = if pause.paused { ("queue-paused", "pause") } else { ("queue-resumed", "resume") };
+        self.0
+            .manage_audited(
+                (kind, format!("{verb} queue {queue}")),
+                &queue,
+                Repeat::Safe,
+                Command::Pause(pause),
+                outcome!(QueuePaused),
+            )
+            .await
     }
 
     /// Returns the policies that this host knows: their version, and the settings for each pattern. Those that a newer
-    /// version has written, and this one cannot read, are left out.
+    /// version has written, and this one cannot read, are left out. So are those for no queue that the caller may read.
     pub fn policies(self) -> Result<(u64, Vec<(String, Settings)>), Failure> {
-        self.0.authorize(Verb::Read, Resource::Queues)?;
+        let readable = self.0.session.allowed_names(Verb::Read, Realm::Queues)?;
+        let is_shown = |pattern: &str| {
+            !Target::Queues(pattern.into()).names(Realm::Queues).intersection(&readable).is_empty()
+        };
         let policies = &self.0.handle().registry().policies;
         let known = policies
             .list
             .iter()
+            .filter(|(pattern, _)| is_shown(pattern))
             .filter_map(|(pattern, bytes)| Some((pattern.clone(), Settings::decode(bytes)?)));
         Ok((policies.version, known.collect()))
     }
@@ -170,9 +207,9 @@ impl Queues<'_> {
     /// Sets the settings for all queues whose names match `pattern`, or deletes them. If a queue has a setting of its own,
     /// that one applies instead. All shards get the change within moments.
     pub async fn set_policy(self, pattern: &str, settings: Option<&Settings>) -> Result<(), Failure> {
-        self.0.authorize(Verb::Configure, Resource::Queues)?;
+        self.0.authorize(Verb::Configure, Resource::Queues(pattern))?;
         settings.map_or(Ok(()), |settings| valid(check_pattern(pattern).and(settings.check())))?;
-        let (handle, settings) = (self.0.handle(), settings.map(Settings::encode));
+        let (handle, settings) = (self.0.session.signed_handle(), settings.map(Settings::encode));
         let command = match settings.clone() {
             Some(settings) => RegistryCommand::SetPolicy { pattern: pattern.to_owned(), settings },
             None => RegistryCommand::DeletePolicy { pattern: pattern.to_owned() },
@@ -201,11 +238,11 @@ impl Queues<'_> {
         step: &Step<A, (Millis, R)>,
         arguments: A,
     ) -> Result<R, Failure> {
-        self.0.authorize(Verb::Read, Resource::Queue(queue))?;
+        self.0.authorize(Verb::Read, Resource::Queue(queue.as_str()))?;
         Ok(self.0.ask(BucketId::of(queue), step, arguments).await?.1)
     }
 
     fn may_configure(self, queue: &QueueName) -> Result<QueueName, Failure> {
-        self.0.authorize(Verb::Configure, Resource::Queue(queue)).map(|()| queue.clone())
+        self.0.authorize(Verb::Configure, Resource::Queue(queue.as_str())).map(|()| queue.clone())
     }
 }

@@ -6,6 +6,7 @@
 //! # Not here
 //! - Computing the times: `schedules.rs` in `z4-task-shard`.
 
+use z4_access::{Resource, Verb};
 use z4_host::{Error, Repeat};
 use z4_task_shard::{ScheduleChange, SchedulePause};
 use z4_tasks::command::{Command, RunSchedule, check_schedule_name};
@@ -13,11 +14,11 @@ use z4_tasks::outcome::{Outcome, Refusal, ScheduleRun};
 use z4_tasks::{ScheduleInfo, SlotRecord};
 use z4_types::{BucketId, Failure, Kind, Millis, QueueName, RequestId, reason};
 
-use crate::access::{Resource, Verb};
 use crate::call::Call;
 use crate::refusals::{accepted, after_change, of_queue, valid};
 use crate::service::Service;
 use crate::step::{Step, outcome};
+use crate::usage::Amount;
 
 /// How many times we try to change a schedule, if it fires during each attempt. Even a schedule that fires every
 /// second rarely does so during one round trip.
@@ -69,7 +70,7 @@ impl<'a> Call<'a> {
 impl Schedules<'_> {
     /// Returns a schedule, and the wall time of the answer.
     pub async fn get(self, queue: &QueueName, name: &str) -> Result<(Millis, ScheduleInfo), Failure> {
-        self.0.authorize(Verb::Read, Resource::Queue(queue))?;
+        self.0.authorize(Verb::Read, Resource::Queue(queue.as_str()))?;
         self.existing(queue, name).await
     }
 
@@ -81,8 +82,9 @@ impl Schedules<'_> {
         after: Option<String>,
         limit: usize,
     ) -> Result<(Millis, Vec<ScheduleInfo>), Failure> {
-        self.0.authorize(Verb::Read, Resource::Queue(queue))?;
-        self.0.ask(BucketId::of(queue), &LIST, (queue.clone(), after, limit)).await
+        self.0.authorize(Verb::Read, Resource::Queue(queue.as_str()))?;
+        let (now, all) = self.0.ask(BucketId::of(queue), &LIST, (queue.clone(), after, limit)).await?;
+        Ok((now, all.into_iter().map(|found| self.shown(found)).collect()))
     }
 
     /// Returns the last `limit` times at which a schedule fired, or should have, with the result. The newest comes first.
@@ -92,28 +94,36 @@ impl Schedules<'_> {
         name: String,
         limit: usize,
     ) -> Result<Vec<SlotRecord>, Failure> {
-        self.0.authorize(Verb::Read, Resource::Queue(queue))?;
+        self.0.authorize(Verb::Read, Resource::Queue(queue.as_str()))?;
         self.0.ask(BucketId::of(queue), &HISTORY, (queue.clone(), name, limit)).await
     }
 
     /// Returns the next `count` times at which a cron expression fires in a time zone.
     pub fn preview(self, cron: &str, zone: &str, count: usize) -> Result<Vec<Millis>, Failure> {
-        self.0.authorize(Verb::Read, Resource::Queues)?;
+        self.0.session.require_login()?;
         Ok(z4_task_shard::preview_slots(cron, zone, self.0.handle().wall(), count)?)
     }
 
-    /// Creates or changes a schedule. Returns it, and the wall time of the answer.
+    /// Creates or changes a schedule. Returns it, and the wall time of the answer. The caller must also be allowed to push.
     pub async fn set(self, change: ScheduleChange) -> Result<(Millis, ScheduleInfo), Failure> {
+        let (queue, name) = (&change.queue, &change.name);
+        self.0.authorize(Verb::Configure, Resource::Queue(queue.as_str()))?;
+        self.0.authorize(Verb::Push, Resource::Queue(queue.as_str()))?;
         let command = |found: Option<&_>, now| {
             Ok(change.worked_out(found, now)?.map(|set| Command::SetSchedule(Box::new(set))))
         };
-        self.change(
-            (&change.queue, &change.name, change.etag),
-            Repeat::Unsafe,
-            command,
-            outcome!(ScheduleSet),
-        )
-        .await?;
+        let times = [&change.patch.cron, &change.patch.zone].into_iter().flatten();
+        let text = format!(
+            "set schedule {name} of queue {queue}{}",
+            String::from_iter(times.map(|text| format!(" {text:?}")))
+        );
+        self.0
+            .audited(
+                "schedule-set",
+                text,
+                self.change((queue, name, change.etag), Repeat::Unsafe, command, outcome!(ScheduleSet)),
+            )
+            .await?;
         self.existing(&change.queue, &change.name).await.map_err(|failure| after_change("schedule", &failure))
     }
 
@@ -121,26 +131,55 @@ impl Schedules<'_> {
     pub async fn pause(self, pause: SchedulePause) -> Result<u64, Failure> {
         let command = |found: Option<&_>, now| Ok(pause.worked_out(found, now)?.map(Command::PauseSchedule));
         let repeat = Repeat::safe_if(pause.etag.is_none());
-        self.change((&pause.queue, &pause.name, pause.etag), repeat, command, outcome!(SchedulePaused)).await
+        let (queue, name) = (&pause.queue, &pause.name);
+        self.0.authorize(Verb::Configure, Resource::Queue(queue.as_str()))?;
+        let (kind, verb) =
+            if pause.paused { ("schedule-paused", "pause") } else { ("schedule-resumed", "resume") };
+        let text = format!("{verb} schedule {name} of queue {queue}");
+        self.0
+            .audited(
+                kind,
+                text,
+                self.change((queue, name, pause.etag), repeat, command, outcome!(SchedulePaused)),
+            )
+            .await
     }
 
-    /// Creates the task of a schedule now, even if the schedule is paused.
+    /// Creates the task of a schedule now, even if the schedule is paused. The caller must also be allowed to push.
     pub async fn run(
         self,
         queue: &QueueName,
         name: String,
         request: Option<RequestId>,
     ) -> Result<ScheduleRun, Failure> {
-        self.0.authorize(Verb::Push, Resource::Queue(queue)).and(valid(check_schedule_name(&name)))?;
+        self.0.authorize(Verb::Configure, Resource::Queue(queue.as_str()))?;
+        self.0
+            .authorize(Verb::Push, Resource::Queue(queue.as_str()))
+            .and(valid(check_schedule_name(&name)))?;
+        self.0.session.count_push(Amount { tasks: 1, bytes: 0 })?;
+        let text = format!("run schedule {name} of queue {queue}");
         let command = Command::RunSchedule(RunSchedule { queue: queue.clone(), name, request });
-        accepted(self.0.manage(queue, Repeat::Unsafe, command, outcome!(ScheduleRun)).await?)
+        self.0
+            .manage_audited(("schedule-run", text), queue, Repeat::Unsafe, command, outcome!(ScheduleRun))
+            .await
     }
 
     /// Deletes a schedule and its history. Its tasks stay.
     pub async fn delete(self, queue: &QueueName, name: String, etag: Option<u64>) -> Result<(), Failure> {
-        self.0.authorize(Verb::Configure, Resource::Queue(queue)).and(valid(check_schedule_name(&name)))?;
+        self.0
+            .authorize(Verb::Configure, Resource::Queue(queue.as_str()))
+            .and(valid(check_schedule_name(&name)))?;
+        let text = format!("delete schedule {name} of queue {queue}");
         let command = Command::DeleteSchedule { queue: queue.clone(), name, etag };
-        accepted(self.0.manage(queue, Repeat::Unsafe, command, outcome!(ScheduleDeleted)).await?)
+        self.0
+            .manage_audited(
+                ("schedule-deleted", text),
+                queue,
+                Repeat::Unsafe,
+                command,
+                outcome!(ScheduleDeleted),
+            )
+            .await
     }
 
     /// Reads a schedule and proposes the `command` for it, until nobody has come in between.
@@ -151,7 +190,6 @@ impl Schedules<'_> {
         command: impl Fn(Option<&ScheduleInfo>, Millis) -> Result<Result<Command, Refusal>, Error>,
         take: fn(Outcome) -> Option<Result<T, Refusal>>,
     ) -> Result<T, Failure> {
-        self.0.authorize(Verb::Configure, Resource::Queue(queue))?;
         let mut attempts = ATTEMPTS;
         loop {
             attempts -= 1;
@@ -166,7 +204,15 @@ impl Schedules<'_> {
 
     async fn existing(self, queue: &QueueName, name: &str) -> Result<(Millis, ScheduleInfo), Failure> {
         let (now, found) = self.0.ask(BucketId::of(queue), &FIND, (queue.clone(), name.to_owned())).await?;
-        Ok((now, found.ok_or_else(|| not_found(queue, name))?))
+        Ok((now, self.shown(found.ok_or_else(|| not_found(queue, name))?)))
+    }
+
+    /// Empties the payload if the caller may not see it.
+    fn shown(self, mut found: ScheduleInfo) -> ScheduleInfo {
+        if !self.0.shows_payloads(&found.queue) {
+            found.schedule.template.payload.clear();
+        }
+        found
     }
 }
 

@@ -1,4 +1,4 @@
-//! What all calls on a host share, and a caller's access to it.
+//! What all calls on a host share.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,9 +8,12 @@ use z4_host::{Error, FOR_CLIENTS, Handle, WaitingRoom};
 use z4_task_shard::{TaskKind, TaskMetrics};
 use z4_types::{Failure, HostId, Leader};
 
-use crate::access::{Caller, Policy, Resource, Verb};
+use crate::accounts::Accounts;
 use crate::consumers::ConsumerTable;
+use crate::denials::{DenialCounts, Denials};
 use crate::keys::Seen;
+use crate::passwords::Passwords;
+use crate::task_queues::TaskQueues;
 
 /// The name under which the registry stores the address of z4's own API on each host.
 pub const API: &str = "api";
@@ -24,7 +27,10 @@ pub struct Service(pub(crate) Arc<Shared>);
 
 pub(crate) struct Shared {
     handle: Handle,
-    policy: Box<dyn Policy>,
+    pub(crate) accounts: Accounts,
+    pub(crate) passwords: Passwords,
+    pub(crate) denials: Denials,
+    pub(crate) task_queues: TaskQueues,
     room: WaitingRoom,
     /// Empty if the program has no task shards.
     pub(crate) tasks: Arc<TaskKind>,
@@ -34,17 +40,13 @@ pub(crate) struct Shared {
     pub(crate) keys: Seen,
 }
 
-/// A caller's access to the service. Keep it as long as the caller's connection or stream. Clones are cheap.
-#[derive(Clone)]
-pub struct Session {
-    service: Service,
-    caller: Caller,
-}
-
 impl Service {
-    pub(crate) fn new(handle: Handle, stopping: watch::Receiver<bool>, policy: Box<dyn Policy>) -> Self {
+    pub(crate) fn new(handle: Handle, stopping: watch::Receiver<bool>) -> Self {
         Self(Arc::new(Shared {
-            policy,
+            accounts: Accounts::new(&handle),
+            passwords: Passwords::default(),
+            denials: Denials::default(),
+            task_queues: TaskQueues::default(),
             room: WaitingRoom::new(stopping),
             tasks: handle.native().unwrap_or_else(|| TaskKind::new(0)),
             started: tokio::time::Instant::now(),
@@ -53,12 +55,6 @@ impl Service {
             keys: Seen::default(),
             handle,
         }))
-    }
-
-    /// Returns the access for `caller`.
-    #[must_use]
-    pub fn session(&self, caller: Caller) -> Session {
-        Session { service: self.clone(), caller }
     }
 
     /// Returns the host, for what a door needs to know itself, such as the name of the cluster. Whatever a caller asks for
@@ -78,6 +74,12 @@ impl Service {
     #[must_use]
     pub fn task_metrics(&self) -> &TaskMetrics {
         &self.0.tasks.metrics
+    }
+
+    /// Returns how many callers this host has refused.
+    #[must_use]
+    pub fn denials(&self) -> DenialCounts {
+        self.0.denials.counts().clone()
     }
 
     /// Returns whether the host is stopping. Then streams end and long polls return.
@@ -113,25 +115,5 @@ impl Service {
             return error.into();
         };
         z4_host::not_leader(shard, Some(Leader { address: self.address_of(&host), host: host.0 }))
-    }
-}
-
-impl Session {
-    /// Returns the service.
-    #[must_use]
-    pub fn service(&self) -> &Service {
-        &self.service
-    }
-
-    /// Checks that the caller may do `verb` to `resource`. All typed calls do this themselves.
-    ///
-    /// # Errors
-    /// `Unauthenticated` or `Denied`.
-    pub fn authorize(&self, verb: Verb, resource: Resource<'_>) -> Result<(), Failure> {
-        if self.caller == Caller::Host {
-            Ok(())
-        } else {
-            self.service.0.policy.authorize(&self.caller, verb, resource)
-        }
     }
 }

@@ -1,30 +1,48 @@
 //! Starts the service of a host: offers its steps to the other hosts, and gives the leaders their jobs.
 
+use std::time::Duration;
+
 use tokio::sync::watch;
 use z4_host::Handle;
 
-use crate::access::{AllowAll, Policy};
 use crate::service::Service;
-use crate::{cluster, consumers, leading, queues, schedules, step, tasks};
+use crate::{cluster, consumers, ids, leading, queues, quotas, schedules, step, tasks, users};
+
+/// How often the background work of a secured host checks whether the host has stopped.
+const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 impl Service {
-    /// Starts the service, with the policy that allows everything. Every host with task shards needs one, even if it has no
-    /// doors. When `stopping` becomes true, calls stop waiting. Must be called once for each host, in a tokio runtime.
+    /// Starts the service. Every host with task shards needs one, even if it has no doors. When `stopping` becomes true, calls stop
+    /// waiting. Must be called once for each host, in a tokio runtime.
     #[must_use]
     pub fn start(handle: Handle, stopping: watch::Receiver<bool>) -> Self {
-        Self::with_policy(handle, stopping, AllowAll)
-    }
-
-    /// Does the same as [`Service::start`] with another policy.
-    #[must_use]
-    pub fn with_policy(handle: Handle, stopping: watch::Receiver<bool>, policy: impl Policy) -> Self {
-        let service = Self::new(handle, stopping, Box::new(policy));
+        let service = Self::new(handle, stopping);
         for offer in
             [step::offer, tasks::offer, consumers::offer, queues::offer, schedules::offer, cluster::offer]
         {
             offer(&service);
         }
+        ids::QUEUE_OF.offer(&service);
+        quotas::REPORT.offer(&service);
+        users::CONFIRM.offer(&service);
         leading::start(&service);
+        if service.is_secured() {
+            tokio::spawn(guard(service.clone()));
+        }
         service
+    }
+}
+
+/// Follows the users and their quotas until the host stops.
+async fn guard(service: Service) {
+    let stopped = async {
+        while !service.handle().is_stopping() {
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    };
+    tokio::select! {
+        () = stopped => {}
+        () = users::follow(&service) => {}
+        () = quotas::keep(&service) => {}
     }
 }

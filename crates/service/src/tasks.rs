@@ -11,6 +11,7 @@ mod stale;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
+use z4_access::{Realm, Resource, Verb};
 use z4_host::Repeat;
 use z4_task_shard::Explained;
 use z4_tasks::TaskInfo;
@@ -18,11 +19,11 @@ use z4_tasks::command::{Command, Settlement, Target, UpdateTask, Which};
 use z4_tasks::outcome::{Refusal, Settled, Updated};
 use z4_types::{BucketId, Duration, Failure, Millis, TaskId};
 
-use crate::access::{Resource, Verb};
 use crate::call::Call;
 use crate::refusals::{in_part, of_task, valid};
 use crate::service::Service;
 use crate::step::{Step, outcome};
+use crate::usage::Amount;
 pub use list::{Listing, TaskPage, Timing};
 pub use selection::{Action, Change, Matched, Selection, Spread};
 use split::{ITEM_OVERHEAD, each};
@@ -31,7 +32,7 @@ pub use stale::Staleness;
 /// The answers of a call about several tasks, in their order. Each succeeds or is refused alone; see [`crate::refused`].
 pub(crate) type Each<T> = Vec<Result<T, Refusal>>;
 
-/// The calls about tasks. See [`Call::tasks`].
+/// The calls about tasks. See [`Call::tasks`]. Payloads and results are left out unless [`Call::shows_payloads`].
 #[derive(Clone, Copy)]
 pub struct Tasks<'a>(pub(crate) Call<'a>);
 
@@ -83,28 +84,36 @@ impl<'a> Call<'a> {
 impl Tasks<'_> {
     /// Returns a task in any state. Linearizable.
     pub async fn get(self, which: Which) -> Result<TaskFound, Failure> {
-        self.0.authorize(Verb::Read, resource(&which))?;
-        self.0.ask(bucket_of(&which), &GET, which).await
+        self.may(Verb::Read, [&which]).await?;
+        Ok(self.shown(self.0.ask(bucket_of(&which), &GET, which).await?))
     }
 
     /// Returns a task as the nearest replica knows it. This works without a leader.
     pub async fn get_stale(self, id: TaskId) -> Result<TaskFound, Failure> {
-        self.0.authorize(Verb::Read, Resource::Task(id))?;
-        self.0.run(self.0.way(id.bucket(), Repeat::Reads).stale(), &stale::GET, || id).await
+        self.0.authorize(Verb::Read, Resource::Any(Realm::Queues))?;
+        match self.0.run(self.0.way(id.bucket(), Repeat::Reads).stale(), &stale::GET, || id).await {
+            Ok(found) if self.0.session.allows(Verb::Read, Resource::Queue(found.task.queue.as_str())) => {
+                Ok(self.shown(found))
+            }
+            // The answer must not tell whether a task of a forbidden queue exists.
+            other => self.may(Verb::Read, [&Which::Id(id)]).await.and(other).map(|found| self.shown(found)),
+        }
     }
 
     /// Returns why a task is not running, and the wall time of the answer. Linearizable.
     pub async fn explain(self, which: Which) -> Result<(Millis, Explained), Failure> {
-        self.0.authorize(Verb::Read, resource(&which))?;
+        self.may(Verb::Read, [&which]).await?;
         let (now, found) = self.0.ask(bucket_of(&which), &EXPLAIN, which.clone()).await?;
-        Ok((now, of_task(&which, found)?))
+        let mut explained = of_task(&which, found)?;
+        self.hide_payloads([&mut explained.task]);
+        Ok((now, explained))
     }
 
     /// Ends or extends leases, as their consumers ask. They can belong to any shards. After `OutcomeUnknown` it is safe to
     /// repeat the call: for those that were settled, the answer is then `LeaseLost` or `NotFound`.
     pub async fn settle(self, settlements: Vec<Settlement>) -> Result<Each<Settled>, Failure> {
+        self.0.authorize_tasks(&[Verb::Consume], settlements.iter().map(|settlement| settlement.id)).await?;
         for settlement in &settlements {
-            self.0.authorize(Verb::Consume, Resource::Task(settlement.id))?;
             valid(settlement.check())?;
         }
         each(self.0, settlements, |settlement| settlement.id.bucket(), Command::Settle, outcome!(Settled))
@@ -113,7 +122,7 @@ impl Tasks<'_> {
 
     /// Cancels tasks, whatever their state. If an etag is given, the task must have it.
     pub async fn cancel(self, tasks: Vec<Target>) -> Result<Each<()>, Failure> {
-        self.may_change(&tasks)?;
+        self.may_change(tasks.iter().collect()).await?;
         // Ids alone take less room in the log.
         let command = |tasks: Vec<Target>| {
             let id = |task: &Target| {
@@ -126,22 +135,25 @@ impl Tasks<'_> {
 
     /// Makes waiting tasks due now.
     pub async fn run_now(self, tasks: Vec<Target>) -> Result<Each<Updated>, Failure> {
-        self.may_change(&tasks)?;
+        self.may_change(tasks.iter().collect()).await?;
         each(self.0, tasks, |task| bucket_of(&task.which), Command::RunNow, outcome!(MadeDue)).await
     }
 
     /// Gives dead tasks all their attempts again. Each is due after its delay. Returns when that is.
     pub async fn redrive(self, tasks: Vec<(Target, Duration)>) -> Result<Each<Millis>, Failure> {
-        self.may_change(tasks.iter().map(|task| &task.0))?;
+        self.may_change(tasks.iter().map(|task| &task.0).collect()).await?;
         each(self.0, tasks, |task| bucket_of(&task.0.which), Command::Redrive, outcome!(Redriven)).await
     }
 
     /// Changes tasks that are waiting. After `OutcomeUnknown`, compare their etags to find out which were changed.
     pub async fn update(self, updates: Vec<UpdateTask>) -> Result<Each<Updated>, Failure> {
-        self.may_change(updates.iter().map(|update| &update.target))?;
+        self.may_change(updates.iter().map(|update| &update.target).collect()).await?;
         // An update contains a payload, so each is a command of its own. They still share a log entry.
         let prepare = |update: UpdateTask| {
             valid(update.check())?;
+            if let Some(payload) = &update.payload {
+                self.0.session.count_push(Amount { tasks: 0, bytes: payload.len() as u64 })?;
+            }
             let bucket = bucket_of(&update.target.which);
             Ok((bucket, self.0.prepare(&Command::UpdateTask(Box::new(update)), ITEM_OVERHEAD, false)?))
         };
@@ -158,10 +170,33 @@ impl Tasks<'_> {
             .map_err(|failure| if is_partial { in_part(failure) } else { failure })
     }
 
-    fn may_change<'t>(self, tasks: impl IntoIterator<Item = &'t Target>) -> Result<(), Failure> {
-        tasks.into_iter().try_for_each(|task| {
-            self.0.authorize(Verb::Change, resource(&task.which)).and(valid(task.check()))
-        })
+    async fn may_change(self, tasks: Vec<&Target>) -> Result<(), Failure> {
+        self.may(Verb::Change, Vec::from_iter(tasks.iter().map(|task| &task.which))).await?;
+        tasks.iter().try_for_each(|task| valid(task.check()))
+    }
+
+    async fn may(self, verb: Verb, tasks: impl IntoIterator<Item = &Which>) -> Result<(), Failure> {
+        let mut ids = Vec::new();
+        for task in tasks {
+            match task {
+                Which::Id(id) => ids.push(*id),
+                Which::Key { queue, .. } => self.0.authorize(verb, Resource::Queue(queue.as_str()))?,
+            }
+        }
+        self.0.authorize_tasks(&[verb], ids.into_iter()).await
+    }
+
+    fn shown(self, mut found: TaskFound) -> TaskFound {
+        self.hide_payloads([&mut found.task]);
+        TaskFound { result: found.result.filter(|_| self.0.shows_payloads(&found.task.queue)), ..found }
+    }
+
+    /// Empties the payloads that the caller may not see.
+    fn hide_payloads<'t>(self, tasks: impl IntoIterator<Item = &'t mut TaskInfo>) {
+        tasks
+            .into_iter()
+            .filter(|task| !self.0.shows_payloads(&task.queue))
+            .for_each(|task| task.payload.clear());
     }
 }
 
@@ -169,12 +204,5 @@ fn bucket_of(which: &Which) -> BucketId {
     match which {
         Which::Id(id) => id.bucket(),
         Which::Key { queue, .. } => BucketId::of(queue),
-    }
-}
-
-fn resource(which: &Which) -> Resource<'_> {
-    match which {
-        Which::Id(id) => Resource::Task(*id),
-        Which::Key { queue, .. } => Resource::Queue(queue),
     }
 }

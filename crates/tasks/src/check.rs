@@ -215,6 +215,7 @@ impl Bucket {
                 state.phase
             );
             let stats = &mut counted[usize::from(queue as u16)];
+            stats.bytes += if state.phase.is_finished() { 0 } else { state.payload_bytes.into() };
             match state.phase {
                 TaskState::Waiting if state.member != Member::None => {
                     stats.waiting += 1;
@@ -388,24 +389,14 @@ impl Bucket {
                 record.lines
             );
             let (stats, counted) = (&queue.stats, &counted[usize::from(number as u16)]);
-            ensure!(
-                stats.waiting == counted.waiting,
-                "queue {name} counts {} waiting tasks, but has {}",
-                stats.waiting,
-                counted.waiting
-            );
-            ensure!(
-                stats.leased == counted.leased,
-                "queue {name} counts {} leased tasks, but has {}",
-                stats.leased,
-                counted.leased
-            );
-            ensure!(
-                stats.dead == counted.dead,
-                "queue {name} counts {} dead tasks, but has {}",
-                stats.dead,
-                counted.dead
-            );
+            for (what, counts, has) in [
+                ("waiting tasks", stats.waiting, counted.waiting),
+                ("leased tasks", stats.leased, counted.leased),
+                ("dead tasks", stats.dead, counted.dead),
+                ("bytes", stats.bytes, counted.bytes),
+            ] {
+                ensure!(counts == has, "queue {name} counts {counts} {what}, but has {has}");
+            }
             ensure!(
                 stats.finished == counted.finished,
                 "queue {name} counts {} finished tasks, but has {}",

@@ -145,6 +145,9 @@ impl Bucket {
         let FoundTask { state, has_state } = found;
         self.remove_from_indexes(store, id, state)?;
         store.delete(&key::body(id));
+        if !state.phase.is_finished() {
+            self.queue_mut(state.queue)?.stats.forget_payload(state.payload_bytes);
+        }
         if *has_state {
             delete_state(store, id, state);
         }

@@ -228,6 +228,12 @@ impl Machine {
         })
     }
 
+    /// Returns the queue that has the number in `id` now, and the counter that the next task of its bucket gets. Reads only memory.
+    #[must_use]
+    pub fn queue_of(&self, id: TaskId) -> Option<(&QueueName, u64)> {
+        Some((&self.queue(id.queue())?.name, self.bucket(id.bucket())?.meta.next_counter))
+    }
+
     /// Returns the counters of a queue, or `None` if it does not exist. Reads only memory.
     #[must_use]
     pub fn stats(&self, queue: &QueueName) -> Option<QueueStats> {

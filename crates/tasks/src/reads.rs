@@ -240,16 +240,23 @@ pub fn queue(store: &dyn Read, name: &QueueName) -> Result<Option<QueueInfo>, Fa
 /// # Errors
 /// If storage fails.
 pub fn queues(store: &dyn Read, after: Option<&QueueName>, limit: usize) -> Result<Vec<QueueInfo>, Fault> {
-    queues_in(store, &BucketSet::ALL.without(&crate::machine::move_state(store)?.closed), after, limit)
+    queues_in(
+        store,
+        &BucketSet::ALL.without(&crate::machine::move_state(store)?.closed),
+        &|_| true,
+        after,
+        limit,
+    )
 }
 
-/// Like [`queues`], but only for some buckets, which must not be closed.
+/// Like [`queues`], but only for some buckets, which must not be closed, and for the names that are `wanted`.
 ///
 /// # Errors
 /// If storage fails.
 pub fn queues_in(
     store: &dyn Read,
     buckets: &BucketSet,
+    wanted: &dyn Fn(&str) -> bool,
     after: Option<&QueueName>,
     limit: usize,
 ) -> Result<Vec<QueueInfo>, Fault> {
@@ -274,7 +281,7 @@ pub fn queues_in(
                     if first.len() >= limit && first.last_key_value().is_none_or(|(last, _)| name > &**last) {
                         return false;
                     }
-                    first.insert(name.to_owned(), number);
+                    first.extend(wanted(name).then(|| (name.to_owned(), number)));
                     if first.len() > limit {
                         first.pop_last();
                     }

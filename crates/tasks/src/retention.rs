@@ -125,6 +125,7 @@ impl Bucket {
         }
         let queue = self.queue_mut(state.queue)?;
         queue.stats.finished += 1;
+        queue.stats.forget_payload(state.payload_bytes);
         queue.finished.get_mut().inserted((at.0, id.0));
         let retention = queue.effective.retention;
         if retention.count.is_some_and(|count| queue.stats.finished > count) {

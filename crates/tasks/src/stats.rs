@@ -39,11 +39,13 @@ pub struct QueueStats {
     /// How many dependencies on tasks of this queue exist now. A task that waits for three others counts three
     /// times. Tasks of another bucket that were created together count as one.
     pub awaited: u64,
+    /// The bytes of the payloads of all tasks that are now waiting, blocked, leased or dead.
+    pub bytes: u64,
 }
 
 impl QueueStats {
     /// How many counters a queue has.
-    pub(crate) const COUNTERS: usize = 14;
+    pub(crate) const COUNTERS: usize = 15;
 
     /// Returns the counters in the order in which they are stored.
     pub(crate) fn counters(&self) -> [u64; Self::COUNTERS] {
@@ -62,6 +64,7 @@ impl QueueStats {
             finished,
             blocked,
             awaited,
+            bytes,
         } = *self;
         [
             waiting,
@@ -78,6 +81,7 @@ impl QueueStats {
             finished,
             blocked,
             awaited,
+            bytes,
         ]
     }
 
@@ -97,6 +101,7 @@ impl QueueStats {
             finished,
             blocked,
             awaited,
+            bytes,
         ] = counters;
         Self {
             waiting,
@@ -113,7 +118,13 @@ impl QueueStats {
             finished,
             blocked,
             awaited,
+            bytes,
         }
+    }
+
+    /// Subtracts a payload from `bytes`. Rows from before that counter existed have 0 there.
+    pub(crate) fn forget_payload(&mut self, bytes: u32) {
+        self.bytes = self.bytes.saturating_sub(bytes.into());
     }
 
     /// Returns the number of tasks that are still to be done: waiting, blocked or leased.

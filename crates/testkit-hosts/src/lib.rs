@@ -20,9 +20,11 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
+use z4_access::{Command, Scope, Target, User};
 use z4_host::{Config, Handle, Host, Network};
+use z4_net::{ClientTls, Secret};
 use z4_service::{API, Caller, Service, Session, with_tasks};
-use z4_testkit::{PATIENCE, Port, until_blocking};
+use z4_testkit::{PATIENCE, Port, until, until_blocking};
 use z4_types::HostId;
 
 /// What a test needs to open its doors on a host. It is called inside the runtime of that host.
@@ -48,7 +50,7 @@ pub struct TestHost<D = ()> {
     /// `None` if the host is not running, or was killed.
     runtime: Option<Runtime>,
     /// Removed when the last host of the test is gone.
-    _folder: Arc<TempDir>,
+    folder: Arc<TempDir>,
 }
 
 struct Running<D> {
@@ -179,10 +181,48 @@ impl<D> TestHost<D> {
         self.host().handle().clone()
     }
 
-    /// Returns a client's access to the service of the running host.
+    /// Returns an admin's access to the service of the running host.
     #[must_use]
     pub fn session(&self) -> Session {
-        self.running().service.session(Caller::Anonymous)
+        self.running().service.session(Caller::SecretHolder)
+    }
+
+    /// Gives the host the secret of the test for its next start.
+    pub fn secure(&mut self) {
+        let file = self.secret_file();
+        if !file.exists() {
+            std::fs::write(&file, Secret::generate().reveal()).expect("writes");
+        }
+        self.config = self.config.clone().with_secret(file).expect("is valid");
+    }
+
+    /// Returns the file with the secret that all secured hosts of the test share.
+    #[must_use]
+    pub fn secret_file(&self) -> PathBuf {
+        self.folder.path().join("secret")
+    }
+
+    /// Returns the TLS of a client that trusts this secured host, and has no certificate.
+    #[must_use]
+    pub fn client_tls(&self) -> ClientTls {
+        ClientTls {
+            hashes: self.config.tls.as_ref().expect("is secured").ca_hashes(),
+            ..ClientTls::default()
+        }
+    }
+
+    /// Creates a user with these `roles`, each limited to `scope` unless that is empty, and returns its token.
+    pub async fn add_user(&self, name: &str, roles: &[&str], scope: &[Target]) -> String {
+        let (session, scope) = (self.session(), Scope { targets: scope.iter().cloned().collect() });
+        let (token, stored) = session.call().users().new_token();
+        let roles = roles.iter().map(|role| ((*role).to_owned(), scope.clone())).collect();
+        let command = Command::CreateUser {
+            name: name.into(),
+            user: User { roles, tokens: vec![stored], ..User::default() },
+        };
+        until("the user is created", async || session.call().users().change(command.clone()).await.map(Some))
+            .await;
+        token
     }
 
     /// Returns what the test kept when it opened the doors.
@@ -230,10 +270,10 @@ impl<D> Hosts<D> {
             let dir = folder.path().join(name.to_string());
             let mut config = Config::single(&name.to_string(), &dir);
             (config.bootstrap, config.task_shards, config.sizes.segment_bytes) = (false, 2, 1 << 20);
-            let (peer, service, open, _folder) =
+            let (peer, service, open, folder) =
                 (Port::reserve(), Port::reserve(), open.clone(), folder.clone());
             let mut host =
-                TestHost { config, dir, peer, service, open, running: None, runtime: None, _folder };
+                TestHost { config, dir, peer, service, open, running: None, runtime: None, folder };
             host.advertise();
             host
         };
@@ -244,6 +284,13 @@ impl<D> Hosts<D> {
     #[must_use]
     pub fn configure(mut self, mut change: impl FnMut(&mut Config)) -> Self {
         self.iter_mut().for_each(|host| change(&mut host.config));
+        self
+    }
+
+    /// Gives all hosts one secret.
+    #[must_use]
+    pub fn secured(mut self) -> Self {
+        self.iter_mut().for_each(TestHost::secure);
         self
     }
 

@@ -10,6 +10,7 @@
 //! | to wait for a condition | [`until`], [`until_blocking`]; [`Wait`] for an error instead of a panic |
 //! | any program as a child process | [`Process`] |
 //! | `z4 server`, once or as a cluster | [`Servers`] |
+//! | a command that ignores the user's own settings | [`isolate`] |
 //! | load, kills, and a check that nothing was lost | [`crash`] |
 //!
 //! # Not here
@@ -25,10 +26,10 @@ mod say;
 mod servers;
 mod wait;
 
-pub use http::http;
+pub use http::{http, https};
 pub use port::Port;
 pub use process::{Process, run_until_signal};
 pub use rustix::process::Signal;
 pub use say::line;
-pub use servers::{Server, Servers, leads};
+pub use servers::{Server, Servers, isolate, leads};
 pub use wait::{Condition, PATIENCE, Wait, until, until_blocking};

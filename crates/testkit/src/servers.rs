@@ -4,7 +4,10 @@
 //! environment says. A server keeps its data and its ports when it is started again.
 
 use std::ffi::OsStr;
+use std::fs::File;
+use std::io::Write as _;
 use std::ops::{Deref, DerefMut};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -12,9 +15,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use tempfile::TempDir;
 use tokio::net::TcpStream;
-use z4_client::Client;
-use z4_proto::v1;
+use tonic::transport::{Channel, Endpoint};
+use z4_client::{Client, ClientBuilder, ClientTls, Secret, Source};
 use z4_proto::v1::tasks_client::TasksClient;
+use z4_proto::{gather, v1};
 
 use crate::port::Port;
 use crate::process::Process;
@@ -29,6 +33,8 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Server {
     process: Process,
+    /// How the holder of the secret connects, if the server has one.
+    admin_tls: Option<ClientTls>,
     /// The name of the host: `peer1`, `peer2`, and so on.
     pub id: String,
     /// The port for gRPC clients.
@@ -43,9 +49,7 @@ pub struct Server {
 
 impl Server {
     fn new(mut command: Command, id: String, folder: &Path) -> Self {
-        for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("Z4_")) {
-            command.env_remove(name);
-        }
+        isolate(&mut command);
         let [service, peer, metrics, sql] = [(); 4].map(|()| Port::reserve());
         let ports = [("SERVICE", &service), ("PEER", &peer), ("METRICS", &metrics), ("SQL", &sql)];
         command
@@ -57,6 +61,7 @@ impl Server {
             .env("Z4_PEER_DATA_DIR", folder.join(&id).join("peer"));
         Self {
             process: Process::new(command, folder.join(format!("{id}.log"))),
+            admin_tls: None,
             id,
             service,
             peer,
@@ -70,13 +75,36 @@ impl Server {
         self.command.env(variable, value);
     }
 
+    /// Returns a client of this server that may do everything. It uses the secret, if the server has one.
+    ///
+    /// # Panics
+    /// Panics if the file of the secret was removed or damaged.
+    #[must_use]
+    pub fn admin(&self) -> Client {
+        self.admin_builder().build().expect("the secret can be read")
+    }
+
+    /// Returns a builder for the client of [`Server::admin`].
+    pub fn admin_builder(&self) -> ClientBuilder {
+        self.admin_tls.iter().cloned().fold(Client::builder([self.service.address()]), ClientBuilder::tls)
+    }
+
+    /// Does the same as [`leads`], also if the server is secured.
+    ///
+    /// # Errors
+    /// If the server does not answer, or knows no leader.
+    pub async fn leads(&self, queue: &str) -> Result<bool> {
+        let Some(tls) = &self.admin_tls else { return leads(&self.service.address(), queue).await };
+        answers_itself(gather::secured_channel(&endpoint(&self.service.address())?, tls), queue).await
+    }
+
     /// Waits until the server answers calls and all its shards have a leader.
     ///
     /// # Errors
     /// If the server ends, or is not ready after `limit`. The message contains the end of its log.
     pub async fn serving(&mut self, limit: Duration) -> Result<()> {
         let address = self.service.address();
-        let client = Client::builder([&address]).timeout(ASK_TIMEOUT).fail_fast(true).build()?;
+        let client = self.admin_builder().timeout(ASK_TIMEOUT).fail_fast(true).build()?;
         let is_ready = async |_: &Process| {
             // The client would back off from a closed port, and notice too late that it has opened.
             TcpStream::connect(&address).await?;
@@ -142,6 +170,29 @@ impl Servers {
         Ok(Self { all: all.collect(), folder })
     }
 
+    /// Gives all servers a new cluster secret for their next start, and returns it. It is in [`Servers::secret_file`].
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn secure(&mut self) -> Result<Secret> {
+        let (secret, file) = (Secret::generate(), self.secret_file());
+        let mut options = File::options();
+        let mut opened = options.write(true).create(true).truncate(true).mode(0o600).open(&file)?;
+        writeln!(opened, "{}", secret.reveal())?;
+        for server in self.iter_mut() {
+            server.set("Z4_CLUSTER_SECRET_FILE", &file);
+            server.admin_tls =
+                Some(ClientTls { secrets: Some(Source::File(file.clone())), ..ClientTls::default() });
+        }
+        Ok(secret)
+    }
+
+    /// Returns the file into which [`Servers::secure`] writes the secret.
+    #[must_use]
+    pub fn secret_file(&self) -> PathBuf {
+        self.folder().join("cluster.secret")
+    }
+
     /// Starts all servers, and waits until each is ready.
     ///
     /// # Errors
@@ -172,9 +223,7 @@ impl Servers {
     pub async fn leader_of(&self, queue: &str) -> Result<usize> {
         let find = async || {
             for (at, server) in self.iter().enumerate().filter(|(_, server)| server.pid().is_some()) {
-                if let Ok(Ok(true)) =
-                    tokio::time::timeout(ASK_TIMEOUT, leads(&server.service.address(), queue)).await
-                {
+                if let Ok(Ok(true)) = tokio::time::timeout(ASK_TIMEOUT, server.leads(queue)).await {
                     return Some(at);
                 }
             }
@@ -218,12 +267,28 @@ impl DerefMut for Servers {
     }
 }
 
-/// Asks the host at `address` whether it leads the shard of `queue`.
+/// Keeps the user's own settings from a command: the variables that begin with `Z4_`, and the contexts of `z4t`. Set yours afterwards.
+pub fn isolate(command: &mut Command) -> &mut Command {
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("Z4_")) {
+        command.env_remove(name);
+    }
+    command.env("XDG_CONFIG_HOME", "/nonexistent")
+}
+
+/// Asks the host at `address`, which is not secured, whether it leads the shard of `queue`.
 ///
 /// # Errors
 /// If the host does not answer, or knows no leader.
 pub async fn leads(address: &str, queue: &str) -> Result<bool> {
-    let mut tasks = TasksClient::connect(format!("http://{address}")).await?;
+    answers_itself(endpoint(address)?.connect().await?, queue).await
+}
+
+fn endpoint(address: &str) -> Result<Endpoint> {
+    Ok(Endpoint::from_shared(format!("http://{address}"))?)
+}
+
+async fn answers_itself(channel: Channel, queue: &str) -> Result<bool> {
+    let mut tasks = TasksClient::new(channel);
     let forwarded_to = match tasks.get_queue(v1::GetQueueRequest { queue: queue.into() }).await {
         Ok(answer) => answer.into_inner().forwarded_to,
         // An error does not tell which host it comes from. So lease a task instead; a queue that does not exist has

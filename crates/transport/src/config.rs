@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use z4_env::{Clock, RealClock};
+use z4_net::Tls;
 use z4_types::ClusterId;
 use z4_types::limits::FRAME_BYTES_MAX;
 
@@ -27,6 +28,8 @@ pub struct Config {
     /// The clock that measures how long ago we heard from a host, and how long answers take. Only its monotonic
     /// time is used.
     pub clock: Arc<dyn Clock>,
+    /// If set, hosts prove themselves to each other, and connections are encrypted.
+    pub tls: Option<Tls>,
 }
 
 /// Time limits and intervals.
@@ -148,6 +151,7 @@ impl Config {
             timing: Timing::default(),
             sizes: Sizes::default(),
             clock: Arc::new(RealClock::new()),
+            tls: None,
         }
     }
 

@@ -160,7 +160,12 @@ pub(crate) async fn connect(
     vet: impl FnOnce(&Identity) -> Result<(), Refusal>,
 ) -> Result<(Stream, Identity), Error> {
     let timing = &config.timing;
-    let socket = z4_net::dial(address, timing.connect).await.map_err(|error| match error {
+    let dialled = match &config.tls {
+        Some(tls) => tls.dial_host(address, timing.connect).await,
+        None => z4_net::dial(address, timing.connect).await,
+    };
+    let socket = dialled.map_err(|error| match error {
+        z4_net::Error::Untrusted(why) => Error::Untrusted(why),
         z4_net::Error::Unresolved(source) => Error::Unresolved { address: address.to_owned(), source },
         z4_net::Error::Unreachable(source) => Error::Unreachable { address: address.to_owned(), source },
     })?;
@@ -222,6 +227,7 @@ async fn write(
         batch.seal();
         let counted = InWrite { queue, frames: taken, written: false };
         AsyncWriteExt::write_all_buf(&mut writer, &mut batch).await?;
+        writer.flush().await?;
         counted.written();
         // If the socket accepts everything at once, other lanes on this thread need a chance as well.
         tokio::task::yield_now().await;

@@ -31,6 +31,9 @@ pub enum Error {
         /// The error that the socket reported.
         source: io::Error,
     },
+    /// The TLS handshake has failed, for the reason in the text.
+    #[error("{0}")]
+    Untrusted(String),
     /// The other side does not speak our protocol, or its first message was damaged.
     #[error(transparent)]
     Handshake(#[from] BadHello),
@@ -93,6 +96,7 @@ impl Error {
             Self::Unanswered(_) => Kind::OutcomeUnknown,
             Self::Unresolved { .. }
             | Self::Unreachable { .. }
+            | Self::Untrusted(_)
             | Self::Handshake(_)
             | Self::Frame(_)
             | Self::Closed

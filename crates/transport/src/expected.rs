@@ -6,11 +6,12 @@
 use std::time::Duration;
 
 use tokio::time::timeout;
-use z4_net::Listener;
+use z4_net::{Listener, Tls};
 use z4_types::HostId;
 
 use crate::greet::read_hello;
 use crate::hello::{Hello, Identity, Purpose};
+use crate::stream::Stream;
 
 /// How long one connection has for its first message. A silent one must not use up all the time.
 const HELLO_MAX: Duration = Duration::from_millis(200);
@@ -18,6 +19,7 @@ const HELLO_MAX: Duration = Duration::from_millis(200);
 /// Returns a host that considers `host` a member of the cluster `cluster_name`, if one connects within `patience`.
 pub async fn expected_by(
     listener: &Listener,
+    tls: Option<&Tls>,
     host: &HostId,
     cluster_name: &str,
     patience: Duration,
@@ -30,7 +32,7 @@ pub async fn expected_by(
     let listening = async {
         loop {
             let Some((socket, _)) = listener.accept().await else { continue };
-            let hello = async { read_hello(&mut socket.into()).await.ok() };
+            let hello = async { read_hello(&mut Stream::accept(socket, tls).await.ok()?).await.ok() };
             if let Some(hello) = timeout(HELLO_MAX, hello).await.ok().flatten().filter(wants_us) {
                 return hello.identity;
             }

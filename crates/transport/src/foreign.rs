@@ -43,7 +43,9 @@ impl fmt::Display for Foreign {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Http2 | Self::Http1 => "this is a gRPC or HTTP port; use the peer port (6356 by default)",
-            Self::Tls => "this port uses TLS but this host does not; give both the same TLS settings",
+            Self::Tls => {
+                "the other side speaks TLS, and this host does not; give this host the cluster secret"
+            }
             Self::Unknown => "the program at this address is not z4; check the address",
         })
     }

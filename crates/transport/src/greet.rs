@@ -67,7 +67,7 @@ pub(crate) async fn dial(
             Reason::VersionUnsupported,
             "the other host chose a version that we did not offer",
         )),
-        _ => vet(&reply.identity),
+        _ => stream.check_name(&reply.identity.host).and_then(|()| vet(&reply.identity)),
     };
     if let Err(refusal) = checked {
         bye(&mut *stream.writer, &refusal).await;
@@ -93,7 +93,10 @@ pub(crate) async fn accept(
         None => (VERSIONS, Err(no_common_version(&hello))),
         Some(version) => (
             version..=version,
-            judge(own, &hello).and_then(|()| handler.admit(&hello.identity, hello.purpose)),
+            stream
+                .check_name(&hello.identity.host)
+                .and(judge(own, &hello))
+                .and_then(|()| handler.admit(&hello.identity, hello.purpose)),
         ),
     };
     let reply = Reply { versions, identity: own.clone(), verdict };

@@ -32,7 +32,7 @@
 //!
 //! # Not here
 //! - The content of a message: `z4-multiraft` packs it. Who is a member: [`Handler::admit`].
-//! - Sockets and encryption: `z4-net`, which has only plain TCP so far.
+//! - Sockets and encryption: `z4-net`. Without TLS, we trust anybody who can reach the port and knows the cluster id.
 //!
 //! Sources: ADR-0010; etcd's rafthttp (streams beside pipelines); Dragonboat's and TiKV's drop-and-report transports.
 

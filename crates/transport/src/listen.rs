@@ -1,14 +1,15 @@
 //! The port for other hosts: accepts connections, does the handshake, and passes lanes and questions on.
 //!
 //! Anybody can connect to this port. So until its handshake is done, a connection gets only a few kilobytes of memory
-//! and the time in [`crate::Timing::handshake`]. At most [`HANDSHAKES_MAX`] connections are in this state; further ones
-//! are closed.
+//! and the time in [`crate::Timing::handshake`]. At most [`HANDSHAKES_MAX`] connections are in this state. A further
+//! one replaces the oldest, so that unfinished handshakes cannot lock out a host, which needs only milliseconds.
 
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 use z4_env::LogLimiter;
 use z4_net::Listener;
@@ -24,7 +25,7 @@ use crate::status::count;
 use crate::stream::Stream;
 use crate::transport::{Alive, Shared};
 
-/// The largest number of connections that may be in their handshake. Further ones are closed.
+/// The largest number of connections that may be in their handshake.
 const HANDSHAKES_MAX: usize = 256;
 /// The shortest time between two log lines about refused connections. Connections that are refused in between are
 /// only counted, so that a port scanner cannot fill the disk with log lines.
@@ -37,7 +38,8 @@ pub(crate) async fn run(
     mut stop: watch::Receiver<bool>,
     alive: Alive,
 ) {
-    let places = Arc::new(Semaphore::new(HANDSHAKES_MAX));
+    // Dropping one of these ends its handshake.
+    let mut handshakes = VecDeque::<oneshot::Sender<()>>::new();
     let lines = Arc::new(LogLimiter::new(LOG_GAP));
     loop {
         let accepted = tokio::select! {
@@ -49,20 +51,23 @@ pub(crate) async fn run(
             count(&shared.listening.failed);
             continue;
         };
-        let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
+        handshakes.retain(|handshake| !handshake.is_closed());
+        if handshakes.len() == HANDSHAKES_MAX {
+            handshakes.pop_front();
             count(&shared.listening.crowded);
-            continue;
-        };
+        }
+        let (place, replaced) = oneshot::channel();
+        handshakes.push_back(place);
         let (shared, mut stop) = (Arc::clone(&shared), stop.clone());
         let (alive, lines) = (alive.clone(), Arc::clone(&lines));
         tokio::spawn(async move {
             let _alive = alive;
             let greeted = tokio::select! {
-                biased;
-                () = stopped(&mut stop) => return,
-                greeted = greet(&shared, socket.into()) => greeted,
+                            biased;
+                            () = stopped(&mut stop) => return,
+                            greeted = greet(&shared, socket) => greeted,
+             _ = replaced => return,
             };
-            drop(place);
             match greeted {
                 Ok((stream, hello)) => serve(&shared, stream, hello, stop).await,
                 Err(error) => log_refusal(&shared, from, &error, &lines),
@@ -79,9 +84,10 @@ async fn stopped(stop: &mut watch::Receiver<bool>) {
     let _ = stop.wait_for(|stop| *stop).await;
 }
 
-async fn greet(shared: &Shared, mut stream: Stream) -> Result<(Stream, Hello), Error> {
+async fn greet(shared: &Shared, socket: z4_net::Stream) -> Result<(Stream, Hello), Error> {
     let patience = shared.config.timing.handshake;
     let greeting = async {
+        let mut stream = Stream::accept(socket, shared.config.tls.as_ref()).await?;
         let hello = greet::accept(&mut stream, &shared.config, &shared.handler).await?;
         Ok((stream, hello))
     };

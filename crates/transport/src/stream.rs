@@ -1,9 +1,11 @@
 //! A connection as its two halves, so that a task can read and write at the same time.
-//!
-//! # Caveats
-//! - `z4-net` has only plain TCP so far. So we trust anybody who can reach the port and knows the cluster id.
 
-use z4_net::{Reader, Writer};
+use std::sync::Arc;
+
+use z4_net::{Proof, Reader, Tls, Writer};
+use z4_types::HostId;
+
+use crate::hello::{Reason, Refusal};
 
 /// A connection, with one half for reading and one for writing. Dropping both closes it.
 pub(crate) struct Stream {
@@ -11,11 +13,34 @@ pub(crate) struct Stream {
     pub reader: Reader,
     /// Writes what we send to the other host. If the writer supports vectored writes, we use them.
     pub writer: Writer,
+    /// The name in the other host's certificate, if the cluster secret has signed it.
+    pub certified: Option<Arc<str>>,
+}
+
+impl Stream {
+    /// Does the TLS handshake on a connection that was just accepted, if this host is secured.
+    pub(crate) async fn accept(socket: z4_net::Stream, tls: Option<&Tls>) -> std::io::Result<Self> {
+        match tls {
+            Some(tls) => tls.accept_host(socket).await.map(Self::from),
+            None => Ok(socket.into()),
+        }
+    }
+
+    /// Checks that the other host uses the name that its certificate has.
+    pub(crate) fn check_name(&self, host: &HostId) -> Result<(), Refusal> {
+        match self.certified.as_deref().filter(|certified| *certified != host.0) {
+            Some(other) => {
+                Err(Refusal::new(Reason::UnknownHost, format!("host {host} has the certificate of {other}")))
+            }
+            None => Ok(()),
+        }
+    }
 }
 
 impl From<z4_net::Stream> for Stream {
     fn from(whole: z4_net::Stream) -> Self {
+        let certified = if let Proof::Host(name) = &whole.remote().proof { name.clone() } else { None };
         let (reader, writer) = whole.split();
-        Self { reader, writer }
+        Self { reader, writer, certified }
     }
 }

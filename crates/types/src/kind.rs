@@ -1,7 +1,7 @@
 //! The kind of an error: what the caller should do next. Doors translate it, once (ADR-0006).
 
 /// What the caller should do about an error. All errors in z4 can be converted to one of these.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub enum Kind {
     /// Correct the request. It can never succeed as it is.
     Invalid,

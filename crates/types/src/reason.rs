@@ -192,6 +192,14 @@ reasons! {
     UNAUTHENTICATED
     /// The caller does not have permission.
     PERMISSION_DENIED
+    /// The host speaks TLS, and the client does not.
+    TLS_REQUIRED
+    /// The token, the password or the certificate belongs to no user.
+    LOGIN_FAILED
+    /// The user has lost a right while the call was open. Make the call again.
+    RIGHTS_CHANGED
+    /// The user has reached a quota.
+    QUOTA_EXCEEDED
     /// A bug in z4.
     INTERNAL
 }

@@ -4,16 +4,21 @@ use std::collections::BTreeMap;
 
 use clap::{Arg, ArgMatches, Command};
 
-use super::keys::KEYS;
+use super::keys::{KEYS, Key};
 use super::value::Kind;
 
 /// The settings given as flags, as text. They are parsed together with those from other sources.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Flags(pub(crate) BTreeMap<String, String>);
 
+/// Returns the settings that have a flag. Secrets have none, because other users can see a command line.
+fn flags() -> impl Iterator<Item = &'static Key> {
+    KEYS.iter().filter(|key| !matches!(key.kind, Kind::Secret))
+}
+
 impl clap::Args for Flags {
     fn augment_args(command: Command) -> Command {
-        let settings = KEYS.iter().map(|key| {
+        let settings = flags().map(|key| {
             let mut help = format!("{} [env: {}]", key.help, key.variable());
             if let Some(default) = (key.default)() {
                 help.push_str(&format!(" [default: {default}]"));
@@ -45,7 +50,7 @@ impl clap::FromArgMatches for Flags {
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        let given = KEYS.iter().filter_map(|key| {
+        let given = flags().filter_map(|key| {
             let value = matches.get_one::<String>(key.name)?;
             Some((key.name.to_owned(), value.clone()))
         });

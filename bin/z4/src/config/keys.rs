@@ -75,9 +75,62 @@ pub(crate) const KEYS: &[Key] = &[
     Key {
         name: "bind_addr",
         default: || Some("127.0.0.1".into()),
-        help: "IP address to listen on, for all ports; 0.0.0.0 means every interface. There is no authentication yet",
+        help: "IP address to listen on, for all ports; 0.0.0.0 means every interface. Any but loopback needs a cluster secret",
         value_name: "IP",
         ..required(Kind::Ip)
+    },
+    Key {
+        name: "cluster_secret_file",
+        help: "File with what `z4 secret new` has printed, the same on all hosts. Then every port speaks TLS, and every \
+               call needs a user. It is read again when it changes. Of several secrets, the first signs and all are trusted. \
+               Z4_CLUSTER_SECRET takes the secret itself",
+        value_name: "FILE",
+        ..required(Kind::Path)
+    },
+    Key {
+        name: "cluster_secret",
+        help: "The cluster secret itself, in place of a file",
+        value_name: "SECRET",
+        ..required(Kind::Secret)
+    },
+    Key {
+        name: "tls_cert",
+        help: "PEM file with your own certificate for this host, and its chain. It is read again when it changes",
+        value_name: "FILE",
+        ..required(Kind::Path)
+    },
+    Key {
+        name: "tls_key",
+        help: "PEM file with the key of that certificate",
+        value_name: "FILE",
+        ..required(Kind::Path)
+    },
+    Key {
+        name: "tls_ca",
+        help: "PEM file with the CAs that sign the certificates of hosts and users. Required unless there is a cluster secret",
+        value_name: "FILE",
+        ..required(Kind::Path)
+    },
+    Key {
+        name: "tls_peer_names",
+        help: "name,…: with your own CA, a certificate is a host's only if it is valid for one of these names, or for a machine \
+               in the peer addresses of this host's settings; *.z4.example.com works too",
+        value_name: "NAMES",
+        ..required(Kind::Name)
+    },
+    Key {
+        name: "allow_anonymous",
+        default: || Some("false".into()),
+        help: "On a secured host, still let clients without TLS or a login do everything. Only while you give them users",
+        value_name: "BOOL",
+        ..required(Kind::Bool)
+    },
+    Key {
+        name: "insecure",
+        default: || Some("false".into()),
+        help: "Listen on other addresses than loopback without a cluster secret. Whoever reaches a port can then do everything",
+        value_name: "BOOL",
+        ..required(Kind::Bool)
     },
     Key {
         name: "service_port",
@@ -131,7 +184,7 @@ pub(crate) const KEYS: &[Key] = &[
     },
     Key {
         name: "http_names",
-        help: "name,…: more names under which HTTP requests are answered, such as that of a load balancer; *.example.com \
+        help: "name,…: more names for HTTP requests and for the certificate that the secret signs, such as that of a load balancer; *.example.com \
                and * work too. IP addresses, localhost and the names that the host advertises always work",
         value_name: "NAMES",
         ..required(Kind::Name)
@@ -191,12 +244,6 @@ pub(crate) const KEYS: &[Key] = &[
         help: "How many old revisions the key-value store keeps; 0 for no limit. Use the same value on all hosts",
         value_name: "COUNT",
         ..required(Kind::Count { least: 0, most: 1_000_000_000_000 })
-    },
-    Key {
-        name: "sql_users",
-        help: "File with the users of the SQL port, as `z4t sql-password` prints them. If not set, anybody can log in",
-        value_name: "FILE",
-        ..required(Kind::Path)
     },
     Key {
         name: "sql_threads",
@@ -287,7 +334,17 @@ pub(crate) const KEYS: &[Key] = &[
 ];
 
 /// Other variables that begin with `Z4_` and belong to other programs.
-pub(crate) const FOREIGN_VARIABLES: &[&str] = &["Z4_TARGET"];
+pub(crate) const FOREIGN_VARIABLES: &[&str] = &[
+    "Z4_TARGET",
+    "Z4_URL",
+    "Z4_TOKEN",
+    "Z4_CA_FILE",
+    "Z4_SECRET_FILE",
+    "Z4_CERT_FILE",
+    "Z4_KEY_FILE",
+    "Z4_CONTEXT",
+    "Z4_CONTEXTS_FILE",
+];
 
 /// Returns the setting with this name.
 pub(crate) fn key(name: &str) -> Option<&'static Key> {

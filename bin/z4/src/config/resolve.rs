@@ -73,6 +73,10 @@ fn refuse_unknown(
     file: Option<(&str, &BTreeMap<String, Raw>)>,
 ) -> Result<(), Error> {
     for name in environment.keys().filter(|name| name.starts_with(PREFIX)) {
+        if name == "Z4_SQL_USERS" {
+            let what = "Z4_SQL_USERS no longer exists: set a cluster secret, and create users with `z4t user create`";
+            return Err(Error::Together(what.into()));
+        }
         let known = KEYS.iter().any(|key| key.variable() == *name);
         if !known && !FOREIGN_VARIABLES.contains(&name.as_str()) && !is_from_kubernetes(name) {
             let suggestion = nearest(name, KEYS.iter().map(Key::variable));

@@ -7,6 +7,7 @@ use z4_grpc::HostNames;
 use z4_host::{Config, FOR_CLIENTS};
 use z4_kv::Retention;
 use z4_multiraft::LogMode;
+use z4_net::{Files, Source, Tls, TlsConfig, machine};
 use z4_service::{with_keys, with_tasks};
 use z4_types::HostId;
 
@@ -37,8 +38,7 @@ pub(crate) struct Settings {
     pub(crate) sql_port: u16,
     /// Whether somebody has chosen that port. If not, the host can do without it.
     pub(crate) needs_sql_port: bool,
-    /// The file with the users of that port.
-    pub(crate) sql_users: Option<PathBuf>,
+
     /// The limits of SQL statements.
     pub(crate) sql: z4_mysql::Config,
     /// Whether the address that other hosts should use was not configured, so that we have to find it ourselves.
@@ -98,7 +98,7 @@ impl Settings {
         host.sizes.cache_bytes = read.size("cache_bytes")?;
         host.sizes.driver.checkpoint_bytes = read.size("checkpoint_bytes")?;
         host.sizes.driver.stall_bytes = read.size("stall_bytes")?;
-        let settings = Self {
+        let mut settings = Self {
             host,
             bind: read.text("bind_addr")?.parse().unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)),
             service_port: read.port("service_port")?,
@@ -107,7 +107,7 @@ impl Settings {
             peer_port: read.port("peer_port")?,
             sql_port: read.port("sql_port")?,
             needs_sql_port: !resolved.is_default("sql_port"),
-            sql_users: read.optional("sql_users").map(PathBuf::from),
+
             sql: z4_mysql::Config {
                 threads: read.size("sql_threads")?,
                 time_limit: std::time::Duration::from_secs(read.number("sql_seconds")?),
@@ -124,7 +124,74 @@ impl Settings {
         };
         settings.check()?;
         settings.check_advertised_ports(resolved)?;
+        settings.host.tls = settings.tls(&read)?;
         Ok(settings)
+    }
+
+    /// Reads the secret and the certificates. Without any, checks that only this machine can reach the host.
+    fn tls(&self, read: &Reader<'_>) -> Result<Option<Tls>, Error> {
+        let (file, wrong) = (
+            |name| read.optional(name).map(|path| Source::File(path.into())),
+            |what: &str| Error::Together(what.into()),
+        );
+        let secrets = match (read.value("cluster_secret"), file("cluster_secret_file")) {
+            (Ok(_), Some(_)) => {
+                return Err(wrong("Z4_CLUSTER_SECRET and Z4_CLUSTER_SECRET_FILE are both set; choose one"));
+            }
+            (Ok(Value::Secret(secret)), _) => Some(secret.clone()),
+            (_, file) => file,
+        };
+        let files = match (file("tls_cert"), file("tls_key"), file("tls_ca")) {
+            (Some(certificate), Some(key), ca) => Some(Files { certificate, key, ca }),
+            (None, None, None) => None,
+            _ => return Err(wrong("your own certificate needs both Z4_TLS_CERT and Z4_TLS_KEY")),
+        };
+        if secrets.is_none() && files.is_none() {
+            if self.bind.to_canonical().is_loopback() || read.bool("insecure")? {
+                return Ok(None);
+            }
+            return Err(Error::Together(format!(
+                "refusing to listen on {} without a cluster secret, because whoever reaches a port could do everything. Secure it:\n\n  \
+                 z4 secret new > z4.secret                  # once; copy the file to every host\n  \
+                 export Z4_CLUSTER_SECRET_FILE=z4.secret\n\n\
+                 If something else keeps strangers out, set Z4_INSECURE=true",
+                self.bind
+            )));
+        }
+
+        let host = &self.host;
+        let list = |name| {
+            Vec::from_iter(
+                read.optional(name).iter().flat_map(|names| addresses(names)).map(str::to_ascii_lowercase),
+            )
+        };
+        let machines = |addresses: Vec<&String>| {
+            addresses.into_iter().map(|address| machine(address).to_ascii_lowercase()).collect::<Vec<_>>()
+        };
+        let own = machines(host.doors.values().chain([&host.advertise]).collect());
+        let bound = Vec::from_iter((!self.bind.is_unspecified()).then(|| self.bind.to_string()));
+        let mut peers = machines(
+            host.initial_peers
+                .iter()
+                .map(|peer| &peer.1)
+                .chain(&host.join)
+                .chain([&host.advertise])
+                .collect(),
+        );
+        // Many certificates are also valid for loopback, so on a network that proves nothing.
+        peers.retain(|name| {
+            self.bind.is_loopback()
+                || name != "localhost" && !name.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+        });
+        let config = TlsConfig {
+            host: host.host.0.clone(),
+            secrets,
+            names: [own, bound, list("http_names")].concat(),
+            files,
+            peer_names: [peers, list("tls_peer_names")].concat(),
+            allows_anonymous: read.bool("allow_anonymous")?,
+        };
+        Tls::open(config).map(Some).map_err(|invalid| wrong(&invalid.to_string()))
     }
 
     fn check(&self) -> Result<(), Error> {

@@ -2,6 +2,8 @@
 
 use std::net::IpAddr;
 
+use z4_net::Source;
+
 /// The value of a setting before it is parsed. Flags and environment variables contain only text, the file also
 /// numbers and booleans.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,6 +21,8 @@ pub(crate) enum Kind {
     /// 1 to 255 printable characters without spaces, because names appear in files, logs and lists.
     Name,
     Path,
+    /// A text that is never shown.
+    Secret,
     Bool,
     Port,
     Ip,
@@ -45,6 +49,7 @@ pub(crate) enum Kind {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Value {
     Text(String),
+    Secret(Source),
     Number(u64),
     Bool(bool),
 }
@@ -69,6 +74,11 @@ const UNITS: [(&str, u64); 8] = [
 pub(crate) fn parse(kind: Kind, raw: &Raw) -> Result<Value, String> {
     let wrong = |wanted: &str| Err(format!("{} is not {wanted}", show(raw)));
     match (kind, raw) {
+        (Kind::Secret, Raw::Text(text)) => Ok(Value::Secret(Source::Text(text.clone()))),
+        (_, Raw::Text(text)) if z4_net::is_secret(text) => {
+            Err("this is a secret or a key, which does not belong here; put it into a file, and name that"
+                .into())
+        }
         (Kind::Bool, Raw::Bool(value)) => Ok(Value::Bool(*value)),
         (Kind::Bool, Raw::Text(text)) => match text.trim().to_ascii_lowercase().as_str() {
             "true" | "1" | "yes" | "on" => Ok(Value::Bool(true)),
@@ -149,6 +159,7 @@ impl Value {
     pub(crate) fn to_json(&self) -> serde_json::Value {
         match self {
             Self::Text(text) => text.as_str().into(),
+            Self::Secret(_) => "(hidden)".into(),
             Self::Number(number) => (*number).into(),
             Self::Bool(value) => (*value).into(),
         }

@@ -2,7 +2,7 @@
 
 use std::io::{ErrorKind, Write as _};
 use std::net::SocketAddr;
-use std::path::Path;
+
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use z4_host::{Host, Network};
 use z4_multiraft::Fault;
-use z4_mysql::Users;
+
 use z4_net::Listener;
 use z4_service::Service;
 use z4_types::Kind;
@@ -52,7 +52,7 @@ async fn live(mut settings: Settings, print_ports: bool) -> Result<ExitCode> {
     let service = bind(&settings, settings.service_port, "service_port").await?;
     let metrics = bind(&settings, settings.metrics_port, "metrics_port").await?;
     let peers = bind(&settings, settings.peer_port, "peer_port").await?;
-    let users = settings.sql_users.as_deref().map(read_users).transpose()?;
+
     let mysql = match bind(&settings, settings.sql_port, "sql_port").await {
         Err(error) if settings.needs_sql_port => return Err(error),
         mysql => mysql,
@@ -82,7 +82,7 @@ async fn live(mut settings: Settings, print_ports: bool) -> Result<ExitCode> {
     let Doors { mut port, sql, more } = doors::open(&calls, settings.sql, settings.retention);
     port.answer_to(settings.host_names());
     match mysql {
-        Ok(listener) => drop(tokio::spawn(sql.clone().serve(listener, users))),
+        Ok(listener) => drop(tokio::spawn(sql.clone().serve(listener))),
         Err(error) => {
             let warning = format!("host {} has no SQL port: {error}", settings.host.host);
             tracing::warn!("{warning}");
@@ -100,8 +100,15 @@ async fn live(mut settings: Settings, print_ports: bool) -> Result<ExitCode> {
         metrics = %metrics_address,
         peers = %peer_address,
         sql = sql_address.map(tracing::field::display),
+        secured = settings.host.tls.is_some(),
         "z4 is listening"
     );
+    if settings.host.tls.is_none() && !settings.bind.is_loopback() {
+        tracing::warn!(
+            "Z4_INSECURE is set and there is no cluster secret, so whoever reaches a port can do everything"
+        );
+    }
+
     tokio::select! {
         result = &mut fault => return Ok(report(result.ok().and_then(Result::err).as_ref())),
         name = signals.next() => tracing::info!(signal = name, "stopping"),
@@ -184,12 +191,6 @@ async fn bind(settings: &Settings, port: u16, key: &str) -> Result<Listener> {
             _ => anyhow!("cannot listen on {address}: {error}"),
         }
     })
-}
-
-fn read_users(file: &Path) -> Result<Users> {
-    let users =
-        std::fs::read_to_string(file).map_err(|error| error.to_string()).and_then(|text| Users::parse(&text));
-    users.map_err(|why| anyhow!("cannot use {}, the file in Z4_SQL_USERS: {why}", file.display()))
 }
 
 fn say_ports(

@@ -2,6 +2,7 @@
 
 mod demo;
 mod etcd;
+mod secured;
 mod server;
 mod sql_port;
 mod strangers;

@@ -1,4 +1,4 @@
-//! What a server does if its SQL port is taken, or its file of users is wrong.
+//! What a server does if its SQL port is taken.
 
 use std::net::TcpListener;
 
@@ -25,14 +25,11 @@ async fn a_host_starts_without_the_default_port_and_says_so() {
 }
 
 #[test]
-fn a_host_does_not_start_without_the_port_or_the_users_that_it_was_given() {
+fn a_host_does_not_start_without_the_port_that_it_was_given() {
     let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let port = taken.local_addr().expect("bound").port().to_string();
-    for (variable, value) in [("Z4_SQL_PORT", &*port), ("Z4_SQL_USERS", "missing")] {
-        let host = &mut server("env")[0];
-        host.set(variable, value);
-        host.start().expect("runs");
-        assert_eq!(host.wait().expect("ends").code(), Some(1));
-        assert!(host.log().contains(variable));
-    }
+    let host = &mut server("env")[0];
+    host.set("Z4_SQL_PORT", taken.local_addr().expect("bound").port().to_string());
+    host.start().expect("runs");
+    assert_eq!(host.wait().expect("ends").code(), Some(1));
+    assert!(host.log().contains("Z4_SQL_PORT"));
 }

@@ -44,7 +44,18 @@ Key-value store (get, set, delete and scan also work without kv)
 
 SQL
   sql STATEMENT                 ask about tasks, queues and keys; also -o csv
-  sql-password NAME             print a line for the file of SQL users
+
+Security
+  user create | list | remove   users; create prints the token to log in with
+  user grant | revoke NAME      give a user a role; take it away
+  user token | certificate NAME make another token; sign a client certificate
+  user quota NAME               limit its pushes, tasks, bytes and connections
+  role list | create | remove   roles say what users may do
+  role allow | disallow NAME    add verbs to a role; take them back
+  whoami | audit                show what you may do; show who has changed what
+  ca                            print the CA, for other programs
+  context add | list | remove   keep clusters and their logins under names
+  context use | show            switch to one; show what z4t would use now
 
 Cluster
   host list | add | remove      the hosts (also: add-peer, remove-peer)
@@ -66,11 +77,20 @@ Cluster
 Options
   -t, --target HOST:PORT        a host of the cluster, or several: a:6355,b:6355
                                 [env: Z4_TARGET] [default: localhost:6355]
+      --url URL                 z4://TOKEN@a,b,c?ca=HASH [env: Z4_URL]
+      --context NAME            a saved cluster and login [env: Z4_CONTEXT]
+      --token TOKEN             log in with a token [env: Z4_TOKEN]
+      --secret-file FILE        log in as an admin [env: Z4_SECRET_FILE]
+      --cert-file FILE          log in with a certificate [env: Z4_CERT_FILE]
+      --key-file FILE           the key of that certificate [env: Z4_KEY_FILE]
+      --ca-file FILE            trust these CAs [env: Z4_CA_FILE]
   -o, --output FORMAT           table, wide (all columns, full times) or json
       --timeout DURATION        give up on a call after this long [default: 5s]
   -h, --help                    show help, also for a command: z4t task push -h
   -V, --version                 show the version of z4t
 
+Options count before variables, and variables before the current context. Other
+users of a machine can see options, so better keep a token in a variable.
 Durations are 250ms, 30s, 5m, 2h, 7d or 1h30m. Times are 2030-01-31T09:30:00Z,
 or +90m from now. In place of QUEUE or ID, you can write -q QUEUE or -id ID
 anywhere in the command.
@@ -83,7 +103,7 @@ Examples
   z4t consume shop/mail --count 10 --idle 5s
 ";
 
-/// The template for the help of each command: its own arguments and options, an example, and one line about the
+/// The template for the help of each command: its own arguments and options, an example, and two lines about the
 /// options that all commands share.
 pub(super) const TEMPLATE: &str = "\
 {about-with-newline}
@@ -92,4 +112,5 @@ pub(super) const TEMPLATE: &str = "\
 {all-args}{after-help}
 
 Options of every command: -t HOST:PORT, -o table|wide|json, --timeout DURATION
+To log in: Z4_URL, --context NAME or --secret-file FILE; see `z4t --help`
 ";

@@ -10,7 +10,11 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, Error};
 
 /// Commands that users may try but that do not exist, and which command to use instead.
-const COMMANDS: [(&str, &str); 11] = [
+const COMMANDS: [(&str, &str); 15] = [
+    ("login", "z4t context add NAME --url URL --use"),
+    ("config", "z4t context list"),
+    ("secret", "the server makes secrets: z4 secret new"),
+    ("sql-password", "the password for MySQL is the token that z4t user create prints"),
     ("describe", "z4t queue get QUEUE, z4t task get ID; `explain` in place of `get` says what holds it back"),
     ("create", "z4t task push QUEUE PAYLOAD, z4t queue create QUEUE, z4t schedule create QUEUE NAME"),
     ("drain", "to empty a queue: z4t queue purge QUEUE; a host: z4t host drain HOST"),
@@ -76,6 +80,11 @@ pub(super) fn explain(error: Error, command: &Command, args: &[OsString]) -> Err
         let what =
             "-h shows the help and takes no value, so nothing was done; name the server with -t HOST:PORT\n";
         return Error::raw(ErrorKind::UnknownArgument, what).with_cmd(command);
+    }
+    if z4_net::is_secret(&error.to_string()) {
+        let what =
+            "a token or a secret is in the wrong place; put a URL into Z4_URL, and a token into Z4_TOKEN\n";
+        return Error::raw(ErrorKind::InvalidValue, what).with_cmd(command);
     }
     let text = |kind| match error.get(kind) {
         Some(ContextValue::String(text)) => text.clone(),

@@ -216,6 +216,12 @@ pub(crate) struct ClusterEvents {
     /// Only accepted so that the error can name the right command.
     #[arg(hide = true, conflicts_with = "cluster")]
     pub(crate) queue: Option<String>,
+    #[command(flatten)]
+    pub(crate) feed: Feed,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Feed {
     /// Begin after the change with this number; 0 is the oldest that is kept [default: show the latest]
     #[arg(long, alias = "from", value_name = "N")]
     pub(crate) after: Option<u64>,

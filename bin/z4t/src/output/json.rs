@@ -11,20 +11,27 @@ use crate::settings::retry_json;
 use crate::time::format_time;
 
 /// A payload as JSON: as text if it is UTF-8, otherwise as base 64 in a field with another name.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub(crate) struct Payload {
     #[serde(skip_serializing_if = "Option::is_none")]
     payload: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     payload_base64: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    payload_hidden: bool,
 }
 
 impl Payload {
     pub(crate) fn new(bytes: &[u8]) -> Self {
         match std::str::from_utf8(bytes) {
-            Ok(text) => Self { payload: Some(text.to_owned()), payload_base64: None },
-            Err(_) => Self { payload: None, payload_base64: Some(base64(bytes)) },
+            Ok(text) => Self { payload: Some(text.to_owned()), ..Self::default() },
+            Err(_) => Self { payload_base64: Some(base64(bytes)), ..Self::default() },
         }
+    }
+
+    /// Returns a payload that the server may have left out. Then there is no field for it, so that no script takes it for an empty one.
+    pub(crate) fn unless_hidden(bytes: &[u8], is_hidden: bool) -> Self {
+        if is_hidden { Self { payload_hidden: true, ..Self::default() } } else { Self::new(bytes) }
     }
 }
 
@@ -39,8 +46,7 @@ struct TaskResult {
 
 impl TaskResult {
     fn new(bytes: Option<&[u8]>) -> Self {
-        let Payload { payload, payload_base64 } =
-            bytes.map_or(Payload { payload: None, payload_base64: None }, Payload::new);
+        let Payload { payload, payload_base64, .. } = bytes.map(Payload::new).unwrap_or_default();
         Self { result: payload, result_base64: payload_base64 }
     }
 }
@@ -141,7 +147,7 @@ impl<'a> TaskJson<'a> {
             id: task.id.to_string(),
             queue: &task.queue,
             state: task.state.name(),
-            payload: Payload::new(&task.payload),
+            payload: Payload::unless_hidden(&task.payload, task.payload_hidden),
             priority: task.priority,
             key: task.key.as_deref(),
             after: task.after.iter().map(ToString::to_string).collect(),

@@ -149,6 +149,7 @@ impl Work {
             Ok(child) => child,
             Err(error) => return self.cannot_run(format!("cannot run sh: {error}")),
         };
+        let mut group = Group(child.id().and_then(|id| Pid::from_raw(id.cast_signed())));
         let (stdin, payload) = (child.stdin.take(), task.payload.clone());
         // A command that does not read its input has not failed.
         let feeding = tokio::spawn(async move {
@@ -161,10 +162,11 @@ impl Work {
         let status = tokio::select! {
             status = child.wait() => status,
             () = self.is_cut_short() => {
-                end(&mut child).await;
+                end(&mut child, group.0.take()).await;
                 return Err(HandlerError::give_back());
             }
         };
+        group.0 = None;
         feeding.abort();
         let ((result, cut), (said, _)) = tokio::join!(out.take(), err.take());
         let status = status.map_err(|error| HandlerError::new(format!("cannot wait for it: {error}")))?;
@@ -208,9 +210,20 @@ impl Work {
     }
 }
 
+/// The processes of a running command. They get SIGTERM if its handler is cut off, which happens when the server refuses the consumer.
+struct Group(Option<Pid>);
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        if let Some(group) = self.0 {
+            // It may have ended by itself.
+            let _ = kill_process_group(group, Signal::TERM);
+        }
+    }
+}
+
 /// Ends a command and whatever it has started.
-async fn end(child: &mut Child) {
-    let group = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
+async fn end(child: &mut Child, group: Option<Pid>) {
     for signal in [Signal::TERM, Signal::KILL] {
         if let Some(group) = group {
             // It may have ended by itself.

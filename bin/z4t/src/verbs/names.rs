@@ -1,15 +1,16 @@
 //! `__complete WORDS`: prints suggestions for the next word of a command line, for the scripts of `completions`.
 //!
 //! Each line has a word, a tab, and a description. Nobody wants to wait after pressing the
-//! tab key, so a server that does not answer quickly contributes no names.
+//! tab key, so a server that does not answer quickly, or refuses us, contributes no names.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use z4_client::{Client, Error};
-
+use crate::access::role_text;
 use crate::args;
 use crate::complete::{Offer, Request};
+use crate::connection::Connection;
+use crate::contexts::Contexts;
 use crate::failure::Failure;
 use crate::output;
 
@@ -32,9 +33,20 @@ pub(crate) async fn complete(request: Request) -> Result<(), Failure> {
     if lines.is_empty() { Ok(()) } else { output::lines(&lines.join("\n")) }
 }
 
-async fn names(request: &Request, of: &str, queue: Option<&str>) -> Result<Vec<(String, String)>, Error> {
-    let targets = args::targets(request.target());
-    let client = Client::builder(targets).timeout(TIMEOUT).fail_fast(true).build()?;
+async fn names(request: &Request, of: &str, queue: Option<&str>) -> Result<Vec<(String, String)>, Failure> {
+    match of {
+        "CONTEXT" => {
+            return Ok(Contexts::read()?
+                .all
+                .into_iter()
+                .map(|(name, it)| (name, it.url.addresses.join(",")))
+                .collect());
+        }
+        "FILE" => return Ok(Vec::new()),
+        _ => {}
+    }
+    let client =
+        Connection::chosen(&request.connection())?.builder()?.timeout(TIMEOUT).fail_fast(true).build()?;
     let queue = queue.unwrap_or_default();
     Ok(match of {
         "QUEUE" => {
@@ -61,6 +73,22 @@ async fn names(request: &Request, of: &str, queue: Option<&str>) -> Result<Vec<(
         "SHARD" => {
             let shards = client.list_shards().await?;
             shards.into_iter().map(|shard| (shard.name, format!("shard {}", shard.id))).collect()
+        }
+        "USER" => {
+            let roles =
+                |user: &z4_client::User| user.roles.iter().map(role_text).collect::<Vec<_>>().join(", ");
+            client.list_users().await?.iter().map(|user| (user.name.clone(), roles(user))).collect()
+        }
+        "ROLE" => client
+            .list_roles()
+            .await?
+            .iter()
+            .map(|role| (role.name.clone(), super::role::allowed(role)))
+            .collect(),
+        "TOKEN_ID" => {
+            // The first argument of the command is the user.
+            let user = client.list_users().await?.into_iter().filter(|user| user.name == queue);
+            user.flat_map(|user| user.tokens).map(|token| (token.id, String::new())).collect()
         }
         "KIND" => {
             let kinds = client.cluster_info().await?.members.into_iter().flat_map(|member| member.kinds);

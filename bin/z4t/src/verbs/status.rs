@@ -2,11 +2,13 @@
 //!
 //! First come the numbers of hosts, queues and tasks, then what is wrong, the worst first, each with the command that
 //! shows more or solves it. If nothing is wrong, it says so.
+//!
+//! A user who may see only the hosts, or only some queues, gets that part.
 
 use std::collections::BTreeMap;
 
 use serde_json::json;
-use z4_client::{Member, ReplicaRole, ScheduleStatus, ShardPlacement};
+use z4_client::{Error, Kind, Member, ReplicaRole, ScheduleStatus, ShardPlacement};
 
 use super::queue_list::{Queues, lateness, why_late};
 use super::schedule_list;
@@ -42,16 +44,22 @@ impl Problem {
 
 pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
     let client = &z4.client;
-    let (info, ping, shards) = tokio::try_join!(client.cluster_info(), client.ping(), client.list_shards())?;
-    let mut warnings = ping.warnings;
-    let queues = match Queues::all(z4).await {
-        Ok(queues) => queues,
-        // This host belongs to no cluster yet, and the error says how to add it.
+    let (ping, cluster) =
+        tokio::join!(client.ping(), async { tokio::try_join!(client.cluster_info(), client.list_shards()) });
+    let mut warnings = ping?.warnings;
+    let is_denied = |error: &Error| error.kind() == Kind::Denied;
+    let cluster = cluster.map(Some).or_else(|error| if is_denied(&error) { Ok(None) } else { Err(error) })?;
+    let sees_hosts = cluster.is_some();
+    let (info, shards) = cluster.unwrap_or_default();
+    let (queues, sees_queues) = match Queues::all(z4).await {
+        Ok(queues) => (queues, true),
+        // Either there is nothing to show, or this host belongs to no cluster yet, and the error says how to add it.
         Err(error) if info.members.is_empty() => return Err(error.into()),
+        Err(error) if is_denied(&error) => (Queues::default(), false),
         Err(error) => {
             // The hosts and shards are still worth showing.
             warnings.push(format!("cannot list the queues: {error}"));
-            Queues::default()
+            (Queues::default(), true)
         }
     };
     warnings.extend(incomplete(&queues));
@@ -78,29 +86,38 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
             .iter()
             .map(|each| json!({ "place": each.place, "trouble": each.trouble.text, "next": each.next }))
             .collect();
+        let [hosts, tolerated, shards] =
+            [info.members.len(), tolerated(&shards), shards.len()].map(|count| sees_hosts.then_some(count));
+        let [queues, waiting, leased, dead] =
+            [queues.list.len() as u64, waiting, leased, dead].map(|count| sees_queues.then_some(count));
         return output::json(&json!({
-            "cluster_name": info.cluster_name, "hosts": info.members.len(), "failures_tolerated": tolerated(&shards), "shards": shards.len(),
-            "queues": queues.list.len(), "waiting": waiting, "leased": leased, "dead": dead,
-            "problems": problems, "warnings": warnings,
+            "cluster_name": sees_hosts.then_some(info.cluster_name), "hosts": hosts, "failures_tolerated": tolerated, "shards": shards,
+            "queues": queues, "waiting": waiting, "leased": leased, "dead": dead, "problems": problems, "warnings": warnings,
         }));
     }
-    output::line(format_args!(
-        "cluster {}: {}, {}, {}",
-        info.cluster_name,
-        things(info.members.len() as u64, "host"),
-        things(shards.len() as u64, "shard"),
-        things(queues.list.len() as u64, "queue"),
-    ))?;
-    output::line(format_args!(
-        "{} waiting, {} running, {} dead",
-        things(waiting, "task"),
-        output::count(leased),
-        output::count(dead)
-    ))?;
-    output::line(tolerance(&info.members, &shards))?;
+    let (hosts, count) =
+        (things(info.members.len() as u64, "host"), things(queues.list.len() as u64, "queue"));
+    let cluster = format!("cluster {}: {hosts}, {}", info.cluster_name, things(shards.len() as u64, "shard"));
+    output::line(match (sees_hosts, sees_queues) {
+        (true, true) => format!("{cluster}, {count}"),
+        (true, false) => format!("{cluster}; to see queues, you need the verb read"),
+        (false, _) => format!("{count}; to see hosts and shards, you need the verb monitor"),
+    })?;
+    if sees_queues {
+        output::line(format_args!(
+            "{} waiting, {} running, {} dead",
+            things(waiting, "task"),
+            output::count(leased),
+            output::count(dead)
+        ))?;
+    }
+    if sees_hosts {
+        output::line(tolerance(&info.members, &shards))?;
+    }
     output::line("")?;
     if problems.is_empty() && warnings.is_empty() {
-        return output::text(&Text::good("everything is all right"));
+        let which = if sees_hosts && sees_queues { "" } else { " that you may see" };
+        return output::text(&Text::good(format!("everything{which} is all right")));
     }
     // Whole sentences, which no column could hold.
     warnings.into_iter().try_for_each(|warning| output::text(&Text::warn(warning)))?;

@@ -60,7 +60,10 @@ async fn show(z4: &Session, task: &StoredTask, freshness: Option<&Freshness>) ->
     pairs.extend(task.metadata.iter().map(|(key, value)| ("meta", format!("{key}={value}").into())));
     pairs.push(("etag", task.etag.as_str().into()));
     pairs.push(("result", task.result.as_deref().map(shown).into()));
-    pairs.push(("payload", shown(&task.payload).into()));
+    pairs.push((
+        "payload",
+        if task.payload_hidden { output::HIDDEN.into() } else { shown(&task.payload).into() },
+    ));
     output::fields(&pairs)
 }
 

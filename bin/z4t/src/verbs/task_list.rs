@@ -21,7 +21,7 @@ const PRIORITY_USUAL: u8 = 128;
 
 pub(super) async fn run(z4: &Session, list: List) -> Result<(), Failure> {
     let mut left = z4.limit(list.limit);
-    let mut shown = 0;
+    let (mut shown, mut is_hidden) = (0, false);
     let mut request = ListTasks {
         queue: list.queue,
         state: list.state.and_then(State::one),
@@ -41,6 +41,7 @@ pub(super) async fn run(z4: &Session, list: List) -> Result<(), Failure> {
         }
         for task in page.items.iter().take(usize::try_from(left).unwrap_or(usize::MAX)) {
             (left, shown) = (left - 1, shown + 1);
+            is_hidden |= task.payload_hidden;
             match clock {
                 Some(clock) => table.row(row(task, clock, z4.is_wide())),
                 None => output::json(&TaskJson::new(task, page.freshness.as_ref()))?,
@@ -52,6 +53,9 @@ pub(super) async fn run(z4: &Session, list: List) -> Result<(), Failure> {
         }
     };
     table.print()?;
+    if is_hidden && clock.is_some() {
+        output::talk(format_args!("to see payloads, you need the verb read-payloads"));
+    }
     if has_more {
         tell_of_more(shown, "task");
     } else if shown == 0 && clock.is_some() {
@@ -116,7 +120,11 @@ fn row(task: &StoredTask, clock: Clock, wide: bool) -> [Text; 11] {
         task.consumer.clone().into(),
         task.last_error.clone().into(),
         labels.join(" ").into(),
-        output::cut(&output::payload(&task.payload), PAYLOAD_MAX).into(),
+        if task.payload_hidden {
+            "(hidden)".into()
+        } else {
+            output::cut(&output::payload(&task.payload), PAYLOAD_MAX).into()
+        },
     ]
 }
 

@@ -28,11 +28,12 @@ use super::link::{Link, receive};
 use super::outbox::{Extended, Outbox};
 use super::{ConsumerBuilder, Counts, Done, HandlerError, Manner};
 use crate::backoff::Backoff;
-use crate::call::{HOPS_MAX, learn, named};
+use crate::call::{HOPS_MAX, learn};
 use crate::client::tasks;
 use crate::duplex::Duplex;
 use crate::endpoints::About;
 use crate::pull::{Pull, credit, detach, drain, lease_of, settle};
+use crate::tls::Round;
 use crate::{Error, Settlement, Task, Verdict, random};
 
 /// If this many frames (messages with several settlements) are on their way, the next one is sent only when it is
@@ -74,6 +75,7 @@ pub(super) struct Driver<H> {
     lease: Duration,
     link: Option<Link>,
     backoff: Backoff,
+    round: Round,
     paused_until: Instant,
     /// Invariant: each of these tasks is in `ready` or `running` until its settlement is in the outbox.
     held: Leases,
@@ -107,6 +109,7 @@ where
             stop,
             link: None,
             backoff: Backoff::default(),
+            round: Round::default(),
             paused_until: Instant::now(),
             held: Leases::default(),
             ready: BTreeMap::new(),
@@ -331,6 +334,7 @@ where
     fn opened(&mut self, leader: &str) {
         let Some(link) = &mut self.link else { return };
         link.opened = true;
+        self.round = Round::default();
         let (client, about) = (&self.rules.client, About::Queue(&self.rules.queue));
         client.look_around();
         client.endpoints().leads(about, leader);
@@ -390,17 +394,16 @@ where
     /// Handles the end of the stream. We keep the tasks that we hold.
     fn link_failed(&mut self, error: Option<Error>) -> Result<(), Error> {
         let Some(link) = self.take_link(error.as_ref()) else { return Ok(()) };
-        let error = error.map(|error| named(error, &link.address));
+        let error = error.map(|error| self.round.failed(self.rules.client.endpoints(), &link.address, error));
         let asked = error.as_ref().and_then(Error::retry_after);
         if let Some(error) = &error
-            && matches!(error.kind(), Kind::Invalid | Kind::Unsupported)
+            && (error.is_refusal() || matches!(error.kind(), Kind::Invalid | Kind::Unsupported))
         {
             return Err(error.clone());
         }
         let (endpoints, about) = (self.rules.client.endpoints(), About::Queue(&self.rules.queue));
         let led = error.as_ref().is_some_and(|error| learn(endpoints, about, &link.address, error));
-        let shard_moved = error.as_ref().is_some_and(is_about_leaders);
-        if !link.draining && !shard_moved {
+        if !link.draining && !error.as_ref().is_some_and(spares_host) {
             endpoints.failed(&link.address);
         }
         tracing::debug!(address = link.address, "pull stream ended; opening another");
@@ -514,9 +517,10 @@ async fn answer(settling: &mut Option<(u64, Settling)>) -> Result<Vec<Result<(),
     }
 }
 
-/// Returns whether the error only says that this host is not the leader, so that another host can serve the consumer.
-fn is_about_leaders(error: &Error) -> bool {
-    [reason::NOT_LEADER, reason::NO_LEADER, reason::BUCKET_MOVED].contains(&error.reason())
+/// Returns whether the error only says that this host is not the leader, or that the stream has to be opened again.
+fn spares_host(error: &Error) -> bool {
+    [reason::NOT_LEADER, reason::NO_LEADER, reason::BUCKET_MOVED, reason::RIGHTS_CHANGED]
+        .contains(&error.reason())
 }
 
 /// Waits until `drain` is called or the `Consumer` is dropped.

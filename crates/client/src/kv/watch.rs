@@ -18,8 +18,9 @@ use z4_types::Kind;
 
 use super::translated;
 use crate::backoff::Backoff;
-use crate::call::{Again, deadline, named};
+use crate::call::{Again, deadline};
 use crate::endpoints::About;
+use crate::tls::Round;
 use crate::{Client, Error};
 
 /// A stream is given up after this long without a message. The server reports its progress every five seconds.
@@ -46,7 +47,7 @@ impl Client {
     /// As [`KeyWatch::next`].
     pub async fn kv_watch(&self, request: WatchCreateRequest) -> Result<KeyWatch, Error> {
         // A watch runs for long, so it needs the other hosts even if the client fails fast.
-        self.endpoints().learn(crate::client::services(&self.info().await?));
+        self.endpoints().learn(crate::client::services(&self.addresses().await?));
         let request = WatchCreateRequest { progress_notify: true, fragment: false, ..request };
         let mut watch = KeyWatch { client: self.clone(), request, address: String::new(), stream: None };
         // The first response only confirms the watch.
@@ -73,10 +74,13 @@ impl KeyWatch {
     /// Gets one response, from whichever host, and returns its events.
     async fn advance(&mut self, patience: Duration) -> Result<Vec<Event>, Error> {
         let (until, mut backoff) = (Instant::now() + patience, Backoff::default());
+        let mut round = Round::default();
         loop {
             let taken = match timeout(SILENCE_MAX, self.receive()).await {
                 Ok(Ok(response)) => take(&mut self.request.start_revision, response),
-                Ok(Err(status)) => Err(named(translated(status).into(), &self.address)),
+                Ok(Err(status)) => {
+                    Err(round.failed(self.client.endpoints(), &self.address, translated(status).into()))
+                }
                 Err(_) => Err(deadline(&self.address, SILENCE_MAX, Again::Always)),
             };
             let Err(error) = taken else { return taken };
@@ -115,6 +119,10 @@ fn take(next: &mut i64, response: WatchResponse) -> Result<Vec<Event>, Error> {
         let oldest = response.compact_revision;
         let what = format!("revision {next} is not kept any more; watch from revision {oldest} or later");
         return Err(Error::new(Kind::Conflict, reason::REVISION_COMPACTED, what));
+    }
+    if response.canceled && response.cancel_reason.contains("permission denied") {
+        let what = "you have no role that allows `read` on all these keys; an admin can grant one with `z4t user grant`";
+        return Err(Error::new(Kind::Denied, reason::PERMISSION_DENIED, what));
     }
     if response.canceled {
         return Err(Error::new(Kind::Invalid, reason::FIELD_INVALID, response.cancel_reason));

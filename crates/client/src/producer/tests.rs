@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tonic::Status;
 use z4_proto::status::FailureExt as _;
+use z4_proto::v1;
 use z4_types::Failure;
 
 use super::*;

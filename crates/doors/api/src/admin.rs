@@ -11,7 +11,7 @@ use z4_grpc::Door;
 use z4_proto::v1;
 use z4_proto::v1::admin_server::Admin;
 use z4_proto::v1::shard_verdict::Result as Verdict;
-use z4_service::{Agreement, Call, ReplicaDigest, ShardVerdict};
+use z4_service::{Agreement, Call, Realm, ReplicaDigest, Resource, ShardVerdict, Verb};
 use z4_types::{Failure, HostId, ShardId, reason};
 
 use crate::cluster::pb_shard;
@@ -39,16 +39,19 @@ z4_grpc::methods! {
 }
 
 async fn ping(call: Call<'_>, _: v1::PingRequest) -> Result<v1::PingResponse, Failure> {
-    let handle = call.cluster().inspect()?;
+    call.session.require_login()?;
+    let handle = call.service().handle();
     let (server_id, time) = (handle.identity().host.to_string(), Some(timestamp(handle.wall())));
-    Ok(v1::PingResponse { server_id, time, warnings: handle.warnings() })
+    let warnings =
+        if call.session.allows(Verb::Monitor, Resource::Cluster) { handle.warnings() } else { Vec::new() };
+    Ok(v1::PingResponse { server_id, time, warnings })
 }
 
 async fn list_shards(call: Call<'_>, _: v1::ListShardsRequest) -> Result<v1::ListShardsResponse, Failure> {
-    let overview = call.cluster().inspect()?.overview();
-    Ok(v1::ListShardsResponse {
-        shards: overview.registry.shards.iter().map(|shard| pb_shard(&overview, shard)).collect(),
-    })
+    let (names, overview) =
+        (call.session.allowed_names(Verb::Monitor, Realm::Shards)?, call.service().handle().overview());
+    let shown = overview.registry.shards.iter().filter(|shard| names.contains(shard.name.as_bytes()));
+    Ok(v1::ListShardsResponse { shards: shown.map(|shard| pb_shard(&overview, shard)).collect() })
 }
 
 async fn transfer(

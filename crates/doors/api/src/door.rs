@@ -2,6 +2,7 @@
 
 use z4_grpc::{DoorConfig, Port, REQUEST_BYTES_MAX};
 use z4_proto::status::FailureExt as _;
+use z4_proto::v1::access_server::AccessServer;
 use z4_proto::v1::admin_server::AdminServer;
 use z4_proto::v1::cluster_server::ClusterServer;
 use z4_proto::v1::events_server::EventsServer;
@@ -10,6 +11,7 @@ use z4_proto::v1::schedules_server::SchedulesServer;
 use z4_proto::v1::tasks_server::TasksServer;
 use z4_proto::{FILE_DESCRIPTOR_SET, MESSAGE_BYTES_MAX};
 
+use crate::access::AccessService;
 use crate::admin::AdminService;
 use crate::cluster::ClusterService;
 use crate::events::EventsService;
@@ -56,5 +58,6 @@ pub fn open(port: &mut Port) {
     port.add(
         ClusterServer::new(ClusterService::new(door.clone())).max_decoding_message_size(QUESTION_BYTES_MAX),
     );
+    port.add(AccessServer::new(AccessService(door.clone())).max_decoding_message_size(QUESTION_BYTES_MAX));
     port.add(AdminServer::new(AdminService(door)).max_decoding_message_size(QUESTION_BYTES_MAX));
 }

@@ -1,4 +1,4 @@
-//! The task API: the gRPC services `z4.v1.Tasks`, `Queues`, `Schedules`, `Events`, `Admin` and `Cluster`.
+//! The task API: the gRPC services `z4.v1.Tasks`, `Queues`, `Schedules`, `Events`, `Admin`, `Cluster` and `Access`.
 //!
 //! Each method converts its request (`convert.rs`), makes a call of `z4-service`, and converts the answer back. The door
 //! decides nothing by itself.
@@ -23,6 +23,7 @@
 //! - What all gRPC services need, such as limits: `z4-grpc`. Messages and their conversions: `z4-proto`.
 //! - Finding leaders, following buckets, and who may do what: `z4-service`.
 
+mod access;
 mod admin;
 
 mod cluster;

@@ -25,7 +25,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// # }
 /// ```
 ///
-/// There are no logins: whoever can reach the port can delete shards.
+/// Unless the host has a secret ([`Config::with_secret`]), whoever can reach the port can delete shards.
 #[derive(Debug)]
 pub struct Listener {
     socket: z4_net::Listener,

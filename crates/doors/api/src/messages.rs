@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 use z4_proto::v1;
+use z4_service::Call;
 use z4_task_shard::{Delivery, QueueCounts, QueueSetup};
 use z4_tasks::command::OnFailure;
 use z4_tasks::{QueueStats, TaskInfo};
@@ -41,7 +42,7 @@ pub(crate) fn leased_task(delivery: Delivery) -> v1::LeasedTask {
 }
 
 /// Converts a task to its message in the API. `now` decides whether a waiting task is shown as scheduled or due.
-pub(crate) fn task(info: TaskInfo, now: Millis) -> v1::Task {
+pub(crate) fn task(call: Call<'_>, info: TaskInfo, now: Millis) -> v1::Task {
     let next_try = info.next_try();
     let (lease_until, consumer, token) = match info.lease {
         Some(lease) => (Some(timestamp(lease.until)), lease.consumer, lease.token.0),
@@ -52,6 +53,7 @@ pub(crate) fn task(info: TaskInfo, now: Millis) -> v1::Task {
         queue: info.queue.as_str().to_owned(),
         state: v1::TaskState::of(info.state, next_try, now).into(),
         payload: info.payload,
+        payload_hidden: !call.shows_payloads(&info.queue),
         metadata: info.metadata.into_iter().collect(),
         priority: info.priority.0.into(),
         deliver_at: Some(timestamp(info.deliver_at)),

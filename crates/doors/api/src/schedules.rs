@@ -53,7 +53,7 @@ async fn create(
         .schedules()
         .set(ScheduleChange { queue, name, mode: SetMode::Create, etag: None, patch })
         .await?;
-    Ok(v1::CreateScheduleResponse { schedule: Some(shown(&info, now)), ..Default::default() })
+    Ok(v1::CreateScheduleResponse { schedule: Some(shown(call, &info, now)), ..Default::default() })
 }
 
 async fn update(
@@ -65,13 +65,13 @@ async fn update(
     let patch = schedule_patch(request.schedule, request.update_mask.as_ref(), &queue)?;
     let (now, info) =
         call.schedules().set(ScheduleChange { queue, name, mode, etag: etag(&request.etag)?, patch }).await?;
-    Ok(v1::UpdateScheduleResponse { schedule: Some(shown(&info, now)), ..Default::default() })
+    Ok(v1::UpdateScheduleResponse { schedule: Some(shown(call, &info, now)), ..Default::default() })
 }
 
 async fn get(call: Call<'_>, request: v1::GetScheduleRequest) -> Result<v1::GetScheduleResponse, Failure> {
     let (queue, name) = names(&request.queue, request.name)?;
     let (now, info) = call.schedules().get(&queue, &name).await?;
-    Ok(v1::GetScheduleResponse { schedule: Some(shown(&info, now)), ..Default::default() })
+    Ok(v1::GetScheduleResponse { schedule: Some(shown(call, &info, now)), ..Default::default() })
 }
 
 async fn list(
@@ -85,7 +85,7 @@ async fn list(
     let (now, page) = call.schedules().list(&queue, after, page_size(request.page_size) as usize).await?;
     // A page can be short because its payloads are large. So only an empty one is certainly the last.
     let next_page_token = page.last().map(|info| hex(info.name.as_bytes())).unwrap_or_default();
-    let schedules = page.iter().map(|info| shown(info, now)).collect();
+    let schedules = page.iter().map(|info| shown(call, info, now)).collect();
     Ok(v1::ListSchedulesResponse { schedules, next_page_token, ..Default::default() })
 }
 
@@ -176,6 +176,10 @@ fn coming(info: &ScheduleInfo, now: Millis, count: usize) -> Result<Vec<Millis>,
 
 /// Converts a schedule to its message in the API. If this version of z4 cannot read the cron expression, the next
 /// times are missing; the schedule is paused when it should run next.
-fn shown(info: &ScheduleInfo, now: Millis) -> v1::ScheduleStatus {
-    pb_schedule_status(info, &coming(info, now, SLOTS_SHOWN).unwrap_or_default())
+fn shown(call: Call<'_>, info: &ScheduleInfo, now: Millis) -> v1::ScheduleStatus {
+    pb_schedule_status(
+        info,
+        &coming(info, now, SLOTS_SHOWN).unwrap_or_default(),
+        !call.shows_payloads(&info.queue),
+    )
 }

@@ -79,7 +79,7 @@ async fn get(call: Call<'_>, request: v1::GetTaskRequest) -> Result<v1::GetTaskR
                 return Err(Failure::invalid("stale", reason::FIELD_INVALID, what));
             }
         };
-    let task = Some(v1::Task { result: result.unwrap_or_default(), ..messages::task(task, now) });
+    let task = Some(v1::Task { result: result.unwrap_or_default(), ..messages::task(call, task, now) });
     Ok(v1::GetTaskResponse { task, freshness: staleness.map(freshness), ..Default::default() })
 }
 
@@ -104,7 +104,7 @@ async fn list(call: Call<'_>, request: v1::ListTasksRequest) -> Result<v1::ListT
         false => call.tasks().list(listing, &request.page_token).await?,
     };
     Ok(v1::ListTasksResponse {
-        tasks: page.tasks.into_iter().map(|task| messages::task(task, page.now)).collect(),
+        tasks: page.tasks.into_iter().map(|task| messages::task(call, task, page.now)).collect(),
         next_page_token: page.next_page_token,
         freshness: page.staleness.map(freshness),
         ..Default::default()

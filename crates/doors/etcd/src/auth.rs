@@ -1,70 +1,160 @@
-//! The service `Auth`. z4 has no users and roles, so it answers like an etcd without any.
+//! The service `Auth`: logins, and z4's users and roles as those of etcd.
+//!
+//! There is one table of users for all doors. So `etcdctl user add` and `z4t user create` make the same kind of user, and a
+//! token of z4 works as a password. A permission of etcd is what a role allows on a range of keys: `READ` is the verb `read`,
+//! and `WRITE` is `change`. What a role allows on queues and on the cluster cannot be seen or changed from here.
+//!
+//! In etcd, a call turns logins on and off. In z4 the cluster secret does, so `AuthEnable` and `AuthDisable` change nothing.
+//! They succeed if the host is already in the state that they ask for.
+//!
+//! # Not here
+//! - Checking the token of a call: the port does that, before the request gets here.
+//!
+//! Sources: ADR-0031.
+
+mod roles;
+mod users;
 
 use tonic::{Request, Response, Status, async_trait};
+use z4_access::{Command, Resource, Verb};
+use z4_kv::Question;
+use z4_net::Remote;
+use z4_proto::reason;
 use z4_types::{Failure, Kind};
 
 use crate::pb::auth_server::Auth;
 use crate::store::Store;
 use crate::{failures, pb};
 
+/// The gRPC path of the only method that needs no login.
+pub(crate) const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
+/// etcd's name for the user and the role that may do everything.
+const ROOT: &str = "root";
+
 pub(crate) struct AuthService(pub(crate) Store);
 
-/// Implements the methods for users and roles, which z4 does not have. They return a fixed answer or a fixed error.
+type Header = Option<pb::ResponseHeader>;
+
+/// Implements the service. Each line names a method, its messages, and the function that answers it.
 macro_rules! methods {
-    ($($method:ident($request:ident) -> $response:ident $answer:expr;)*) => {
+    ($($method:ident($request:ident) -> $response:ident = $function:path;)*) => {
         #[async_trait]
         impl Auth for AuthService {
-            $(async fn $method(
+            async fn authenticate(
                 &self,
-                request: Request<pb::$request>,
-            ) -> Result<Response<pb::$response>, Status> {
-                let answer: fn(Header) -> Result<pb::$response, Failure> = $answer;
-                self.0.unary(request, |store, _| header(store, answer)).await
+                request: Request<pb::AuthenticateRequest>,
+            ) -> Result<Response<pb::AuthenticateResponse>, Status> {
+                let remote = request.extensions().get::<Remote>().cloned();
+                self.0.unary(request, |store, request| authenticate(store, remote, request)).await
+            }
+
+            $(async fn $method(&self, request: Request<pb::$request>) -> Result<Response<pb::$response>, Status> {
+                self.0.unary(request, $function).await
             })*
         }
     };
 }
 
-type Header = Option<pb::ResponseHeader>;
-
-async fn header<R>(store: Store, answer: fn(Header) -> Result<R, Failure>) -> Result<R, Failure> {
-    let revision = store.status().await?.revision;
-    answer(store.headers().at(revision))
-}
-
-fn no_user<R>(_: Header) -> Result<R, Failure> {
-    Err(failures::precondition("user name not found"))
-}
-
-fn no_role<R>(_: Header) -> Result<R, Failure> {
-    Err(failures::precondition("role name not found"))
-}
-
-fn no_users<R>(_: Header) -> Result<R, Failure> {
-    Err(failures::failure(Kind::Unsupported, "z4 has no users and roles; whoever can reach it can use it"))
-}
-
 methods! {
-    auth_enable(AuthEnableRequest) -> AuthEnableResponse
-        |_| Err(failures::precondition("root user does not exist"));
-    auth_disable(AuthDisableRequest) -> AuthDisableResponse |header| Ok(pb::AuthDisableResponse { header });
-    auth_status(AuthStatusRequest) -> AuthStatusResponse
-        |header| Ok(pb::AuthStatusResponse { header, enabled: false, auth_revision: 1 });
-    authenticate(AuthenticateRequest) -> AuthenticateResponse
-        |_| Err(failures::precondition("authentication is not enabled"));
-    user_add(AuthUserAddRequest) -> AuthUserAddResponse no_users;
-    user_get(AuthUserGetRequest) -> AuthUserGetResponse no_user;
-    user_list(AuthUserListRequest) -> AuthUserListResponse
-        |header| Ok(pb::AuthUserListResponse { header, users: Vec::new() });
-    user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse no_user;
-    user_change_password(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse no_user;
-    user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse no_user;
-    user_revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse no_user;
-    role_add(AuthRoleAddRequest) -> AuthRoleAddResponse no_users;
-    role_get(AuthRoleGetRequest) -> AuthRoleGetResponse no_role;
-    role_list(AuthRoleListRequest) -> AuthRoleListResponse
-        |header| Ok(pb::AuthRoleListResponse { header, roles: Vec::new() });
-    role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse no_role;
-    role_grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse no_role;
-    role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse no_role;
+    auth_enable(AuthEnableRequest) -> AuthEnableResponse = enable;
+    auth_disable(AuthDisableRequest) -> AuthDisableResponse = disable;
+    auth_status(AuthStatusRequest) -> AuthStatusResponse = status;
+    user_add(AuthUserAddRequest) -> AuthUserAddResponse = users::add;
+    user_get(AuthUserGetRequest) -> AuthUserGetResponse = users::get;
+    user_list(AuthUserListRequest) -> AuthUserListResponse = users::list;
+    user_delete(AuthUserDeleteRequest) -> AuthUserDeleteResponse = users::delete;
+    user_change_password(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse = users::change_password;
+    user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse = users::grant_role;
+    user_revoke_role(AuthUserRevokeRoleRequest) -> AuthUserRevokeRoleResponse = users::revoke_role;
+    role_add(AuthRoleAddRequest) -> AuthRoleAddResponse = roles::add;
+    role_get(AuthRoleGetRequest) -> AuthRoleGetResponse = roles::get;
+    role_list(AuthRoleListRequest) -> AuthRoleListResponse = roles::list;
+    role_delete(AuthRoleDeleteRequest) -> AuthRoleDeleteResponse = roles::delete;
+    role_grant_permission(AuthRoleGrantPermissionRequest) -> AuthRoleGrantPermissionResponse = roles::grant;
+    role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse = roles::revoke;
+}
+
+/// Returns a token for a name and a password. There is no `remote` if the port has let the client in without a login.
+async fn authenticate(
+    store: Store,
+    remote: Option<Remote>,
+    request: pb::AuthenticateRequest,
+) -> Result<pb::AuthenticateResponse, Failure> {
+    // Clients go on without a token when they see this text.
+    let remote = remote.ok_or_else(|| failures::precondition("authentication is not enabled"))?;
+    match store.service().token_for(&remote, &request.name, &request.password).await {
+        // Without a revision, because a login must not wait for a leader.
+        Ok(token) => Ok(pb::AuthenticateResponse { header: store.headers().without_revision(), token }),
+        Err(failure) if failure.reason == reason::LOGIN_FAILED => {
+            Err(failures::failure(Kind::Invalid, "authentication failed, invalid user ID or password"))
+        }
+        Err(failure) => Err(failure),
+    }
+}
+
+async fn enable(store: Store, _: pb::AuthEnableRequest) -> Result<pb::AuthEnableResponse, Failure> {
+    let has_root = store.call().users().table()?.users.contains_key(ROOT);
+    if store.service().is_secured() {
+        return Ok(pb::AuthEnableResponse { header: header(&store).await? });
+    }
+    Err(failures::precondition(if has_root {
+        "z4 asks for logins as soon as it has a cluster secret. Run `z4 secret new > FILE`, and restart each host with \
+         Z4_CLUSTER_SECRET_FILE=FILE. The users and roles are kept; clients then need TLS, with the CA that `z4t ca` prints"
+    } else {
+        "root user does not exist"
+    }))
+}
+
+async fn disable(store: Store, _: pb::AuthDisableRequest) -> Result<pb::AuthDisableResponse, Failure> {
+    may_manage(&store)?;
+    if store.service().is_secured() {
+        return Err(failures::precondition(
+            "a call cannot turn off logins in z4. If you have lost a password, `z4t --secret-file FILE user token NAME` \
+             makes a token that works in its place",
+        ));
+    }
+    Ok(pb::AuthDisableResponse { header: header(&store).await? })
+}
+
+async fn status(store: Store, _: pb::AuthStatusRequest) -> Result<pb::AuthStatusResponse, Failure> {
+    Ok(pb::AuthStatusResponse {
+        header: header(&store).await?,
+        enabled: store.service().is_secured(),
+        // etcd begins with 1.
+        auth_revision: store.inspect()?.registry().access.version + 1,
+    })
+}
+
+fn may_manage(store: &Store) -> Result<(), Failure> {
+    store.session.authorize(Verb::ManageUsers, Resource::Cluster)
+}
+
+/// Returns the header for an answer that changes nothing.
+async fn header(store: &Store) -> Result<Header, Failure> {
+    let revision = store.ask_here(&Question::Status).await?.revision;
+    Ok(store.headers().at(revision))
+}
+
+/// Changes the users or roles, and returns the header for the answer.
+async fn change(store: &Store, command: Command) -> Result<Header, Failure> {
+    let hosts = store.call().users().change(command).await.map_err(refused)?;
+    if !hosts.is_empty() {
+        // etcd's answers have no field for this.
+        tracing::warn!(?hosts, "these hosts have not confirmed a change of the users or roles yet");
+    }
+    // The change is made, so it must not fail for the sake of its header.
+    Ok(store.headers().without_revision())
+}
+
+/// Converts a refusal of the table of users into the error that etcd would return.
+fn refused(failure: Failure) -> Failure {
+    failures::precondition(match &*failure.reason {
+        "USER_NOT_FOUND" => users::NOT_FOUND,
+        "USER_EXISTS" => users::EXISTS,
+        "ROLE_NOT_FOUND" => roles::NOT_FOUND,
+        "ROLE_EXISTS" => "role name already exists",
+        "ROLE_NOT_GRANTED" => "role is not granted to the user",
+        "GRANT_NOT_FOUND" => "permission is not granted to the role",
+        _ => return failure,
+    })
 }

@@ -67,11 +67,14 @@ fn find(store: &Store, member: u64) -> Result<KnownMember, Failure> {
 }
 
 /// Returns the address in a list of URLs. etcd allows several. We need one, because a host of z4 has one address for other hosts.
-fn address_of(urls: &[String]) -> Result<&str, Failure> {
+fn address_of<'a>(store: &Store, urls: &'a [String]) -> Result<&'a str, Failure> {
+    // The secret decides whether hosts speak TLS, and not the URL. But `https` must not promise what is not there.
+    let is_possible = |scheme| scheme == "http" || scheme == "https" && store.service().is_secured();
     let address = match urls {
-        [url] => url.strip_prefix("http://").map(|address| address.trim_end_matches('/')),
+        [url] => url.split_once("://").filter(|(scheme, _)| is_possible(*scheme)),
         _ => None,
     };
+    let address = address.map(|(_, address)| address.trim_end_matches('/'));
     let is_valid = |address: &&str| {
         address.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
     };
@@ -106,7 +109,7 @@ pub(crate) async fn list(
 
 /// Invites a new host, so that it can join the cluster when it starts.
 async fn add(store: Store, request: pb::MemberAddRequest) -> Result<pb::MemberAddResponse, Failure> {
-    let (handle, address) = (store.operate()?, address_of(&request.peer_ur_ls)?);
+    let (handle, address) = (store.operate()?, address_of(&store, &request.peer_ur_ls)?);
     store
         .call()
         .cluster()
@@ -114,7 +117,9 @@ async fn add(store: Store, request: pb::MemberAddRequest) -> Result<pb::MemberAd
         .await
         .map_err(refused)?;
     let members = members::all(handle);
-    let member = members.iter().find(|member| member.peer_ur_ls == request.peer_ur_ls).cloned();
+    let is_new =
+        |member: &&pb::Member| address_of(&store, &member.peer_ur_ls).is_ok_and(|known| known == address);
+    let member = members.iter().find(is_new).cloned();
     Ok(pb::MemberAddResponse { header: store.headers().without_revision(), member, members })
 }
 
@@ -150,7 +155,7 @@ async fn remove(store: Store, request: pb::MemberRemoveRequest) -> Result<pb::Me
 
 /// Changes the address at which other hosts call a member. As in etcd, it must then be started with that address.
 async fn update(store: Store, request: pb::MemberUpdateRequest) -> Result<pb::MemberUpdateResponse, Failure> {
-    let (handle, address) = (store.operate()?, address_of(&request.peer_ur_ls)?);
+    let (handle, address) = (store.operate()?, address_of(&store, &request.peer_ur_ls)?);
     match find(&store, request.id)? {
         KnownMember::Host(host) if host.address == address => {}
         KnownMember::Host(host) => {

@@ -67,6 +67,8 @@ pub(crate) async fn wait_in_line(
     value: Bytes,
     expired: fn() -> Failure,
 ) -> Result<(Ticket, Revision), Failure> {
+    // Before the client enters the line, because it cannot wait there without seeing the others.
+    store.may_read(&line(name))?;
     let lease = if lease == 0 { grant(store).await? } else { lease };
     let key = Bytes::from([name, format!("/{lease:x}").as_bytes()].concat());
     let put = Put { key: key.clone(), value: value.clone(), lease, ..Put::default() };
@@ -189,7 +191,8 @@ struct Leaving<'a> {
 impl Drop for Leaving<'_> {
     fn drop(&mut self) {
         if let Some(place) = self.place.take() {
-            let store = self.store.clone();
+            // The call may have ended because its user was removed. Its key must not hold up the others then.
+            let store = self.store.own();
             self.runtime.spawn(async move {
                 // If this fails, the key is deleted when its lease ends.
                 drop(leave(&store, &place).await);

@@ -52,6 +52,14 @@ pub(crate) fn no_leader() -> Failure {
 
 /// Returns what a client of etcd gets for a failure.
 pub(crate) fn status(failure: Failure) -> Status {
+    if let Some((code, text)) = of_access(&failure) {
+        // etcd's texts do not say what is missing, so ours goes along. `grpcurl` shows it.
+        return Status::with_error_details(
+            code,
+            text,
+            ErrorDetails::with_localized_message("en", failure.message),
+        );
+    }
     let (code, text) = match &*failure.reason {
         AS_IS => (failure.code(), failure.message),
         OUT_OF_RANGE => (Code::OutOfRange, failure.message),
@@ -81,4 +89,21 @@ pub(crate) fn status(failure: Failure) -> Status {
     };
     // The details repeat both. Clients in Go only look there.
     Status::with_error_details(code, text, ErrorDetails::new())
+}
+
+/// Returns etcd's code and text, if the failure is about the caller's login or rights.
+///
+/// The Go client logs in again when it sees one of the texts about the token. It opens a watch again only after `UNAVAILABLE`,
+/// and logs in again before that. So a login that ends during a call gets this code, as `RIGHTS_CHANGED` does.
+fn of_access(failure: &Failure) -> Option<(Code, &'static str)> {
+    const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
+    Some(match &*failure.reason {
+        reason::UNAUTHENTICATED => (Code::InvalidArgument, "etcdserver: user name is empty"),
+        reason::LOGIN_FAILED if failure.message.ends_with("the token was revoked") => {
+            (Code::Unavailable, INVALID_TOKEN)
+        }
+        reason::LOGIN_FAILED => (Code::Unauthenticated, INVALID_TOKEN),
+        reason::PERMISSION_DENIED => (Code::PermissionDenied, "etcdserver: permission denied"),
+        _ => return None,
+    })
 }

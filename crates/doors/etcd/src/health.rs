@@ -1,6 +1,6 @@
 //! The health checks of etcd, on the port for clients: `/version`, `/health`, `/livez` and `/readyz`.
 //!
-//! They need no login, as in etcd, and are about the key-value store.
+//! They need no login, as in etcd, and no TLS. They are about the key-value store.
 //! The checks on the metrics port are about the whole host (`z4-http`).
 //!
 //! Sources: "Monitoring etcd" in its manual, version 3.5.
@@ -12,6 +12,7 @@ use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde_json::json;
+use z4_grpc::{Needs, Port};
 use z4_host::HostStatus;
 use z4_kv::Question;
 
@@ -27,21 +28,24 @@ const PROBES: [(&str, &[&str]); 2] = [
     ("/readyz", &["data_corruption", "serializable_read", "linearizable_read", "non_learner"]),
 ];
 
-pub(crate) fn routes(store: &Store) -> Router {
+/// Adds the checks to `port`.
+pub(crate) fn open(port: &mut Port, store: &Store) {
     // Clients parse both as numbers.
     let version = json!({"etcdserver": VERSION, "etcdcluster": "3.5.0"}).to_string();
     let alive = store.clone();
     let mut router = Router::new()
         .route("/version", get(async move || text(version)).fallback(not_allowed))
         .route("/health", get(async move |uri: Uri| health(&alive, &uri)).fallback(not_allowed));
+    port.exempt(Needs::Nothing, ["/version", "/health"]);
     for (path, checks) in PROBES {
         let single = checks.chunks(1).map(|check| (format!("{path}/{}", check[0]), check));
         for (path, checks) in single.chain([(path.to_owned(), checks)]) {
             let store = store.clone();
             router = router.route(&path, get(move |uri| probe(store, checks, uri)).fallback(not_allowed));
+            port.exempt(Needs::Nothing, [path]);
         }
     }
-    router
+    port.add_routes(router);
 }
 
 /// Answers whether the key-value store has a leader. With `?serializable=true` it is enough that this host answers.

@@ -10,7 +10,7 @@
 //! Every host accepts every call. Each host of the cluster is a *member* for etcd's clients.
 //!
 //! # Not here
-//! - Limits, deadlines and connections: `z4-grpc`.
+//! - Limits, deadlines, connections and the login of each call: `z4-grpc`.
 //! - What requests mean: `z4-kv`. Who may make them, and how they reach the leader: `z4-service`.
 
 mod answers;
@@ -41,7 +41,7 @@ mod watch;
 
 use std::sync::Arc;
 
-use z4_grpc::{DoorConfig, Port, REQUEST_BYTES_MAX};
+use z4_grpc::{DoorConfig, Needs, Port, REQUEST_BYTES_MAX};
 
 use crate::hub::Hub;
 use crate::proto::v3electionpb::election_server::ElectionServer;
@@ -88,7 +88,8 @@ pub fn open(port: &mut Port) -> Upkeep {
     let (store, hub) = (Store::new(door), Arc::new(Hub::default()));
     tokio::spawn(feed::run(store.service().clone(), Arc::clone(&hub)));
     json::open(port, &store, &hub);
-    port.add_routes(health::routes(&store.own()));
+    health::open(port, &store.own());
+    port.exempt(Needs::Tls, [auth::AUTHENTICATE]);
     let kv = pb::kv_server::KvServer::new(kv::KvService(store.clone()));
     // Lists can be long, and clients decide how much they accept.
     port.add(kv.max_decoding_message_size(REQUEST_BYTES_MAX).max_encoding_message_size(usize::MAX));

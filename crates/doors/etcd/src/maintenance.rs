@@ -109,12 +109,12 @@ pub(crate) async fn status(store: Store, _: pb::StatusRequest) -> Result<pb::Sta
 }
 
 pub(crate) async fn alarm(store: Store, request: pb::AlarmRequest) -> Result<pb::AlarmResponse, Failure> {
-    let handle = store.inspect()?;
+    let is_asked = request.action == pb::alarm_request::AlarmAction::Get as i32;
+    let handle = if is_asked { store.inspect() } else { store.operate() }?;
     if request.action == pb::alarm_request::AlarmAction::Activate as i32 {
         return Err(failures::failure(Kind::Unsupported, "z4 cannot raise an alarm on request"));
     }
     let revision = store.status().await?.revision;
-    let is_asked = request.action == pb::alarm_request::AlarmAction::Get as i32;
     let alarm = |member_id| pb::AlarmMember { member_id, alarm: pb::AlarmType::Nospace.into() };
     let alarms = full_members(handle).filter(|_| is_asked).map(alarm);
     Ok(pb::AlarmResponse { header: store.headers().at(revision), alarms: alarms.collect() })

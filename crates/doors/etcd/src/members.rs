@@ -53,19 +53,20 @@ pub(crate) fn all(handle: &Handle) -> Vec<pb::Member> {
         id: member_id(&host.id),
         // A member without a name has not started yet.
         name: if host.instance == 0 { String::new() } else { host.id.to_string() },
-        peer_ur_ls: urls(&host.address),
-        client_ur_ls: urls(host.door_for_clients(DOOR).unwrap_or_default()),
+        peer_ur_ls: urls(&host.address, host.secured),
+        client_ur_ls: urls(host.door_for_clients(DOOR).unwrap_or_default(), host.secured),
         is_learner: host.status == HostStatus::Learner,
     });
     let invited = registry.invited.iter().map(|invited| pb::Member {
         id: number(invited.address.as_bytes()),
-        peer_ur_ls: urls(&invited.address),
+        peer_ur_ls: urls(&invited.address, handle.tls().is_some()),
         is_learner: invited.learner,
         ..Default::default()
     });
     hosts.chain(invited).collect()
 }
 
-fn urls(address: &str) -> Vec<String> {
-    if address.is_empty() { Vec::new() } else { vec![format!("http://{address}")] }
+fn urls(address: &str, is_secured: bool) -> Vec<String> {
+    let scheme = if is_secured { "https" } else { "http" };
+    if address.is_empty() { Vec::new() } else { vec![format!("{scheme}://{address}")] }
 }

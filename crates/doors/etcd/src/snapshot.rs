@@ -26,7 +26,6 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use z4_kv::{Body, KeyRange, KvAnswer, Question, Range, Revision};
-use z4_service::{Resource, Verb};
 use z4_types::Failure;
 
 use crate::store::{Store, unexpected};
@@ -64,7 +63,7 @@ pub(crate) fn snapshot(store: Store) -> ReceiverStream<Part> {
 
 /// Creates and sends the snapshot file. Returns when everything was sent, or the client has disconnected.
 async fn send(store: &Store, parts: &mpsc::Sender<Part>) -> Result<(), Failure> {
-    store.session.authorize(Verb::Read, Resource::Keys(&KeyRange::prefix(b"")))?;
+    store.may_read(&KeyRange::prefix(b""))?;
     let revision = store.own().ask_here(&Question::Status).await?.revision;
     let leases = leases(store).await?;
     // The first time only to learn what the head says.

@@ -6,7 +6,7 @@ use tokio::time::sleep;
 use tonic::{Request, Response, Status};
 use z4_grpc::Door;
 use z4_host::Handle;
-use z4_kv::{Body, Command, KvAnswer, Question};
+use z4_kv::{Body, Command, KeyRange, KvAnswer, Question};
 use z4_service::{Call, Caller, Deadline, Resource, Service, Session, Verb, defect};
 use z4_types::{Failure, RequestId};
 
@@ -72,14 +72,21 @@ impl Store {
         self.session.service()
     }
 
-    /// Returns the host, if the caller may see the cluster.
+    /// Returns the host, if the caller is logged in. As in etcd, every user may see the members and their state: clients
+    /// need that to find the other hosts.
     pub(crate) fn inspect(&self) -> Result<&Handle, Failure> {
-        self.call().cluster().inspect()
+        self.session.require_login().map(|()| self.service().handle())
     }
 
-    /// Returns the host, if the caller may change the cluster.
+    /// Returns the host, if the caller may change the cluster. The change itself must go through [`Call::cluster`], so that
+    /// the audit trail names the caller.
     pub(crate) fn operate(&self) -> Result<&Handle, Failure> {
         self.session.authorize(Verb::Operate, Resource::Cluster).map(|()| self.service().handle())
+    }
+
+    /// Checks that the caller may read all keys in `range`.
+    pub(crate) fn may_read(&self, range: &KeyRange) -> Result<(), Failure> {
+        self.session.authorize(Verb::Read, Resource::Keys(&range.key, &range.end))
     }
 
     /// Returns whether this host has a replica of the store.

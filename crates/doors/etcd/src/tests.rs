@@ -1,5 +1,6 @@
 //! Tests with real hosts, whose doors are called like those of an etcd.
 
+mod caller;
 mod cases;
 mod client;
 mod failover;
@@ -7,5 +8,7 @@ mod hosts;
 mod learners;
 mod limits;
 mod operation;
+mod rights;
 mod turns;
+mod users;
 mod values;

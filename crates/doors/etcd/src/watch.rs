@@ -11,6 +11,8 @@
 //! A client that does not read its responses blocks only its own stream. Its inbox in the hub fills up and is emptied. When the
 //! client reads again, the stream continues with the history.
 //!
+//! The hub has the events of all keys. A client gets only those of its watchers, and may read the whole range of each.
+//!
 //! # Caveats
 //! - Responses above 2 MiB are only split if the client asks for it (`fragment`), as in etcd.
 

@@ -13,6 +13,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use futures_util::future::{BoxFuture, FutureExt as _};
 use http_body::{Body as _, Frame, SizeHint};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Sleep, sleep};
@@ -20,7 +21,8 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::HeaderMap;
 use z4_proto::status::FailureExt as _;
-use z4_service::Waiting;
+use z4_service::{Session, Waiting};
+use z4_types::Failure;
 
 use crate::connections::{Busy, LOOK_AGAIN, Link, Unread};
 use crate::counts::End;
@@ -31,7 +33,19 @@ pub(crate) const FREE_BYTES: usize = 4 << 10;
 const PIECE_BYTES: usize = 64 << 10;
 
 /// The places that an open call takes up on its port and its connection. Dropping them makes room for other calls.
-pub(crate) type Places = (OwnedSemaphorePermit, Busy, Option<Waiting>);
+pub(crate) enum Places {
+    Client {
+        _place: OwnedSemaphorePermit,
+        _busy: Busy,
+        _counted: Option<z4_service::CountedCall>,
+        waiting: Option<Waiting>,
+    },
+    /// See `login.rs`.
+    Stranger { _place: OwnedSemaphorePermit },
+}
+
+/// Converts a failure into the status that the clients of an API expect.
+pub(crate) type ToStatus = fn(Failure) -> Status;
 
 /// The HTTP body of an answer to a gRPC call. It limits how much unread data can wait for slow clients.
 pub(crate) struct AnswerBody {
@@ -48,6 +62,8 @@ pub(crate) struct AnswerBody {
     ended: bool,
     end: End,
     _places: Option<Places>,
+    /// Returns the last frame of a stream, when its user was removed or has lost a right.
+    revoked: Option<BoxFuture<'static, Option<Frame<Bytes>>>>,
 }
 
 /// A part of an answer. Its bytes count as unread by the client until this value is dropped.
@@ -76,6 +92,7 @@ impl AnswerBody {
             ended: false,
             end,
             _places: places,
+            revoked: None,
         }
     }
 
@@ -83,6 +100,20 @@ impl AnswerBody {
     /// twice against the limit for answers that clients have not read.
     pub(crate) fn with_counted(self, counted: Option<Unread>) -> Self {
         Self { counted, ..self }
+    }
+
+    /// Ends a stream when the login of `session` does. A gRPC call gets a `status` then, and plain HTTP simply ends.
+    pub(crate) fn until_revoked(self, session: Option<Session>, status: Option<ToStatus>) -> Self {
+        let last = async move |session: Session| {
+            let (failure, mut trailers) = (session.revoked().await, HeaderMap::new());
+            status?(failure).add_header(&mut trailers).ok().map(|()| Frame::trailers(trailers))
+        };
+        Self {
+            revoked: session
+                .filter(|_| self.streams)
+                .map(|session| async move { last(session).await }.boxed()),
+            ..self
+        }
     }
 
     /// Returns the next piece of a large message.
@@ -119,6 +150,10 @@ impl AnswerBody {
         }
         if self.ended {
             return Poll::Ready(None);
+        }
+        if let Some(Poll::Ready(last)) = self.revoked.as_mut().map(|revoked| revoked.as_mut().poll(cx)) {
+            (self.ended, self.body) = (true, Body::empty());
+            return Poll::Ready(last.map(Ok));
         }
         ready!(self.poll_room(cx));
         let frame = match ready!(Pin::new(&mut self.body).poll_frame(cx)) {

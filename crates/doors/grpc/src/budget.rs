@@ -29,7 +29,9 @@
 //! | open calls, about 8 KiB each | `CALLS_MAX` = 8,192 | 64 |
 //! | pages of watched events, one waiting and one being sent | 2 × `WATCHES_MAX` = 512 × 16 KiB | 8 |
 //!
-//! That is 272 MiB. Together with the host's working set (112), inbox (48), outbox (48) and page cache (48), the
+//! TLS adds up to 32 KiB of read buffer and 80 KiB inside rustls for each connection, which is 112 MiB more on a secured host.
+//!
+//! Without it, that is 272 MiB. Together with the host's working set (112), inbox (48), outbox (48) and page cache (48), the
 //! process uses up to 528 MiB. The windows only fill up if every client sends data and reads no answers.
 //!
 //! A call that another host has to answer also counts in the host's inbox until it is answered. Tasks that come from another

@@ -1,8 +1,8 @@
 //! Finds the method for a request, applies all limits, and returns its answer.
 //!
 //! ```text
-//!   request ──► gRPC?  ──► method by path ──► place, budget ──► service ──► AnswerBody
-//!                 └─no──► routes of plain HTTP, with a complete body  ──────┘
+//!   request ──► gRPC?  ──► login ──► method by path ──► place, budget ──► service ──► AnswerBody
+//!                 └─no──► login ──► routes of plain HTTP, with a complete body  ──────┘
 //! ```
 //!
 //! A new call costs a look-up, one allocation for its body and one for its answer, besides those of the generated code.
@@ -19,14 +19,14 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use tonic::body::Body;
-use tonic::codegen::http::header::CONTENT_TYPE;
-use tonic::codegen::http::{Request, Response, Version};
+
+use tonic::codegen::http::{Request, Response};
 use tonic::codegen::{BoxFuture, Service};
 use tonic::{Code, Status};
 use z4_host::{Error, Handle};
 use z4_proto::reason;
 use z4_proto::status::FailureExt as _;
-use z4_service::CALL_MAX;
+use z4_service::{CALL_MAX, Resource, Session, Verb};
 use z4_types::{Failure, Kind};
 
 use crate::answer::{AnswerBody, Places};
@@ -36,6 +36,7 @@ use crate::cluster::Membership;
 use crate::connections::Link;
 use crate::counts::End;
 use crate::handed::Handed;
+use crate::login::{Logins, Visitor, is_grpc, while_allowed};
 use crate::long::LongAnswer;
 use crate::meter::{MESSAGE_MAX, Meter};
 use crate::plain::Plain;
@@ -49,6 +50,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(CALL_MAX.as_secs() + MESSAGE_MA
 pub(crate) struct Calls {
     pub(crate) room: z4_host::WaitingRoom,
     pub(crate) cluster: Membership,
+    pub(crate) logins: Logins,
     pub(crate) handle: Handle,
     pub(crate) budget: Budget,
     /// All gRPC methods, by their paths.
@@ -96,16 +98,25 @@ where
 
 impl Calls {
     /// Answers a request. `link` is the connection that it came over.
-    pub(crate) async fn answer(&self, link: Link, request: Request<Body>) -> Response<AnswerBody> {
+    pub(crate) async fn answer(&self, link: Link, mut request: Request<Body>) -> Response<AnswerBody> {
         if !is_grpc(&request) {
             return self.plain.answer(self, link, request).await;
         }
+        let served = self.methods.get(request.uri().path());
+        let visitor = match self.logins.admit(&link, &mut request).await {
+            Ok(visitor) => visitor,
+            Err(failure) => {
+                let status =
+                    served.map_or_else(|| failure.to_status(), |served| (served.status)(failure.clone()));
+                return refused(status, link, End::new(&self.handle, served.map(|served| &served.path)));
+            }
+        };
         if let Err(failure) = self.cluster.admit(&self.handle, request.headers()) {
             // Only z4's own clients get here, so they get the original form at every door.
             return refused(failure.to_status(), link, End::new(&self.handle, None));
         }
-        let mut answer = match self.methods.get(request.uri().path()) {
-            Some(served) => self.call(served, link, request).await,
+        let mut answer = match served {
+            Some(served) => self.call(served, link, visitor, request).await,
             None => {
                 let what = format!(
                     "this host has no method {}. It may run another version than the client; see `z4t info`",
@@ -119,11 +130,18 @@ impl Calls {
         answer
     }
 
-    async fn call(&self, served: &Served, link: Link, request: Request<Body>) -> Response<AnswerBody> {
+    async fn call(
+        &self,
+        served: &Served,
+        link: Link,
+        visitor: Visitor,
+        request: Request<Body>,
+    ) -> Response<AnswerBody> {
         let (Served { method, schema, .. }, status) = (served, served.status);
         let mut end = End::new(&self.handle, Some(&served.path));
         let waits = served.waits || method.client_streams || method.server_streams;
-        let places = match self.places(&link, waits) {
+        let session = visitor.session();
+        let places = match self.places(&link, visitor, waits) {
             Ok(places) => places,
             Err(failure) => return refused(status(failure), link, end),
         };
@@ -141,9 +159,11 @@ impl Calls {
             Body::new(meter)
         };
         let answering = self.services[served.service].serve(Request::from_parts(parts, body));
+        let answering = while_allowed(session.as_ref(), answering);
         let answered = if served.waits { Ok(answering.await) } else { timeout(ANSWER_MAX, answering).await };
-        let Ok(Ok(mut answer)) = answered else {
-            return refused(status(Error::Unknown.into()), link, end);
+        let mut answer = match answered.unwrap_or_else(|_| Err(Error::Unknown.into())) {
+            Ok(Ok(answer)) => answer,
+            Err(failure) => return refused(status(failure), link, end),
         };
         // A unary call has ended here, so its memory is free again. A stream has taken the shares itself.
         drop(shares);
@@ -155,25 +175,36 @@ impl Calls {
         if let Some(long) = answer.extensions_mut().remove::<LongAnswer>() {
             (*answer.body_mut(), streams) = (long.into_body(), true);
         }
-        answer.map(|body| AnswerBody::new(body, streams, link, end, Some(places)))
+        answer.map(|body| {
+            AnswerBody::new(body, streams, link, end, Some(places)).until_revoked(session, Some(status))
+        })
     }
 
     /// Takes a place for a call, on the port and on its connection.
     ///
     /// # Errors
     /// `Overloaded` if no place is free.
-    pub(crate) fn places(&self, link: &Link, waits: bool) -> Result<Places, Failure> {
-        let place = self.budget.call()?;
+    pub(crate) fn places(&self, link: &Link, visitor: Visitor, waits: bool) -> Result<Places, Failure> {
+        let session = match visitor {
+            Visitor::Stranger(places) => return Ok(places),
+            Visitor::Known(session) => Some(session),
+            Visitor::Anybody => None,
+        };
+        let counted = session.as_ref().map(Session::count_call).transpose()?.flatten();
+        let place = match self.budget.call() {
+            // An admin must be able to remove the users who have filled the port.
+            Err(_)
+                if !waits
+                    && session
+                        .is_some_and(|session| session.allows(Verb::ManageUsers, Resource::Cluster)) =>
+            {
+                return Ok(Places::Stranger { _place: link.stranger()? });
+            }
+            place => place?,
+        };
         let waiting = if waits { Some(self.room.enter()?) } else { None };
-        Ok((place, link.call(), waiting))
+        Ok(Places::Client { _place: place, _busy: link.call(), _counted: counted, waiting })
     }
-}
-
-/// Returns whether a request is a gRPC call. A gRPC call needs HTTP/2.
-fn is_grpc(request: &Request<Body>) -> bool {
-    let kind = request.headers().get(CONTENT_TYPE);
-    request.version() == Version::HTTP_2
-        && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
 /// Answers a gRPC call with an error.

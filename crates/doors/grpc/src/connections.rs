@@ -5,7 +5,7 @@
 //! solve this: a short time disconnects honest clients that are idle, and a long one is too late. So a connection
 //! is closed only when its place or its memory is needed:
 //!
-//! - **Too many connections.** The new one replaces an idle one: first those that never made a call, then the one
+//! - **Too many connections.** The new one replaces an idle one: first those that never made a call with a login, then the one
 //!   that has been idle longest. Its client opens a new connection with its next call. If none is idle, some may
 //!   have open calls that last: long polls, streams, calls for a shard without a leader. These can have three
 //!   quarters of all places. If they have more, the newest of them is closed. So a thousand long polls cannot lock
@@ -23,12 +23,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
+use z4_net::Remote;
 use z4_proto::reason;
+use z4_service::{CountedConnection, Session};
 use z4_types::{Failure, Kind};
 
 use crate::budget::RETRY_AFTER;
@@ -46,6 +48,9 @@ const STUCK_AFTER: Duration = Duration::from_millis(500);
 const LASTING_AFTER: Duration = Duration::from_secs(1);
 /// How long a stream waits before it checks again whether there is memory for its next answer.
 pub(crate) const LOOK_AGAIN: Duration = Duration::from_millis(5);
+
+/// How many calls without a login can be open on one connection.
+const STRANGER_CALLS_MAX: usize = 8;
 
 /// The open connections of a port. Cheap to clone.
 #[derive(Clone)]
@@ -93,6 +98,12 @@ struct Linked {
     id: u64,
     calls: Arc<Calls>,
     connections: Connections,
+    /// Set when the TLS handshake is over.
+    remote: OnceLock<Remote>,
+    /// The users against whose quotas the connection counts.
+    counted: Mutex<Vec<CountedConnection>>,
+    /// The places for calls without a login.
+    strangers: Arc<Semaphore>,
 }
 
 /// Counts an open call on a connection, until this value is dropped.
@@ -123,7 +134,12 @@ impl Connections {
         table.next += 1;
         let open = Open { calls: Arc::clone(&calls), unread: 0, moved: Instant::now(), _end: sender };
         table.open.insert(id, open);
-        Some((Link(Arc::new(Linked { id, calls, connections: self.clone() })), end))
+        let (remote, counted, strangers) =
+            (OnceLock::new(), Mutex::default(), Arc::new(Semaphore::new(STRANGER_CALLS_MAX)));
+        Some((
+            Link(Arc::new(Linked { id, calls, connections: self.clone(), remote, counted, strangers })),
+            end,
+        ))
     }
 
     /// Returns whether there is no memory for an answer of `bytes`. First closes connections whose clients do not
@@ -186,6 +202,27 @@ impl Table {
 }
 
 impl Link {
+    /// Notes who the client is. This must be done before its first call.
+    pub(crate) fn meet(&self, remote: &Remote) {
+        self.0.remote.get_or_init(|| remote.clone());
+    }
+
+    pub(crate) fn remote(&self) -> &Remote {
+        self.0.remote.get().expect("calls come after the handshake")
+    }
+
+    /// Counts the connection against the quota of a user, unless that was done before.
+    pub(crate) fn count_for(&self, session: &Session) -> Result<(), Failure> {
+        session.count_connection(&mut self.0.counted.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Takes a place for a call without a login.
+    pub(crate) fn stranger(&self) -> Result<OwnedSemaphorePermit, Failure> {
+        Arc::clone(&self.0.strangers)
+            .try_acquire_owned()
+            .map_err(|_| z4_host::Error::Overloaded(z4_host::RETRY_AFTER).into())
+    }
+
     /// Notes that a call has begun on this connection.
     pub(crate) fn call(&self) -> Busy {
         self.0.calls.open.fetch_add(1, Relaxed);

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tonic::{Request, Response, Status};
+use tonic::{Extensions, Request, Response, Status};
 use z4_service::{Answerer, Call, Caller, Deadline, Service, Session};
 use z4_types::Failure;
 
@@ -44,11 +44,10 @@ pub struct Unary<'a> {
 }
 
 impl Door {
-    /// Returns the access for whoever has sent `request`. This is the only place on the port that decides who is calling.
-    /// There are no logins yet.
+    /// Returns the access for whoever has sent `request`. The port has logged the caller in (`login.rs`).
     #[must_use]
-    pub fn session<R>(&self, _request: &Request<R>) -> Session {
-        self.service.session(Caller::Anonymous)
+    pub fn session<R>(&self, request: &Request<R>) -> Session {
+        session(&self.service, request.extensions())
     }
 
     /// Begins a unary call. If it can `wait` on purpose, it gets this much more time by default.
@@ -127,6 +126,12 @@ macro_rules! methods {
             response
         })
     };
+}
+
+/// Does the same as [`Door::session`] for a request of plain HTTP with these extensions.
+#[must_use]
+pub fn session(service: &Service, extensions: &Extensions) -> Session {
+    extensions.get::<Session>().cloned().unwrap_or_else(|| service.session(Caller::Anonymous))
 }
 
 /// Returns the deadline of a unary call. If it can `wait` on purpose, it gets this much more time by default.

@@ -8,6 +8,7 @@ use z4_proto::status::FailureExt as _;
 use z4_service::Service;
 
 use crate::door::DoorConfig;
+use crate::login::Needs;
 use crate::port::Port;
 
 /// How often we check whether all shards have leaders.
@@ -50,6 +51,7 @@ impl Health {
         port.add(v1alpha.max_decoding_message_size(REQUEST_BYTES_MAX));
         let (reporter, health) = tonic_health::server::health_reporter();
         port.add(health.max_decoding_message_size(REQUEST_BYTES_MAX));
+        port.exempt(Needs::Nothing, ["/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"]);
         Self { reporter, services }
     }
 

@@ -5,7 +5,7 @@
 //!
 //! - it limits memory, calls and connections, so that careless or malicious clients cannot harm others,
 //! - it ends calls in time,
-//! - it tells the service who is calling,
+//! - it speaks TLS, logs callers in, and ends the calls of a user who is removed,
 //! - it counts calls, and serves health checks and reflection,
 //! - it serves plain HTTP on the same port, for clients without gRPC. [`Json`] converts their messages.
 //!
@@ -58,6 +58,7 @@
 //! | opens many connections and sends nothing | the end of idle ones, if others need the place | `connections.rs` |
 //! | keeps thousands of long polls or streams open | a refusal; some places are only for short calls | `budget.rs`, `connections.rs` |
 //! | sends small messages faster than they are handled | back-pressure | `inbound.rs` |
+//! | has no login on a secured host | a refusal before its request is read | `login.rs` |
 //! | is a web page of another origin | a refusal | `origin.rs` |
 //! | wants another cluster | a refusal | `cluster.rs` |
 //!
@@ -77,6 +78,7 @@ mod health;
 mod http2;
 mod inbound;
 mod json;
+mod login;
 mod long;
 mod messages;
 mod meter;
@@ -89,8 +91,9 @@ mod socket;
 pub use budget::{Budget, REQUEST_BYTES_MAX, Share};
 pub use calls::Serve;
 pub use connections::{Link, Unread};
-pub use door::{Door, DoorConfig, Unary, deadline};
+pub use door::{Door, DoorConfig, Unary, deadline, session};
 pub use json::{Json, JsonStyle};
+pub use login::{Needs, token};
 pub use long::LongAnswer;
 pub use messages::{Messages, Next, protocol};
 pub use meter::Broken;

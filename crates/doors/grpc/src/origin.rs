@@ -6,12 +6,12 @@
 //!
 //! A page can also let its own name point to `127.0.0.1` after it has loaded ("DNS rebinding"). Then its requests are of
 //! the same origin, and it can read the answers too. But they carry its name in `Host`. So we answer only to names
-//! that we know, and to IP addresses, which nobody can rebind.
+//! that we know, and to IP addresses, which nobody can rebind. With TLS any name will do, because the browser checks our certificate.
 //!
 //! Programs other than browsers send neither of the first two headers, so only the name concerns them.
 //!
 //! # Not here
-//! - gRPC. A browser cannot speak HTTP/2 without TLS.
+//! - gRPC. A browser asks before it sends gRPC's content type to another origin, and that question is refused here.
 //!
 //! Sources: Fetch Metadata Request Headers (W3C); `http.CrossOriginProtection` in Go; `--host-whitelist` of etcd.
 
@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 use tonic::codegen::http::header::{HOST, HeaderMap, ORIGIN};
 use tonic::codegen::http::uri::{Authority, Uri};
+use z4_net::{Proof, Remote};
 
 /// The names to which a host answers over HTTP, besides `localhost` and IP addresses. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -36,11 +37,13 @@ impl HostNames {
     ///
     /// # Errors
     /// Why it is refused, for people.
-    pub fn admit(&self, uri: &Uri, headers: &HeaderMap) -> Result<(), String> {
+    pub fn admit(&self, remote: &Remote, uri: &Uri, headers: &HeaderMap) -> Result<(), String> {
         let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
         // Only HTTP/1.0 may name no host, and no browser speaks that.
         let host = uri.authority().map(Authority::as_str).or(text(HOST.as_str())).unwrap_or("localhost");
-        if !host.parse::<Authority>().is_ok_and(|host| self.knows(host.host())) {
+        if remote.proof == Proof::Plaintext
+            && !host.parse::<Authority>().is_ok_and(|host| self.knows(host.host()))
+        {
             return Err(format!(
                 "this host does not answer to the name {host:.100}; use its IP address, or add the name to Z4_HTTP_NAMES"
             ));
@@ -99,7 +102,17 @@ mod tests {
             let pairs = lines.split(' ').filter_map(|line| line.split_once('='));
             let headers =
                 pairs.map(|(name, value)| (name.parse().expect("valid"), value.parse().expect("valid")));
-            assert_eq!(names.admit(&Uri::from_static("/"), &headers.collect()).is_ok(), expected, "{lines}");
+            assert_eq!(
+                names
+                    .admit(
+                        &Remote { address: ([127, 0, 0, 1], 1).into(), proof: Proof::Plaintext },
+                        &Uri::from_static("/"),
+                        &headers.collect()
+                    )
+                    .is_ok(),
+                expected,
+                "{lines}"
+            );
         }
         assert!(HostNames::new(["*"]).knows("any.example"));
     }

@@ -6,6 +6,7 @@
 //! # Not here
 //! - Metrics and health checks. They have a port of their own, which answers even if this one is busy: `z4-http`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -22,11 +23,12 @@ use z4_proto::status::FailureExt as _;
 use z4_service::CALL_MAX;
 use z4_types::{Failure, Kind};
 
-use crate::answer::{AnswerBody, FREE_BYTES};
+use crate::answer::{AnswerBody, FREE_BYTES, Places, ToStatus};
 use crate::budget::{Budget, Purpose, REQUEST_BYTES_MAX, Share};
 use crate::calls::Calls;
 use crate::connections::Link;
 use crate::counts::{End, code_of};
+use crate::login::while_allowed;
 use crate::messages::protocol;
 use crate::meter::{MESSAGE_MAX, PIECE_MAX, too_slow};
 use crate::origin::HostNames;
@@ -37,6 +39,8 @@ pub(crate) struct Plain {
     /// The paths of the routes that get their requests while they arrive.
     pub(crate) streams: Vec<String>,
     pub(crate) host_names: HostNames,
+    /// How failures are worded for the routes whose paths begin like this.
+    pub(crate) statuses: Vec<(&'static str, ToStatus)>,
 }
 
 impl Plain {
@@ -45,38 +49,48 @@ impl Plain {
         &self,
         calls: &Calls,
         link: Link,
-        request: Request<Body>,
+        mut request: Request<Body>,
     ) -> Response<AnswerBody> {
-        let path = request.uri().path().into();
-        let mut places = None;
-        let answer = match calls.places(&link, false) {
-            Ok(taken) => {
-                places = Some(taken);
-                self.routed(calls, request).await
+        let path: Arc<str> = request.uri().path().into();
+        let (mut places, mut session) = (None, None);
+        let answer = async {
+            if let Err(why) = self.host_names.admit(link.remote(), request.uri(), request.headers()) {
+                return Ok(http_error(&Status::permission_denied(why)));
             }
-            Err(failure) => Err(failure),
+            let visitor = calls.logins.admit(&link, &mut request).await?;
+            session = visitor.session();
+            places = Some(calls.places(&link, visitor, false)?);
+            while_allowed(session.as_ref(), self.routed(calls, request)).await?
         };
-        let mut answer = answer.unwrap_or_else(|failure| http_error(&failure.to_status()));
+        let status =
+            self.statuses.iter().find(|(start, _)| path.starts_with(start)).map(|(_, status)| status);
+        let mut answer = answer.await.unwrap_or_else(|failure: Failure| match status {
+            Some(status) if failure.kind == Kind::Unauthenticated => http_error(&status(failure)),
+            _ => http_error(&failure.to_status()),
+        });
         // Only a stream has no size. Nothing of the answer was sent yet, so it can still be refused.
         let size = answer.body().size_hint().exact().and_then(|size| usize::try_from(size).ok());
         let mut counted = None;
         let room = match size {
             Some(..=FREE_BYTES) => Ok(()),
             Some(size) => link.answer(size).map(|unread| counted = Some(unread)),
-            None => calls.room.enter().map(|waiting| {
-                if let Some(places) = &mut places {
-                    places.2 = Some(waiting);
+            None => calls.room.enter().map(|entered| {
+                if let Some(Places::Client { waiting, .. }) = &mut places {
+                    *waiting = Some(entered);
                 }
             }),
         };
         if let Err(failure) = room {
             answer = http_error(&failure.to_status());
         }
-        let exists = answer.status() != StatusCode::NOT_FOUND;
+        // A refused request has not reached a route, so its path may be made up.
+        let exists = places.is_some() && answer.status() != StatusCode::NOT_FOUND;
         let mut end = End::new(&calls.handle, exists.then_some(&path));
         end.count(code_of(answer.status()));
         answer.map(|body| {
-            AnswerBody::new(Body::new(body), size.is_none(), link, end, places).with_counted(counted)
+            AnswerBody::new(Body::new(body), size.is_none(), link, end, places)
+                .with_counted(counted)
+                .until_revoked(session, None)
         })
     }
 
@@ -87,9 +101,6 @@ impl Plain {
         request: Request<Body>,
     ) -> Result<Response<axum::body::Body>, Failure> {
         let (parts, body) = request.into_parts();
-        if let Err(why) = self.host_names.admit(&parts.uri, &parts.headers) {
-            return Ok(http_error(&Status::permission_denied(why)));
-        }
         if self.streams.iter().any(|path| path == parts.uri.path()) {
             // Its answer may begin only with an event.
             let _waiting = calls.room.enter()?;

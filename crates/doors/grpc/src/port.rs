@@ -7,7 +7,7 @@
 //! When the host stops, health says NOT_SERVING, streams end, long polls return, and no connection is accepted any
 //! more. Calls that have begun are answered. What is left after `DRAIN_MAX` is cut off.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -19,20 +19,22 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tonic::body::Body;
 use tonic::server::NamedService;
-use z4_net::Listener;
+use z4_net::{Listener, Stream};
 use z4_service::Service;
 
 use crate::budget::{Budget, Purpose};
 use crate::calls::{Calls, Serve, Served};
 use crate::cluster::Membership;
-use crate::connections::{CONNECTIONS_MAX, Connections};
+use crate::connections::{CONNECTIONS_MAX, Connections, Link};
 use crate::door::{Door, DoorConfig};
 
+use crate::answer::ToStatus;
 use crate::health::Health;
 use crate::http2;
+use crate::login::{Logins, Needs};
 use crate::origin::HostNames;
 use crate::plain::Plain;
 use crate::schema::Schema;
@@ -46,6 +48,8 @@ const DRAIN_MAX: Duration = Duration::from_millis(6_500);
 /// The answer to requests that are neither gRPC calls nor for one of the plain routes.
 const NOT_FOUND: &str = "not found. This port is for gRPC, which needs HTTP/2; metrics and health checks have a port of their own\n";
 
+const CA_PATH: &str = "/ca.pem";
+
 /// A port that will be opened for clients. The documentation of the crate has an example.
 pub struct Port {
     service: Service,
@@ -57,6 +61,8 @@ pub struct Port {
     streams: Vec<String>,
     host_names: HostNames,
     connections_max: usize,
+    exempt: BTreeMap<String, Needs>,
+    statuses: Vec<(&'static str, ToStatus)>,
 }
 
 impl Port {
@@ -72,6 +78,8 @@ impl Port {
             streams: Vec::new(),
             host_names: HostNames::default(),
             connections_max: CONNECTIONS_MAX,
+            exempt: BTreeMap::new(),
+            statuses: Vec::new(),
         }
     }
 
@@ -108,6 +116,17 @@ impl Port {
         self.streams.extend(paths);
     }
 
+    /// Lets the gRPC methods or routes with these paths be called without a login. Their requests can have 4 KiB. On a secured
+    /// host, their session is that of nobody, and their extensions have the [`z4_net::Remote`].
+    pub fn exempt(&mut self, needs: Needs, paths: impl IntoIterator<Item = impl Into<String>>) {
+        self.exempt.extend(paths.into_iter().map(|path| (path.into(), needs)));
+    }
+
+    /// Sets how a failed login is worded for the routes whose paths begin with `start`. See [`DoorConfig::status`].
+    pub fn word_logins(&mut self, start: &'static str, status: fn(z4_types::Failure) -> tonic::Status) {
+        self.statuses.push((start, status));
+    }
+
     /// Serves clients until the host stops and all calls have ended. Must be awaited in a tokio runtime with time
     /// and IO.
     ///
@@ -116,6 +135,11 @@ impl Port {
     pub async fn serve(mut self, listener: impl Into<Listener>) {
         let listener = listener.into();
         let health = Health::add(&mut self);
+        if let Some(tls) = self.service.handle().tls().cloned() {
+            // A client that has only the hash of the CA gets the CA itself here.
+            self.add_routes(Router::new().route(CA_PATH, axum::routing::get(async move || tls.ca_pem())));
+            self.exempt(Needs::Tls, [CA_PATH]);
+        }
         let (service, connections) = (self.service.clone(), Connections::new(self.connections_max));
         let calls = Arc::new(self.into_calls());
         let watching = tokio::spawn(health.run(service.clone()));
@@ -129,7 +153,7 @@ impl Port {
                 () = &mut stop => break,
             };
             let Some((stream, peer)) = accepted else { continue };
-            let Some(socket) = Socket::new(stream, &connections) else {
+            let Some(place) = connections.enter() else {
                 refused += 1;
                 if refused.is_power_of_two() {
                     tracing::warn!(%peer, refused, "too many busy connections; refusing new ones");
@@ -137,7 +161,7 @@ impl Port {
                 continue;
             };
 
-            tokio::spawn(serve(socket, Arc::clone(&calls), open.clone()));
+            tokio::spawn(serve(stream, place, Arc::clone(&calls), open.clone()));
         }
         // Clients that connect now should go elsewhere at once.
         drop((listener, open));
@@ -180,26 +204,41 @@ impl Port {
         Calls {
             room: self.service.room().clone(),
             cluster: Membership::default(),
+            logins: Logins { service: self.service.clone(), exempt: self.exempt },
             handle: self.service.handle().clone(),
             budget: self.budget,
             methods,
             services: self.services.into_iter().map(|(_, service)| service).collect(),
-            plain: Plain { routes: self.routes, streams: self.streams, host_names: self.host_names },
+            plain: Plain {
+                routes: self.routes,
+                streams: self.streams,
+                host_names: self.host_names,
+                statuses: self.statuses,
+            },
         }
     }
 }
 
 /// Serves one connection until it is closed. Then `_open` is dropped, which tells the port that the connection has
 /// ended.
-async fn serve(mut socket: Socket, calls: Arc<Calls>, _open: mpsc::Sender<()>) {
+async fn serve(
+    stream: Stream,
+    place: (Link, oneshot::Receiver<()>),
+    calls: Arc<Calls>,
+    _open: mpsc::Sender<()>,
+) {
     let mut stop = pin!(calls.room.closed());
-    let speaks_http2 = tokio::select! {
-        speaks_http2 = socket.speaks_http2() => speaks_http2,
+    let opening = async {
+        let mut socket = Socket::open(stream, place, calls.handle.tls()).await?;
+        socket.speaks_http2().await.map(|speaks_http2| (socket, speaks_http2))
+    };
+    let opened = tokio::select! {
+        opened = opening => opened,
         () = &mut stop => return,
     };
-    let ended = match speaks_http2 {
-        Ok(true) => http2::serve(socket, &calls, stop).await.map_err(|error| error.to_string()),
-        Ok(false) => serve_http1(socket, &calls, stop).await.map_err(|error| error.to_string()),
+    let ended = match opened {
+        Ok((socket, true)) => http2::serve(socket, &calls, stop).await.map_err(|error| error.to_string()),
+        Ok((socket, false)) => serve_http1(socket, &calls, stop).await.map_err(|error| error.to_string()),
         Err(error) => Err(error.to_string()),
     };
     if let Err(error) = ended {

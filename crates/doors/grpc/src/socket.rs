@@ -10,10 +10,10 @@ use std::task::{Context, Poll};
 use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
-use z4_net::Stream;
+use z4_net::{Protocol, Stream, Tls};
 use z4_proto::gather::Gather;
 
-use crate::connections::{Connections, Link};
+use crate::connections::Link;
 use crate::frames::{Frames, PREFACE};
 
 /// An accepted connection. When it is dropped, another one can take its place.
@@ -41,11 +41,29 @@ impl Turn {
 }
 
 impl Socket {
-    /// Registers an accepted connection. If there is no place for it, returns None and closes it.
-    pub(crate) fn new(stream: Stream, connections: &Connections) -> Option<Self> {
-        let (link, end) = connections.enter()?;
-        let (stream, first) = (Gather::new(stream), BytesMut::new());
-        Some(Self { stream, link, first, frames: None, turn: Turn::default(), end })
+    /// Does the TLS handshake if the host is secured. The connection has its place already, and loses it like an idle one.
+    pub(crate) async fn open(
+        stream: Stream,
+        (link, mut end): (Link, oneshot::Receiver<()>),
+        tls: Option<&Tls>,
+    ) -> io::Result<Self> {
+        let secured = match tls {
+            Some(tls) => tokio::select! {
+                secured = tls.accept_client(stream, Protocol::Http) => secured,
+                _ = &mut end => Err(io::ErrorKind::ConnectionAborted.into()),
+            },
+            None => Ok(stream),
+        };
+        let stream = secured.inspect_err(|_| link.closed())?;
+        link.meet(stream.remote());
+        Ok(Self {
+            stream: Gather::new(stream),
+            link,
+            first: BytesMut::new(),
+            frames: None,
+            turn: Turn::default(),
+            end,
+        })
     }
 
     /// Waits until the first bytes show whether the client speaks HTTP/2, which begins with a fixed text.
@@ -72,7 +90,7 @@ impl Socket {
 
     /// Returns `poll`. But if that is pending and the connection has to be closed, returns an error.
     fn unless_closed<T>(&mut self, cx: &mut Context<'_>, poll: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        if poll.is_pending() && Pin::new(&mut self.end).poll(cx).is_ready() {
+        if poll.is_pending() && (self.end.is_terminated() || Pin::new(&mut self.end).poll(cx).is_ready()) {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         poll
@@ -124,10 +142,12 @@ impl AsyncWrite for Socket {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+        let poll = Pin::new(&mut self.stream).poll_flush(cx);
+        self.unless_closed(cx, poll)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        let poll = Pin::new(&mut self.stream).poll_shutdown(cx);
+        self.unless_closed(cx, poll)
     }
 }

@@ -14,14 +14,16 @@ use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use axum::extract::connect_info::Connected;
+use axum::serve::IncomingStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep};
-use z4_net::{Listener, Stream};
+use z4_net::{Listener, Protocol, Remote, Stream, Tls};
 
 /// How many connections can be open at the same time: enough for a few scrapers, health checks and browsers.
 pub(crate) const CONNECTIONS_MAX: usize = 128;
@@ -31,6 +33,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 
 pub(crate) struct Limited {
     inner: Listener,
+    tls: Option<Tls>,
     places: Arc<OpenConnections>,
     connections: usize,
     patience: Duration,
@@ -65,9 +68,33 @@ impl Drop for Registration {
     }
 }
 
+/// The client of a connection. It is known when the TLS handshake is over, and so before the first request.
+#[derive(Clone, Default)]
+pub(crate) struct Client(Arc<OnceLock<Remote>>);
+
+/// The handshake is done on first use, so that the limits of a connection also hold for it.
+enum State {
+    Opening(Pin<Box<dyn Future<Output = io::Result<Stream>> + Send>>),
+    Open(Stream),
+    Failed,
+}
+
+impl Client {
+    pub(crate) fn remote(&self) -> &Remote {
+        self.0.get().expect("requests come after the handshake")
+    }
+}
+
+impl Connected<IncomingStream<'_, Limited>> for Client {
+    fn connect_info(incoming: IncomingStream<'_, Limited>) -> Self {
+        incoming.io().client.clone()
+    }
+}
+
 /// An open connection.
 pub(crate) struct Connection {
-    stream: Stream,
+    state: State,
+    client: Client,
     patience: Duration,
     /// When the connection is closed, unless we write something before. Reading does not extend this time, because
     /// a client could send one byte at a time.
@@ -76,8 +103,8 @@ pub(crate) struct Connection {
 }
 
 impl Limited {
-    pub(crate) fn new(inner: Listener, connections: usize, patience: Duration) -> Self {
-        Self { inner, places: Arc::default(), connections, patience, accepted: 0, closed: 0 }
+    pub(crate) fn new(inner: Listener, tls: Option<Tls>, connections: usize, patience: Duration) -> Self {
+        Self { inner, tls, places: Arc::default(), connections, patience, accepted: 0, closed: 0 }
     }
 
     /// Registers a connection. If there are too many, closes the oldest.
@@ -105,7 +132,18 @@ impl axum::serve::Listener for Limited {
         loop {
             let Some((stream, peer)) = self.inner.accept().await else { continue };
             let (place, end) = (self.place(peer), Box::pin(sleep(self.patience)));
-            return (Connection { stream, patience: self.patience, end, place }, peer);
+            let tls = self.tls.clone();
+            let state = State::Opening(Box::pin(async move {
+                if let Some(tls) = tls {
+                    tls.accept_client(stream, Protocol::Http1).await
+                } else {
+                    Ok(stream)
+                }
+            }));
+            return (
+                Connection { state, client: Client::default(), patience: self.patience, end, place },
+                peer,
+            );
         }
     }
 
@@ -115,14 +153,31 @@ impl axum::serve::Listener for Limited {
 }
 
 impl Connection {
-    /// Returns the result of `poll`. If that is pending, returns an error when the time is over or when the
+    /// Returns the result of `poll`, after the handshake. If that is pending, returns an error when the time is over or when the
     /// connection has to make room for a newer one.
-    fn in_time<T>(&mut self, cx: &mut Context<'_>, poll: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        if poll.is_pending() && Pin::new(&mut self.place.taken).poll(cx).is_ready() {
-            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+    fn in_time<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        poll: impl FnOnce(Pin<&mut Stream>, &mut Context<'_>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        if let State::Opening(opening) = &mut self.state
+            && let Poll::Ready(opened) = opening.as_mut().poll(cx)
+        {
+            self.state = opened.map_or(State::Failed, State::Open);
         }
-        if poll.is_pending() && self.end.as_mut().poll(cx).is_ready() {
-            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        let poll = match &mut self.state {
+            State::Opening(_) => Poll::Pending,
+            State::Open(stream) => {
+                self.client.0.get_or_init(|| stream.remote().clone());
+                poll(Pin::new(stream), cx)
+            }
+            State::Failed => return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())),
+        };
+        if poll.is_pending()
+            && (Pin::new(&mut self.place.taken).poll(cx).is_ready() || self.end.as_mut().poll(cx).is_ready())
+        {
+            self.state = State::Failed;
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         poll
     }
@@ -134,27 +189,26 @@ impl AsyncRead for Connection {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let poll = Pin::new(&mut self.stream).poll_read(cx, buf);
-        self.in_time(cx, poll)
+        self.in_time(cx, |stream, cx| stream.poll_read(cx, buf))
     }
 }
 
 impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        let poll = Pin::new(&mut self.stream).poll_write(cx, buf);
+        let poll = self.in_time(cx, |stream, cx| stream.poll_write(cx, buf));
         if poll.is_ready() {
             let end = Instant::now() + self.patience;
             self.end.as_mut().reset(end);
         }
-        self.in_time(cx, poll)
+        poll
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+        self.in_time(cx, |stream, cx| stream.poll_flush(cx))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        self.in_time(cx, |stream, cx| stream.poll_shutdown(cx))
     }
 }
 
@@ -185,7 +239,7 @@ mod tests {
         let address = listener.local_addr().expect("bound");
         let router = Router::new().route("/healthz", get(async || "ok\n"));
         // Ends with the runtime of the test.
-        tokio::spawn(async move { axum::serve(Limited::new(listener, 2, patience), router).await });
+        tokio::spawn(async move { axum::serve(Limited::new(listener, None, 2, patience), router).await });
         address
     }
 

@@ -11,7 +11,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use z4_host::{Fullness, Handle, Liveness, ReplicaState, ShardState};
-use z4_service::{Service, Snapshot};
+use z4_service::{Resource, Service, Session, Snapshot, Verb};
 use z4_tasks::{DueCounts, QueueStats, Tally};
 
 use crate::process::resident_bytes;
@@ -31,17 +31,18 @@ const GAUGE: &str = "gauge";
 /// `_total`.
 pub type Gauges = Vec<(&'static str, &'static str, u64)>;
 
-/// Returns the page with all metrics.
-pub(crate) fn metrics(service: &Service, snapshot: &Snapshot, more: Gauges) -> String {
-    let handle = service.handle();
+/// Returns the page with all metrics. Only the queues that the caller may read have labels of their own.
+pub(crate) fn metrics(session: &Session, snapshot: &Snapshot, more: Gauges) -> String {
+    let (service, handle) = (session.service(), session.service().handle());
     let mut page = Page::default();
-    tasks(&mut page, service);
+    tasks(&mut page, session);
     queues(&mut page, snapshot);
     due(&mut page, handle, snapshot);
     shards(&mut page, snapshot);
     cluster(&mut page, handle);
     calls(&mut page, handle);
     host(&mut page, handle);
+    security(&mut page, service);
     for (name, help, value) in more {
         page.single(name, if name.ends_with("_total") { COUNTER } else { GAUGE }, help, value);
     }
@@ -51,9 +52,42 @@ pub(crate) fn metrics(service: &Service, snapshot: &Snapshot, more: Gauges) -> S
 /// Reads the value of a counter for one queue.
 type Counter = fn(&Tally) -> u64;
 
-fn tasks(page: &mut Page, service: &Service) {
-    let tasks = service.task_metrics();
-    let (queues, others) = tasks.by_queue();
+fn security(page: &mut Page, service: &Service) {
+    let Some(tls) = service.handle().tls() else { return };
+    let denials = service.denials();
+    page.single(
+        "z4_tls_certificate_expiry_timestamp_seconds",
+        GAUGE,
+        "When the certificate for clients expires.",
+        tls.expires_at(),
+    );
+    let help = "1 while the secrets or certificates in the files cannot be used, and the previous ones are.";
+    page.single("z4_tls_files_broken", GAUGE, help, u8::from(tls.problem().is_some()));
+    page.single(
+        "z4_tls_handshakes_refused_total",
+        COUNTER,
+        "Connections that were refused for their TLS.",
+        tls.refused(),
+    );
+    page.metric("z4_logins_refused_total", COUNTER, "Calls without a valid login.");
+    for (reason, count) in &denials.logins {
+        page.labelled("z4_logins_refused_total", &[("reason", reason)], count);
+    }
+    page.metric("z4_calls_denied_total", COUNTER, "Calls of users who lacked a right.");
+    for ((verb, realm), count) in &denials.rights {
+        page.labelled(
+            "z4_calls_denied_total",
+            &[("verb", verb.name()), ("on", &format!("{realm:?}").to_lowercase())],
+            count,
+        );
+    }
+    page.single("z4_quota_refusals_total", COUNTER, "Pushes and connections above a quota.", denials.quotas);
+}
+
+fn tasks(page: &mut Page, session: &Session) {
+    let tasks = session.service().task_metrics();
+    let (mut queues, others) = tasks.by_queue();
+    queues.retain(|(queue, _)| session.allows(Verb::Read, Resource::Queue(queue.as_str())));
     let counters: [(&str, &str, Counter); 6] = [
         ("z4_tasks_pushed_total", "Tasks created.", |tally| tally.pushed),
         ("z4_tasks_delivered_total", "Deliveries to consumers.", |tally| tally.delivered),

@@ -2,16 +2,16 @@
 //!
 //! `/healthz` says that the process is running: restart it if there is no answer. `/readyz` says that the host can
 //! serve requests: it belongs to a cluster, every shard on it has a leader, and it is not stopping. Send it no traffic
-//! otherwise. Both need no login.
+//! otherwise. Both need no login and no TLS. On a secured host, `/metrics` needs TLS and a user with the verb `monitor`.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::{Request, State};
-use axum::http::StatusCode;
-use axum::http::header::CONTENT_TYPE;
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
+use axum::http::{Extensions, HeaderMap, StatusCode};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -20,10 +20,10 @@ use tokio::time::timeout;
 use z4_grpc::HostNames;
 
 use z4_net::Listener;
-use z4_service::{Caller, Service};
-use z4_types::Kind;
+use z4_service::{Service, Session};
+use z4_types::{Failure, Kind};
 
-use crate::listener::{CONNECTIONS_MAX, Limited, PATIENCE};
+use crate::listener::{CONNECTIONS_MAX, Client, Limited, PATIENCE};
 use crate::metrics::{Gauges, metrics};
 
 /// How long the driver, the thread that runs all shards, may take to answer. It does so between two rounds of its
@@ -53,7 +53,7 @@ pub async fn serve(
     listener: Listener,
     stopping: watch::Receiver<bool>,
 ) {
-    let mut ended = stopping.clone();
+    let (mut ended, tls) = (stopping.clone(), service.handle().tls().cloned());
     let router = Router::new()
         .route("/metrics", get(show_metrics))
         .route("/healthz", get(async || "ok\n"))
@@ -63,11 +63,14 @@ pub async fn serve(
         .with_state(Door { service, more, stopping });
     let end = async move { while ended.changed().await.is_ok() {} };
     let (cut, cutting) = tokio::sync::oneshot::channel::<()>();
-    let serving = axum::serve(Limited::new(listener, CONNECTIONS_MAX, PATIENCE), router)
-        .with_graceful_shutdown(async move {
-            end.await;
-            drop(cut);
-        });
+    let serving = axum::serve(
+        Limited::new(listener, tls, CONNECTIONS_MAX, PATIENCE),
+        router.into_make_service_with_connect_info::<Client>(),
+    )
+    .with_graceful_shutdown(async move {
+        end.await;
+        drop(cut);
+    });
     tokio::select! {
         result = serving => if let Err(error) = result {
             tracing::error!(%error, "the HTTP server has ended");
@@ -78,27 +81,49 @@ pub async fn serve(
 
 /// Returns a route with the same metrics for another port. Tools of etcd look for `/metrics` on the port for clients.
 pub fn metrics_route(service: Service, more: MoreMetrics) -> Router {
-    Router::new().route("/metrics", get(async move || page(&service, &more).await))
+    Router::new().route(
+        "/metrics",
+        get(async move |extensions: Extensions| {
+            page(Ok(z4_grpc::session(&service, &extensions)), &more).await
+        }),
+    )
 }
 
 /// Refuses the requests of foreign web pages.
-async fn admit(State(names): State<HostNames>, request: Request, next: Next) -> Response {
-    match names.admit(request.uri(), request.headers()) {
+async fn admit(
+    State(names): State<HostNames>,
+    ConnectInfo(client): ConnectInfo<Client>,
+    request: Request,
+    next: Next,
+) -> Response {
+    match names.admit(client.remote(), request.uri(), request.headers()) {
         Ok(()) => next.run(request).await,
         Err(why) => (StatusCode::FORBIDDEN, why + "\n").into_response(),
     }
 }
 
-async fn show_metrics(State(door): State<Door>) -> Response {
-    page(&door.service, &door.more).await
+async fn show_metrics(
+    State(door): State<Door>,
+    ConnectInfo(client): ConnectInfo<Client>,
+    headers: HeaderMap,
+) -> Response {
+    page(door.service.login(client.remote(), z4_grpc::token(&headers)), &door.more).await
 }
 
-async fn page(service: &Service, more: &MoreMetrics) -> Response {
-    let session = service.session(Caller::Anonymous);
-    match session.call().until(session.call().deadline.sooner(LOOK_MAX)).cluster().snapshot().await {
-        Ok(snapshot) => ([(CONTENT_TYPE, TEXT)], metrics(service, &snapshot, more().await)).into_response(),
+async fn page(session: Result<Session, Failure>, more: &MoreMetrics) -> Response {
+    let text = async {
+        let session = session?;
+        let snapshot =
+            session.call().until(session.call().deadline.sooner(LOOK_MAX)).cluster().snapshot().await?;
+        Ok::<_, Failure>(metrics(&session, &snapshot, more().await))
+    };
+    match text.await {
+        Ok(text) => ([(CONTENT_TYPE, TEXT)], text).into_response(),
         Err(failure) => match failure.kind {
-            Kind::Unauthenticated => (StatusCode::UNAUTHORIZED, failure.message + "\n").into_response(),
+            Kind::Unauthenticated => {
+                (StatusCode::UNAUTHORIZED, [(WWW_AUTHENTICATE, "Bearer")], failure.message + "\n")
+                    .into_response()
+            }
             Kind::Denied => (StatusCode::FORBIDDEN, failure.message + "\n").into_response(),
             _ => (StatusCode::SERVICE_UNAVAILABLE, "the host does not respond; look at its log\n")
                 .into_response(),

@@ -6,23 +6,28 @@
 //! # Not here
 //! - What applications need, such as types, pools and TLS. They use the driver that they already have.
 
-use std::io::{BufReader, Read as _, Write as _};
+use std::io::{BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
 pub use z4_sql::{Error, Result};
 
 use crate::errno::malformed;
-use crate::users::Method;
+use crate::proof::Method;
 use crate::wire::decode::{Reader, capability};
 use crate::wire::encode::{PAYLOAD_MAX, Packets};
 
 /// The longest wait for a packet.
 const PATIENCE: Duration = Duration::from_secs(300);
 
+/// The bytes of a connection. Tests put TLS here.
+pub(crate) trait Wire: Read + Write + Send {}
+
+impl<T: Read + Write + Send> Wire for T {}
+
 /// A connection to a server.
 pub struct Client {
-    pub(crate) stream: BufReader<TcpStream>,
+    pub(crate) stream: BufReader<Box<dyn Wire>>,
     sequence: u8,
 }
 
@@ -48,18 +53,34 @@ impl Client {
     pub(crate) fn open(address: &str) -> Result<Self> {
         let stream = TcpStream::connect(address).map_err(lost)?;
         stream.set_nodelay(true).and_then(|()| stream.set_read_timeout(Some(PATIENCE))).map_err(lost)?;
-        Ok(Self { stream: BufReader::new(stream), sequence: 0 })
+        Ok(Self::over(stream, 0))
+    }
+
+    /// Returns a client whose next packet has the number `sequence`.
+    pub(crate) fn over(wire: impl Wire + 'static, sequence: u8) -> Self {
+        Self { stream: BufReader::new(Box::new(wire)), sequence }
     }
 
     pub(crate) fn connect_by(method: Method, address: &str, user: &str, password: &str) -> Result<Self> {
         let mut client = Self::open(address)?;
-        let challenge = challenge_in(&client.receive()?).ok_or_else(malformed)?;
+        let greeting = client.receive()?;
+        client.log_in(&greeting, method, user, password).map(|()| client)
+    }
+
+    pub(crate) fn log_in(
+        &mut self,
+        greeting: &[u8],
+        method: Method,
+        user: &str,
+        password: &str,
+    ) -> Result<()> {
+        let challenge = challenge_in(greeting).ok_or_else(malformed)?;
         let proof = prove(method, password, &challenge);
         let capabilities =
             1 | capability::PROTOCOL_41 | capability::SECURE_CONNECTION | capability::PLUGIN_AUTH;
         // Packets of up to 1 GiB, in utf8mb4_bin.
         let head = [&capabilities.to_le_bytes()[..], &[0, 0, 0, 64, 46], &[0; 23]].concat();
-        client.send(&[
+        self.send(&[
             &head,
             user.as_bytes(),
             &[0, proof.len() as u8],
@@ -67,8 +88,7 @@ impl Client {
             method.name().as_bytes(),
             &[0],
         ])?;
-        client.finish_login(password)?;
-        Ok(client)
+        self.finish_login(password)
     }
 
     /// Answers further challenges until the server says OK.

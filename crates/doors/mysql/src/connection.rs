@@ -7,9 +7,10 @@
 //! harder. Each statement has its own result and its own limits, and the first error ends the query.
 //!
 //! While a statement runs on its thread, the connection passes its rows on and watches the socket. If the client
-//! leaves, the statement is stopped.
+//! leaves, the statement is stopped. If its user is removed or loses a right, the connection ends, whatever it is doing.
 
 use std::net::SocketAddr;
+use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,7 +18,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use z4_net::Stream;
-use z4_service::Caller;
+use z4_service::{Caller, CountedConnection};
 use z4_sql::{Error, Outcome, Result, STATEMENT_BYTES_MAX, Session, split_statements};
 
 use crate::memory::Memory;
@@ -25,37 +26,32 @@ use crate::prepared::{Bound, Prepared};
 use crate::processes::Process;
 use crate::results::{Form, Results, for_client};
 use crate::statements::Statements;
-use crate::users::Users;
+
 use crate::wire::decode::{self, Command, Login};
 use crate::wire::encode::{STATUS_MORE_RESULTS, status};
 use crate::wire::socket::Socket;
 use crate::{errno, login};
 
-/// How long a login may take. It is MySQL's default.
+/// How long a login may take, including the TLS handshake. It is MySQL's default.
 const LOGIN_MAX: Duration = Duration::from_secs(10);
 /// How long we try to tell a client why its connection ends.
 const GOODBYE_MAX: Duration = Duration::from_secs(1);
 
 /// Serves a client until its connection ends.
-pub(crate) async fn serve(
-    statements: Arc<Statements>,
-    users: Option<Arc<Users>>,
-    stream: Stream,
-    peer: SocketAddr,
-) {
+pub(crate) async fn serve(statements: Arc<Statements>, stream: Stream, peer: SocketAddr) {
     let (statements, memory) = (&*statements, &statements.around.memory);
     let mut socket = Socket::new(stream, memory.clone());
     let talk = async {
         let process = &statements
             .around
             .processes
-            .add(peer.to_string(), statements.around.service.session(Caller::Anonymous))?;
+            .add_stranger(peer, statements.around.service.session(Caller::Anonymous));
         let (session, prepared) =
             (statements.new_session(process, ""), Prepared::new(statements.around.prepared.clone()));
         let connection = Connection {
             statements,
             memory,
-            users: users.as_deref(),
+            counted: Vec::new(),
             process,
             socket: &mut socket,
             session,
@@ -75,7 +71,8 @@ pub(crate) async fn serve(
 struct Connection<'a> {
     statements: &'a Statements,
     memory: &'a Memory,
-    users: Option<&'a Users>,
+    /// Its place in the quota of its user.
+    counted: Vec<CountedConnection>,
     process: &'a Process,
     socket: &'a mut Socket,
     session: Session,
@@ -90,12 +87,26 @@ impl Connection<'_> {
     async fn talk(mut self) -> Result<()> {
         timeout(LOGIN_MAX, self.greet()).await.map_err(|_| errno::too_slow())??;
         loop {
+            let caller = self.process.caller();
+            tokio::select! {
+                biased;
+                failure = caller.revoked() => return Err(errno::revoked(failure)),
+                next = self.answer_all() => if next?.is_break() {
+                    return Ok(());
+                },
+            }
+        }
+    }
+
+    /// Answers commands until the client quits, or goes on as another user.
+    async fn answer_all(&mut self) -> Result<ControlFlow<()>> {
+        loop {
             let (payload, _share) = self.socket.receive(STATEMENT_BYTES_MAX + 1).await?;
             let answered = match decode::command(&payload).ok_or_else(errno::malformed)? {
-                Command::Quit => return Ok(()),
+                Command::Quit => return Ok(ControlFlow::Break(())),
                 Command::ChangeUser(login) => {
                     timeout(LOGIN_MAX, self.log_in(&login, None)).await.map_err(|_| errno::too_slow())??;
-                    Ok(())
+                    return Ok(ControlFlow::Continue(()));
                 }
                 command => self.answer(command).await,
             };
@@ -108,21 +119,23 @@ impl Connection<'_> {
     }
 
     async fn greet(&mut self) -> Result<()> {
-        let (challenge, answer) = login::greet(self.socket, self.process.id).await?;
-        let bad =
-            || Error::new(1043, "08S01", "Bad handshake: use MySQL's protocol 4.1 or later, without TLS");
+        let tls = self.statements.around.service.handle().tls();
+        let (challenge, answer) = login::greet(self.socket, self.process.id, tls).await?;
+        let bad = || Error::new(1043, "08S01", "Bad handshake: use MySQL's protocol 4.1 or later");
         let login = decode::login(&answer).ok_or_else(bad)?;
         (self.multi_statements, self.json_as_text) = (login.multi_statements, login.is_libmariadb);
         self.log_in(&login, Some(challenge)).await
     }
 
     async fn log_in(&mut self, login: &Login<'_>, challenge: Option<[u8; 20]>) -> Result<()> {
-        login::check(self.socket, self.users, login, challenge).await.inspect_err(|_| {
-            self.statements.refused_logins.fetch_add(1, Relaxed);
-        })?;
-        // Without a list of users, no password was checked, so the name proves nothing.
-        let caller = self.users.map_or(Caller::Anonymous, |_| Caller::User(login.user.into()));
-        self.process.set_caller(self.statements.around.service.session(caller));
+        let caller = login::check(self.socket, &self.statements.around.service, login, challenge)
+            .await
+            .inspect_err(|_| {
+                self.statements.refused_logins.fetch_add(1, Relaxed);
+            })?;
+        self.counted.clear();
+        caller.count_connection(&mut self.counted).map_err(errno::over_quota)?;
+        self.process.log_in(caller)?;
         self.session = self.statements.new_session(self.process, login.user);
         self.prepared.close_all();
         if !login.database.is_empty() {
@@ -166,7 +179,7 @@ impl Connection<'_> {
                 let text = format!(
                     "Uptime: {}  Threads: {}",
                     around.service.uptime().as_secs(),
-                    around.processes.count()
+                    around.processes.count_for(&self.process.caller())
                 );
                 self.socket.say(|out| out.parts(&[text.as_bytes()]));
             }
@@ -182,7 +195,7 @@ impl Connection<'_> {
                 ));
             }
             Command::Quit | Command::ChangeUser(_) => {
-                unreachable!("`talk` handles what can end the connection")
+                unreachable!("`answer_all` handles what can end the connection")
             }
         }
         Ok(())

@@ -13,7 +13,7 @@ use z4_proto::v1::sql_server::SqlServer;
 use crate::connection;
 use crate::grpc::Queries;
 use crate::statements::Statements;
-use crate::users::Users;
+
 use crate::views::Views;
 
 /// The limits of statements.
@@ -64,12 +64,12 @@ pub fn open(port: &mut Port, config: Config) -> Sql {
 }
 
 impl Sql {
-    /// Serves MySQL clients until [`Sql::stop`]. Without `users`, any name and password is accepted.
-    pub async fn serve(self, listener: impl Into<Listener>, users: Option<Users>) {
-        let (listener, users) = (listener.into(), users.map(Arc::new));
+    /// Serves MySQL clients until [`Sql::stop`]. If the host is not secured, any name and password is accepted.
+    pub async fn serve(self, listener: impl Into<Listener>) {
+        let listener = listener.into();
         while let Ok(accepted) = self.statements.shutdown.unless(listener.accept()).await {
             let Some((stream, peer)) = accepted else { continue };
-            tokio::spawn(connection::serve(Arc::clone(&self.statements), users.clone(), stream, peer));
+            tokio::spawn(connection::serve(Arc::clone(&self.statements), stream, peer));
         }
     }
 

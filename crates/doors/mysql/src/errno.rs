@@ -40,7 +40,32 @@ pub(crate) fn to_failure(error: Error) -> Failure {
         INTERNAL => Kind::Internal,
         _ => Kind::Invalid,
     };
-    Failure::new(kind, reason::SQL_ERROR, format!("{} (MySQL error {})", error.message, error.code))
+    let reason = if kind == Kind::Denied { reason::PERMISSION_DENIED } else { reason::SQL_ERROR };
+    Failure::new(kind, reason, format!("{} (MySQL error {})", error.message, error.code))
+}
+
+/// Converts the failure with which a login ends while its connection is open.
+pub(crate) fn revoked(failure: Failure) -> Error {
+    match failure.kind {
+        Kind::Unauthenticated => of_failure(failure),
+        _ => killed("Connection was killed, because the rights of its user have changed; connect again"),
+    }
+}
+
+/// Converts the failure of a login whose user has too many connections.
+pub(crate) fn over_quota(failure: Failure) -> Error {
+    match failure.kind {
+        Kind::Overloaded => Error::new(1226, "42000", failure.message),
+        _ => of_failure(failure),
+    }
+}
+
+pub(crate) fn killed(what: &str) -> Error {
+    Error::new(1927, "70100", what)
+}
+
+pub(crate) fn too_many(what: &str) -> Error {
+    Error::new(1040, "08004", format!("Too many connections: {what}"))
 }
 
 pub(crate) fn limit(what: impl Into<String>) -> Error {

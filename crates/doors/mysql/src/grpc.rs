@@ -36,7 +36,7 @@ impl sql_server::Sql for Queries {
 
 impl Queries {
     async fn run(&self, call: Call<'_>, request: QueryRequest) -> Result<QueryResponse> {
-        let process = self.statements.around.processes.add("gRPC".to_owned(), call.session.clone())?;
+        let process = self.statements.around.processes.add(call.session.clone())?;
         let mut session = self.statements.new_session(&process, "grpc");
         let (stale, left_ms) = (u8::from(request.stale), call.deadline.left().as_millis().max(1));
         let settings = format!("SET z4_stale = {stale}, max_execution_time = {left_ms}");

@@ -21,15 +21,17 @@
 //! | runs many statements at once | to wait for a thread; KILL has one of its own | `statements.rs` |
 //! | sends huge statements, or prepares very many | an error before the memory is taken | `memory.rs` |
 //! | stops in the middle of its login or of a packet | the end of its connection | `connection.rs`, `wire/socket.rs` |
-//! | opens thousands of connections | error 1040 | `processes.rs` |
+//! | opens thousands of connections | error 1040; those that have not logged in give way to new ones | `processes.rs` |
+//! | has no TLS or no token, on a secured host | error 3159 or 1045 | `login.rs` |
+//! | stays connected after its user was removed | the end of its connection | `connection.rs` |
+//! | asks for what belongs to others | no such rows, or error 1142 | `sight.rs` |
 //!
 //! # Not here
 //! - The dialect, the functions and the columns of the tables: `z4-sql`.
 //! # Caveats
-//! - There is no TLS yet, no compression, and a packet has only one statement.
-//! - The users of this door do not protect the gRPC port, where the same data can be read.
+//! - There is no compression.
 //!
-//! Sources: MySQL's "Client/Server Protocol"; ADR-0018.
+//! Sources: MySQL's "Client/Server Protocol"; ADR-0018; ADR-0031.
 
 pub mod client;
 mod connection;
@@ -41,19 +43,20 @@ mod memory;
 mod pages;
 mod prepared;
 mod processes;
+mod proof;
 mod results;
+mod sight;
 mod source;
 mod statements;
 mod stop;
 #[cfg(test)]
 mod tests;
 mod threads;
-mod users;
+
 mod views;
 mod wire;
 
 pub use door::{Config, Sql, open};
-pub use users::Users;
 
 /// The messages between hosts, generated from `views.proto`.
 mod pb {

@@ -6,32 +6,57 @@
 //!
 //! We do not offer the newer method first, because `sqlx` computes a wrong proof for it. MySQL hides that by asking for
 //! the password itself, encrypted with RSA. We never ask for it.
+//!
+//! A secured host also offers TLS in its greeting, and the client asks for it before it names its user. The password is one of
+//! the user's tokens. It can be empty if the client's certificate names the user. Other hosts accept any name and password.
+//!
+//! # Invariants
+//! - No error repeats the name that the client has sent, because people also put their token there.
 
+use z4_net::{Proof, Remote, Tls};
+use z4_service::{Service, Session};
 use z4_sql::{Error, Result};
+use z4_types::{Failure, Kind};
 
 use crate::errno;
 use crate::memory::FREE_BYTES;
-use crate::users::{Method, Users};
-use crate::wire::decode::Login;
+use crate::proof::Method;
+use crate::wire::decode::{Login, asks_for_tls};
 use crate::wire::socket::Socket;
 
 /// Tells a client of `caching_sha2_password` that its proof was enough.
 const PROOF_ACCEPTED: [u8; 2] = [1, 3];
 
-/// Greets a new client. Returns the challenge, and the client's answer.
-pub(crate) async fn greet(socket: &mut Socket, connection: u32) -> Result<([u8; 20], Vec<u8>)> {
+/// Greets a new client, and begins TLS if it asks for that. Returns the challenge, and the client's login.
+pub(crate) async fn greet(
+    socket: &mut Socket,
+    connection: u32,
+    tls: Option<&Tls>,
+) -> Result<([u8; 20], Vec<u8>)> {
     let challenge = new_challenge()?;
-    socket.say(|out| out.greeting(connection, &challenge, Method::Native.name()));
+    socket.say(|out| out.greeting(connection, &challenge, Method::Native.name(), tls.is_some()));
+    let answer = socket.receive(FREE_BYTES).await?.0;
+    if !asks_for_tls(&answer) {
+        return Ok((challenge, answer));
+    }
+    let what = "Bad handshake: this host is not secured, so it has no TLS; connect without it";
+    socket.encrypt(tls.ok_or_else(|| Error::new(1043, "08S01", what))?).await?;
     Ok((challenge, socket.receive(FREE_BYTES).await?.0))
 }
 
-/// Checks a login. `challenge` is the one that its proof answers, if that proof may be used.
+/// Checks a login, and returns the caller. `challenge` is the one that its proof answers, if that proof may be used.
 pub(crate) async fn check(
     socket: &mut Socket,
-    users: Option<&Users>,
+    service: &Service,
     login: &Login<'_>,
     challenge: Option<[u8; 20]>,
-) -> Result<()> {
+) -> Result<Session> {
+    let remote = socket.remote()?.clone();
+    if remote.proof == Proof::Plaintext && service.login(&remote, None).is_err() {
+        let what = "Connections using insecure transport are prohibited: this cluster is secured, so turn on TLS in your client \
+                    and give it the CA that `z4t ca` prints (--ssl-ca)";
+        return Err(Error::new(3159, "HY000", what));
+    }
     let named = if login.method.is_empty() { Some(Method::Native) } else { Method::named(login.method) };
     let method = named.unwrap_or(Method::Native);
     // A client that prefers another method than the one we offered may send no proof, and wait to be asked.
@@ -44,15 +69,38 @@ pub(crate) async fn check(
             (challenge, socket.receive(FREE_BYTES).await?.0)
         }
     };
-    if users.is_some_and(|users| !users.accepts(login.user, method, &challenge, &proof)) {
-        let what = format!("Access denied for user '{}': check the name and the password", login.user);
-        return Err(Error::new(1045, "28000", what));
-    }
     // For an empty password, clients send nothing or one zero, and expect nothing but OK.
-    if method == Method::CachingSha2 && proof.len() > 1 {
+    let has_password = proof.len() > 1;
+    let caller = if !has_password && needs_no_password(service, &remote, login.user) {
+        service.login(&remote, None)
+    } else {
+        service.login_by_challenge(&remote, login.user, |token| {
+            let digest = if method == Method::Native { &token.sha1 } else { &token.sha256 };
+            method.accepts(digest, &challenge, &proof)
+        })
+    };
+    let caller = caller.map_err(denied)?;
+    if method == Method::CachingSha2 && has_password {
         socket.say(|out| out.parts(&[&PROOF_ACCEPTED]));
     }
-    Ok(())
+    Ok(caller)
+}
+
+/// Returns whether the TLS handshake says all that is needed about a client that calls itself `user`.
+fn needs_no_password(service: &Service, remote: &Remote, user: &str) -> bool {
+    match &remote.proof {
+        Proof::User(name) => user.is_empty() || **name == *user,
+        Proof::Host(_) => true,
+        Proof::Plaintext | Proof::Nothing => service.handle().tls().is_none_or(Tls::allows_anonymous),
+    }
+}
+
+/// People and some drivers look for MySQL's words.
+fn denied(mut failure: Failure) -> Error {
+    if failure.kind == Kind::Unauthenticated {
+        failure.message.insert_str(0, "Access denied: ");
+    }
+    errno::of_failure(failure)
 }
 
 /// Returns 120 random bits as printable characters, because some clients treat the challenge as text.

@@ -38,6 +38,7 @@ fn page(view: &ShardView, request: &ReadRequest) -> Result<Page, Fault> {
     let queue = request.queue.as_deref().map(QueueName::new).transpose();
     let queue = queue.map_err(|error| Fault { kind: Kind::Invalid, what: error.to_string() })?;
     match (table, &request.rows, queue) {
+        (_, _, Some(queue)) if !request.shows(&queue) => Ok(Page::default()),
         (Table::Tasks, Some(Rows::Times(times)), Some(queue)) => tasks::between(view, request, &queue, times),
         (Table::Tasks, Some(Rows::TaskKey(key)), Some(queue)) => {
             tasks::one(view, request, z4_tasks::by_key(&view.rows(), &queue, key)?)

@@ -1,16 +1,29 @@
 //! The connections of this host and what they are doing, for SHOW PROCESSLIST and KILL.
+//!
+//! A statement can quote payloads and the names of queues. So users see and kill only their own connections, unless they may
+//! `operate` the cluster.
+//!
+//! A connection that has not logged in is a *stranger*. Strangers have places of their own, and a new one is never refused,
+//! because then anybody could close the port by leaving logins unfinished. Instead the oldest one gives way, of the address
+//! that has the most.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use z4_service::{Resource, Verb};
 use z4_sql::{Error, Result, Session};
 
+use crate::errno;
 use crate::pages::Builder;
 use crate::stop::Stop;
 
-/// An idle connection needs a file descriptor and about ten kilobytes.
+/// How many connections can be logged in. An idle one needs a file descriptor and about ten kilobytes, or fifty with TLS.
 pub(crate) const CONNECTIONS_MAX: usize = 2_000;
+/// How many can be on their way to a login. That takes milliseconds, so this is enough for all pools to connect at once.
+pub(crate) const STRANGERS_MAX: usize = 512;
 /// How much of a statement the list shows.
 const SHOWN_CHARS: usize = 500;
 
@@ -21,10 +34,18 @@ pub(crate) struct Processes(Arc<Mutex<List>>);
 struct List {
     last_id: u32,
     entries: BTreeMap<u32, Entry>,
+    /// The ids of the strangers, by their addresses. Invariant: no set is empty.
+    strangers: BTreeMap<IpAddr, BTreeSet<u32>>,
+    /// How many entries have an owner.
+    logged_in: usize,
 }
 
 struct Entry {
-    peer: String,
+    /// `None` for a call over gRPC.
+    peer: Option<SocketAddr>,
+    /// The name of whoever has logged in.
+    owner: Option<String>,
+    /// The name that the list shows.
     user: String,
     database: &'static str,
     /// When the last statement began or ended.
@@ -44,11 +65,29 @@ pub(crate) struct Process {
 }
 
 impl Processes {
-    pub(crate) fn add(&self, peer: String, caller: z4_service::Session) -> Result<Process> {
+    /// Adds a call over gRPC, whose caller is logged in already.
+    pub(crate) fn add(&self, caller: z4_service::Session) -> Result<Process> {
+        let process = self.insert(&mut self.lock(), None, caller.clone());
+        process.log_in(caller).map(|()| process)
+    }
+
+    /// Adds a new connection, and ends that of another stranger if there are too many.
+    pub(crate) fn add_stranger(&self, peer: SocketAddr, anonymous: z4_service::Session) -> Process {
         let mut list = self.lock();
-        if list.entries.len() >= CONNECTIONS_MAX {
-            return Err(Error::new(1040, "08004", "Too many connections: close some, or use another host"));
+        if list.strangers.values().map(BTreeSet::len).sum::<usize>() >= STRANGERS_MAX {
+            let most = list.strangers.values().max_by_key(|ids| (ids.len(), Reverse(ids.first())));
+            let oldest = *most.and_then(BTreeSet::first).expect("there are strangers");
+            list.entries[&oldest]
+                .killed
+                .stop(errno::too_many("many have not finished their login; connect again"));
+            list.forget_stranger(oldest);
         }
+        let process = self.insert(&mut list, Some(peer), anonymous);
+        list.strangers.entry(peer.ip()).or_default().insert(process.id);
+        process
+    }
+
+    fn insert(&self, list: &mut List, peer: Option<SocketAddr>, caller: z4_service::Session) -> Process {
         let mut id = list.last_id.wrapping_add(1);
         while id == 0 || list.entries.contains_key(&id) {
             id = id.wrapping_add(1);
@@ -57,6 +96,7 @@ impl Processes {
         let (killed, user) = (Arc::new(Stop::default()), "unauthenticated user".to_owned());
         let entry = Entry {
             peer,
+            owner: None,
             user,
             database: "",
             since: Instant::now(),
@@ -64,16 +104,20 @@ impl Processes {
             killed: Arc::clone(&killed),
         };
         list.entries.insert(id, entry);
-        Ok(Process { id, killed, caller: Mutex::new(caller), all: self.clone() })
+        Process { id, killed, caller: Mutex::new(caller), all: self.clone() }
     }
 
-    pub(crate) fn kill(&self, id: u64, query_only: bool) -> Result<()> {
+    /// Ends a statement or a connection. Those that `caller` may not see are unknown.
+    pub(crate) fn kill(&self, caller: &z4_service::Session, id: u64, query_only: bool) -> Result<()> {
         let list = self.lock();
-        let entry = u32::try_from(id).ok().and_then(|id| list.entries.get(&id));
+        let entry = u32::try_from(id)
+            .ok()
+            .and_then(|id| list.entries.get(&id))
+            .filter(|entry| entry.is_shown_to(caller));
         let unknown = || format!("Unknown thread id: {id}; SHOW PROCESSLIST shows those of this host");
         let entry = entry.ok_or_else(|| Error::new(1094, "HY000", unknown()))?;
         if !query_only {
-            entry.killed.stop(Error::new(1927, "70100", "Connection was killed"));
+            entry.killed.stop(errno::killed("Connection was killed"));
         }
         entry.interrupt();
         Ok(())
@@ -83,14 +127,19 @@ impl Processes {
         self.lock().entries.len()
     }
 
-    /// Adds a row for each connection.
-    pub(crate) fn list(&self, page: &mut Builder<'_>) {
-        for (id, entry) in &self.lock().entries {
+    /// Counts the connections that `caller` may see.
+    pub(crate) fn count_for(&self, caller: &z4_service::Session) -> usize {
+        self.lock().entries.values().filter(|entry| entry.is_shown_to(caller)).count()
+    }
+
+    /// Adds a row for each connection that `caller` may see.
+    pub(crate) fn list(&self, caller: &z4_service::Session, page: &mut Builder<'_>) {
+        for (id, entry) in self.lock().entries.iter().filter(|(_, entry)| entry.is_shown_to(caller)) {
             let statement = entry.running.as_ref().map(|(statement, _)| statement.as_str());
             page.row(&[
                 ("ID", id),
                 ("USER", &entry.user),
-                ("HOST", &entry.peer),
+                ("HOST", &entry.peer.map_or_else(|| "gRPC".to_owned(), |peer| peer.to_string())),
                 ("DB", &entry.database),
                 ("COMMAND", &statement.map_or("Sleep", |_| "Query")),
                 ("TIME", &entry.since.elapsed().as_secs()),
@@ -105,7 +154,20 @@ impl Processes {
     }
 }
 
+impl List {
+    fn forget_stranger(&mut self, id: u32) {
+        let Some(address) = self.entries.get(&id).and_then(|entry| Some(entry.peer?.ip())) else { return };
+        if self.strangers.get_mut(&address).is_some_and(|ids| ids.remove(&id) && ids.is_empty()) {
+            self.strangers.remove(&address);
+        }
+    }
+}
+
 impl Entry {
+    fn is_shown_to(&self, caller: &z4_service::Session) -> bool {
+        self.owner.as_deref() == Some(caller.name()) || caller.allows(Verb::Operate, Resource::Cluster)
+    }
+
     fn interrupt(&self) {
         if let Some((_, stop)) = &self.running {
             stop.stop(Error::interrupted());
@@ -118,8 +180,19 @@ impl Process {
         self.caller.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(crate) fn set_caller(&self, caller: z4_service::Session) {
+    /// Makes this a connection of `caller`.
+    pub(crate) fn log_in(&self, caller: z4_service::Session) -> Result<()> {
+        let mut list = self.all.lock();
+        if list.entries[&self.id].owner.is_none() {
+            if list.logged_in >= CONNECTIONS_MAX {
+                return Err(errno::too_many("close some, or use another host"));
+            }
+            list.logged_in += 1;
+            list.forget_stranger(self.id);
+        }
+        list.entries.entry(self.id).and_modify(|entry| entry.owner = Some(caller.name().to_owned()));
         *self.caller.lock().unwrap_or_else(PoisonError::into_inner) = caller;
+        Ok(())
     }
 
     /// Notes that a statement begins. Returns the signal that KILL QUERY gives.
@@ -150,7 +223,10 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        if let Some(entry) = self.all.lock().entries.remove(&self.id) {
+        let mut list = self.all.lock();
+        list.forget_stranger(self.id);
+        if let Some(entry) = list.entries.remove(&self.id) {
+            list.logged_in -= usize::from(entry.owner.is_some());
             entry.interrupt();
         }
     }

@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use z4_host::Destination;
-use z4_kv::KeyRange;
-use z4_service::{KEY_STORE, Resource, Session, Verb};
+
+use z4_service::{KEY_STORE, Session};
 use z4_sql::{Bounds, Order, Result, RowBudget, Rows, Scan, Source, Table, Type, Value};
 use z4_types::{BucketId, QueueName, ShardId, TaskId};
 
@@ -25,6 +25,7 @@ use crate::memory::Share;
 use crate::pages::{self, Builder};
 use crate::pb::read_request::Rows as Which;
 use crate::pb::{Keys, Page, Pair, ReadRequest, Times};
+use crate::sight;
 use crate::stop::Stop;
 use crate::threads::offer_core;
 use shards::Shards;
@@ -58,25 +59,6 @@ impl Cluster {
         self.shards.freshness()
     }
 
-    /// Checks that the caller may read all that a scan can find.
-    fn authorize(&self, scan: &Scan) -> std::result::Result<(), z4_types::Failure> {
-        let may = |resource: Resource<'_>| self.shards.caller.authorize(Verb::Read, resource);
-        match &scan.bounds {
-            _ if is_about_cluster(scan.table) => {
-                self.shards.caller.authorize(Verb::Monitor, Resource::Cluster)
-            }
-            Bounds::All => may(Resource::Queues),
-            // For a name or an id that is not valid, nothing is read.
-            Bounds::Queue(queue) | Bounds::Times { queue, .. } | Bounds::TaskKey { queue, .. } => {
-                QueueName::new(queue).map_or(Ok(()), |queue| may(Resource::Queue(&queue)))
-            }
-            Bounds::Id(id) => id.parse().map_or(Ok(()), |id| may(Resource::Task(id))),
-            Bounds::Keys { from, to } => {
-                may(Resource::Keys(&KeyRange::new(from.clone(), to.clone().unwrap_or(vec![0]))))
-            }
-        }
-    }
-
     /// Returns the buckets, or the shard of the key-value store, that can have rows for a scan.
     fn destinations(&self, scan: &Scan) -> Result<Vec<Destination>> {
         if is_about_cluster(scan.table) {
@@ -104,14 +86,14 @@ impl Cluster {
 
 impl Source for Cluster {
     fn open(&self, scan: &Scan) -> Result<Box<dyn Rows>> {
-        self.authorize(scan).map_err(errno::of_failure)?;
-        let (request, around) = (request(scan), &self.shards.around);
+        let sight = sight::of(&self.shards.caller, scan).map_err(errno::of_failure)?;
+        let (request, around) = (ReadRequest { sight, ..request(scan) }, &self.shards.around);
         let mut page = Builder::new(&request.columns);
         match scan.table {
             Table::Hosts => cluster::hosts(around.service.handle(), &mut page),
             Table::Shards => cluster::shards(around.service.handle(), &mut page),
             Table::Replicas => cluster::replicas(around.service.handle(), &mut page),
-            Table::Processlist => around.processes.list(&mut page),
+            Table::Processlist => around.processes.list(&self.shards.caller, &mut page),
             _ => {}
         }
         let page = page.finish(None);
@@ -134,6 +116,10 @@ impl Source for Cluster {
     }
 
     fn shards(&self, scan: &Scan) -> String {
+        if sight::of(&self.shards.caller, scan).is_err() {
+            return "not allowed".to_owned();
+        }
+
         let handle = self.shards.around.service.handle();
         let (registry, own) = (handle.registry(), &handle.identity().host);
         let place = |shard: &ShardId| match handle.leader(*shard) {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use z4_service::{Resource, Service, Verb};
+use z4_service::Service;
 use z4_sql::{Engine, Error, Limits, Outcome, Result, Session, Source};
 
 use crate::memory::{BUFFER_BYTES, Memory, PREPARED_BYTES};
@@ -69,8 +69,11 @@ impl Statements {
         }
     }
 
-    pub(crate) fn new_session(&self, process: &Process, user: &str) -> Session {
-        Session::new(process.id.into(), user, &self.around.service.handle().identity().host.0)
+    /// Returns a new session. Its user is the one who has logged in, or `claimed` on a host that checks no names.
+    pub(crate) fn new_session(&self, process: &Process, claimed: &str) -> Session {
+        let (service, caller) = (&self.around.service, process.caller());
+        let user = if service.is_secured() { caller.name() } else { claimed };
+        Session::new(process.id.into(), user, &service.handle().identity().host.0)
     }
 
     /// Lets `work` run or prepare `statement` on a thread.
@@ -128,11 +131,7 @@ impl Statements {
     pub(crate) fn carry_out(&self, process: &Process, outcome: &Outcome) -> Result<()> {
         match *outcome {
             Outcome::Kill { connection, query_only } => {
-                process
-                    .caller()
-                    .authorize(Verb::Operate, Resource::Cluster)
-                    .map_err(crate::errno::of_failure)?;
-                self.around.processes.kill(connection, query_only)
+                self.around.processes.kill(&process.caller(), connection, query_only)
             }
             Outcome::Rows(_) | Outcome::Done => Ok(()),
         }

@@ -4,5 +4,8 @@ mod cluster;
 mod fuzz;
 mod hosts;
 mod limits;
+mod logins;
+mod rights;
+mod secured;
 mod sessions;
 mod tables;

@@ -180,7 +180,9 @@ impl Cluster {
             return Err(Error::NotLeader(SHARD));
         }
         let greeting = self.reach(from, &address).await.map_err(|why| Error::Peer(Kind::Invalid, why))?;
-        self.change_here(&self.admission(from, greeting, address)?).await?;
+        let command = Box::new(self.admission(from, greeting, address)?);
+        // With a user, the change is in the audit trail.
+        self.change_here(&Command::By { user: "<host>".to_owned(), command }).await?;
         Ok(self.tell_registry())
     }
 

@@ -69,7 +69,7 @@ impl Cluster {
     }
 
     /// Adds the host at `address` to the cluster. That host must have the name `host`. If it does not answer, asks
-    /// again until `patience` has passed.
+    /// again until `patience` has passed. `signed` adds the user to the command.
     ///
     /// # Errors
     /// `Peer` if there is no such host at this address. Otherwise as [`crate::Handle::change`].
@@ -78,6 +78,7 @@ impl Cluster {
         host: HostId,
         address: String,
         patience: Duration,
+        signed: impl Fn(Command) -> Command,
     ) -> Result<(), Error> {
         if !self.identity().is_member() {
             return Err(Error::NotJoined);
@@ -101,7 +102,7 @@ impl Cluster {
             );
             return Err(Error::Peer(Kind::Invalid, text));
         }
-        self.router.change(&self.admission(&found, greeting, address.clone())?).await?;
+        self.router.change(&signed(self.admission(&found, greeting, address.clone())?)).await?;
         if greeting.member {
             return Ok(());
         }

@@ -38,7 +38,10 @@ impl Cluster {
             let Ok((found, _)) = self.ask(&invited.address, None, Question::Greet(()), ASK).await else {
                 continue;
             };
-            match self.add_peer(found.host.clone(), invited.address.clone(), PATIENCE).await {
+            match self
+                .add_peer(found.host.clone(), invited.address.clone(), PATIENCE, |command| command)
+                .await
+            {
                 Ok(()) => {
                     tracing::info!(host = %found.host, address = invited.address, "an invited host has joined")
                 }
@@ -67,7 +70,7 @@ impl Cluster {
         let is_empty = matches!(answer, Ok((_, PeerAnswer::Greeting(Greeting { member: false, .. }))));
         // An operator may have removed the host while we waited.
         if is_empty && self.registry().host(&host).is_some_and(is_missed) {
-            match self.add_peer(host.clone(), address, PATIENCE).await {
+            match self.add_peer(host.clone(), address, PATIENCE, |command| command).await {
                 Ok(()) => tracing::info!(%host, "a host with an empty disk has joined again"),
                 Err(error) => tracing::warn!(%host, %error, "a host with an empty disk cannot join again"),
             }

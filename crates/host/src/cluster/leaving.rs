@@ -12,7 +12,7 @@
 
 use std::time::Duration;
 
-use z4_registry::{Command, Refusal};
+use z4_registry::Refusal;
 use z4_types::{HostId, ShardId};
 
 use super::{ASK, Cluster};
@@ -25,16 +25,6 @@ const REGISTRY: ShardId = ShardId(0);
 pub(super) const LINES_GAP: Duration = Duration::from_secs(60);
 
 impl Cluster {
-    /// Removes a host for good. The call can be repeated. Returns how many shards still have a replica on the
-    /// host. The host must keep running until no shard has one, or shards could lose their majority.
-    ///
-    /// # Errors
-    /// As [`crate::Handle::change`].
-    pub(crate) async fn remove_peer(&self, host: &HostId) -> Result<usize, Error> {
-        self.router.change(&Command::RemoveHost { host: host.clone() }).await?;
-        self.shards_left_on(host).await
-    }
-
     /// Returns how many shards have a replica on `host`. This asks the leader of the registry, because only it
     /// certainly knows the latest change.
     ///

@@ -78,6 +78,7 @@ fn registry() -> Registry {
     let mut registry =
         Registry::form(ClusterId(7), "z4", Host::new(host("a"), "a:1"), &Layout::of_tasks(1)).expect("forms");
     let announce = Command::Announce {
+        secured: false,
         host: host("a"),
         instance: 5,
         address: "a:1".into(),
@@ -104,7 +105,7 @@ fn with_b() -> Registry {
 fn controller(name: &str, instance: u64) -> Controller {
     let (address, doors) = (format!("{name}:1"), api(&format!("{name}:2")));
     Controller::new(
-        Announcement { host: host(name), instance, address, doors, tags: Tags::new() },
+        Announcement { host: host(name), instance, address, doors, tags: Tags::new(), secured: false },
         Machines::new().with_native(ShardKind::TASKS, |_| unreachable!("no host starts")),
     )
 }

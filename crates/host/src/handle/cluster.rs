@@ -48,7 +48,7 @@ impl Handle {
         if let Command::CreateShard { .. } = command {
             self.cluster()?;
         }
-        self.router().change(&command).await
+        self.router().change(&self.signed(command)).await
     }
 
     /// Adds the host `host`, which waits at `address` (host:port for other hosts). If the host is a member
@@ -58,7 +58,7 @@ impl Handle {
     /// `NoPeerPort`; `Peer` if no such host answers there; otherwise as [`Handle::change`].
     pub async fn add_peer(&self, host: HostId, address: String, patience: Duration) -> Result<(), Error> {
         self.refuse_if_idle()?;
-        self.cluster()?.add_peer(host, address, patience).await
+        self.cluster()?.add_peer(host, address, patience, |command| self.signed(command)).await
     }
 
     /// Lets the host at `address` (host:port for other hosts) join when it starts, under whatever name it has. A `learner`
@@ -73,7 +73,7 @@ impl Handle {
             registry.invited.iter().any(|invited| invited.address == address)
                 || registry.members().any(|host| host.address == address)
         };
-        self.cluster()?.change_and_hear(command, |registry| is_known(address, registry)).await
+        self.cluster()?.change_and_hear(self.signed(command), |registry| is_known(address, registry)).await
     }
 
     /// Withdraws an invitation. If there is none, nothing changes.
@@ -84,7 +84,7 @@ impl Handle {
         self.refuse_if_idle()?;
         let command = Command::Withdraw { address: address.to_owned() };
         let is_gone = |registry: &Registry| registry.invited.iter().all(|invited| invited.address != address);
-        self.cluster()?.change_and_hear(command, is_gone).await
+        self.cluster()?.change_and_hear(self.signed(command), is_gone).await
     }
 
     /// Removes a host for good. Its replicas move to other hosts. Returns how many shards still have a replica on it.
@@ -97,13 +97,8 @@ impl Handle {
             return Ok(0);
         }
         self.refuse_if_idle()?;
-        match &self.shared.cluster {
-            Some(cluster) => cluster.remove_peer(host).await,
-            None => {
-                self.change(Command::RemoveHost { host: host.clone() }).await?;
-                Ok(self.registry().shards_on(host))
-            }
-        }
+        self.change(Command::RemoveHost { host: host.clone() }).await?;
+        self.shards_left_on(host).await
     }
 
     /// Returns how many shards have a replica on `host`, according to the leader of the registry. When the number
@@ -198,6 +193,15 @@ impl Handle {
                 "shard {shard} ({name}): the state machine on host {host} is slow, and {seconds} s behind"
             ))
         }));
+        if let Some(tls) = self.tls() {
+            warnings.extend(
+                tls.problem().map(|why| format!("host {host} keeps its previous certificate: {why}")),
+            );
+            let anonymous = || {
+                format!("host {host} lets clients without a login do everything; remove Z4_ALLOW_ANONYMOUS")
+            };
+            warnings.extend(tls.allows_anonymous().then(anonymous));
+        }
         warnings.extend_from_slice(&self.shared.warnings.read().unwrap_or_else(PoisonError::into_inner));
         warnings
     }

@@ -26,7 +26,7 @@ impl Handle {
         self.refuse_if_idle()?;
         let command = Command::DrainHost { host: host.clone() };
         let is_draining = |registry: &Registry| !registry.host(host).is_some_and(Host::is_active);
-        self.cluster()?.change_and_hear(command, is_draining).await
+        self.cluster()?.change_and_hear(self.signed(command), is_draining).await
     }
 
     /// Lets a draining host have replicas again.
@@ -37,7 +37,7 @@ impl Handle {
         self.refuse_if_idle()?;
         let command = Command::UndrainHost { host: host.clone() };
         let is_active = |registry: &Registry| registry.host(host).is_none_or(Host::is_active);
-        self.cluster()?.change_and_hear(command, is_active).await
+        self.cluster()?.change_and_hear(self.signed(command), is_active).await
     }
 
     /// Returns how many shards may still need the data or the vote of `host`. At zero, a draining host can be stopped.

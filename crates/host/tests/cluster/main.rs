@@ -7,6 +7,7 @@ mod bootstrap;
 mod leaving;
 
 mod placing;
+mod securing;
 mod strangers;
 
 use std::time::Duration;

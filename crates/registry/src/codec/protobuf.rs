@@ -255,6 +255,7 @@ macro_rules! one_of {
         values! {$(
             $type: |value| Wire::message(|out| match value {$(
                 Self::$variant $({ $($field),* })? $(($only))? => {
+                    #[allow(unused_variables, reason = "a variant may have no data")]
                     let data = Wire::message(|out| {
                         $($($field.write($number, out);)*)?
                         $($only.write(1, out);)?
@@ -264,6 +265,7 @@ macro_rules! one_of {
             )*}),
             |wire| match &Message::parse(wire)?.0[..] {
                 $([($kind, data)] => {
+                    #[allow(unused_variables, reason = "a variant may have no data")]
                     let data = Message::parse(data)?;
                     $($(let $field = Field::read($number, &data)?;)*)?
                     $(let $only = Field::read(1, &data)?;)?

@@ -21,7 +21,7 @@ impl Registry {
         address: &str,
         doors: &BTreeMap<String, String>,
         tags: &BTreeMap<String, String>,
-        kinds: &BTreeSet<ShardKind>,
+        (kinds, secured): (&BTreeSet<ShardKind>, bool),
     ) -> Result<(), Refusal> {
         check::instance(instance)?;
         check::address(address)?;
@@ -47,7 +47,7 @@ impl Registry {
                 known.tags = both;
             }
         }
-        known.announced = true;
+        (known.announced, known.secured) = (true, secured);
         if self.first_instance == 0 {
             self.first_instance = instance;
         }

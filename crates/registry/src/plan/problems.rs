@@ -55,6 +55,11 @@ impl Registry {
         if self.is_majority_missing() {
             warnings.push("most hosts are missing; no replica moves until they are back or removed".into());
         }
+        if self.members().any(|host| host.secured) {
+            warnings.extend(self.open_hosts().map(|host| {
+                format!("host {} has no cluster secret yet, so the peer ports of all hosts are still open to anybody", host.id)
+            }));
+        }
         let kinds: BTreeSet<_> = self.shards.iter().map(|shard| shard.kind).collect();
         for host in self.members() {
             warnings.extend((!host.is_up()).then(|| self.liveness_text(host)));
@@ -72,6 +77,11 @@ impl Registry {
         warnings
             .extend((more > 0).then(|| format!("{more} more shards have problems; see `z4t shard list`")));
         warnings
+    }
+
+    /// Returns the members that have announced that they run without TLS.
+    pub fn open_hosts(&self) -> impl Iterator<Item = &Host> {
+        self.members().filter(|host| host.announced && !host.secured)
     }
 
     pub(crate) fn liveness_text(&self, host: &Host) -> String {

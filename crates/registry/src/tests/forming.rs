@@ -97,7 +97,7 @@ fn a_new_cluster_can_have_other_shards_that_have_no_queues() {
     assert!(BucketId::all().all(|bucket| registry.buckets.holder(bucket).is_some_and(|shard| shard.0 < 5)));
     let refused = |further, task_shards| {
         let layout = Layout { further, ..Layout::of_tasks(task_shards) };
-        Registry::form_many("z4", peers(3), &layout).expect_err("cannot form").reason()
+        Registry::form_many("z4", peers(3), &layout).expect_err("cannot form").reason().to_owned()
     };
     assert_eq!(refused(vec![(KV, "a".into()), (KV, "a".into())], 4), "INVALID");
     assert_eq!(refused(vec![(ShardKind::REGISTRY, "b".into())], 4), "INVALID");
@@ -129,7 +129,7 @@ fn a_new_task_shard_holds_no_queue_until_buckets_have_moved() {
 fn peers_that_cannot_form_a_cluster_are_refused() {
     let refused = |peers: Vec<(HostId, String)>, replication| {
         let layout = Layout { replication, ..Layout::of_tasks(4) };
-        Registry::form_many("z4", peers, &layout).expect_err("cannot form").reason()
+        Registry::form_many("z4", peers, &layout).expect_err("cannot form").reason().to_owned()
     };
     assert_eq!(refused(Vec::new(), 3), "INVALID");
     assert_eq!(refused(peers(2), 0), "INVALID");
@@ -179,6 +179,7 @@ fn only_the_recorded_instance_of_a_host_is_admitted() {
     let admit = |registry: &Registry, n, instance| registry.admit(&host(n), instance);
     assert_eq!(admit(&registry, 1, 71), Ok(()), "no instance is recorded yet");
     let announce = crate::Command::Announce {
+        secured: false,
         host: host(1),
         instance: 71,
         address: address(1),

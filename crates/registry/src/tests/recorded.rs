@@ -21,6 +21,60 @@ fn commands_keep_their_bytes() {
 }
 
 #[test]
+fn users_and_roles_keep_their_bytes() {
+    use z4_access::{Command as Change, Password, Quota, Scope, Target, Token, User, Verbs};
+    let (user, role) = (|| "ann".to_owned(), || "mailer".to_owned());
+    let token = |byte| Token { sha256: vec![byte; 32], sha1: vec![byte; 20], created_at: Millis(1 << 40) };
+    let targets = [
+        Target::Queues("mail/*".into()),
+        Target::key_prefix(b"a"),
+        Target::Shards("kv".into()),
+        Target::Cluster,
+    ];
+    let grants = targets.clone().map(|target| (target.clone(), target.realm().verbs())).into();
+    let changes = [
+        Change::CreateRole { name: role(), role: z4_access::Role { grants } },
+        Change::CreateUser {
+            name: user(),
+            user: User {
+                roles: [("viewer".into(), Scope::default())].into(),
+                tokens: vec![token(1)],
+                ..User::default()
+            },
+        },
+        Change::GrantRole { user: user(), role: role(), scope: Scope { targets: targets.into() } },
+        Change::AddToken { user: user(), token: token(2) },
+        Change::SetPassword {
+            user: user(),
+            password: Some(Password { salt: vec![3; 16], iterations: 4, token: token(5) }),
+        },
+        Change::SetQuota {
+            user: user(),
+            quota: Quota { pushes_per_second: 1, tasks: 2, bytes: 3, connections: 4 },
+        },
+        Change::SetGrant { role: role(), target: Target::Cluster, verbs: Verbs(0) },
+        Change::RevokeToken { user: user(), id: token(1).id() },
+        Change::RevokeRole { user: user(), role: "viewer".into() },
+        Change::RemoveRole { name: role() },
+        Change::RemoveUser { name: user() },
+    ];
+    let mut registry = Registry::unknown();
+    changes[..6].iter().for_each(|change| {
+        std::sync::Arc::make_mut(&mut registry.access).apply(change).expect("is possible")
+    });
+    let note = Command::Note { kind: "queue-paused".into(), text: "pause queue mail".into() };
+    let by = Command::By { user: user(), command: Box::new(note) };
+    let commands = Vec::from_iter(changes.map(Command::Access).into_iter().chain([by]));
+    check(include_str!("formats/access-command-7"), &commands, Command::encode, |bytes| {
+        Command::decode(bytes).ok()
+    });
+    check(include_str!("formats/access-7"), &[registry], Registry::encode_access, |bytes| {
+        let mut registry = Registry::unknown();
+        registry.decode_access(bytes).ok().map(|()| registry)
+    });
+}
+
+#[test]
 fn rows_keep_their_bytes() {
     check(include_str!("formats/registry-7"), &[registry()], Registry::encode, |bytes| {
         Registry::decode(bytes).ok()
@@ -28,6 +82,7 @@ fn rows_keep_their_bytes() {
     check(include_str!("formats/shard-7"), &[shard()], Shard::encode, |bytes| Shard::decode(bytes).ok());
     let (kind, text) = ("replica-added".into(), "a text".into());
     let change = Change {
+        user: String::new(),
         sequence: 9,
         time: Millis(1 << 40),
         kind,
@@ -116,6 +171,8 @@ fn registry() -> Registry {
     let last = std::sync::Arc::make_mut(&mut buckets.places).last_mut().expect("there are buckets");
     (last.wanted, last.since) = (SHARD, 2);
     Registry {
+        access: Default::default(),
+        note: Default::default(),
         cluster: ClusterId(1 << 100 | 7),
         first_instance: 11,
         name: "z4".into(),
@@ -151,6 +208,7 @@ fn commands() -> Vec<Command> {
     vec![
         Command::SetAddress { host: host(), address: address(), doors: doors() },
         Command::Announce {
+            secured: false,
             host: host(),
             instance: 5,
             address: address(),

@@ -341,6 +341,7 @@ fn command(line: &Line<'_>) -> Command {
         "remove" => Command::RemoveHost { host: host() },
         "replace" => Command::ReplaceHost { host: host(), instance: instance(), address: line.address() },
         "announce" => Command::Announce {
+            secured: false,
             host: host(),
             instance: instance(),
             address: line.address(),

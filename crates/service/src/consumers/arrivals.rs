@@ -25,10 +25,10 @@ use z4_host::Error;
 use z4_task_shard::{Deliver, Delivery};
 use z4_tasks::command::{Settlement, Verdict};
 use z4_types::limits::SETTLE_BATCH_MAX;
-use z4_types::{Failure, Kind};
+use z4_types::{Failure, Kind, QueueName};
 
-use crate::access::Caller;
 use crate::service::Service;
+use crate::session::Caller;
 
 /// When a message has this many bytes of tasks, no further ones are added. Even with one large task more, it has
 /// less than the 4 MiB that gRPC clients accept by default.
@@ -76,6 +76,8 @@ pub struct Arrivals {
     unused: Arc<Unused>,
     /// Tasks that were taken from the channel, but not sent yet.
     rest: VecDeque<Delivery>,
+    /// The queue, if acks for these tasks will be checked. See `task_queues.rs`.
+    pub(super) checked: Option<QueueName>,
 }
 
 /// Returns the two ends of a channel for leased tasks.
@@ -83,7 +85,7 @@ pub(crate) fn arrivals(service: Service, unused: Arc<Unused>) -> (Sink, Arrivals
     let (sender, receiver) = unbounded_channel();
     (
         Sink { events: sender, unused: Arc::clone(&unused) },
-        Arrivals { service, events: receiver, unused, rest: VecDeque::new() },
+        Arrivals { service, events: receiver, unused, rest: VecDeque::new(), checked: None },
     )
 }
 
@@ -140,7 +142,9 @@ impl Arrivals {
 
     /// Returns the first tasks that fit into a message of `bytes`, but at least one.
     pub(crate) fn message(&mut self, bytes: usize) -> Vec<Delivery> {
-        self.cut(bytes, weight)
+        let tasks = self.cut(bytes, weight);
+        self.checked.iter().for_each(|queue| self.service.0.task_queues.delivered(queue, &tasks));
+        tasks
     }
 
     /// Waits until there are tasks. `None` if there will be no more. Cancel safe.

@@ -16,7 +16,7 @@ use z4_tasks::{LinkAnswer, LinkStep, Notice, Standings};
 use z4_types::{BucketId, BucketSet, Failure, Kind, ShardId, TaskId, reason};
 
 use crate::call::Call;
-use crate::service::Session;
+use crate::session::Session;
 use crate::step::{Proposal, outcome};
 
 /// How long one step can take. After that its leader may be frozen, so the step is sent again to whoever leads then.

@@ -10,7 +10,7 @@ use z4_task_shard::{MoveAction, MoveResult, Mover};
 use z4_types::Failure;
 
 use crate::call::Call;
-use crate::service::Session;
+use crate::session::Session;
 use crate::step::{Proposal, outcome};
 
 /// How many rows one step copies or deletes. Other calls wait meanwhile, so larger steps make a move faster and the

@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
+use z4_access::{Resource, Verb};
 use z4_host::{Error, RETRY_AFTER, Repeat};
 use z4_task_shard::{Bell, EventsRequest, WatcherId, Write};
 use z4_tasks::{Events, Start};
 use z4_types::{BucketId, Failure};
 
 use super::Queues;
-use crate::access::{Resource, Verb};
 use crate::step::{Here, Step};
 
 /// How long a call can wait for the first event.
@@ -32,7 +32,7 @@ impl Queues<'_> {
     /// Returns a page of the events of a queue. If there are none yet, waits for `wait` at most, or until the host stops.
     pub async fn events(self, mut request: EventsRequest, wait: Duration) -> Result<Events, Failure> {
         let (call, bucket, began) = (self.0, BucketId::of(&request.queue), Instant::now());
-        call.authorize(Verb::Read, Resource::Queue(&request.queue))?;
+        call.authorize(Verb::Read, Resource::Queue(request.queue.as_str()))?;
         if wait.is_zero() {
             return call.ask(bucket, &EVENTS, (request, wait)).await;
         }

@@ -6,13 +6,13 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use z4_access::{Names, Realm, Verb};
 use z4_host::{Destination, Error, Pauses, Repeat};
 use z4_task_shard::{QueueCounts, QueueSetup, RowsRef, TasksShown};
 use z4_tasks::QueueStats;
 use z4_types::{BucketId, BucketSet, Failure, Kind, QueueName, ShardId, hex, reason, unhex};
 
 use super::Queues;
-use crate::access::{Resource, Verb};
 use crate::refusals::{bad_token, has_moved};
 
 use crate::step::{Here, Sent, Step};
@@ -44,8 +44,10 @@ pub struct QueueStatus {
     pub setup: QueueSetup,
 }
 
-/// The arguments are the buckets, the last queue of the page before, and the limit. The answer says whether there are more.
-type PartStep<T> = Step<(BucketSet, Option<QueueName>, usize), (Vec<(QueueName, T)>, bool)>;
+type Part = (BucketSet, Vec<(Vec<u8>, Option<Vec<u8>>)>, Option<QueueName>, usize);
+
+/// The arguments are the buckets, the names that the caller may see, the last queue of the page before, and the limit. The answer says whether there are more.
+type PartStep<T> = Step<Part, (Vec<(QueueName, T)>, bool)>;
 
 pub(super) static NAMES: PartStep<QueueStats> =
     Step::new("queues.names", |here, part| Box::pin(names(here, part)));
@@ -75,18 +77,27 @@ pub(super) static STATUSES: PartStep<QueueStatus> = Step::new("queues.statuses",
 
 async fn names(
     here: Here<'_>,
-    (buckets, after, limit): (BucketSet, Option<QueueName>, usize),
+    (buckets, names, after, limit): Part,
 ) -> Result<(Vec<(QueueName, QueueStats)>, bool), Error> {
+    let names = Names::from_iter(names);
     // We read one queue more than we return, to see whether there is a next page.
     let found = here
-        .view(buckets, move |rows, _| Ok(z4_tasks::queues_in(rows, &buckets, after.as_ref(), limit + 1)?))
+        .view(buckets, move |rows, _| {
+            Ok(z4_tasks::queues_in(
+                rows,
+                &buckets,
+                &|name| names.contains(name.as_bytes()),
+                after.as_ref(),
+                limit + 1,
+            )?)
+        })
         .await?;
     let more = found.len() > limit;
     Ok((found.into_iter().take(limit).map(|info| (info.name, info.stats)).collect(), more))
 }
 
 impl Queues<'_> {
-    /// Returns a page of the queues in `shards` with their counters. If `shards` is empty, all are meant.
+    /// Returns a page of the queues in `shards` that the caller may read, with their counters. If `shards` is empty, all are meant.
     pub async fn list(
         self,
         shards: &[ShardId],
@@ -115,7 +126,7 @@ impl Queues<'_> {
         skips_leaderless: bool,
     ) -> Result<QueuePage<T>, Failure> {
         let (call, handle) = (self.0.aside(), self.0.handle());
-        call.authorize(Verb::Read, Resource::Queues)?;
+        let names = call.session.allowed_names(Verb::Read, Realm::Queues)?;
         let (after, mut unread) = (after(page_token)?, self.buckets_of(shards)?);
         let (mut queues, mut more, mut without_leader, mut pauses) =
             (Vec::new(), false, Vec::new(), Pauses::default());
@@ -129,7 +140,7 @@ impl Queues<'_> {
                 way.deadline =
                     call.deadline.within(if without_leader.is_empty() { ELECTION } else { ELECTION / 20 });
             }
-            match call.run(way, step, || (buckets, after.clone(), limit)).await {
+            match call.run(way, step, || (buckets, names.ranges().to_vec(), after.clone(), limit)).await {
                 Ok((some, has_more)) => {
                     queues.extend(some.into_iter().map(|(name, about)| (name, shard, about)));
                     // The page is shortened after each shard, so that there are never more than two pages in memory.

@@ -5,12 +5,12 @@
 //! do, it contains a token, which says where the next call has to continue, and which tasks are too new.
 
 use tokio::time::Instant;
+use z4_access::{Resource, Verb};
 use z4_host::Repeat;
 use z4_tasks::command::{Command, Purge, PurgeCursor};
 use z4_types::{BucketId, Failure, QueueName, TaskId, TaskStates, hex, unhex};
 
 use super::{Queues, SETUP};
-use crate::access::{Resource, Verb};
 use crate::batches::Batches;
 use crate::refusals::{accepted, bad_token};
 use crate::step::outcome;
@@ -37,7 +37,21 @@ impl Queues<'_> {
         states: TaskStates,
         page_token: &str,
     ) -> Result<Purged, Failure> {
-        self.0.authorize(Verb::Change, Resource::Queue(&queue))?;
+        self.0.authorize(Verb::Change, Resource::Queue(queue.as_str()))?;
+        let names = Vec::from_iter(states.iter().map(|state| state.name())).join(", ");
+        let text = format!(
+            "purge {} tasks of queue {queue} that are {names}",
+            if page_token.is_empty() { "all" } else { "more" }
+        );
+        self.0.audited("queue-purged", text, self.purge_batches(queue, states, page_token)).await
+    }
+
+    async fn purge_batches(
+        self,
+        queue: QueueName,
+        states: TaskStates,
+        page_token: &str,
+    ) -> Result<Purged, Failure> {
         let batches = Batches::of(self.0, page_token);
         let mut at = match Position::of(page_token)? {
             Some(from) => from,

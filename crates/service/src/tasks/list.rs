@@ -7,6 +7,7 @@
 //! - What a page token contains: `z4-tasks`. Stale lists have other tokens: `stale.rs`.
 
 use serde::{Deserialize, Serialize};
+use z4_access::{Resource, Verb};
 use z4_host::{Error, Repeat};
 use z4_tasks::{ListFilter, Page, PageToken, Read, TaskInfo};
 use z4_types::limits::LIST_PAGE_MAX;
@@ -15,7 +16,6 @@ use z4_types::{BucketId, Duration, Failure, Fault, Millis, QueueName, hex, unhex
 use super::Tasks;
 use super::filters::{self, Wanted};
 use super::stale::{self, Staleness};
-use crate::access::{Resource, Verb};
 use crate::refusals::{bad_token, of_queue};
 use crate::step::Step;
 
@@ -83,21 +83,24 @@ pub(super) static LIST: Step<Paging, (Millis, Page)> =
 impl Tasks<'_> {
     /// Returns a page of tasks. Each page is linearizable. `page_token` is empty for the first one.
     pub async fn list(self, listing: Listing, page_token: &str) -> Result<TaskPage, Failure> {
-        self.0.authorize(Verb::Read, Resource::Queue(&listing.queue))?;
+        self.0.authorize(Verb::Read, Resource::Queue(listing.queue.as_str()))?;
         filters::check(&listing.filter)?;
-        let (now, page) =
+        let (now, mut page) =
             self.0.ask(BucketId::of(&listing.queue), &LIST, (listing, after(page_token)?, None)).await?;
+        self.hide_payloads(&mut page.tasks);
         let next_page_token = page.next.map(|token| hex(&token.to_bytes())).unwrap_or_default();
         Ok(TaskPage { tasks: page.tasks, now, next_page_token, staleness: None })
     }
 
     /// Returns a page of tasks as the nearest replica knows them. No page is older than the one before it.
     pub async fn list_stale(self, listing: Listing, page_token: &str) -> Result<TaskPage, Failure> {
-        self.0.authorize(Verb::Read, Resource::Queue(&listing.queue))?;
+        self.0.authorize(Verb::Read, Resource::Queue(listing.queue.as_str()))?;
         filters::check(&listing.filter)?;
         let (way, before) =
             (self.0.way(BucketId::of(&listing.queue), Repeat::Reads), stale::Position::of(page_token)?);
-        self.0.run(way.stale(), &stale::LIST, || (listing.clone(), before)).await
+        let mut page = self.0.run(way.stale(), &stale::LIST, || (listing.clone(), before)).await?;
+        self.hide_payloads(&mut page.tasks);
+        Ok(page)
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use z4_access::{Resource, Verb};
 use z4_host::{Error, RETRY_AFTER, Repeat};
 use z4_tasks::command::{Due, NewTask};
 use z4_tasks::outcome::{Made, Outcome, Refusal};
@@ -12,10 +13,10 @@ use z4_types::{BucketId, Failure, Millis, QueueName, RequestId, TaskId, reason};
 
 use super::Tasks;
 use super::split::ITEM_OVERHEAD;
-use crate::access::{Resource, Verb};
 use crate::leading::link;
 use crate::refusals::valid;
 use crate::step::{Proposal, outcome};
+use crate::usage::Amount;
 
 /// The memory that is counted for each id in `after`, bytes. Even the largest batch must still fit into the budget.
 const AFTER_OVERHEAD: usize = 32;
@@ -36,14 +37,13 @@ impl<'a> Tasks<'a> {
     ) -> impl Future<Output = Result<Vec<Result<Made, Refusal>>, Failure>> + Send + use<'a> {
         let bucket = BucketId::of(&queue);
         let repeat = Repeat::safe_if(request.is_some() || tasks.iter().all(|task| task.request.is_some()));
-        let elsewhere: BTreeSet<TaskId> =
-            tasks.iter().flat_map(|task| &task.after).filter(|id| id.bucket() != bucket).copied().collect();
+        let after: BTreeSet<TaskId> = tasks.iter().flat_map(|task| &task.after).copied().collect();
         let proposal = self.encode(queue, request, tasks);
         async move {
-            if elsewhere.is_empty() {
+            if after.is_empty() {
                 return self.0.propose(bucket, repeat, proposal?, outcome!(Created)).await;
             }
-            Box::pin(self.push_linked(bucket, repeat, proposal?, elsewhere)).await
+            Box::pin(self.push_after(bucket, repeat, proposal?, after)).await
         }
     }
 
@@ -53,7 +53,7 @@ impl<'a> Tasks<'a> {
         request: Option<RequestId>,
         tasks: &[NewTask],
     ) -> Result<Proposal, Failure> {
-        self.0.authorize(Verb::Push, Resource::Queue(&queue))?;
+        self.0.authorize(Verb::Push, Resource::Queue(queue.as_str()))?;
         if tasks.len() > BATCH_TASKS_MAX {
             let what =
                 format_args!("holds {}; split it into batches of at most {BATCH_TASKS_MAX}", tasks.len());
@@ -66,6 +66,10 @@ impl<'a> Tasks<'a> {
             due_now += u32::from(task.after.is_empty() && is_due(task.due, now));
         }
         let held = Some(self.0.handle().router().local.reserve(bytes, false)?);
+        self.0.session.count_push(Amount {
+            tasks: tasks.len() as u64,
+            bytes: tasks.iter().map(|task| task.payload.len() as u64).sum(),
+        })?;
         let encoded = encode_create(&queue, request, tasks);
         Ok(Proposal {
             encoded,
@@ -76,13 +80,21 @@ impl<'a> Tasks<'a> {
         })
     }
 
-    async fn push_linked(
+    async fn push_after(
         self,
         bucket: BucketId,
         repeat: Repeat,
         create: Proposal,
-        predecessors: BTreeSet<TaskId>,
+        mut predecessors: BTreeSet<TaskId>,
     ) -> Result<Vec<Result<Made, Refusal>>, Failure> {
+        // Whoever waits for a task learns when and how it ends.
+        self.0
+            .authorize_tasks(&[Verb::Read, Verb::Push, Verb::Consume], predecessors.clone().into_iter())
+            .await?;
+        predecessors.retain(|id| id.bucket() != bucket);
+        if predecessors.is_empty() {
+            return self.0.propose(bucket, repeat, create, outcome!(Created)).await;
+        }
         if predecessors.len() > BATCH_LINKS_MAX {
             return Err(Failure::from(Error::BadCall(format!(
                 "the batch waits for {} tasks of other queues, but the limit is {BATCH_LINKS_MAX}; send smaller batches",

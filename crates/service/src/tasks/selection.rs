@@ -17,6 +17,7 @@
 
 use bytes::Bytes;
 use tokio::time::Instant;
+use z4_access::{Resource, Verb};
 use z4_tasks::command::{Due, Target, UpdateTask};
 use z4_tasks::outcome::Refusal;
 use z4_tasks::{ListFilter, PageToken, TaskInfo};
@@ -25,7 +26,6 @@ use z4_types::{BucketId, Duration, Failure, Millis, Priority, QueueName, TaskSta
 use super::blocked::BlockedGroups;
 use super::list::{LIST, Listing, Timing};
 use super::{Tasks, filters};
-use crate::access::{Resource, Verb};
 use crate::batches::Batches;
 use crate::queues::SETUP;
 use crate::refusals::bad_token;
@@ -123,9 +123,32 @@ pub struct Matched {
 impl Tasks<'_> {
     /// Applies `action` to all tasks that match the selection, as long as there is time. Fails only if nothing could be done.
     pub async fn change_all(self, selection: Selection, action: Action) -> Result<Matched, Failure> {
+        let Selection { queue, filter, page_token, .. } = &selection;
+        self.0.authorize(Verb::Change, Resource::Queue(queue.as_str()))?;
+        if let Action::Update(Change { payload: Some(_), .. }) = action {
+            // Tasks that have this payload already are not counted, so the answer tells about payloads.
+            self.0.authorize(Verb::ReadPayloads, Resource::Queue(queue.as_str()))?;
+        }
+        filters::check(filter)?;
+        if selection.dry_run {
+            return self.change_batches(selection, action).await;
+        }
+        let (kind, verb) = match action {
+            Action::Cancel => ("tasks-cancelled", "cancel"),
+            Action::Update(_) => ("tasks-updated", "update"),
+            Action::Run => ("tasks-run", "run"),
+            Action::Redrive(_) => ("tasks-redriven", "redrive"),
+        };
+        let which = if filter.is_empty() { String::new() } else { format!(" where {filter}") };
+        let text = format!(
+            "{verb} {} tasks of queue {queue}{which}",
+            if page_token.is_empty() { "all" } else { "more" }
+        );
+        self.0.audited(kind, text, self.change_batches(selection, action)).await
+    }
+
+    async fn change_batches(self, selection: Selection, action: Action) -> Result<Matched, Failure> {
         let Selection { queue, filter, dry_run, page_token } = selection;
-        self.0.authorize(Verb::Change, Resource::Queue(&queue))?;
-        filters::check(&filter)?;
         let (mut at, batches) = (Position::of(&page_token)?, Batches::of(self.0, &page_token));
         let (call, bucket) = (batches.call, BucketId::of(&queue));
         let (now, _) = call.ask(bucket, &SETUP, queue.clone()).await?;

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use z4_env::{MemoryDisk, MovableClock};
 use z4_host::{Config, Host};
-use z4_service::{Caller, Deadline, Lease, Policy, Resource, Service, Verb, with_tasks};
+use z4_service::{Caller, Deadline, Lease, Service, with_tasks};
 use z4_tasks::command::{Due, NewTask};
 use z4_testkit::PATIENCE;
-use z4_types::{Failure, Kind, QueueName};
+use z4_types::QueueName;
 
 fn queue(name: &str) -> QueueName {
     QueueName::new(name).expect("valid")
@@ -44,34 +44,4 @@ async fn a_host_in_memory_keeps_a_task_over_a_restart_and_delivers_it_when_its_c
     clock.advance(Duration::from_secs(WEEK));
     assert_eq!(lease(PATIENCE).await, 1);
     assert!(!std::path::Path::new("/nowhere").exists());
-}
-
-/// Lets each user push to the queue that has their name.
-struct OwnQueue;
-
-impl Policy for OwnQueue {
-    fn authorize(&self, caller: &Caller, verb: Verb, resource: Resource<'_>) -> Result<(), Failure> {
-        match (caller, verb, resource) {
-            (Caller::User(user), Verb::Push, Resource::Queue(queue)) if queue.as_str() == &**user => Ok(()),
-            (Caller::User(_), ..) => Err(Failure::new(Kind::Denied, "DENIED", "use your own queue")),
-            _ => Err(Failure::new(Kind::Unauthenticated, "UNAUTHENTICATED", "log in")),
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_policy_knows_the_caller_and_a_refused_call_does_nothing() {
-    let (host, (_stop, stopping)) =
-        (Host::start(in_memory()).await.expect("starts"), tokio::sync::watch::channel(false));
-    let service = Service::with_policy(host.handle().clone(), stopping, OwnQueue);
-    let push = async |caller| {
-        let pushed =
-            service.session(caller).call().tasks().push(queue("ann"), None, &[NewTask::default()]).await;
-        pushed.err().map(|failure| failure.kind)
-    };
-    assert_eq!(push(Caller::Anonymous).await, Some(Kind::Unauthenticated));
-    assert_eq!(push(Caller::User("bob".into())).await, Some(Kind::Denied));
-    assert_eq!(push(Caller::User("ann".into())).await, None);
-    let counts = service.session(Caller::Host).call().queues().counts(&queue("ann")).await;
-    assert_eq!(counts.expect("the host may do everything").stats.waiting, 1);
 }

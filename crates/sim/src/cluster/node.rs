@@ -197,6 +197,7 @@ impl Node {
 
     fn announcement(&self, identity: &Identity) -> Announcement {
         Announcement {
+            secured: false,
             host: self.name.clone(),
             instance: identity.instance,
             address: self.config.advertise.clone(),

@@ -513,7 +513,8 @@ impl Judge {
         }
         let mut known = queue.stats;
         (known.waiting, known.leased, known.dead, known.finished) = (0, 0, 0, stats.finished);
-        (known.blocked, known.awaited) = (0, awaited);
+        // The machine checks the bytes against its own rows.
+        (known.blocked, known.awaited, known.bytes) = (0, awaited, stats.bytes);
         for id in &queue.open {
             match self.tasks[id].state {
                 State::Waiting => known.waiting += 1,

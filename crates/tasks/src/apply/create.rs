@@ -264,7 +264,9 @@ impl Bucket {
                 item.signature(),
             )?,
         }
-        self.queue_mut(queue)?.stats.pushed += 1;
+        let stats = &mut self.queue_mut(queue)?.stats;
+        stats.pushed += 1;
+        stats.bytes += u64::from(state.payload_bytes);
         let name = item.key.map(|key| key.name);
         let facts = || Facts { key: name, ..Facts::placed(&state, item.group) };
         self.emit(store, queue, id, EventKind::Created, facts)?;

@@ -224,6 +224,9 @@ impl Bucket {
         let mut raw = Vec::new();
         put_item(&mut raw, &task);
         let item = Item::read(&mut Reader::new(&raw))?;
+        let stats = &mut self.queue_mut(state.queue)?.stats;
+        stats.forget_payload(state.payload_bytes);
+        stats.bytes += u64::from(item.payload_bytes());
         (state.priority, state.payload_bytes) = (item.priority.unwrap_or_default().0, item.payload_bytes());
         self.buffer.clear();
         write_body(&defaults, &item, &mut self.buffer);

@@ -290,6 +290,7 @@ impl Runner {
                         .replace(" finished=0", "")
                         .replace(" blocked=0", "")
                         .replace(" awaited=0", "")
+                        .replace(&format!(" bytes={}", stats.bytes), "")
                 });
                 self.say(text);
             }

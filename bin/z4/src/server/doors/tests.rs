@@ -1,51 +1,66 @@
-//! Calls every method of every door with a policy that allows nothing. Each must ask the policy, and be refused.
+//! Calls every method of every door of a secured host, without a login and as a user without roles.
 //!
-//! `verbs.txt` lists what each method asks for. If a new method is missing there, the failure shows the new list.
+//! `verbs.txt` lists what each method needs. If a new method is missing there, the failure shows the new list. Think twice before
+//! you add a line that needs no verb.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
 
 use futures_util::{StreamExt as _, stream};
+use prost::bytes::{Buf, BufMut};
+use prost::encoding::{DecodeContext, WireType};
 use prost_reflect::{
     DescriptorPool, DynamicMessage, Kind as FieldKind, MessageDescriptor, MethodDescriptor, Value,
 };
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use tonic::Request;
 use tonic::transport::Channel;
-use tonic::{Code, Request};
 use tonic_reflection::pb::v1::ServerReflectionRequest;
 use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
+use z4_access::{Command, User};
 use z4_host::{Config, Host};
-use z4_net::Listener;
-use z4_service::{Caller, Policy, Resource, Service, Verb, with_keys, with_tasks};
-use z4_types::{Failure, Kind, TaskId};
+use z4_net::{ClientTls, Listener, Secret};
+use z4_service::{Caller, Service, with_keys, with_tasks};
+use z4_testkit::{https, until};
+use z4_types::TaskId;
 
-/// Services that need no login, because load balancers and tools use them first.
-const OPEN: [&str; 2] = ["grpc.health.", "grpc.reflection."];
+/// Services of gRPC itself.
+const STANDARD: [&str; 2] = ["grpc.health.", "grpc.reflection."];
 
-/// Allows nothing, and notes what it was asked.
-#[derive(Clone, Default)]
-struct Nothing(Arc<Mutex<BTreeSet<String>>>);
-
-impl Policy for Nothing {
-    fn authorize(&self, _: &Caller, verb: Verb, resource: Resource<'_>) -> Result<(), Failure> {
-        let asked = format!("{verb:?} {resource:?}");
-        self.0.lock().expect("no panic").insert(asked.split('(').next().expect("has a part").to_owned());
-        Err(Failure::new(Kind::Denied, "DENIED", "nothing is allowed"))
-    }
+/// Returns the line of `verbs.txt` for a method. `call` gets a token or none, and returns whether it has failed.
+async fn line(
+    service: &Service,
+    method: &str,
+    token: &str,
+    call: impl AsyncFn(Option<&str>) -> bool,
+) -> String {
+    let before = service.denials();
+    let is_stranger_refused = call(None).await && service.denials().logins != before.logins;
+    let is_user_refused = call(Some(token)).await;
+    let lacked =
+        service.denials().rights.into_iter().filter(|(right, count)| before.rights.get(right) != Some(count));
+    let lacked =
+        Vec::from_iter(lacked.map(|((verb, realm), _)| format!("{verb} on {realm:?}").to_lowercase()))
+            .join(", ");
+    let needs = match (is_stranger_refused, &*lacked) {
+        (false, _) => "NOTHING",
+        (true, "") => "only a login",
+        (true, _) if is_user_refused => &lacked,
+        (true, _) => "UNPROTECTED",
+    };
+    format!("{method:<50} {needs}\n")
 }
 
-impl Nothing {
-    /// Returns the line of `verbs.txt` for the call that has just ended.
-    fn line(&self, method: &str, is_refused: bool) -> String {
-        let asked = Vec::from_iter(std::mem::take(&mut *self.0.lock().expect("no panic"))).join(", ");
-        let problem = if asked.is_empty() || !is_refused { "UNPROTECTED" } else { "" };
-        format!("{method:<50} {asked}{problem}\n")
+fn with_token<T>(message: T, token: Option<&str>) -> Request<T> {
+    let mut request = Request::new(message);
+    if let Some(token) = token {
+        request.metadata_mut().insert("authorization", token.parse().expect("is ASCII"));
     }
+    request
 }
 
-/// Returns a request that is valid enough to reach the policy. The names of its fields decide.
+/// Returns a request that is valid enough to reach the check of rights. The names of its fields decide.
 fn example(descriptor: &MessageDescriptor) -> DynamicMessage {
     const PARTS: &str = "task tasks open settlements ack update settings policy schedule \
         selection grace create_request success request_put leader";
@@ -83,48 +98,66 @@ fn example(descriptor: &MessageDescriptor) -> DynamicMessage {
     message
 }
 
-/// Calls a method, and returns whether the call is refused.
-async fn is_refused(channel: &Channel, method: &MethodDescriptor) -> bool {
+/// Calls a method, and returns whether the call fails.
+async fn fails(
+    channel: &Channel,
+    method: &MethodDescriptor,
+    message: DynamicMessage,
+    token: Option<&str>,
+) -> bool {
     let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
     let more = stream::pending().take(method.is_client_streaming().into());
-    let request = Request::new(stream::iter([example(&method.input())]).chain(more));
+    let request = with_token(stream::iter([message]).chain(more), token);
     let mut client = tonic::client::Grpc::new(channel.clone());
     client.ready().await.expect("connects");
-    // A push stream goes on after a refused batch. No other method should get as far as an answer.
-    let codec = tonic_prost::ProstCodec::<_, z4_proto::v1::PushReply>::default();
+    let codec = tonic_prost::ProstCodec::<_, Refusal>::default();
     let answer = async {
         client.streaming(request, path.parse().expect("a path"), codec).await?.into_inner().message().await
     };
     match answer.await {
-        Ok(answer) => method.name() == "Push" && answer.is_some_and(|push| push.failure.is_some()),
+        Ok(answer) => answer.is_some_and(|answer| answer.0),
         Err(status) => {
             println!("{path}: {}", status.message());
-            status.code() == Code::PermissionDenied
+            true
         }
     }
 }
 
-/// Sends a request of plain HTTP, and returns whether it is refused.
-async fn is_refused_over_http(address: &str, line: &str, body: &str) -> bool {
-    let (mut stream, mut answer) =
-        (z4_net::dial(address, z4_testkit::PATIENCE).await.expect("connects"), String::new());
-    let request = format!(
-        "{line} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
-    );
-    stream.write_all(request.as_bytes()).await.expect("sends");
-    stream.read_to_string(&mut answer).await.expect("is answered");
-    answer.contains("nothing is allowed")
+/// Any answer. Streams of pushes and of watches refuse in a message and go on, so this notes whether a message says so.
+#[derive(Debug, Default)]
+struct Refusal(bool);
+
+impl prost::Message for Refusal {
+    fn merge_field(
+        &mut self,
+        tag: u32,
+        kind: WireType,
+        bytes: &mut impl Buf,
+        context: DecodeContext,
+    ) -> Result<(), prost::DecodeError> {
+        let text = String::from_utf8_lossy(bytes.chunk());
+        self.0 |= text.contains("has no role") || text.contains("permission denied");
+        prost::encoding::skip_field(kind, tag, bytes, context)
+    }
+
+    fn encode_raw(&self, _: &mut impl BufMut) {}
+
+    fn encoded_len(&self) -> usize {
+        0
+    }
+
+    fn clear(&mut self) {}
 }
 
 /// Returns the services that reflection lists.
-async fn reflected(channel: &Channel) -> BTreeSet<String> {
+async fn reflected(channel: &Channel, token: &str) -> BTreeSet<String> {
     let list = ServerReflectionRequest {
         host: String::new(),
         message_request: Some(MessageRequest::ListServices(String::new())),
     };
-    let answers =
-        ServerReflectionClient::new(channel.clone()).server_reflection_info(stream::iter([list])).await;
+    let answers = ServerReflectionClient::new(channel.clone())
+        .server_reflection_info(with_token(stream::iter([list]), Some(token)))
+        .await;
     let answer = answers.expect("opens").into_inner().message().await.expect("answers").expect("once");
     let Some(MessageResponse::ListServicesResponse(list)) = answer.message_response else {
         panic!("no list")
@@ -135,64 +168,73 @@ async fn reflected(channel: &Channel) -> BTreeSet<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_method_of_every_door_has_a_verb_and_a_resource() {
     let dir = tempfile::tempdir().expect("a directory");
-    let host =
-        Host::start(with_keys(with_tasks(Config::new("a", &dir, "127.0.0.1:0"), 1))).await.expect("starts");
-    let (policy, (_stop, stopping)) = (Nothing::default(), tokio::sync::watch::channel(false));
-    let service = Service::with_policy(host.handle().clone(), stopping, policy.clone());
+    let (secret, file) = (Secret::generate(), dir.path().join("secret"));
+    std::fs::write(&file, secret.reveal()).expect("writes");
+    let config = Config::new("a", &dir, "127.0.0.1:0").with_secret(file).expect("is valid");
+    let host = Host::start(with_keys(with_tasks(config, 1))).await.expect("starts");
+    let (_stop, stopping) = tokio::sync::watch::channel(false);
+    let service = Service::start(host.handle().clone(), stopping);
+    let admin = service.session(Caller::SecretHolder);
+    let (token, stored) = admin.call().users().new_token();
+    let create =
+        Command::CreateUser { name: "ann".into(), user: User { tokens: vec![stored], ..User::default() } };
+    until("the user is created", async || admin.call().users().change(create.clone()).await.map(Some)).await;
+
     let doors = super::open(&service, z4_mysql::Config::default(), z4_kv::Retention::default());
     let mut pool = DescriptorPool::global();
     doors.port.descriptors().for_each(|files| pool.decode_file_descriptor_set(files).expect("is valid"));
     let served: BTreeSet<String> = doors.port.names().map(str::to_owned).collect();
-    let bind = async || {
-        let listener = Listener::bind("127.0.0.1:0").await.expect("a port");
-        (listener.local_addr().expect("is bound").to_string(), listener)
-    };
-    let ((address, listener), (mysql, sql_listener)) = (bind().await, bind().await);
+    let listener = Listener::bind("127.0.0.1:0").await.expect("a port");
+    let address = listener.local_addr().expect("is bound").to_string();
     tokio::spawn(doors.port.serve(listener));
-    tokio::spawn(doors.sql.serve(sql_listener, None));
-    let channel = Channel::from_shared(format!("http://{address}")).expect("an address").connect_lazy();
+    let tls = ClientTls { hashes: vec![secret.ca_hash()], ..ClientTls::default() };
+    let channel = z4_proto::gather::secured_channel(
+        &Channel::from_shared(format!("http://{address}")).expect("an address"),
+        &tls,
+    );
 
     // `verbs.txt` then proves that neither has a service for hosts.
-    let mut services = reflected(&channel).await;
-    services.retain(|name| !OPEN.iter().any(|open| name.starts_with(open)));
+    let mut services = reflected(&channel, &token).await;
+    services.retain(|name| !STANDARD.iter().any(|standard| name.starts_with(standard)));
     assert_eq!(services, served);
+
     let mut lines = String::new();
-    for service in &served {
-        for method in pool.get_service_by_name(service).expect("is described").methods() {
-            let is_refused = is_refused(&channel, &method).await;
-            lines += &policy.line(method.full_name(), is_refused);
+    for name in &served {
+        for method in pool.get_service_by_name(name).expect("is described").methods() {
+            let call =
+                async |token: Option<&str>| fails(&channel, &method, example(&method.input()), token).await;
+            lines += &line(&service, method.full_name(), &token, call).await;
         }
     }
     // The other paths of etcd's gateway call the methods above.
-    for (line, body) in [
+    for (request, body) in [
+        ("GET /ca.pem", ""),
+        ("GET /health", ""),
+        ("GET /version", ""),
         ("GET /metrics", ""),
         ("POST /v3/kv/range", r#"{"key":"YQ=="}"#),
         ("POST /v3/kv/put", r#"{"key":"YQ=="}"#),
-        ("POST /v3/watch", r#"{"create_request":{"key":"YQ=="}}"#),
         ("POST /v3/lease/keepalive", r#"{"ID":1}"#),
         ("POST /v3/election/observe", r#"{"name":"YQ=="}"#),
         ("POST /v3/maintenance/snapshot", "{}"),
     ] {
-        let is_refused = is_refused_over_http(&address, line, body).await;
-        lines += &policy.line(line, is_refused);
+        let call = async |token: Option<&str>| {
+            let header = format!("Authorization: {}", token.unwrap_or_default());
+            let (status, text) = https(&tls, &address, request, &[&header], body).await.expect("is answered");
+            status != 200 || text.contains("permission denied")
+        };
+        lines += &line(&service, request, &token, call).await;
     }
-    let statements = tokio::task::spawn_blocking(move || {
-        let mut client = z4_mysql::client::Client::connect(&mysql, "ann", "").expect("connects");
-        let select = |table: z4_sql::Table| match table.name() {
-            "tasks" => format!("SELECT * FROM tasks WHERE id = '{}'", TaskId(1)),
-            "processlist" => "SHOW PROCESSLIST".to_owned(),
-            name => format!("SELECT * FROM `{name}`"),
-        };
-        let statements = z4_sql::Table::ALL.map(select).into_iter().chain(["KILL 1".to_owned()]);
-        let line = |statement: String| {
-            let is_refused = client.query(&statement).is_err_and(|error| error.code == 1142);
-            policy.line(statement.split(" WHERE").next().expect("has a part"), is_refused)
-        };
-        statements.map(line).collect::<String>()
-    });
-    lines += &statements.await.expect("no panic");
+    let query =
+        pool.get_service_by_name("z4.v1.Sql").and_then(|sql| sql.methods().next()).expect("is described");
+    for table in z4_sql::Table::ALL.map(z4_sql::Table::name) {
+        let mut message = DynamicMessage::new(query.input());
+        message.set_field_by_name("statement", Value::String(format!("SELECT * FROM `{table}` LIMIT 1")));
+        let call = async |token: Option<&str>| fails(&channel, &query, message.clone(), token).await;
+        lines += &line(&service, &format!("SELECT * FROM {table}"), &token, call).await;
+    }
     assert!(
         !lines.contains("UNPROTECTED") && lines == include_str!("verbs.txt"),
-        "the methods ask for:\n{lines}"
+        "the methods need:\n{lines}"
     );
 }

@@ -12,6 +12,9 @@ use crate::convert::pb_duration;
 const REGISTRY: ShardId = ShardId(0);
 
 pub(super) async fn info(call: Call<'_>, request: v1::InfoRequest) -> Result<v1::InfoResponse, Failure> {
+    if request.addresses_only {
+        return addresses(call);
+    }
     let handle = call.cluster().inspect()?;
     let replicas = if request.without_shards { Vec::new() } else { call.read(handle.replicas()).await? };
     let registry = handle.registry();
@@ -71,5 +74,23 @@ pub(super) async fn info(call: Call<'_>, request: v1::InfoRequest) -> Result<v1:
         uptime: Some(pb_duration(Duration(
             u64::try_from(call.service().uptime().as_millis()).unwrap_or(u64::MAX),
         ))),
+    })
+}
+
+/// Returns what a client needs to find the hosts.
+fn addresses(call: Call<'_>) -> Result<v1::InfoResponse, Failure> {
+    call.session.require_login()?;
+    let handle = call.service().handle();
+    let (registry, leader) = (handle.registry(), handle.leader(REGISTRY));
+    let members = registry.members().map(|host| v1::Member {
+        id: host.id.to_string(),
+        service_address: host.door_for_clients(API).unwrap_or_default().to_owned(),
+        leader: leader.as_ref() == Some(&host.id),
+        ..v1::Member::default()
+    });
+    Ok(v1::InfoResponse {
+        server_id: handle.identity().host.to_string(),
+        members: members.collect(),
+        ..v1::InfoResponse::default()
     })
 }

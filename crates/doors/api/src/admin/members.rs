@@ -81,7 +81,7 @@ pub(super) async fn undrain(
 /// answer may have been lost, or the host may have lost its disk. But if the host with this name answers this call
 /// or leads the cluster, two hosts have the same name.
 fn refuse_leader(call: Call<'_>, host: &HostId) -> Result<(), Failure> {
-    let handle = call.cluster().inspect()?;
+    let handle = call.service().handle();
     let leads = handle.leader(ShardId(0)).as_ref() == Some(host);
     if !leads && *host != handle.identity().host {
         return Ok(());

@@ -106,7 +106,7 @@ async fn wait_for_change(service: &Service, after: u64) -> Result<(), Failure> {
 
 /// Refuses a number that no change has yet. It is from another cluster, and the client would silently miss changes.
 async fn refuse_future(call: Call<'_>, after: u64) -> Result<(), Failure> {
-    if after > call.cluster().inspect()?.registry().sequence {
+    if after > call.cluster().newest_change()? {
         call.cluster().catch_up().await?;
     }
     match call.service().handle().registry().sequence {
@@ -119,8 +119,7 @@ async fn refuse_future(call: Call<'_>, after: u64) -> Result<(), Failure> {
 }
 
 async fn page(call: Call<'_>, after: u64, size: u32) -> Result<v1::ClusterChanges, Failure> {
-    let changes = call.read(call.cluster().inspect()?.changes_stale(after, size as usize)).await?;
-    let last = changes.last().map_or(after, |change| change.sequence);
+    let (changes, last) = call.cluster().changes(after, size as usize).await?;
     let changes = changes.into_iter().map(|change| v1::ClusterChange {
         sequence: change.sequence,
         time: Some(timestamp(change.time)),
@@ -128,6 +127,7 @@ async fn page(call: Call<'_>, after: u64, size: u32) -> Result<v1::ClusterChange
         host: change.host.map(|host| host.0).unwrap_or_default(),
         shard: change.shard.map(|shard| shard.0),
         text: change.text,
+        user: change.user,
     });
     Ok(v1::ClusterChanges {
         changes: changes.collect(),

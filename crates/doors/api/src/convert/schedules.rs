@@ -135,12 +135,17 @@ fn below_schedule(mut failure: Failure) -> Failure {
 }
 
 /// Converts a schedule to a message of the API. `next_slots` are the next times at which it creates tasks.
-pub(crate) fn pb_schedule_status(info: &ScheduleInfo, next_slots: &[Millis]) -> v1::ScheduleStatus {
+pub(crate) fn pb_schedule_status(
+    info: &ScheduleInfo,
+    next_slots: &[Millis],
+    payload_hidden: bool,
+) -> v1::ScheduleStatus {
     let ScheduleCounts { fired, overlapped, late, refused, buffered, dropped } = info.counts;
     v1::ScheduleStatus {
         queue: info.queue.as_str().to_owned(),
         name: info.name.clone(),
         schedule: Some(pb_schedule(&info.schedule)),
+        payload_hidden,
         etag: etag_text(info.etag),
         created_at: Some(timestamp(info.created_at)),
         pause: info.paused.as_ref().map(|paused| v1::Pause {

@@ -9,6 +9,7 @@ mod machines;
 mod operating;
 mod split;
 mod stale;
+mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};

@@ -6,7 +6,7 @@ use axum::Router;
 use axum::extract::DefaultBodyLimit;
 use futures_util::StreamExt as _;
 use tonic::Request;
-use z4_grpc::Port;
+use z4_grpc::{Needs, Port};
 
 use super::{Gateway, converter};
 use crate::auth::AuthService;
@@ -17,7 +17,6 @@ use crate::kv::KvService;
 use crate::lease::{LeaseService, renew_all};
 use crate::lock::LockService;
 use crate::maintenance::MaintenanceService;
-use crate::pb;
 use crate::pb::auth_server::Auth;
 use crate::pb::cluster_server::Cluster;
 use crate::pb::kv_server::Kv;
@@ -29,12 +28,15 @@ use crate::proto::v3lockpb::lock_server::Lock;
 use crate::snapshot::snapshot;
 use crate::store::Store;
 use crate::watch::watch_decoded;
+use crate::{failures, pb};
 
 /// What the paths begin with. Clients that were written for etcd 3.3 use the second.
 const VERSIONS: [&str; 2] = ["/v3", "/v3beta"];
 /// The paths of the methods that take a stream of requests.
 const WATCH: &str = "/watch";
 const KEEP_ALIVE: &str = "/lease/keepalive";
+/// The path of the only method that needs no login.
+const AUTHENTICATE: &str = "/auth/authenticate";
 
 /// Adds the routes to `port`.
 pub(crate) fn open(port: &mut Port, store: &Store, hub: &Arc<Hub>) {
@@ -43,6 +45,8 @@ pub(crate) fn open(port: &mut Port, store: &Store, hub: &Arc<Hub>) {
     for version in VERSIONS {
         port.add_routes(Router::new().nest(version, routes.clone()));
         port.stream_requests([WATCH, KEEP_ALIVE].map(|path| format!("{version}{path}")));
+        port.exempt(Needs::Tls, [format!("{version}{AUTHENTICATE}")]);
+        port.word_logins(version, failures::status);
     }
 }
 
@@ -57,7 +61,7 @@ fn routes(store: &Store, hub: &Arc<Hub>) -> Router {
     let election = Arc::new(ElectionService { store: store.clone(), hub: Arc::clone(hub) });
     let mut router = Router::new();
     macro_rules! add {
-        ($service:ident $method:ident $($path:literal)+) => {
+        ($service:ident $method:ident $($path:tt)+) => {
             $(router = router.route($path, gateway.unary(&$service, |service, request| service.$method(request)));)+
         };
     }
@@ -84,7 +88,7 @@ fn routes(store: &Store, hub: &Arc<Hub>) -> Router {
     add!(auth auth_enable "/auth/enable");
     add!(auth auth_disable "/auth/disable");
     add!(auth auth_status "/auth/status");
-    add!(auth authenticate "/auth/authenticate");
+    add!(auth authenticate AUTHENTICATE);
     add!(auth user_add "/auth/user/add");
     add!(auth user_get "/auth/user/get");
     add!(auth user_list "/auth/user/list");

@@ -51,7 +51,7 @@ impl Decoder for Raw {
 }
 
 /// Returns the gRPC path of a method. Names without a package, such as `KV/Put`, are in the main package of etcd.
-fn path(method: &str) -> PathAndQuery {
+pub(super) fn path(method: &str) -> PathAndQuery {
     let package = if method.contains('.') { "" } else { "etcdserverpb." };
     format!("/{package}{method}").parse().expect("a path")
 }

@@ -19,13 +19,22 @@ pub(super) struct Cluster {
 impl Cluster {
     /// Forms a cluster, and waits until each member knows the leader of the store.
     pub(super) async fn start(hosts: usize) -> Self {
+        Self::form(hosts, |members| members).await
+    }
+
+    /// Does the same as [`Cluster::start`] with a cluster secret.
+    pub(super) async fn secured(hosts: usize) -> Self {
+        Self::form(hosts, Hosts::secured).await
+    }
+
+    async fn form(hosts: usize, prepare: fn(Hosts<Upkeep>) -> Hosts<Upkeep>) -> Self {
         let open = |Door { service, listener }| {
             let mut port = Port::new(service);
             let upkeep = crate::open(&mut port);
             tokio::spawn(port.serve(listener));
             upkeep
         };
-        let mut members = Hosts::with_doors(hosts + 1, open).configure(|config| {
+        let mut members = prepare(Hosts::with_doors(hosts + 1, open)).configure(|config| {
             config.doors.insert(DOOR.to_owned(), config.doors["api"].clone());
             config.task_shards = 1;
             *config = with_keys(config.clone());

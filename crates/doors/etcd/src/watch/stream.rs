@@ -8,8 +8,8 @@ use futures_util::stream::{BoxStream, StreamExt as _};
 use prost::Message as _;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use z4_grpc::{Broken, Messages};
-use z4_kv::{Body, History, KeyRange, Notice, NoticeKind, Question, Revision, Watchers};
-use z4_service::{Resource, Verb};
+use z4_kv::{Body, History, KeyRange, NO_WATCHER, Notice, NoticeKind, Question, Revision, Watchers};
+use z4_proto::reason;
 use z4_types::{Failure, Kind};
 
 use super::fragment::fragments;
@@ -33,6 +33,8 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// How long the leader may be missing before the stream ends, if its client wants that.
 const LEADER_PATIENCE: Duration = Duration::from_secs(3);
+/// Why etcd cancels a watcher whose keys the client may not read.
+const DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
 
 /// Serves one watch stream of a client, which can have many watchers.
 pub(super) struct Stream {
@@ -196,7 +198,10 @@ impl Stream {
         if range.key.is_empty() {
             range.key = [0][..].into();
         }
-        self.store.session.authorize(Verb::Read, Resource::Keys(&range))?;
+        match self.store.may_read(&range) {
+            Err(failure) if failure.kind == Kind::Denied => return self.deny().await,
+            allowed => allowed?,
+        }
         // First the events of the other watchers, because the new one starts after them.
         let taken = self.subscription.watch(range.clone());
         self.deliver(taken).await?;
@@ -209,6 +214,19 @@ impl Stream {
         }
         self.send(Some(created)).await?;
         self.catch_up().await
+    }
+
+    /// Refuses a new watcher whose keys the client may not read. As in etcd, the other watchers of the stream go on.
+    async fn deny(&self) -> Result<(), End> {
+        let response = pb::WatchResponse {
+            header: self.store.headers().at(self.revision),
+            watch_id: NO_WATCHER,
+            created: true,
+            canceled: true,
+            cancel_reason: DENIED.to_owned(),
+            ..Default::default()
+        };
+        self.responses.send(Ok(vec![response])).await.map_err(|_| End::Gone)
     }
 
     /// Sends the events that have arrived from the hub to the client.
@@ -264,6 +282,12 @@ impl Stream {
         let (headers, mut batch, mut bytes) = (self.store.headers(), Vec::new(), 0);
         for notice in notices {
             let wishes = self.wishes.get_mut(&notice.id);
+            // The port ends a stream whose user loses a right. But while the client does not read, it cannot see a right
+            // that is granted and taken back, and a watcher can be created in between.
+            if wishes.as_ref().is_some_and(|wishes| self.store.may_read(&wishes.range).is_err()) {
+                let what = "the rights of the user have changed; watch again";
+                return Err(Failure::new(Kind::Unavailable, reason::RIGHTS_CHANGED, what).into());
+            }
             let fragment = wishes.as_ref().is_some_and(|wishes| wishes.fragment);
             if let Some(Wishes { progress_at: Some(at), .. }) = wishes {
                 // Only quiet watchers need reports.

@@ -7,6 +7,7 @@ use z4_tasks::Fault;
 use super::cells::Builder;
 use super::view::{ShardView, unknown};
 use crate::pb::{Keys, Page, Position, ReadRequest};
+use crate::sight;
 
 const ROWS_MAX: u32 = 1_024;
 /// The store limits a read by pairs and not by bytes. A value can have megabytes, so we read only a few at a time.
@@ -19,32 +20,39 @@ pub(super) fn page(view: &ShardView, request: &ReadRequest, keys: &Keys) -> Resu
     let limit = if keys_only { KEYS_AT_ONCE } else { VALUES_AT_ONCE };
     // No key is empty. Starting at a zero byte also rules out the two ends that have a special meaning in etcd.
     let mut from = request.position.as_ref().map_or(&keys.from, |at| &at.within).clone().max(vec![0]);
-    // For etcd, the end of a range that has none is a zero byte.
-    let to = if keys.to.is_empty() { vec![0] } else { keys.to.clone() };
-    while keys.to.is_empty() || from < keys.to {
-        let range =
-            Range { range: KeyRange::new(from.clone(), to.clone()), limit, keys_only, ..Range::default() };
-        let answer = z4_kv::range(&MachineRows(&view.view), &range)
-            .map_err(|fault| Fault { kind: fault.kind, what: fault.what })?;
-        let Ok(KvAnswer { body: Body::Range { pairs, more, .. }, .. }) = answer else {
-            return Err(unknown());
-        };
-        for pair in pairs {
-            page.row(&[
-                ("key", &&pair.key[..]),
-                ("value", &&pair.value[..]),
-                ("create_revision", &pair.created.0),
-                ("mod_revision", &pair.modified.0),
-                ("version", &pair.version),
-                ("lease", &i64::from(pair.lease)),
-            ]);
-            from = [&pair.key[..], &[0]].concat();
-            if page.is_full(request.limit.min(ROWS_MAX)) {
-                return Ok(page.finish(Some(Position { within: from, ..Position::default() })));
+    for (start, end) in sight::names(std::slice::from_ref(keys)).intersection(&request.shown()).ranges() {
+        from = from.max(start.clone());
+        // For etcd, the end of a range that has none is a zero byte.
+        let to = end.clone().unwrap_or(vec![0]);
+        while end.is_none() || from < to {
+            let range = Range {
+                range: KeyRange::new(from.clone(), to.clone()),
+                limit,
+                keys_only,
+                ..Range::default()
+            };
+            let answer = z4_kv::range(&MachineRows(&view.view), &range)
+                .map_err(|fault| Fault { kind: fault.kind, what: fault.what })?;
+            let Ok(KvAnswer { body: Body::Range { pairs, more, .. }, .. }) = answer else {
+                return Err(unknown());
+            };
+            for pair in pairs {
+                page.row(&[
+                    ("key", &&pair.key[..]),
+                    ("value", &&pair.value[..]),
+                    ("create_revision", &pair.created.0),
+                    ("mod_revision", &pair.modified.0),
+                    ("version", &pair.version),
+                    ("lease", &i64::from(pair.lease)),
+                ]);
+                from = [&pair.key[..], &[0]].concat();
+                if page.is_full(request.limit.min(ROWS_MAX)) {
+                    return Ok(page.finish(Some(Position { within: from, ..Position::default() })));
+                }
             }
-        }
-        if !more {
-            break;
+            if !more {
+                break;
+            }
         }
     }
     Ok(page.finish(None))

@@ -37,7 +37,14 @@ pub(super) fn page(
         Some(queue) => z4_tasks::queue(&view.rows(), &queue)?.into_iter().collect(),
         None => {
             let buckets = BucketSet::from_bytes(&request.buckets).ok_or_else(unknown)?;
-            z4_tasks::queues_in(&view.rows(), &buckets, QueueName::new(&at.queue).ok().as_ref(), QUEUES_MAX)?
+            let (shown, after) = (request.shown(), QueueName::new(&at.queue).ok());
+            z4_tasks::queues_in(
+                &view.rows(),
+                &buckets,
+                &|name| shown.contains(name.as_bytes()),
+                after.as_ref(),
+                QUEUES_MAX,
+            )?
         }
     };
     let (mut page, mut unread) = (Builder::new(&request.columns), &queues[..]);

@@ -30,11 +30,14 @@ enum Origin {
     Index(fn(&ScannedTask, &mut Page) -> i64),
     Stored(fn(&Details<'_>, &mut Page) -> i64),
     Result,
+    /// A payload or a result that the caller may not see.
+    Hidden,
 }
 
-fn origin(column: &str) -> Result<Origin, Fault> {
+fn origin(column: &str, shows_payloads: bool) -> Result<Origin, Fault> {
     use Origin::{Index, Stored};
     Ok(match column {
+        "payload" | "result" if !shows_payloads => Origin::Hidden,
         "queue" | "namespace" => Origin::Queue,
         "state" => Origin::State,
         // SQLite asks for the id even if it only counts. So it becomes text only when it is really used.
@@ -123,7 +126,7 @@ fn stored_states(names: &[String]) -> TaskStates {
 /// Returns the page for a task that was looked up.
 pub(super) fn one(view: &ShardView, request: &ReadRequest, task: Option<TaskInfo>) -> Result<Page, Fault> {
     let rows = view.rows();
-    let Some(task) = task else { return Ok(Page::default()) };
+    let Some(task) = task.filter(|task| request.shows(&task.queue)) else { return Ok(Page::default()) };
     let scan = Scan::of(&rows, &task.queue)?.ok_or_else(|| Fault::corrupt("a task has no queue"))?;
     fill(view, request, &scan, &task.queue, &[ScannedTask::from(&task)])
 }
@@ -136,7 +139,9 @@ fn fill(
     queue: &QueueName,
     tasks: &[ScannedTask],
 ) -> Result<Page, Fault> {
-    let origins = request.columns.iter().map(|column| origin(column)).collect::<Result<Vec<_>, _>>()?;
+    let shows_payloads = request.shows_payloads(queue);
+    let origins =
+        request.columns.iter().map(|column| origin(column, shows_payloads)).collect::<Result<Vec<_>, _>>()?;
     let (mut page, width) = (Page::default(), origins.len());
     let (tasks, mut cells) =
         if origins.iter().any(|origin| matches!(origin, Origin::Stored(_) | Origin::Result)) {
@@ -155,7 +160,7 @@ fn fill(
                     TaskState::of(task.state, task.next_try(), view.freshness.now).name().put(&mut page)
                 }
                 Origin::Index(put) => put(task, &mut page),
-                Origin::Stored(_) | Origin::Result => break,
+                Origin::Stored(_) | Origin::Result | Origin::Hidden => break,
             };
         }
     }

@@ -10,7 +10,7 @@ use crate::client::Client;
 
 /// Returns three hosts. The first one leads `mail`, which has 2,000 tasks.
 fn three() -> [Member; 3] {
-    let mut hosts = start(patient(), None);
+    let mut hosts = start(patient());
     hosts[0].push("mail", (0..2_000).map(dated));
     // A shard's leadership soon moves to its preferred host, and then stays there.
     let shard =
@@ -30,7 +30,7 @@ fn halfway(host: &Member) -> Client {
 
 #[test]
 fn every_host_gives_the_same_answers_and_returns_its_views() {
-    let hosts: [Member; 3] = start(patient(), None);
+    let hosts: [Member; 3] = start(patient());
     fill(&hosts[0]);
     for table in
         [Table::Tasks, Table::Queues, Table::Groups, Table::Schedules, Table::Slots, Table::Events, Table::Kv]
@@ -97,7 +97,7 @@ fn stale_statements_work_without_a_majority_and_say_what_they_have_read() {
 
 #[test]
 fn statements_see_every_queue_once_while_buckets_move() {
-    let hosts: [Member; 3] = start(patient(), None);
+    let hosts: [Member; 3] = start(patient());
     for number in 0..30 {
         hosts[0].push(&format!("q{number}"), (0..10).map(dated));
     }

@@ -1,4 +1,4 @@
-//! Sends damaged conversations to a real host. The fuzz target in `fuzz/` goes deeper, but only into the decoders.
+//! Sends damaged conversations to a real host. `cargo xtask fuzz mysql` goes deeper, but only into the decoders.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};

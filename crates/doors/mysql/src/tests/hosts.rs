@@ -2,13 +2,14 @@
 
 use z4_client::NewTask;
 use z4_grpc::Port;
+use z4_net::{ClientTls, Source};
 
 use z4_testkit::PATIENCE;
 use z4_testkit_hosts::{Door, Hosts, TestHost};
 use z4_types::{Millis, TaskId};
 
 use crate::client::Client;
-use crate::{Config, Sql, Users};
+use crate::{Config, Sql};
 
 /// 2022-04-16 00:00 UTC.
 pub(super) const DAY: u64 = 1_650_067_200_000;
@@ -29,30 +30,41 @@ pub(super) fn patient() -> Config {
 }
 
 pub(super) fn one() -> Member {
-    let [member] = start(patient(), None);
+    let [member] = start(patient());
     member
 }
 
-pub(super) fn start<const N: usize>(limits: Config, users: Option<&str>) -> [Member; N] {
-    let users = users.map(str::to_owned);
+pub(super) fn start<const N: usize>(limits: Config) -> [Member; N] {
+    form(prepare(N, limits))
+}
+
+pub(super) type WithDoors = Hosts<(Sql, z4_testkit::Port)>;
+
+pub(super) fn prepare(count: usize, limits: Config) -> WithDoors {
     let open = move |Door { service, listener }| {
         let mut port = Port::new(service);
         z4_api::open(&mut port);
         let (sql, mysql) = (crate::open(&mut port, limits), z4_testkit::Port::reserve());
         tokio::spawn(port.serve(listener));
-        tokio::spawn(
-            sql.clone().serve(mysql.listen(), users.as_ref().map(|text| Users::parse(text).expect("users"))),
-        );
+        tokio::spawn(sql.clone().serve(mysql.listen()));
         (sql, mysql)
     };
-    let hosts = Hosts::with_doors(N, open).configure(|config| {
+    Hosts::with_doors(count, open).configure(|config| {
         config.sizes.segment_bytes = 16 << 20;
         *config = z4_service::with_keys(config.clone());
-    });
+    })
+}
+
+pub(super) fn form<const N: usize>(hosts: WithDoors) -> [Member; N] {
     let mut hosts = hosts.form();
     std::array::from_fn(|_| {
         let host = hosts.remove(0);
-        let api = z4_client::Client::builder([host.address()]).timeout(PATIENCE).build().expect("a client");
+        let mut api = z4_client::Client::builder([host.address()]).timeout(PATIENCE);
+        if host.config.tls.is_some() {
+            api = api
+                .tls(ClientTls { secrets: Some(Source::File(host.secret_file())), ..ClientTls::default() });
+        }
+        let api = api.build().expect("a client");
         let (sql, mysql) = host.doors();
         Member { sql: sql.clone(), address: mysql.address(), api, host }
     })

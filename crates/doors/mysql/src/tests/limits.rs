@@ -28,7 +28,7 @@ fn comes_to_rest(host: &Member) {
 
 #[test]
 fn a_statement_can_be_found_and_killed_while_all_threads_are_busy() {
-    let [host] = start(Config { threads: 1, ..patient() }, None);
+    let [host] = start(Config { threads: 1, ..patient() });
     let operator = &mut host.client();
     for (kill, error, afterwards) in [("KILL QUERY", 1317, "1"), ("KILL", 1927, "error 2013")] {
         let mut victim = busy(&host);
@@ -55,7 +55,7 @@ fn a_statement_ends_when_its_client_leaves_or_the_host_stops() {
 
 #[test]
 fn the_time_limit_ends_endless_statements_and_those_that_nobody_reads() {
-    let [host] = start(Config { time_limit: Duration::from_secs(2), ..patient() }, None);
+    let [host] = start(Config { time_limit: Duration::from_secs(2), ..patient() });
     host.push("mail", (0..2_000).map(dated));
     let mut deaf = host.client();
     begin(&mut deaf, &format!("SELECT REPEAT('x', 100000) {MAIL}"));
@@ -69,7 +69,7 @@ fn the_time_limit_ends_endless_statements_and_those_that_nobody_reads() {
 
 #[test]
 fn a_cross_join_ends_at_the_limit_of_rows() {
-    let [host] = start(Config { rows_read_max: 10_000, ..patient() }, None);
+    let [host] = start(Config { rows_read_max: 10_000, ..patient() });
     host.push("mail", (0..1_000).map(dated));
     let join = format!("SELECT COUNT(*) FROM (SELECT id {MAIL}) a, (SELECT id {MAIL}) b");
     assert_eq!(ask(&mut host.client(), &join), "error 1041");
@@ -142,10 +142,9 @@ fn idle_connections_hold_no_thread_and_half_a_login_is_ended() {
 #[test]
 fn connections_are_limited() {
     let (host, processes) = (one(), Processes::default());
-    let mut open: Vec<_> = (0..CONNECTIONS_MAX)
-        .map(|_| processes.add(String::new(), host.host.session()).expect("has room"))
-        .collect();
-    assert_eq!(code(processes.add(String::new(), host.host.session())), 1040);
+    let mut open: Vec<_> =
+        (0..CONNECTIONS_MAX).map(|_| processes.add(host.host.session()).expect("has room")).collect();
+    assert_eq!(code(processes.add(host.host.session())), 1040);
     open.pop();
-    assert!(processes.add(String::new(), host.host.session()).is_ok());
+    assert!(processes.add(host.host.session()).is_ok());
 }

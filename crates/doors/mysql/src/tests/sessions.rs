@@ -2,19 +2,11 @@
 
 use std::io::Write as _;
 
-use super::hosts::{MAIL, ask, code, dated, one, patient, start};
-use crate::Users;
+use super::hosts::{MAIL, ask, code, dated, one};
 use crate::client::Client;
-use crate::users::Method;
+use crate::proof::Method;
 use crate::wire::decode::field;
 use crate::wire::encode::{PAYLOAD_MAX, STATUS_MORE_RESULTS};
-
-/// The password of both is `secret`. The first digest is what MySQL's PASSWORD() returns for it.
-const USERS: &str = "# Who may ask
-ann:14e65567abdb5135d0cfd9a70b3032c179a49ee7:3881219d087dd9c634373fd33dfa33a2cb6bfc6c520b64b8bb60ef2ceb534ae7
-
-bob:14e65567abdb5135d0cfd9a70b3032c179a49ee7:3881219d087dd9c634373fd33dfa33a2cb6bfc6c520b64b8bb60ef2ceb534ae7
-";
 
 pub(super) fn prepare(client: &mut Client, statement: &str) -> z4_sql::Result<Vec<u8>> {
     client.command(&[&[0x16], statement.as_bytes()])?;
@@ -31,34 +23,19 @@ fn execute(client: &mut Client, id: &[u8], parameters: &[&[u8]]) -> z4_sql::Resu
 }
 
 #[test]
-fn only_the_right_password_of_a_known_user_logs_in() {
-    let ([guarded], open) = (start(patient(), Some(USERS)), one());
+fn a_host_that_is_not_secured_accepts_any_password() {
+    let host = one();
     for method in [Method::Native, Method::CachingSha2] {
-        let mut client = Client::connect_by(method, &guarded.address, "ann", "secret").expect("logs in");
-        assert_eq!(ask(&mut client, "SELECT 1"), "1");
-        for (user, password) in [("ann", "wrong"), ("ann", ""), ("eve", "secret"), ("", "")] {
-            assert_eq!(code(Client::connect_by(method, &guarded.address, user, password)), 1045);
-            Client::connect_by(method, &open.address, user, password).expect("without users, anybody may");
+        for (user, password) in [("ann", "any"), ("ann", ""), ("", "")] {
+            Client::connect_by(method, &host.address, user, password).expect("anybody may");
         }
     }
-    assert_eq!(guarded.metric("refused_logins_total"), 8);
 }
 
 #[test]
-fn a_wrong_file_of_users_is_refused_with_its_line() {
-    for (text, line) in [
-        ("\nann:secret".to_owned(), "line 2"),
-        (USERS.replace("bob", "ann"), "line 4"),
-        (USERS.replace(":14", ":"), "line 2"),
-    ] {
-        assert!(Users::parse(&text).is_err_and(|why| why.starts_with(line)), "{text}");
-    }
-}
-
-#[test]
-fn a_reset_or_a_new_user_forgets_the_session_and_a_wrong_password_ends_it() {
-    let [host] = start(patient(), Some(USERS));
-    let client = &mut Client::connect(&host.address, "ann", "secret").expect("logs in");
+fn a_reset_or_a_new_user_forgets_the_session() {
+    let host = one();
+    let client = &mut host.client();
     let change_user = b"\x11bob\0\0z4\0\x2d\0caching_sha2_password\0";
     for (command, user) in [(&[0x1f][..], "ann"), (change_user, "bob")] {
         assert_eq!(ask(client, "SET z4_stale = 1"), "");
@@ -67,8 +44,6 @@ fn a_reset_or_a_new_user_forgets_the_session_and_a_wrong_password_ends_it() {
         assert!(ask(client, "SELECT @@z4_stale, USER()").starts_with(&format!("0,{user}")));
         assert_eq!(code(execute(client, &id, &[])), 1243);
     }
-    assert_eq!(code(client.command(&[change_user]).and_then(|()| client.finish_login("wrong"))), 1045);
-    assert_eq!(ask(client, "SELECT 1"), "error 2013");
 }
 
 #[test]

@@ -7,6 +7,8 @@
 pub(crate) mod capability {
     pub(crate) const CONNECT_WITH_DB: u32 = 1 << 3;
     pub(crate) const PROTOCOL_41: u32 = 1 << 9;
+    /// Only a secured host offers this one.
+    pub(crate) const TLS: u32 = 1 << 11;
     pub(crate) const SECURE_CONNECTION: u32 = 1 << 15;
     pub(crate) const MULTI_STATEMENTS: u32 = 1 << 16;
     pub(crate) const PLUGIN_AUTH: u32 = 1 << 19;
@@ -108,6 +110,12 @@ pub(crate) struct Login<'a> {
     pub(crate) multi_statements: bool,
     /// Whether the client is built on MariaDB's C library. Only the first login says so, in its attributes.
     pub(crate) is_libmariadb: bool,
+}
+
+/// Returns whether the client's answer to our greeting asks for TLS. It is then only the head of a login, and the whole login
+/// follows after the handshake.
+pub(crate) fn asks_for_tls(payload: &[u8]) -> bool {
+    payload.len() == 32 && Reader(payload).int(4).is_some_and(|bits| bits as u32 & capability::TLS != 0)
 }
 
 /// Decodes the client's answer to our greeting.

@@ -66,8 +66,8 @@ impl Packets {
         self.packet(|out| parts.iter().for_each(|part| out.extend_from_slice(part)));
     }
 
-    pub(crate) fn greeting(&mut self, connection: u32, challenge: &[u8; 20], method: &str) {
-        let capabilities = capability::OURS.to_le_bytes();
+    pub(crate) fn greeting(&mut self, connection: u32, challenge: &[u8; 20], method: &str, offers_tls: bool) {
+        let capabilities = (capability::OURS | if offers_tls { capability::TLS } else { 0 }).to_le_bytes();
         self.packet(|out| {
             out.push(10);
             out.extend(SERVER_VERSION.bytes().chain([0]));

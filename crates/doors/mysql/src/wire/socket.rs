@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
-use z4_net::Stream;
+use z4_net::{Remote, Stream, Tls};
 use z4_sql::Result;
 
 use super::encode::{PAYLOAD_MAX, Packets};
@@ -22,7 +22,8 @@ const TRANSFER_MAX: Duration = Duration::from_secs(30);
 const IDLE_MAX: Duration = Duration::from_secs(8 * 3_600);
 
 pub(crate) struct Socket {
-    stream: Stream,
+    /// `None` during the TLS handshake, and after one that has failed.
+    stream: Option<Stream>,
     memory: Memory,
     /// What was read and not used yet. It never grows beyond its first capacity.
     input: Vec<u8>,
@@ -36,13 +37,25 @@ pub(crate) struct Socket {
 impl Socket {
     pub(crate) fn new(stream: Stream, memory: Memory) -> Self {
         Self {
-            stream,
+            stream: Some(stream),
             memory,
             input: Vec::with_capacity(FREE_BYTES),
             output: VecDeque::new(),
             written: 0,
             sequence: 0,
         }
+    }
+
+    /// Does the TLS handshake that the client has asked for.
+    pub(crate) async fn encrypt(&mut self, tls: &Tls) -> Result<()> {
+        // What was read ahead goes to TLS. Otherwise somebody in between could slip in packets that would count as encrypted.
+        let (plain, read) = (self.stream.take().ok_or_else(errno::disconnected)?, self.input.split_off(0));
+        self.stream = Some(tls.upgrade(plain, read).await.map_err(|_| errno::disconnected())?);
+        Ok(())
+    }
+
+    pub(crate) fn remote(&self) -> Result<&Remote> {
+        self.stream.as_ref().map(Stream::remote).ok_or_else(errno::disconnected)
     }
 
     /// Sends what is queued, and returns the next payload. After an error the connection must be closed.
@@ -106,8 +119,13 @@ impl Socket {
             }
             return self.fill(self.input.len() + 1).await;
         };
-        self.written += moved(self.stream.write(&bytes[self.written..]).await)?;
+        let stream = self.stream.as_mut().ok_or_else(errno::disconnected)?;
+        if self.written < bytes.len() {
+            self.written += moved(stream.write(&bytes[self.written..]).await)?;
+        }
         if self.written == bytes.len() {
+            // TLS keeps what the socket does not take at once.
+            stream.flush().await.map_err(|_| errno::disconnected())?;
             self.output.pop_front();
             self.written = 0;
         }
@@ -155,7 +173,8 @@ impl Socket {
 
     async fn fill(&mut self, bytes: usize) -> Result<()> {
         while self.input.len() < bytes {
-            moved(self.stream.read_buf(&mut self.input).await)?;
+            let stream = self.stream.as_mut().ok_or_else(errno::disconnected)?;
+            moved(stream.read_buf(&mut self.input).await)?;
         }
         Ok(())
     }

@@ -1,0 +1,122 @@
+//! The options that say which cluster to talk to and how to log in, and the arguments of `context …`, which keeps them.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+
+/// Options that every command accepts. Clap could read their variables, but would then show them in usage lines, and we could not
+/// tell an option from a variable.
+#[derive(Default, Args)]
+pub(crate) struct ConnectionFlags {
+    /// Address of any host of the cluster, or several separated by commas, which are tried in turn
+    #[arg(short, long, global = true, hide = true, value_name = "HOST:PORT")]
+    pub(crate) target: Vec<String>,
+
+    /// The addresses, the CA and a token in one string, as `z4t user create` prints it
+    #[arg(long, global = true, hide = true)]
+    pub(crate) url: Option<String>,
+
+    /// Use this context instead of the current one
+    #[arg(long, global = true, hide = true)]
+    pub(crate) context: Option<String>,
+
+    /// Log in with this token
+    #[arg(long, global = true, hide = true)]
+    pub(crate) token: Option<String>,
+
+    /// Trust the CAs in this file
+    #[arg(long, global = true, hide = true, value_name = "FILE")]
+    pub(crate) ca_file: Option<PathBuf>,
+
+    /// Be an admin, with the cluster secret in this file
+    #[arg(long, global = true, hide = true, value_name = "FILE")]
+    pub(crate) secret_file: Option<PathBuf>,
+
+    /// Log in with the certificate in this file
+    #[arg(long, global = true, hide = true, value_name = "FILE")]
+    pub(crate) cert_file: Option<PathBuf>,
+
+    /// The key of the certificate
+    #[arg(long, global = true, hide = true, value_name = "FILE")]
+    pub(crate) key_file: Option<PathBuf>,
+}
+
+/// Shows nothing, because several of the options can have a token.
+impl fmt::Debug for ConnectionFlags {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ConnectionFlags").finish_non_exhaustive()
+    }
+}
+
+pub(super) const CONTEXT_HELP: &str = "\
+Example:
+  z4t context list
+
+z4t talks to the cluster that the first of these names:
+  1. --url, -t or --context
+  2. Z4_URL, Z4_TARGET or Z4_CONTEXT
+  3. the current context
+  4. localhost:6355
+The login of a URL or a context goes only to its own addresses. Options such as
+--token and --ca-file replace single parts, and so do their variables. With
+--context, no variable counts, and -t chooses another host for its login.
+
+Contexts are kept in ~/.config/z4/contexts, or in $Z4_CONTEXTS_FILE.";
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ContextVerb {
+    /// Keep a cluster and a login under a name
+    #[command(
+        alias = "create",
+        after_help = "\
+Examples:
+  z4t context add laptop -t localhost:6355
+  z4t context add prod -t a,b,c --secret-file z4.secret
+
+This saves what --url, -t, --token, --ca-file, --secret-file, --cert-file and
+--key-file say, or their variables. To keep a token out of the shell's history,
+have it in Z4_URL. Of a file, only the name is saved."
+    )]
+    Add {
+        /// A name of your choice
+        name: String,
+        /// Also make it the current context
+        #[arg(long = "use")]
+        and_use: bool,
+        /// Replace a context that has this name
+        #[arg(long)]
+        replace: bool,
+    },
+
+    /// List the contexts; the current one has a *
+    #[command(visible_alias = "ls", after_help = "Example:\n  z4t context list")]
+    List,
+
+    /// Choose the context that z4t uses if no option or variable names a cluster
+    #[command(after_help = "Examples:\n  z4t context use prod\n  z4t context use --none")]
+    Use {
+        /// Name of the context
+        #[arg(value_name = "CONTEXT", required_unless_present = "none")]
+        name: Option<String>,
+        /// Use no context, and so talk to localhost:6355
+        #[arg(long, conflicts_with = "name")]
+        none: bool,
+    },
+
+    /// Show a context without its token, or what z4t would use now and why
+    #[command(aliases = ["get", "current"], after_help = "Examples:\n  z4t context show\n  z4t context show prod")]
+    Show {
+        /// Name of the context [default: what z4t would use now]
+        #[arg(value_name = "CONTEXT")]
+        name: Option<String>,
+    },
+
+    /// Forget a context. Its token stays valid
+    #[command(visible_alias = "rm", alias = "delete", after_help = "Example:\n  z4t context remove prod")]
+    Remove {
+        /// Name of the context
+        #[arg(value_name = "CONTEXT")]
+        name: String,
+    },
+}

@@ -1,0 +1,203 @@
+//! `user …`: creates, lists, changes and removes users.
+//!
+//! A new token is the only thing on stdout, so that a script can put it into a file. It reaches stderr only if stdout is a terminal too,
+//! because scripts send stderr to logs.
+//!
+//! # Invariants
+//! - z4 cannot show a token again. So everything that can fail is done before one is made, and that call is never repeated if it may have
+//!   succeeded.
+
+use std::io::{IsTerminal as _, stderr, stdout};
+
+use serde_json::json;
+use z4_client::{AccessChanged, Error, Kind, NewUser, Quota, Url};
+
+use super::user_certificate;
+use crate::access::{quota_json, quota_text, report, role_text, user_json, warn_of_unconfirmed};
+use crate::args::{QuotaFlags, UserCreate, UserVerb};
+use crate::ask::confirm;
+use crate::failure::Failure;
+use crate::output::{self, Column, Mark, Table, Text};
+use crate::session::Session;
+use crate::settings::millis;
+
+pub(super) async fn run(z4: &Session, verb: UserVerb) -> Result<(), Failure> {
+    let client = &z4.client;
+    match verb {
+        UserVerb::Create(create) => self::create(z4, *create).await,
+        UserVerb::List => list(z4).await,
+        UserVerb::Grant { user, role, scope } => {
+            let limited = scope.limit(&role);
+            let said = format!("user {user} now has the role {}", role_text(&limited));
+            report(
+                z4,
+                &client.grant_role(&user, limited).await?,
+                json!({ "user": user, "granted": role }),
+                &said,
+            )
+        }
+        UserVerb::Revoke { user, role } => {
+            let said = format!("user {user} no longer has the role {role}");
+            report(
+                z4,
+                &client.revoke_role(&user, &role).await?,
+                json!({ "user": user, "revoked": role }),
+                &said,
+            )
+        }
+        UserVerb::Token { user, revoke: Some(id), .. } => {
+            if z4_net::is_secret(&id) {
+                return Err(Failure::Usage(
+                    "--revoke takes the ID of a token, which `z4t user list` shows".to_owned(),
+                ));
+            }
+            let said = format!("revoked token {id} of user {user}");
+            report(
+                z4,
+                &client.revoke_token(&user, &id).await?,
+                json!({ "user": user, "revoked_token": id }),
+                &said,
+            )
+        }
+        UserVerb::Token { user, revoke: None, print_url } => {
+            let said = format!("made a token for user {user}");
+            hand_out(z4, &user, print_url, &said, client.create_token(&user)).await
+        }
+        UserVerb::Quota { user, quota } => self::quota(z4, &user, &quota).await,
+        UserVerb::Certificate { user, out, days } => user_certificate::run(z4, &user, &out, days),
+        UserVerb::Remove { user, yes } => {
+            if !yes {
+                confirm(&format!("Remove user {user}? Its programs will be refused at once."))?;
+            }
+            let said = format!("removed user {user}");
+            report(z4, &client.remove_user(&user).await?, json!({ "user": user, "removed": true }), &said)
+        }
+    }
+}
+
+async fn create(z4: &Session, create: UserCreate) -> Result<(), Failure> {
+    let UserCreate { name, roles, print_url, no_token, scope, quota } = create;
+    let roles: Vec<_> = roles.iter().map(|role| scope.limit(role)).collect();
+    let said = format!("created user {name}: {}", roles.iter().map(role_text).collect::<Vec<_>>().join(", "));
+    let user = NewUser {
+        name: name.clone(),
+        roles,
+        quota: Some(quota.applied_to(Quota::default())),
+        without_token: no_token,
+    };
+    hand_out(z4, &name, print_url, &said, z4.client.create_user(user)).await
+}
+
+/// Makes a change that may return a token, and prints that.
+async fn hand_out(
+    z4: &Session,
+    user: &str,
+    print_url: bool,
+    said: &str,
+    change: impl Future<Output = Result<AccessChanged, Error>>,
+) -> Result<(), Failure> {
+    let url = url_of_cluster(z4).await?;
+    if print_url && url.is_none() {
+        let what = "nothing was done: the cluster has no secret yet, so there is no CA for a URL; leave --print-url out";
+        return Err(Failure::Usage(what.to_owned()));
+    }
+    let lost = format!(
+        "if `z4t user list` shows a new token of {user}, revoke it and make another with `z4t user token {user}`"
+    );
+    let changed = change.await.map_err(|error| match error.kind() {
+        Kind::OutcomeUnknown => Failure::NotServing(format!("{error}\n{lost}")),
+        _ => error.into(),
+    })?;
+    let token = Some(changed.token.clone()).filter(|token| !token.is_empty());
+    let url = url.map(|url| Url { token: token.clone(), ..url }.reveal());
+    let printed = match (z4.is_json(), if print_url { &url } else { &token }) {
+        (true, _) => output::json(
+            &json!({ "user": user, "token": token, "url": url, "unconfirmed_hosts": changed.unconfirmed_hosts }),
+        ),
+        (false, Some(line)) => {
+            output::talk(format_args!("{said}"));
+            output::line(line)
+        }
+        (false, None) => output::line(said),
+    };
+    printed.map_err(|why| Failure::Failed(format!("{why}; {lost}")))?;
+    let is_watched = stdout().is_terminal() && stderr().is_terminal() && !z4.is_json();
+    match url {
+        None => output::talk_of(
+            "note",
+            Mark::Warn,
+            "the cluster has no secret yet, so it asks nobody for a login",
+        ),
+        Some(_) if !is_watched => {}
+        Some(_) if token.is_none() => {
+            output::talk(format_args!("next: z4t user certificate {user} --out {user}"))
+        }
+        Some(_) if print_url => {
+            output::talk(format_args!("\nSave it now: it cannot be shown again. Clients take it in Z4_URL."))
+        }
+        Some(url) => output::talk(format_args!(
+            "\nSave this token now: it cannot be shown again. Clients need only this line:\n  export Z4_URL='{url}'"
+        )),
+    }
+    warn_of_unconfirmed(&changed);
+    Ok(())
+}
+
+/// Returns the addresses and the CAs of the cluster, or `None` if it is not secured.
+async fn url_of_cluster(z4: &Session) -> Result<Option<Url>, Failure> {
+    let me = z4.client.who_am_i().await?;
+    let ca_hashes = me.ca_hashes.iter().map(|hash| hash.parse()).collect::<Result<_, _>>();
+    let ca_hashes =
+        ca_hashes.map_err(|why| Failure::Failed(format!("cannot read the host's answer: {why}")))?;
+    let addresses = if me.addresses.is_empty() { z4.connection.url.addresses.clone() } else { me.addresses };
+    Ok(me.secured.then_some(Url { addresses, token: None, ca_hashes }))
+}
+
+async fn list(z4: &Session) -> Result<(), Failure> {
+    let users = z4.client.list_users().await?;
+    if z4.is_json() {
+        return users.iter().try_for_each(|user| output::json(&user_json(user)));
+    }
+    if users.is_empty() {
+        output::talk(format_args!("no users; `z4t user create` makes one"));
+    }
+    let clock = z4.clock().await;
+    let columns = [
+        Column::name("USER"),
+        Column::text("ROLES", 32).always(),
+        Column::word("TOKENS"),
+        Column::text("QUOTA", 12),
+    ];
+    let mut table = Table::new(z4.format, columns);
+    for user in &users {
+        let made = |at| millis(at).map(|at| clock.when(at)).unwrap_or_default();
+        let tokens = user.tokens.iter().map(|token| format!("{} ({})", token.id, made(token.created_at)));
+        let tokens: Vec<String> = tokens.chain(user.has_password.then(|| "a password".to_owned())).collect();
+        let quota = quota_text(user.quota.unwrap_or_default());
+        let limits: Vec<&str> = quota.split(", ").collect();
+        // Each role, token and limit has a line of its own, so that none is cut off.
+        for line in 0..user.roles.len().max(tokens.len()).max(limits.len()) {
+            let name = Text::from((line == 0).then_some(user.name.as_str()));
+            table.row([
+                name,
+                user.roles.get(line).map(role_text).into(),
+                tokens.get(line).cloned().into(),
+                limits.get(line).copied().into(),
+            ]);
+        }
+    }
+    table.print()
+}
+
+async fn quota(z4: &Session, name: &str, flags: &QuotaFlags) -> Result<(), Failure> {
+    let user = z4.client.list_users().await?.into_iter().find(|user| user.name == name);
+    let missing = || Failure::NotFound(format!("there is no user {name}; `z4t user list` shows the users"));
+    let old = user.ok_or_else(missing)?.quota.unwrap_or_default();
+    let new = flags.applied_to(old);
+    let changed = if new == old { AccessChanged::default() } else { z4.client.set_quota(name, new).await? };
+    let said = match quota_text(new) {
+        limits if limits.is_empty() => format!("user {name} has no limits"),
+        limits => format!("the quota of user {name} is {limits}"),
+    };
+    report(z4, &changed, json!({ "user": name, "quota": quota_json(new) }), &said)
+}

@@ -1,0 +1,179 @@
+//! The table of users and roles.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::LazyLock;
+
+use z4_types::{Millis, hex};
+
+use crate::rights::Rights;
+use crate::target::{Realm, Target};
+use crate::verb::{Verb, Verbs};
+
+/// The roles that every cluster has. They cannot be changed. `root` is etcd's name for `admin`.
+pub static BUILT_IN_ROLES: LazyLock<BTreeMap<String, Role>> = LazyLock::new(|| {
+    let (queues, keys) = (|| Target::Queues("*".into()), || Target::key_prefix(&[]));
+    let only = |verb| Verbs::from_iter([verb]);
+    let everything =
+        || Vec::from([queues(), keys(), Target::Cluster].map(|all| (all.clone(), all.realm().verbs())));
+    let roles = [
+        ("admin", everything()),
+        ("root", everything()),
+        ("viewer", vec![(queues(), only(Verb::Read)), (Target::Cluster, only(Verb::Monitor))]),
+        ("producer", vec![(queues(), only(Verb::Push))]),
+        ("consumer", vec![(queues(), only(Verb::Consume))]),
+        ("key-reader", vec![(keys(), only(Verb::Read))]),
+        ("key-writer", vec![(keys(), Realm::Keys.verbs())]),
+    ];
+    roles
+        .into_iter()
+        .map(|(name, grants)| (name.into(), Role { grants: grants.into_iter().collect() }))
+        .collect()
+});
+
+/// The users and roles of a cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Access {
+    /// Grows with every change. 0 if there has been none.
+    pub version: u64,
+    /// The users by name. Invariant: all their roles exist.
+    pub users: BTreeMap<String, User>,
+    /// The roles that operators have made, by name. Invariant: none has the name of a built-in one.
+    pub roles: BTreeMap<String, Role>,
+}
+
+/// Somebody who can log in: with a token, with a password, or with a certificate that has the user's name.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct User {
+    /// The user's roles by name, and what each is limited to.
+    pub roles: BTreeMap<String, Scope>,
+    /// The tokens, oldest first. There can be two, so that one can be replaced without a pause.
+    pub tokens: Vec<Token>,
+    /// A password that was chosen through etcd's API.
+    pub password: Option<Password>,
+    /// How much of the cluster the user may use.
+    pub quota: Quota,
+}
+
+/// What a role allows.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Role {
+    /// The verbs that are allowed on each target.
+    pub grants: BTreeMap<Target, Verbs>,
+}
+
+/// What a role is limited to for one user.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Scope {
+    /// The role allows nothing outside of these. If there are none, it is not limited.
+    pub targets: BTreeSet<Target>,
+}
+
+/// What is stored of a token. It is not enough to log in. `Debug` shows only the id.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Token {
+    /// SHA-256(SHA-256(token)). MySQL's `caching_sha2_password` needs this form.
+    pub sha256: Vec<u8>,
+    /// SHA-1(SHA-1(token)), for `mysql_native_password`.
+    pub sha1: Vec<u8>,
+    /// When the token was made.
+    pub created_at: Millis,
+}
+
+/// A password, as a way to compute a token: PBKDF2-HMAC-SHA256 of the password gives the token's 256 bits.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Password {
+    /// The salt of PBKDF2.
+    pub salt: Vec<u8>,
+    /// The iterations of PBKDF2.
+    pub iterations: u32,
+    /// The token that the right password gives.
+    pub token: Token,
+}
+
+/// How much of the cluster a user may use. Zero stands for no limit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Quota {
+    /// How many tasks the user may push in a second, through all hosts together.
+    pub pushes_per_second: u64,
+    /// Pushes are refused if the queues to which the user may push would have more unfinished tasks than this.
+    pub tasks: u64,
+    /// The same for the bytes of their payloads.
+    pub bytes: u64,
+    /// How many connections the user may have to each host.
+    pub connections: u64,
+}
+
+impl Access {
+    /// Returns a role, built in or not.
+    #[must_use]
+    pub fn role(&self, name: &str) -> Option<&Role> {
+        self.roles.get(name).or_else(|| BUILT_IN_ROLES.get(name))
+    }
+
+    /// Returns what `user` may do.
+    #[must_use]
+    pub fn rights(&self, user: &User) -> Rights {
+        Rights::of(
+            &user
+                .roles
+                .iter()
+                .filter_map(|(name, scope)| Some((self.role(name)?, scope)))
+                .collect::<Vec<_>>(),
+        )
+    }
+}
+
+impl User {
+    /// Returns all tokens with which the user can log in, including that of the password.
+    pub fn all_tokens(&self) -> impl Iterator<Item = &Token> {
+        self.tokens.iter().chain(self.password.iter().map(|password| &password.token))
+    }
+}
+
+impl Token {
+    /// Returns eight hexadecimal digits that tell the token from the user's other one. They are not secret.
+    #[must_use]
+    pub fn id(&self) -> String {
+        hex(self.sha256.get(..4).unwrap_or_default())
+    }
+}
+
+impl fmt::Debug for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Token({})", self.id())
+    }
+}
+
+/// Shows nothing if there is no limit, and otherwise a text such as ` on queues mail/*`.
+impl fmt::Display for Scope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut words = std::iter::once("on").chain(std::iter::repeat("and"));
+        self.targets.iter().zip(&mut words).try_for_each(|(target, word)| write!(f, " {word} {target}"))
+    }
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let grants: Vec<_> =
+            self.grants.iter().map(|(target, verbs)| format!("{verbs} on {target}")).collect();
+        f.write_str(&if grants.is_empty() { "nothing".into() } else { grants.join("; ") })
+    }
+}
+
+impl fmt::Display for Quota {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let all = [
+            (self.pushes_per_second, "pushes a second"),
+            (self.tasks, "tasks"),
+            (self.bytes, "bytes"),
+            (self.connections, "connections"),
+        ];
+        let set: Vec<_> = all
+            .iter()
+            .filter(|(limit, _)| *limit > 0)
+            .map(|(limit, what)| format!("{limit} {what}"))
+            .collect();
+        f.write_str(&if set.is_empty() { "no limits".into() } else { set.join(", ") })
+    }
+}

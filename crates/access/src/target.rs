@@ -1,0 +1,121 @@
+//! What a role is about: some queues, some keys, some shards, or the cluster.
+
+use std::fmt;
+
+use crate::names::{Names, Range, beginning_with, only};
+use crate::verb::{Verb, Verbs};
+
+/// What a role allows verbs on. A pattern is a name, or the beginning of names followed by `*`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Target {
+    /// The queues that match a pattern, with their tasks, schedules and events.
+    Queues(String),
+    /// A range of keys, as etcd writes it.
+    Keys {
+        /// The first key.
+        key: Vec<u8>,
+        /// The first key after the range. Empty for only `key`, and one zero byte for no end.
+        end: Vec<u8>,
+    },
+    /// The shards whose names match a pattern.
+    Shards(String),
+    /// The cluster, with its hosts, its users and all its shards.
+    Cluster,
+}
+
+/// A kind of [`Target`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Realm {
+    /// Queues.
+    Queues,
+    /// Keys.
+    Keys,
+    /// Shards.
+    Shards,
+    /// The cluster.
+    Cluster,
+}
+
+impl Realm {
+    pub(crate) const ALL: [Self; 4] = [Self::Queues, Self::Keys, Self::Shards, Self::Cluster];
+
+    /// Returns the verbs that mean something here.
+    #[must_use]
+    pub fn verbs(self) -> Verbs {
+        use Verb::{
+            Audit, Change, Configure, Consume, ManageUsers, Monitor, Operate, Push, Read, ReadPayloads,
+        };
+        let verbs: &[Verb] = match self {
+            Self::Queues => &[Push, Consume, Read, ReadPayloads, Change, Configure],
+            Self::Keys => &[Read, Change],
+            Self::Shards => &[Monitor, Operate],
+            Self::Cluster => &[Monitor, Operate, Audit, ManageUsers],
+        };
+        verbs.iter().copied().collect()
+    }
+}
+
+impl Target {
+    /// Returns the target of all keys that begin with `prefix`.
+    #[must_use]
+    pub fn key_prefix(prefix: &[u8]) -> Self {
+        let (key, end) = beginning_with(prefix);
+        Self::Keys { key: if key.is_empty() { vec![0] } else { key }, end: end.unwrap_or(vec![0]) }
+    }
+
+    /// Returns the kind of the target.
+    #[must_use]
+    pub fn realm(&self) -> Realm {
+        match self {
+            Self::Queues(_) => Realm::Queues,
+            Self::Keys { .. } => Realm::Keys,
+            Self::Shards(_) => Realm::Shards,
+            Self::Cluster => Realm::Cluster,
+        }
+    }
+
+    /// Returns the names in `realm` that belong to the target.
+    #[must_use]
+    pub fn names(&self, realm: Realm) -> Names {
+        self.range(realm).into_iter().collect()
+    }
+
+    pub(crate) fn range(&self, realm: Realm) -> Option<Range> {
+        Some(match (self, realm) {
+            (Self::Queues(pattern), Realm::Queues) | (Self::Shards(pattern), Realm::Shards) => pattern
+                .strip_suffix('*')
+                .map_or_else(|| only(pattern.as_bytes()), |prefix| beginning_with(prefix.as_bytes())),
+            (Self::Keys { key, end }, Realm::Keys) => keys(key, end),
+            (Self::Cluster, Realm::Cluster | Realm::Shards) => beginning_with(&[]),
+            _ => return None,
+        })
+    }
+}
+
+/// Converts a range of keys as etcd writes it.
+pub(crate) fn keys(key: &[u8], end: &[u8]) -> Range {
+    let (from, to) = match end {
+        [] => only(key),
+        [0] => (key.into(), None),
+        end => (key.into(), Some(end.into())),
+    };
+    // No key is empty, so a range from the first possible key is the same as one from the beginning.
+    (if from == [0] { Vec::new() } else { from }, to)
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Queues(pattern) => write!(f, "queues {pattern}"),
+            Self::Shards(pattern) => write!(f, "shards {pattern}"),
+            Self::Cluster => f.write_str("the cluster"),
+            Self::Keys { key, end } => match (keys(key, end), key.escape_ascii()) {
+                ((from, None), _) if from.is_empty() => f.write_str("keys *"),
+                (_, shown) if end.is_empty() => write!(f, "key {shown}"),
+                (range, shown) if range == beginning_with(key) => write!(f, "keys {shown}*"),
+                ((_, None), shown) => write!(f, "keys from {shown}"),
+                (_, shown) => write!(f, "keys from {shown} up to {}", end.escape_ascii()),
+            },
+        }
+    }
+}

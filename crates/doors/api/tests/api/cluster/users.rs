@@ -1,0 +1,436 @@
+//! What a user of a secured cluster can see and do. Each test tries to get more than its roles allow.
+
+use std::time::Duration;
+
+use z4_access::{Command, Quota, Role, Target, Verb, Verbs};
+use z4_client::{
+    Client, Error, Lease, ListTasks, NewTask, Pull, QueuePatch, SchedulePatch, Selection, Settlement, TaskId,
+    TaskPatch, Verdict, WatchEvents,
+};
+use z4_grpc::Port;
+use z4_proto::v1::tasks_client::TasksClient;
+use z4_proto::{reason, v1};
+use z4_testkit::{PATIENCE, until};
+use z4_testkit_hosts::{Door, Hosts};
+use z4_types::{BucketId, Kind};
+
+struct Secured {
+    hosts: Hosts,
+    admin: Client,
+}
+
+impl Secured {
+    async fn start(count: usize) -> Self {
+        let open = |Door { service, listener }| {
+            let mut port = Port::new(service);
+            z4_api::open(&mut port);
+            tokio::spawn(port.serve(listener));
+        };
+        let hosts = Hosts::with_doors(count, open).secured().form();
+        let admin = client(&hosts, 0, &hosts[0].add_user("boss", &["admin"], &[]).await);
+        Self { hosts, admin }
+    }
+
+    /// Creates the user `ann`, whose roles are limited to the queues `mail/*`, and returns her token.
+    async fn add_ann(&self, roles: &[&str]) -> String {
+        self.hosts[0].add_user("ann", roles, &[Target::Queues("mail/*".into())]).await
+    }
+
+    async fn ann(&self, roles: &[&str]) -> Client {
+        client(&self.hosts, self.hosts.len() - 1, &self.add_ann(roles).await)
+    }
+
+    async fn change(&self, command: Command) -> Vec<String> {
+        let unconfirmed = self.hosts[0].session().call().users().change(command).await.expect("is changed");
+        unconfirmed.into_iter().map(|host| host.0).collect()
+    }
+
+    async fn push(&self, queue: &str) -> TaskId {
+        self.admin.create(queue, NewTask::new("payload")).await.expect("is created")
+    }
+}
+
+fn client(hosts: &Hosts, at: usize, token: &str) -> Client {
+    Client::builder([hosts[at].address()])
+        .tls(hosts[at].client_tls())
+        .token(token)
+        .timeout(PATIENCE)
+        .build()
+        .expect("is valid")
+}
+
+/// Returns the text of a refusal.
+#[track_caller]
+fn denied<T>(result: Result<T, Error>) -> String {
+    let Err(error) = result else { panic!("it was allowed") };
+    assert_eq!(error.kind(), Kind::Denied, "{error}");
+    error.message().to_owned()
+}
+
+/// Returns a forbidden queue in the same bucket as `queue`.
+fn neighbour_of(queue: &str) -> String {
+    let mut names = (0..).map(|number| format!("pay/{number}"));
+    names.find(|name| BucketId::of_name(name) == BucketId::of_name(queue)).expect("there is one")
+}
+
+/// Makes every call that takes an id, and returns their refusals without the id.
+async fn refusals(client: &Client, id: TaskId) -> Vec<String> {
+    let ack = [Settlement { id, token: z4_client::Token(1), verdict: Verdict::Ack }];
+    let in_stream = async {
+        let mut stream = client.pull(Pull::new("mail/empty")).await?;
+        stream.settle(&ack, 0).await?;
+        stream.flush().await?;
+        stream.take_refused().pop().map_or(Ok(()), |refused| Err(refused.1))
+    };
+    let all = [
+        denied(client.get(id).await),
+        denied(client.get_stale(id).await),
+        denied(client.explain(id).await),
+        denied(client.cancel(&[id]).await),
+        denied(client.update(id, TaskPatch::new().priority(1)).await),
+        denied(client.run(&[(id, None)]).await),
+        denied(client.redrive(&[(id, None)], None).await),
+        denied(client.settle(&ack).await),
+        denied(in_stream.await),
+        denied(client.create("mail/a", NewTask::new("").after([id])).await),
+    ];
+    all.map(|text| text.replace(&id.to_string(), "ID")).into()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_guessed_id_gives_nothing_and_tells_nothing() {
+    let cluster = Secured::start(3).await;
+    let (ann, foreign_queue) = (cluster.ann(&["admin"]).await, neighbour_of("mail/a"));
+    let foreign = cluster.push(&foreign_queue).await;
+    let own = cluster.push("mail/a").await;
+
+    let never_given = TaskId::new(own.created_at(), own.queue() + 7, own.counter());
+    assert_eq!(refusals(&ann, foreign).await, refusals(&ann, never_given).await);
+    // The id of the next task in her own queue could belong to another queue by the time that the command is applied.
+    refusals(&ann, TaskId::new(own.created_at(), own.queue(), 1 << 40)).await;
+    let forged = TaskId::new(foreign.created_at(), own.queue(), foreign.counter());
+    assert_eq!(
+        ann.cancel(&[forged]).await.expect("is hers")[0].as_ref().map_err(Error::kind),
+        Err(Kind::NotFound)
+    );
+    denied(ann.cancel(&[own, foreign]).await);
+    assert!(cluster.admin.get(foreign).await.is_ok() && ann.get(own).await.is_ok());
+
+    let leased = ann.lease(Lease { wait: PATIENCE / 4, ..Lease::one("mail/a") }).await.expect("leases");
+    assert!(ann.settle(&[leased[0].settle(Verdict::Ack)]).await.expect("is hers")[0].is_ok());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_queue_does_not_inherit_the_rights_or_the_request_ids_of_another_one() {
+    let cluster = Secured::start(1).await;
+    let (ann, foreign_queue) = (cluster.ann(&["admin"]).await, neighbour_of("mail/a"));
+    let once = async |client: &Client, queue| {
+        client.create(queue, NewTask::new("").request_id("order-7")).await.expect("is created")
+    };
+    let own = once(&ann, "mail/a").await;
+    assert!(ann.cancel(&[own]).await.expect("is hers")[0].is_ok());
+    ann.delete_queue("mail/a", None).await.expect("is empty");
+
+    let foreign = once(&cluster.admin, &foreign_queue).await;
+    assert!(foreign.queue() == own.queue() && foreign != own, "the number is used again");
+    refusals(&ann, foreign).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lists_have_only_what_the_user_may_see() {
+    let cluster = Secured::start(1).await;
+    let (admin, ann) = (&cluster.admin, cluster.ann(&["admin"]).await);
+    for queue in ["bills", "mail", "mail/a", "mail/b", "mailbox", "pay/x"] {
+        cluster.push(queue).await;
+    }
+    let first = ann.list_queues(1, "").await.expect("lists");
+    let second = ann.list_queues(1, &first.next.expect("there are two")).await.expect("lists");
+    assert_eq!((&*first.items[0].name, &*second.items[0].name, second.next), ("mail/a", "mail/b", None));
+
+    let patch = || QueuePatch::new().max_attempts(2);
+    for pattern in ["*", "pay/*", "mail"] {
+        admin.set_policy(pattern, patch()).await.expect("is set");
+        denied(ann.set_policy(pattern, patch()).await);
+        denied(ann.delete_policy(pattern).await);
+    }
+    ann.set_policy("mail/eu/*", patch()).await.expect("lies inside");
+    let patterns: Vec<_> =
+        ann.list_policies().await.expect("lists").into_iter().map(|policy| policy.pattern).collect();
+    assert_eq!(patterns, ["*", "mail/eu/*"]);
+    assert_eq!(
+        denied(ann.get_queue("pay/x").await),
+        denied(ann.get_queue("pay/y").await).replace("pay/y", "pay/x")
+    );
+    denied(ann.list_events(&WatchEvents::new("pay/x"), 1).await);
+    denied(ann.list_cluster_changes(0, 0).await);
+
+    let token = cluster.hosts[0]
+        .add_user("eye", &["viewer"], &[Target::Cluster, Target::Queues("mail/*".into())])
+        .await;
+    let eye = client(&cluster.hosts, 0, &token);
+    let seen = format!(
+        "{} {:?}",
+        eye.diagnostic().await.expect("is shown"),
+        eye.list_cluster_changes(0, 0).await.expect("lists")
+    );
+    assert!(seen.contains("mail/a") && seen.contains("host-announced"), "{seen}");
+    assert!(!["pay/", "bills", "boss"].iter().any(|name| seen.contains(name)), "{seen}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn payloads_and_schedules_need_their_own_verbs() {
+    let cluster = Secured::start(1).await;
+    let role = Role {
+        grants: [(Target::Queues("*".into()), Verbs::from_iter([Verb::Read, Verb::Change, Verb::Configure]))]
+            .into(),
+    };
+    cluster.change(Command::CreateRole { name: "support".into(), role }).await;
+    let (admin, ann) = (&cluster.admin, cluster.ann(&["support"]).await);
+    let daily = || SchedulePatch::new().cron("@daily").payload("payload");
+    admin
+        .update_queue("mail/a", QueuePatch::new().retention(PATIENCE, None).or_create())
+        .await
+        .expect("is set");
+    admin.create_schedule("mail/a", "daily", daily()).await.expect("is created");
+    let id = cluster.push("mail/a").await;
+    let listed = ann.list(ListTasks { queue: "mail/a".into(), ..ListTasks::default() }).await.expect("lists");
+    let leased = admin.lease(Lease { wait: PATIENCE / 4, ..Lease::one("mail/a") }).await.expect("leases");
+    admin.settle(&[leased[0].settle(Verdict::AckWith { result: "payload".into() })]).await.expect("acks");
+
+    let shown = async |client: &Client| {
+        let (task, stale) = (client.get(id).await.expect("gets"), client.get_stale(id).await.expect("gets"));
+        let schedules =
+            (client.schedule("mail/a", "daily").await, client.list_schedules("mail/a", None).await);
+        format!("{task:?} {stale:?} {schedules:?}").matches(r#""payload""#).count()
+    };
+    assert_eq!((shown(admin).await, shown(&ann).await, listed.items[0].payload.len()), (6, 0, 0));
+    let all =
+        Selection { queue: "mail/a".into(), filter: String::new(), dry_run: true, page_token: String::new() };
+    assert!(denied(ann.update_all(&all, TaskPatch::new().payload("guess")).await).contains("read-payloads"));
+    assert!(denied(ann.create_schedule("mail/a", "mine", daily()).await).contains("`push`"));
+    denied(ann.lease(Lease::one("mail/a")).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_operator_of_some_shards_cannot_touch_others_or_the_users() {
+    let cluster = Secured::start(1).await;
+    let ann = client(
+        &cluster.hosts,
+        0,
+        &cluster.hosts[0].add_user("ann", &["admin"], &[Target::Shards("ann-*".into())]).await,
+    );
+    assert_eq!(denied(ann.delete_shard("1").await), denied(ann.delete_shard("99").await).replace("99", "1"));
+    denied(ann.split_shard("1", "ann-1").await);
+    denied(ann.transfer_leader(0, "a").await);
+    denied(ann.create_shard("tasks", "bob-1", None).await);
+    denied(ann.remove_peer("a").await);
+    denied(ann.set_replication(1).await);
+    denied(ann.list_users().await);
+    let own = ann.create_shard("tasks", "ann-1", None).await.expect("is hers");
+    assert_eq!(
+        Vec::from_iter(ann.list_shards().await.expect("lists").iter().map(|shard| shard.id)),
+        [own.id]
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_header_names_a_user() {
+    let cluster = Secured::start(1).await;
+    let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", cluster.hosts[0].address()))
+        .expect("an address");
+    let mut tasks =
+        TasksClient::new(z4_proto::gather::secured_channel(&endpoint, &cluster.hosts[0].client_tls()));
+    for name in ["z4-user", "z4-forwarded-by", "x-forwarded-user", "authorization", "token"] {
+        let mut request = tonic::Request::new(v1::ListQueuesRequest::default());
+        request.metadata_mut().insert(name, "boss".parse().expect("is ASCII"));
+        assert_eq!(
+            tasks.list_queues(request).await.expect_err("is refused").code(),
+            tonic::Code::Unauthenticated
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_streams_of_a_removed_user_end_on_every_host_that_hears_of_it() {
+    let mut cluster = Secured::start(3).await;
+    let (token, mut open) = (cluster.add_ann(&["consumer", "viewer"]).await, Vec::new());
+    for at in 0..3 {
+        let endpoint =
+            tonic::transport::Endpoint::from_shared(format!("http://{}", cluster.hosts[at].address()))
+                .expect("an address");
+        let mut tasks =
+            TasksClient::new(z4_proto::gather::secured_channel(&endpoint, &cluster.hosts[at].client_tls()));
+        let opening = v1::pull_request::Open { queue: "mail/a".into(), ..Default::default() };
+        let (requests, sent) = tokio::sync::mpsc::channel(1);
+        requests
+            .send(v1::PullRequest { message: Some(v1::pull_request::Message::Open(opening)) })
+            .await
+            .expect("has room");
+        let mut request = tonic::Request::new(tokio_stream::wrappers::ReceiverStream::new(sent));
+        request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().expect("is ASCII"));
+        let mut replies = tasks.pull(request).await.expect("opens").into_inner();
+        replies.message().await.expect("is opened");
+        open.push((requests, replies));
+    }
+    let ann = client(&cluster.hosts, 2, &token);
+    let polling = tokio::spawn(async move {
+        ann.lease(Lease { wait: Duration::from_secs(60), ..Lease::one("mail/b") }).await
+    });
+
+    // A new right ends nothing, so the streams end with the reason of the removal.
+    cluster
+        .change(Command::GrantRole { user: "ann".into(), role: "producer".into(), scope: Default::default() })
+        .await;
+    assert_eq!(cluster.change(Command::RemoveUser { name: "ann".into() }).await, [""; 0]);
+    for (_, replies) in &mut open {
+        let status = until("the stream ends", async || replies.message().await.err()).await;
+        assert!(
+            status.code() == tonic::Code::Unauthenticated && status.message().contains("ann was removed"),
+            "{status}"
+        );
+    }
+    assert_eq!(polling.await.expect("no panic").expect_err("ends").kind(), Kind::Unauthenticated);
+
+    let silent =
+        (1..3).find(|at| !cluster.hosts[*at].handle().leads(z4_types::ShardId(0))).expect("only one leads");
+    cluster.hosts[silent].kill();
+    assert_eq!(
+        cluster.change(Command::RemoveUser { name: "boss".into() }).await,
+        [cluster.hosts[silent].id().0]
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_consumer_ends_when_it_loses_its_role_and_users_survive_a_restart() {
+    let mut cluster = Secured::start(1).await;
+    let ann = cluster.ann(&["consumer"]).await;
+    let consumer = ann.consumer("mail/a").run(async |_| Ok(())).expect("starts");
+    let id = cluster.push("mail/a").await;
+    until("it is acked", async || {
+        cluster.admin.get(id).await.is_err_and(|error| error.kind() == Kind::NotFound)
+    })
+    .await;
+    cluster.change(Command::RevokeRole { user: "ann".into(), role: "consumer".into() }).await;
+    denied(consumer.wait().await);
+
+    cluster.hosts[0].stop();
+    cluster.hosts[0].start();
+    until("the host is back", async || cluster.admin.list_queues(1, "").await.map(Some)).await;
+    denied(ann.lease(Lease::one("mail/a")).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn quotas_hold_over_all_hosts() {
+    let cluster = Secured::start(3).await;
+    let token = cluster.add_ann(&["producer"]).await;
+    let set = async |quota| cluster.change(Command::SetQuota { user: "ann".into(), quota }).await;
+    let through = |at: usize| {
+        cluster.hosts[at].session().service().login(&encrypted(), Some(token.as_bytes())).expect("logs in")
+    };
+    let push = async |at, bytes| {
+        let task = z4_tasks::command::NewTask { payload: vec![0; bytes].into(), ..Default::default() };
+        let queue = z4_types::QueueName::new("mail/a").expect("is valid");
+        through(at)
+            .call()
+            .tasks()
+            .push(queue, None, &[task])
+            .await
+            .err()
+            .map(|failure| (failure.reason, failure.message))
+    };
+    let refused = async |at, bytes, words: &str| {
+        let (why, text) = until("the quota is reached", async || push(at, bytes).await).await;
+        assert!(why == reason::QUOTA_EXCEEDED && text.contains(words), "{text}");
+    };
+
+    // Her own pushes have no bytes, so only the reports of other hosts can have this effect.
+    cluster.push("pay/x").await;
+    cluster.push("mail/b").await;
+    set(Quota { bytes: 6, ..Quota::default() }).await;
+    for at in 0..3 {
+        refused(at, 0, "6 stored bytes, and its queues would have 7").await;
+    }
+    cluster.admin.purge_queue("mail/b", &[v1::PurgeState::Waiting]).await.expect("purges");
+    until("there is room again", async || push(1, 6).await.is_none()).await;
+    set(Quota { tasks: 1, ..Quota::default() }).await;
+    refused(2, 0, "1 stored tasks").await;
+    set(Quota { pushes_per_second: 1, ..Quota::default() }).await;
+    refused(0, 0, "1 pushes a second").await;
+
+    set(Quota { connections: 1, ..Quota::default() }).await;
+    let connect = || {
+        Client::builder([cluster.hosts[0].address()])
+            .tls(cluster.hosts[0].client_tls())
+            .token(&token)
+            .timeout(Duration::from_secs(2))
+            .build()
+    };
+    let (first, second) = (connect().expect("is valid"), connect().expect("is valid"));
+    until("the first connects", async || first.ping().await.map(Some)).await;
+    assert_eq!(
+        through(0).count_connection(&mut Vec::new()).expect_err("is one too many").reason,
+        reason::QUOTA_EXCEEDED
+    );
+    drop(first);
+    until("its place is free", async || second.ping().await.map(Some)).await;
+
+    let calls: Vec<_> = std::iter::from_fn(|| through(0).count_call().ok()).take(10_000).collect();
+    assert_eq!(calls.len() as u64, z4_service::USER_CALLS_MAX);
+    assert!(second.who_am_i().await.is_err());
+    cluster.push("mail/c").await;
+    drop(calls);
+    second.who_am_i().await.expect("has a place again");
+}
+
+fn encrypted() -> z4_net::Remote {
+    z4_net::Remote { address: ([127, 0, 0, 1], 1).into(), proof: z4_net::Proof::Nothing }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_change_of_an_operator_is_in_the_audit_trail() {
+    let cluster = Secured::start(3).await;
+    let (admin, ann) = (&cluster.admin, cluster.ann(&["admin"]).await);
+    let all = Selection {
+        queue: "mail/a".into(),
+        filter: "priority > 3".into(),
+        dry_run: false,
+        page_token: String::new(),
+    };
+    ann.create_queue("mail/a", QueuePatch::new().max_attempts(3)).await.expect("is created");
+    ann.pause_queue("mail/a", "", "somebody else").await.expect("pauses");
+    ann.create_schedule("mail/a", "daily", SchedulePatch::new().cron("@daily").payload("hidden"))
+        .await
+        .expect("is created");
+    ann.delete_queue("mail/a", None).await.expect_err("it has a schedule");
+    ann.cancel_all(&all).await.expect("cancels");
+    denied(ann.pause_queue("pay/x", "", "").await);
+    admin.purge_queue("mail/a", &[v1::PurgeState::Dead]).await.expect("purges");
+    admin.set_policy("*", QueuePatch::new().max_attempts(2)).await.expect("is set");
+    admin.set_grace(Duration::from_secs(60)).await.expect("is set");
+    admin.start_draining_host("c").await.expect("drains");
+
+    let expected = [
+        "<secret> user ann has the role admin on queues mail/*",
+        "ann set queue mail/a max_attempts=3",
+        "ann pause queue mail/a",
+        r#"ann set schedule daily of queue mail/a "@daily""#,
+        "ann delete queue mail/a",
+        "ann this has failed (QUEUE_HAS_SCHEDULES): delete queue mail/a",
+        "ann cancel all tasks of queue mail/a where priority > 3",
+        "boss purge all tasks of queue mail/a that are dead",
+        "boss the policy for * was set",
+        "boss the grace for missing hosts is 60 s",
+        "boss host c is draining",
+    ];
+    until("the trail is complete", async || {
+        let changes =
+            admin.list_cluster_changes(0, 0).await.map_err(|error| error.to_string())?.changes.into_iter();
+        let by_users = changes.filter(|change| !change.user.is_empty() && change.kind != "user-token-added");
+        let lines = Vec::from_iter(by_users.map(|change| format!("{} {}", change.user, change.text)));
+        let has_all = lines
+            .windows(expected.len())
+            .any(|some| some.iter().zip(expected).all(|(line, begins)| line.starts_with(begins)));
+        if has_all { Ok(true) } else { Err(lines.join("\n")) }
+    })
+    .await;
+}

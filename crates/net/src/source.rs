@@ -1,0 +1,53 @@
+//! A secret, a certificate or a key, given as text or as a file.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use crate::error::Invalid;
+
+/// Where a secret, a certificate or a key comes from. A file is read again when it is needed, so it can be replaced.
+#[derive(Clone, PartialEq, Eq)]
+pub enum Source {
+    /// The content itself.
+    Text(String),
+    /// The file with the content.
+    File(PathBuf),
+}
+
+impl Source {
+    /// Returns the content. `what` names it in errors.
+    pub(crate) fn read(&self, what: &str) -> Result<String, Invalid> {
+        match self {
+            Self::Text(text) => Ok(text.clone()),
+            Self::File(path) => std::fs::read_to_string(path).map_err(|error| self.invalid(what, error)),
+        }
+    }
+
+    pub(crate) fn invalid(&self, what: &str, why: impl fmt::Display) -> Invalid {
+        Invalid(format!("cannot use {what}{self}: {why}"))
+    }
+}
+
+/// Shows the name of a file, and nothing of a text.
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self::File(path) = self else { return Ok(()) };
+        // People also put the content where the name of its file belongs.
+        match path.to_string_lossy() {
+            path if is_secret(&path) => f.write_str(" (its content was given in place of a file name)"),
+            path => write!(f, " in {path}"),
+        }
+    }
+}
+
+impl fmt::Debug for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Source{self}")
+    }
+}
+
+/// Returns whether `text` has a cluster secret, a token or a key in it, and so must not be shown.
+#[must_use]
+pub fn is_secret(text: &str) -> bool {
+    [crate::secret::PREFIX, "z4token_", "PRIVATE KEY"].iter().any(|mark| text.contains(mark))
+}

@@ -1,0 +1,14 @@
+//! What a host remembers of the answers of the key-value store.
+
+use std::sync::atomic::AtomicU64;
+
+/// What this host knows about the key-value store from the answers that it has passed on.
+#[derive(Debug, Default)]
+pub(crate) struct Seen {
+    /// The highest term in an answer of the leader, or 0. A replica on this host may know a higher one.
+    pub(super) term: AtomicU64,
+    /// The highest index in an answer of the leader.
+    pub(super) index: AtomicU64,
+    /// The newest revision that was created by a change through this host.
+    pub(super) changed: AtomicU64,
+}

@@ -1,0 +1,172 @@
+//! Keeps users within their quotas (ADR-0031).
+//!
+//! Twice a second, each host asks all hosts what users have pushed through them, and counts that against their rate (`usage.rs`). The same
+//! answer says how much is stored in the queues to which each user may push. Until the next one, a host adds its own pushes to that.
+//!
+//! # Caveats
+//! - If two users may push to one queue, its tasks count for both.
+//! - The shards of a host that does not answer are not counted.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use tokio::time::{Instant, sleep, timeout};
+use z4_access::{Quota, Realm, Verb};
+use z4_host::{Attempt, Error};
+use z4_task_shard::TaskShard;
+use z4_types::{Failure, HostId, Kind, ShardId, reason};
+
+use crate::accounts::{Account, Table};
+use crate::service::Service;
+use crate::session::Session;
+use crate::step::{Here, Step};
+use crate::usage::{Amount, CountedCall, CountedConnection, QUOTA_WAIT};
+
+/// How often hosts ask each other, and how long they wait for an answer.
+const ROUND: Duration = Duration::from_millis(500);
+
+/// How many calls one user can have open on a host, with or without a quota. That leaves places on the port for the others.
+pub const USER_CALLS_MAX: u64 = 4096;
+
+/// For each user with a quota: the tasks that were pushed through a host, and what is stored in the shards that it leads.
+type Report = BTreeMap<String, (u64, Amount)>;
+
+pub(crate) static REPORT: Step<(), Report> = Step::new("quotas.report", |here, ()| Box::pin(report(here)));
+
+impl Session {
+    /// Counts a connection against the user's quota, unless the user has none or is among the `counted` ones of that connection.
+    /// Keep the list as long as the connection.
+    ///
+    /// # Errors
+    /// `Overloaded` if the user has too many connections.
+    pub fn count_connection(&self, counted: &mut Vec<CountedConnection>) -> Result<(), Failure> {
+        let account = self.account()?;
+        let (limit, usage) = (account.user.quota.connections, &account.usage);
+        if limit == 0 || counted.iter().any(|counted| Arc::ptr_eq(&counted.0, usage)) {
+            return Ok(());
+        }
+        let (others, connection) =
+            (usage.connections.fetch_add(1, Relaxed), CountedConnection(Arc::clone(usage)));
+        if others >= limit {
+            return Err(self.exceeded(&format!("{limit} connections to each host"), QUOTA_WAIT));
+        }
+        counted.push(connection);
+        Ok(())
+    }
+
+    /// Counts an open call of a user. Keep the result as long as the call. Callers who are no users, such as `<secret>`, are not counted.
+    ///
+    /// # Errors
+    /// `Overloaded` if the user has [`USER_CALLS_MAX`] calls on this host.
+    pub fn count_call(&self) -> Result<Option<CountedCall>, Failure> {
+        if self.name().starts_with('<') {
+            return Ok(None);
+        }
+        let usage = Arc::clone(&self.account()?.usage);
+        let (others, call) = (usage.calls.fetch_add(1, Relaxed), CountedCall(usage));
+        if others < USER_CALLS_MAX {
+            return Ok(Some(call));
+        }
+        let what = format!(
+            "user {} has {USER_CALLS_MAX} open calls on this host, which is the limit for one user; end some, or use another host or user",
+            self.name()
+        );
+        Err(Failure::new(Kind::Overloaded, reason::QUOTA_EXCEEDED, what).with_retry_after(QUOTA_WAIT))
+    }
+
+    pub(crate) fn count_push(&self, push: Amount) -> Result<(), Failure> {
+        let account = self.account()?;
+        if !limits_pushes(&account) {
+            return Ok(());
+        }
+        let admitted = account.usage.pushes().admit(&account.user.quota, push, Instant::now());
+        admitted.map_err(|(what, wait)| self.exceeded(&what, wait))
+    }
+
+    fn exceeded(&self, what: &str, wait: Duration) -> Failure {
+        let what = format!(
+            "user {} has a quota of {what}; try again later, or ask an admin for more (`z4t user quota`)",
+            self.name()
+        );
+        let failure = Failure::new(Kind::Overloaded, reason::QUOTA_EXCEEDED, what).with_retry_after(wait);
+        self.service().0.denials.count_user(self.service().uptime(), None, &failure);
+        failure
+    }
+}
+
+fn limits_pushes(account: &Account) -> bool {
+    Quota { connections: 0, ..account.user.quota } != Quota::default()
+}
+
+fn limited(table: &Table) -> impl Iterator<Item = &Arc<Account>> {
+    table.by_name.values().filter(|account| limits_pushes(account))
+}
+
+async fn report(here: Here<'_>) -> Result<Report, Error> {
+    let (table, handle) = (here.service.0.accounts.table(), here.service.handle().clone());
+    let mut queues = Vec::new();
+    if limited(&table).any(|account| account.user.quota.tasks > 0 || account.user.quota.bytes > 0) {
+        let looking = here.local().look(move |driver| {
+            driver.for_each(|shard, machine, _| {
+                let all = machine
+                    .native::<TaskShard>()
+                    .filter(|_| handle.leads(shard))
+                    .map(|shard| shard.machine().queues());
+                let amounts = all.into_iter().flatten().map(|(name, stats)| {
+                    (name, Amount { tasks: stats.backlog() + stats.dead, bytes: stats.bytes })
+                });
+                queues.extend(
+                    amounts
+                        .filter(|(_, amount)| amount.tasks > 0)
+                        .map(|(name, amount)| (name.clone(), amount)),
+                );
+            });
+            queues
+        });
+        queues = looking.await?;
+        queues.sort_by(|a, b| a.0.cmp(&b.0));
+    }
+    let before = |name: &[u8]| queues.partition_point(|(queue, _)| queue.as_str().as_bytes() < name);
+    let of = |account: &Arc<Account>| {
+        let ranges =
+            account.rights.names(Verb::Push, Realm::Queues).into_iter().flat_map(|names| names.ranges());
+        let own =
+            ranges.flat_map(|(from, to)| &queues[before(from)..to.as_deref().map_or(queues.len(), before)]);
+        let stored = own.fold(Amount::default(), |sum, (_, amount)| sum.plus(*amount));
+        (account.name.to_string(), (account.usage.pushes().here.tasks, stored))
+    };
+    Ok(limited(&table).map(of).collect())
+}
+
+/// Asks all hosts for their reports, round by round, while some user has a quota.
+pub(crate) async fn keep(service: &Service) {
+    loop {
+        let (table, registry, own) =
+            (service.0.accounts.table(), service.handle().registry(), &service.handle().identity().host);
+        let began: Vec<_> = limited(&table).map(|account| (account, account.usage.pushes().here)).collect();
+        let ask = async |host: &HostId| {
+            let at = Attempt { shard: ShardId(0), host: Some(host.clone()).filter(|host| host != own) };
+            Some((host.clone(), timeout(ROUND, REPORT.run_at(service, at, ())).await.ok()?.ok()?))
+        };
+        let asked: Vec<_> =
+            registry.members().filter(|_| !began.is_empty()).map(|host| ask(&host.id)).collect();
+        let reports: Vec<(HostId, Report)> = join_all(asked).await.into_iter().flatten().collect();
+        for (account, here) in began {
+            let (mut pushes, mut stored) = (account.usage.pushes(), Amount::default());
+            for (host, (pushed, amount)) in
+                reports.iter().filter_map(|(host, report)| Some((host, *report.get(&*account.name)?)))
+            {
+                stored = stored.plus(amount);
+                if let Some(earlier) = pushes.elsewhere.insert(host.clone(), pushed).filter(|_| host != own) {
+                    pushes.take(&account.user.quota, pushed.saturating_sub(earlier), Instant::now());
+                }
+            }
+            pushes.stored = (stored, here);
+        }
+        sleep(ROUND).await;
+    }
+}

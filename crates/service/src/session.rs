@@ -1,0 +1,170 @@
+//! A caller's access to the service, and the one place that decides what the caller may do.
+//!
+//! # Invariants
+//! - Every typed call asks [`Session::authorize`] before it does anything. A test in `bin/z4` tries all methods of all doors.
+//! - A refusal names only what the caller has named.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use z4_access::{Names, Realm, Resource, Verb};
+use z4_host::Handle;
+use z4_types::{Failure, Kind, reason};
+
+use crate::accounts::Account;
+
+use crate::service::Service;
+use crate::tokens::TokenDigest;
+
+/// A caller who is not in the table of users. Users get their session from [`Service::login`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Caller {
+    /// A client that has not said who it is. It may do everything if the host is not secured, and otherwise nothing.
+    Anonymous,
+    /// Whoever has the cluster secret, or the certificate of a host. It may do everything.
+    SecretHolder,
+    /// The host itself, for work in the background. It may do everything.
+    Host,
+}
+
+/// A caller's access to the service. Keep it as long as the caller's connection or stream. Clones are cheap.
+#[derive(Clone)]
+pub struct Session {
+    service: Service,
+    /// The account at the time of the login.
+    account: Arc<Account>,
+    /// The token of the login, if it had one.
+    token: Option<TokenDigest>,
+}
+
+impl Service {
+    /// Returns the access for `caller`.
+    #[must_use]
+    pub fn session(&self, caller: Caller) -> Session {
+        let accounts = &self.0.accounts;
+        let account = match caller {
+            Caller::Anonymous => &accounts.anonymous,
+            Caller::SecretHolder => &accounts.secret_holder,
+            Caller::Host => &accounts.host,
+        };
+        Session::new(self, Arc::clone(account), None)
+    }
+}
+
+impl Session {
+    pub(crate) fn new(service: &Service, account: Arc<Account>, token: Option<TokenDigest>) -> Self {
+        Self { service: service.clone(), account, token }
+    }
+
+    /// Returns the service.
+    #[must_use]
+    pub fn service(&self) -> &Service {
+        &self.service
+    }
+
+    /// Returns the name of the user, or `<anonymous>`, `<secret>` or `<host>`.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.account.name
+    }
+
+    /// Checks that the caller may do `verb` to all of `resource`. All typed calls do this themselves.
+    ///
+    /// # Errors
+    /// `Unauthenticated` or `Denied`.
+    pub fn authorize(&self, verb: Verb, resource: Resource<'_>) -> Result<(), Failure> {
+        if self.account()?.rights.allows(verb, resource) {
+            Ok(())
+        } else {
+            Err(self.deny(verb, resource.realm(), &resource))
+        }
+    }
+
+    /// Returns whether [`Session::authorize`] would succeed, and counts no refusal. Lists use it to leave things out.
+    #[must_use]
+    pub fn allows(&self, verb: Verb, resource: Resource<'_>) -> bool {
+        self.account().is_ok_and(|account| account.rights.allows(verb, resource))
+    }
+
+    /// Returns the names in `realm` on which the caller may do `verb`.
+    ///
+    /// # Errors
+    /// As [`Session::authorize`], if there are none.
+    pub fn allowed_names(&self, verb: Verb, realm: Realm) -> Result<Names, Failure> {
+        self.account()?
+            .rights
+            .names(verb, realm)
+            .cloned()
+            .ok_or_else(|| self.deny(verb, realm, &Resource::Any(realm)))
+    }
+
+    /// Checks that the caller is logged in, for calls that every user may make.
+    ///
+    /// # Errors
+    /// `Unauthenticated`.
+    pub fn require_login(&self) -> Result<(), Failure> {
+        self.account().map(drop)
+    }
+
+    /// Waits until the login has ended, or the user has lost a right. A door must then end the caller's streams with the returned
+    /// failure: `Unauthenticated`, or `Unavailable` with the reason `RIGHTS_CHANGED`, after which the client should open them again.
+    pub async fn revoked(&self) -> Failure {
+        let mut account = Arc::clone(&self.account);
+        loop {
+            account.replaced().await;
+            match self.account() {
+                Err(failure) => return failure,
+                // The stream may have used a right that came and went since we last looked.
+                Ok(new) if new.losses == account.losses && new.rights.covers(&account.rights) => {
+                    account = new.into_owned()
+                }
+                Ok(_) => {
+                    let what =
+                        format!("the rights of user {} have changed; make the call again", self.name());
+                    return Failure::new(Kind::Unavailable, reason::RIGHTS_CHANGED, what);
+                }
+            }
+        }
+    }
+
+    /// Returns the caller's account as it is now.
+    pub(crate) fn account(&self) -> Result<Cow<'_, Arc<Account>>, Failure> {
+        let accounts = &self.service.0.accounts;
+        if Arc::ptr_eq(&self.account, &accounts.anonymous)
+            && !self.account.rights.allows(Verb::Monitor, Resource::Cluster)
+        {
+            return Err(no_login());
+        }
+        if !self.account.is_replaced() {
+            return Ok(Cow::Borrowed(&self.account));
+        }
+        let table = accounts.table();
+        let found =
+            self.token.map_or_else(|| table.by_name.get(self.name()), |token| table.by_token.get(&token[..]));
+        found.cloned().map(Cow::Owned).ok_or_else(|| {
+            let what = format!("user {} was removed, or the token was revoked", self.name());
+            Failure::new(Kind::Unauthenticated, reason::LOGIN_FAILED, what)
+        })
+    }
+
+    /// Returns the host, with the caller's name for the audit trail.
+    pub(crate) fn signed_handle(&self) -> &Handle {
+        &self.account.handle
+    }
+
+    /// Counts and returns the refusal of a caller who lacks `verb` on `what`.
+    pub(crate) fn deny(&self, verb: Verb, realm: Realm, what: &dyn std::fmt::Display) -> Failure {
+        let what = format!(
+            "user {} has no role that allows `{verb}` on {what}; an admin can grant one with `z4t user grant`",
+            self.name()
+        );
+        let failure = Failure::new(Kind::Denied, reason::PERMISSION_DENIED, what);
+        self.service.0.denials.count_user(self.service.uptime(), Some((verb, realm)), &failure);
+        failure
+    }
+}
+
+pub(crate) fn no_login() -> Failure {
+    let what = "this cluster needs a login, and the call has no token; set Z4_URL or Z4_TOKEN, or send `authorization: Bearer TOKEN`";
+    Failure::new(Kind::Unauthenticated, reason::UNAUTHENTICATED, what)
+}

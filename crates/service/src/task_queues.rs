@@ -1,0 +1,48 @@
+//! Remembers which queues the numbers in task ids stand for.
+//!
+//! An id has the number of its queue, and a counter that grows within its bucket. Numbers are used again, but only after their
+//! queue was deleted with all its tasks. So the fact "this number was that queue when the counter was *c*" stays true: every task
+//! with the number and a lower counter is in that queue, or is gone. Deliveries give us such facts for free, so acks need no lookup.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use z4_task_shard::Delivery;
+use z4_types::{QueueName, TaskId};
+
+/// For how many queues a fact is kept. When there are more, all are forgotten.
+const FACTS_MAX: usize = 16_384;
+
+/// For each queue number, the queue and the first counter about which nothing is known.
+#[derive(Default)]
+pub(crate) struct TaskQueues(Mutex<Facts>);
+
+type Facts = BTreeMap<u32, (QueueName, u64)>;
+
+impl TaskQueues {
+    /// Remembers that these tasks are in `queue`.
+    pub(crate) fn delivered(&self, queue: &QueueName, tasks: &[Delivery]) {
+        if let Some(id) = tasks.iter().map(|task| task.pick.id).max_by_key(|id| id.counter()) {
+            self.learn(id.queue(), queue, id.counter() + 1);
+        }
+    }
+
+    /// Returns the queue of `id` and the first counter about which nothing is known, if that is above the counter of `id`.
+    pub(crate) fn fact(&self, id: TaskId) -> Option<(QueueName, u64)> {
+        self.lock().get(&id.queue()).filter(|fact| id.counter() < fact.1).cloned()
+    }
+
+    pub(crate) fn learn(&self, number: u32, queue: &QueueName, next: u64) {
+        let mut facts = self.lock();
+        if facts.len() >= FACTS_MAX {
+            facts.clear();
+        }
+        if facts.get(&number).is_none_or(|known| known.1 < next) {
+            facts.insert(number, (queue.clone(), next));
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Facts> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,168 @@
+//! What a user has used on this host, and whether one more push fits into the quota.
+//!
+//! The rate of pushes is a token bucket that holds one second. A batch may overdraw it, and the next one then waits until the debt is paid.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use z4_access::Quota;
+use z4_types::HostId;
+
+/// After how long a user should try again who has too many tasks or connections.
+pub(crate) const QUOTA_WAIT: Duration = Duration::from_secs(1);
+
+/// What a user has used. It outlives changes of the user.
+#[derive(Default)]
+pub(crate) struct Usage {
+    pushes: Mutex<Pushes>,
+    pub(crate) connections: AtomicU64,
+    pub(crate) calls: AtomicU64,
+    /// When the next password may be tried for this user. It is locked while one is.
+    pub(crate) next_password: tokio::sync::Mutex<Option<Instant>>,
+}
+
+/// A number of tasks, and the bytes of their payloads.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct Amount {
+    pub(crate) tasks: u64,
+    pub(crate) bytes: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct Pushes {
+    /// When the bucket will be full again, and at which rate. A debt from another rate is forgotten.
+    full_at: Option<(Instant, u64)>,
+    /// All that the user has pushed through this host while there was a quota.
+    pub(crate) here: Amount,
+    /// What was stored at the last round, and the value of `here` when that round began.
+    pub(crate) stored: (Amount, Amount),
+    /// The tasks of `here` on the other hosts, at the last round.
+    pub(crate) elsewhere: BTreeMap<HostId, u64>,
+}
+
+/// One of a user's connections. It counts until this value is dropped.
+pub struct CountedConnection(pub(crate) Arc<Usage>);
+
+/// One of a user's open calls. It counts until this value is dropped.
+pub struct CountedCall(pub(crate) Arc<Usage>);
+
+impl Amount {
+    pub(crate) fn plus(self, other: Self) -> Self {
+        Self { tasks: self.tasks + other.tasks, bytes: self.bytes + other.bytes }
+    }
+
+    fn minus(self, other: Self) -> Self {
+        Self { tasks: self.tasks - other.tasks, bytes: self.bytes - other.bytes }
+    }
+}
+
+impl Pushes {
+    /// Counts a push. If it is above the quota, returns what is exceeded and how long to wait.
+    pub(crate) fn admit(
+        &mut self,
+        quota: &Quota,
+        push: Amount,
+        now: Instant,
+    ) -> Result<(), (String, Duration)> {
+        let stored = self.stored.0.plus(self.here.minus(self.stored.1)).plus(push);
+        for (limit, stored, unit) in
+            [(quota.tasks, stored.tasks, "tasks"), (quota.bytes, stored.bytes, "bytes")]
+        {
+            if limit > 0 && stored > limit {
+                return Err((
+                    format!("{limit} stored {unit}, and its queues would have {stored}"),
+                    QUOTA_WAIT,
+                ));
+            }
+        }
+        let debt = self.debt(quota, now);
+        if let Some(wait) = debt.checked_sub(Duration::from_secs(1)) {
+            return Err((
+                format!("{} pushes a second", quota.pushes_per_second),
+                wait.max(Duration::from_millis(10)),
+            ));
+        }
+        self.take(quota, push.tasks, now);
+        self.here = self.here.plus(push);
+        Ok(())
+    }
+
+    pub(crate) fn take(&mut self, quota: &Quota, tasks: u64, now: Instant) {
+        let span = tasks
+            .saturating_mul(1_000_000_000)
+            .checked_div(quota.pushes_per_second)
+            .map(Duration::from_nanos);
+        self.full_at = span.map(|span| (now + self.debt(quota, now) + span, quota.pushes_per_second));
+    }
+
+    fn debt(&self, quota: &Quota, now: Instant) -> Duration {
+        let full_at = self.full_at.filter(|(_, rate)| *rate == quota.pushes_per_second);
+        full_at.map_or(Duration::ZERO, |(at, _)| at.saturating_duration_since(now))
+    }
+}
+
+impl Usage {
+    pub(crate) fn pushes(&self) -> MutexGuard<'_, Pushes> {
+        self.pushes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for CountedConnection {
+    fn drop(&mut self) {
+        self.0.connections.fetch_sub(1, Relaxed);
+    }
+}
+
+impl Drop for CountedCall {
+    fn drop(&mut self) {
+        self.0.calls.fetch_sub(1, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rate_holds_for_any_size_of_batch() {
+        let (quota, began) = (Quota { pushes_per_second: 100, ..Quota::default() }, Instant::now());
+        for tasks in [1, 30, 250] {
+            let mut pushes = Pushes::default();
+            for ms in 0..60_000 {
+                drop(pushes.admit(&quota, Amount { tasks, bytes: 0 }, began + Duration::from_millis(ms)));
+            }
+            assert!((6_000..=6_100 + tasks).contains(&pushes.here.tasks), "{tasks}: {}", pushes.here.tasks);
+        }
+    }
+
+    #[test]
+    fn a_new_rate_begins_without_debt() {
+        let (mut pushes, now) = (Pushes::default(), Instant::now());
+        let mut admit = |pushes_per_second| {
+            pushes
+                .admit(&Quota { pushes_per_second, ..Quota::default() }, Amount { tasks: 500, bytes: 0 }, now)
+                .is_ok()
+        };
+        assert!(admit(1) && !admit(1) && admit(1_000));
+    }
+
+    #[test]
+    fn pushes_count_as_stored_until_the_next_round() {
+        let (quota, mut pushes) = (Quota { tasks: 10, bytes: 100, ..Quota::default() }, Pushes::default());
+        let admit = |pushes: &mut Pushes, tasks, bytes| {
+            pushes.admit(&quota, Amount { tasks, bytes }, Instant::now()).is_ok()
+        };
+        assert!(
+            admit(&mut pushes, 6, 10)
+                && !admit(&mut pushes, 5, 10)
+                && !admit(&mut pushes, 1, 91)
+                && admit(&mut pushes, 4, 90)
+        );
+        pushes.stored = (Amount { tasks: 9, bytes: 0 }, pushes.here);
+        assert!(admit(&mut pushes, 1, 100) && !admit(&mut pushes, 1, 0));
+    }
+}

@@ -1,0 +1,141 @@
+//! Calls about users and roles. They need the verb `manage-users`, except for a look at oneself.
+//!
+//! A change returns when every host that answers uses it, and names the others.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{sleep, timeout_at};
+use z4_access::{Access, Command, Password, Resource, Token, Verb};
+use z4_host::Attempt;
+use z4_types::{Failure, HostId, ShardId, reason};
+
+use crate::call::Call;
+use crate::service::Service;
+use crate::step::Step;
+use crate::tokens::{is_token, new_password, new_token};
+
+/// How long a host has to confirm a change.
+const CONFIRM_MAX: Duration = Duration::from_secs(3);
+/// How often a host looks for changes of users, so that it ends the streams of those who were removed.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// The calls about users and roles. See [`Call::users`].
+#[derive(Clone, Copy)]
+pub struct Users<'a>(Call<'a>);
+
+/// Returns whether the host uses this version of the users, or a later one.
+pub(crate) static CONFIRM: Step<u64, bool> = Step::new("users.confirm", |here, version| {
+    Box::pin(async move {
+        here.service
+            .handle()
+            .wait_for_registry(CONFIRM_MAX, |registry| registry.access.version >= version)
+            .await?;
+        Ok(here.service.0.accounts.table().version >= version)
+    })
+});
+
+impl<'a> Call<'a> {
+    /// Returns the calls about users and roles.
+    #[must_use]
+    pub fn users(self) -> Users<'a> {
+        Users(self)
+    }
+}
+
+impl Users<'_> {
+    /// Returns all users and roles, as this host knows them. This works without a majority.
+    pub fn table(self) -> Result<Arc<Access>, Failure> {
+        self.may_manage()?;
+        self.0.handle().router().refuse_if_idle()?;
+        Ok(Arc::clone(&self.0.handle().registry().access))
+    }
+
+    /// Returns a table with only the caller and the caller's roles. Every user may see that.
+    pub fn own(self) -> Result<Access, Failure> {
+        self.0.session.require_login()?;
+        let access = Arc::clone(&self.0.handle().registry().access);
+        let Some((name, user)) = access.users.get_key_value(self.0.session.name()) else {
+            return Ok(Access::default());
+        };
+        let roles =
+            user.roles.keys().filter_map(|role| Some((role.clone(), access.roles.get(role)?.clone())));
+        Ok(Access {
+            version: access.version,
+            users: [(name.clone(), user.clone())].into(),
+            roles: roles.collect(),
+        })
+    }
+
+    /// Returns a new token, and what [`Users::change`] has to store of it.
+    #[must_use]
+    pub fn new_token(self) -> (String, Token) {
+        new_token(self.0.handle().wall())
+    }
+
+    /// Returns what [`Users::change`] has to store of a password.
+    pub async fn new_password(self, password: String) -> Result<Password, Failure> {
+        self.may_manage()?;
+        if is_token(&password) {
+            return Err(Failure::invalid(
+                "password",
+                reason::FIELD_INVALID,
+                "looks like a token; choose another one",
+            ));
+        }
+        let now = self.0.handle().wall();
+        self.0.service().0.passwords.hash(move || new_password(&password, now)).await
+    }
+
+    /// Changes users or roles. Returns the hosts that have not confirmed the change. Until they hear of it, they go on as before.
+    pub async fn change(self, command: Command) -> Result<Vec<HostId>, Failure> {
+        let (call, handle) = (self.0, self.0.session.signed_handle());
+        self.may_manage()?;
+        call.cluster().catch_up().await?;
+        call.write(handle.change(z4_registry::Command::Access(command))).await?;
+
+        // The change is made, so nothing may fail from here on. Otherwise a new token would be lost.
+        let until = call.deadline.within(CONFIRM_MAX);
+        let version = timeout_at(until, handle.newest_registry())
+            .await
+            .ok()
+            .and_then(Result::ok)
+            .map(|newest| newest.access.version);
+        let unconfirmed = async |host: &HostId| {
+            let at = Attempt {
+                shard: ShardId(0),
+                host: Some(host.clone()).filter(|host| *host != handle.identity().host),
+            };
+            let answer =
+                timeout_at(until, CONFIRM.run_at(call.service(), at, version.unwrap_or(u64::MAX))).await;
+            (!matches!(answer, Ok(Ok(true)))).then(|| host.clone())
+        };
+        let registry = handle.registry();
+        let asked: Vec<_> = registry.members().map(|host| unconfirmed(&host.id)).collect();
+        Ok(join_all(asked).await.into_iter().flatten().collect())
+    }
+
+    fn may_manage(self) -> Result<(), Failure> {
+        self.0.authorize(Verb::ManageUsers, Resource::Cluster)
+    }
+}
+
+/// Keeps the accounts of this host up to date, also while nobody logs in.
+pub(crate) async fn follow(service: &Service) {
+    let (accounts, handle) = (&service.0.accounts, service.handle());
+    let catch_up = async {
+        while handle.newest_registry().await.is_err() {
+            sleep(LOOK_EVERY).await;
+        }
+        accounts.has_caught_up.store(true, Relaxed);
+    };
+    let look = async {
+        loop {
+            accounts.table();
+            sleep(LOOK_EVERY).await;
+        }
+    };
+    tokio::join!(catch_up, look);
+}
