@@ -74,6 +74,13 @@ class Server:
         self.process.wait()
 
 
+@pytest.fixture(autouse=True)
+def no_login(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keeps the tests away from the clusters of whoever runs them."""
+    for name in ("URL", "TARGET", "TOKEN", "CA_FILE", "CERT_FILE", "KEY_FILE", "SECRET_FILE", "CONTEXT"):
+        monkeypatch.delenv(f"Z4_{name}", raising=False)
+
+
 @pytest.fixture(scope="session")
 def program() -> Path:
     """The server program."""

@@ -9,7 +9,9 @@ from google.protobuf.any_pb2 import Any as AnyMessage
 from z4 import CheckFirst, Error, FixRequest, TryAgain
 from z4 import wire_pb2 as wire
 from z4._calls import INFO, Call, Effect, Method, Pause, Send, attempts
-from z4._endpoints import Endpoints, parse
+from z4._endpoints import Endpoints
+from z4._target import parse
+from z4.errors import from_rpc
 from z4.v1 import admin_pb2 as admin
 from z4.v1 import tasks_pb2 as pb
 
@@ -39,9 +41,14 @@ class Refusal(grpc.RpcError):  # type: ignore[misc]
         return self._metadata
 
 
-UNREACHABLE = Refusal(grpc.StatusCode.UNAVAILABLE, "failed to connect to all addresses; last error: refused")
-BROKEN = Refusal(grpc.StatusCode.UNAVAILABLE, "Socket closed")
-NO_LEADER = Refusal(grpc.StatusCode.UNAVAILABLE, "election", "NO_LEADER")
+def refusal(code: grpc.StatusCode, details: str, reason: str = "", leader: str = "") -> Error:
+    """Returns what the client makes of an error from gRPC."""
+    return from_rpc(Refusal(code, details, reason, leader), "a:1")
+
+
+UNREACHABLE = refusal(grpc.StatusCode.UNAVAILABLE, "failed to connect to all addresses; last error: refused")
+BROKEN = refusal(grpc.StatusCode.UNAVAILABLE, "Socket closed")
+NO_LEADER = refusal(grpc.StatusCode.UNAVAILABLE, "election", "NO_LEADER")
 
 
 def play(answers: List[Any], effect: Effect, endpoints: Optional[Endpoints] = None) -> List[str]:
@@ -79,13 +86,19 @@ def test_a_call_whose_answer_was_lost_is_repeated_only_if_that_is_safe() -> None
 
 
 def test_a_refusal_ends_the_call() -> None:
-    wrong = Refusal(grpc.StatusCode.INVALID_ARGUMENT, "priority", "FIELD_INVALID")
+    wrong = refusal(grpc.StatusCode.INVALID_ARGUMENT, "priority", "FIELD_INVALID")
     assert play([wrong, DONE], Effect.WRITES) == ["a:1", "FixRequest"]
+
+
+def test_an_untrusted_host_gives_way_and_the_call_ends_when_all_are_untrusted() -> None:
+    other_ca = refusal(grpc.StatusCode.UNAVAILABLE, "failed to connect to all addresses: CERTIFICATE_VERIFY_FAILED")
+    assert play([other_ca, DONE], Effect.WRITES_ONCE) == ["a:1", "b:1", "= 7"]
+    assert play([other_ca, other_ca, DONE], Effect.WRITES) == ["a:1", "b:1", "Untrusted"]
 
 
 def test_a_refusal_that_names_the_leader_sends_the_call_there_and_later_ones_too() -> None:
     endpoints = Endpoints(["a:1", "b:1"])
-    elsewhere = Refusal(grpc.StatusCode.UNAVAILABLE, "not me", "NOT_LEADER", "c:1")
+    elsewhere = refusal(grpc.StatusCode.UNAVAILABLE, "not me", "NOT_LEADER", "c:1")
     assert play([elsewhere, DONE], Effect.WRITES, endpoints) == ["a:1", "c:1", "= 7"]
     assert (endpoints.address("mail"), endpoints.address("other")) == ("c:1", "a:1")
 

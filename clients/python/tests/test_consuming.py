@@ -3,7 +3,7 @@
 from typing import Any, List, Tuple
 
 import grpc
-from test_calls import Refusal
+from test_calls import refusal
 
 from z4._consuming import Consumer, Ended, Finished, Replied, Rules, Stop, nack
 from z4._endpoints import Endpoints
@@ -107,7 +107,7 @@ def test_a_broken_stream_is_replaced_and_the_tasks_are_kept() -> None:
     world.reply(opened=OPENED)
     world.deliver(1, 2)
     world.finish(0)
-    world.take(Ended(world.streams[0], Refusal(grpc.StatusCode.UNAVAILABLE, "Socket closed")))
+    world.take(Ended(world.streams[0], refusal(grpc.StatusCode.UNAVAILABLE, "Socket closed")))
     assert len(world.streams) == 1, "it waits a moment"
     world.pass_time(1)
     first, second = (stream.sent[0].open for stream in world.streams)
@@ -196,7 +196,7 @@ def test_it_reconnects_while_it_leaves_and_keeps_its_tasks() -> None:
     world.reply(opened=OPENED)
     world.deliver(1)
     world.take(Stop())
-    world.take(Ended(world.streams[0], Refusal(grpc.StatusCode.UNAVAILABLE, "not the leader")))
+    world.take(Ended(world.streams[0], refusal(grpc.StatusCode.UNAVAILABLE, "not the leader")))
     world.pass_time(1)
     world.reply(opened=OPENED)
     first, second = (stream.sent[0].open for stream in world.streams)

@@ -22,6 +22,7 @@ from z4.dictionary import DistributedDict
 from z4.errors import (
     AlreadyExists,
     CheckFirst,
+    Denied,
     Error,
     FixRequest,
     NotFound,
@@ -30,6 +31,8 @@ from z4.errors import (
     SlowDown,
     SomeFailed,
     TryAgain,
+    Unauthenticated,
+    Untrusted,
 )
 from z4.schedules import Schedule
 from z4.tasks import Explanation, NewTask, RetryPolicy, StoredTask, Task, TaskOptions
@@ -41,6 +44,7 @@ __all__ = [
     "CheckFirst",
     "Client",
     "Counts",
+    "Denied",
     "DistributedDict",
     "Error",
     "Explanation",
@@ -61,4 +65,6 @@ __all__ = [
     "Task",
     "TaskOptions",
     "TryAgain",
+    "Unauthenticated",
+    "Untrusted",
 ]

@@ -8,18 +8,20 @@ runs it does these and returns the answers. So there is one set of rules, and tw
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
 import random
-import threading
 import time
 from dataclasses import dataclass
 from enum import Enum
-from typing import Any, Callable, Dict, Generator, Generic, Iterable, Optional, Tuple, TypeVar, Union
+from typing import Any, Callable, Dict, Generator, Generic, Optional, Tuple, TypeVar, Union
 
 import grpc
 import grpc.aio
 
+from z4._channels import Channel, Channels
 from z4._endpoints import Endpoints
-from z4.errors import CheckFirst, Error, TryAgain, blames_host, from_rpc
+from z4._target import Target
+from z4.errors import CheckFirst, Error, TryAgain, Untrusted, blames_host, unreachable
 from z4.v1 import admin_pb2
 
 T = TypeVar("T")
@@ -31,22 +33,8 @@ ATTEMPT_MIN = 0.01
 LOOK_TIMEOUT = 1.0
 HOPS_MAX = 2
 """How often in a row a host may name another leader before we wait. If they do it more often, they do not agree yet."""
-
-OPTIONS = [
-    # Answers with large values. The server limits what it sends.
-    ("grpc.max_receive_message_length", -1),
-    ("grpc.max_send_message_length", -1),
-    # This is also how long a connection may take. A host that does not accept one in this time is considered down.
-    ("grpc.min_reconnect_backoff_ms", 2000),
-    ("grpc.initial_reconnect_backoff_ms", 100),
-    ("grpc.max_reconnect_backoff_ms", 2000),
-    # The same for a name, such as one that only the hosts can resolve. Otherwise it could use up the time of a call.
-    ("grpc.dns_ares_query_timeout", 2000),
-    # A host that has lost its power cannot close its connections, so we have to notice.
-    ("grpc.keepalive_time_ms", 5000),
-    ("grpc.keepalive_timeout_ms", 5000),
-    ("grpc.http2.max_pings_without_data", 0),
-]
+LOAD_TIMEOUT = 3.0
+"""How many seconds we wait for the CAs of a host. Only a slow name server makes it take that long."""
 
 
 class Effect(Enum):
@@ -85,7 +73,7 @@ class Call(Generic[T]):
 
 @dataclass(frozen=True)
 class Send:
-    """Please send this, and return the answer or the `grpc.RpcError`."""
+    """Please send this, and return the answer or the `Error`."""
 
     address: str
     method: Method
@@ -119,24 +107,45 @@ class Backoff:
         return least * (1 + random.random())
 
 
+class Distrust:
+    """The hosts with which TLS has failed. One of them is only a wrong address, but all of them mean a wrong CA."""
+
+    def __init__(self, endpoints: Endpoints) -> None:
+        self._endpoints = endpoints
+        self._errors: Dict[str, Error] = {}
+
+    def is_of_all(self, address: str, error: Untrusted) -> bool:
+        """Remembers a host. Returns whether there is no other one to try."""
+        self._errors[address] = error
+        return len(self._errors) >= self._endpoints.count()
+
+    def clearest(self, error: Error) -> Error:
+        """Returns the error to show. A host that we do not trust says more than one that we cannot reach."""
+        return next(iter(self._errors.values()), error) if error.reason == "UNREACHABLE" else error
+
+
 def attempts(endpoints: Endpoints, call: Call[T], timeout: float) -> Steps[T]:
     """Makes a call until it is answered, or cannot be answered, or its time is up."""
     until = time.monotonic() + timeout
     backoff, hops = Backoff(), 0
     doubt: Optional[CheckFirst] = None
+    distrust = Distrust(endpoints)
     while True:
         address = endpoints.address(call.queue)
         left = max(until - time.monotonic(), ATTEMPT_MIN)
         answer = yield Send(address, call.method, call.request, left)
-        if not isinstance(answer, grpc.RpcError):
+        if not isinstance(answer, Error):
             endpoints.leads(call.queue, getattr(answer, "forwarded_to", ""))
             if endpoints.look_around():
                 yield from look_around(endpoints, address)
             return call.read(answer)
-        error = from_rpc(answer, address)
+        error = answer
         led = learn(endpoints, call.queue, address, error)
         if isinstance(error, CheckFirst) and call.effect is not Effect.WRITES_ONCE:
             doubt = doubt or error
+        elif isinstance(error, Untrusted):
+            if distrust.is_of_all(address, error):
+                raise _last(call, doubt, error)
         elif not isinstance(error, TryAgain):
             raise error
         if led and hops < HOPS_MAX:
@@ -146,7 +155,7 @@ def attempts(endpoints: Endpoints, call: Call[T], timeout: float) -> Steps[T]:
         wait_as_told = endpoints.count() == 1 or not blames_host(error)
         wait = backoff.next(error.retry_after if wait_as_told else None)
         if time.monotonic() + wait + ATTEMPT_MIN >= until:
-            raise _last(call, doubt, error)
+            raise _last(call, doubt, distrust.clearest(error))
         yield Pause(wait)
 
 
@@ -177,8 +186,8 @@ def learn(endpoints: Endpoints, queue: str, address: str, error: Error) -> bool:
 
 def look_around(endpoints: Endpoints, address: str) -> Steps[None]:
     """Asks a host for the addresses of all hosts. If it does not answer, we ask again another time."""
-    answer = yield Send(address, INFO, admin_pb2.InfoRequest(), LOOK_TIMEOUT)
-    if isinstance(answer, grpc.RpcError):
+    answer = yield Send(address, INFO, admin_pb2.InfoRequest(addresses_only=True), LOOK_TIMEOUT)
+    if isinstance(answer, Error):
         endpoints.look_soon()
         return
     addresses = [member.service_address for member in answer.members]
@@ -187,15 +196,30 @@ def look_around(endpoints: Endpoints, address: str) -> Steps[None]:
         endpoints.look_soon()
 
 
-class Cluster:
+class _Hosts:
+    """What `Cluster` and `AsyncCluster` have in common."""
+
+    def __init__(self, target: Target, timeout: float, library: Any) -> None:
+        self.endpoints = Endpoints(target.addresses)
+        self.timeout = timeout
+        self._channels = Channels(target, library)
+
+    @property
+    def metadata(self) -> Tuple[Tuple[str, str], ...]:
+        """The metadata for each call."""
+        return self.endpoints.metadata + self._channels.login
+
+    def failure(self, address: str, error: grpc.RpcError, began: float) -> Error:
+        """Returns the error of a call that began at the time `began`, before it asked for its channel."""
+        self.endpoints.met(error.initial_metadata(), error.trailing_metadata())
+        return self._channels.failure(address, error, began)
+
+
+class Cluster(_Hosts):
     """Makes calls and waits for their answers. Several threads may use it."""
 
-    def __init__(self, addresses: Iterable[str], timeout: float) -> None:
-        self.endpoints = Endpoints(addresses)
-        self.timeout = timeout
-        self._lock = threading.Lock()
-        self._channels: Dict[str, grpc.Channel] = {}
-        self._methods: Dict[Tuple[str, str], Any] = {}
+    def __init__(self, target: Target, timeout: float) -> None:
+        super().__init__(target, timeout, grpc)
 
     def call(self, call: Call[T]) -> T:
         """Makes a call."""
@@ -217,47 +241,40 @@ class Cluster:
 
     def send(self, step: Send) -> Any:
         """Makes one attempt. Returns the answer or the error."""
-        method, metadata = self._method(step.address, step.method), self.endpoints.metadata
+        began = time.monotonic()
         try:
-            if metadata:
-                return method(step.request, timeout=step.timeout, metadata=metadata)
-            answer, call = method.with_call(step.request, timeout=step.timeout)
+            method = _unary(self.channel(step.address, step.timeout), step.method)
+            if self.endpoints.metadata:
+                return method(step.request, timeout=_left(step, began), metadata=self.metadata)
+            answer, call = method.with_call(step.request, timeout=_left(step, began), metadata=self.metadata)
             self.endpoints.met(call.initial_metadata())
             return answer
         except grpc.RpcError as error:
-            self.endpoints.met(error.initial_metadata(), error.trailing_metadata())
+            return self.failure(step.address, error, began)
+        except Error as error:
             return error
 
-    def channel(self, address: str) -> grpc.Channel:
-        """Returns the connection to a host. It reconnects by itself."""
-        with self._lock:
-            if address not in self._channels:
-                self._channels[address] = grpc.insecure_channel(address, OPTIONS)
-            return self._channels[address]
+    def channel(self, address: str, timeout: float) -> Channel:
+        """Returns the channel to a host. With TLS, this can wait, and raise `TryAgain` or `Untrusted`."""
+        channel = self._channels.ready(address)
+        if channel:
+            return channel
+        try:
+            return self._channels.open(address, self._channels.load(address).result(min(timeout, LOAD_TIMEOUT)))
+        except concurrent.futures.TimeoutError:
+            raise unreachable(address, "timed out") from None
 
     def close(self) -> None:
         """Closes all connections."""
-        with self._lock:
-            channels, self._channels = self._channels, {}
-            self._methods.clear()
-        for channel in channels.values():
+        for channel in self._channels.take_all():
             channel.close()
 
-    def _method(self, address: str, method: Method) -> Any:
-        found = self._methods.get((address, method.path))
-        if not found:
-            found = _unary(self.channel(address), method)
-            self._methods[address, method.path] = found
-        return found
 
-
-class AsyncCluster:
+class AsyncCluster(_Hosts):
     """The same for asyncio. All calls must come from one event loop."""
 
-    def __init__(self, addresses: Iterable[str], timeout: float) -> None:
-        self.endpoints = Endpoints(addresses)
-        self.timeout = timeout
-        self._channels: Dict[str, grpc.aio.Channel] = {}
+    def __init__(self, target: Target, timeout: float) -> None:
+        super().__init__(target, timeout, grpc.aio)
 
     async def call(self, call: Call[T]) -> T:
         """Makes a call."""
@@ -279,33 +296,45 @@ class AsyncCluster:
 
     async def send(self, step: Send) -> Any:
         """Makes one attempt. Returns the answer or the error."""
-        method, metadata = _unary(self.channel(step.address), step.method), self.endpoints.metadata
+        began = time.monotonic()
         try:
-            call = method(step.request, timeout=step.timeout, metadata=metadata)
+            method = _unary(await self.channel(step.address, step.timeout), step.method)
+            call = method(step.request, timeout=_left(step, began), metadata=self.metadata)
             answer = await call
-            if not metadata:
+            if not self.endpoints.metadata:
                 self.endpoints.met(await call.initial_metadata())
             return answer
         except grpc.RpcError as error:
-            self.endpoints.met(error.initial_metadata(), error.trailing_metadata())
+            return self.failure(step.address, error, began)
+        except Error as error:
             return error
 
-    def channel(self, address: str) -> grpc.aio.Channel:
-        """Returns the connection to a host. It reconnects by itself."""
-        if address not in self._channels:
-            self._channels[address] = grpc.aio.insecure_channel(address, OPTIONS)
-        return self._channels[address]
+    async def channel(self, address: str, timeout: float) -> Channel:
+        """Returns the channel to a host. With TLS, this can wait, and raise `TryAgain` or `Untrusted`."""
+        channel = self._channels.ready(address)
+        if channel:
+            return channel
+        try:
+            loading = asyncio.wrap_future(self._channels.load(address))
+            return self._channels.open(address, await asyncio.wait_for(loading, min(timeout, LOAD_TIMEOUT)))
+        except asyncio.TimeoutError:
+            raise unreachable(address, "timed out") from None
 
     async def close(self) -> None:
         """Closes all connections."""
-        channels, self._channels = self._channels, {}
-        for channel in channels.values():
+        for channel in self._channels.take_all():
             await channel.close()
 
 
-def _unary(channel: Any, method: Method) -> Any:
-    return channel.unary_unary(
-        method.path,
-        request_serializer=lambda request: request.SerializeToString(),
-        response_deserializer=method.reply.FromString,
-    )
+def _left(step: Send, began: float) -> float:
+    return max(began + step.timeout - time.monotonic(), ATTEMPT_MIN)
+
+
+def _unary(channel: Channel, method: Method) -> Any:
+    if method.path not in channel.methods:
+        channel.methods[method.path] = channel.grpc.unary_unary(
+            method.path,
+            request_serializer=lambda request: request.SerializeToString(),
+            response_deserializer=method.reply.FromString,
+        )
+    return channel.methods[method.path]

@@ -28,12 +28,21 @@ from functools import partial
 from multiprocessing.pool import AsyncResult
 from typing import Any, Callable, Deque, Dict, Iterator, List, Optional, Protocol, Tuple, Union
 
-import grpc
-
 from z4 import _convert as convert
-from z4._calls import HOPS_MAX, Backoff, learn
+from z4._calls import HOPS_MAX, Backoff, Distrust, learn
 from z4._endpoints import Endpoints
-from z4.errors import CheckFirst, Error, FixRequest, NotFound, ReadAgain, TryAgain, from_failure, from_rpc
+from z4.errors import (
+    CheckFirst,
+    Denied,
+    Error,
+    FixRequest,
+    NotFound,
+    ReadAgain,
+    TryAgain,
+    Unauthenticated,
+    Untrusted,
+    from_failure,
+)
 from z4.tasks import Task
 from z4.v1 import tasks_pb2 as pb
 
@@ -114,7 +123,7 @@ class Ended:
     """A stream has ended."""
 
     stream: Stream
-    error: Optional[grpc.RpcError]
+    error: Optional[Error]
 
 
 @dataclass(frozen=True)
@@ -205,6 +214,9 @@ class Consumer:
         self._left = rules.total if rules.total is not None else 1 << 62
         self._asked = False
         self._link: Optional[_Link] = None
+        self._distrust = Distrust(endpoints)
+        #: We cannot get another stream, so nothing more can be settled.
+        self._is_locked_out = False
         self._hops = 0
         self._backoff = Backoff()
         self._paused_until = 0.0
@@ -236,7 +248,7 @@ class Consumer:
         elif self._link is None or event.stream is not self._link.stream:
             pass  # From a stream that we have given up.
         elif isinstance(event, Ended):
-            self._link_failed(from_rpc(event.error, self._link.address) if event.error else None, now)
+            self._link_failed(event.error, now)
         else:
             self._replied(self._link, event.reply, now)
 
@@ -244,6 +256,7 @@ class Consumer:
         kind = reply.WhichOneof("message")
         if kind == "opened":
             link.opened = True
+            self._distrust = Distrust(self._endpoints)
             self._lease = reply.opened.lease_duration.ToNanoseconds() / 1e9 or self._lease
             queue, leader = self.rules.queue, reply.opened.forwarded_to
             self._endpoints.leads(queue, leader)
@@ -309,8 +322,12 @@ class Consumer:
         self._drop_link(sent=not error or error.reason != "UNREACHABLE")
         if self._closed_until:
             return
-        if isinstance(error, FixRequest):
+        may_trust_others = isinstance(error, Untrusted) and not self._distrust.is_of_all(link.address, error)
+        if isinstance(error, FixRequest) and not may_trust_others:
+            if not self.error:
+                log.error("the consumer of queue %s ends: %s", self.rules.queue, error)
             self.error = error
+            self._is_locked_out = isinstance(error, (Unauthenticated, Denied, Untrusted))
             self._leave(now)
             self._paused_until = now + AWAY_MAX
             return
@@ -323,7 +340,8 @@ class Consumer:
         if link.since + STEADY <= now:
             self._backoff.failures = 0
         level = logging.WARNING if self._backoff.failures == FAILURES_TO_WARN else logging.DEBUG
-        log.log(level, "the consumer of queue %s has no connection and tries again: %s", self.rules.queue, error)
+        why = error and self._distrust.clearest(error)
+        log.log(level, "the consumer of queue %s has no connection and tries again: %s", self.rules.queue, why)
         asked = error.retry_after if error and self._endpoints.count() == 1 else None
         longest = AWAY_MAX if self._held else 2.0
         self._paused_until = now + self._backoff.next(asked, longest)
@@ -374,7 +392,7 @@ class Consumer:
 
     def _is_over(self, now: float) -> bool:
         """Closes the stream when all is settled. Returns whether the server has closed it, too, or it is time to go."""
-        if now >= self._give_up:
+        if now >= self._give_up or (self._is_locked_out and not self._running):
             return True
         if self._running or self._waiting or self._flying:
             return False
@@ -418,7 +436,7 @@ class Consumer:
             self._drop_link(sent=True)
 
     def _open(self, now: float) -> None:
-        if self._link or now < self._paused_until:
+        if self._link or self._is_locked_out or now < self._paused_until:
             return
         address = self._endpoints.address(self.rules.queue)
         opening = pb.PullRequest.Open(queue=self.rules.queue, consumer=self.rules.name, id=self._id)

@@ -14,14 +14,13 @@ clusters refuse such calls before they do anything.
 
 from __future__ import annotations
 
-import os
 import threading
 import time
-from typing import Any, Dict, Iterable, List, Optional, Tuple, Union
+from typing import Any, Dict, Iterable, List, Optional, Tuple
 
+from z4._target import parse
 from z4.errors import FixRequest
 
-DEFAULT_PORT = 6355
 CLUSTER = "z4-cluster"
 """The name of the gRPC metadata that identifies a cluster."""
 ADDRESSES_MAX = 64
@@ -39,31 +38,6 @@ class _Address:
         self.text = text
         self.given = given
         self.alone_until = 0.0
-
-
-Addresses = Union[str, Iterable[str]]
-"""An address, several of them separated by commas, or a list."""
-
-
-def parse(text: str, default_port: int = DEFAULT_PORT) -> str:
-    """Returns an address as host:port, with the default port if it has none."""
-    rest = text.split("://", 1)[-1].rstrip("/")
-    host, colon, port = rest.rpartition(":")
-    if not colon or rest.endswith("]"):
-        host, port = rest, str(default_port)
-    valid = host and not set(host) & set(" /") and (":" not in host or host.startswith("["))
-    if not valid or not port.isdecimal() or int(port) > 65535:
-        raise FixRequest(f"{text!r} is not an address; give host:port", "FIELD_INVALID")
-    return f"{host}:{port}"
-
-
-def listed(*addresses: Addresses) -> List[str]:
-    """Returns the single addresses. Without arguments, those in the variable `Z4_TARGET`, as for `z4t`, or localhost."""
-    given = addresses or (os.environ.get("Z4_TARGET") or "localhost",)
-    texts = [text for each in given for text in ([each] if isinstance(each, str) else each)]
-    if not all(isinstance(text, str) for text in texts):
-        raise FixRequest(f"{texts!r} is not a list of addresses; give each as 'host:port'", "FIELD_INVALID")
-    return [address.strip() for text in texts for address in text.split(",")]
 
 
 class Endpoints:

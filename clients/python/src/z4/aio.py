@@ -10,7 +10,7 @@ from z4 import consumers
 from z4._calls import AsyncCluster
 from z4._consuming import Rules
 from z4._convert import Seconds, seconds
-from z4._endpoints import Addresses, listed
+from z4._target import Addresses, File, resolve
 from z4.consumers import AsyncRunning, Counts, Function
 from z4.errors import FixRequest
 from z4.schedules import Schedule
@@ -24,15 +24,25 @@ if TYPE_CHECKING:
 class AsyncClient:
     """Creates tasks, looks at them, and runs consumers.
 
-    Without an address, it uses those in the environment variable `Z4_TARGET`, or `localhost:6355`. One address is
+    Without an address, it uses the environment variable `Z4_URL` or `Z4_TARGET`, or `localhost:6355`. One address is
     enough, such as `AsyncClient("localhost:6355")`: the client learns the other hosts from the first one that
     answers. Each call is repeated, also at other hosts, as long as that is safe and `timeout` seconds have not
     passed. You can also give several addresses, or a list. The client talks only to the cluster that it meets
     first. All calls must come from one event loop.
+
+    For a secured cluster, give a connection string or the other arguments, as for `z4.Client`.
     """
 
-    def __init__(self, *addresses: Addresses, timeout: Seconds = 10) -> None:
-        self._cluster = AsyncCluster(listed(*addresses), seconds(timeout))
+    def __init__(
+        self,
+        *addresses: Addresses,
+        timeout: Seconds = 10,
+        token: Optional[str] = None,
+        ca_file: Optional[File] = None,
+        cert_file: Optional[File] = None,
+        key_file: Optional[File] = None,
+    ) -> None:
+        self._cluster = AsyncCluster(resolve(addresses, token, ca_file, cert_file, key_file), seconds(timeout))
         self._consumers: List[Tuple[Rules, Callable[[Task], Awaitable[Any]]]] = []
 
     async def close(self) -> None:

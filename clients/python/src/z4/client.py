@@ -10,7 +10,7 @@ from z4 import consumers
 from z4._calls import Cluster
 from z4._consuming import Rules
 from z4._convert import Seconds, seconds
-from z4._endpoints import Addresses, listed
+from z4._target import Addresses, File, resolve
 from z4.consumers import Counts, Function, Running
 from z4.errors import FixRequest
 from z4.schedules import Schedule
@@ -24,15 +24,32 @@ if TYPE_CHECKING:
 class Client:
     """Creates tasks, looks at them, and runs consumers.
 
-    Without an address, it uses those in the environment variable `Z4_TARGET`, or `localhost:6355`. One address is
+    Without an address, it uses the environment variable `Z4_URL` or `Z4_TARGET`, or `localhost:6355`. One address is
     enough, such as `Client("localhost:6355")`: the client learns the other hosts from the first one that answers.
     Each call is repeated, also at other hosts, as long as that is safe and `timeout` seconds have not passed.
     You can also give several addresses, or a list. The client talks only to the cluster that it meets first.
     Several threads may use one client. A process that was forked needs a client of its own.
+
+    For a secured cluster, give a connection string in place of the addresses: `Client("z4://TOKEN@host?ca=HASH")`.
+    These arguments replace its parts. Each has a variable with the same meaning, such as `Z4_TOKEN` for `token`:
+
+    * `token`: the token of a user.
+    * `ca_file`: the CA that has signed the certificates of the hosts. Without any CA, those of the system are trusted.
+    * `cert_file`, `key_file`: a certificate that names a user, and its key, in place of a token.
+
+    The files are in PEM format, and can be replaced while the client runs.
     """
 
-    def __init__(self, *addresses: Addresses, timeout: Seconds = 10) -> None:
-        self._cluster = Cluster(listed(*addresses), seconds(timeout))
+    def __init__(
+        self,
+        *addresses: Addresses,
+        timeout: Seconds = 10,
+        token: Optional[str] = None,
+        ca_file: Optional[File] = None,
+        cert_file: Optional[File] = None,
+        key_file: Optional[File] = None,
+    ) -> None:
+        self._cluster = Cluster(resolve(addresses, token, ca_file, cert_file, key_file), seconds(timeout))
         self._consumers: List[Tuple[Rules, Callable[[Task], Any]]] = []
 
     def close(self) -> None:

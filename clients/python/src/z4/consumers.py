@@ -17,9 +17,10 @@ import grpc
 
 from z4 import _convert as convert
 from z4._calls import AsyncCluster, Cluster, look_around
+from z4._channels import Channel
 from z4._consuming import Consumer, Counts, Ended, Event, Finished, Replied, Rules, Stop, nack, returned
 from z4._convert import Seconds
-from z4.errors import FixRequest, ReportBug
+from z4.errors import Error, FixRequest, ReportBug
 from z4.tasks import Task
 from z4.v1 import tasks_pb2 as pb
 
@@ -111,23 +112,33 @@ def rules(
 
 
 class _Stream:
-    """A stream with a thread that reads it."""
+    """A stream with a thread that opens and reads it."""
 
     def __init__(self, cluster: Cluster, address: str, first: pb.PullRequest, events: queue.SimpleQueue[Event]) -> None:
-        self._endpoints = cluster.endpoints
         self._requests: queue.SimpleQueue[Optional[pb.PullRequest]] = queue.SimpleQueue()
         self._requests.put(first)
         self._events = events
-        self._call = _pull(cluster.channel(address))(iter(self._requests.get, None), metadata=self._endpoints.metadata)
-        threading.Thread(target=self._read, name="z4-stream", daemon=True).start()
+        # It keeps the call from being made after the stream was cancelled.
+        self._lock = threading.Lock()
+        self._call: Any = None
+        self._is_cancelled = False
+        threading.Thread(target=self._read, args=(cluster, address), name="z4-stream", daemon=True).start()
 
-    def _read(self) -> None:
+    def _read(self, cluster: Cluster, address: str) -> None:
+        began = time.monotonic()
         try:
-            self._endpoints.met(self._call.initial_metadata())
+            pull = _pull(cluster.channel(address, cluster.timeout))
+            with self._lock:
+                if self._is_cancelled:
+                    return
+                self._call = pull(iter(self._requests.get, None), metadata=cluster.metadata)
+            cluster.endpoints.met(self._call.initial_metadata())
             for reply in self._call:
                 self._events.put(Replied(self, reply))
             self._events.put(Ended(self, None))
         except grpc.RpcError as error:
+            self._events.put(Ended(self, cluster.failure(address, error, began)))
+        except Error as error:
             self._events.put(Ended(self, error))
 
     def send(self, request: pb.PullRequest) -> None:
@@ -137,7 +148,10 @@ class _Stream:
         self._requests.put(None)
 
     def cancel(self) -> None:
-        self._call.cancel()
+        with self._lock:
+            self._is_cancelled = True
+            if self._call is not None:
+                self._call.cancel()
         self._requests.put(None)
 
 
@@ -269,23 +283,29 @@ def run(start: Callable[[], Running]) -> List[Counts]:
 
 
 class _AsyncStream:
-    """A stream with a task that reads it and one that writes it."""
+    """A stream with a task that opens and reads it, and one that writes it."""
 
-    def __init__(self, cluster: AsyncCluster, address: str, first: pb.PullRequest, events: asyncio.Queue[Event]) -> None:
-        self._endpoints = cluster.endpoints
+    def __init__(
+        self, cluster: AsyncCluster, address: str, first: pb.PullRequest, events: asyncio.Queue[Event]
+    ) -> None:
         self._requests: asyncio.Queue[Optional[pb.PullRequest]] = asyncio.Queue()
         self._requests.put_nowait(first)
         self._events = events
-        self._call = _pull(cluster.channel(address))(metadata=self._endpoints.metadata)
-        self._tasks = [asyncio.ensure_future(self._read()), asyncio.ensure_future(self._write())]
+        self._call: Any = None
+        self._tasks = [asyncio.ensure_future(self._read(cluster, address))]
 
-    async def _read(self) -> None:
+    async def _read(self, cluster: AsyncCluster, address: str) -> None:
+        began = time.monotonic()
         try:
-            self._endpoints.met(await self._call.initial_metadata())
+            self._call = _pull(await cluster.channel(address, cluster.timeout))(metadata=cluster.metadata)
+            self._tasks.append(asyncio.ensure_future(self._write()))
+            cluster.endpoints.met(await self._call.initial_metadata())
             async for reply in self._call:
                 self._events.put_nowait(Replied(self, reply))
             self._events.put_nowait(Ended(self, None))
         except grpc.RpcError as error:
+            self._events.put_nowait(Ended(self, cluster.failure(address, error, began)))
+        except Error as error:
             self._events.put_nowait(Ended(self, error))
 
     async def _write(self) -> None:
@@ -305,7 +325,8 @@ class _AsyncStream:
         self._requests.put_nowait(None)
 
     def cancel(self) -> None:
-        self._call.cancel()
+        if self._call is not None:
+            self._call.cancel()
         for task in self._tasks:
             task.cancel()
 
@@ -429,8 +450,8 @@ def _result(consumers: Iterable[Consumer]) -> List[Counts]:
     return [consumer.counts for consumer in consumers]
 
 
-def _pull(channel: Any) -> Any:
-    return channel.stream_stream(
+def _pull(channel: Channel) -> Any:
+    return channel.grpc.stream_stream(
         PULL,
         request_serializer=pb.PullRequest.SerializeToString,
         response_deserializer=pb.PullReply.FromString,

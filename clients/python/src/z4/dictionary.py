@@ -25,7 +25,7 @@ from urllib.parse import quote
 from z4 import wire_pb2 as wire
 from z4._calls import Call, Cluster, Effect, Method
 from z4._convert import Seconds, seconds
-from z4._endpoints import Addresses, listed, parse
+from z4._target import DEFAULT_PORT, Addresses, File, resolve
 from z4._values import Value, dump, load
 from z4.errors import CheckFirst, Error, FixRequest
 
@@ -63,6 +63,9 @@ class DistributedDict(MutableMapping[str, Value]):
     list, such as `["a:6355", "b:6355"]`; `port` is for those that have none. If a host dies during an assignment, it is
     repeated. Several threads may use one `DistributedDict`.
 
+    For a secured cluster, `host` can be a connection string. That, `token` and the files are explained in `z4.Client`.
+    Without a host and a port, the environment variable `Z4_URL` or `Z4_TARGET` is used, or `localhost:6355`.
+
     `refresh` says how recent reads are:
 
     * `"always"`: each read asks the cluster. This is the default.
@@ -75,19 +78,26 @@ class DistributedDict(MutableMapping[str, Value]):
 
     def __init__(
         self,
-        host: Addresses = "localhost",
-        port: int = 6355,
+        host: Optional[Addresses] = None,
+        port: Optional[int] = None,
         name: str = "default",
         *,
         refresh: Literal["always", "on_request", "reads", "seconds"] = "always",
         every: float = 1,
         timeout: Seconds = 10,
+        token: Optional[str] = None,
+        ca_file: Optional[File] = None,
+        cert_file: Optional[File] = None,
+        key_file: Optional[File] = None,
     ) -> None:
         if refresh not in ("always", "on_request", "reads", "seconds"):
             raise FixRequest(f"refresh cannot be {refresh!r}; it can be always, on_request, reads or seconds")
-        # Only an IPv6 address has several colons, and it has no port then.
-        bare = (f"[{each}]" if each.count(":") > 1 and not set(each) & set("[/") else each for each in listed(host))
-        self._cluster = Cluster([parse(each, port) for each in bare], seconds(timeout))
+        if host is None:
+            hosts: List[Addresses] = [] if port is None else ["localhost"]
+        else:
+            hosts = [map(_in_brackets, [host] if isinstance(host, str) else host)]
+        target = resolve(hosts, token, ca_file, cert_file, key_file, DEFAULT_PORT if port is None else port)
+        self._cluster = Cluster(target, seconds(timeout))
         self._prefix = f"/z4/dict/{quote(name, safe='')}/".encode()
         # The first key that does not begin with the prefix: `0` comes after `/`.
         self._end = self._prefix[:-1] + b"0"
@@ -314,3 +324,11 @@ class DistributedDict(MutableMapping[str, Value]):
                 # The store has forgotten this revision in the meantime, so we begin again with the current one.
                 if "compacted" not in error.message:
                     raise
+
+
+def _in_brackets(hosts: str) -> str:
+    """Puts IPv6 addresses in brackets. Only they have several colons, and they have no port then."""
+    if not isinstance(hosts, str) or "/" in hosts:
+        return hosts
+    each = map(str.strip, hosts.split(","))
+    return ",".join(f"[{host}]" if host.count(":") > 1 and "[" not in host else host for host in each)

@@ -3,6 +3,9 @@
 | exception | what to do |
 |---|---|
 | `FixRequest` | Change the request. It will never work as it is. |
+| `Unauthenticated` | A kind of `FixRequest`: give the client a valid token or certificate. |
+| `Denied` | A kind of `FixRequest`: ask an admin for the right that the message names. |
+| `Untrusted` | A kind of `FixRequest`: check the address and the CA. |
 | `NotFound`, `AlreadyExists` | These are answers. Use them as such. |
 | `ReadAgain` | Somebody changed it, or took it over. Read it again, then decide. |
 | `TryAgain` | Nothing was done. Make the same call again later. |
@@ -53,6 +56,18 @@ class FixRequest(Error):
     """The request is wrong, or the server does not support it. It will never work as it is."""
 
 
+class Unauthenticated(FixRequest):
+    """The cluster needs a login, and the token or the certificate is missing, wrong or revoked."""
+
+
+class Denied(FixRequest):
+    """The user has no role that allows this. The message says which right is missing."""
+
+
+class Untrusted(FixRequest):
+    """The client does not trust the hosts, or they do not trust its certificate. Nothing was sent. Check the CA."""
+
+
 class NotFound(Error, LookupError):
     """There is no such task, queue or schedule."""
 
@@ -100,8 +115,8 @@ class SomeFailed(Error):
 _KINDS: Dict[int, Type[Error]] = {
     grpc.StatusCode.INVALID_ARGUMENT.value[0]: FixRequest,
     grpc.StatusCode.OUT_OF_RANGE.value[0]: FixRequest,
-    grpc.StatusCode.PERMISSION_DENIED.value[0]: FixRequest,
-    grpc.StatusCode.UNAUTHENTICATED.value[0]: FixRequest,
+    grpc.StatusCode.PERMISSION_DENIED.value[0]: Denied,
+    grpc.StatusCode.UNAUTHENTICATED.value[0]: Unauthenticated,
     grpc.StatusCode.UNIMPLEMENTED.value[0]: FixRequest,
     grpc.StatusCode.NOT_FOUND.value[0]: NotFound,
     grpc.StatusCode.ALREADY_EXISTS.value[0]: AlreadyExists,
@@ -123,13 +138,42 @@ _NOT_SENT = (
 )
 """How gRPC says that there was no connection, so that the call was not sent."""
 
+_WRONG_NAME = "its certificate is not valid for this address; use a name that it has"
+_NOT_TRUSTED = {
+    "OTHER_CA": "it has none of the CAs in the connection string; check the address, or get a new string from an admin",
+    "CERTIFICATE_VERIFY_FAILED": "its certificate has expired, or is from another CA; check the address and the CA",
+    "WRONG_VERSION_NUMBER": "it does not speak TLS; check the address, or leave out the token and the CA",
+    "is not in peer certificate": _WRONG_NAME,
+    "Hostname Verification": _WRONG_NAME,
+    # In TLS 1.3, this refusal comes after the handshake, where gRPC takes it for damaged data.
+    "Unwrap failed": "it has refused the client's certificate; check its CA, and that it has not expired",
+}
+"""How gRPC says that TLS has failed for good, and what that means. The first one is our own."""
+
+_OF_ETCD = {
+    "etcdserver: user name is empty": (Unauthenticated, "UNAUTHENTICATED"),
+    "etcdserver: invalid auth token": (Unauthenticated, "LOGIN_FAILED"),
+    "etcdserver: permission denied": (Denied, "PERMISSION_DENIED"),
+}
+"""The key-value store refuses callers with the texts and codes of etcd. Here are our exceptions and reasons."""
+
 _ABOUT_HOST = {"UNREACHABLE", "DRAINING", "STARTING", "NOT_JOINED", "OTHER_CLUSTER", "NO_REPLICA", "DEADLINE_EXCEEDED"}
 """Reasons that speak of one host. Another one may do better."""
 
 
 def blames_host(error: Error) -> bool:
     """Returns whether the host is the problem and not the request, so that it is better to ask another host."""
-    return isinstance(error, CheckFirst) or error.reason in _ABOUT_HOST
+    return isinstance(error, (CheckFirst, Untrusted)) or error.reason in _ABOUT_HOST
+
+
+def unreachable(address: str, why: str) -> TryAgain:
+    """Returns the error of a call that was not sent, because there was no connection."""
+    return TryAgain(f"cannot reach {address} ({why}); is the server running there?", "UNREACHABLE")
+
+
+def untrusted(address: str, words: str) -> Untrusted:
+    """Returns the error for a host with which TLS has failed for good. `words` is a key of `_NOT_TRUSTED`."""
+    return Untrusted(f"no TLS connection to {address}: {_NOT_TRUSTED[words]}", "UNTRUSTED")
 
 
 def from_failure(failure: pb.Failure) -> Error:
@@ -143,7 +187,7 @@ def from_failure(failure: pb.Failure) -> Error:
 def from_rpc(error: grpc.RpcError, address: str) -> Error:
     """Returns the error of a call that failed at `address`."""
     code, said = error.code(), error.details() or ""
-    reason, wait, field, metadata = "", None, "", {}
+    reason, wait, field, metadata, explained = "", None, "", {}, said
     for key, value in error.trailing_metadata() or ():
         if key != "grpc-status-details-bin":
             continue
@@ -154,15 +198,26 @@ def from_rpc(error: grpc.RpcError, address: str) -> Error:
                 reason, metadata = info.reason, dict(info.metadata)
             elif kind == "RetryInfo":
                 wait = wire.RetryInfo.FromString(detail.value).retry_delay.ToNanoseconds() / 1e9
+            elif kind == "LocalizedMessage":
+                explained = wire.LocalizedMessage.FromString(detail.value).message
             elif kind == "BadRequest":
                 wrong = wire.BadRequest.FromString(detail.value).field_violations
                 field = wrong[0].field if wrong else ""
     if reason:
         return _kind(code.value[0], reason)(said, reason, retry_after=wait, field=field, metadata=metadata)
+    # With UNAVAILABLE, the login has ended during the call, which may have been done.
+    if said in _OF_ETCD and code is not grpc.StatusCode.UNAVAILABLE:
+        exception, reason = _OF_ETCD[said]
+        return exception(explained, reason)
+    return _without_reason(code, said, address)
+
+
+def _without_reason(code: grpc.StatusCode, said: str, address: str) -> Error:
+    """Returns an error that comes from gRPC itself, or from the key-value store."""
     if code is grpc.StatusCode.UNAVAILABLE:
         if any(words in said for words in _NOT_SENT):
-            why = said.rpartition(": ")[2]
-            return TryAgain(f"cannot reach {address} ({why}); is the server running there?", "UNREACHABLE")
+            words = next((words for words in _NOT_TRUSTED if words in said), None)
+            return untrusted(address, words) if words else unreachable(address, said.rpartition(": ")[2])
         # The connection broke during the call, or this is the error of another API, which may mean anything.
         return CheckFirst(f"{address} did not complete the call: {said}", "OUTCOME_UNKNOWN")
     if code is grpc.StatusCode.DEADLINE_EXCEEDED:

@@ -27,6 +27,10 @@ class Schedule:
     last_task_id: str
     #: How many tasks it has created.
     created: int
+    #: The payload of its tasks.
+    payload: bytes = b""
+    #: Whether `payload` was left empty, because the user lacks the right `read-payloads`.
+    payload_hidden: bool = False
 
     @classmethod
     def from_pb(cls, status: pb.ScheduleStatus) -> Schedule:
@@ -40,6 +44,8 @@ class Schedule:
             paused=status.HasField("pause"),
             last_task_id=status.last_task_id,
             created=status.counts.fired,
+            payload=status.schedule.task.payload,
+            payload_hidden=status.payload_hidden,
         )
 
 

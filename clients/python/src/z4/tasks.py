@@ -208,6 +208,8 @@ class StoredTask(_Payload):
     group: str
     #: What the consumer returned. Only `get` has this.
     result: bytes = field(default=b"")
+    #: Whether `payload` and `result` were left empty, because the user lacks the right `read-payloads`.
+    payload_hidden: bool = False
 
     @classmethod
     def from_pb(cls, task: pb.Task) -> StoredTask:
@@ -231,6 +233,7 @@ class StoredTask(_Payload):
             key=task.key,
             group=task.group,
             result=task.result,
+            payload_hidden=task.payload_hidden,
         )
 
 

@@ -16,7 +16,7 @@ from google.protobuf import any_pb2 as google_dot_protobuf_dot_any__pb2
 from google.protobuf import duration_pb2 as google_dot_protobuf_dot_duration__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\rz4/wire.proto\x12\x07z4.wire\x1a\x19google/protobuf/any.proto\x1a\x1egoogle/protobuf/duration.proto\"N\n\x06Status\x12\x0c\n\x04\x63ode\x18\x01 \x01(\x05\x12\x0f\n\x07message\x18\x02 \x01(\t\x12%\n\x07\x64\x65tails\x18\x03 \x03(\x0b\x32\x14.google.protobuf.Any\"\x90\x01\n\tErrorInfo\x12\x0e\n\x06reason\x18\x01 \x01(\t\x12\x0e\n\x06\x64omain\x18\x02 \x01(\t\x12\x32\n\x08metadata\x18\x03 \x03(\x0b\x32 .z4.wire.ErrorInfo.MetadataEntry\x1a/\n\rMetadataEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\";\n\tRetryInfo\x12.\n\x0bretry_delay\x18\x01 \x01(\x0b\x32\x19.google.protobuf.Duration\"\x80\x01\n\nBadRequest\x12<\n\x10\x66ield_violations\x18\x01 \x03(\x0b\x32\".z4.wire.BadRequest.FieldViolation\x1a\x34\n\x0e\x46ieldViolation\x12\r\n\x05\x66ield\x18\x01 \x01(\t\x12\x13\n\x0b\x64\x65scription\x18\x02 \x01(\t\"f\n\x08KeyValue\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x17\n\x0f\x63reate_revision\x18\x02 \x01(\x03\x12\x14\n\x0cmod_revision\x18\x03 \x01(\x03\x12\x0f\n\x07version\x18\x04 \x01(\x03\x12\r\n\x05value\x18\x05 \x01(\x0c\"\"\n\x0eResponseHeader\x12\x10\n\x08revision\x18\x03 \x01(\x03\"v\n\x0cRangeRequest\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x11\n\trange_end\x18\x02 \x01(\x0c\x12\r\n\x05limit\x18\x03 \x01(\x03\x12\x10\n\x08revision\x18\x04 \x01(\x03\x12\x11\n\tkeys_only\x18\x08 \x01(\x08\x12\x12\n\ncount_only\x18\t \x01(\x08\"u\n\rRangeResponse\x12\'\n\x06header\x18\x01 \x01(\x0b\x32\x17.z4.wire.ResponseHeader\x12\x1e\n\x03kvs\x18\x02 \x03(\x0b\x32\x11.z4.wire.KeyValue\x12\x0c\n\x04more\x18\x03 \x01(\x08\x12\r\n\x05\x63ount\x18\x04 \x01(\x03\"(\n\nPutRequest\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\r\n\x05value\x18\x02 \x01(\x0c\"\r\n\x0bPutResponse\"E\n\x12\x44\x65leteRangeRequest\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x11\n\trange_end\x18\x02 \x01(\x0c\x12\x0f\n\x07prev_kv\x18\x03 \x01(\x08\"K\n\x13\x44\x65leteRangeResponse\x12\x0f\n\x07\x64\x65leted\x18\x02 \x01(\x03\x12#\n\x08prev_kvs\x18\x03 \x03(\x0b\x32\x11.z4.wire.KeyValue\"r\n\tRequestOp\x12.\n\rrequest_range\x18\x01 \x01(\x0b\x32\x15.z4.wire.RangeRequestH\x00\x12*\n\x0brequest_put\x18\x02 \x01(\x0b\x32\x13.z4.wire.PutRequestH\x00\x42\t\n\x07request\"x\n\nResponseOp\x12\x30\n\x0eresponse_range\x18\x01 \x01(\x0b\x32\x16.z4.wire.RangeResponseH\x00\x12,\n\x0cresponse_put\x18\x02 \x01(\x0b\x32\x14.z4.wire.PutResponseH\x00\x42\n\n\x08response\"\xd5\x01\n\x07\x43ompare\x12.\n\x06result\x18\x01 \x01(\x0e\x32\x1e.z4.wire.Compare.CompareResult\x12.\n\x06target\x18\x02 \x01(\x0e\x32\x1e.z4.wire.Compare.CompareTarget\x12\x0b\n\x03key\x18\x03 \x01(\x0c\x12\x17\n\x0f\x63reate_revision\x18\x05 \x01(\x03\"\x1a\n\rCompareResult\x12\t\n\x05\x45QUAL\x10\x00\"(\n\rCompareTarget\x12\x0b\n\x07VERSION\x10\x00\x12\n\n\x06\x43REATE\x10\x01\"y\n\nTxnRequest\x12!\n\x07\x63ompare\x18\x01 \x03(\x0b\x32\x10.z4.wire.Compare\x12#\n\x07success\x18\x02 \x03(\x0b\x32\x12.z4.wire.RequestOp\x12#\n\x07\x66\x61ilure\x18\x03 \x03(\x0b\x32\x12.z4.wire.RequestOp\"H\n\x0bTxnResponse\x12\x11\n\tsucceeded\x18\x02 \x01(\x08\x12&\n\tresponses\x18\x03 \x03(\x0b\x32\x13.z4.wire.ResponseOpb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\rz4/wire.proto\x12\x07z4.wire\x1a\x19google/protobuf/any.proto\x1a\x1egoogle/protobuf/duration.proto\"N\n\x06Status\x12\x0c\n\x04\x63ode\x18\x01 \x01(\x05\x12\x0f\n\x07message\x18\x02 \x01(\t\x12%\n\x07\x64\x65tails\x18\x03 \x03(\x0b\x32\x14.google.protobuf.Any\"\x90\x01\n\tErrorInfo\x12\x0e\n\x06reason\x18\x01 \x01(\t\x12\x0e\n\x06\x64omain\x18\x02 \x01(\t\x12\x32\n\x08metadata\x18\x03 \x03(\x0b\x32 .z4.wire.ErrorInfo.MetadataEntry\x1a/\n\rMetadataEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\";\n\tRetryInfo\x12.\n\x0bretry_delay\x18\x01 \x01(\x0b\x32\x19.google.protobuf.Duration\"3\n\x10LocalizedMessage\x12\x0e\n\x06locale\x18\x01 \x01(\t\x12\x0f\n\x07message\x18\x02 \x01(\t\"\x80\x01\n\nBadRequest\x12<\n\x10\x66ield_violations\x18\x01 \x03(\x0b\x32\".z4.wire.BadRequest.FieldViolation\x1a\x34\n\x0e\x46ieldViolation\x12\r\n\x05\x66ield\x18\x01 \x01(\t\x12\x13\n\x0b\x64\x65scription\x18\x02 \x01(\t\"f\n\x08KeyValue\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x17\n\x0f\x63reate_revision\x18\x02 \x01(\x03\x12\x14\n\x0cmod_revision\x18\x03 \x01(\x03\x12\x0f\n\x07version\x18\x04 \x01(\x03\x12\r\n\x05value\x18\x05 \x01(\x0c\"\"\n\x0eResponseHeader\x12\x10\n\x08revision\x18\x03 \x01(\x03\"v\n\x0cRangeRequest\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x11\n\trange_end\x18\x02 \x01(\x0c\x12\r\n\x05limit\x18\x03 \x01(\x03\x12\x10\n\x08revision\x18\x04 \x01(\x03\x12\x11\n\tkeys_only\x18\x08 \x01(\x08\x12\x12\n\ncount_only\x18\t \x01(\x08\"u\n\rRangeResponse\x12\'\n\x06header\x18\x01 \x01(\x0b\x32\x17.z4.wire.ResponseHeader\x12\x1e\n\x03kvs\x18\x02 \x03(\x0b\x32\x11.z4.wire.KeyValue\x12\x0c\n\x04more\x18\x03 \x01(\x08\x12\r\n\x05\x63ount\x18\x04 \x01(\x03\"(\n\nPutRequest\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\r\n\x05value\x18\x02 \x01(\x0c\"\r\n\x0bPutResponse\"E\n\x12\x44\x65leteRangeRequest\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x11\n\trange_end\x18\x02 \x01(\x0c\x12\x0f\n\x07prev_kv\x18\x03 \x01(\x08\"K\n\x13\x44\x65leteRangeResponse\x12\x0f\n\x07\x64\x65leted\x18\x02 \x01(\x03\x12#\n\x08prev_kvs\x18\x03 \x03(\x0b\x32\x11.z4.wire.KeyValue\"r\n\tRequestOp\x12.\n\rrequest_range\x18\x01 \x01(\x0b\x32\x15.z4.wire.RangeRequestH\x00\x12*\n\x0brequest_put\x18\x02 \x01(\x0b\x32\x13.z4.wire.PutRequestH\x00\x42\t\n\x07request\"x\n\nResponseOp\x12\x30\n\x0eresponse_range\x18\x01 \x01(\x0b\x32\x16.z4.wire.RangeResponseH\x00\x12,\n\x0cresponse_put\x18\x02 \x01(\x0b\x32\x14.z4.wire.PutResponseH\x00\x42\n\n\x08response\"\xd5\x01\n\x07\x43ompare\x12.\n\x06result\x18\x01 \x01(\x0e\x32\x1e.z4.wire.Compare.CompareResult\x12.\n\x06target\x18\x02 \x01(\x0e\x32\x1e.z4.wire.Compare.CompareTarget\x12\x0b\n\x03key\x18\x03 \x01(\x0c\x12\x17\n\x0f\x63reate_revision\x18\x05 \x01(\x03\"\x1a\n\rCompareResult\x12\t\n\x05\x45QUAL\x10\x00\"(\n\rCompareTarget\x12\x0b\n\x07VERSION\x10\x00\x12\n\n\x06\x43REATE\x10\x01\"y\n\nTxnRequest\x12!\n\x07\x63ompare\x18\x01 \x03(\x0b\x32\x10.z4.wire.Compare\x12#\n\x07success\x18\x02 \x03(\x0b\x32\x12.z4.wire.RequestOp\x12#\n\x07\x66\x61ilure\x18\x03 \x03(\x0b\x32\x12.z4.wire.RequestOp\"H\n\x0bTxnResponse\x12\x11\n\tsucceeded\x18\x02 \x01(\x08\x12&\n\tresponses\x18\x03 \x03(\x0b\x32\x13.z4.wire.ResponseOpb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,38 +33,40 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['_ERRORINFO_METADATAENTRY']._serialized_end=310
   _globals['_RETRYINFO']._serialized_start=312
   _globals['_RETRYINFO']._serialized_end=371
-  _globals['_BADREQUEST']._serialized_start=374
-  _globals['_BADREQUEST']._serialized_end=502
-  _globals['_BADREQUEST_FIELDVIOLATION']._serialized_start=450
-  _globals['_BADREQUEST_FIELDVIOLATION']._serialized_end=502
-  _globals['_KEYVALUE']._serialized_start=504
-  _globals['_KEYVALUE']._serialized_end=606
-  _globals['_RESPONSEHEADER']._serialized_start=608
-  _globals['_RESPONSEHEADER']._serialized_end=642
-  _globals['_RANGEREQUEST']._serialized_start=644
-  _globals['_RANGEREQUEST']._serialized_end=762
-  _globals['_RANGERESPONSE']._serialized_start=764
-  _globals['_RANGERESPONSE']._serialized_end=881
-  _globals['_PUTREQUEST']._serialized_start=883
-  _globals['_PUTREQUEST']._serialized_end=923
-  _globals['_PUTRESPONSE']._serialized_start=925
-  _globals['_PUTRESPONSE']._serialized_end=938
-  _globals['_DELETERANGEREQUEST']._serialized_start=940
-  _globals['_DELETERANGEREQUEST']._serialized_end=1009
-  _globals['_DELETERANGERESPONSE']._serialized_start=1011
-  _globals['_DELETERANGERESPONSE']._serialized_end=1086
-  _globals['_REQUESTOP']._serialized_start=1088
-  _globals['_REQUESTOP']._serialized_end=1202
-  _globals['_RESPONSEOP']._serialized_start=1204
-  _globals['_RESPONSEOP']._serialized_end=1324
-  _globals['_COMPARE']._serialized_start=1327
-  _globals['_COMPARE']._serialized_end=1540
-  _globals['_COMPARE_COMPARERESULT']._serialized_start=1472
-  _globals['_COMPARE_COMPARERESULT']._serialized_end=1498
-  _globals['_COMPARE_COMPARETARGET']._serialized_start=1500
-  _globals['_COMPARE_COMPARETARGET']._serialized_end=1540
-  _globals['_TXNREQUEST']._serialized_start=1542
-  _globals['_TXNREQUEST']._serialized_end=1663
-  _globals['_TXNRESPONSE']._serialized_start=1665
-  _globals['_TXNRESPONSE']._serialized_end=1737
+  _globals['_LOCALIZEDMESSAGE']._serialized_start=373
+  _globals['_LOCALIZEDMESSAGE']._serialized_end=424
+  _globals['_BADREQUEST']._serialized_start=427
+  _globals['_BADREQUEST']._serialized_end=555
+  _globals['_BADREQUEST_FIELDVIOLATION']._serialized_start=503
+  _globals['_BADREQUEST_FIELDVIOLATION']._serialized_end=555
+  _globals['_KEYVALUE']._serialized_start=557
+  _globals['_KEYVALUE']._serialized_end=659
+  _globals['_RESPONSEHEADER']._serialized_start=661
+  _globals['_RESPONSEHEADER']._serialized_end=695
+  _globals['_RANGEREQUEST']._serialized_start=697
+  _globals['_RANGEREQUEST']._serialized_end=815
+  _globals['_RANGERESPONSE']._serialized_start=817
+  _globals['_RANGERESPONSE']._serialized_end=934
+  _globals['_PUTREQUEST']._serialized_start=936
+  _globals['_PUTREQUEST']._serialized_end=976
+  _globals['_PUTRESPONSE']._serialized_start=978
+  _globals['_PUTRESPONSE']._serialized_end=991
+  _globals['_DELETERANGEREQUEST']._serialized_start=993
+  _globals['_DELETERANGEREQUEST']._serialized_end=1062
+  _globals['_DELETERANGERESPONSE']._serialized_start=1064
+  _globals['_DELETERANGERESPONSE']._serialized_end=1139
+  _globals['_REQUESTOP']._serialized_start=1141
+  _globals['_REQUESTOP']._serialized_end=1255
+  _globals['_RESPONSEOP']._serialized_start=1257
+  _globals['_RESPONSEOP']._serialized_end=1377
+  _globals['_COMPARE']._serialized_start=1380
+  _globals['_COMPARE']._serialized_end=1593
+  _globals['_COMPARE_COMPARERESULT']._serialized_start=1525
+  _globals['_COMPARE_COMPARERESULT']._serialized_end=1551
+  _globals['_COMPARE_COMPARETARGET']._serialized_start=1553
+  _globals['_COMPARE_COMPARETARGET']._serialized_end=1593
+  _globals['_TXNREQUEST']._serialized_start=1595
+  _globals['_TXNREQUEST']._serialized_end=1716
+  _globals['_TXNRESPONSE']._serialized_start=1718
+  _globals['_TXNRESPONSE']._serialized_end=1790
 # @@protoc_insertion_point(module_scope)

@@ -41,6 +41,14 @@ class RetryInfo(_message.Message):
     retry_delay: _duration_pb2.Duration
     def __init__(self, retry_delay: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
+class LocalizedMessage(_message.Message):
+    __slots__ = ("locale", "message")
+    LOCALE_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    locale: str
+    message: str
+    def __init__(self, locale: _Optional[str] = ..., message: _Optional[str] = ...) -> None: ...
+
 class BadRequest(_message.Message):
     __slots__ = ("field_violations",)
     class FieldViolation(_message.Message):

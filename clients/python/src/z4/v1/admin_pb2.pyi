@@ -20,10 +20,12 @@ REPLICA_ROLE_LEARNER: ReplicaRole
 REPLICA_ROLE_LEAVING: ReplicaRole
 
 class InfoRequest(_message.Message):
-    __slots__ = ("without_shards",)
+    __slots__ = ("without_shards", "addresses_only")
     WITHOUT_SHARDS_FIELD_NUMBER: _ClassVar[int]
+    ADDRESSES_ONLY_FIELD_NUMBER: _ClassVar[int]
     without_shards: bool
-    def __init__(self, without_shards: bool = ...) -> None: ...
+    addresses_only: bool
+    def __init__(self, without_shards: bool = ..., addresses_only: bool = ...) -> None: ...
 
 class InfoResponse(_message.Message):
     __slots__ = ("server_id", "leader_address", "members", "cluster_name", "cluster_id", "shards", "version", "uptime", "grace")

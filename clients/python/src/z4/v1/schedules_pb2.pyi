@@ -62,7 +62,7 @@ class Schedule(_message.Message):
     def __init__(self, cron: _Optional[str] = ..., time_zone: _Optional[str] = ..., start_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., end_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., overlap: _Optional[_Union[OverlapPolicy, str]] = ..., catch_up_window: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., jitter: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., task: _Optional[_Union[_tasks_pb2.NewTask, _Mapping]] = ...) -> None: ...
 
 class ScheduleStatus(_message.Message):
-    __slots__ = ("queue", "name", "schedule", "etag", "created_at", "pause", "next_slots", "buffered_slot", "last_task_id", "last_slot", "counts")
+    __slots__ = ("queue", "name", "schedule", "etag", "created_at", "pause", "next_slots", "buffered_slot", "last_task_id", "last_slot", "counts", "payload_hidden")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     SCHEDULE_FIELD_NUMBER: _ClassVar[int]
@@ -74,6 +74,7 @@ class ScheduleStatus(_message.Message):
     LAST_TASK_ID_FIELD_NUMBER: _ClassVar[int]
     LAST_SLOT_FIELD_NUMBER: _ClassVar[int]
     COUNTS_FIELD_NUMBER: _ClassVar[int]
+    PAYLOAD_HIDDEN_FIELD_NUMBER: _ClassVar[int]
     queue: str
     name: str
     schedule: Schedule
@@ -85,7 +86,8 @@ class ScheduleStatus(_message.Message):
     last_task_id: str
     last_slot: _timestamp_pb2.Timestamp
     counts: ScheduleCounts
-    def __init__(self, queue: _Optional[str] = ..., name: _Optional[str] = ..., schedule: _Optional[_Union[Schedule, _Mapping]] = ..., etag: _Optional[str] = ..., created_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., pause: _Optional[_Union[_queues_pb2.Pause, _Mapping]] = ..., next_slots: _Optional[_Iterable[_Union[_timestamp_pb2.Timestamp, _Mapping]]] = ..., buffered_slot: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., last_task_id: _Optional[str] = ..., last_slot: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., counts: _Optional[_Union[ScheduleCounts, _Mapping]] = ...) -> None: ...
+    payload_hidden: bool
+    def __init__(self, queue: _Optional[str] = ..., name: _Optional[str] = ..., schedule: _Optional[_Union[Schedule, _Mapping]] = ..., etag: _Optional[str] = ..., created_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., pause: _Optional[_Union[_queues_pb2.Pause, _Mapping]] = ..., next_slots: _Optional[_Iterable[_Union[_timestamp_pb2.Timestamp, _Mapping]]] = ..., buffered_slot: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., last_task_id: _Optional[str] = ..., last_slot: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., counts: _Optional[_Union[ScheduleCounts, _Mapping]] = ..., payload_hidden: bool = ...) -> None: ...
 
 class ScheduleCounts(_message.Message):
     __slots__ = ("fired", "overlapped", "late", "refused", "buffered", "dropped")

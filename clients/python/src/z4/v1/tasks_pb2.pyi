@@ -465,7 +465,7 @@ class SettleResponse(_message.Message):
     def __init__(self, errors: _Optional[_Iterable[_Union[ItemError, _Mapping]]] = ..., forwarded_to: _Optional[str] = ...) -> None: ...
 
 class Task(_message.Message):
-    __slots__ = ("id", "queue", "state", "payload", "metadata", "priority", "deliver_at", "created_at", "expire_at", "deliveries", "failures", "max_attempts", "retry", "lease_until", "consumer", "token", "last_error", "etag", "key", "progress", "ended_at", "result", "result_bytes", "after", "on_failure", "blockers", "group", "next_try", "dead_since")
+    __slots__ = ("id", "queue", "state", "payload", "metadata", "priority", "deliver_at", "created_at", "expire_at", "deliveries", "failures", "max_attempts", "retry", "lease_until", "consumer", "token", "last_error", "etag", "key", "progress", "ended_at", "result", "result_bytes", "after", "on_failure", "blockers", "group", "next_try", "dead_since", "payload_hidden")
     class MetadataEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -502,6 +502,7 @@ class Task(_message.Message):
     GROUP_FIELD_NUMBER: _ClassVar[int]
     NEXT_TRY_FIELD_NUMBER: _ClassVar[int]
     DEAD_SINCE_FIELD_NUMBER: _ClassVar[int]
+    PAYLOAD_HIDDEN_FIELD_NUMBER: _ClassVar[int]
     id: str
     queue: str
     state: TaskState
@@ -531,7 +532,8 @@ class Task(_message.Message):
     group: str
     next_try: _timestamp_pb2.Timestamp
     dead_since: _timestamp_pb2.Timestamp
-    def __init__(self, id: _Optional[str] = ..., queue: _Optional[str] = ..., state: _Optional[_Union[TaskState, str]] = ..., payload: _Optional[bytes] = ..., metadata: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., deliver_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., created_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., expire_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., deliveries: _Optional[int] = ..., failures: _Optional[int] = ..., max_attempts: _Optional[int] = ..., retry: _Optional[_Union[RetryPolicy, _Mapping]] = ..., lease_until: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., consumer: _Optional[str] = ..., token: _Optional[int] = ..., last_error: _Optional[str] = ..., etag: _Optional[str] = ..., key: _Optional[str] = ..., progress: _Optional[str] = ..., ended_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., result: _Optional[bytes] = ..., result_bytes: _Optional[int] = ..., after: _Optional[_Iterable[str]] = ..., on_failure: _Optional[_Union[OnFailure, str]] = ..., blockers: _Optional[int] = ..., group: _Optional[str] = ..., next_try: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., dead_since: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
+    payload_hidden: bool
+    def __init__(self, id: _Optional[str] = ..., queue: _Optional[str] = ..., state: _Optional[_Union[TaskState, str]] = ..., payload: _Optional[bytes] = ..., metadata: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., deliver_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., created_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., expire_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., deliveries: _Optional[int] = ..., failures: _Optional[int] = ..., max_attempts: _Optional[int] = ..., retry: _Optional[_Union[RetryPolicy, _Mapping]] = ..., lease_until: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., consumer: _Optional[str] = ..., token: _Optional[int] = ..., last_error: _Optional[str] = ..., etag: _Optional[str] = ..., key: _Optional[str] = ..., progress: _Optional[str] = ..., ended_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., result: _Optional[bytes] = ..., result_bytes: _Optional[int] = ..., after: _Optional[_Iterable[str]] = ..., on_failure: _Optional[_Union[OnFailure, str]] = ..., blockers: _Optional[int] = ..., group: _Optional[str] = ..., next_try: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., dead_since: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., payload_hidden: bool = ...) -> None: ...
 
 class Freshness(_message.Message):
     __slots__ = ("host", "applied", "time")

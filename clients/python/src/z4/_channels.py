@@ -1,0 +1,160 @@
+"""The gRPC channel to each host, with or without TLS.
+
+A channel reconnects by itself, but always with the CAs and the certificate that it was made with. These can change
+while a program runs: files are replaced, and so is the secret of a cluster. So we read the files again every few
+seconds. If a host's certificate is refused, we read them at once, or ask the host for its CAs again. If anything has
+changed, later calls get a new channel. The calls on the old one go on.
+
+    ready ──► a channel
+      │ None
+      ▼
+    load ──► (a thread reads files, asks the host) ──► open ──► a channel
+
+Nothing here waits, so the clients for threads and for asyncio can both use it. They wait for `load` in their own way.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import threading
+import time
+from concurrent.futures import Future
+from dataclasses import dataclass, field
+from typing import Any, Dict, List, Optional, Tuple
+
+import grpc
+
+from z4._target import Target
+from z4._tls import Files, Roots, fetch_roots, read_files
+from z4.errors import Error, FixRequest, TryAgain, Untrusted, from_rpc
+
+log = logging.getLogger("z4")
+
+READ_EVERY = 5.0
+"""After how many seconds the files are read again."""
+
+OPTIONS = [
+    # Answers with large values. The server limits what it sends.
+    ("grpc.max_receive_message_length", -1),
+    ("grpc.max_send_message_length", -1),
+    # This is also how long a connection may take. A host that does not accept one in this time is considered down.
+    ("grpc.min_reconnect_backoff_ms", 2000),
+    ("grpc.initial_reconnect_backoff_ms", 100),
+    ("grpc.max_reconnect_backoff_ms", 2000),
+    # The same for a name, such as one that only the hosts can resolve. Otherwise it could use up the time of a call.
+    ("grpc.dns_ares_query_timeout", 2000),
+    # A host that has lost its power cannot close its connections, so we have to notice.
+    ("grpc.keepalive_time_ms", 5000),
+    ("grpc.keepalive_timeout_ms", 5000),
+    ("grpc.http2.max_pings_without_data", 0),
+]
+
+Credentials = Tuple[Roots, Files]
+
+
+@dataclass
+class Channel:
+    """The channel to one host."""
+
+    grpc: Any
+    #: What it was made with. None without TLS.
+    credentials: Optional[Credentials] = None
+    #: When the credentials were last found to be the current ones.
+    loaded_at: float = 0.0
+    #: When they must be loaded again.
+    load_at: float = math.inf
+    #: Whether the host's certificate was refused since then.
+    has_refused: bool = False
+    #: The callables for the methods of the API, by path.
+    methods: Dict[str, Any] = field(default_factory=dict)
+
+
+class Channels:
+    """The channels to all hosts. `library` is `grpc` or `grpc.aio`. Several threads may use it."""
+
+    def __init__(self, target: Target, library: Any) -> None:
+        self._target = target
+        self._library = library
+        self._lock = threading.Lock()
+        self._open: Dict[str, Channel] = {}
+        self._loading: Dict[str, Future[Credentials]] = {}
+        # Read now, so that a wrong path is noticed when the program starts.
+        self._files = read_files(target) if target.is_secured else Files()
+        #: The metadata that logs a call in. Invariant: empty without TLS.
+        self.login = (("authorization", f"Bearer {target.token}"),) if target.token else ()
+
+    def ready(self, address: str) -> Optional[Channel]:
+        """Returns the channel to a host, or None if the caller has to `load` and `open` it."""
+        with self._lock:
+            channel = self._open.get(address)
+            if not channel and not self._target.is_secured:
+                channel = self._open[address] = Channel(self._library.insecure_channel(address, OPTIONS))
+            return channel if channel and not channel.has_refused and time.monotonic() < channel.load_at else None
+
+    def load(self, address: str) -> Future[Credentials]:
+        """Gets the credentials for a host in the background. Callers at the same time share the work."""
+        with self._lock:
+            loading = self._loading.get(address)
+            if not loading or loading.done():
+                loading = self._loading[address] = Future()
+                # Now no caller can cancel it for the others.
+                loading.set_running_or_notify_cancel()
+                threading.Thread(target=self._load, args=(address, loading), name="z4-tls", daemon=True).start()
+            return loading
+
+    def open(self, address: str, credentials: Credentials) -> Channel:
+        """Returns a channel with the result of `load`."""
+        with self._lock:
+            channel = self._open.get(address)
+            if not channel or channel.credentials != credentials:
+                # Closing the old one would end its calls. gRPC frees it after the last one.
+                channel = self._open[address] = Channel(self._secure(address, *credentials), credentials)
+            channel.loaded_at, channel.has_refused = time.monotonic(), False
+            has_files = not self._target.ca_hashes or self._target.cert_file
+            channel.load_at = channel.loaded_at + READ_EVERY if has_files else math.inf
+            return channel
+
+    def failure(self, address: str, failed: grpc.RpcError, began: float) -> Error:
+        """Returns the error of a call that began at the time `began`, before it asked for its channel."""
+        error = from_rpc(failed, address)
+        channel = self._open.get(address)
+        if isinstance(error, Untrusted) and channel:
+            channel.has_refused = True
+            if channel.loaded_at < began:
+                # Our CAs may be out of date. The next attempt finds that out.
+                return TryAgain(error.message, "UNREACHABLE")
+        return error
+
+    def take_all(self) -> List[Any]:
+        """Forgets all channels, and returns them for the caller to close."""
+        with self._lock:
+            channels, self._open = self._open, {}
+        return [channel.grpc for channel in channels.values()]
+
+    def _load(self, address: str, loading: Future[Credentials]) -> None:
+        try:
+            self._read_files()
+            loading.set_result((self._roots(address), self._files))
+        except Exception as error:
+            loading.set_exception(error)
+
+    def _read_files(self) -> None:
+        try:
+            self._files = read_files(self._target, self._files)
+        except FixRequest as error:
+            # They may be in the middle of being replaced.
+            log.warning("the files for TLS stay as they were: %s", error.message)
+
+    def _roots(self, address: str) -> Roots:
+        if not self._target.ca_hashes:
+            return Roots(self._files.ca)
+        channel = self._open.get(address)
+        if channel and channel.credentials and not channel.has_refused:
+            return channel.credentials[0]
+        return fetch_roots(self._target, address)
+
+    def _secure(self, address: str, roots: Roots, files: Files) -> Any:
+        name = [("grpc.ssl_target_name_override", roots.name)] if roots.name else []
+        credentials = grpc.ssl_channel_credentials(roots.pem, files.key, files.certificate)
+        return self._library.secure_channel(address, credentials, [*OPTIONS, *name])
