@@ -5,7 +5,7 @@ and `$L` is the id of that lease. Before the case starts, the lease is granted a
 
 These are left out, because z4 differs on purpose:
 - `OPTIONS`, foreign origins and WebSockets. z4 does not let web pages use the store.
-- `HEAD /version`, which etcd refuses, and a token in `Authorization`, which z4 ignores because it has no users.
+- `HEAD /version`, which etcd refuses, and a token in `Authorization`, which z4 ignores unless it is secured.
 - A lock with an unknown lease, for which etcd returns the code `UNKNOWN`, and z4 `NOT_FOUND` as everywhere else.
 - `/livez`, `/readyz` and `/health?serializable=true`, which are newer than the etcd that we compare with.
 """

@@ -1,4 +1,4 @@
-// Uses the SQL port with MariaDB Connector/J. check.py runs it, and has created the user and the tasks.
+// Uses the SQL port with MariaDB Connector/J. check.py runs it, and has created the tasks.
 
 import java.sql.*;
 import java.util.*;

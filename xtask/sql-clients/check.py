@@ -1,4 +1,5 @@
-"""Uses the SQL port with unchanged clients. It starts its own server, once with a file of users and once without.
+"""Uses the SQL port with unchanged clients. It starts its own servers: an open one, and a secured one for the clients
+that are also in secured.py.
 
     make sql_clients [CLIENTS='CLIENT ...']
 
@@ -21,6 +22,9 @@ import subprocess
 import sys
 import tempfile
 import traceback
+
+sys.dont_write_bytecode = True
+import secured  # noqa: E402
 
 HERE = pathlib.Path(__file__).parent
 PROGRAMS = pathlib.Path(sys.argv[1]).resolve()
@@ -53,11 +57,6 @@ def check_task(cursor):
     assert json.loads(metadata) == {"user_id": "newuser@example.com"}
 
 
-def is_denied(port):
-    command = ["mariadb", "--no-defaults", "-h127.0.0.1", f"-P{port}", "-uann", "-pwrong", "-e", "SELECT 1"]
-    return "ERROR 1045" in subprocess.run(command, capture_output=True, text=True).stderr
-
-
 def prompt(port):
     login = ["--no-defaults", "-h127.0.0.1", f"-P{port}", "-uann", "-psecret"]
     queue, user = "namespace = 'welcome_emails'", "JSON_EXTRACT(metadata, '$.user_id') = 'newuser@example.com'"
@@ -80,6 +79,11 @@ def prompt(port):
 def oracle(path):
     """Returns the path of one of Oracle's programs or libraries."""
     return pathlib.Path(os.environ["Z4_MYSQL_CLIENTS"], path)
+
+
+def mysql(port):
+    login = ["--no-defaults", "-h127.0.0.1", f"-P{port}", "-uann"]
+    assert "welcome_emails" in run(oracle("bin/mysql"), *login, "z4", "-e", "SELECT name FROM queues")
 
 
 def mysqlshow(port):
@@ -170,26 +174,31 @@ def rust(port):
     run("cargo", "run", "--quiet", "--manifest-path", HERE / "rust/Cargo.toml", "--target-dir", target, str(port))
 
 
-def check(**settings):
-    known = [odbc_oracle, odbc_mariadb, django, mysqlshow]
-    known += [prompt, pymysql, connector, connector_c, sqlalchemy, java, rust]
-    clients = {client.__name__: client for client in known}
+def check(clients, is_secured):
+    """Tries the clients that the command line names, and returns those that have failed."""
     failed = []
     with tempfile.TemporaryDirectory() as folder:
-        pathlib.Path(folder, "users").write_text(run(PROGRAMS / "z4t", "sql-password", "ann", input="secret"))
         pathlib.Path(folder, "payload").write_bytes(b"\xff\x00hi")
+        settings, z4t = {}, [PROGRAMS / "z4t", "--timeout", "60s"]
+        if is_secured:
+            secret = pathlib.Path(folder, "secret")
+            secret.write_text(run(PROGRAMS / "z4", "secret", "new"))
+            settings, z4t = {"CLUSTER_SECRET_FILE": secret}, [*z4t, "--secret-file", secret]
         server = start(folder, SQL_PORT=0, **settings)
         try:
             ports = json.loads(server.stdout.readline())
-            push = [PROGRAMS / "z4t", "-t", f"127.0.0.1:{ports['service_port']}", "--timeout", "60s", "task", "push"]
+            z4t += ["-t", f"127.0.0.1:{ports['service_port']}"]
             task = ["welcome_emails", f"@{folder}/payload", "--priority", "7", "--meta", "user_id=newuser@example.com"]
-            run(*push[:-2], "set", "colour", "blue")
-            run(*push, *task)
-            run(*push, *task, "--deliver-at", "2022-04-16T08:00:00.250Z")
-            assert is_denied(ports["sql_port"]) == ("SQL_USERS" in settings)
-            for name in sys.argv[2:] or clients:
+            run(*z4t, "set", "colour", "blue")
+            run(*z4t, "task", "push", *task)
+            run(*z4t, "task", "push", *task, "--deliver-at", "2022-04-16T08:00:00.250Z")
+            target = secured.Login.create(z4t, folder, ports["sql_port"]) if is_secured else ports["sql_port"]
+            for client in clients:
+                if sys.argv[2:] and client.__name__ not in sys.argv[2:]:
+                    continue
+                name = client.__name__ + (" with TLS" if is_secured else "")
                 try:
-                    clients[name](ports["sql_port"])
+                    client(target)
                     print(f"{name}: passed", flush=True)
                 except Exception:
                     traceback.print_exc(limit=3, chain=False)
@@ -201,5 +210,9 @@ def check(**settings):
 
 
 if __name__ == "__main__":
-    failed = check(SQL_USERS="users") + check()
+    known = [odbc_oracle, odbc_mariadb, django, mysql, mysqlshow]
+    known += [prompt, pymysql, connector, connector_c, sqlalchemy, java, rust]
+    if unknown := set(sys.argv[2:]) - {client.__name__ for client in known}:
+        sys.exit(f"unknown clients: {', '.join(unknown)}")
+    failed = check(known, is_secured=False) + check(secured.CLIENTS, is_secured=True)
     sys.exit(f"failed: {', '.join(failed)}" if failed else 0)

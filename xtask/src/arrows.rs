@@ -32,9 +32,10 @@ const ARROWS: &[(&str, Allowed)] = &[
     ("z4-filter", Only(&["z4-types"])),
     ("z4-sql", Only(&[])),
     ("z4-machine", Only(&["z4-types"])),
-    ("z4-registry", Only(&["z4-types"])),
+    ("z4-access", Only(&["z4-types"])),
+    ("z4-registry", Only(&["z4-types", "z4-access"])),
     ("z4-cron", Only(&["z4-types"])),
-    ("z4-net", Only(&[])),
+    ("z4-net", Only(&["z4-types"])),
     ("z4-proto", Only(&["z4-types", "z4-net"])),
     ("z4-wal", Only(&["z4-types", "z4-env"])),
     ("z4-store", Only(&["z4-types", "z4-env"])),
@@ -65,6 +66,8 @@ const ARROWS: &[(&str, Allowed)] = &[
         Only(&[
             "z4-types",
             "z4-env",
+            "z4-net",
+            "z4-access",
             "z4-tasks",
             "z4-filter",
             "z4-kv",
@@ -73,12 +76,13 @@ const ARROWS: &[(&str, Allowed)] = &[
             "z4-task-shard",
         ]),
     ),
-    ("z4-client", Only(&["z4-types", "z4-proto"])),
+    ("z4-client", Only(&["z4-types", "z4-net", "z4-proto"])),
     ("z4-grpc", Only(&["z4-types", "z4-net", "z4-proto", "z4-host", "z4-service"])),
     (
         "z4-api",
         Only(&[
             "z4-types",
+            "z4-access",
             "z4-net",
             "z4-proto",
             "z4-grpc",
@@ -89,11 +93,15 @@ const ARROWS: &[(&str, Allowed)] = &[
             "z4-tasks",
         ]),
     ),
-    ("z4-etcd", Only(&["z4-types", "z4-proto", "z4-grpc", "z4-host", "z4-kv", "z4-service"])),
+    (
+        "z4-etcd",
+        Only(&["z4-types", "z4-access", "z4-net", "z4-proto", "z4-grpc", "z4-host", "z4-kv", "z4-service"]),
+    ),
     (
         "z4-mysql",
         Only(&[
             "z4-types",
+            "z4-access",
             "z4-env",
             "z4-net",
             "z4-proto",
@@ -109,8 +117,9 @@ const ARROWS: &[(&str, Allowed)] = &[
     ("z4-http", Only(&["z4-net", "z4-grpc", "z4-host", "z4-service", "z4-tasks", "z4-types"])),
     // It knows servers only from outside, so that xtask does not have to compile one.
     ("z4-testkit", Only(&["z4-env", "z4-proto", "z4-client"])),
-    ("z4-testkit-hosts", Only(&["z4-types", "z4-host", "z4-service", "z4-testkit"])),
+    ("z4-testkit-hosts", Only(&["z4-types", "z4-access", "z4-net", "z4-host", "z4-service", "z4-testkit"])),
     ("z4-features", Only(&[])),
+    ("z4-fuzz", Only(&["z4-types", "z4-net", "z4-proto", "z4-grpc", "z4-features"])),
     ("z4-sim", AnythingBut(&["z4", "z4t", "xtask"])),
     ("z4", AnythingBut(&["z4-sim", "z4-features", "z4t", "xtask"])),
     ("z4-bench", AnythingBut(&["z4-sim", "z4-features", "z4", "z4t", "xtask"])),
@@ -121,7 +130,7 @@ const ARROWS: &[(&str, Allowed)] = &[
     ("locks", Only(&["z4-embed", "z4-api"])),
     // No protobuf.
     ("line-door", Only(&["z4-types", "z4-net", "z4-tasks", "z4-service"])),
-    ("xtask", Only(&["z4-env", "z4-features", "z4-testkit"])),
+    ("xtask", Only(&["z4-client", "z4-env", "z4-features", "z4-testkit"])),
 ];
 
 /// External crates that only one crate of the workspace may depend on. For each: its name, and the one crate that

@@ -18,7 +18,7 @@ use crate::{arrows, changed, circles, essays, features, guide};
 const LEFT_OUT: &str = "\
 left out, because they need other programs (.ci/run installs those, and runs everything):
   cargo xtask foreign     etcdctl, mariadb and PyMySQL
-  cargo xtask real gateway coredns
+  cargo xtask real gateway coredns secured
   cargo deny check licenses bans sources
   pytest clients/python   the Python client";
 
@@ -60,6 +60,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     if !crates.is_empty() {
         features::check(&crates)?;
         println!("features: every dependency is compiled once");
+        if has("z4t") && !has("z4") {
+            // The tests of z4t start a server.
+            workspace::build(&["z4"])?;
+        }
         lints_and_tests(&crates, crates.len() == all.len())?;
     }
     if has("z4") || has("z4t") || files.iter().flatten().any(|file| file.starts_with("docs/guide")) {

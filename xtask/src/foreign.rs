@@ -1,7 +1,7 @@
 //! `cargo xtask foreign`: uses z4 with programs that know nothing of it, in about a minute. CI runs this.
 //!
-//! These are `etcdctl`, the `mariadb` prompt with its tools, and PyMySQL. If one of them is missing, the test fails.
-//! `.ci/tools` installs them.
+//! These are `etcdctl`, the `mariadb` prompt with its tools, and PyMySQL. The last two also log in to a secured host. If one
+//! of them is missing, the test fails. `.ci/tools` installs them.
 //!
 //! # Not here
 //! - Clients that take long to install or to run: `cargo xtask cluster clients`, and the rest of `sql-clients/check.py`.

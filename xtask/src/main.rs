@@ -1,7 +1,7 @@
 //! Development tasks of the project, as Rust programs.
 //!
 //! `check` runs everything that must pass before a change is shared; `arrows`, `essays`, `circles` and `guide` are parts of
-//! it. `repeat`, `crash`, `cluster` and `bugs` are longer tests that it leaves out, and `foreign` and `real` need
+//! it. `repeat`, `crash`, `cluster` and `bugs` are longer tests that it leaves out, and `foreign`, `fuzz` and `real` need
 //! other programs.
 
 use std::process::ExitCode;
@@ -18,6 +18,7 @@ mod crash;
 mod essays;
 mod features;
 mod foreign;
+mod fuzz;
 mod guide;
 mod real;
 mod repeat;
@@ -47,6 +48,10 @@ enum Task {
     Guide(guide::Arguments),
     /// Use z4 with etcdctl, mariadb and PyMySQL, which have to be installed.
     Foreign(workspace::Programs),
+    /// Run libFuzzer on the parsers that come before a login. Needs a C++ compiler.
+    ///
+    /// Example: cargo xtask fuzz --seconds 600 mysql
+    Fuzz(fuzz::Arguments),
     /// Use z4 with Kubernetes, Patroni and CoreDNS, and compare its JSON gateway with etcd's. Installs these programs.
     ///
     /// Example: cargo xtask real patroni
@@ -103,6 +108,7 @@ fn run(task: Task) -> anyhow::Result<()> {
         }
         Task::Guide(arguments) => guide::run(&arguments),
         Task::Foreign(programs) => foreign::run(&programs),
+        Task::Fuzz(arguments) => fuzz::run(&arguments),
         Task::Real(arguments) => real::run(&arguments),
         Task::Repeat(arguments) => repeat::run(&arguments),
         Task::Crash(arguments) => crash::run(&arguments),

@@ -22,6 +22,7 @@ mod coredns;
 mod gateway;
 mod kubernetes;
 mod patroni;
+mod secured;
 mod store;
 mod tools;
 
@@ -29,21 +30,26 @@ mod tools;
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
     /// The trials to run.
-    #[arg(default_values = ["gateway", "coredns", "patroni", "kubernetes"])]
+    #[arg(default_values = ["gateway", "coredns", "secured", "patroni", "kubernetes"])]
     trials: Vec<Trial>,
     /// Use a real etcd instead of z4, to check the trials themselves.
     #[arg(long, conflicts_with = "programs")]
     etcd: bool,
+    /// Give z4 a cluster secret, so that the programs need TLS and a login. Only for patroni and kubernetes.
+    #[arg(long, conflicts_with = "etcd")]
+    secured: bool,
     #[command(flatten)]
     programs: Programs,
 }
 
-#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Trial {
     /// Send the same HTTP requests to z4 and to etcd, and compare the answers.
     Gateway,
     /// Use old Go clients: CoreDNS 1.8.4 and Debian's etcdctl.
     Coredns,
+    /// Use a secured cluster with etcdctl, grpcurl and Prometheus, and scan its TLS with sslyze. Not with --etcd.
+    Secured,
     /// Restart one host after the other under a PostgreSQL that Patroni manages.
     Patroni,
     /// Give kube-apiserver many large objects, kill the leader meanwhile, and restart the apiserver.
@@ -55,19 +61,29 @@ enum Trial {
 /// # Errors
 /// If a trial has failed.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
+    let is_plain = |trial: &Trial| matches!(trial, Trial::Gateway | Trial::Coredns);
+    ensure!(
+        !arguments.secured || !arguments.trials.iter().any(is_plain),
+        "gateway and coredns cannot run with --secured; name the trials, as in `real --secured patroni kubernetes`"
+    );
     let z4 = if arguments.etcd { None } else { Some(arguments.programs.folder()?) };
     let mut failed = Vec::new();
     for trial in &arguments.trials {
+        if arguments.etcd && *trial == Trial::Secured {
+            say!("== secured is left out, because it is about z4 alone");
+            continue;
+        }
         let (name, began) = (format!("{trial:?}").to_lowercase(), Instant::now());
         say!("== {name}, against {}", if arguments.etcd { "etcd" } else { "z4" });
         let work = async {
             let mut store = match &z4 {
-                Some(programs) => Store::z4(programs).await?,
+                Some(programs) => Store::z4(programs, arguments.secured || *trial == Trial::Secured).await?,
                 None => Store::etcd().await?,
             };
             match trial {
                 Trial::Gateway => gateway::run(&mut store).await,
                 Trial::Coredns => coredns::run(&mut store).await,
+                Trial::Secured => secured::run(&mut store).await,
                 Trial::Patroni => patroni::run(&mut store).await,
                 Trial::Kubernetes => kubernetes::run(&mut store).await,
             }?;

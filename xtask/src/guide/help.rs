@@ -12,7 +12,7 @@ use super::Sandbox;
 
 /// Commands that create the queues and tasks that the examples in the help texts need.
 const PREPARE: [&str; 9] = [
-    "echo secret > password.txt",
+    "z4 secret new > z4.secret",
     "printf '\\nput config/size 7\\n' > change.txt",
     "printf '{\"order\":1}\\n{\"order\":2}\\n' > orders.jsonl",
     "z4t queue set shop/mail --events-kept 1000 --create",

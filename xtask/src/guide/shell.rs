@@ -46,7 +46,8 @@ impl Shell {
     pub(super) fn start(programs: &Path, target: &str, work: &Path) -> Result<Self> {
         let (terminal, screen) = terminal().context("cannot open a pseudo-terminal")?;
         let path = std::env::var("PATH").unwrap_or_default();
-        let mut process = Command::new("sh")
+        let mut process = z4_testkit::isolate(&mut Command::new("sh"))
+            .env("XDG_CONFIG_HOME", work.join(".config"))
             .env("PATH", format!("{}:{path}", programs.display()))
             .env("Z4_TARGET", target)
             .env("NO_COLOR", "1")

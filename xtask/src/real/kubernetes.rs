@@ -3,6 +3,8 @@
 //! The restart is the hard part. A running apiserver learns of each object through a watch, one at a time. A new one fills
 //! its caches with ranges of 10,000 keys, however large these are, and never asks for less. So a store that limits the size
 //! of an answer seems to work, until the next restart.
+//!
+//! If the store is secured, the apiserver logs in with a client certificate, as a user with the role `key-writer`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -24,6 +26,8 @@ const KILL_AFTER: usize = 400;
 const ATTEMPTS: usize = 5;
 /// The administrator's token.
 const TOKEN: &str = "trial";
+/// The apiserver's user in a secured store.
+const USER: &str = "kube-apiserver";
 
 /// Runs the trial.
 pub(super) async fn run(store: &mut Store) -> Result<()> {
@@ -36,6 +40,9 @@ pub(super) async fn run(store: &mut Store) -> Result<()> {
     key.current_dir(&kubectl.folder).args(["genrsa", "-out", "accounts.key", "2048"]);
     tools::output(key).await?;
     std::fs::write(kubectl.folder.join("tokens.csv"), format!("{TOKEN},admin,admin,system:masters\n"))?;
+    if store.is_secured() {
+        store.add_user(USER, "key-writer").await?;
+    }
 
     let mut apiserver = start_apiserver("apiserver", store, &kubectl).await?;
     say!("kube-apiserver is ready");
@@ -69,6 +76,17 @@ async fn start_apiserver(name: &str, store: &Store, kubectl: &Kubectl) -> Result
         // At this level it logs when a cache has started.
         "--v=1",
     ]);
+    if store.is_secured() {
+        let [certificate, key] = store.certificate(USER)?;
+        command.args([
+            "--etcd-cafile",
+            &store.ca_file(),
+            "--etcd-certfile",
+            &certificate,
+            "--etcd-keyfile",
+            &key,
+        ]);
+    }
     let mut apiserver = Process::new(command, kubectl.folder.join(format!("{name}.log")));
     apiserver.start()?;
     for (kind, ..) in KINDS {

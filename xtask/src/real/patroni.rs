@@ -3,6 +3,8 @@
 //! Patroni remembers the highest Raft term that it has seen in any answer, and refuses hosts that report a lower one. If
 //! it refuses all of them, it cannot renew its lease, and makes PostgreSQL read-only. So we first raise the term, and let
 //! an operator ask for the status of the hosts. z4 once reported its real term only after that, and 1 after each start.
+//!
+//! If the store is secured, Patroni logs in with a password, as a user who may use only its own keys.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
@@ -13,13 +15,16 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use serde_json::{Value, json};
 use z4_testkit::{Port, Process, say};
 
-use super::store::{HOSTS, Store, WAIT, ask, call};
+use super::store::{HOSTS, Store, WAIT, ask};
 use super::tools;
 
 /// How many leaders are killed to raise the term.
 const ELECTIONS: usize = 3;
 /// How long Patroni's lease lasts, in seconds. This is its default.
 const LEASE_SECONDS: u64 = 30;
+/// The name and the password with which Patroni logs in, if the store is secured.
+const USER: &str = "patroni";
+const PASSWORD: &str = "chosen";
 /// The options of `setpriv` that make root another user, who can still read the tools in root's home folder.
 const NOT_ROOT: [&str; 6] = [
     "--reuid=65534",
@@ -38,9 +43,12 @@ pub(super) async fn run(store: &mut Store) -> Result<()> {
     }
     let mut patroni = Patroni::start(store).await?;
     patroni.sql("CREATE TABLE written AS SELECT 'before' AS moment").await?;
-    tools::etcdctl(&store.addresses, &["endpoint", "status"]).await?;
+    let login = store.is_secured().then(|| format!("--user={USER}:{PASSWORD}"));
+    let mut status = store.etcdctl(&["endpoint", "status"])?;
+    status.args(login);
+    tools::output(status).await?;
     patroni.use_store(1).await?;
-    let status = call(&store.addresses[0], "maintenance/status", "{}").await?;
+    let status = store.call(0, "maintenance/status", "{}").await?;
     say!(
         "PostgreSQL is the primary, and the store is in term {}",
         status["raftTerm"].as_str().unwrap_or("0")
@@ -55,6 +63,24 @@ pub(super) async fn run(store: &mut Store) -> Result<()> {
     patroni.sql("INSERT INTO written VALUES ('after')").await?;
     say!("PostgreSQL has stayed the primary for longer than its lease, and accepts writes");
     Ok(())
+}
+
+/// Returns Patroni's settings for the store. If that is secured, creates the user first.
+async fn connection(store: &Store) -> Result<Value> {
+    if !store.is_secured() {
+        return Ok(json!({"hosts": store.addresses}));
+    }
+    let operator = format!("--user=operator:{}", store.add_user("operator", "admin").await?);
+    for line in [
+        format!("user add {USER}:{PASSWORD} {operator}"),
+        format!("role add service {operator}"),
+        format!("role grant-permission service --prefix readwrite /service/ {operator}"),
+        format!("user grant-role {USER} service {operator}"),
+    ] {
+        tools::output(store.etcdctl(&line.split(' ').collect::<Vec<_>>())?).await?;
+    }
+    let (hosts, ca) = (&store.addresses, store.ca_file());
+    Ok(json!({"hosts": hosts, "protocol": "https", "cacert": ca, "username": USER, "password": PASSWORD}))
 }
 
 /// Patroni and its PostgreSQL. Dropping this ends both.
@@ -77,7 +103,7 @@ impl Patroni {
         let settings = json!({
             "scope": "trial",
             "name": "first",
-            "etcd3": {"hosts": store.addresses},
+            "etcd3": connection(store).await?,
             "restapi": {"listen": api.address(), "connect_address": api.address()},
             "bootstrap": {"dcs": {"ttl": LEASE_SECONDS, "loop_wait": 1}, "initdb": ["no-sync", {"locale": "C"}]},
             "postgresql": {

@@ -34,13 +34,19 @@ pub(super) async fn output(command: Command) -> Result<String> {
     let ended = tokio::time::timeout(PATIENCE, command.stdin(Stdio::null()).kill_on_drop(true).output());
     let output = ended.await.with_context(|| format!("`{shown}` does not end"))?;
     let output = output.with_context(|| format!("cannot run `{shown}`"))?;
-    ensure!(output.status.success(), "`{shown}` failed: {}", String::from_utf8_lossy(&output.stderr).trim());
+    let why = String::from_utf8_lossy(if output.stderr.is_empty() { &output.stdout } else { &output.stderr });
+    ensure!(output.status.success(), "`{shown}` failed: {}", why.trim());
     Ok(String::from_utf8(output.stdout)?)
 }
 
 /// Runs Debian's `etcdctl` and returns what it prints.
 pub(super) async fn etcdctl(endpoints: &[String], arguments: &[&str]) -> Result<String> {
+    output(etcdctl_command(endpoints, arguments)?).await
+}
+
+/// Returns a command for Debian's `etcdctl`.
+pub(super) fn etcdctl_command(endpoints: &[String], arguments: &[&str]) -> Result<Command> {
     let mut command = Command::new(install("etcdctl")?.join("etcdctl"));
     command.env_clear().env("ETCDCTL_API", "3").args(["--endpoints", &endpoints.join(",")]).args(arguments);
-    output(command).await
+    Ok(command)
 }

@@ -1,4 +1,4 @@
-//! Uses the SQL port with `mysql_async` and `sqlx`. `check.py` runs it, and has created the user and the tasks.
+//! Uses the SQL port with `mysql_async` and `sqlx`. `check.py` runs it, and has created the tasks.
 
 use mysql_async::prelude::Queryable as _;
 use mysql_async::{ChangeUserOpts, Conn, Value};
