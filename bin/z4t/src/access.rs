@@ -10,20 +10,8 @@ use crate::failure::Failure;
 use crate::output::{self, Mark, count, things};
 use crate::session::Session;
 use crate::settings::millis;
+use crate::size::size_text;
 use crate::time::format_time;
-
-/// The units of sizes, the largest first.
-const UNITS: [(&str, u64); 9] = [
-    ("TiB", 1 << 40),
-    ("TB", 1_000_000_000_000),
-    ("GiB", 1 << 30),
-    ("GB", 1_000_000_000),
-    ("MiB", 1 << 20),
-    ("MB", 1_000_000),
-    ("KiB", 1 << 10),
-    ("kB", 1_000),
-    ("B", 1),
-];
 
 impl Targets {
     /// Returns the targets that the options name, each with its kind.
@@ -62,21 +50,6 @@ impl QuotaFlags {
             connections: self.connections.unwrap_or(old.connections),
         }
     }
-}
-
-/// Reads a number of bytes, such as `1000`, `500MB` or `2GiB`.
-pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let unit = if unit.is_empty() { "B" } else { unit.trim() };
-    let unit = UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit));
-    let size = unit.and_then(|(_, bytes)| number.parse::<u64>().ok()?.checked_mul(*bytes));
-    size.ok_or_else(|| "write a whole number with a unit, such as 500MB or 2GiB".to_owned())
-}
-
-/// Writes a size in the unit that gives the smallest whole number.
-fn size_text(size: u64) -> String {
-    let (unit, bytes) = UNITS.into_iter().find(|(_, bytes)| size.is_multiple_of(*bytes)).unwrap_or(("B", 1));
-    format!("{}{unit}", size / bytes)
 }
 
 /// Returns the limits of a quota in words. Empty if it has none.
@@ -162,21 +135,5 @@ pub(crate) fn warn_of_unconfirmed(changed: &AccessChanged) {
             "not confirmed by {hosts}; a host that is cut off goes on as before until it hears of the change"
         );
         output::talk_of("warning", Mark::Warn, what);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_size_is_written_as_it_was_read() {
-        for text in ["7B", "500MB", "2GiB", "1536MiB", "3TB"] {
-            assert_eq!(parse_size(text).map(size_text).as_deref(), Ok(text));
-        }
-        assert_eq!([parse_size("0"), parse_size("2 kb")], [Ok(0), Ok(2_000)]);
-        assert!(
-            ["", "GB", "1.5GB", "-1", "2X", "99999999999TiB"].iter().all(|text| parse_size(text).is_err())
-        );
     }
 }

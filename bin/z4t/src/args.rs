@@ -21,13 +21,13 @@ mod schedule;
 mod settings;
 mod shard;
 mod task;
+mod values;
 mod words;
 
 use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::{Args, Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
-use z4_client::TaskId;
 
 use crate::output::Format;
 use crate::time::parse_span;
@@ -276,17 +276,6 @@ fn parse_timeout(text: &str) -> Result<Duration, String> {
     match parse_span(text)? {
         Duration::ZERO => Err("give at least 1ms".to_owned()),
         span => Ok(span.min(Duration::from_secs(24 * 3_600))),
-    }
-}
-
-fn parse_id(text: &str) -> Result<TaskId, String> {
-    text.parse().map_err(|why: z4_types::ParseIdError| why.to_string())
-}
-
-fn parse_pair(text: &str) -> Result<(String, String), String> {
-    match text.split_once('=') {
-        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-        _ => Err("write KEY=VALUE".to_owned()),
     }
 }
 

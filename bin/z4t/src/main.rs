@@ -21,6 +21,7 @@ mod schedules;
 mod session;
 mod settings;
 mod shards;
+mod size;
 mod time;
 mod verbs;
 

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use z4_access::Verb;
 
 use super::Feed;
-use crate::access::parse_size;
+use crate::size::parse_size;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserVerb {

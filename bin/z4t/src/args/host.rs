@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::parse_pair;
+use super::values::parse_pair;
 use crate::time::parse_span;
 
 #[derive(Debug, Subcommand)]

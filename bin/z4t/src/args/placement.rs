@@ -6,7 +6,7 @@ use clap::{Args, ValueEnum};
 use z4_client::placement::{Cover, Learners, Tag};
 use z4_client::{Placement, ReplicaRole};
 
-use super::parse_pair;
+use super::values::parse_pair;
 
 #[derive(Debug, Args, Default, PartialEq)]
 #[command(next_help_heading = "Placement")]

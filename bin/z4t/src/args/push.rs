@@ -6,7 +6,7 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
 use z4_client::TaskId;
 
-use super::{parse_id, parse_pair};
+use super::values::{parse_id, parse_pair};
 use crate::time::{Time, parse_span, parse_time};
 
 #[derive(Debug, Args)]

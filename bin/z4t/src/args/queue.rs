@@ -182,7 +182,7 @@ pub(crate) struct QueueEvents {
 #[derive(Debug, Args)]
 pub(crate) struct WhichEvents {
     /// Show only events of the task with this ID
-    #[arg(long, value_parser = super::parse_id, value_name = "ID")]
+    #[arg(long, value_parser = super::values::parse_id, value_name = "ID")]
     pub(crate) task: Option<TaskId>,
 
     /// Show only events of these types, separated by commas

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use z4_client::RetryPolicy;
 
-use super::parse_pair;
+use super::values::parse_pair;
 use crate::settings::parse_retry;
 use crate::time::{Time, parse_span, parse_time};
 

@@ -10,7 +10,7 @@ use z4_client::{EventsFrom, TaskId, TaskState};
 
 use super::push::Push;
 use super::queue::{WhichEvents, parse_from};
-use super::{parse_id, parse_pair};
+use super::values::{parse_id, parse_pair};
 use crate::failure::Failure;
 use crate::settings::parse_rate;
 use crate::time::{Time, parse_moment, parse_span, parse_time};

@@ -22,7 +22,7 @@ use std::ffi::OsString;
 
 use clap::{Arg, Command};
 
-use super::parse_id;
+use super::values::parse_id;
 
 /// Commands that people shorten, such as `cancel` for `task cancel`. Each entry has the short form, the command
 /// that it means if a task's ID follows, and the command that it means otherwise.
