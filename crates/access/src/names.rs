@@ -19,7 +19,7 @@ impl Names {
         Self(vec![(Vec::new(), None)])
     }
 
-    /// Returns the ranges of the set, in order: the first name of each, and the first one after it, if there is one.
+    /// Returns the ranges in order, as `(start, end)`. The end is exclusive, and None means that the range has no end.
     #[must_use]
     pub fn ranges(&self) -> &[(Vec<u8>, Option<Vec<u8>>)] {
         &self.0

@@ -204,7 +204,7 @@ pub(crate) struct MachineAnswer {
     pub(crate) entries: Vec<EntryEvents>,
 }
 
-/// The events of one entry. If there are none, those up to this entry are no longer kept.
+/// The events of one log entry. An empty list means that all events up to this entry were discarded.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct EntryEvents {
     #[prost(uint64, tag = "1")]

@@ -21,7 +21,7 @@ use crate::request::Request;
 
 /// The key of the row that stores everything but the shards, the users and the changes.
 const MAIN_ROW: &[u8] = b"registry";
-/// The key of the row with the users and roles. There is none before the first of them.
+/// The key of the row with the users and roles. The row is missing until the first user or role is created.
 const ACCESS_ROW: &[u8] = b"access";
 /// The first bytes of the keys of shards and of changes.
 const SHARD_ROWS: u8 = b's';

@@ -151,7 +151,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Returns whether a CA is that of a cluster secret, so that all server certificates that it has signed belong to one cluster.
+/// Returns whether this CA comes from a cluster secret. Such a CA signs server certificates for one cluster only.
 pub(crate) fn is_ca_of_secret(ca: &[u8]) -> bool {
     Facts::of(ca).is_ok_and(|facts| facts.common_name.starts_with(CA_NAME))
 }

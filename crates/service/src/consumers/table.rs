@@ -19,7 +19,7 @@ pub(crate) struct ConsumerTable {
     started: Millis,
     next: AtomicU64,
     places: Arc<Semaphore>,
-    /// The consumers of this host's shards that are connected to other hosts.
+    /// Consumers that are connected to another host, and get their tasks from a shard on this one.
     guests: Mutex<BTreeMap<RequestId, Arc<Guest>>>,
 }
 

@@ -21,7 +21,7 @@ use crate::usage::Amount;
 /// The memory that is counted for each id in `after`, bytes. Even the largest batch must still fit into the budget.
 const AFTER_OVERHEAD: usize = 32;
 
-/// How often a create gets new links. It needs them only if one of its predecessors has ended meanwhile.
+/// How many times a push tries to link a task to its predecessors. It tries again only if one of them has ended meanwhile.
 const LINK_ATTEMPTS: u32 = 16;
 
 impl<'a> Tasks<'a> {
