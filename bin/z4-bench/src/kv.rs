@@ -29,12 +29,13 @@ use anyhow::{Context, Result, bail};
 use tokio::time::sleep;
 use z4_testkit::{Process, Servers, Wait};
 
+use crate::Plan;
 use crate::cgroup::Cgroup;
 use crate::report::Sample;
 use crate::target::command;
 use crate::target::{LEADERS_SETTLE, Source, until_quiet};
 use crate::usage::{self, Memory};
-use crate::{Plan, What};
+use crate::what::What;
 use calls::Caller;
 use etcd::Etcd;
 

@@ -34,6 +34,7 @@ mod sync;
 mod target;
 mod throughput;
 mod usage;
+mod what;
 mod wire;
 mod zones;
 
@@ -49,6 +50,7 @@ use comparison::compare;
 use hardware::Hardware;
 use report::{Document, Sample, figures};
 use target::{Source, Target};
+use what::{What, wanted};
 
 /// The same allocator as in the server, because the benchmarks of state machines run hosts in this program.
 #[global_allocator]
@@ -58,89 +60,6 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 const FORMAT: u32 = 1;
 /// Exit code after SIGINT or SIGTERM, as in shells.
 const INTERRUPTED: u8 = 130;
-
-/// The benchmarks that `z4-bench` can run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub(crate) enum What {
-    /// All benchmarks. They take about twenty minutes and several GB of disk space
-    All,
-    /// The limits of this machine: how fast it writes to the disk, and answers gRPC calls that do nothing. Measured
-    /// before the benchmarks of tasks
-    Ceilings,
-    /// Tasks pushed per second, in batches through gRPC streams
-    Push,
-    /// Tasks consumed and acked per second, from those that `push` has created
-    Consume,
-    /// Tasks per second that are pushed, delivered and acked, all at the same time and with a limited backlog
-    Cycle,
-    /// Time from the push of a task to its delivery, at a fixed rate
-    E2e,
-    /// How late delayed tasks are delivered; none may be early
-    Delayed,
-    /// Calls per second that create one task each, with many callers and with a single one
-    Sync,
-    /// The same as `cycle`, once without groups, and once with a hundred groups and all limits
-    Groups,
-    /// How long the tasks of a hundred small groups wait, alone and next to a group with a million due tasks
-    Neighbour,
-    /// How long calls such as stats and pause take for a queue with ten million tasks, and pushes while tasks are
-    /// purged
-    Large,
-    /// How long it takes to change fifty thousand tasks with a filter, and to push other tasks at the same time
-    Bulk,
-    /// Create millions of tasks for next month, restart the server after kill -9, then look up and cancel some of
-    /// them
-    Sustained,
-    /// How the server survives a minute with producers that ignore all its requests to slow down
-    Overload,
-    /// Proposals and queries per second of a state machine on three hosts, called inside their processes. Each host has
-    /// --producers callers, which send --batch commands at a time
-    Machine,
-    /// How long it takes to create a thousand shards on three hosts, how much CPU they use when idle, and how they
-    /// recover from kill -9
-    Shards,
-    /// Puts, gets and ranges per second in the key-value store
-    Kv,
-    /// How long a page of 500 keys takes, in a list of a thousand keys and in one of a million
-    KvPages,
-    /// Create ten million keys, restart after kill -9, and read them all; shows the memory
-    KvLarge,
-    /// How much longer puts take while the history of the key-value store is compacted
-    KvCompaction,
-    /// How much longer puts take while ten thousand watchers get a change each second
-    KvWatchers,
-    /// How much longer puts take while ten thousand leases end in the same second
-    KvLeases,
-    /// How long SQL statements over a million tasks take, and how much longer pushes take meanwhile
-    Sql,
-    /// Six hosts in three zones: how long pushes take while a host and a zone fail, and how soon replicas are replaced
-    Zones,
-    /// How long pushes take while a task shard with a million tasks moves to another host, and while it is split
-    Split,
-}
-
-impl What {
-    /// The benchmarks that run if the user names none. Together they take only a few minutes.
-    const STANDARD: [Self; 6] =
-        [Self::Push, Self::Consume, Self::Cycle, Self::E2e, Self::Delayed, Self::Sync];
-
-    /// The benchmarks of the key-value store.
-    const KV: [Self; 6] =
-        [Self::Kv, Self::KvPages, Self::KvLarge, Self::KvCompaction, Self::KvWatchers, Self::KvLeases];
-
-    /// Returns whether the benchmark can run with `--secured`: all that it measures goes through connections with a login.
-    fn can_be_secured(self) -> bool {
-        Self::STANDARD.contains(&self) || matches!(self, Self::Groups | Self::Neighbour)
-    }
-
-    /// Returns whether the benchmark takes so long that it is run only once, even if `--runs` asks for more.
-    fn is_long(self) -> bool {
-        matches!(
-            self,
-            Self::Large | Self::Sustained | Self::Overload | Self::KvLarge | Self::Split | Self::Sql
-        )
-    }
-}
 
 /// The format in which the results are printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -477,31 +396,6 @@ async fn take_turns(
     (rounds, failures)
 }
 
-/// Returns the benchmarks to run, without duplicates. `consume` is a part of `push`, because it consumes the tasks
-/// that `push` has created.
-fn wanted(named: &[What]) -> Vec<What> {
-    let long = [What::Groups, What::Neighbour, What::Large, What::Bulk, What::Sustained, What::Overload];
-    let all = [
-        &What::STANDARD[..],
-        &long,
-        &What::KV,
-        &[What::Zones, What::Split, What::Sql, What::Machine, What::Shards],
-    ]
-    .concat();
-    let mut wanted = match named {
-        [] => What::STANDARD.to_vec(),
-        named if named.contains(&What::All) => all,
-        named => named.to_vec(),
-    };
-    wanted.sort_unstable();
-    wanted.dedup();
-    if wanted.contains(&What::Push) {
-        wanted.retain(|what| *what != What::Consume);
-    }
-    wanted.retain(|what| *what != What::Ceilings);
-    wanted
-}
-
 async fn one(
     what: What,
     plan: &Plan,
@@ -586,15 +480,6 @@ fn settings(arguments: &Arguments) -> BTreeMap<&'static str, serde_json::Value> 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn what_is_named_is_measured_once_and_push_brings_consume() {
-        assert_eq!(wanted(&[What::Sync, What::Consume, What::Push, What::Sync]), [What::Push, What::Sync]);
-        assert_eq!(wanted(&[What::Consume]), [What::Consume]);
-        assert_eq!(wanted(&[What::Ceilings]), []);
-        assert!(!wanted(&[]).contains(&What::Overload));
-        assert!(wanted(&[What::All]).contains(&What::Overload));
-    }
 
     #[test]
     fn early_tasks_and_refusals_without_delay_break_a_promise() {
