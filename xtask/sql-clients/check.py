@@ -151,7 +151,7 @@ def sqlalchemy(port):
         engine, schema = create_engine(f"mysql+{driver}://ann:secret@127.0.0.1:{port}/z4"), MetaData()
         schema.reflect(engine)
         tasks = schema.tables["tasks"]
-        assert len(schema.tables) == 11 and isinstance(tasks.c.metadata.type, JSON)
+        assert len(schema.tables) == 12 and isinstance(tasks.c.metadata.type, JSON)
         assert not inspect(engine).has_table("nothing")
         user = tasks.c.metadata["user_id"].as_string() == "newuser@example.com"
         query = select(tasks).where(tasks.c.queue == BOUNDS[0], tasks.c.deliver_at.between(*BOUNDS[1:3]), user)

@@ -76,7 +76,8 @@ const ARROWS: &[(&str, Allowed)] = &[
             "z4-task-shard",
         ]),
     ),
-    ("z4-client", Only(&["z4-types", "z4-net", "z4-proto"])),
+    ("z4-pool", Only(&["z4-types"])),
+    ("z4-client", Only(&["z4-types", "z4-net", "z4-proto", "z4-pool"])),
     ("z4-grpc", Only(&["z4-types", "z4-net", "z4-proto", "z4-host", "z4-service"])),
     (
         "z4-api",
@@ -151,6 +152,7 @@ const WITHOUT_TOKIO: &[&str] = &[
     "z4-filter",
     "z4-machine",
     "z4-multiraft",
+    "z4-pool",
 ];
 
 /// Checks all crates of the workspace.

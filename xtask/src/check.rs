@@ -73,6 +73,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         simulation("simulation", "run", arguments.seeds)?;
         simulation("simulation of clusters", "cluster", arguments.clusters)?;
         simulation("simulation of moving buckets", "moves", arguments.clusters / 4)?;
+        simulation("simulation of workers", "workers", arguments.clusters / 2)?;
     }
     println!("{LEFT_OUT}");
     let what = if files.is_some() { "what the changes can affect" } else { "everything else" };

@@ -257,4 +257,25 @@ impl Tasks for Service {
     ) -> Result<Response<v1::GetQueueResponse>, Status> {
         only_echo()
     }
+
+    async fn wait_task(
+        &self,
+        _: Request<v1::WaitTaskRequest>,
+    ) -> Result<Response<v1::WaitTaskResponse>, Status> {
+        only_echo()
+    }
+
+    async fn free_key(
+        &self,
+        _: Request<v1::FreeKeyRequest>,
+    ) -> Result<Response<v1::FreeKeyResponse>, Status> {
+        only_echo()
+    }
+
+    async fn list_consumers(
+        &self,
+        _: Request<v1::ListConsumersRequest>,
+    ) -> Result<Response<v1::ListConsumersResponse>, Status> {
+        only_echo()
+    }
 }

@@ -31,6 +31,8 @@ struct Cli {
 enum Verb {
     /// Run one host
     Server(server::Arguments),
+    /// Run one host in memory, for development and tests; its clock can be moved
+    Dev(server::dev::Arguments),
     /// Make the secret that secures a cluster
     #[command(subcommand)]
     Secret(secret::Arguments),
@@ -55,6 +57,7 @@ fn main() -> ExitCode {
     };
     let (name, result) = match verb {
         Verb::Server(arguments) => ("server", server::run(&arguments)),
+        Verb::Dev(arguments) => ("dev", server::dev::run(&arguments)),
         Verb::Secret(arguments) => ("secret", secret::run(&arguments)),
         Verb::Demo(arguments) => ("demo", demo::run(&arguments)),
         Verb::Completions { shell } => ("completions", completions(shell)),

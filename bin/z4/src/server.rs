@@ -10,6 +10,7 @@
 //!
 //! Exit codes: 0 stopped by a signal, 1 could not start, 2 wrong configuration, 3 stopped because of an error.
 
+pub(crate) mod dev;
 mod doors;
 mod limits;
 mod logs;
@@ -76,7 +77,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     }
     logs::start(settings.debug);
     limits::raise_open_files();
-    run::serve(settings, arguments.print_ports)
+    run::serve(settings, run::Purpose::Server, arguments.print_ports)
 }
 
 fn load(arguments: &Arguments) -> Result<Resolved, Error> {

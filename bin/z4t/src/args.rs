@@ -38,7 +38,7 @@ pub(crate) use consume::Consume;
 pub(crate) use host::{HostAdd, HostDrain, HostRemove, HostVerb};
 pub(crate) use kv::{KeyVerb, KvRead, KvScan, KvSet, KvVerb, KvWatch};
 pub(crate) use placement::{PlacementFlags, Rule};
-pub(crate) use push::Push;
+pub(crate) use push::{After, Push};
 pub(crate) use queue::{
     GroupSet, GroupVerb, PolicyVerb, Purge, PurgeOf, QueueEvents, QueuePause, QueueSet, QueueTop, QueueVerb,
     WhichEvents,
@@ -73,9 +73,8 @@ pub(crate) struct Everywhere {
     pub(crate) output: Option<Format>,
 
     /// How long to wait for the server's answer before giving up
-    #[arg(long, global = true, hide = true, default_value = "5s", value_parser = parse_timeout)]
-    #[arg(value_name = "DURATION")]
-    pub(crate) timeout: Duration,
+    #[arg(long, global = true, hide = true, value_parser = parse_timeout, value_name = "DURATION")]
+    pub(crate) timeout: Option<Duration>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -92,6 +91,11 @@ pub(crate) enum Verb {
     /// Take tasks from a queue: print each as a line of JSON and acknowledge it, or run a command for it
     #[command(after_help = consume::HELP)]
     Consume(Consume),
+
+    /// Look at the consumers that are connected
+    #[command(subcommand, visible_alias = "consumers", alias = "workers")]
+    #[command(after_help = "Example:\n  z4t consumer list")]
+    Consumer(ConsumerVerb),
 
     /// Look at queues, change their settings, pause and purge them
     #[command(subcommand, visible_alias = "queues", after_help = "Example:\n  z4t queue list")]
@@ -185,6 +189,10 @@ Examples:
 For what has happened to tasks, see `z4t queue events`.")]
     Events(ClusterEvents),
 
+    /// Move the clock of `z4 dev`, the server for tests
+    #[command(subcommand, after_help = "Example:\n  z4t clock advance 3d")]
+    Clock(ClockVerb),
+
     /// Show a host, its cluster and its shards as JSON; `z4t status` is easier to read
     #[command(after_help = "Example:\n  z4t -t localhost:6355 info")]
     Info,
@@ -233,6 +241,38 @@ To keep the completions in bash or zsh, add the line to ~/.bashrc or ~/.zshrc.")
     },
 }
 
+#[derive(Debug, Subcommand)]
+pub(crate) enum ConsumerVerb {
+    /// List the consumers: where they run, since when, and what they hold
+    #[command(visible_alias = "ls")]
+    #[command(after_help = "\
+Examples:
+  z4t consumer list
+  z4t consumer list shop/mail -o wide
+
+A worker that consumes several queues has a line for each.")]
+    List {
+        /// Name of a queue [default: all queues]
+        #[arg(value_name = "QUEUE")]
+        queue: Option<String>,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ClockVerb {
+    /// Let time pass at once; what is due by then happens now
+    #[command(after_help = "\
+Example:
+  z4t clock advance 3d
+
+Only `z4 dev` can do this. Its clock cannot be moved back.")]
+    Advance {
+        /// How much time should pass
+        #[arg(value_parser = parse_span, value_name = "DURATION", allow_hyphen_values = true)]
+        by: Duration,
+    },
+}
+
 /// Returns the definition of the command line for clap, the argument parser.
 pub(crate) fn command() -> Command {
     let mut command = with_template(Cli::command());
@@ -275,7 +315,7 @@ pub(crate) fn examples() -> Vec<(String, String)> {
 fn parse_timeout(text: &str) -> Result<Duration, String> {
     match parse_span(text)? {
         Duration::ZERO => Err("give at least 1ms".to_owned()),
-        span => Ok(span.min(Duration::from_secs(24 * 3_600))),
+        span => Ok(span),
     }
 }
 

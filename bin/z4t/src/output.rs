@@ -19,7 +19,7 @@ use z4_client::Freshness;
 use crate::failure::Failure;
 use crate::time::format_time;
 
-pub(crate) use json::{DeliveryJson, Payload, TaskJson, base64};
+pub(crate) use json::{DeliveryJson, Payload, TaskJson, TaskResult, base64};
 pub(crate) use progress::Progress;
 pub(crate) use table::{Column, Table, cut, fields};
 pub(crate) use terminal::{Mark, Text, columns, is_person};
@@ -98,7 +98,8 @@ pub(crate) fn value(bytes: &[u8]) -> Result<(), Failure> {
     Ok(out.flush()?)
 }
 
-fn exactly(text: &str) -> Result<(), Failure> {
+/// Prints a line without changing it, and flushes it.
+pub(crate) fn exactly(text: &str) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     writeln!(out, "{text}")?;
     Ok(out.flush()?)

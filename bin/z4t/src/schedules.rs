@@ -20,7 +20,7 @@ use crate::time::{Clock, format_exact, format_time};
 
 /// The options of schedules whose names differ from the API fields that they set, each with its field. All other
 /// options are named after their fields, with `-` instead of `_`.
-const OPTIONS: [(&str, &str); 9] = [
+const OPTIONS: [(&str, &str); 11] = [
     ("group", "task.group"),
     ("catch_up", "catch_up_window"),
     ("payload", "task.payload"),
@@ -28,6 +28,8 @@ const OPTIONS: [(&str, &str); 9] = [
     ("max_attempts", "task.max_attempts"),
     ("retry", "task.retry"),
     ("ttl", "task.ttl"),
+    ("time_limit", "task.time_limit"),
+    ("keep", "task.keep"),
     ("meta", "task.metadata"),
     ("tz", "time_zone"),
 ];
@@ -76,6 +78,12 @@ impl ScheduleFlags {
         }
         if let Some(ttl) = self.ttl {
             patch = patch.ttl(ttl);
+        }
+        if let Some(limit) = self.time_limit {
+            patch = patch.time_limit(limit);
+        }
+        if let Some(span) = self.keep {
+            patch = patch.keep(span);
         }
         if let Some(group) = self.group {
             patch = patch.group(group);
@@ -162,6 +170,8 @@ fn pairs(status: &ScheduleStatus, clock: Clock) -> Vec<(&'static str, String)> {
         let retry = task.retry.and_then(retry_json);
         pairs.extend(retry.map(|policy| ("retry", settings::text(&policy))));
         pairs.extend(span(task.ttl.as_ref()).map(|ttl| ("ttl", format_exact(ttl))));
+        pairs.extend(span(task.time_limit.as_ref()).map(|limit| ("time-limit", format_exact(limit))));
+        pairs.extend(span(task.keep.as_ref()).map(|keep| ("keep", format_exact(keep))));
         pairs.extend((!task.group.is_empty()).then(|| ("group", task.group.clone())));
         let labels: Vec<String> = task.metadata.iter().map(|(key, value)| format!("{key}={value}")).collect();
         pairs.extend((!labels.is_empty()).then(|| ("meta", labels.join(" "))));
@@ -205,6 +215,10 @@ struct TaskOfSlot<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     retry: Option<Value>,
     ttl: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time_limit: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    keep: Option<String>,
     group: Option<&'a str>,
 }
 
@@ -234,6 +248,8 @@ pub(crate) fn status_json(status: &ScheduleStatus) -> Value {
             max_attempts: task.max_attempts,
             retry: task.retry.and_then(retry_json),
             ttl: span(task.ttl.as_ref()).map(format_exact),
+            time_limit: span(task.time_limit.as_ref()).map(format_exact),
+            keep: span(task.keep.as_ref()).map(format_exact),
             group: Some(task.group.as_str()).filter(|group| !group.is_empty()),
         },
         "created_at": time_json(status.created_at.as_ref()),

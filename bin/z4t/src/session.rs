@@ -13,6 +13,9 @@ use crate::time::Clock;
 
 /// How many rows of a list people see if they do not use `--limit`.
 const ROWS_DEFAULT: u64 = 100;
+/// How long a call may take without `--timeout`, and at most.
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
+const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3_600);
 
 /// What every command needs: the client for the server, and the options that all commands share.
 pub(crate) struct Session {
@@ -21,7 +24,10 @@ pub(crate) struct Session {
     pub(crate) connection: Connection,
     /// The output format from `-o`. `None`: each command chooses its own.
     pub(crate) format: Option<Format>,
+    /// How long a call may take.
     pub(crate) timeout: Duration,
+    /// The value of `--timeout`, for commands that otherwise wait as long as it takes.
+    pub(crate) given_timeout: Option<Duration>,
 }
 
 impl Session {
@@ -31,8 +37,9 @@ impl Session {
     /// If an address, a URL, a context or a file for TLS cannot be used.
     pub(crate) fn new(all: &Everywhere) -> Result<Self, Failure> {
         let connection = Connection::chosen(&all.connection)?;
-        let client = connection.builder()?.timeout(all.timeout).fail_fast(true).build()?;
-        Ok(Self { client, connection, format: all.output, timeout: all.timeout })
+        let timeout = all.timeout.unwrap_or(TIMEOUT_DEFAULT).min(TIMEOUT_MAX);
+        let client = connection.builder()?.timeout(timeout).fail_fast(true).build()?;
+        Ok(Self { client, connection, format: all.output, timeout, given_timeout: all.timeout })
     }
 
     pub(crate) fn is_json(&self) -> bool {

@@ -53,6 +53,8 @@ impl SettingFlags {
         let patch = with(patch, self.max_attempts, QueuePatch::max_attempts);
         let patch = with(patch, reasons, QueuePatch::non_retryable_reasons);
         let patch = with(patch, self.retention, |patch, age| patch.retention(age, retention_count));
+        let patch = with(patch, self.dead_retention, QueuePatch::dead_retention);
+        let patch = with(patch, self.time_limit, QueuePatch::time_limit);
         let patch = with(patch, self.ttl, QueuePatch::default_ttl);
         let patch = with(patch, self.priority, QueuePatch::default_priority);
         let patch = with(patch, self.max_backlog, QueuePatch::max_backlog);
@@ -174,6 +176,8 @@ pub(crate) fn fields(settings: &QueueSettings) -> Map<String, Value> {
         ("max_attempts", settings.max_attempts.map(Value::from)),
         ("non_retryable_reasons", list),
         ("retention", retention),
+        ("dead_retention", span(&settings.dead_retention)),
+        ("time_limit", span(&settings.time_limit)),
         ("default_ttl", span(&settings.default_ttl)),
         ("default_priority", settings.default_priority.map(Value::from)),
         ("max_backlog", settings.max_backlog.map(Value::from)),

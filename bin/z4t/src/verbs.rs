@@ -2,9 +2,12 @@
 
 mod add_peer;
 mod ca;
+mod clock;
 mod cluster_events;
 mod completions;
 mod consume;
+mod consume_print;
+mod consumer_list;
 mod context;
 mod diagnostic;
 mod exec;
@@ -58,19 +61,22 @@ mod sql;
 mod status;
 mod task_cancel;
 mod task_explain;
+mod task_free_key;
 mod task_get;
 mod task_list;
 mod task_redrive;
 mod task_run;
 mod task_tail;
 mod task_update;
+mod task_wait;
 mod user;
 mod user_certificate;
 mod version;
 mod whoami;
 
 use crate::args::{
-    Cli, GroupVerb, HostVerb, KeyVerb, KvVerb, QueueVerb, ScheduleVerb, ShardVerb, TaskVerb, Verb,
+    Cli, ClockVerb, ConsumerVerb, GroupVerb, HostVerb, KeyVerb, KvVerb, QueueVerb, ScheduleVerb, ShardVerb,
+    TaskVerb, Verb,
 };
 use crate::failure::Failure;
 use crate::output::Format;
@@ -120,6 +126,8 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
             json_only(&z4)?;
             consume::run(&z4, consume).await
         }
+        Verb::Consumer(ConsumerVerb::List { queue }) => consumer_list::run(&z4, queue.as_deref()).await,
+        Verb::Clock(ClockVerb::Advance { by }) => clock::advance(&z4, by).await,
         Verb::Task(verb) => task(&z4, verb).await,
         Verb::Queue(verb) => queue(&z4, verb).await,
         Verb::Schedule(verb) => schedule(&z4, verb).await,
@@ -133,6 +141,8 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
 async fn task(z4: &Session, verb: TaskVerb) -> Result<(), Failure> {
     match verb {
         TaskVerb::Push(push) => push::run(z4, *push).await,
+        TaskVerb::Wait { id } => task_wait::run(z4, id).await,
+        TaskVerb::FreeKey { queue, key } => task_free_key::run(z4, &queue, &key).await,
         TaskVerb::List(list) => task_list::run(z4, list).await,
         TaskVerb::Get { one, stale } => task_get::run(z4, one.named()?, stale).await,
         TaskVerb::Explain(one) => task_explain::run(z4, one.named()?).await,

@@ -66,29 +66,34 @@ impl Session {
         self.send(Out::Tasks(Delivered { tasks })).await;
     }
 
-    /// Confirms all settlements until the client has closed its side; returns how many.
-    async fn serve(mut self) -> usize {
-        let mut settled = 0;
+    /// Confirms all settlements until the client has closed its side. Returns the tokens that were acked, and those that were
+    /// given back.
+    async fn serve(mut self) -> (Vec<u64>, Vec<u64>) {
+        let (mut acked, mut released) = (Vec::new(), Vec::new());
         while let Some(message) = self.next().await {
             if let In::Settle(settle) = message {
-                settled += settle.settlements.len();
+                for word in settle.settlements {
+                    match word.verdict {
+                        Some(Verdict::Ack(_)) => acked.push(word.token),
+                        Some(Verdict::Release(_)) => released.push(word.token),
+                        other => assert!(matches!(other, Some(Verdict::Extend(_))), "{other:?}"),
+                    }
+                }
                 self.send(Out::Settled(Settled { seq: settle.seq, ..Default::default() })).await;
             }
         }
-        settled
+        released.sort_unstable();
+        (acked, released)
     }
 }
 
 struct Fake {
     address: String,
     pulls: mpsc::UnboundedReceiver<Session>,
-    /// The settlements that arrived in a separate call instead of the stream. Each is confirmed.
-    settles: mpsc::UnboundedReceiver<Vec<v1::Settlement>>,
 }
 
 struct Service {
     pulls: mpsc::UnboundedSender<Session>,
-    settles: mpsc::UnboundedSender<Vec<v1::Settlement>>,
 }
 
 impl Fake {
@@ -96,11 +101,10 @@ impl Fake {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback");
         let address = listener.local_addr().expect("bound").to_string();
         let (pulls_in, pulls) = mpsc::unbounded_channel();
-        let (settles_in, settles) = mpsc::unbounded_channel();
-        let service = TasksServer::new(Service { pulls: pulls_in, settles: settles_in });
+        let service = TasksServer::new(Service { pulls: pulls_in });
         let server = tonic::transport::Server::builder().add_service(service);
         tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
-        Self { address, pulls, settles }
+        Self { address, pulls }
     }
 
     async fn pull(&mut self) -> Session {
@@ -137,9 +141,8 @@ impl Tasks for Service {
         drop(self.pulls.send(Session { requests: requests.into_inner(), replies }));
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
     }
-    async fn settle(&self, request: Request<v1::SettleRequest>) -> Served<v1::SettleResponse> {
-        drop(self.settles.send(request.into_inner().settlements));
-        Ok(Response::new(v1::SettleResponse::default()))
+    async fn settle(&self, _: Request<v1::SettleRequest>) -> Served<v1::SettleResponse> {
+        not_faked()
     }
     async fn push(&self, _: Request<Streaming<v1::PushRequest>>) -> Served<Self::PushStream> {
         not_faked()
@@ -197,6 +200,18 @@ impl Tasks for Service {
     async fn get_queue(&self, _: Request<v1::GetQueueRequest>) -> Served<v1::GetQueueResponse> {
         not_faked()
     }
+    async fn wait_task(&self, _: Request<v1::WaitTaskRequest>) -> Served<v1::WaitTaskResponse> {
+        not_faked()
+    }
+    async fn free_key(&self, _: Request<v1::FreeKeyRequest>) -> Served<v1::FreeKeyResponse> {
+        not_faked()
+    }
+    async fn list_consumers(
+        &self,
+        _: Request<v1::ListConsumersRequest>,
+    ) -> Served<v1::ListConsumersResponse> {
+        not_faked()
+    }
 }
 
 fn freshness(stale: bool) -> Option<v1::Freshness> {
@@ -243,9 +258,11 @@ async fn a_signal_ends_it_while_nobody_reads_and_what_was_not_seen_is_given_back
     signal(&child, "INT").await;
     let served = tokio::spawn(session.serve());
     assert_eq!(end(&mut child).await.code(), Some(0));
-    assert_eq!(served.await.expect("no panic"), 0, "nobody saw the line, so nothing is acked");
-    let words = fake.settles.recv().await.expect("the server runs");
-    assert!(matches!(&words[..], [v1::Settlement { token: 1, verdict: Some(Verdict::Release(_)), .. }]));
+    assert_eq!(
+        served.await.expect("no panic"),
+        (vec![], vec![1]),
+        "nobody saw the line, so nothing is acked"
+    );
 }
 
 async fn read_line(stdout: &mut ChildStdout) {
@@ -266,10 +283,28 @@ async fn what_a_reader_that_goes_away_has_not_read_is_given_back() {
     drop(stdout);
     let served = tokio::spawn(session.serve());
     assert_eq!(end(&mut child).await.code(), Some(0));
-    assert_eq!(served.await.expect("no panic"), 1, "the line that was read is acked");
-    let words = fake.settles.recv().await.expect("the server runs");
-    let released = words.iter().filter(|word| matches!(word.verdict, Some(Verdict::Release(_))));
-    assert_eq!(released.map(|word| word.token).collect::<Vec<_>>(), [2, 3]);
+    assert_eq!(served.await.expect("no panic"), (vec![1], vec![2, 3]), "the line that was read is acked");
+}
+
+#[tokio::test]
+async fn a_task_that_is_revoked_while_it_waits_for_the_reader_is_not_printed() {
+    let mut fake = Fake::start().await;
+    let mut child = fake.consume(&["--count", "2"]);
+    let mut session = fake.pull().await;
+    session.open().await;
+    session.deliver_all([vec![b'a'; 100_000], vec![b'b']]).await;
+    let leases = vec![v1::Revocation { token: 2, reason: v1::RevocationReason::Cancelled.into() }];
+    session.send(Out::Revoked(v1::pull_reply::Revoked { leases })).await;
+    let task = v1::LeasedTask { id: TaskId(3).to_string(), token: 3, ..Default::default() };
+    // The first line blocks the output until the program's sign of life, long after it has read the revocation.
+    while !matches!(session.next().await.expect("open"), In::Credit(credit) if credit.tasks == 0) {}
+    let mut stdout = child.stdout.take().expect("piped");
+    read_line(&mut stdout).await;
+    session.send(Out::Tasks(Delivered { tasks: vec![task] })).await;
+    let served = tokio::spawn(session.serve());
+    let mut printed = String::new();
+    stdout.read_to_string(&mut printed).await.expect("text");
+    assert_eq!((printed.lines().count(), served.await.expect("no panic").0), (1, vec![1, 3]));
 }
 
 #[tokio::test]
@@ -282,7 +317,7 @@ async fn it_ends_when_nobody_reads_though_there_is_nothing_to_print() {
     let mut stdout = child.stdout.take().expect("piped");
     read_line(&mut stdout).await;
     drop(stdout);
-    assert_eq!(session.serve().await, 1);
+    assert_eq!(session.serve().await, (vec![1], vec![]));
     assert_eq!(end(&mut child).await.code(), Some(0));
 }
 
@@ -298,7 +333,7 @@ async fn idle_begins_when_the_stream_is_open() {
     let mut session = fake.pull().await;
     session.open().await;
     let opened_at = Instant::now();
-    assert_eq!(session.serve().await, 0);
+    assert_eq!(session.serve().await, (vec![], vec![]));
     assert!(opened_at.elapsed() >= idle, "ended {:?} after it began", opened_at.elapsed());
     assert_eq!(end(&mut child).await.code(), Some(0));
 }
@@ -325,7 +360,7 @@ async fn idle_begins_again_when_a_line_is_out() {
         let mut rest = Vec::new();
         stdout.read_to_end(&mut rest).await.map(|_| rest)
     });
-    assert_eq!(served.expect("no panic"), 1, "acked");
+    assert_eq!(served.expect("no panic"), (vec![1], vec![]), "acked");
     assert!(rest.expect("the rest of the line").ends_with(b"\n"));
     assert!(out_at.elapsed() >= idle, "ended {:?} after the line", out_at.elapsed());
     assert_eq!(end(&mut child).await.code(), Some(0));

@@ -114,6 +114,40 @@ async fn each_user_can_do_its_job_and_no_more() {
 }
 
 #[tokio::test]
+async fn waiting_says_what_has_become_of_a_task_and_shows_its_result_only_to_those_who_may_see_it() {
+    let z4 = Cluster::start().await;
+    let viewer = z4.user("ann --role viewer --queues mail");
+    let admin = |line: &str, code| z4.run(&format!("{ADMIN} {line}"), code);
+    let wait = |user: &str, id: &str| json(&z4.run(&format!("{user} task wait {id} -o json"), 0));
+
+    let parent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+    let mut push = z4.command(&format!("{ADMIN} push mail hello --keep 1h --time-limit 1m"));
+    let kept = checked(push.env("TRACEPARENT", parent).env("TRACESTATE", "a=b"), 0);
+    let gone = admin("push mail hello", 0);
+    assert!(admin(&format!("task wait {kept} --timeout 1s"), 6).contains(&kept));
+    admin("consume mail --count 2 --exec cat", 0);
+    assert_eq!(admin(&format!("task wait {kept}"), 0), "hello");
+    assert_eq!(wait(&viewer, &kept)["result_hidden"], true);
+    assert_eq!(wait(ADMIN, &gone)["result_gone"], true);
+    let task = json(&admin(&format!("task get {kept} -o json"), 0));
+    assert_eq!(task["metadata"], serde_json::json!({ "traceparent": parent, "tracestate": "a=b" }));
+    assert_eq!((&task["keep"], &task["time_limit"]), (&"1h".into(), &"1m".into()));
+
+    let dead = admin("push mail hello", 0);
+    admin("consume mail --count 1 --nack refused --dead", 0);
+    assert!(admin(&format!("task wait {dead}"), 1).ends_with("is dead: refused"));
+    admin(&format!("task cancel {dead}"), 0);
+    assert!(admin(&format!("task wait {dead}"), 1).contains("was cancelled"));
+    assert!(admin("push mail hello --ttl 100ms --wait", 1).contains("has expired"));
+
+    std::fs::write(z4.file("none"), "").expect("written");
+    assert!(admin("push mail last --after @none", 2).contains("has no IDs"));
+    let schedule = json(&admin("schedule create mail daily --cron @daily --time-limit 1m -o json", 0));
+    assert_eq!(schedule["task"]["time_limit"], "1m");
+    assert_eq!(json(&admin("schedule set mail daily --keep 2h -o json", 0))["task"]["keep"], "2h");
+}
+
+#[tokio::test]
 async fn every_failed_login_ends_with_5_and_says_why() {
     let z4 = Cluster::start().await;
     std::fs::write(z4.file("ca.pem"), z4.run(&format!("{ADMIN} ca"), 0)).expect("written");

@@ -21,6 +21,7 @@ use crate::call::{Again, Rules, SPAN_MAX, call};
 use crate::channel::Channel;
 use crate::endpoints::{About, Endpoints};
 use crate::task::pb_duration;
+use crate::trace::Sending;
 use crate::{
     ConsumerBuilder, Created, Error, Freshness, Info, NewTask, ProducerBuilder, Pull, PullStream, Queue,
     Settlement, StoredTask, Task, TaskState, random,
@@ -284,7 +285,8 @@ impl Client {
     /// # Errors
     /// As [`Client::create`]; also `AlreadyExists` if the key is taken and the policy refuses the new task.
     /// [`Error::task`] is the one that has the key.
-    pub async fn make(&self, queue: &str, task: NewTask) -> Result<Created, Error> {
+    pub async fn make(&self, queue: &str, mut task: NewTask) -> Result<Created, Error> {
+        let span = Sending::begin(queue, std::slice::from_mut(&mut task));
         let mut task = task.0;
         if task.request_id.is_empty() {
             task.request_id = random::request_id();
@@ -294,8 +296,8 @@ impl Client {
             v1::CreateTaskRequest { queue: queue.into(), task: Some(task), request_id: String::new() };
         let about = About::Queue(queue);
         let send = |c, r| async move { tasks(c).create_task(r).await };
-        let reply =
-            self.call(about, Again::SameId, request, send).await.map_err(|error| error.of_create(&id))?;
+        let reply = self.call(about, Again::SameId, request, send).await;
+        let reply = reply.map_err(|error| error.of_create(&id)).inspect_err(|error| span.failed(error))?;
         self.endpoints().leads(about, &reply.forwarded_to);
         Ok(Created { id: convert::task_id(&reply.id, "id")?, existed: reply.existed })
     }
@@ -321,15 +323,17 @@ impl Client {
     pub async fn create_batch_once(
         &self,
         queue: &str,
-        new: Vec<NewTask>,
+        mut new: Vec<NewTask>,
         request_id: String,
     ) -> Result<Vec<Result<TaskId, Error>>, Error> {
+        let span = Sending::begin(queue, &mut new);
         let asked = new.len();
         let tasks_of = new.into_iter().map(|task| task.0).collect();
         let request = v1::BatchCreateTasksRequest { queue: queue.into(), tasks: tasks_of, request_id };
         let about = About::Queue(queue);
         let send = |c, r| async move { tasks(c).batch_create_tasks(r).await };
-        let reply = self.call(about, Again::SameId, request, send).await?;
+        let reply =
+            self.call(about, Again::SameId, request, send).await.inspect_err(|error| span.failed(error))?;
         self.endpoints().leads(about, &reply.forwarded_to);
         created(asked, reply.ids, reply.errors)
     }
@@ -447,8 +451,21 @@ impl Client {
     /// # Errors
     /// An error of any kind.
     pub async fn list_queues(&self, page_size: u32, page_token: &str) -> Result<Page<Queue>, Error> {
-        let request =
-            v1::ListQueuesRequest { page_size, page_token: page_token.into(), ..Default::default() };
+        self.list_queues_with_prefix("", page_size, page_token).await
+    }
+
+    /// Returns a page of the queues whose names begin with `prefix`, like [`Client::list_queues`].
+    ///
+    /// # Errors
+    /// An error of any kind.
+    pub async fn list_queues_with_prefix(
+        &self,
+        prefix: &str,
+        page_size: u32,
+        page_token: &str,
+    ) -> Result<Page<Queue>, Error> {
+        let (prefix, page_token) = (prefix.into(), page_token.into());
+        let request = v1::ListQueuesRequest { prefix, page_size, page_token, ..Default::default() };
         let send = |c, r| async move { tasks(c).list_queues(r).await };
         let reply = self.call(About::Nothing, Again::Always, request, send).await?;
         let items = reply.queues.into_iter().map(Queue::from_pb).collect::<Result<_, _>>()?;

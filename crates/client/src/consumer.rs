@@ -1,33 +1,39 @@
 //! The consumer: runs a handler for each task and does everything else.
 //!
 //! ```text
-//!   server ──tasks──> ready ──up to `concurrency`──> handlers ──verdicts──> outbox ──batches──> server
-//!                       └────── leases of all that is held are extended at half their time ──────┘
+//!   queue ══ lane ══╗                ┌──> handler ──┐
+//!   queue ══ lane ══╬══> pool ─ begin┼──> handler ──┼─ verdict ──> the outbox of the task's lane
+//!   queue ══ lane ══╝                └──> handler ──┘
 //! ```
-//! One background task, the [`Driver`](driver), owns the stream and all of this. Settlements go in batches, as pushes
-//! do: while one batch is on its way, the next one fills. If the stream breaks, another one is opened, at another host
-//! if there is one. The consumer tells each host its id, so it keeps the tasks that it holds, and it repeats
-//! settlements that were not answered.
+//! The decisions are made by a [`z4_pool::Pool`]: which task to begin, which to give back, and how many to ask for. A
+//! [`Lane`](lane) is the stream of one queue. It reconnects, extends leases, and sends settlements in batches: while one
+//! batch is on its way, the next one fills. One background task, the [`Driver`](driver), connects the pool with the lanes
+//! and the handlers.
+//!
+//! The consumer is *managed* (ADR-0032). Its leases last as long as its connection, which has a thread of its own. So a
+//! handler that blocks the runtime loses nothing. If the process dies, only a task that ran alone has failed.
 //!
 //! # Invariants
-//! - The tasks that it holds, and those that it has asked for, are together at most `credit`.
 //! - Once a handler has begun, its result settles the task, or the lease ends. The task is given back only if the
 //!   handler says so, or is cut off by the drain timeout.
 //!
 //! # Caveats
-//! - A task may be delivered more than once. If no host can be reached to extend a lease, a handler may still run when
-//!   the task is delivered again. Use [`Task::token`] to tell the newer delivery from the older one.
+//! - A task may be delivered more than once. If no host can be reached, a handler may still run when another worker gets
+//!   its task. Use [`Task::token`] to tell the newer delivery from the older one.
 
+mod attempt;
 mod driver;
+mod lane;
 mod leases;
 mod link;
 mod outbox;
+mod outcome;
+mod process;
+mod sources;
 
-use std::fmt;
 use std::future::Future;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use z4_proto::{convert, reason};
@@ -36,117 +42,18 @@ use z4_types::limits::{CONSUMER_CREDIT_BYTES_MAX, CONSUMER_CREDIT_TASKS_MAX};
 
 use crate::call::SPAN_MAX;
 use crate::{Client, Error, Task};
+pub use attempt::Attempt;
+pub use outcome::{Done, HandlerError};
+use sources::Sources;
 
 /// How many handlers run at the same time by default.
 const CONCURRENCY_DEFAULT: usize = 16;
+/// How many tasks a consumer may hold by default. With fewer, short tasks would wait for the network.
+const HOLD_DEFAULT: u32 = 256;
 /// How many bytes of payload a consumer holds by default.
 const CREDIT_BYTES_DEFAULT: u64 = 16 << 20;
 /// How long handlers can continue after `drain` by default, before they are cut off.
 const DRAIN_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
-
-/// Why a handler failed. `?` turns any error into this.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HandlerError {
-    delay: Option<Duration>,
-    slow_group: Option<Duration>,
-    reason: String,
-    manner: Manner,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Manner {
-    Failed,
-    ForGood,
-    GivenBack,
-}
-
-impl HandlerError {
-    /// Returns a failure. The task is tried again as its retry policy says, until it has no attempts left. The first
-    /// 1,024 bytes of the reason are kept.
-    #[must_use]
-    pub fn new(reason: impl fmt::Display) -> Self {
-        let reason = reason.to_string();
-        // The text is cut here already, because thousands of them may wait to be sent.
-        let reason = crate::task::cut(&reason).to_owned();
-        Self { delay: None, slow_group: None, reason, manner: Manner::Failed }
-    }
-
-    /// Gives the task back, which does not count as a failure. Another consumer gets it, at once or after
-    /// [`HandlerError::retry_in`].
-    #[must_use]
-    pub fn give_back() -> Self {
-        Self { delay: None, slow_group: None, reason: String::new(), manner: Manner::GivenBack }
-    }
-
-    /// Sets how long to wait before the next delivery, instead of what the retry policy says. For example after a
-    /// response with Retry-After.
-    #[must_use]
-    pub fn retry_in(mut self, delay: Duration) -> Self {
-        self.delay = Some(delay);
-        self
-    }
-
-    /// Stops the delivery of all tasks of the same group for this long, at most 24 h. For example after a response
-    /// with Retry-After that is about the customer, and not about this one request.
-    #[must_use]
-    pub fn slow_group(mut self, span: Duration) -> Self {
-        self.slow_group = Some(span);
-        self
-    }
-
-    /// Marks the failure as final, because the task would fail again. The task is dead at once, even if it has
-    /// attempts left.
-    #[must_use]
-    pub fn for_good(mut self) -> Self {
-        self.manner = Manner::ForGood;
-        self
-    }
-}
-
-/// `HandlerError` does not implement `std::error::Error`. Otherwise Rust would not allow this conversion from all
-/// error types.
-impl<E: std::error::Error> From<E> for HandlerError {
-    fn from(error: E) -> Self {
-        Self::new(error)
-    }
-}
-
-/// What a handler returns for a task that is done: nothing, or a result of at most 64 KiB. The result is kept with the
-/// task if the queue keeps finished tasks.
-pub trait Done: Send + 'static {
-    /// Returns the result, if there is one.
-    fn into_result(self) -> Option<Bytes>;
-}
-
-impl Done for () {
-    fn into_result(self) -> Option<Bytes> {
-        None
-    }
-}
-
-impl Done for Bytes {
-    fn into_result(self) -> Option<Bytes> {
-        Some(self)
-    }
-}
-
-impl Done for Option<Vec<u8>> {
-    fn into_result(self) -> Option<Bytes> {
-        self.map(Bytes::from)
-    }
-}
-
-impl Done for Vec<u8> {
-    fn into_result(self) -> Option<Bytes> {
-        Some(self.into())
-    }
-}
-
-impl Done for String {
-    fn into_result(self) -> Option<Bytes> {
-        Some(self.into())
-    }
-}
 
 /// How many tasks a consumer has handled, counted by their results.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -157,20 +64,41 @@ pub struct Counts {
     pub acked: u64,
     /// How many tasks failed, as confirmed by the server.
     pub failed: u64,
-    /// How many tasks were given back.
+    /// How many tasks were given back, by their handlers or before they began.
     pub released: u64,
-    /// How many tasks lost their lease before they were settled. They are delivered again.
+    /// How many tasks lost their lease before they were settled, for example because they were cancelled.
     pub lost: u64,
     /// How many settlements were not confirmed before the consumer ended. Their tasks may be delivered again.
     pub unsettled: u64,
 }
 
+/// Whether a consumer reaches its queues; see [`Consumer::connection`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Connection {
+    /// The consumer is opening its first streams.
+    Opening,
+    /// The streams of all its queues are open.
+    Open,
+    /// A stream has failed with this error. The consumer keeps trying.
+    Broken(Error),
+}
+
 /// Sets up a [`Consumer`]. See [`Client::consumer`].
+///
+/// One consumer can serve several queues with one handler. Wherever a queue is named, you can also give a pattern:
+/// `mail/*` or `*`. New queues that match it are found within two seconds, up to 500 of them.
+///
+/// ```no_run
+/// # fn example(client: z4_client::Client) {
+/// // `alerts` always goes first. Of the other tasks, `paid` gets three for each one of a queue under `free/`.
+/// let builder = client.consumer("alerts").then("paid").weight(3).and("free/*");
+/// # }
+/// ```
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct ConsumerBuilder {
     client: Client,
-    queue: String,
+    sources: Sources,
     name: String,
     concurrency: usize,
     credit: Option<u32>,
@@ -184,7 +112,7 @@ impl ConsumerBuilder {
     pub(crate) fn new(client: Client, queue: String) -> Self {
         Self {
             client,
-            queue,
+            sources: Sources::new(queue),
             name: String::new(),
             concurrency: CONCURRENCY_DEFAULT,
             credit: None,
@@ -195,7 +123,27 @@ impl ConsumerBuilder {
         }
     }
 
-    /// Sets the name of the consumer, which is shown with the tasks that it holds. By default, the server chooses one.
+    /// Adds a queue whose tasks are taken only while the queues that were named before have none.
+    pub fn then(mut self, queue: impl Into<String>) -> Self {
+        self.sources.add(queue.into(), 1);
+        self
+    }
+
+    /// Adds a queue that takes turns with the one that was named last.
+    pub fn and(mut self, queue: impl Into<String>) -> Self {
+        self.sources.add(queue.into(), 0);
+        self
+    }
+
+    /// Sets the weight of the queue that was named last, or of each queue of that pattern. Queues that take turns do so in
+    /// proportion to their weights. The default and the minimum are 1.
+    pub fn weight(mut self, weight: u32) -> Self {
+        self.sources.weigh_last(weight);
+        self
+    }
+
+    /// Sets the name of the consumer, which is shown with the tasks that it holds. By default, it is named after its
+    /// machine and process.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = name.into();
         self
@@ -207,20 +155,21 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Sets how many tasks to hold at the same time, including those that wait for a handler. The default is twice
-    /// the concurrency, and the minimum is the concurrency.
+    /// Sets how many tasks to hold at most, including those that wait for a handler. The default is 256 or twice the
+    /// concurrency, whichever is more, and the minimum is the concurrency. Only a consumer with short tasks holds this many: it takes no more
+    /// in advance than it begins in 50 ms.
     pub fn credit(mut self, tasks: u32) -> Self {
         self.credit = Some(tasks.clamp(1, CONSUMER_CREDIT_TASKS_MAX));
         self
     }
 
-    /// Sets how many bytes of payload to hold at the same time. The default is 16 MiB. The last task can exceed this.
+    /// Sets how many bytes of payload to hold for each queue. The default is 16 MiB. The last task can exceed this.
     pub fn credit_bytes(mut self, bytes: u64) -> Self {
         self.credit_bytes = bytes.clamp(1, CONSUMER_CREDIT_BYTES_MAX);
         self
     }
 
-    /// Sets how many tasks to take in total. The consumer ends when they are settled. There is no limit by default.
+    /// Sets how many tasks to begin in total. The consumer ends when they are settled. There is no limit by default.
     pub fn total(mut self, tasks: u64) -> Self {
         self.total = Some(tasks);
         self
@@ -244,25 +193,26 @@ impl ConsumerBuilder {
     /// returns an error or panics, the task has failed.
     ///
     /// # Errors
-    /// `Invalid` if a name or the lease duration is not valid.
+    /// `Invalid` if a name, a pattern or the lease duration is not valid, or a queue is named twice.
     pub fn run<H, F, D>(self, handler: H) -> Result<Consumer, Error>
     where
         H: Fn(Task) -> F + Send + Sync + 'static,
         F: Future<Output = Result<D, HandlerError>> + Send + 'static,
         D: Done,
     {
-        convert::queue_name(&self.queue, "queue")?;
+        self.sources.check()?;
         convert::consumer_name(&self.name, "consumer")?;
         convert::lease_duration(self.lease.map(crate::task::pb_duration), "lease_duration")?;
         let (stop, stopped) = watch::channel(false);
-        let driver = driver::Driver::new(self, handler, stopped);
-        Ok(Consumer { stop, driver: tokio::spawn(driver.run()) })
+        let (reporter, connection) = watch::channel(Connection::Opening);
+        let driver = driver::Driver::new(self, handler, stopped, reporter);
+        Ok(Consumer { stop, connection, driver: tokio::spawn(driver.run()) })
     }
 
     /// Returns how many tasks the consumer can hold.
     fn held_max(&self) -> u32 {
         let concurrency = u32::try_from(self.concurrency).unwrap_or(CONSUMER_CREDIT_TASKS_MAX);
-        self.credit.unwrap_or(concurrency * 2).clamp(concurrency, CONSUMER_CREDIT_TASKS_MAX)
+        self.credit.unwrap_or(HOLD_DEFAULT.max(concurrency * 2)).clamp(concurrency, CONSUMER_CREDIT_TASKS_MAX)
     }
 }
 
@@ -270,12 +220,13 @@ impl ConsumerBuilder {
 #[derive(Debug)]
 pub struct Consumer {
     stop: watch::Sender<bool>,
+    connection: watch::Receiver<Connection>,
     driver: JoinHandle<Result<Counts, Error>>,
 }
 
 impl Consumer {
-    /// Takes no more tasks, lets the running handlers finish, gives back the other tasks, and waits until everything is
-    /// settled.
+    /// Takes no more tasks, tells the running handlers and lets them finish, gives back the other tasks, and waits until
+    /// everything is settled.
     ///
     /// # Errors
     /// As [`Consumer::wait`]. Settlements that were not confirmed are not an error: [`Counts::unsettled`] counts them.
@@ -292,7 +243,7 @@ impl Consumer {
     /// `Invalid` or `Unsupported` if the server will never serve this consumer. `Unauthenticated` or `Denied` if it has no login or
     /// no right to consume, or has lost it. Running handlers are then cut off, because their tasks cannot be settled.
     pub async fn wait(self) -> Result<Counts, Error> {
-        let Self { stop, driver } = self;
+        let Self { stop, driver, .. } = self;
         let result = driver.await;
         drop(stop);
         result.unwrap_or_else(|panic| {
@@ -303,6 +254,12 @@ impl Consumer {
     /// Waits until the consumer has ended by itself. Then [`Consumer::wait`] returns the result. It is cancel safe.
     pub async fn ended(&self) {
         self.stop.closed().await;
+    }
+
+    /// Returns a channel that says whether the consumer reaches its queues, for example for a health check.
+    #[must_use]
+    pub fn connection(&self) -> watch::Receiver<Connection> {
+        self.connection.clone()
     }
 
     /// Returns whether the consumer has ended.

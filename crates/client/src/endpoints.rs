@@ -11,9 +11,10 @@
 //! - `current < list.len()`. The list is never empty, because addresses of the caller stay in it.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{LazyLock, Mutex, MutexGuard};
 use std::time::Duration;
 
+use tokio::runtime::{Builder, Handle};
 use tokio::time::Instant;
 use tonic::transport::Endpoint;
 use z4_proto::reason;
@@ -36,13 +37,24 @@ const LOOK_EVERY: Duration = Duration::from_secs(60);
 const LOOK_AGAIN: Duration = Duration::from_secs(2);
 /// If a host does not accept a connection within this time, it is considered down.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// If no message has arrived over a connection for this long, we test it. If there is no answer within the same
-/// time, we close it. This is needed because a host that has lost its power does not close its connections.
-const KEEP_ALIVE: Duration = Duration::from_secs(5);
+/// If no message has arrived over a connection for this long, we ping the host. This is needed because a host that has
+/// lost its power does not close its connections. The pings also keep the leases of managed consumers.
+const PING_AFTER: Duration = Duration::from_millis(1_500);
+/// If a ping is not answered within this time, we close the connection. A new leader waits for us much longer (ADR-0032).
+const PING_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// How many bytes a server can send ahead on a stream. There is room for several full frames, so that it rarely
 /// has to wait.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
+
+/// The runtime of the connections of managed consumers. If the system has no thread for it, they use the program's runtime.
+static STEADY: LazyLock<Option<Handle>> = LazyLock::new(|| {
+    let runtime = Builder::new_current_thread().enable_all().build().ok()?;
+    let handle = runtime.handle().clone();
+    let thread = std::thread::Builder::new().name("z4-connections".to_owned());
+    thread.spawn(move || runtime.block_on(std::future::pending::<()>())).ok()?;
+    Some(handle)
+});
 
 #[derive(Debug)]
 pub(crate) struct Endpoints {
@@ -101,6 +113,8 @@ struct Address {
     /// The connection to this address. It is created when it is first needed, because that requires a runtime. It
     /// reconnects by itself.
     channel: Option<Channel>,
+    /// A second connection, for managed consumers; see [`Endpoints::steady_to`].
+    steady: Option<Channel>,
     /// Whether the user of the library has given us this address. Such addresses are never removed.
     given: bool,
     /// If the address has failed, the time from which we use it again.
@@ -139,12 +153,12 @@ impl Address {
         let text = endpoint.uri().authority().map(ToString::to_string).unwrap_or_default();
         let endpoint = endpoint
             .connect_timeout(CONNECT_TIMEOUT)
-            .http2_keep_alive_interval(KEEP_ALIVE)
-            .keep_alive_timeout(KEEP_ALIVE)
+            .http2_keep_alive_interval(PING_AFTER)
+            .keep_alive_timeout(PING_TIMEOUT)
             .keep_alive_while_idle(true)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-        Ok(Self { text, endpoint, channel: None, given: true, alone_until: None })
+        Ok(Self { text, endpoint, channel: None, steady: None, given: true, alone_until: None })
     }
 }
 
@@ -225,11 +239,24 @@ impl Endpoints {
 
     /// Returns the address of the host to which a call should go, and a gRPC channel to it.
     pub(crate) fn to(&self, about: About<'_>) -> (String, Channel) {
+        self.channel_to(about, false)
+    }
+
+    /// Does the same as [`Endpoints::to`], but the connection is served by a thread of its own. So it sends and answers pings
+    /// even while the program blocks its runtime.
+    pub(crate) fn steady_to(&self, about: About<'_>) -> (String, Channel) {
+        // A channel and all its connections stay in the runtime in which it was created.
+        let _inside = STEADY.as_ref().map(Handle::enter);
+        self.channel_to(about, true)
+    }
+
+    fn channel_to(&self, about: About<'_>, steady: bool) -> (String, Channel) {
         let mut state = self.lock();
         let at = state.leader(about, Instant::now()).unwrap_or(state.current);
         let address = &mut state.list[at];
         let connect = || Channel::new(&address.endpoint, self.cluster.clone(), self.login.as_ref());
-        let channel = address.channel.get_or_insert_with(connect).clone();
+        let channel = if steady { &mut address.steady } else { &mut address.channel };
+        let channel = channel.get_or_insert_with(connect).clone();
         (address.text.clone(), channel)
     }
 

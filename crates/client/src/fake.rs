@@ -224,4 +224,22 @@ impl Tasks for Service {
     ) -> Result<Response<v1::GetQueueResponse>, Status> {
         Err(Status::unimplemented("not faked"))
     }
+    async fn wait_task(
+        &self,
+        _: Request<v1::WaitTaskRequest>,
+    ) -> Result<Response<v1::WaitTaskResponse>, Status> {
+        Err(Status::unimplemented("not faked"))
+    }
+    async fn free_key(
+        &self,
+        _: Request<v1::FreeKeyRequest>,
+    ) -> Result<Response<v1::FreeKeyResponse>, Status> {
+        Err(Status::unimplemented("not faked"))
+    }
+    async fn list_consumers(
+        &self,
+        _: Request<v1::ListConsumersRequest>,
+    ) -> Result<Response<v1::ListConsumersResponse>, Status> {
+        Err(Status::unimplemented("not faked"))
+    }
 }

@@ -22,6 +22,18 @@ impl Client {
         StoredTask::from_pb(reply.task.ok_or_else(|| incomplete("task"))?)
     }
 
+    /// Frees a key that is still taken by the [`key_window`](crate::NewTask::key_window) of a task that has ended.
+    ///
+    /// # Errors
+    /// `NotFound` if the key is free already; `AlreadyExists` if an open task has it; any other kind.
+    pub async fn free_key(&self, queue: &str, key: &str) -> Result<(), Error> {
+        let request = v1::FreeKeyRequest { queue: queue.to_owned(), key: key.to_owned() };
+        let send = |c, r| async move { tasks(c).free_key(r).await };
+        let reply = self.call(About::Queue(queue), Again::IfNotDone, request, send).await?;
+        self.endpoints().leads(About::Queue(queue), &reply.forwarded_to);
+        Ok(())
+    }
+
     /// Cancels the open tasks of a queue with these keys. Returns one result for each key, in the same order.
     ///
     /// # Errors

@@ -36,6 +36,8 @@
 //! A secured cluster needs TLS and a login. One [`Url`] has all that a client needs for that: [`Client::from_env`] reads it from `Z4_URL`.
 //! If the client is refused, the error is `Unauthenticated` or `Denied`. It is not retried, and it ends consumers and streams.
 //!
+//! With the cargo feature `opentelemetry`, pushes and handlers get spans, and a task carries its trace from one to the other.
+//!
 //! # Not here
 //! - Finding the shard of a queue: any host forwards the call, and the next one goes directly to the host that
 //!   answered.
@@ -52,6 +54,7 @@ mod channel;
 mod client;
 mod cluster_changes;
 mod consumer;
+mod dev;
 mod duplex;
 mod endpoints;
 mod error;
@@ -73,13 +76,16 @@ mod sql;
 mod stored;
 mod task;
 mod tls;
+mod trace;
 mod url;
+mod wait;
 
 pub use builder::ClientBuilder;
 pub use changes::{Matched, Selection, TaskPatch, Updated};
 pub use client::{Client, Health, Lease, ListTasks, Page, Ping};
 pub use cluster_changes::ClusterWatch;
-pub use consumer::{Consumer, ConsumerBuilder, Counts, Done, HandlerError};
+pub use consumer::{Attempt, Connection, Consumer, ConsumerBuilder, Counts, Done, HandlerError};
+pub use dev::DevServer;
 pub use error::Error;
 pub use events::{Event, EventBatch, EventStream, EventsFrom, WatchEvents};
 pub use groups::GroupPatch;
@@ -93,8 +99,10 @@ pub use stored::{Freshness, Queue, StoredTask};
 pub use task::{Created, KeyPolicy, NewTask, OnFailure, RetryPolicy, Settlement, Task, Verdict};
 pub use tls::TLS_FAILED;
 pub use url::Url;
+pub use wait::Waited;
 
 pub use z4_net::{CaHash, ClientTls, Secret, Source};
+pub use z4_pool::{Care, Stop};
 pub use z4_proto::v1::shard_verdict::Result as Verified;
 pub use z4_proto::v1::{
     AccessChanged, CreateUserRequest as NewUser, Grant, Quota, Role, Target, TokenInfo, User, UserRole,
@@ -105,6 +113,7 @@ pub use z4_proto::v1::{
     QueueConfig, QueueSettings, QueueStats, QueueStatus,
 };
 pub use z4_proto::v1::{ClusterChange, ClusterChanges, Placement, placement};
+pub use z4_proto::v1::{ConsumerInfo, ListConsumersResponse as ConsumerList};
 pub use z4_proto::v1::{EventType, TaskState};
 pub use z4_proto::v1::{
     InfoResponse as Info, Member, ReplicaDigest, ReplicaPlacement, ReplicaRole, Shard, ShardPlacement,

@@ -27,7 +27,7 @@ mod weight;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
@@ -37,6 +37,7 @@ use z4_types::limits::{BATCH_BYTES_MAX, BATCH_TASKS_MAX};
 use z4_types::{Kind, TaskId};
 
 use crate::call::SPAN_MAX;
+use crate::trace::Sending;
 use crate::{Client, Error, NewTask};
 use driver::Driver;
 use frame::Job;
@@ -114,6 +115,7 @@ impl ProducerBuilder {
         let (jobs, inbox) = mpsc::unbounded_channel();
         let producer = Producer {
             jobs,
+            queue: self.queue.as_str().into(),
             budget: Arc::new(Semaphore::new(self.buffer_bytes / BLOCK_BYTES)),
             frame_tasks: self.frame_tasks,
             timeout: self.timeout,
@@ -129,6 +131,7 @@ pub struct Producer {
     /// Sends tasks to the driver, which sends them to the server. The channel has no limit of its own, but all
     /// tasks in it count towards the limit of the buffer.
     jobs: mpsc::UnboundedSender<Job>,
+    queue: Arc<str>,
     budget: Arc<Semaphore>,
     frame_tasks: usize,
     timeout: Duration,
@@ -137,13 +140,14 @@ pub struct Producer {
 /// The answer to one push, which you can await. Dropping it does not undo the push.
 #[derive(Debug)]
 #[must_use = "a push can fail; await its receipt"]
-pub struct Receipt(oneshot::Receiver<Result<TaskId, Error>>);
+pub struct Receipt(oneshot::Receiver<Result<TaskId, Error>>, Sending);
 
 impl Future for Receipt {
     type Output = Result<TaskId, Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.0).poll(context).map(|answer| answer.unwrap_or_else(|_| Err(gone())))
+        let answer = ready!(Pin::new(&mut self.0).poll(context)).unwrap_or_else(|_| Err(gone()));
+        Poll::Ready(answer.inspect_err(|error| self.1.failed(error)))
     }
 }
 
@@ -161,7 +165,8 @@ impl Producer {
     ///
     /// # Errors
     /// `Overloaded` if there was no room in time; `Invalid` if the task is too large for a batch.
-    pub async fn enqueue(&self, task: NewTask) -> Result<Receipt, Error> {
+    pub async fn enqueue(&self, mut task: NewTask) -> Result<Receipt, Error> {
+        let span = Sending::begin(&self.queue, std::slice::from_mut(&mut task));
         if let Some(error) = refusal(&task.0) {
             return Err(error);
         }
@@ -169,12 +174,13 @@ impl Producer {
         let permit = self.room(weight(&task.0), since).await?;
         let (waiter, receipt) = oneshot::channel();
         self.jobs.send(Job::One { task: Box::new(task.0), waiter, permit, since }).map_err(|_| gone())?;
-        Ok(Receipt(receipt))
+        Ok(Receipt(receipt, span))
     }
 
     /// Pushes many tasks and waits for all answers. Returns one answer for each task, in the same order. The tasks
     /// are not sent in one request with other pushes.
-    pub async fn push_batch(&self, batch: Vec<NewTask>) -> Vec<Result<TaskId, Error>> {
+    pub async fn push_batch(&self, mut batch: Vec<NewTask>) -> Vec<Result<TaskId, Error>> {
+        let span = Sending::begin(&self.queue, &mut batch);
         let mut results = Vec::with_capacity(batch.len());
         let mut receipts = Vec::new();
         let mut rest = batch.into_iter().map(|task| task.0).peekable();
@@ -214,6 +220,11 @@ impl Producer {
                 Err(error) => results.extend(std::iter::repeat_n(Err(error), count)),
             }
         }
+        results
+            .iter()
+            .filter_map(|result| result.as_ref().err())
+            .take(1)
+            .for_each(|error| span.failed(error));
         results
     }
 

@@ -10,12 +10,13 @@
 //! - A settlement is not done when it was sent, but when it was confirmed: see [`PullStream::flush`].
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use tokio::time::timeout;
 use z4_proto::v1::{self, pull_reply, pull_request};
 use z4_proto::{convert, reason};
+use z4_types::limits::CONSUMER_NAME_BYTES_MAX;
 use z4_types::{Kind, TaskId, Token};
 
 use crate::call::{Again, HOPS_MAX, deadline, learn};
@@ -24,10 +25,17 @@ use crate::duplex::Duplex;
 use crate::endpoints::About;
 use crate::task::pb_duration;
 use crate::tls::Round;
-use crate::{Client, Error, Settlement, Task, Verdict, random};
+use crate::{Client, Error, Settlement, Stop, Task, Verdict, random};
 
 /// How many requests can wait to be sent. If there are more, sending has to wait.
 const REQUESTS_QUEUED_MAX: usize = 64;
+
+/// The name of this machine, for the list of consumers. It is empty if the system does not tell it.
+static MACHINE: LazyLock<String> = LazyLock::new(|| {
+    let uname = |_| std::process::Command::new("uname").arg("-n").output().map(|output| output.stdout);
+    let name = std::fs::read("/proc/sys/kernel/hostname").or_else(uname).unwrap_or_default();
+    z4_types::cut(String::from_utf8_lossy(&name).trim(), CONSUMER_NAME_BYTES_MAX).to_owned()
+});
 
 /// Which tasks to pull; see [`Client::pull`].
 #[derive(Debug, Clone)]
@@ -52,6 +60,10 @@ pub struct Pull {
     pub held: Option<Vec<Token>>,
     /// Whether leases stay valid when the stream ends. This is for consumers that disconnect and settle later.
     pub keep_leases: bool,
+    /// Whether you follow [`Task::care`], [`PullStream::take_revoked`] and [`PullStream::take_paused`]. In return, leases do
+    /// not run out while the stream is open, and a crash is a failure only of a task that ran alone (ADR-0032). This cannot
+    /// be combined with `keep_leases`.
+    pub managed: bool,
 }
 
 impl Pull {
@@ -69,6 +81,7 @@ impl Pull {
             id: random::request_id(),
             held: None,
             keep_leases: false,
+            managed: false,
         }
     }
 
@@ -83,6 +96,9 @@ impl Pull {
                 .as_ref()
                 .map(|held| pull_request::Leases { tokens: held.iter().map(|token| token.0).collect() }),
             keep_leases: self.keep_leases,
+            managed: self.managed,
+            machine: MACHINE.clone(),
+            process: std::process::id(),
         }))
     }
 }
@@ -124,6 +140,8 @@ pub struct PullStream {
     /// How many more tasks we can ask for, if the total is limited.
     left: u64,
     refused: Vec<(TaskId, Error)>,
+    revoked: Vec<(Token, Stop)>,
+    paused: bool,
     confirmed: u64,
     next_seq: u64,
     ended: bool,
@@ -175,7 +193,8 @@ impl PullStream {
 
     /// Opens a stream at the host that probably is the leader. Does not ask for tasks yet.
     async fn open_once(client: &Client, pull: &Pull) -> (Self, Result<pull_reply::Opened, Error>) {
-        let (address, channel) = client.endpoints().to(About::Queue(&pull.queue));
+        let (endpoints, about) = (client.endpoints(), About::Queue(&pull.queue));
+        let (address, channel) = if pull.managed { endpoints.steady_to(about) } else { endpoints.to(about) };
         let link = Duplex::new(REQUESTS_QUEUED_MAX, Some(detach()), |requests| async move {
             tasks(channel).pull(requests).await
         });
@@ -189,6 +208,8 @@ impl PullStream {
             arrived: VecDeque::new(),
             unconfirmed: BTreeMap::new(),
             refused: Vec::new(),
+            revoked: Vec::new(),
+            paused: false,
             confirmed: 0,
             next_seq: 1,
             ended: false,
@@ -226,6 +247,18 @@ impl PullStream {
         std::mem::take(&mut self.refused)
     }
 
+    /// Returns the leases of a managed stream that the server has ended since the last call, as far as its messages were
+    /// read. Do not begin their tasks. Settle them all the same, so that the stream asks for others.
+    pub fn take_revoked(&mut self) -> Vec<(Token, Stop)> {
+        std::mem::take(&mut self.revoked)
+    }
+
+    /// Returns whether the queue of a managed stream was paused since the last call. Then settle the tasks that you have not
+    /// begun with [`Verdict::Unstarted`].
+    pub fn take_paused(&mut self) -> bool {
+        std::mem::take(&mut self.paused)
+    }
+
     /// Ends the stream at once, and returns what is left: settlements without an answer, and tasks that have
     /// arrived but were not read.
     ///
@@ -238,7 +271,8 @@ impl PullStream {
     }
 
     /// Waits for the next batch. None means that the server has ended the stream or is about to do so. Then settle
-    /// the tasks that you hold.
+    /// the tasks that you hold. A managed stream returns an empty batch while [`PullStream::take_revoked`] or
+    /// [`PullStream::take_paused`] has news.
     ///
     /// Dropping the future loses nothing, so you can use it in a `select!`.
     ///
@@ -248,6 +282,9 @@ impl PullStream {
         loop {
             if let Some(batch) = self.arrived.pop_front() {
                 return Ok(Some(batch));
+            }
+            if self.paused || !self.revoked.is_empty() {
+                return Ok(Some(Vec::new()));
             }
             if self.ended || self.receive().await?.is_none() {
                 return Ok(None);
@@ -365,6 +402,8 @@ impl PullStream {
             }
             Some(pull_reply::Message::Settled(settled)) => self.settled(settled),
             Some(pull_reply::Message::Draining(_)) => self.ended = true,
+            Some(pull_reply::Message::Revoked(revoked)) => self.revoked.extend(revocations(&revoked)),
+            Some(pull_reply::Message::Paused(_)) => self.paused = true,
             None => {}
         }
         Ok(Some(None))
@@ -387,7 +426,20 @@ impl PullStream {
     }
 }
 
-fn over() -> Error {
+/// Returns the leases that the server has ended, and why.
+pub(crate) fn revocations(revoked: &pull_reply::Revoked) -> impl Iterator<Item = (Token, Stop)> {
+    revoked.leases.iter().map(|lease| {
+        let stop = match lease.reason() {
+            v1::RevocationReason::Cancelled => Stop::Cancelled,
+            v1::RevocationReason::Expired => Stop::Expired,
+            v1::RevocationReason::TimeLimit => Stop::TimeLimit,
+            v1::RevocationReason::LeaseLost | v1::RevocationReason::Unspecified => Stop::LeaseLost,
+        };
+        (Token(lease.token), stop)
+    })
+}
+
+pub(crate) fn over() -> Error {
     Error::new(Kind::Unavailable, reason::DRAINING, "the server has ended the stream; open another")
 }
 

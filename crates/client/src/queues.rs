@@ -7,7 +7,7 @@ use z4_proto::v1::queues_client::QueuesClient;
 
 use crate::call::Again;
 use crate::channel::Channel;
-use crate::client::incomplete;
+use crate::client::{incomplete, tasks};
 use crate::endpoints::About;
 use crate::task::{RetryPolicy, pb_duration};
 use crate::{Client, Error};
@@ -92,6 +92,16 @@ impl QueuePatch {
     pub fn retention(self, age: Duration, count: Option<u64>) -> Self {
         let retention = v1::Retention { age: Some(pb_duration(age)), count };
         self.with("retention", |settings| settings.retention = Some(retention))
+    }
+
+    /// Sets how long tasks are kept that die from now on. By default, they stay until somebody removes or redrives them.
+    pub fn dead_retention(self, age: Duration) -> Self {
+        self.with("dead_retention", |settings| settings.dead_retention = Some(pb_duration(age)))
+    }
+
+    /// Sets how long one attempt may take, for tasks that have no limit of their own: at least 100 ms.
+    pub fn time_limit(self, limit: Duration) -> Self {
+        self.with("time_limit", |settings| settings.time_limit = Some(pb_duration(limit)))
     }
 
     /// Sets the TTL of tasks that have none of their own: they expire if they are not done this long after they were
@@ -340,6 +350,17 @@ impl Client {
         let reply = self.call(about, Again::Always, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         reply.stats.ok_or_else(|| incomplete("stats"))
+    }
+
+    /// Returns the consumers that are connected to `queue`, or to all queues that you may read. They are ordered by queue
+    /// and name. Programs that only call [`Client::lease`] are not among them.
+    ///
+    /// # Errors
+    /// An error of any kind. A shard without a leader is no error: the answer names it.
+    pub async fn consumers(&self, queue: Option<&str>) -> Result<v1::ListConsumersResponse, Error> {
+        let request = v1::ListConsumersRequest { queue: queue.unwrap_or_default().into() };
+        let send = |c, r| async move { tasks(c).list_consumers(r).await };
+        self.call(queue.map_or(About::Nothing, About::Queue), Again::Always, request, send).await
     }
 
     /// Returns a page of queues with their statistics, and why they are paused. `page_size` 0 means 100. The first

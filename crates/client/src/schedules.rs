@@ -137,6 +137,16 @@ impl SchedulePatch {
         self.with_task("task.retry", |task| task.retry = Some(policy.to_pb()))
     }
 
+    /// Sets how long one attempt of a task may take.
+    pub fn time_limit(self, limit: Duration) -> Self {
+        self.with_task("task.time_limit", |task| task.time_limit = Some(pb_duration(limit)))
+    }
+
+    /// Sets how long a task and its result are kept after its end.
+    pub fn keep(self, span: Duration) -> Self {
+        self.with_task("task.keep", |task| task.keep = Some(pb_duration(span)))
+    }
+
     /// Sets the group of the tasks.
     pub fn group(self, group: impl Into<String>) -> Self {
         let group = group.into();

@@ -1,6 +1,7 @@
 //! The answers to reads: tasks, queues, and how up to date an answer is.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use z4_proto::convert;
@@ -30,12 +31,18 @@ pub struct StoredTask {
     pub deliver_at: Millis,
     /// When the task was created.
     pub created_at: Millis,
-    /// When the task expires, if it has a TTL.
+    /// When the task expires, if it has a TTL. If it is dead, or has ended and has a `keep`: when it is deleted.
     pub expire_at: Option<Millis>,
     /// How often the task was delivered.
     pub deliveries: u32,
     /// How often the task has failed.
     pub failures: u32,
+    /// How often in a row its lease has ended without a report, for example because its worker has crashed.
+    pub interruptions: u32,
+    /// The task's own time limit for an attempt. None if that of the queue applies.
+    pub time_limit: Option<Duration>,
+    /// How long the task is kept after its end. None if the retention of the queue applies.
+    pub keep: Option<Duration>,
     /// How many failures make the task dead.
     pub max_attempts: u32,
     /// How the task is retried. None if the server is an older version that does not say.
@@ -74,6 +81,9 @@ impl StoredTask {
     pub(crate) fn from_pb(task: v1::Task) -> Result<Self, Error> {
         let state = task.state();
         let optional = |at: Option<_>, field| at.map(|at| convert::millis(at, field)).transpose();
+        let span = |span: Option<_>, field| {
+            span.map(|span| convert::duration(span, field).map(|ms| Duration::from_millis(ms.0))).transpose()
+        };
         Ok(Self {
             id: convert::task_id(&task.id, "task.id")?,
             state,
@@ -83,6 +93,9 @@ impl StoredTask {
             expire_at: optional(task.expire_at, "task.expire_at")?,
             deliveries: task.deliveries,
             failures: task.failures,
+            interruptions: task.interruptions,
+            time_limit: span(task.time_limit, "task.time_limit")?,
+            keep: span(task.keep, "task.keep")?,
             max_attempts: task.max_attempts,
             retry: task.retry.map(RetryPolicy::try_from).transpose()?,
             next_try: optional(task.next_try, "task.next_try")?,

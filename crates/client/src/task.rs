@@ -10,8 +10,8 @@ use z4_proto::v1;
 use z4_types::limits::REASON_BYTES_MAX;
 use z4_types::{Millis, TaskId, Token};
 
-use crate::Error;
 use crate::stored::time;
+use crate::{Attempt, Care, Error};
 
 /// A task to create. The server checks the values, and its error names the field.
 ///
@@ -100,8 +100,9 @@ impl NewTask {
         self
     }
 
-    /// Makes the task wait until all of these tasks have ended. They can be in any queue, but must still
-    /// exist. Further calls add more tasks, up to 64 in all.
+    /// Makes the task wait until all of these tasks have ended. They can be in any queue. One that has ended and is
+    /// not kept counts as done, unless it was cancelled, purged or expired within the last ten minutes. Further calls add
+    /// more tasks, up to 10,000 in all.
     ///
     /// ```
     /// # use z4_client::{NewTask, OnFailure, TaskId};
@@ -130,6 +131,28 @@ impl NewTask {
     #[must_use]
     pub fn key_window(mut self, window: Duration) -> Self {
         self.0.key_window = Some(pb_duration(window));
+        self
+    }
+
+    /// With [`KeyPolicy::Debounce`]: the open task is not postponed beyond this long after its creation.
+    #[must_use]
+    pub fn key_max_wait(mut self, wait: Duration) -> Self {
+        self.0.key_max_wait = Some(pb_duration(wait));
+        self
+    }
+
+    /// Sets how long one attempt may take, at least 100 ms. After that, the attempt has failed. The default is the limit
+    /// of the queue, or none.
+    #[must_use]
+    pub fn time_limit(mut self, limit: Duration) -> Self {
+        self.0.time_limit = Some(pb_duration(limit));
+        self
+    }
+
+    /// Keeps the task and its result for this long after it has ended. The default is the retention of the queue.
+    #[must_use]
+    pub fn keep(mut self, span: Duration) -> Self {
+        self.0.keep = Some(pb_duration(span));
         self
     }
 
@@ -275,11 +298,24 @@ pub struct Task {
     pub key: Option<String>,
     /// The group of the task, if it has one.
     pub group: Option<String>,
+    /// How a [managed](crate::Pull::managed) stream must begin the task. A [`Consumer`](crate::Consumer) does that for you.
+    pub care: Care,
+    /// Whether the attempt has a time limit.
+    pub has_time_limit: bool,
+    /// In a handler: says when to stop, and takes reports of progress.
+    pub attempt: Attempt,
 }
 
 impl Task {
     pub(crate) fn from_pb(task: v1::LeasedTask, queue: &Arc<str>) -> Result<Self, Error> {
         Ok(Self {
+            care: match task.care() {
+                v1::Care::Unspecified => Care::Ordinary,
+                v1::Care::Confirm => Care::Confirm,
+                v1::Care::Isolate => Care::Isolate,
+            },
+            has_time_limit: task.has_time_limit,
+            attempt: Attempt::default(),
             id: convert::task_id(&task.id, "tasks.id")?,
             token: Token(task.token),
             queue: Arc::clone(queue),
@@ -332,6 +368,16 @@ pub enum Verdict {
         /// How long to wait before the next delivery.
         delay: Duration,
     },
+    /// The consumer gives back a task that it has not begun. This does not even count as a delivery.
+    Unstarted,
+    /// A [managed](crate::Pull::managed) consumer says whether this is the only task that runs in its process. The lease is
+    /// extended.
+    Alone {
+        /// When the lease ends: this long from now, 100 ms to 12 h.
+        lease: Duration,
+        /// Whether the task has failed if the consumer is lost.
+        alone: bool,
+    },
     /// The consumer needs more time for the task, so its lease is extended.
     Extend {
         /// When the lease ends: this long from now, 100 ms to 12 h.
@@ -349,7 +395,7 @@ pub enum Verdict {
 impl Verdict {
     /// Returns whether the consumer keeps the task, because it has only extended the lease.
     pub(crate) fn extends(&self) -> bool {
-        matches!(self, Self::Extend { .. } | Self::ExtendWith { .. })
+        matches!(self, Self::Extend { .. } | Self::ExtendWith { .. } | Self::Alone { .. })
     }
 }
 
@@ -368,8 +414,9 @@ impl Settlement {
     pub(crate) fn to_pb(&self) -> v1::Settlement {
         use v1::settlement::Verdict as Pb;
 
-        let extend =
-            |lease, progress| Pb::Extend(v1::Extend { lease_duration: Some(pb_duration(lease)), progress });
+        let extend = |lease, progress, alone| {
+            Pb::Extend(v1::Extend { lease_duration: Some(pb_duration(lease)), progress, alone })
+        };
         let verdict = match &self.verdict {
             Verdict::Ack => Pb::Ack(v1::Ack::default()),
             Verdict::AckWith { result } => Pb::Ack(v1::Ack { result: result.clone() }),
@@ -382,11 +429,14 @@ impl Settlement {
             Verdict::NackDead { reason } => {
                 Pb::Nack(v1::Nack { reason: cut(reason).to_owned(), dead: true, ..Default::default() })
             }
-            Verdict::Release { delay } => {
-                Pb::Release(v1::Release { delay: (!delay.is_zero()).then(|| pb_duration(*delay)) })
-            }
-            Verdict::Extend { lease } => extend(*lease, String::new()),
-            Verdict::ExtendWith { lease, progress } => extend(*lease, cut(progress).to_owned()),
+            Verdict::Release { delay } => Pb::Release(v1::Release {
+                delay: (!delay.is_zero()).then(|| pb_duration(*delay)),
+                unstarted: false,
+            }),
+            Verdict::Unstarted => Pb::Release(v1::Release { delay: None, unstarted: true }),
+            Verdict::Alone { lease, alone } => extend(*lease, String::new(), Some(*alone)),
+            Verdict::Extend { lease } => extend(*lease, String::new(), None),
+            Verdict::ExtendWith { lease, progress } => extend(*lease, cut(progress).to_owned(), None),
         };
         v1::Settlement { id: self.id.to_string(), token: self.token.0, verdict: Some(verdict) }
     }

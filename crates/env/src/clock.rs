@@ -13,6 +13,16 @@ pub trait Clock: Send + Sync {
     fn wall(&self) -> Millis;
     /// Returns the nanoseconds since some fixed moment of this process.
     fn monotonic_ns(&self) -> u64;
+
+    /// Returns the monotonic time without the jumps of a [`MovableClock`]. It tells whether the process has stood still.
+    fn unmoved_ns(&self) -> u64 {
+        self.monotonic_ns()
+    }
+
+    /// Returns this clock if it can be moved.
+    fn movable(&self) -> Option<&MovableClock> {
+        None
+    }
 }
 
 /// The operating system's clocks.
@@ -67,12 +77,20 @@ impl MovableClock {
 }
 
 impl Clock for MovableClock {
+    fn movable(&self) -> Option<&MovableClock> {
+        Some(self)
+    }
+
     fn wall(&self) -> Millis {
         Millis(self.real.wall().0 + self.ahead_ns.load(Relaxed) / 1_000_000)
     }
 
     fn monotonic_ns(&self) -> u64 {
         self.real.monotonic_ns() + self.ahead_ns.load(Relaxed)
+    }
+
+    fn unmoved_ns(&self) -> u64 {
+        self.real.monotonic_ns()
     }
 }
 

@@ -6,6 +6,7 @@
 //! - Calls about tasks and keys, and who may make them: `z4-service`. It uses [`Handle::router`].
 
 mod changes;
+mod clock;
 mod cluster;
 mod draining;
 mod leading;

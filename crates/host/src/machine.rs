@@ -178,6 +178,20 @@ impl StateMachine for HostMachine {
         }
     }
 
+    fn clock_moved(&mut self, by: z4_types::Duration) {
+        match self {
+            Self::Native(shard) => shard.clock_moved(by),
+            Self::Other(shard) => shard.clock_moved(by),
+        }
+    }
+
+    fn stalled(&mut self) {
+        match self {
+            Self::Native(shard) => shard.stalled(),
+            Self::Other(shard) => shard.stalled(),
+        }
+    }
+
     fn stop(&mut self) {
         match self {
             Self::Native(shard) => shard.stop(),

@@ -82,6 +82,7 @@ mod memory;
 mod pace;
 mod peers;
 mod retention;
+mod stalls;
 mod ticks;
 
 pub use peers::LogOrder;
@@ -162,6 +163,7 @@ pub struct Driver<M: StateMachine> {
     deferred: BTreeSet<ShardId>,
     /// The wall time at which the state machine of each shard wants to be asked again.
     deadlines: Deadlines,
+    stalls: stalls::Stalls,
     hibernation: Hibernation,
     /// How many ticks there have been.
     ticks: u64,
@@ -181,6 +183,8 @@ pub struct Driver<M: StateMachine> {
     /// The wall time at the last [`Driver::advance`]. All steps of a pass use this same time.
     now: Millis,
     mono_ns: u64,
+    /// The same moment by [`Clock::unmoved_ns`].
+    unmoved_ns: u64,
     /// Which writes this host accepts, depending on its free disk space.
     admission: Admission,
     /// Which writes the other hosts of a shard accept. Shards whose hosts accept all writes are left out.
@@ -199,7 +203,7 @@ impl<M: StateMachine> Driver<M> {
     /// Returns a driver without shards.
     #[must_use]
     pub fn new(settings: Settings, clock: Arc<dyn Clock>, store: Store) -> Self {
-        let mono_ns = clock.monotonic_ns();
+        let (mono_ns, unmoved_ns) = (clock.monotonic_ns(), clock.unmoved_ns());
         let mut wall = WallClock::new(&*clock);
         Self {
             next_tick_ns: mono_ns + settings.tick_ns,
@@ -213,6 +217,8 @@ impl<M: StateMachine> Driver<M> {
             dirty: BTreeSet::new(),
             deferred: BTreeSet::new(),
             deadlines: Deadlines::default(),
+            stalls: stalls::Stalls::default(),
+            unmoved_ns,
             hibernation: Hibernation::default(),
             ticks: 0,
             memory: Memory::default(),
@@ -293,7 +299,7 @@ impl<M: StateMachine> Driver<M> {
     }
 
     fn advance_wall(&mut self) {
-        self.mono_ns = self.clock.monotonic_ns();
+        (self.mono_ns, self.unmoved_ns) = (self.clock.monotonic_ns(), self.clock.unmoved_ns());
         let steps = self.wall.steps();
         self.now = self.wall.now(&*self.clock);
         if self.wall.steps() != steps {
@@ -333,6 +339,9 @@ impl<M: StateMachine> Driver<M> {
             local.confirm_time(&self.wall, mono_ns);
             if may_propose {
                 let now = local.time(now, mono_ns);
+                if self.stalls.is_late(shard, self.unmoved_ns) {
+                    local.machine.stalled();
+                }
                 local.propose(now)?;
             }
             local.confirm_reads();
@@ -437,8 +446,11 @@ impl<M: StateMachine> Driver<M> {
             }
             let shard_now = local.time(now, mono_ns);
             self.machines.serve(local, shard_now, true);
-            match local.machine.deadline(&local.store, shard_now)? {
-                Some(at) if local.has_taken_over() => {
+            let deadline =
+                local.machine.deadline(&local.store, shard_now)?.filter(|_| local.has_taken_over());
+            self.stalls.expect(shard, deadline, shard_now.wall, self.unmoved_ns);
+            match deadline {
+                Some(at) => {
                     if at <= shard_now.wall {
                         // The deadline has come already. The next pass proposes it, or the end of the current batch
                         // does.
@@ -446,7 +458,7 @@ impl<M: StateMachine> Driver<M> {
                     }
                     self.deadlines.insert(shard, at);
                 }
-                _ => {
+                None => {
                     self.deadlines.remove(&shard);
                 }
             }

@@ -111,6 +111,13 @@ pub trait StateMachine: Send {
     /// Tells the machine that this replica is not the leader any more. The outcome of everything in flight is unknown now.
     fn follow(&mut self);
 
+    /// Tells a leader that [`StateMachine::entry`] is called more than a second after its deadline, because the process or
+    /// its disk has stood still. Its clients could not reach it meanwhile.
+    fn stalled(&mut self) {}
+
+    /// Tells the machine that a test has moved the clock forward. That is no outage.
+    fn clock_moved(&mut self, _by: z4_types::Duration) {}
+
     /// Tells the machine that the host is stopping. It closes the streams of waiting consumers, but keeps what is in flight.
     fn stop(&mut self);
 

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use z4_host::{Config, Host};
 use z4_multiraft::LogMode;
-use z4_service::{Caller, Service, Subscription, with_tasks};
+use z4_service::{Arrival, Caller, Service, Subscription, with_tasks};
 use z4_tasks::command::{NewTask, Settlement, Verdict};
 use z4_types::{Duration, QueueName};
 
@@ -72,13 +72,15 @@ fn main() {
                 lease: Duration::from_secs(60),
                 keep_leases: false,
                 held: None,
+                is_managed: true,
+                origin: z4_task_shard::Origin::default(),
             };
             let (consumer, mut tasks) = session.call().tasks().consume(subscription).await.expect("opens");
             let session = session.clone();
             consumers.push(tokio::spawn(async move {
                 consumer.credit(4_000, 64 << 20).expect("is within the limit");
                 let mut done = 0;
-                while let Ok(Some(Ok(batch))) = tokio::time::timeout(
+                while let Ok(Some(Ok(Arrival::Tasks(batch)))) = tokio::time::timeout(
                     std::time::Duration::from_millis(700),
                     std::future::poll_fn(|cx| tasks.poll_next(cx)),
                 )

@@ -15,7 +15,7 @@ use tokio::time::timeout_at;
 use z4_access::{Realm, Resource, Verb};
 use z4_host::{Error, Handle, Pauses, Placement, Registry, Repeat};
 use z4_registry::{BucketCommand, Command};
-use z4_types::{Failure, HostId, Kind, QueueName, ShardId, reason};
+use z4_types::{Failure, HostId, Kind, Millis, QueueName, ShardId, reason};
 
 use crate::call::Call;
 use crate::refusals::defect;
@@ -89,6 +89,14 @@ impl<'a> Cluster<'a> {
     {
         self.0.authorize(Verb::Operate, Resource::Cluster)?;
         self.0.write(change(self.0.session.signed_handle())).await
+    }
+
+    /// Moves the clock of a server for tests, and returns its new time when everything that is due has happened. If the
+    /// host is so busy that it never catches up, this returns after half of the call's time.
+    pub async fn advance_clock(self, span: Duration) -> Result<Millis, Failure> {
+        self.change(|handle| handle.advance_clock(span)).await?;
+        drop(timeout_at(self.0.deadline.part(2).at(), self.0.handle().caught_up()).await);
+        Ok(self.0.handle().wall())
     }
 
     /// Changes a shard, a replica, the tags of a host or a setting of the cluster. Returns when this host knows the change.

@@ -6,11 +6,12 @@
 //!
 //! # Caveats
 //! - A consumer belongs to one leader. If the leader changes or the bucket moves, its arrivals end with `Unavailable`, and it
-//!   has two seconds to connect again and keep its leases (ADR-0013).
+//!   must connect again to keep its leases (ADR-0013, ADR-0032).
 //! - A lease call that does not wait first checks whether anything is due. If so, it gives the delivery a moment. If other
 //!   consumers are faster, it returns nothing, as it would have done a moment later.
 
 mod arrivals;
+mod list;
 mod local;
 mod remote;
 mod table;
@@ -23,7 +24,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, timeout};
 use z4_access::{Resource, Verb};
 use z4_host::{Attempt, Error, Repeat};
-use z4_task_shard::{Delivery, Terms};
+use z4_task_shard::{Delivery, Origin, Terms};
 use z4_tasks::Owner;
 use z4_types::limits::{CONSUMER_CREDIT_BYTES_MAX, CONSUMER_CREDIT_TASKS_MAX, LEASE_TASKS_MAX};
 use z4_types::{BucketId, Failure, QueueName, Token, reason};
@@ -31,8 +32,9 @@ use z4_types::{BucketId, Failure, QueueName, Token, reason};
 use crate::service::Service;
 use crate::step::{Here, Step};
 use crate::tasks::Tasks;
-pub use arrivals::Arrivals;
+pub use arrivals::{Arrival, Arrivals};
 use arrivals::{MESSAGE_BYTES_TARGET, Unused, arrivals};
+pub use list::ConsumerList;
 use local::{LocalConsumer, Opening, Order};
 pub(crate) use table::ConsumerTable;
 
@@ -83,7 +85,7 @@ impl Lease {
 pub struct Subscription {
     /// The queue.
     pub queue: QueueName,
-    /// The name of the consumer, which `explain` shows. If it is empty, the host chooses one.
+    /// The name of the consumer, which `explain` shows. If it is empty, it is made from `origin`.
     pub name: String,
     /// The id with which the consumer connects again. If it is empty, the host chooses one.
     pub id: String,
@@ -93,6 +95,10 @@ pub struct Subscription {
     pub keep_leases: bool,
     /// If the consumer was connected before: the leases that it knows. Its others are given back.
     pub held: Option<Vec<Token>>,
+    /// Whether the consumer is managed (ADR-0032). The door must then drop it if its connection falls silent.
+    pub is_managed: bool,
+    /// Where the consumer runs. The service fills in the user and the time.
+    pub origin: Origin,
 }
 
 /// An open consumer. Dropping it means that its connection was lost.
@@ -132,6 +138,7 @@ pub(crate) fn offer(service: &Service) {
     LEASE.offer(service);
     LEASE_DURATION.offer(service);
     remote::offer(service);
+    list::LIST.offer(service);
 }
 
 impl Tasks<'_> {
@@ -157,30 +164,42 @@ impl Tasks<'_> {
         let arguments = || {
             (opening.clone(), tasks.max(1), bytes, call.deadline.wait_left(wait.min(LEASE_WAIT_MAX), began))
         };
-        tokio::select! {
-                   biased;
-                   leased = call.run(way, &LEASE, arguments) => {
-        leased.inspect(|tasks| checked.iter().for_each(|queue| call.service().0.task_queues.delivered(queue, tasks)))
-        }
-                   () = call.service().stopping() => Ok(Vec::new()),
-               }
+        let tasks = tokio::select! {
+            biased;
+            leased = call.run(way, &LEASE, arguments) => leased?,
+            () = call.service().stopping() => Vec::new(),
+        };
+        checked.iter().for_each(|queue| call.service().0.task_queues.delivered(queue, &tasks));
+        Ok(tasks)
     }
 
     /// Opens a consumer. It gets no tasks until it has credit.
     pub async fn consume(self, subscription: Subscription) -> Result<(Consumer, Arrivals), Failure> {
         let (call, service) = (self.0, self.0.service());
-        let Subscription { queue, name, id, lease, keep_leases, held } = subscription;
+        let Subscription { queue, name, id, lease, keep_leases, held, is_managed, origin } = subscription;
         call.authorize(Verb::Consume, Resource::Queue(queue.as_str()))?;
         if service.is_stopping() {
             return Err(Error::Stopping.into());
         }
+        let user =
+            Some(call.session.name()).filter(|_| call.session.is_named()).unwrap_or_default().to_owned();
+        let origin = Origin { user, connected_at: call.handle().wall(), ..origin };
+        let name = match (name.is_empty(), origin.machine.is_empty()) {
+            (false, _) => name,
+            (true, false) => format!("{}:{}", origin.machine, origin.process),
+            (true, true) => origin.address.clone(),
+        };
         let (bucket, name, id) =
             (BucketId::of(&queue), service.0.consumers.name(name), service.0.consumers.id(id));
         let lease =
             if lease.0 > 0 { lease } else { call.ask(bucket, &LEASE_DURATION, queue.clone()).await? };
         let owner = if keep_leases { Owner::NONE } else { Owner::of(&queue, &id) };
-        let opening =
-            &Opening { queue, name: name.clone(), lease, terms: Terms { owner, held, once: false } };
+        let opening = &Opening {
+            queue,
+            name: name.clone(),
+            lease,
+            terms: Terms { owner, held, once: false, is_managed, origin },
+        };
         let open = |Attempt { shard, host }| async move {
             let unused = Arc::new(Unused::default());
             let (sink, arrivals) = arrivals(service.clone(), Arc::clone(&unused));

@@ -71,7 +71,7 @@ mod users;
 
 pub use call::{Answerer, Call};
 pub use cluster::{Agreement, Cluster, ReplicaDigest, ShardVerdict, Snapshot};
-pub use consumers::{Arrivals, Consumer, LEASE_WAIT_MAX, Lease, Subscription};
+pub use consumers::{Arrival, Arrivals, Consumer, ConsumerList, LEASE_WAIT_MAX, Lease, Subscription};
 pub use deadline::{CALL_DEFAULT, CALL_MAX, Deadline};
 pub use denials::DenialCounts;
 pub use keys::{KEY_STORE, KeyFeed, KeyNews, Keys, with_keys};
@@ -83,6 +83,7 @@ pub use service::{API, Service};
 pub use session::{Caller, Session};
 pub use tasks::{
     Action, Change, Listing, Matched, Selection, Spread, Staleness, TaskFound, TaskPage, Tasks, Timing,
+    Waited,
 };
 pub use usage::{CountedCall, CountedConnection};
 pub use users::Users;

@@ -53,7 +53,9 @@ pub fn refused(why: &Refusal) -> Failure {
         Refusal::KeyTaken { id, .. } | Refusal::KeyLeased { id, .. } | Refusal::KeyUsed { id, .. } => {
             Failure::new(Kind::AlreadyExists, reason::KEY_TAKEN, why.to_string()).with_task(*id)
         }
-        Refusal::KeyNotFound { .. } => Failure::new(Kind::NotFound, reason::TASK_NOT_FOUND, why.to_string()),
+        Refusal::KeyNotFound { .. } | Refusal::KeyFree { .. } => {
+            Failure::new(Kind::NotFound, reason::TASK_NOT_FOUND, why.to_string())
+        }
         Refusal::KeysNotEmpty(_) => Failure::new(Kind::Conflict, reason::QUEUE_NOT_EMPTY, why.to_string()),
         Refusal::TaskChanged { id, etag, given } => {
             let (etag, given) = (etag_text(*etag), etag_text(*given));

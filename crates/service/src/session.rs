@@ -68,6 +68,11 @@ impl Session {
         &self.account.name
     }
 
+    /// Returns whether the caller has said who it is.
+    pub(crate) fn is_named(&self) -> bool {
+        !Arc::ptr_eq(&self.account, &self.service.0.accounts.anonymous)
+    }
+
     /// Checks that the caller may do `verb` to all of `resource`. All typed calls do this themselves.
     ///
     /// # Errors

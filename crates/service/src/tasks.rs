@@ -7,6 +7,7 @@ mod push;
 mod selection;
 mod split;
 mod stale;
+mod wait;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -17,7 +18,7 @@ use z4_task_shard::Explained;
 use z4_tasks::TaskInfo;
 use z4_tasks::command::{Command, Settlement, Target, UpdateTask, Which};
 use z4_tasks::outcome::{Refusal, Settled, Updated};
-use z4_types::{BucketId, Duration, Failure, Millis, TaskId};
+use z4_types::{BucketId, Duration, Failure, Millis, QueueName, TaskId};
 
 use crate::call::Call;
 use crate::refusals::{in_part, of_task, valid};
@@ -28,6 +29,7 @@ pub use list::{Listing, TaskPage, Timing};
 pub use selection::{Action, Change, Matched, Selection, Spread};
 use split::{ITEM_OVERHEAD, each};
 pub use stale::Staleness;
+pub use wait::Waited;
 
 /// The answers of a call about several tasks, in their order. Each succeeds or is refused alone; see [`crate::refused`].
 pub(crate) type Each<T> = Vec<Result<T, Refusal>>;
@@ -71,6 +73,7 @@ pub(crate) fn offer(service: &Service) {
     list::LIST.offer(service);
     stale::GET.offer(service);
     stale::LIST.offer(service);
+    wait::WAIT.offer(service);
 }
 
 impl<'a> Call<'a> {
@@ -143,6 +146,17 @@ impl Tasks<'_> {
     pub async fn redrive(self, tasks: Vec<(Target, Duration)>) -> Result<Each<Millis>, Failure> {
         self.may_change(tasks.iter().map(|task| &task.0).collect()).await?;
         each(self.0, tasks, |task| bucket_of(&task.0.which), Command::Redrive, outcome!(Redriven)).await
+    }
+
+    /// Frees a key that is still reserved after the end of its task.
+    pub async fn free_key(self, queue: QueueName, key: String) -> Result<(), Failure> {
+        let which = Which::Key { queue: queue.clone(), key: key.clone() };
+        self.may_change(vec![&Target { which, etag: None }]).await?;
+        let command = Command::FreeKey { queue: queue.clone(), key };
+        self.0
+            .manage(&queue, Repeat::Unsafe, command, outcome!(KeyFreed))
+            .await?
+            .map_err(|why| crate::refused(&why))
     }
 
     /// Changes tasks that are waiting. After `OutcomeUnknown`, compare their etags to find out which were changed.

@@ -60,6 +60,9 @@ pub(crate) fn run(names: &[String], jobs: usize) -> bool {
             PlantedBug::EarlyNoticeLost
             | PlantedBug::MoveForgetsDeletes
             | PlantedBug::ReleasedBucketThaws => find::<cluster::moving::Outcome>(bug, &CLUSTER, jobs),
+            PlantedBug::NeighboursBlamed | PlantedBug::OutageEndsLeases => {
+                find::<cluster::workers::Outcome>(bug, &CLUSTER, jobs)
+            }
             PlantedBug::UnknownCalledRefused => find::<cluster::Outcome>(bug, &REGISTER, jobs),
             PlantedBug::SleepsThroughSilence => find::<cluster::Outcome>(bug, &HIBERNATION, jobs),
             _ => find::<Outcome>(bug, &ONE_HOST, jobs),

@@ -69,8 +69,10 @@ mod operator;
 mod placement;
 mod register;
 mod report;
+pub mod scenario;
 pub mod shrinking;
 pub mod swarm;
+pub mod workers;
 
 use clients::{Clients, Context};
 use consensus::Consensus;

@@ -145,6 +145,8 @@ pub const REACHED: &[&str] = &[
     "wait for a failed task refused",
     "wait for a task of another bucket refused",
     "wait for an ended task refused",
+    "late ack counted",
+    "lease spared after an outage",
 ];
 
 /// The number of the random stream that decides everything about the queues of this module.

@@ -64,41 +64,11 @@ enum Task {
         trace: bool,
     },
     /// Simulate clusters, with many seeds or one. Fails if a promise was broken.
-    Cluster {
-        /// How many random seeds to simulate.
-        #[arg(long, default_value_t = 100)]
-        seeds: u64,
-        /// The first random seed to simulate.
-        #[arg(long, default_value_t = 1)]
-        start: u64,
-        /// Run only this seed, twice, and compare the runs.
-        #[arg(long)]
-        seed: Option<u64>,
-        /// With --seed: print every event and answer.
-        #[arg(long)]
-        trace: bool,
-        /// How many threads run simulations.
-        #[arg(long, default_value_t = 2)]
-        jobs: usize,
-    },
+    Cluster(Seeds),
     /// Simulate clusters whose task shards are split, added and deleted. Fails if a promise was broken.
-    Moves {
-        /// How many random seeds to simulate.
-        #[arg(long, default_value_t = 100)]
-        seeds: u64,
-        /// The first random seed to simulate.
-        #[arg(long, default_value_t = 1)]
-        start: u64,
-        /// Run only this seed, twice, and compare the runs.
-        #[arg(long)]
-        seed: Option<u64>,
-        /// With --seed: print every event and answer.
-        #[arg(long)]
-        trace: bool,
-        /// How many threads run simulations.
-        #[arg(long, default_value_t = 2)]
-        jobs: usize,
-    },
+    Moves(Seeds),
+    /// Simulate workers that crash, on clusters that fail. Fails if a task is blamed for what was not its fault.
+    Workers(Seeds),
     /// Simulate three hosts with many shards: they are created, hibernate, and survive the death of hosts.
     ManyShards {
         /// How many shards to create.
@@ -119,6 +89,36 @@ enum Task {
     },
 }
 
+/// Which seeds of a cluster to simulate.
+#[derive(clap::Args)]
+struct Seeds {
+    /// How many random seeds to simulate.
+    #[arg(long, default_value_t = 100)]
+    seeds: u64,
+    /// The first random seed to simulate.
+    #[arg(long, default_value_t = 1)]
+    start: u64,
+    /// Run only this seed, twice, and compare the runs.
+    #[arg(long)]
+    seed: Option<u64>,
+    /// With --seed: print every event and answer.
+    #[arg(long)]
+    trace: bool,
+    /// How many threads run simulations.
+    #[arg(long, default_value_t = 2)]
+    jobs: usize,
+}
+
+impl Seeds {
+    /// Simulates the seeds, after the `old` ones that have found a bug before. Returns whether all was well.
+    fn run<S: Seeded>(self, old: &str) -> bool {
+        match self.seed {
+            Some(seed) => replay::<S>(seed, self.trace),
+            None => run::<S>(old, self.seeds, self.start, self.jobs, false),
+        }
+    }
+}
+
 thread_local! {
     /// The message of the last panic of this thread.
     static PANIC: RefCell<String> = const { RefCell::new(String::new()) };
@@ -128,15 +128,10 @@ fn main() -> ExitCode {
     std::panic::set_hook(Box::new(|info| PANIC.set(info.to_string())));
     let ok = match Arguments::parse().task {
         Task::Run { seeds, start, jobs, quiet } => run::<Outcome>(REGRESSIONS, seeds, start, jobs, quiet),
-        Task::Moves { seed: Some(seed), trace, .. } => replay::<cluster::moving::Outcome>(seed, trace),
-        Task::Moves { seeds, start, jobs, .. } => {
-            run::<cluster::moving::Outcome>("", seeds, start, jobs, false)
-        }
         Task::Replay { seed, trace } => replay::<Outcome>(seed, trace),
-        Task::Cluster { seed: Some(seed), trace, .. } => replay::<cluster::Outcome>(seed, trace),
-        Task::Cluster { seeds, start, jobs, .. } => {
-            run::<cluster::Outcome>(CLUSTER_REGRESSIONS, seeds, start, jobs, false)
-        }
+        Task::Cluster(seeds) => seeds.run::<cluster::Outcome>(CLUSTER_REGRESSIONS),
+        Task::Moves(seeds) => seeds.run::<cluster::moving::Outcome>(""),
+        Task::Workers(seeds) => seeds.run::<cluster::workers::Outcome>(""),
         Task::ManyShards { shards, seed } => many_shards(seed, shards),
         #[cfg(feature = "planted-bugs")]
         Task::Bugs { names, jobs } => bugs::run(&names, jobs),

@@ -58,8 +58,10 @@ struct Lease {
     ours: bool,
     /// Whether the consumer has received the task, and all its settlements were answered.
     sure: bool,
-    /// Whether the lease was settled and is over.
+    /// Whether the lease is over.
     over: bool,
+    /// Whether a settlement is known to have ended it. If not, its ack may still count.
+    is_settled: bool,
     /// Whether the end of the lease counted as a failure. None if that is not known.
     counted: Option<bool>,
 }

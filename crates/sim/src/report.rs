@@ -57,6 +57,19 @@ pub const REACHED: &[&str] = &[
     "schedule moved meanwhile",
 ];
 
+/// What simulations of workers must reach.
+pub const REACHED_BY_WORKERS: &[&str] = &[
+    "task interrupted",
+    "task isolated",
+    "task said to be alone",
+    "alone taken back",
+    "task given back unstarted",
+    "poison dead",
+    "time limit reached",
+    "run outlived an outage",
+    "run outlived a busy worker",
+];
+
 /// How often each state or event was reached.
 #[derive(Debug, Clone, Default)]
 pub struct Reached(BTreeMap<&'static str, u64>);
@@ -65,8 +78,13 @@ impl Reached {
     /// Notes that `state` was reached once more. It must be in [`REACHED`], or in the list of [`crate::cluster`] or
     /// [`crate::lively`].
     pub fn reach(&mut self, state: &'static str) {
-        let lists =
-            [REACHED, crate::cluster::REACHED, crate::cluster::moving::REACHED, crate::lively::REACHED];
+        let lists = [
+            REACHED,
+            crate::cluster::REACHED,
+            crate::cluster::moving::REACHED,
+            REACHED_BY_WORKERS,
+            crate::lively::REACHED,
+        ];
         let listed = lists.iter().any(|list| list.contains(&state));
         debug_assert!(listed, "{state} is not listed");
         *self.0.entry(state).or_default() += 1;

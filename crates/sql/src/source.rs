@@ -101,7 +101,7 @@ pub enum Order {
 pub enum Bounds {
     /// All rows. Never used for `tasks` and `kv`.
     All,
-    /// The rows of one queue in `queues`, `groups`, `schedules`, `slots` or `events`.
+    /// The rows of one queue in `queues`, `groups`, `schedules`, `slots`, `events` or `consumers`.
     Queue(String),
     /// The tasks of a queue with `from_ms <= deliver_at <= to_ms`. The range is never empty.
     Times {

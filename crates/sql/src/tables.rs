@@ -25,6 +25,8 @@ pub enum Table {
     Slots,
     /// The events that each queue keeps.
     Events,
+    /// The consumers that are connected to each queue.
+    Consumers,
     /// The hosts of the cluster.
     Hosts,
     /// The shards of the cluster.
@@ -39,7 +41,7 @@ pub enum Table {
 
 impl Table {
     /// The tables of the database `z4`. The list of connections is in `information_schema` instead.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Tasks,
         Self::AllTasks,
         Self::Queues,
@@ -47,6 +49,7 @@ impl Table {
         Self::Schedules,
         Self::Slots,
         Self::Events,
+        Self::Consumers,
         Self::Hosts,
         Self::Shards,
         Self::Replicas,
@@ -63,6 +66,7 @@ impl Table {
             Self::Schedules => "schedules",
             Self::Slots => "slots",
             Self::Events => "events",
+            Self::Consumers => "consumers",
             Self::Hosts => "hosts",
             Self::Shards => "shards",
             Self::Replicas => "replicas",
@@ -80,6 +84,7 @@ impl Table {
             Self::Schedules => SCHEDULES,
             Self::Slots => SLOTS,
             Self::Events => EVENTS,
+            Self::Consumers => CONSUMERS,
             Self::Hosts => HOSTS,
             Self::Shards => SHARDS,
             Self::Replicas => REPLICAS,
@@ -119,6 +124,7 @@ impl Table {
             Self::Schedules => "Schedules that create tasks",
             Self::Slots => "What happened at the recent slots of each schedule",
             Self::Events => "The events that each queue keeps",
+            Self::Consumers => "The consumers that are connected to each queue",
             Self::Hosts => "The hosts of the cluster",
             Self::Shards => "The shards of the cluster",
             Self::Replicas => "Which host has a replica of which shard",
@@ -188,6 +194,8 @@ const QUEUES: &[(&str, Type)] = &[
     ("group_rate_per_second", Double),
     ("group_serial", Int),
     ("pause_note", Text),
+    ("time_limit_ms", Int),
+    ("dead_retention_ms", Int),
 ];
 
 const GROUPS: &[(&str, Type)] = &[
@@ -242,6 +250,20 @@ const EVENTS: &[(&str, Type)] = &[
     ("deliveries", Int),
     ("failures", Int),
     ("reason", Text),
+];
+
+const CONSUMERS: &[(&str, Type)] = &[
+    ("queue", Text),
+    ("namespace", Text),
+    ("name", Text),
+    ("machine", Text),
+    ("process", Int),
+    ("address", Text),
+    ("user", Text),
+    ("connected_at", TIME),
+    ("held", Int),
+    ("credit", Int),
+    ("draining", Int),
 ];
 
 const HOSTS: &[(&str, Type)] = &[

@@ -52,8 +52,8 @@
 //!   which creates the task only if it does not exist.
 //! - *After that, but before Alice has received the tasks.* The next leader has applied the entry, so it knows
 //!   that they belong to Alice. She connects to it and lists the leases that she has received. These two are not
-//!   among them, so they are given back and delivered again at once. If she does not come back within two seconds,
-//!   all her leases end (`owners.rs`).
+//!   among them, so they are given back and delivered again at once. If she does not come back,
+//!   her leases run out (`expiry.rs`).
 //!
 //! # Invariants
 //! - `inflight` has one item for each entry that was proposed in this leadership and is not applied yet, in log order.
@@ -62,11 +62,12 @@
 //! - What commands do: `z4-tasks`. It chooses the tasks for a lease in `apply/lease.rs`.
 //! - Which consumers are waiting, and how many tasks each can take: `delivery.rs`.
 //!
-//! Sources: ADR-0005, ADR-0013.
+//! Sources: ADR-0005, ADR-0013, ADR-0032.
 
 mod agenda;
 mod answers;
 mod delivery;
+mod expiry;
 mod firing;
 mod metrics;
 mod moves;
@@ -75,181 +76,9 @@ mod owners;
 mod rates;
 mod reads;
 mod requests;
+mod results;
 mod room;
 mod spent;
-impl StateMachine for TaskShard {
-    type Write = HostWrite;
-
-    fn write(&mut self, write: HostWrite) {
-        let write: Write = match write.into_native() {
-            Ok(write) => write,
-            Err(other) => return other.refuse(self.shard, Refused::NoSuchShard),
-        };
-        if let Write::Open { queue, .. } | Write::Watch { queue, .. } = &write
-            && let bucket = BucketId::of(queue)
-            && !self.machine.serves(bucket)
-        {
-            return write.answer(Error::BucketMoved(bucket));
-        }
-        match write {
-            Write::Propose(proposal) => self.propose(proposal),
-            Write::Freeze(proposal) => self.freeze(proposal),
-            Write::Open { consumer, queue, name, lease, terms, sink } => {
-                let Terms { owner, held, once } = terms;
-                let before = self.owners.came(owner, consumer, held);
-                if let Some(mut before) = before.and_then(|before| self.consumers.close(before)) {
-                    let what = "another consumer has connected to this queue with the same id; give each consumer its own id";
-                    before.sink.closed(Failure::new(Kind::Conflict, reason::CONSUMER_REPLACED, what).into());
-                }
-                self.consumers.open(consumer, queue, name, lease, (owner, once), sink);
-            }
-            Write::Credit { consumer, tasks, bytes } => self.consumers.credit(consumer, tasks, bytes),
-            Write::Close { consumer } => self.consumers.drain(consumer),
-            Write::Leave { consumer, in_order } => {
-                self.consumers.close(consumer);
-                self.owners.went(consumer, in_order);
-            }
-            Write::Watch { watcher, queue, bell } => self.watchers.open(watcher, queue, bell),
-            Write::AwaitNotices { busy, reply } => self.courier.wait(*busy, reply),
-            Write::Unwatch { watcher } => self.watchers.close(watcher),
-        }
-    }
-
-    fn admit(&mut self, admission: Admission) {
-        self.admission = admission;
-    }
-
-    fn entry(&mut self, store: &ShardStore, now: Time) -> Result<Option<Bytes>, Fault> {
-        assert!(
-            self.packed.is_empty(),
-            "the driver tells the index of an entry before it asks for the next one"
-        );
-        let rows = RowsRef(store);
-        let mut entry = EntryBuilder::new(now);
-        self.courier.look(&self.machine, &rows)?;
-        self.activity.advance(now.elapsed, &self.machine);
-        if !self.advancing && self.next_advance(&rows, now)?.is_some_and(|at| at <= now.wall) {
-            entry.push(&Command::Advance { limit: ADVANCE_LIMIT });
-            self.packed.push(Waiter::Nobody);
-            self.advancing = true;
-        }
-        self.fire_slots(&rows, now.wall, &mut entry)?;
-        self.end_leases_of_the_gone(&rows, now.elapsed)?;
-        while let Some(next) = self.pending.front() {
-            if entry.commands() > 0 && entry.bytes() + next.encoded.len() > ENTRY_BYTES_TARGET {
-                break;
-            }
-            let next = self.pending.pop_front().expect("looked at above");
-            entry.push_encoded(&next.encoded);
-            if let Waiter::Caller { due_now: Some((queue, due_now)), .. } = &next.waiter {
-                self.activity.watch(queue, &self.machine);
-                self.consumers.coming(queue, *due_now);
-            }
-            self.packed.push(next.waiter);
-        }
-        self.ask_for_consumers(&rows, now, &mut entry)?;
-        Ok((entry.commands() > 0).then(|| entry.finish()))
-    }
-
-    fn proposed(&mut self, index: Index, term: Term) {
-        self.inflight.push_back((index, term, std::mem::take(&mut self.packed)));
-    }
-
-    fn apply(&mut self, store: &mut ShardStore, entry: &Entry, leading: bool) -> Result<(), Fault> {
-        let closed = self.machine.move_state().closed;
-        let outcomes = self.machine.apply(&mut Rows(store), &entry.data)?;
-        for queue in self.machine.take_touched() {
-            self.consumers.touched(queue);
-        }
-        for queue in self.machine.take_eventful() {
-            self.watchers.happened(queue);
-        }
-        if self.machine.take_new_notices() || closed != self.machine.move_state().closed {
-            self.courier.wake();
-            self.courier.look(&self.machine, &RowsRef(store))?;
-        }
-        let ours = leading
-            && self
-                .inflight
-                .front()
-                .is_some_and(|(index, term, _)| (*index, *term) == (entry.index, entry.term));
-        if !ours {
-            // The entry comes from another leader, or is applied again. Nobody here waits for it.
-            return Ok(());
-        }
-        let (.., waiters) = self.inflight.pop_front().expect("looked at above");
-        assert_eq!(waiters.len(), outcomes.len(), "one outcome per command");
-        self.metrics.applied(self.machine.tallies());
-        for (waiter, outcome) in waiters.into_iter().zip(outcomes) {
-            self.answer(store, waiter, outcome)?;
-        }
-        self.propose_freezes(entry.index);
-        if closed != self.machine.move_state().closed {
-            self.buckets_changed(&closed);
-        }
-        Ok(())
-    }
-
-    /// Reads the rows of a snapshot. Nobody waits for answers, because this replica is not the leader.
-    fn reload(&mut self, store: &ShardStore) -> Result<(), Fault> {
-        self.machine = Machine::open(&RowsRef(store))?;
-        Ok(())
-    }
-
-    fn lead(&mut self) {
-        assert!(self.inflight.is_empty(), "a new leader has proposed nothing");
-        self.owners.lead();
-    }
-
-    fn follow(&mut self) {
-        for (.., waiters) in self.inflight.drain(..) {
-            for waiter in waiters {
-                waiter.fail(&Error::Unknown);
-            }
-        }
-        let refused = Error::from_refused(Refused::NotLeader, self.shard);
-        for pending in self.pending.drain(..).chain(self.freezes.drain(..).map(|(_, freeze)| freeze)) {
-            pending.waiter.fail(&refused);
-        }
-        for mut consumer in self.consumers.close_all() {
-            consumer.sink.closed(refused.clone());
-        }
-        self.owners.follow();
-        self.machine.stop_copying();
-        self.watchers.close_all(&refused);
-        self.courier.close(&refused);
-        (self.advancing, self.firing) = (false, 0);
-        self.activity.clear();
-    }
-
-    fn stop(&mut self) {
-        for mut consumer in self.consumers.close_all() {
-            consumer.sink.closed(Error::Stopping);
-        }
-        self.watchers.close_all(&Error::Stopping);
-        self.courier.close(&Error::Stopping);
-    }
-
-    fn deadline(&mut self, store: &ShardStore, now: Time) -> Result<Option<Millis>, Fault> {
-        if !self.pending.is_empty() || self.courier.must_look() {
-            return Ok(Some(Millis(0)));
-        }
-        let rows = RowsRef(store);
-        let mut at = None;
-        if !self.advancing {
-            at = self.next_advance(&rows, now)?;
-        }
-        let slot = if self.may_fire() { self.machine.next_slot(&rows)? } else { None };
-        let looks =
-            self.consumers.next_look().into_iter().chain(self.owners.next_look()).map(|at| now.wall_at(at));
-        Ok(at.into_iter().chain(slot).chain(looks).min())
-    }
-
-    fn time(&self) -> Time {
-        self.machine.time()
-    }
-}
-
 #[cfg(test)]
 mod tests;
 mod watchers;
@@ -264,13 +93,17 @@ use z4_tasks::command::{Command, Settlement, Verdict};
 use z4_tasks::outcome::{Leased, Outcome, Pick};
 use z4_tasks::{EntryBuilder, Machine, encode};
 use z4_types::limits::ENTRY_BYTES_TARGET;
-use z4_types::{BucketId, Entry, Failure, Index, Kind, Millis, QueueName, ShardId, Term, Time, reason};
+use z4_types::{
+    BucketId, BucketSet, Entry, Failure, Index, Kind, Millis, QueueName, ShardId, Term, Time, reason,
+};
 
 use crate::rows::{Rows, RowsRef};
 use delivery::{Asked, Backlog, Consumers};
+use expiry::Outages;
 use notices::Courier;
 use owners::Owners;
 use rates::Activity;
+use results::Results;
 use room::{DELIVERY_OVERHEAD, metadata_weight};
 use z4_host::{Budget, Error, HostWrite, Permit, Reply};
 
@@ -278,14 +111,12 @@ pub use delivery::{ConsumerId, Deliver};
 pub use metrics::TaskMetrics;
 pub use rates::Rates;
 pub use requests::{
-    Delivery, EventsRequest, Explained, Held, QueueCounts, QueueSetup, TaskProposal, Terms, Waiters, Write,
+    ConsumerInfo, Delivery, EventsRequest, Explained, Held, Origin, QueueCounts, QueueSetup, Recall,
+    TaskProposal, Terms, Waiters, Write,
 };
+pub use results::Awaited;
 use watchers::Watchers;
 pub use watchers::{Bell, WatcherId};
-
-/// How many leases and tasks one log entry can end or delete because their time is over. The next entry continues
-/// with the rest.
-const ADVANCE_LIMIT: u32 = 2_000;
 
 /// Tasks are read from the database in batches of this many. Each batch first gets memory reserved.
 const PIECE_TASKS: usize = 64;
@@ -306,6 +137,8 @@ enum Waiter {
     Lease(Asked),
     /// Nobody waits: the command creates the task of a schedule.
     Slot,
+    /// Nobody waits: the command ends what is overdue.
+    Advance,
     Nobody,
 }
 
@@ -321,6 +154,8 @@ pub struct TaskShard {
     freezes: VecDeque<(Index, Pending)>,
     consumers: Consumers,
     owners: Owners,
+    outages: Outages,
+    results: Results,
     watchers: Watchers,
     courier: Courier,
     /// Whether an Advance command, which ends leases that have run out, is proposed and not applied yet. One is
@@ -329,6 +164,8 @@ pub struct TaskShard {
     /// How many commands of schedules are proposed and not applied yet. While there are any, schedules propose no
     /// further ones.
     firing: usize,
+    /// How far a test has moved the clock. Schedules may catch up for that much longer, so that they miss nothing.
+    clock_moved: z4_types::Duration,
     metrics: Arc<TaskMetrics>,
     activity: Activity,
     /// Limits the memory of all deliveries of the host.
@@ -366,10 +203,13 @@ impl TaskShard {
             freezes: VecDeque::new(),
             consumers: Consumers::new(Arc::clone(&outbox)),
             owners: Owners::default(),
+            outages: Outages::default(),
+            results: Results::default(),
             watchers: Watchers::default(),
             courier: Courier::default(),
             advancing: false,
             firing: 0,
+            clock_moved: z4_types::Duration(0),
             metrics,
             activity: Activity::default(),
             outbox,
@@ -387,19 +227,10 @@ impl TaskShard {
         &mut self.machine
     }
 
-    /// Returns the rates of a queue over the last minute, as far as this host was the leader. `now` is the wall time.
-    /// Returns how many tasks of a queue were created, delivered and acknowledged per second lately.
+    /// Returns how many tasks of a queue were created, delivered and acknowledged per second over the last minute, as far
+    /// as this host was the leader. `now` is the wall time.
     pub fn rates(&mut self, queue: &QueueName, now: Millis) -> Rates {
         self.activity.rates(queue, self.time().elapsed_at(now), &self.machine)
-    }
-
-    /// Returns the wall time at which the next Advance command, which ends leases that have run out, should be
-    /// proposed. If the clock was set since the last entry, that is now.
-    fn next_advance(&self, rows: &RowsRef<'_>, now: Time) -> Result<Option<Millis>, Fault> {
-        if now.ahead_ms() != self.machine.time().ahead_ms() {
-            return Ok(Some(now.wall));
-        }
-        self.machine.next_deadline(rows)
     }
 
     fn propose(&mut self, mut proposal: TaskProposal) {
@@ -428,8 +259,9 @@ impl TaskShard {
         if !self.may_fire() || self.machine.next_slot(rows)?.is_none_or(|at| at > now) {
             return Ok(());
         }
-        let due = self.machine.due_slots(rows, now, firing::SCHEDULES_PER_PASS)?;
-        for slot in &due {
+        let mut due = self.machine.due_slots(rows, now, firing::SCHEDULES_PER_PASS)?;
+        for slot in &mut due {
+            slot.catch_up.0 += self.clock_moved.0;
             self.activity.watch(&slot.queue, &self.machine);
         }
         for command in firing::firings(due, now) {
@@ -444,7 +276,7 @@ impl TaskShard {
     fn end_leases_of_the_gone(&mut self, rows: &RowsRef<'_>, now: Millis) -> Result<(), Fault> {
         if self.owners.tick(now) {
             let mut words = self.owners.look(rows, now)?;
-            // The consumers of an arriving bucket are not gone. They are still connected to its old shard.
+            // The rows of a bucket that has left or not yet arrived are not ours to change.
             words.retain(|word| self.machine.serves(word.id.bucket()));
             if !words.is_empty() {
                 self.pend(encode(&Command::Settle(words)), Waiter::Nobody);
@@ -462,12 +294,12 @@ impl TaskShard {
         entry: &mut EntryBuilder,
     ) -> Result<(), Fault> {
         let machine = &self.machine;
-        let leases = self.consumers.ask_all(now.elapsed, |queue| {
+        let leases = self.consumers.ask_all(now.elapsed, |queue, is_shared| {
             let next_due = machine.next_due(rows, queue)?.map(|at| now.elapsed_at(at));
-            Ok::<_, Fault>(Backlog {
-                next_due,
-                waiting: machine.stats(queue).map_or(0, |stats| stats.waiting),
-            })
+            let waiting = machine.stats(queue).map_or(0, |stats| stats.waiting);
+            let is_counted = is_shared && next_due.is_some_and(|at| at <= now.elapsed);
+            let due = if is_counted { machine.due_at_most(rows, queue, now.wall)? } else { waiting };
+            Ok::<_, Fault>(Backlog { next_due, waiting, due })
         });
         for (command, asked) in leases? {
             if let Command::Lease { queue, .. } = &command {
@@ -477,5 +309,192 @@ impl TaskShard {
             self.packed.push(Waiter::Lease(asked));
         }
         Ok(())
+    }
+}
+
+impl StateMachine for TaskShard {
+    type Write = HostWrite;
+
+    fn write(&mut self, write: HostWrite) {
+        let write: Write = match write.into_native() {
+            Ok(write) => write,
+            Err(other) => return other.refuse(self.shard, Refused::NoSuchShard),
+        };
+        if let Write::Open { queue, .. } | Write::Watch { queue, .. } = &write
+            && let bucket = BucketId::of(queue)
+            && !self.machine.serves(bucket)
+        {
+            return write.answer(Error::BucketMoved(bucket));
+        }
+        match write {
+            Write::Propose(proposal) => self.propose(proposal),
+            Write::Freeze(proposal) => self.freeze(proposal),
+            Write::Open { consumer, queue, name, lease, mut terms, sink } => {
+                let renewal = terms.is_managed.then_some(lease);
+                let holds = self.outages.is_recent();
+                let before = self.owners.came(terms.owner, consumer, terms.held.take(), renewal, holds);
+                if let Some(mut before) = before.and_then(|before| self.consumers.close(before)) {
+                    let what = "another consumer has connected to this queue with the same id; give each consumer its own id";
+                    before.sink.closed(Failure::new(Kind::Conflict, reason::CONSUMER_REPLACED, what).into());
+                }
+                self.consumers.open(consumer, queue, name, lease, terms, sink);
+            }
+            Write::Credit { consumer, tasks, bytes } => self.consumers.credit(consumer, tasks, bytes),
+            Write::Close { consumer } => self.consumers.drain(consumer),
+            Write::Leave { consumer, in_order } => {
+                self.consumers.close(consumer);
+                self.owners.went(consumer, in_order);
+            }
+            Write::Watch { watcher, queue, bell } => self.watchers.open(watcher, queue, bell),
+            Write::AwaitNotices { busy, reply } => self.courier.wait(*busy, reply),
+            Write::Unwatch { watcher } => self.watchers.close(watcher),
+            Write::StopWaiting { task, waiter } => {
+                if self.results.remove(task, waiter) {
+                    self.machine.watch(task, false);
+                }
+            }
+        }
+    }
+
+    fn admit(&mut self, admission: Admission) {
+        self.admission = admission;
+    }
+
+    fn entry(&mut self, store: &ShardStore, now: Time) -> Result<Option<Bytes>, Fault> {
+        assert!(
+            self.packed.is_empty(),
+            "the driver tells the index of an entry before it asks for the next one"
+        );
+        let rows = RowsRef(store);
+        let mut entry = EntryBuilder::new(now);
+        self.courier.look(&self.machine, &rows)?;
+        self.activity.advance(now.elapsed, &self.machine);
+        self.advance(&rows, now, &mut entry)?;
+        self.fire_slots(&rows, now.wall, &mut entry)?;
+        self.end_leases_of_the_gone(&rows, now.elapsed)?;
+        while let Some(next) = self.pending.front() {
+            if entry.commands() > 0 && entry.bytes() + next.encoded.len() > ENTRY_BYTES_TARGET {
+                break;
+            }
+            let next = self.pending.pop_front().expect("looked at above");
+            entry.push_encoded(&next.encoded);
+            if let Waiter::Caller { due_now: Some((queue, due_now)), .. } = &next.waiter {
+                self.activity.watch(queue, &self.machine);
+                self.consumers.coming(queue, *due_now);
+            }
+            self.packed.push(next.waiter);
+        }
+        self.ask_for_consumers(&rows, now, &mut entry)?;
+        Ok((entry.commands() > 0).then(|| entry.finish()))
+    }
+
+    fn proposed(&mut self, index: Index, term: Term) {
+        self.inflight.push_back((index, term, std::mem::take(&mut self.packed)));
+    }
+
+    fn apply(&mut self, store: &mut ShardStore, entry: &Entry, leading: bool) -> Result<(), Fault> {
+        let closed = self.machine.move_state().closed;
+        let outcomes = self.machine.apply(&mut Rows(store), &entry.data)?;
+        for queue in self.machine.take_touched() {
+            self.consumers.touched(queue);
+        }
+        for queue in self.machine.take_eventful() {
+            self.watchers.happened(queue);
+        }
+        self.pass_on_news();
+        if self.machine.take_new_notices() || closed != self.machine.move_state().closed {
+            self.courier.wake();
+            self.courier.look(&self.machine, &RowsRef(store))?;
+        }
+        let ours = leading
+            && self
+                .inflight
+                .front()
+                .is_some_and(|(index, term, _)| (*index, *term) == (entry.index, entry.term));
+        if !ours {
+            // The entry comes from another leader, or is applied again. Nobody here waits for it.
+            return Ok(());
+        }
+        let (.., waiters) = self.inflight.pop_front().expect("looked at above");
+        assert_eq!(waiters.len(), outcomes.len(), "one outcome per command");
+        self.metrics.applied(self.machine.tallies());
+        for (waiter, outcome) in waiters.into_iter().zip(outcomes) {
+            self.answer(store, waiter, outcome)?;
+        }
+        self.propose_freezes(entry.index);
+        if closed != self.machine.move_state().closed {
+            self.buckets_changed(&closed);
+        }
+        Ok(())
+    }
+
+    /// Reads the rows of a snapshot. Nobody waits for answers, because this replica is not the leader.
+    fn reload(&mut self, store: &ShardStore) -> Result<(), Fault> {
+        self.machine = Machine::open(&RowsRef(store))?;
+        Ok(())
+    }
+
+    fn lead(&mut self) {
+        assert!(self.inflight.is_empty(), "a new leader has proposed nothing");
+        self.outages.begin(BucketSet::ALL, None);
+    }
+
+    fn follow(&mut self) {
+        for (.., waiters) in self.inflight.drain(..) {
+            for waiter in waiters {
+                waiter.fail(&Error::Unknown);
+            }
+        }
+        let refused = Error::from_refused(Refused::NotLeader, self.shard);
+        for pending in self.pending.drain(..).chain(self.freezes.drain(..).map(|(_, freeze)| freeze)) {
+            pending.waiter.fail(&refused);
+        }
+        for mut consumer in self.consumers.close_all() {
+            consumer.sink.closed(refused.clone());
+        }
+        (self.owners, self.outages) = Default::default();
+        self.close_results(&BucketSet::ALL, |_| refused.clone());
+        self.machine.stop_copying();
+        self.watchers.close_all(&refused);
+        self.courier.close(&refused);
+        (self.advancing, self.firing) = (false, 0);
+        self.activity.clear();
+    }
+
+    fn clock_moved(&mut self, by: z4_types::Duration) {
+        self.clock_moved.0 += by.0;
+    }
+
+    fn stalled(&mut self) {
+        self.outages.begin(BucketSet::ALL, self.inflight.back().map(|(index, ..)| *index));
+        self.owners.stalled();
+    }
+
+    fn stop(&mut self) {
+        self.close_results(&BucketSet::ALL, |_| Error::Stopping);
+        for mut consumer in self.consumers.close_all() {
+            consumer.sink.closed(Error::Stopping);
+        }
+        self.watchers.close_all(&Error::Stopping);
+        self.courier.close(&Error::Stopping);
+    }
+
+    fn deadline(&mut self, store: &ShardStore, now: Time) -> Result<Option<Millis>, Fault> {
+        if !self.pending.is_empty()
+            || self.courier.must_look()
+            || self.outages.must_note(self.first_inflight())
+        {
+            return Ok(Some(Millis(0)));
+        }
+        let rows = RowsRef(store);
+        let at = self.next_advance(&rows, now)?;
+        let slot = if self.may_fire() { self.machine.next_slot(&rows)? } else { None };
+        let looks =
+            self.consumers.next_look().into_iter().chain(self.owners.next_look()).map(|at| now.wall_at(at));
+        Ok(at.into_iter().chain(slot).chain(looks).min())
+    }
+
+    fn time(&self) -> Time {
+        self.machine.time()
     }
 }

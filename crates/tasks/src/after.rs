@@ -21,13 +21,16 @@
 //! - A blocked task has at least one edge that leads to it, and counts them. Other tasks have none.
 //! - The predecessor of an edge is open, or it has an ending whose bound is above the successor, or it is in
 //!   another bucket.
-//! - Only existing tasks can be predecessors. So there are no cycles.
+//! - Only tasks that were created before can be predecessors. So there are no cycles.
 //! - In a queue whose tasks have no successors, the end of a task costs only one comparison more.
 //! # Not here
+//! - Predecessors that have ended and are no longer stored: `gone.rs`.
 //! - How the end of a task gets to a successor in another bucket: `link.rs`.
 //! # Caveats
 //! - A task still counts as blocked until the edges of its predecessors have been processed.
 //! - When a blocked task becomes due, its group is created even if the shard has too many groups already.
+
+use std::collections::BTreeSet;
 
 use z4_types::{BucketId, Millis, PlantedBug, TaskId, TaskState};
 
@@ -102,11 +105,9 @@ impl Bucket {
     ) -> Result<Result<Vec<Blocker>, Refusal>, Fault> {
         let mut open: Vec<Blocker> = Vec::new();
         let Some(after) = &item.after else { return Ok(Ok(open)) };
-        for id in after.ids() {
-            // A predecessor that is named twice has only one edge.
-            if open.iter().any(|blocker| blocker.id == id) {
-                continue;
-            }
+        // A predecessor that is named twice has only one edge.
+        let mut seen = BTreeSet::new();
+        for id in after.ids().filter(|id| seen.insert(*id)) {
             if id.bucket() != self.id {
                 match standings.get(&id) {
                     None => return Ok(Err(Refusal::AfterElsewhere(id))),
@@ -122,10 +123,10 @@ impl Bucket {
             if id.counter() >= self.meta.next_counter {
                 return Ok(Err(Refusal::AfterFuture(id)));
             }
-            let Some(found) = self.find(store, id)? else {
+            let Some(phase) = self.phase(store, id)? else {
                 return Ok(Err(Refusal::AfterUnknown(id)));
             };
-            match found.state.phase {
+            match phase {
                 _ if replaced == Some(id) => {}
                 TaskState::Leased if PlantedBug::BlockedTaskRuns.is_on() => continue,
                 TaskState::Waiting | TaskState::Leased | TaskState::Blocked => {
@@ -140,6 +141,11 @@ impl Bucket {
             }
         }
         Ok(Ok(open))
+    }
+
+    /// Returns the state of a task, also if it has ended and is no longer stored.
+    pub(crate) fn phase(&self, store: &dyn Store, id: TaskId) -> Result<Option<TaskState>, Fault> {
+        self.find(store, id)?.map_or_else(|| self.ending(store, id), |found| Ok(Some(found.state.phase)))
     }
 
     /// Adds the rows of a new task that has to wait for others: its state, and an edge from each of the others.
@@ -371,9 +377,9 @@ pub(crate) fn blockers_of(store: &dyn Read, id: TaskId) -> Result<Vec<TaskId>, F
     let item = read_body(&value)?;
     let named: Vec<TaskId> = item.after.iter().flat_map(|after| after.ids()).collect();
     drop(value);
-    let mut open = Vec::with_capacity(named.len());
+    let (mut open, mut seen) = (Vec::with_capacity(named.len()), BTreeSet::new());
     for predecessor in named {
-        if !open.contains(&predecessor) && find_edge(store, id.bucket(), predecessor, id)?.is_some() {
+        if seen.insert(predecessor) && find_edge(store, id.bucket(), predecessor, id)?.is_some() {
             open.push(predecessor);
         }
     }

@@ -24,6 +24,7 @@ mod lease;
 mod lift;
 mod link;
 mod nack;
+mod no_report;
 mod pause;
 mod pause_schedule;
 mod purge;
@@ -148,6 +149,9 @@ impl Machine {
             })?),
             Raw::Update(update) => self.one(store, holder(&update.target), |bucket, store| {
                 bucket.update(store, &update).map(Outcome::Updated)
+            })?,
+            Raw::FreeKey { queue, key } => self.one(store, named(queue), |bucket, store| {
+                bucket.free_reserved_key(store, queue, key).map(Outcome::KeyFreed)
             })?,
             Raw::SetQueue(set) => self.one(store, of(&set.queue), |bucket, store| {
                 bucket.set_queue(store, &set).map(Outcome::QueueSet)

@@ -25,6 +25,7 @@ use crate::chunks::Chunks;
 use crate::events::Streams;
 use crate::fair::Gate;
 use crate::head::{Head, Point, locate, sooner};
+use crate::news::News;
 use crate::paused::Paused;
 use crate::queue::Queue;
 use crate::queues::{QUEUES_PER_BUCKET_MAX, Queues};
@@ -134,6 +135,10 @@ pub(crate) struct Bucket {
     pub(crate) touched: Vec<u32>,
     /// What the last log entry did to the queues: how many tasks it created, delivered, and so on.
     pub(crate) tallies: Vec<(u32, Tally)>,
+    /// What the leader must pass on after the last log entry.
+    pub(crate) news: Vec<News>,
+    /// The open tasks whose end is news. Only the leader has any.
+    pub(crate) watched: BTreeSet<TaskId>,
     /// Where to find the lease that ends first.
     pub(crate) leases: Cell<Head>,
     /// Where to find the TTL that ends first.
@@ -201,6 +206,8 @@ impl Bucket {
             dirty: Vec::new(),
             touched: Vec::new(),
             tallies: Vec::new(),
+            news: Vec::new(),
+            watched: BTreeSet::new(),
             leases: Cell::new(Head::UNKNOWN),
             ttls: Cell::new(Head::UNKNOWN),
             requests: Cell::new(Head::UNKNOWN),
@@ -279,6 +286,7 @@ impl Bucket {
         let unused_from = self.unused_from();
         self.chunks.begin(unused_from);
         self.tallies.clear();
+        self.news.clear();
     }
 
     /// Finishes applying a log entry: does a limited part of the work that is left over, and writes the records that

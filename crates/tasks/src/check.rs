@@ -243,6 +243,10 @@ impl Bucket {
                 TaskState::Leased => {
                     stats.leased += 1;
                     in_leases += 1;
+                    ensure!(
+                        state.at <= state.deadline,
+                        "the lease of task {id} is longer than its time limit"
+                    );
                     let key = key::lease(self.id, state.at, state.token);
                     let value = leased.get(&key[..]);
                     let value = value.ok_or_else(|| format!("leased task {id} has no lease row"))?;
@@ -255,16 +259,18 @@ impl Bucket {
                 }
                 TaskState::Dead => {
                     stats.dead += 1;
-                    ensure!(state.ttl_at == Millis::NEVER, "dead task {id} still has a TTL");
                 }
                 TaskState::Done | TaskState::Cancelled | TaskState::Expired => {
                     stats.finished += 1;
-                    let row = finished.remove(key::finished(queue, state.at, id).as_slice());
+                    let row = finished.remove(key::finished(queue, state.retained_from(), id).as_slice());
                     let row =
                         row.ok_or_else(|| format!("{:?} task {id} has no finished row", state.phase))?;
                     let row = Finished::read(&row).map_err(text)?;
                     ensure!(row == Finished::of(&state), "the row of finished task {id} is wrong: {row:?}");
-                    ensure!(state.ttl_at == Millis::NEVER, "finished task {id} still has a TTL");
+                    ensure!(
+                        (state.ttl_at == Millis::NEVER) == (state.keep.0 == 0),
+                        "finished task {id} has a wrong TTL"
+                    );
                     ensure!(
                         record.evict_at.get().is_some(),
                         "queue {} will never delete finished task {id}",

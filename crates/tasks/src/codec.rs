@@ -223,11 +223,12 @@ fn put_create(out: &mut Vec<u8>, queue: &QueueName, request: Option<RequestId>, 
 fn put_command(out: &mut Vec<u8>, command: &Command) {
     framed(out, |out| match command {
         Command::Create { queue, request, tasks } => put_create(out, queue, *request, tasks),
-        Command::Lease { queue, consumer, owner, max, max_bytes, ttl } => {
+        Command::Lease { queue, consumer, owner, is_managed, max, max_bytes, ttl } => {
             out.push(raw::LEASE);
             put_queue(out, queue);
             put_long_text(out, cut(consumer, CONSUMER_NAME_BYTES_MAX));
             put_u64(out, owner.0);
+            out.push((*is_managed).into());
             put_u32(out, *max);
             put_u64(out, *max_bytes);
             put_u64(out, ttl.0);
@@ -275,6 +276,11 @@ fn put_command(out: &mut Vec<u8>, command: &Command) {
             out.push(raw::RUN_NOW);
             put_len(out, tasks.len());
             tasks.iter().for_each(|target| update::put_target(out, target));
+        }
+        Command::FreeKey { queue, key } => {
+            out.push(raw::FREE_KEY);
+            put_queue(out, queue);
+            item::put_key(out, key);
         }
         Command::SetGroup(set) => queue::put_set_group(out, set),
         Command::SetSchedule(set) => schedule::put_set(out, set),
@@ -339,6 +345,20 @@ fn put_verdict(out: &mut Vec<u8>, verdict: &Verdict) {
         }
         Verdict::Unsent => out.push(raw::UNSENT),
         Verdict::Lost => out.push(raw::LOST),
+        Verdict::Overdue => out.push(raw::OVERDUE),
+        Verdict::Renew { ttl } => {
+            out.push(raw::RENEW);
+            put_u64(out, ttl.0);
+        }
+        Verdict::Spare { ttl } => {
+            out.push(raw::SPARE);
+            put_u64(out, ttl.0);
+        }
+        Verdict::Alone { ttl, is_alone } => {
+            out.push(raw::ALONE);
+            put_u64(out, ttl.0);
+            out.push((*is_alone).into());
+        }
         Verdict::Extend { ttl } => {
             out.push(raw::EXTEND);
             put_u64(out, ttl.0);

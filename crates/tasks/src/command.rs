@@ -31,13 +31,13 @@ pub use crate::settings::SetGroup;
 pub use crate::task::check::Invalid;
 pub use crate::task::{Due, Key, NewTask, OnConflict, OnFailure, Retry};
 
-/// What became of a leased task. In most cases the consumer reports it; `Unsent` and `Lost` come from the leader.
+/// What became of a leased task. In most cases the consumer reports it; the others come from the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
     /// The task is done. It is deleted, or kept for as long as the queue keeps finished tasks.
     Ack,
-    /// The task is done, and its result is kept with it. If the queue keeps no finished tasks, the result is
-    /// dropped.
+    /// The task is done, and its result is kept with it. If the task is not kept, only those who wait for it
+    /// get the result.
     AckWith {
         /// The result of the task, as bytes that z4 does not interpret. At most `RESULT_BYTES_MAX`.
         result: Bytes,
@@ -62,10 +62,32 @@ pub enum Verdict {
         /// How long to wait before the next delivery. Zero: the task returns to its old place in the queue.
         delay: Duration,
     },
-    /// The task never reached its consumer, so the lease is undone. Only the leader reports this.
+    /// The task never reached its consumer, or that has not begun it. So the lease is undone.
     Unsent,
-    /// The consumer has disappeared. This is a failure, like an expired lease. Only the leader reports this.
+    /// The consumer has disappeared. The task has failed or is interrupted, as after an expired lease. Only the leader
+    /// reports this.
     Lost,
+    /// The lease has expired, and ends as it would by an `Advance`. Refused if it has been extended since. Only the leader
+    /// reports this.
+    Overdue,
+    /// The consumer is connected, but has not extended the lease. Only the leader reports this.
+    Renew {
+        /// How long the lease lasts from now on.
+        ttl: Duration,
+    },
+    /// An outage may have kept the consumer from reporting. So neither the lease nor the time limit ends before `ttl` from
+    /// now. Only the leader reports this.
+    Spare {
+        /// How long the lease lasts at least from now on.
+        ttl: Duration,
+    },
+    /// The consumer says whether this task is the only one that runs in its process, and needs more time.
+    Alone {
+        /// How long the lease lasts from now on. Zero: the lease duration of the queue.
+        ttl: Duration,
+        /// If true, the task has failed if its lease ends without a report. If false, it is only interrupted.
+        is_alone: bool,
+    },
     /// The consumer needs more time.
     Extend {
         /// How long the lease lasts from now on. Zero: the lease duration of the queue.
@@ -199,6 +221,9 @@ pub enum Command {
         /// Identifies the consumer by a number. If it disconnects and does not return, the leader finds its leases
         /// by this number.
         owner: Owner,
+        /// Whether the consumer helps to find out which task has crashed it (ADR-0032). If not, every lease that ends
+        /// without a report is a failure.
+        is_managed: bool,
         /// The largest number of tasks to lease.
         max: u32,
         /// The largest sum of payload bytes. The first task is leased even if its payload is larger.
@@ -240,6 +265,13 @@ pub enum Command {
     UpdateTask(Box<UpdateTask>),
     /// Makes waiting tasks due now.
     RunNow(Vec<Target>),
+    /// Frees a key that is still reserved after the end of its task.
+    FreeKey {
+        /// The queue of the key.
+        queue: QueueName,
+        /// The key.
+        key: String,
+    },
     /// Sets the limits of one group of a queue.
     SetGroup(SetGroup),
     /// Creates or changes a schedule.

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use z4_types::{Millis, QueueName};
 
 use crate::bucket::Bucket;
+use crate::news::News;
 use crate::paused::Paused;
 use crate::queue::limits_of;
 use crate::rows::{Config, key};
@@ -148,7 +149,10 @@ impl Bucket {
         let queue = self.queue_mut(number)?;
         let had_row = queue.config.is_some();
         let mut config = queue.config.take().unwrap_or_default();
+        let was_paused = config.paused.clone();
         change(&mut config);
+        let pause = config.paused.is_some() && config.paused != was_paused;
+        let news = pause.then(|| News::Paused(queue.name.clone()));
         if *config == Config::default() {
             if had_row {
                 store.delete(&key::config(number));
@@ -159,6 +163,7 @@ impl Bucket {
             store.put(&key::config(number), &value);
             queue.config = Some(config);
         }
+        self.news.extend(news);
         self.resolve_and_tell(number)
     }
 

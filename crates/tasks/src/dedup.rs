@@ -18,7 +18,7 @@ use z4_types::{Duration, Millis, PlantedBug, RequestId, TaskId};
 use crate::bucket::Bucket;
 use crate::rows::key::{self, Scope};
 use crate::rows::{Remembered, write_list, write_run};
-use crate::{Fault, Store};
+use crate::{Fault, Read, Store};
 
 /// How many old answers to requests are deleted at the end of each log entry, in addition to two for each answer
 /// that the entry has stored.
@@ -40,7 +40,7 @@ impl Bucket {
     /// Looks up a request id, to find out whether the request is a repeated one.
     pub(crate) fn recall(
         &self,
-        store: &dyn Store,
+        store: &dyn Read,
         scope: Scope,
         request: RequestId,
     ) -> Result<EarlierRequest, Fault> {

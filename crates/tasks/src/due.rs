@@ -77,6 +77,12 @@ impl Bucket {
         malformed.map_or(Ok(counts), |error| Err(error.into()))
     }
 
+    /// Returns how many tasks of a queue are due by the end of the ten-second step that contains `now`.
+    pub(crate) fn due_at_most(&self, store: &dyn Read, queue: &QueueName, now: Millis) -> Result<u64, Fault> {
+        let Some((number, queue)) = self.named(queue.as_str()) else { return Ok(0) };
+        Ok(queue.steps.counts(store, number, step_of(now))?.values().sum())
+    }
+
     /// Returns how many tasks of a queue are due at `now` and how many will be soon, or `None` if there is no such
     /// queue. Tasks are counted in steps of ten seconds: this reads one row for each step of the next hour that has
     /// tasks, and a limited number of tasks in the current step.

@@ -171,7 +171,7 @@ impl Bucket {
             TaskState::Dead => decrease(&mut self.queue_mut(state.queue)?.stats.dead, "dead")?,
             TaskState::Blocked => self.unblock(store, id, state)?,
             TaskState::Done | TaskState::Cancelled | TaskState::Expired => {
-                self.forget_finished(store, state.queue, state.at, id)?;
+                self.forget_finished(store, state.queue, state.retained_from(), id)?;
             }
         }
         self.remove_ttl(store, id, state.ttl_at);
@@ -369,6 +369,13 @@ impl Bucket {
         Ok(())
     }
 
+    /// Returns who has the lease of a leased task.
+    pub(crate) fn owner(&self, store: &dyn Store, id: TaskId, state: &State) -> Result<Owner, Fault> {
+        let key = key::lease(self.id, state.at, state.token);
+        let row = store.get(&key)?.ok_or_else(|| Fault::corrupt(format!("task {id} lost its lease row")))?;
+        Ok(LeaseRow::read(&key, &row)?.owner)
+    }
+
     /// Ends the lease of a task that will not be delivered again.
     pub(crate) fn end_lease(&mut self, store: &mut dyn Store, state: &State) -> Result<(), Fault> {
         self.remove_lease(store, state)?;
@@ -420,7 +427,7 @@ impl Bucket {
         }
     }
 
-    /// Changes when an open task expires.
+    /// Changes when a task expires.
     pub(crate) fn set_ttl(&mut self, store: &mut dyn Store, id: TaskId, state: &mut State, ttl_at: Millis) {
         self.remove_ttl(store, id, state.ttl_at);
         state.ttl_at = ttl_at;

@@ -216,7 +216,7 @@ impl Bucket {
     }
 
     /// Gives the data of a new task to a waiting one with the same key. If `moves` is set, the waiting task is also
-    /// postponed to the due time of the new one, unless that is earlier.
+    /// postponed to the due time of the new one, unless that is earlier, and as far as its `max_wait` allows.
     pub(crate) fn debounce(
         &mut self,
         store: &mut dyn Store,
@@ -228,11 +228,10 @@ impl Bucket {
             .find(store, id)?
             .ok_or_else(|| Fault::corrupt(format!("the row of a key has task {id}, which does not exist")))?;
         let now = self.time().wall;
-        let due = if moves {
-            item.deliver_at(now).max(found.state.next_try)
-        } else {
-            found.state.tried_at(self.time()).max(now)
-        };
+        let max_wait = item.key.and_then(|key| key.max_wait);
+        let wanted = item.deliver_at(now).min(max_wait.map_or(Millis::NEVER, |span| id.created_at() + span));
+        let due =
+            if moves { wanted.max(found.state.next_try) } else { found.state.tried_at(self.time()).max(now) };
         // The time between due time and expiry is that of the new task.
         let ttl_at = match item.ttl_at(now) {
             Millis::NEVER => Millis::NEVER,
@@ -246,7 +245,7 @@ impl Bucket {
             metadata: Some(item.metadata()),
         };
         let is_dated = matches!(item.due, Due::At(_)) || found.state.is_dated;
-        let deliver_at = item.deliver_at(now).max(found.state.deliver_at);
+        let deliver_at = wanted.max(found.state.deliver_at);
         let updated = self.change(store, &update, Some(Debounced { deliver_at, ttl_at, is_dated }))?;
         updated
             .map(|_| ())
@@ -310,6 +309,28 @@ impl Bucket {
         store.delete(&key::task_key(queue, name));
         self.forget_key_end(store, holder);
         Ok(())
+    }
+
+    /// Frees a key before its window is over.
+    pub(crate) fn free_reserved_key(
+        &mut self,
+        store: &mut dyn Store,
+        queue: &str,
+        name: &str,
+    ) -> Result<Result<(), Refusal>, Fault> {
+        let number = self.named(queue).map(|(number, _)| number);
+        match (number, number.map(|number| holder(store, number, name)).transpose()?.flatten()) {
+            (_, Some(holder)) if holder.is_open() => {
+                Ok(Err(Refusal::KeyTaken { key: name.into(), id: holder.id }))
+            }
+            (Some(number), Some(holder)) if holder.until > self.time().elapsed => {
+                self.forget_key(store, number, name).map(Ok)
+            }
+            _ => {
+                let queue = QueueName::new(queue).expect("validated when the entry was read");
+                Ok(Err(Refusal::KeyFree { queue, key: name.into() }))
+            }
+        }
     }
 
     /// Deletes the reserved keys of a queue that has no open task. If there are too many for one log entry, returns

@@ -65,6 +65,7 @@
 //!     queue: mail,
 //!     consumer: "worker-7".into(),
 //!     owner: Owner::NONE,
+//!     is_managed: false,
 //!     max: 10,
 //!     max_bytes: 1_000_000,
 //!     ttl: Duration::from_secs(30),
@@ -83,6 +84,7 @@
 //!   each.
 //! - A shard has many *buckets*, and each of them has some queues with all their data: `machine.rs`, `bucket.rs`.
 //! - A bucket can move to another shard while it is in use: `transfer.rs`.
+//! - Whose fault it is if a lease ends without a report: `apply/no_report.rs`.
 //! - A task can wait for others: `after.rs`, and `link.rs` if they are in another bucket.
 //! - The rows are listed in `docs/FORMATS.md`, "Task rows". Their code is in `rows/`.
 //! - Choosing the next task is simple, as above, until tasks have groups that must share a queue fairly:
@@ -111,6 +113,7 @@ mod etags;
 mod event;
 mod events;
 mod fair;
+mod gone;
 mod groups;
 mod head;
 mod index;
@@ -118,6 +121,7 @@ mod keys;
 mod link;
 mod machine;
 mod memory;
+mod news;
 pub mod outcome;
 mod owner;
 mod paused;
@@ -151,14 +155,15 @@ pub use event::{Event, EventKind};
 pub use link::{LinkAnswer, LinkStep, Notice, Standing, Standings};
 pub use machine::{Machine, move_state};
 pub use memory::MemoryStore;
+pub use news::{News, Revocation, TaskEnd};
 pub use owner::Owner;
 pub use paused::Paused;
 pub use reads::{
-    AHEAD_MAX, Body, Details, EventFilter, EventPage, Events, GROUPS_COUNTED_MAX, GroupCursor, GroupInfo,
-    GroupPage, HeldGroups, Hold, Lease, LeaseInfo, ListFilter, Page, PageToken, Position, QueueInfo,
-    ResumeToken, Scan, ScanPosition, ScannedTask, Start, TaskInfo, Why, by_key, events, explain,
-    explain_queue, get, hydrate, leases, list, queue, queues, queues_in, result, schedule, schedule_history,
-    schedules,
+    AHEAD_MAX, Body, Care, Details, EventFilter, EventPage, Events, GROUPS_COUNTED_MAX, GroupCursor,
+    GroupInfo, GroupPage, HeldGroups, Hold, Lease, LeaseInfo, ListFilter, Page, PageToken, Position,
+    QueueInfo, ResumeToken, Scan, ScanPosition, ScannedTask, Start, TaskInfo, Why, by_key, events, explain,
+    explain_queue, get, hydrate, leases, leases_in, list, queue, queues, queues_in, result, schedule,
+    schedule_history, schedules,
 };
 pub use schedule::{
     DueSlot, LastRun, Overlap, Schedule, ScheduleCounts, ScheduleInfo, SchedulePatch, SlotFate, SlotRecord,

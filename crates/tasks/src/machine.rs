@@ -311,6 +311,14 @@ impl Machine {
         self.of(queue).map_or(Ok(None), |bucket| bucket.due(store, queue, now))
     }
 
+    /// Returns how many tasks of `queue` are due at `now`, or up to ten seconds later. This is cheaper than [`Machine::due`].
+    ///
+    /// # Errors
+    /// If storage fails.
+    pub fn due_at_most(&self, store: &dyn Read, queue: &QueueName, now: Millis) -> Result<u64, Fault> {
+        self.of(queue).map_or(Ok(0), |bucket| bucket.due_at_most(store, queue, now))
+    }
+
     /// Returns the wall clock time at which the next `Lease` command for `queue` would find a task. A time in the
     /// past means that it would find one now. Returns `None` if no task is waiting, or if time alone does not help
     /// because the queue is paused or at a limit. When this result is no longer valid, [`Machine::take_touched`]
@@ -534,6 +542,7 @@ mod tests {
             queue,
             consumer: String::new(),
             owner: Owner::NONE,
+            is_managed: false,
             max: 1,
             max_bytes: u64::MAX,
             ttl: Duration(0),

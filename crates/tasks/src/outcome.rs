@@ -43,6 +43,8 @@ pub enum Outcome {
     Updated(Result<Updated, Refusal>),
     /// Answer to `RunNow`: the result for each task.
     MadeDue(Vec<Result<Updated, Refusal>>),
+    /// Answer to `FreeKey`.
+    KeyFreed(Result<(), Refusal>),
     /// Answer to `SetSchedule`.
     ScheduleSet(Result<ScheduleSet, Refusal>),
     /// Answer to `DeleteSchedule`.
@@ -155,7 +157,7 @@ pub struct Purged {
 pub struct Leased {
     /// The queue of the tasks.
     pub queue: QueueName,
-    /// When the leases end, by the wall clock.
+    /// When the leases end, by the wall clock. A time limit can end one earlier.
     pub until: Millis,
     /// The leased tasks, in the order in which the consumer should get them.
     pub picks: Vec<Pick>,
@@ -176,6 +178,12 @@ pub struct Pick {
     pub deliveries: u32,
     /// How many times the task has failed.
     pub failures: u32,
+    /// How often in a row a lease of the task has ended without a report.
+    pub interruptions: u8,
+    /// Whether the time limit of the attempt is running.
+    pub has_time_limit: bool,
+    /// After how many failures the task is dead, if a redrive has replaced the number in its body.
+    pub max_attempts: Option<u32>,
     /// The size of the payload in bytes.
     pub payload_bytes: u32,
 }
@@ -376,10 +384,9 @@ pub enum Refusal {
         /// One of the tasks that the blocked task is waiting for.
         first: TaskId,
     },
-    /// The new task names a task in `after` that does not exist.
+    /// The new task names a task in `after` that does not exist, and of which we cannot tell how it has ended.
     #[error(
-        "task {0} in `after` does not exist: it has finished, or it was never created; remove it from \
-         `after`"
+        "task {0} in `after` was never created, or its queue has just been purged or was deleted; remove it from `after`"
     )]
     AfterUnknown(TaskId),
     /// The new task names a task in `after` that has not been created yet. That could be the new task itself.
@@ -464,6 +471,14 @@ pub enum Refusal {
         /// The queue that was searched.
         queue: QueueName,
         /// The key that was not found.
+        key: Box<str>,
+    },
+    /// The key cannot be freed, because it is free.
+    #[error("the key {key} of queue {queue} is not taken, so there is nothing to free")]
+    KeyFree {
+        /// The queue that was searched.
+        queue: QueueName,
+        /// The key that is free.
         key: Box<str>,
     },
     /// The queue cannot be deleted, because too many keys of its finished tasks are still reserved.

@@ -21,7 +21,7 @@ pub use events::{EventFilter, EventPage, Events, Position, ResumeToken, Start, e
 pub use explain::{AHEAD_MAX, Why, explain};
 pub use explain_queue::{GROUPS_COUNTED_MAX, HeldGroups, Hold, explain_queue};
 pub use groups::{GroupCursor, GroupInfo, GroupPage};
-pub use leases::{Lease, leases};
+pub use leases::{Lease, leases, leases_in};
 pub(crate) use list::in_line;
 pub use list::{ListFilter, Page, PageToken, list};
 pub use scan::{Details, Scan, ScanPosition, ScannedTask};
@@ -32,7 +32,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
-use z4_types::limits::MAX_ATTEMPTS_DEFAULT;
+use z4_types::limits::{INTERRUPTIONS_TO_ISOLATE, MAX_ATTEMPTS_DEFAULT};
 use z4_types::{BucketId, BucketSet, Millis, Priority, QueueName, TaskId, TaskState, Time, Token};
 
 use crate::command::{OnFailure, Retry};
@@ -59,6 +59,32 @@ pub struct Body {
     pub group: Option<SmolStr>,
     /// The key of the task, if it has one.
     pub key: Option<String>,
+    /// How a managed consumer must begin the task.
+    pub care: Care,
+}
+
+/// How a managed consumer must begin a task, so that we can tell which task has crashed it (ADR-0032).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Care {
+    /// At any time.
+    #[default]
+    Ordinary,
+    /// If the task would be the only one that runs, the consumer says so first.
+    Confirm,
+    /// Only when no other task runs, and the consumer has said so.
+    Isolate,
+}
+
+impl Care {
+    /// Returns the care for a delivery. `max_attempts` is from the body of the task.
+    fn of(pick: &Pick, max_attempts: Option<u32>) -> Self {
+        let attempts = pick.max_attempts.or(max_attempts).unwrap_or(MAX_ATTEMPTS_DEFAULT);
+        match pick.interruptions {
+            INTERRUPTIONS_TO_ISOLATE.. => Self::Isolate,
+            0 if pick.failures.saturating_add(1) < attempts => Self::Ordinary,
+            _ => Self::Confirm,
+        }
+    }
 }
 
 /// The lease of a task.
@@ -105,6 +131,12 @@ pub struct TaskInfo {
     pub failures: u32,
     /// After this many failures the task is dead.
     pub max_attempts: u32,
+    /// How often in a row a lease of the task has ended without a report.
+    pub interruptions: u8,
+    /// The task's own limit for one attempt.
+    pub time_limit: Option<z4_types::Duration>,
+    /// How long the task itself asks to be kept after its end.
+    pub keep: Option<z4_types::Duration>,
     /// The back-off between attempts.
     pub retry: Retry,
     /// When the task expires. `None`, if it has no TTL, is dead or has ended.
@@ -173,6 +205,7 @@ pub fn hydrate(store: &dyn Read, picks: &[Pick]) -> Result<Vec<Option<Body>>, Fa
                     priority: item.priority.unwrap_or_default(),
                     created_at,
                     group: item.group.map(SmolStr::new),
+                    care: Care::of(&picks[pick], item.max_attempts),
                     key: item.key.map(|key| key.name.to_owned()),
                 });
             }
@@ -367,6 +400,9 @@ fn describe(
         deliveries: state.deliveries,
         failures: state.failures,
         max_attempts,
+        interruptions: state.interruptions,
+        time_limit: item.time_limit,
+        keep: item.keep,
         retry,
         expires_at: some_time(state.ttl_at),
         last_error: some_text(texts.last_error),

@@ -8,6 +8,8 @@
 //! the time, and looks again, until the first time is right. So after a restart it takes one read per queue, and
 //! not one per task.
 //!
+//! A task can also ask to be kept for a time of its own. Then it is deleted as if its TTL were over.
+//!
 //! # Invariants
 //! - All replicas delete the same tasks in the same entry, because the time in the index is always corrected
 //!   before it is used.
@@ -23,6 +25,7 @@ use crate::bucket::Bucket;
 use crate::codec::{Malformed, Reader};
 use crate::head::{First, Head, locate};
 use crate::index::FoundTask;
+use crate::news::Revocation;
 use crate::queue::decrease;
 use crate::rows::{State, key};
 use crate::{Fault, Read, Store};
@@ -65,7 +68,7 @@ impl Finished {
 }
 
 impl Bucket {
-    /// Ends a task. If the queue keeps finished tasks, the task is kept with the state `phase` and the result.
+    /// Ends a task. If it or its queue asks for that, it is kept with the state `phase` and the result.
     /// Otherwise the task is deleted.
     pub(crate) fn end(
         &mut self,
@@ -90,13 +93,19 @@ impl Bucket {
     ) -> Result<(), Fault> {
         let FoundTask { state, has_state } = found;
         self.emit_end(store, id, state, phase)?;
+        self.tell_end(id, phase, result, || reason.map(ToString::to_string).unwrap_or_default());
+        if phase != TaskState::Done {
+            let why = if phase == TaskState::Expired { Revocation::Expired } else { Revocation::Cancelled };
+            self.revoke(store, id, state, why)?;
+            self.remember_failed(store, id, phase);
+        }
         if state.phase != TaskState::Dead {
             // Tasks that wait for it were told when it died.
             let ending = if phase == TaskState::Done { Ending::Done } else { Ending::Failed };
             self.record_end(store, id, state.queue, ending)?;
         }
         self.free_key(store, id, state, true)?;
-        if self.queue(state.queue)?.effective.retention.age.0 == 0 {
+        if state.keep.0 == 0 && self.queue(state.queue)?.effective.retention.age.0 == 0 {
             return self.remove(store, id, found);
         }
         let mut texts = if *has_state { self.texts(store, id)? } else { Default::default() };
@@ -106,7 +115,7 @@ impl Bucket {
         self.remove_from_indexes(store, id, state)?;
         let at = self.time().wall;
         let result_bytes = result.map(|result| result.len() as u32);
-        let ended = State {
+        let mut ended = State {
             phase,
             at,
             ttl_at: Millis::NEVER,
@@ -115,7 +124,11 @@ impl Bucket {
             retry_at: Millis(0),
             ..*state
         };
+        if state.keep.0 > 0 {
+            self.set_ttl(store, id, &mut ended, (at + state.keep).min(Millis::MAX_NAMEABLE));
+        }
         self.write_state(store, id, has_state.then_some(state), &ended, texts.as_texts());
+        let at = ended.retained_from();
         store.insert(&key::finished(state.queue, at, id), &Finished::of(&ended).write());
         if let Some(result) = result {
             self.buffer.clear();
@@ -228,6 +241,11 @@ impl Bucket {
             }
             left -= evicted.len() as u32;
             for (ended_at, id, row) in evicted {
+                if ended_at == Millis::MAX_NAMEABLE {
+                    // It has a `keep` of its own, and so more rows.
+                    self.expire(store, id, None)?;
+                    continue;
+                }
                 store.delete(&key::body(id));
                 store.delete(&key::state(id));
                 store.delete(&key::by_date(number, row.phase, row.deliver_at, id));

@@ -219,11 +219,15 @@ pub enum TemplateField {
     Ttl,
     /// The group of the task.
     Group,
+    /// How long one attempt may take.
+    TimeLimit,
+    /// How long the task is kept after its end.
+    Keep,
 }
 
 impl TemplateField {
     /// All fields of a schedule's task that can be set.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 9] = [
         Self::Payload,
         Self::Metadata,
         Self::Priority,
@@ -231,6 +235,8 @@ impl TemplateField {
         Self::Retry,
         Self::Ttl,
         Self::Group,
+        Self::TimeLimit,
+        Self::Keep,
     ];
 }
 
@@ -295,6 +301,8 @@ impl SchedulePatch {
                     TemplateField::MaxAttempts => to.max_attempts = from.max_attempts,
                     TemplateField::Retry => to.retry = from.retry,
                     TemplateField::Ttl => to.ttl = from.ttl,
+                    TemplateField::TimeLimit => to.time_limit = from.time_limit,
+                    TemplateField::Keep => to.keep = from.keep,
                     TemplateField::Group => to.group = from.group.clone(),
                 }
             }

@@ -173,6 +173,10 @@ settings! {
     15 BREAKER breaker: Breaker,
     /// How many life-cycle events of its tasks the queue keeps.
     16 EVENTS events: u64,
+    /// How long one attempt may take, unless the task has its own limit.
+    17 TIME_LIMIT time_limit: Duration,
+    /// How long dead tasks are kept.
+    18 DEAD_RETENTION dead_retention: Duration,
 }
 
 impl Settings {

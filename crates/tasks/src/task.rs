@@ -94,6 +94,8 @@ pub struct Key {
     /// How long the key stays reserved after the task has ended. Until then, `Keep` returns the ended task, and
     /// the other policies refuse new tasks. Zero: the key is free at once.
     pub window: Duration,
+    /// With `Debounce`: the existing task is not postponed beyond this long after its creation. `None`: no limit.
+    pub max_wait: Option<Duration>,
 }
 
 /// A new task, as its creator describes it. Call [`NewTask::check`] before encoding it.
@@ -113,6 +115,10 @@ pub struct NewTask {
     pub retry: Option<Retry>,
     /// How long after its creation the task expires if it has not finished. `None`: the default of the queue.
     pub ttl: Option<Duration>,
+    /// How long one attempt may take. `None`: the setting of the queue.
+    pub time_limit: Option<Duration>,
+    /// How long the task is kept after its end. `None`: as the retention of the queue says.
+    pub keep: Option<Duration>,
     /// An id that the caller gives to this task, so that it can safely repeat the request. A whole batch can have
     /// an id too: see [`Command::Create`](crate::command::Command::Create).
     pub request: Option<RequestId>,
@@ -121,7 +127,7 @@ pub struct NewTask {
     pub group: Option<String>,
     /// The key of the task, which is unique among the unfinished tasks of the queue.
     pub key: Option<Box<Key>>,
-    /// Tasks that must end before this one can run. They must exist. At most `AFTER_TASKS_MAX`.
+    /// Tasks that must end before this one can run. At most `AFTER_TASKS_MAX`.
     pub after: Vec<TaskId>,
     /// What happens to this task if one of the tasks in `after` fails.
     pub on_failure: OnFailure,
@@ -139,6 +145,8 @@ impl NewTask {
             max_attempts: None,
             retry: None,
             ttl: None,
+            time_limit: None,
+            keep: None,
             request: None,
             group: None,
             key: None,

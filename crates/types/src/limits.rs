@@ -22,6 +22,17 @@ pub const CONSUMERS_MAX: usize = 20_000;
 /// How long a consumer that has lost its connection keeps its tasks, in milliseconds. After a change of the leader,
 /// this time starts again.
 pub const CONSUMER_ABSENCE_MS: u64 = 2_000;
+/// After an outage, such as a change of leader, no earlier lease ends for this long, ms. Clients need up to four seconds
+/// to leave a silent host, and some more to find the new leader.
+pub const OUTAGE_GRACE_MS: u64 = 10_000;
+/// The connection of a managed consumer may be silent for its lease duration, and at least for this long, ms. Then its
+/// stream is ended.
+pub const CONSUMER_SILENCE_MS_MIN: u64 = 5_000;
+/// How much longer than its time limit the lease of a managed consumer can last, ms. The task may wait there for almost this
+/// long before it begins.
+pub const TIME_LIMIT_SLACK_MS: u64 = 250;
+/// After this many interruptions in a row, a task must run alone.
+pub const INTERRUPTIONS_TO_ISOLATE: u8 = 2;
 /// The longest id of a consumer, in bytes of UTF-8. Longer ones are refused as `Invalid`.
 pub const CONSUMER_ID_BYTES_MAX: usize = 255;
 /// How many log entries of a shard may be proposed but not applied yet. Beyond that, requests have to wait.
@@ -95,7 +106,7 @@ pub const POLICIES_MAX: usize = 1_000;
 /// The largest number of tasks that one `Purge` command removes. A larger purge takes several commands.
 pub const PURGE_TASKS_MAX: u32 = 2_000;
 /// The largest number of other tasks that a task can wait for. More are refused as `Invalid`.
-pub const AFTER_TASKS_MAX: usize = 64;
+pub const AFTER_TASKS_MAX: usize = 10_000;
 /// For how many different tasks of other queues the tasks of one batch can wait.
 pub const BATCH_LINKS_MAX: usize = 65_536;
 /// The longest key of a task, in bytes of UTF-8. Longer ones are refused as `Invalid`.

@@ -58,6 +58,10 @@ planted_bugs! {
     FireTakesAnySlot = "bug-fire-takes-any-slot",
     /// A task runs although a task that it has to wait for is still running.
     BlockedTaskRuns = "bug-blocked-task-runs",
+    /// When a consumer is lost, all tasks that it has held count as failed.
+    NeighboursBlamed = "bug-neighbours-blamed",
+    /// A new leader lets leases expire before their consumers have found it.
+    OutageEndsLeases = "bug-outage-ends-leases",
     /// Two versions of a task have the same etag.
     EtagUsedAgain = "bug-etag-used-again",
     /// After a restart, a replica forgets its vote, so a term can have two leaders.
@@ -72,7 +76,7 @@ planted_bugs! {
     SnapshotWithoutHardState = "bug-snapshot-without-hard-state",
     /// When a snapshot is installed, the log records it before the snapshot's rows are durable.
     SnapshotRecordBeforeRows = "bug-snapshot-record-before-rows",
-    /// A new leader does not wait for consumers to come back, and gives their tasks to others.
+    /// A leader does not wait for consumers to come back, and gives their tasks to others.
     LeaseGrantedTwice = "bug-lease-granted-twice",
     /// State machines forget the ids of requests after two seconds.
     RequestForgotten = "bug-request-forgotten",

@@ -61,6 +61,8 @@ reasons! {
     CREDIT_TOO_LARGE
     /// Another stream has taken over this consumer's id.
     CONSUMER_REPLACED
+    /// The connection of a managed consumer was silent for too long.
+    CONSUMER_SILENT
     /// The task does not exist: it was never created, or was acked, cancelled or expired.
     TASK_NOT_FOUND
     /// The queue does not exist: no task was ever created in it, or it was deleted.

@@ -11,7 +11,7 @@ use anyhow::{Result, bail};
 use super::Sandbox;
 
 /// Commands that create the queues and tasks that the examples in the help texts need.
-const PREPARE: [&str; 9] = [
+const PREPARE: [&str; 10] = [
     "z4 secret new > z4.secret",
     "printf '\\nput config/size 7\\n' > change.txt",
     "printf '{\"order\":1}\\n{\"order\":2}\\n' > orders.jsonl",
@@ -20,11 +20,12 @@ const PREPARE: [&str; 9] = [
     "z4t consume shop/mail --count 1 --nack 'timeout of the relay'",
     "z4t schedule create shop/reports daily --cron @daily --payload report",
     "z4t queue create shop/bills",
+    "z4t consume shop/quotes --exec cat > /dev/null 2>&1 &",
     "mkdir -p ~/.config/fish/completions",
 ];
 /// The help texts of `z4t` contain examples, and some of these need a certain queue, task or schedule. For each
 /// such command of `z4t`: what to run before its examples.
-const BEFORE: [(&str, &str); 10] = [
+const BEFORE: [(&str, &str); 11] = [
     ("consume", "z4t task push shop/mail 'hello' --repeat 20"),
     ("queue create", "z4t queue delete shop/bills"),
     ("queue policy delete", "z4t queue policy set 'shop/*' --ttl 1d"),
@@ -33,11 +34,17 @@ const BEFORE: [(&str, &str); 10] = [
     ("schedule delete", "z4t schedule set shop/reports daily --cron @daily --create"),
     ("task get", "z4t task push shop/mail 'the bill' --key order-7 --key-policy keep"),
     ("task explain", "z4t task push shop/mail 'the bill' --key order-7 --key-policy keep"),
+    (
+        "task free-key",
+        "z4t task cancel $(z4t task push shop/mail 'hello' --key welcome-ann --key-window 1d --delay 1h)",
+    ),
     ("task list", "z4t task push shop/mail 'hello'"),
     ("queue delete", "z4t queue set shop/bills --ttl 1d --create"),
 ];
-/// Commands of `z4t` whose examples need a second host, or another shell than `sh`.
-const ELSEWHERE: [&str; 14] = [
+/// Commands of `z4t` whose examples need a second host, `z4 dev`, or another shell than `sh`.
+const ELSEWHERE: [&str; 16] = [
+    "clock",
+    "clock advance",
     "host add",
     "host remove",
     "host drain",

@@ -344,6 +344,7 @@ pub(crate) const FOREIGN_VARIABLES: &[&str] = &[
     "Z4_KEY_FILE",
     "Z4_CONTEXT",
     "Z4_CONTEXTS_FILE",
+    "Z4_BINARY",
 ];
 
 /// Returns the setting with this name.

@@ -22,3 +22,9 @@ pub(crate) fn start(debug: bool) {
             .init();
     }
 }
+
+/// Starts logging only warnings and errors, as readable text.
+pub(crate) fn start_quietly() {
+    let builder = tracing_subscriber::fmt().with_writer(stderr).log_internal_errors(false);
+    builder.with_env_filter(EnvFilter::new("warn")).init();
+}

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
@@ -17,6 +17,7 @@ use z4_multiraft::Fault;
 
 use z4_net::Listener;
 use z4_service::Service;
+use z4_testkit::say;
 use z4_types::Kind;
 
 use super::doors::{self, Doors};
@@ -31,36 +32,49 @@ const HAND_OVER_MAX: Duration = Duration::from_millis(1_500);
 /// How long the last checkpoint may take after the APIs are closed. The whole shutdown must take less than ten
 /// seconds.
 const STOP_MAX: Duration = Duration::from_secs(2);
+/// How long `z4 dev` may take until it is ready. It needs some milliseconds, unless the machine is overloaded.
+const READY_MAX: Duration = Duration::from_secs(30);
+
+/// What a server is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// `z4 server`.
+    Server,
+    /// `z4 dev`. It says when it is ready, and has nothing to save when it stops.
+    Dev,
+}
 
 /// Runs the server until a signal or an error.
 ///
 /// # Errors
 /// If it cannot start; the message says what to do.
-pub(crate) fn serve(settings: Settings, print_ports: bool) -> Result<ExitCode> {
+pub(crate) fn serve(settings: Settings, purpose: Purpose, print_ports: bool) -> Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(settings.worker_threads)
         .enable_all()
         .build()
         .context("cannot start threads")?;
-    let code = runtime.block_on(live(settings, print_ports));
+    let code = runtime.block_on(live(settings, purpose, print_ports));
     // Only closed connections and reads are left, and nobody waits for them.
     runtime.shutdown_background();
     code
 }
 
-async fn live(mut settings: Settings, print_ports: bool) -> Result<ExitCode> {
-    let service = bind(&settings, settings.service_port, "service_port").await?;
-    let metrics = bind(&settings, settings.metrics_port, "metrics_port").await?;
-    let peers = bind(&settings, settings.peer_port, "peer_port").await?;
+async fn live(mut settings: Settings, purpose: Purpose, print_ports: bool) -> Result<ExitCode> {
+    let ip = settings.bind;
+    let bind = async |port, key| bind(SocketAddr::new(ip, port), key, purpose).await;
+    let service = bind(settings.service_port, "service_port").await?;
+    let metrics = bind(settings.metrics_port, "metrics_port").await?;
+    let peers = bind(settings.peer_port, "peer_port").await?;
 
-    let mysql = match bind(&settings, settings.sql_port, "sql_port").await {
+    let mysql = match bind(settings.sql_port, "sql_port").await {
         Err(error) if settings.needs_sql_port => return Err(error),
         mysql => mysql,
     };
     let sql_address = mysql.as_ref().ok().map(Listener::local_addr).transpose()?;
     let (service_address, metrics_address) = (service.local_addr()?, metrics.local_addr()?);
     let peer_address = peers.local_addr()?;
-    if print_ports {
+    if print_ports && purpose == Purpose::Server {
         say_ports(service_address, metrics_address, peer_address, sql_address)?;
     }
     settings.reached_at(service_address.port(), peer_address.port());
@@ -108,10 +122,23 @@ async fn live(mut settings: Settings, print_ports: bool) -> Result<ExitCode> {
             "Z4_INSECURE is set and there is no cluster secret, so whoever reaches a port can do everything"
         );
     }
+    if purpose == Purpose::Dev {
+        let host = Arc::clone(&host);
+        let is_ready = tokio::task::spawn_blocking(move || host.wait_until_serving(READY_MAX)).await?;
+        ensure!(is_ready, "the server is not ready after {READY_MAX:?}; is this machine overloaded?");
+        if print_ports {
+            say_ports(service_address, metrics_address, peer_address, sql_address)?;
+        } else {
+            greet(service_address, metrics_address, sql_address);
+        }
+    }
 
     tokio::select! {
         result = &mut fault => return Ok(report(result.ok().and_then(Result::err).as_ref())),
         name = signals.next() => tracing::info!(signal = name, "stopping"),
+    }
+    if purpose == Purpose::Dev {
+        return Ok(ExitCode::SUCCESS);
     }
     tokio::spawn(async move {
         let name = signals.next().await;
@@ -172,11 +199,13 @@ fn report(fault: Option<&Fault>) -> ExitCode {
     ExitCode::from(FAULT)
 }
 
-async fn bind(settings: &Settings, port: u16, key: &str) -> Result<Listener> {
-    let address = SocketAddr::new(settings.bind, port);
+async fn bind(address: SocketAddr, key: &str, purpose: Purpose) -> Result<Listener> {
     Listener::bind(address).await.map_err(|error| {
         let (variable, flag) = (key.to_ascii_uppercase(), key.replace('_', "-"));
         match error.kind() {
+            _ if purpose == Purpose::Dev => {
+                anyhow!("cannot listen on {address}: {error}; with --port 0, all ports are free ones")
+            }
             ErrorKind::AddrInUse => anyhow!(
                 "{address} is in use by another program; stop it, or choose another port with Z4_{variable} \
                  (flag --{flag})"
@@ -191,6 +220,17 @@ async fn bind(settings: &Settings, port: u16, key: &str) -> Result<Listener> {
             _ => anyhow!("cannot listen on {address}: {error}"),
         }
     })
+}
+
+/// Tells the person who has started `z4 dev` how to use it.
+fn greet(service: SocketAddr, metrics: SocketAddr, sql: Option<SocketAddr>) {
+    say!("z4 dev is ready. All data is in memory, and is gone when you stop it with Ctrl-C.");
+    say!("  clients  {service}");
+    if let Some(sql) = sql {
+        say!("  SQL      {sql}");
+    }
+    say!("  metrics  http://{metrics}/metrics");
+    say!("To let time pass: z4t -t {service} clock advance 3d");
 }
 
 fn say_ports(

@@ -1,6 +1,7 @@
 //! Runs the program `z4` as a process.
 
 mod demo;
+mod dev;
 mod etcd;
 mod secured;
 mod server;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use rustix::process::Signal;
 use z4_types::limits::SLOW_GROUP_MS_MAX;
 
 use crate::time::parse_span;
@@ -13,19 +14,26 @@ Examples:
   z4t consume shop/mail --count 10 --idle 5s
   z4t consume shop/mail --count 1 --nack 'the relay is down' --retry-after 10m
   z4t consume shop/mail --exec 'wc -c' --parallel 4 --idle 5s
+  z4t consume shop/mail 'shop/bulk/*' --weights 3,1 --idle 1s
 
 With --exec, the command reads the payload on its standard input and finds the task in Z4_TASK_ID, Z4_TASK_KEY, Z4_TASK_META_name \
 and others: see docs/guide/consumers.md. If it ends with exit code 0, the task is done and the output is kept as its result. Any \
-other exit code is a failure, and the last lines of stderr say why. Ctrl-C lets running commands finish; a second Ctrl-C ends them.
+other exit code is a failure, and the last lines of stderr say why. A line on stderr that begins with `z4-progress:` reports \
+progress. If the task is cancelled, expires or reaches its time limit, the command gets SIGTERM, and SIGKILL five seconds later. \
+Ctrl-C lets running commands finish; a second Ctrl-C ends them.
 
 If the connection to the server breaks, z4t tries to reconnect for a minute, or for --timeout if that is longer. If that fails, it ends \
-with exit code 6.";
+with exit code 6. With --exec, it keeps trying.";
 
 #[derive(Debug, Args)]
 pub(crate) struct Consume {
-    /// Name of the queue
-    #[arg(value_name = "QUEUE")]
-    pub(crate) queue: String,
+    /// Name of a queue, or a pattern such as 'mail/*'. Of several, the first that has tasks is served
+    #[arg(value_name = "QUEUE", required = true)]
+    pub(crate) queues: Vec<String>,
+
+    /// Let the queues take turns, in this proportion: one number for each, such as 3,1
+    #[arg(long, value_name = "N,N", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) weights: Vec<u32>,
 
     /// Stop after N tasks
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
@@ -42,6 +50,10 @@ pub(crate) struct Consume {
     /// With --exec: run up to N commands at once
     #[arg(long, requires = "exec", default_value_t = 1, value_name = "N", value_parser = parse_parallel)]
     pub(crate) parallel: usize,
+
+    /// With --exec: send this signal to running commands when z4t is told to stop: TERM, INT, HUP, USR1 or USR2
+    #[arg(long, requires = "exec", value_name = "SIGNAL", value_parser = parse_signal)]
+    pub(crate) stop_signal: Option<Signal>,
 
     /// Name of this consumer, which others see next to the tasks that it holds
     #[arg(long, default_value = "", hide_default_value = true)]
@@ -70,6 +82,17 @@ fn parse_rest(text: &str) -> Result<Duration, String> {
     match parse_span(text)? {
         span if span > Duration::from_millis(SLOW_GROUP_MS_MAX) => Err("give at most 24h".to_owned()),
         span => Ok(span),
+    }
+}
+
+fn parse_signal(text: &str) -> Result<Signal, String> {
+    match text.to_ascii_uppercase().trim_start_matches("SIG") {
+        "TERM" => Ok(Signal::TERM),
+        "INT" => Ok(Signal::INT),
+        "HUP" => Ok(Signal::HUP),
+        "USR1" => Ok(Signal::USR1),
+        "USR2" => Ok(Signal::USR2),
+        _ => Err("give TERM, INT, HUP, USR1 or USR2".to_owned()),
     }
 }
 

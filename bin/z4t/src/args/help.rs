@@ -13,12 +13,15 @@ Usage: z4t [OPTIONS] [COMMAND]
 
 Tasks
   task push QUEUE PAYLOAD       push a task, or one for each line of a file
+  task wait ID                  wait until a task has ended; print its result
   task list QUEUE               list tasks; --state dead shows why tasks failed
   task get | explain ID         show a task; say why a task is not running
   task run | redrive ID         run a task now; try a dead task again
   task update | cancel ID       change a waiting task; cancel a task
+  task free-key QUEUE           free a key before its window ends
   task tail QUEUE               follow what happens to the tasks of a queue
   consume QUEUE                 take tasks, or run a command for each
+  consumer list [QUEUE]         show who consumes, and what they hold
 
 Queues
   queue list | top              show all queues; the same, updated live
@@ -72,6 +75,7 @@ Cluster
   events --cluster              show what happened to hosts and shards
   info | diagnostic             details of a host, as JSON
   ping | health | version       does the host answer? is it ready? its version
+  clock advance DURATION        let time pass on `z4 dev`, the server for tests
   completions SHELL             let the tab key complete commands and names
 
 Options

@@ -10,7 +10,8 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, Error};
 
 /// Commands that users may try but that do not exist, and which command to use instead.
-const COMMANDS: [(&str, &str); 15] = [
+const COMMANDS: [(&str, &str); 16] = [
+    ("dev", "the server is another program: z4 dev"),
     ("login", "z4t context add NAME --url URL --use"),
     ("config", "z4t context list"),
     ("secret", "the server makes secrets: z4 secret new"),

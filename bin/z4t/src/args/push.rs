@@ -47,6 +47,18 @@ pub(crate) struct Push {
     #[arg(long, value_parser = parse_span, value_name = "DURATION")]
     pub(crate) ttl: Option<Duration>,
 
+    /// How long one attempt may take. After that, it has failed [default: the queue's limit]
+    #[arg(long, value_parser = parse_span, value_name = "DURATION")]
+    pub(crate) time_limit: Option<Duration>,
+
+    /// Keep the task and its result for this long after it has ended [default: the queue's retention; 10m with --wait]
+    #[arg(long, value_parser = parse_span, value_name = "DURATION")]
+    pub(crate) keep: Option<Duration>,
+
+    /// Wait until the task has ended, and print its result instead of its ID, like `z4t task wait`
+    #[arg(long, conflicts_with_all = ["lines", "repeat"])]
+    pub(crate) wait: bool,
+
     /// A label for the task, which filters can search for; may be given several times
     #[arg(long, alias = "metadata", value_parser = parse_pair, value_name = "NAME=VALUE")]
     pub(crate) meta: Vec<(String, String)>,
@@ -68,9 +80,14 @@ pub(crate) struct Push {
     #[arg(long, value_parser = parse_span, requires = "key", value_name = "DURATION")]
     pub(crate) key_window: Option<Duration>,
 
-    /// Run the task only when the task with this ID has ended; may be given several times
-    #[arg(long, value_parser = parse_id, value_name = "ID")]
-    pub(crate) after: Vec<TaskId>,
+    /// With --key-policy debounce: do not postpone the task beyond this long after it was first pushed
+    #[arg(long, value_parser = parse_span, requires = "key", value_name = "DURATION")]
+    pub(crate) key_max_wait: Option<Duration>,
+
+    /// Run the task only when the task with this ID has ended; may be given several times. For up to 10,000 IDs, one on
+    /// each line, write @FILE, or - for standard input
+    #[arg(long, value_parser = parse_after, value_name = "ID")]
+    pub(crate) after: Vec<After>,
 
     /// What to do if a task named by --after fails
     #[arg(long, value_enum, default_value_t, requires = "after", value_name = "POLICY")]
@@ -85,6 +102,22 @@ pub(crate) struct Push {
     #[arg(long, default_value_t = 1, hide_default_value = true, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) repeat: u64,
+}
+
+/// A value of `--after`.
+#[derive(Debug, Clone)]
+pub(crate) enum After {
+    Id(TaskId),
+    /// A list of IDs: `@FILE` or `-`.
+    List(String),
+}
+
+fn parse_after(text: &str) -> Result<After, String> {
+    if text == "-" || text.starts_with('@') {
+        Ok(After::List(text.to_owned()))
+    } else {
+        parse_id(text).map(After::Id)
+    }
 }
 
 /// What to do with a task if another task, for which it waits, fails. See the type of the same name in the client

@@ -232,6 +232,14 @@ pub(crate) struct ScheduleFlags {
     #[arg(long, value_parser = parse_span, value_name = "DURATION")]
     pub(crate) ttl: Option<Duration>,
 
+    /// How long one attempt of a task may take. After that, it has failed
+    #[arg(long, value_parser = parse_span, value_name = "DURATION")]
+    pub(crate) time_limit: Option<Duration>,
+
+    /// Keep each task and its result for this long after it has ended
+    #[arg(long, value_parser = parse_span, value_name = "DURATION")]
+    pub(crate) keep: Option<Duration>,
+
     /// Group of the schedule's tasks, such as a customer or tenant
     #[arg(long)]
     pub(crate) group: Option<String>,

@@ -28,6 +28,10 @@ pub(crate) struct SettingFlags {
     #[arg(long, value_parser = parse_span, value_name = "DURATION")]
     pub(crate) lease: Option<Duration>,
 
+    /// How long one attempt may take, for tasks that have no limit of their own. After that, it has failed
+    #[arg(long, value_parser = parse_span, value_name = "DURATION")]
+    pub(crate) time_limit: Option<Duration>,
+
     /// Limit how many tasks start in a given time: 100/s, 30/m, 5/h or 1/d
     #[arg(long, value_parser = parse_rate, value_name = "RATE")]
     pub(crate) rate: Option<f64>,
@@ -63,6 +67,10 @@ pub(crate) struct SettingFlags {
     /// With --retention: keep at most N finished tasks
     #[arg(long, requires = "retention", value_name = "N")]
     pub(crate) retention_count: Option<u64>,
+
+    /// Delete tasks that die from now on after this long [default: keep them]
+    #[arg(long, value_parser = parse_span, value_name = "DURATION")]
+    pub(crate) dead_retention: Option<Duration>,
 
     /// Keep the last N events, which say what happened to the queue's tasks; 0 keeps none
     #[arg(long = "events-kept", alias = "events", value_name = "N")]

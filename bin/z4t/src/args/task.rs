@@ -24,8 +24,29 @@ Examples:
   z4t task push shop/mail 'hello' --delay 5m
   z4t task push shop/orders @orders.jsonl --lines
   z4t task push shop/mail 'the bill' --key order-7 --key-policy keep
-  echo 'hello' | z4t task push shop/mail - --meta customer=c7")]
+  echo 'hello' | z4t task push shop/mail - --meta customer=c7
+  z4t task push shop/quotes 'order 7' --wait --time-limit 30s
+
+The variables TRACEPARENT and TRACESTATE become labels, so the task joins the trace of its caller.")]
     Push(Box<Push>),
+
+    /// Wait until a task has ended, and print its result
+    #[command(
+        alias = "result",
+        after_help = "\
+Examples:
+  z4t task wait $(z4t task push shop/quotes 'order 7' --keep 1h)
+  z4t task wait $(z4t task push shop/quotes 'order 7' --keep 1h) --timeout 1m
+
+It waits as long as it takes, unless you give --timeout. The result of a task that has ended already is only known if \
+the task is kept.
+Exit codes: 0 done, 1 dead, cancelled or expired, 3 no such task, 6 timeout."
+    )]
+    Wait {
+        /// ID of the task
+        #[arg(value_parser = parse_id, value_name = "ID")]
+        id: TaskId,
+    },
 
     /// List the tasks of a queue, ordered by the time at which they should be delivered
     #[command(
@@ -118,6 +139,22 @@ Examples:
   z4t task cancel $(z4t task push shop/mail 'hello' --delay 5m)
   z4t task cancel shop/mail --filter 'metadata.customer = c7' --dry-run")]
     Cancel(Which),
+
+    /// Free a key that is still taken by the --key-window of a task that has ended
+    #[command(after_help = "\
+Example:
+  z4t task free-key shop/mail --key welcome-ann
+
+If the task has not ended yet, use `z4t task cancel` first.")]
+    FreeKey {
+        /// Name of the queue
+        #[arg(value_name = "QUEUE")]
+        queue: String,
+
+        /// The key
+        #[arg(long)]
+        key: String,
+    },
 
     /// Follow what happens to the tasks of a queue. The queue must have the setting --events-kept
     #[command(aliases = ["watch", "follow", "events"])]

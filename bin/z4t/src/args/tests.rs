@@ -56,6 +56,8 @@ fn every_command_has_examples_that_are_commands() {
         let line = line.replace("$(z4t task push shop/mail 'hello')", "00000000000000000000000007");
         let line =
             line.replace("$(z4t task push shop/mail 'hello' --delay 5m)", "00000000000000000000000007");
+        let line =
+            line.replace("$(z4t task push shop/quotes 'order 7' --keep 1h)", "00000000000000000000000007");
         let mut words: Vec<OsString> = Vec::new();
         for (at, part) in line.split('\'').enumerate() {
             match at % 2 {

@@ -26,7 +26,8 @@ use super::values::parse_id;
 
 /// Commands that people shorten, such as `cancel` for `task cancel`. Each entry has the short form, the command
 /// that it means if a task's ID follows, and the command that it means otherwise.
-const WITHOUT_NOUN: [(&str, &str, &str); 19] = [
+const WITHOUT_NOUN: [(&str, &str, &str); 20] = [
+    ("wait", "task wait", "task wait"),
     ("push", "task push", "task push"),
     ("run", "task run", "task run"),
     ("cancel", "task cancel", "task cancel"),

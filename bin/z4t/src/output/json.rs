@@ -8,7 +8,7 @@ use serde_json::Value;
 use z4_client::{Freshness, Millis, StoredTask, Task};
 
 use crate::settings::retry_json;
-use crate::time::format_time;
+use crate::time::{format_exact, format_time};
 
 /// A payload as JSON: as text if it is UTF-8, otherwise as base 64 in a field with another name.
 #[derive(Debug, Default, Serialize)]
@@ -37,7 +37,7 @@ impl Payload {
 
 /// The result of a finished task as JSON: as text if it is UTF-8, otherwise as base 64 in a field with another name.
 #[derive(Debug, Serialize)]
-struct TaskResult {
+pub(crate) struct TaskResult {
     #[serde(skip_serializing_if = "Option::is_none")]
     result: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -45,7 +45,7 @@ struct TaskResult {
 }
 
 impl TaskResult {
-    fn new(bytes: Option<&[u8]>) -> Self {
+    pub(crate) fn new(bytes: Option<&[u8]>) -> Self {
         let Payload { payload, payload_base64, .. } = bytes.map(Payload::new).unwrap_or_default();
         Self { result: payload, result_base64: payload_base64 }
     }
@@ -114,6 +114,12 @@ pub(crate) struct TaskJson<'a> {
     max_attempts: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
     retry: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    interruptions: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time_limit: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    keep: Option<String>,
     next_try: Option<String>,
     lease_until: Option<String>,
     consumer: Option<&'a str>,
@@ -159,6 +165,9 @@ impl<'a> TaskJson<'a> {
             failures: task.failures,
             max_attempts: task.max_attempts,
             retry: task.retry.and_then(retry_json),
+            interruptions: (task.interruptions > 0).then_some(task.interruptions),
+            time_limit: task.time_limit.map(format_exact),
+            keep: task.keep.map(format_exact),
             next_try: time(task.next_try),
             lease_until: time(task.lease_until),
             consumer: task.consumer.as_deref(),

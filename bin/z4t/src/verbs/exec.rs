@@ -1,155 +1,120 @@
-//! `consume --exec CMD`: runs a command for each task.
+//! The handler of `consume --exec CMD`: runs a command for each task.
 //!
 //! `sh` runs the command. It reads the payload on its standard input and finds the task's fields in its environment. If
-//! it ends with exit code 0, the task is done, and its output is kept as the result if the queue keeps finished tasks.
-//! With any other exit code the task has failed. The last lines of stderr are the reason; they are also shown as they
-//! come. The lease is extended while the command runs.
+//! it ends with exit code 0, the task is done, and its output is the result. With any other exit code the task has failed,
+//! and the last lines of stderr are the reason.
 //!
-//! If the shell cannot find or run the command, it ends with 127 or 126. That is a typing error and no failure of the
-//! task. So the task is given back and `consume` ends, before it has used up the attempts of every task in the queue.
+//! When the lease ends early, the command gets SIGTERM, and SIGKILL five seconds later. Commands run in process groups of
+//! their own, so that these signals reach all that they have started, and the terminal's Ctrl-C does not.
 //!
-//! Ctrl-C and SIGTERM let running commands finish and take no more tasks. The second one ends the commands and gives
-//! their tasks back. Commands run in process groups of their own, so that the terminal's Ctrl-C does not reach them
-//! directly.
+//! A mistyped command would use up the attempts of every task in the queue. So the shell checks it before the first task
+//! is taken. It cannot check everything, so we also end if the first tasks all fail with "command not found".
 //!
 //! # Caveats
 //! - If no host can be reached for long enough, the lease is lost and the task is delivered to somebody else while the
 //!   command still runs. Z4_TASK_TOKEN grows with each delivery, which tells the newer one from the older one.
 
-use std::io::Write as _;
+mod groups;
+mod streams;
+
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{ExitStatus, Stdio};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process_group};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
+use rustix::process::Signal;
+use tokio::io::AsyncWriteExt as _;
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
-use z4_client::{Client, Consumer, HandlerError, Task};
-use z4_types::limits::{REASON_BYTES_MAX, RESULT_BYTES_MAX};
+use tokio::time::timeout;
+use z4_client::{HandlerError, Stop, Task};
+use z4_types::limits::RESULT_BYTES_MAX;
 
-use super::follow::{Signals, at};
-use crate::args::Consume;
 use crate::failure::Failure;
 use crate::output;
 use crate::time::format_time;
+use groups::{Group, Guard};
+use streams::Streams;
 
 /// The exit codes with which a shell reports that it cannot run a command: 126 if the file is not a program, 127 if
 /// it was not found.
 const NOT_RUN: [i32; 2] = [126, 127];
+/// If this many commands end with one of these codes before any has ended otherwise, the command is at fault.
+const NOT_RUN_MAX: u32 = 5;
 /// How long a command has to end after SIGTERM before it is killed.
 const END_GRACE: Duration = Duration::from_secs(5);
 /// How long we wait for the rest of a command's output after it has ended. Background processes that it has
 /// started may keep the output open for ever.
 const OUTPUT_GRACE: Duration = Duration::from_millis(500);
-/// How long commands may continue after the first signal: practically without limit.
-const DRAIN_MAX: Duration = Duration::from_secs(24 * 3_600);
+/// The variables in which OpenTelemetry looks for the trace context of a process.
+const TRACE: [&str; 2] = ["TRACEPARENT", "TRACESTATE"];
+/// Checks the syntax of the command `$1`, and that the program `$2` exists, if that is not empty.
+const CHECK: &str = r#"sh -n -c "$1" || exit
+case $2 in '') ;; */*) [ -f "$2" ] && [ -x "$2" ] ;; *) command -v -- "$2" ;; esac ||
+    { echo "$2 was not found, or is not a program" >&2; exit 1; }"#;
 
 /// State that the running commands share with `consume`.
-struct Work {
+pub(super) struct Commands {
     command: String,
+    /// What running commands get when the worker is stopping.
+    stop_signal: Option<Signal>,
+    guard: Guard,
     /// Set to true to end all running commands.
     cut_short: watch::Sender<bool>,
-    /// How many commands are running, and when that number changed last.
-    running: watch::Sender<(usize, Instant)>,
+    /// Whether any command has ended with a code that is not in [`NOT_RUN`], and how many have not.
+    has_run: AtomicBool,
+    not_run: AtomicU32,
     /// Set if commands cannot be run at all, with the reason.
     broken: watch::Sender<Option<String>>,
 }
 
-pub(super) async fn run(client: &Client, consume: &Consume, command: &str) -> Result<(), Failure> {
-    let mut signals = Signals::listen()?;
-    // Fails at once if the address is wrong. From then on, we wait for a host that goes away.
-    client.ping().await?;
-    let work = Arc::new(Work {
-        command: command.to_owned(),
-        cut_short: watch::Sender::new(false),
-        running: watch::Sender::new((0, Instant::now())),
-        broken: watch::Sender::new(None),
-    });
-    let mut builder = client
-        .consumer(&consume.queue)
-        .name(consume.name.clone())
-        .concurrency(consume.parallel)
-        // Takes no task that has to wait here while another consumer could run it.
-        .credit(u32::try_from(consume.parallel).unwrap_or(u32::MAX))
-        .drain_timeout(DRAIN_MAX);
-    if let Some(count) = consume.count {
-        builder = builder.total(count);
-    }
-    let handler = Arc::clone(&work);
-    let consumer = builder.run(move |task| {
-        let work = Arc::clone(&handler);
-        async move { work.execute(task).await }
-    })?;
-    let (mut broken, mut running) = (work.broken.subscribe(), work.running.subscribe());
-    tokio::select! {
-        biased;
-        () = signals.stop() => {}
-        _ = broken.wait_for(Option::is_some) => {}
-        () = consumer.ended() => {}
-        () = idle(&mut running, consume.idle) => {}
-    }
-    finish(&work, consumer, &mut signals).await?;
-    let broken = broken.borrow().clone();
-    broken.map_or(Ok(()), |why| Err(Failure::Failed(why)))
-}
-
-/// Waits until the running commands have finished. A second signal (such as Ctrl-C) ends them.
-async fn finish(work: &Work, consumer: Consumer, signals: &mut Signals) -> Result<(), Failure> {
-    let mut drained = std::pin::pin!(consumer.drain());
-    let counts = tokio::select! {
-        counts = &mut drained => counts?,
-        () = signals.stop_again() => {
-            work.cut_short.send_replace(true);
-            drained.await?
+impl Commands {
+    /// Checks the command without running it.
+    pub(super) async fn prepare(command: &str, stop_signal: Option<Signal>) -> Result<Self, Failure> {
+        let no_shell = |error| Failure::Failed(format!("cannot run sh: {error}"));
+        let mut check = Command::new("sh");
+        check.args(["-c", CHECK, "sh", command, program(command)]).stdin(Stdio::null());
+        let checked = check.output().await.map_err(no_shell)?;
+        if !checked.status.success() {
+            let why = String::from_utf8_lossy(&checked.stderr);
+            return Err(Failure::Failed(format!(
+                "the command cannot be run, so no task was taken: {}",
+                why.trim()
+            )));
         }
-    };
-    if counts.unsettled > 0 {
-        let tasks = output::things(counts.unsettled, "task");
-        output::talk(format_args!("{tasks} may come again: the server did not confirm what became of them"));
-        return Err(Failure::Partly(6));
+        Ok(Self {
+            command: command.to_owned(),
+            stop_signal,
+            guard: Guard::start().map_err(no_shell)?,
+            cut_short: watch::Sender::new(false),
+            has_run: AtomicBool::new(false),
+            not_run: AtomicU32::new(0),
+            broken: watch::Sender::new(None),
+        })
     }
-    Ok(())
-}
 
-/// Waits until no command has run for as long as `limit`. Without a limit, waits for ever.
-async fn idle(running: &mut watch::Receiver<(usize, Instant)>, limit: Option<Duration>) {
-    loop {
-        let (count, since) = *running.borrow_and_update();
-        let until = limit.filter(|_| count == 0).map(|limit| since + limit);
-        tokio::select! {
-            () = at(until) => return,
-            // Its other end lives as long as this command does.
-            _ = running.changed() => {}
-        }
+    /// Ends the running commands, and gives their tasks back.
+    pub(super) fn cut_short(&self) {
+        self.cut_short.send_replace(true);
     }
-}
 
-impl Work {
-    async fn execute(&self, task: Task) -> Result<Option<Vec<u8>>, HandlerError> {
+    /// Waits until it is clear that the command cannot be run for any task.
+    pub(super) async fn broken(&self) -> Failure {
+        // We hold the other end.
+        drop(self.broken.subscribe().wait_for(Option::is_some).await);
+        Failure::Failed(self.broken.borrow().clone().unwrap_or_default())
+    }
+
+    pub(super) async fn execute(self: Arc<Self>, task: Task) -> Result<Vec<u8>, HandlerError> {
         if self.broken.borrow().is_some() {
             return Err(HandlerError::give_back());
         }
-        self.count(1);
-        let done = self.execute_one(&task).await;
-        self.count(-1);
-        done
-    }
-
-    fn count(&self, more: isize) {
-        self.running.send_modify(|(count, since)| {
-            (*count, *since) = (count.saturating_add_signed(more), Instant::now());
-        });
-    }
-
-    async fn execute_one(&self, task: &Task) -> Result<Option<Vec<u8>>, HandlerError> {
-        let mut child = match self.spawn(task) {
-            Ok(child) => child,
-            Err(error) => return self.cannot_run(format!("cannot run sh: {error}")),
-        };
-        let mut group = Group(child.id().and_then(|id| Pid::from_raw(id.cast_signed())));
+        let mut child = self.spawn(&task).map_err(|error| {
+            self.broken.send_replace(Some(format!("cannot run sh, so the task was given back: {error}")));
+            HandlerError::give_back()
+        })?;
+        let group = self.guard.watch(&child);
         let (stdin, payload) = (child.stdin.take(), task.payload.clone());
         // A command that does not read its input has not failed.
         let feeding = tokio::spawn(async move {
@@ -157,82 +122,92 @@ impl Work {
                 let _ = stdin.write_all(&payload).await;
             }
         });
-        let out = Kept::of(child.stdout.take(), Keep::First(RESULT_BYTES_MAX));
-        let err = Kept::of(child.stderr.take(), Keep::Last(REASON_BYTES_MAX));
+        let mut streams = Streams::read(&mut child, task.attempt.clone());
+        let mut warned = false;
         let status = tokio::select! {
             status = child.wait() => status,
-            () = self.is_cut_short() => {
-                end(&mut child, group.0.take()).await;
+            stop = self.reason_to_end(&task, &group, &mut warned) => {
+                output::talk(format_args!("ending the command of task {}: {stop}", task.id));
+                group.signal(Signal::TERM);
+                // The shell may end before the programs that it has started. They close its output when they end.
+                drop(timeout(END_GRACE, async { tokio::join!(child.wait(), streams.closed()) }).await);
+                // Dropping the group kills what is left. Even exit code 0 does not say that the work was done.
                 return Err(HandlerError::give_back());
             }
         };
-        group.0 = None;
+        group.release();
         feeding.abort();
-        let ((result, cut), (said, _)) = tokio::join!(out.take(), err.take());
+        drop(timeout(OUTPUT_GRACE, streams.closed()).await);
         let status = status.map_err(|error| HandlerError::new(format!("cannot wait for it: {error}")))?;
-        let id = task.id;
-        if status.success() {
-            if cut {
-                let what = format_args!("the result of task {id} was cut after {RESULT_BYTES_MAX} bytes");
-                output::talk_of("warning", output::Mark::Warn, what);
-            }
-            return Ok((!result.is_empty()).then_some(result));
+        if warned && !status.success() {
+            return Err(HandlerError::give_back());
         }
-        let reason = last_lines(&said);
-        if status.code().is_some_and(|code| NOT_RUN.contains(&code)) {
-            return self.cannot_run(if reason.is_empty() { how(status) } else { reason });
+        self.judge(&task, status, &streams)
+    }
+
+    /// Returns what a command's exit status and output mean for its task.
+    fn judge(&self, task: &Task, status: ExitStatus, streams: &Streams) -> Result<Vec<u8>, HandlerError> {
+        let reason = streams.last_lines().unwrap_or_else(|| how(status));
+        if !status.code().is_some_and(|code| NOT_RUN.contains(&code)) {
+            self.has_run.store(true, Relaxed);
+        } else if !self.has_run.load(Relaxed) && self.not_run.fetch_add(1, Relaxed) + 1 == NOT_RUN_MAX {
+            let why = format!(
+                "the command cannot be run: it has failed for the first {NOT_RUN_MAX} tasks: {reason}"
+            );
+            self.broken.send_replace(Some(why));
         }
-        output::talk(format_args!("task {id} failed: {}", how(status)));
-        Err(HandlerError::new(if reason.is_empty() { how(status) } else { reason }))
+        if !status.success() {
+            output::talk(format_args!("task {} failed: {}", task.id, how(status)));
+            return Err(HandlerError::new(reason));
+        }
+        streams.result().map_err(|bytes| {
+            let why = format!(
+                "the command succeeded, but its result cannot be stored: it has printed {bytes} bytes, and the limit is \
+                 {RESULT_BYTES_MAX}. Send its output to a file, to stderr or to /dev/null"
+            );
+            output::talk_of("warning", output::Mark::Warn, format_args!("task {} is dead: {why}", task.id));
+            HandlerError::new(why).for_good()
+        })
     }
 
     fn spawn(&self, task: &Task) -> std::io::Result<Child> {
-        Command::new("sh")
+        // Our own trace is not that of the task.
+        TRACE
+            .into_iter()
+            .fold(&mut Command::new("sh"), Command::env_remove)
             .args(["-c", &self.command])
             .envs(fields(task))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .process_group(0)
-            .kill_on_drop(true)
             .spawn()
     }
 
-    /// Gives the task back and ends `consume`, because the command could not be run for the next task either.
-    fn cannot_run<T>(&self, why: String) -> Result<T, HandlerError> {
-        self.broken.send_replace(Some(format!("the command cannot be run; the task was given back: {why}")));
-        Err(HandlerError::give_back())
-    }
-
-    async fn is_cut_short(&self) {
-        // We hold the other end.
-        drop(self.cut_short.subscribe().wait_for(|cut| *cut).await);
-    }
-}
-
-/// The processes of a running command. They get SIGTERM if its handler is cut off, which happens when the server refuses the consumer.
-struct Group(Option<Pid>);
-
-impl Drop for Group {
-    fn drop(&mut self) {
-        if let Some(group) = self.0 {
-            // It may have ended by itself.
-            let _ = kill_process_group(group, Signal::TERM);
+    /// Waits until the command has to end. If the worker stops before that, passes on `--stop-signal` and sets `warned`.
+    async fn reason_to_end(&self, task: &Task, group: &Group<'_>, warned: &mut bool) -> Stop {
+        let revoked = async {
+            if let (Stop::Stopping, Some(signal)) = (task.attempt.stopped().await, self.stop_signal) {
+                group.signal(signal);
+                *warned = true;
+            }
+            task.attempt.revoked().await
+        };
+        let mut cut_short = self.cut_short.subscribe();
+        tokio::select! {
+            stop = revoked => stop,
+            _ = cut_short.wait_for(|cut| *cut) => Stop::Stopping,
         }
     }
 }
 
-/// Ends a command and whatever it has started.
-async fn end(child: &mut Child, group: Option<Pid>) {
-    for signal in [Signal::TERM, Signal::KILL] {
-        if let Some(group) = group {
-            // It may have ended by itself.
-            let _ = kill_process_group(group, signal);
-        }
-        if timeout(END_GRACE, child.wait()).await.is_ok() {
-            return;
-        }
-    }
+/// Returns the program with which a command begins, if that is a plain word or path. Otherwise it is empty.
+fn program(command: &str) -> &str {
+    let mut words = command.split_whitespace();
+    let is_plain = |word: &&str| word.chars().all(|c| c.is_alphanumeric() || "_-./".contains(c));
+    let first = words.next().filter(is_plain).unwrap_or_default();
+    // `name () { … }` defines a function.
+    if words.next().is_some_and(|second| second.starts_with('(')) { "" } else { first }
 }
 
 /// Returns the environment variables that describe the task to its command, such as `Z4_TASK_ID`.
@@ -254,9 +229,11 @@ fn fields(task: &Task) -> Vec<(String, String)> {
         (format!("META_{}", key.replace(|c: char| !c.is_ascii_alphanumeric(), "_")), value.clone())
     };
     fields.extend(task.metadata.iter().map(label));
+    let named = fields.into_iter().map(|(name, value)| (format!("Z4_TASK_{name}"), value));
+    let trace = TRACE.into_iter().zip([task.traceparent(), task.tracestate()]);
+    let trace = trace.filter_map(|(name, value)| Some((name.to_owned(), value?.to_owned())));
     // A variable cannot have a zero byte. A label that has one is only in METADATA, where it is escaped.
-    fields.retain(|(_, value)| !value.contains('\0'));
-    fields.into_iter().map(|(name, value)| (format!("Z4_TASK_{name}"), value)).collect()
+    named.chain(trace).filter(|(_, value)| !value.contains('\0')).collect()
 }
 
 fn how(status: ExitStatus) -> String {
@@ -267,68 +244,26 @@ fn how(status: ExitStatus) -> String {
     }
 }
 
-/// Returns the last lines of a command's error output. If it was cut within a line, that line is left out.
-fn last_lines(said: &[u8]) -> String {
-    let text = String::from_utf8_lossy(said);
-    let text = text.trim();
-    match text.split_once('\n') {
-        // The first line has lost its beginning.
-        Some((_, rest)) if said.len() >= REASON_BYTES_MAX => rest.to_owned(),
-        _ => text.to_owned(),
-    }
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// Which part of a command's output is kept, and how many bytes.
-#[derive(Debug, Clone, Copy)]
-enum Keep {
-    First(usize),
-    /// Keeps the last bytes. All of the output is also shown as it arrives.
-    Last(usize),
-}
-
-/// The output of a command, of which we keep a part. All of it is read in the background, so that the command
-/// never has to wait for us.
-struct Kept {
-    /// The part of the output that is kept, and whether there was more.
-    part: Arc<Mutex<(Vec<u8>, bool)>>,
-    reading: tokio::task::JoinHandle<()>,
-}
-
-impl Kept {
-    fn of(output: Option<impl AsyncRead + Unpin + Send + 'static>, keep: Keep) -> Self {
-        let part = Arc::new(Mutex::new((Vec::new(), false)));
-        let reading = tokio::spawn(read(output, keep, Arc::clone(&part)));
-        Self { part, reading }
-    }
-
-    async fn take(mut self) -> (Vec<u8>, bool) {
-        if timeout(OUTPUT_GRACE, &mut self.reading).await.is_err() {
-            self.reading.abort();
+    #[tokio::test]
+    async fn only_a_command_that_cannot_work_is_refused() {
+        let good = [
+            "cat",
+            "/bin/sh -c :",
+            "if :; then :; fi",
+            "A=1 $B",
+            "f () { :; }; f",
+            "cd /; ./later",
+            "exit 127",
+        ];
+        for command in good {
+            assert!(Commands::prepare(command, None).await.is_ok(), "{command}");
         }
-        std::mem::take(&mut self.part.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-}
-
-async fn read(output: Option<impl AsyncRead + Unpin>, keep: Keep, part: Arc<Mutex<(Vec<u8>, bool)>>) {
-    let Some(mut output) = output else { return };
-    let mut buffer = vec![0; 8 << 10];
-    while let Ok(count @ 1..) = output.read(&mut buffer).await {
-        let came = &buffer[..count];
-        let mut part = part.lock().unwrap_or_else(PoisonError::into_inner);
-        let (bytes, more) = &mut *part;
-        match keep {
-            Keep::First(most) => {
-                let room = most - bytes.len();
-                bytes.extend_from_slice(&came[..room.min(count)]);
-                *more |= count > room;
-            }
-            Keep::Last(most) => {
-                let _ = std::io::stderr().write_all(came);
-                bytes.extend_from_slice(came);
-                let old = bytes.len().saturating_sub(most);
-                *more |= old > 0;
-                bytes.drain(..old);
-            }
+        for command in ["no-such-program x", "./missing.sh", "/etc/passwd", "/tmp", "echo 'open"] {
+            assert!(Commands::prepare(command, None).await.is_err(), "{command}");
         }
     }
 }

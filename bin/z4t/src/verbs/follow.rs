@@ -75,6 +75,13 @@ fn is_gone(wait: Timespec) -> bool {
     poll(&mut asked, Some(&wait)).is_ok() && asked[0].revents().intersects(PollFlags::ERR | PollFlags::HUP)
 }
 
+/// Returns whether our output takes a short line without making us wait.
+pub(super) fn has_room() -> bool {
+    let out = stdout();
+    let mut asked = [PollFd::new(&out, PollFlags::OUT)];
+    poll(&mut asked, Some(&Timespec::default())).is_ok() && asked[0].revents().contains(PollFlags::OUT)
+}
+
 fn is_pipe() -> bool {
     let file = stdout().as_fd().try_clone_to_owned().map(File::from);
     file.and_then(|file| file.metadata()).is_ok_and(|about| about.file_type().is_fifo())

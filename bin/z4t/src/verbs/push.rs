@@ -2,13 +2,14 @@
 
 use std::io::Read as _;
 use std::path::Path;
+use std::time::Duration;
 
 use serde_json::json;
-use z4_client::{NewTask, TaskId};
-use z4_types::limits::PAYLOAD_BYTES_MAX;
+use z4_client::{Created, NewTask, TaskId};
+use z4_types::limits::{AFTER_TASKS_MAX, PAYLOAD_BYTES_MAX};
 
-use super::push_many;
-use crate::args::Push;
+use super::{push_many, task_wait};
+use crate::args::{After, Push};
 use crate::failure::Failure;
 use crate::output::{self, Mark};
 use crate::session::Session;
@@ -16,37 +17,49 @@ use crate::time::Time;
 
 /// A file with at least this many lines may be a list with one task per line. With fewer lines, it is probably a text.
 const LINES_MANY: usize = 10;
+/// How long a task is kept with `--wait`. Otherwise its result would be gone if it ends before we begin to wait.
+const KEEP_FOR_WAIT: Duration = Duration::from_secs(600);
 
 pub(super) async fn run(z4: &Session, push: Push) -> Result<(), Failure> {
+    if push.payload == "-" && push.after.iter().any(|after| matches!(after, After::List(name) if name == "-"))
+    {
+        return Err(Failure::Usage(
+            "only the payload or --after can be -; use @FILE for the other".to_owned(),
+        ));
+    }
     if push.lines || push.repeat > 1 {
         return push_many::run(z4, push).await;
     }
     let payload = payload(&push.payload)?;
     let doubt = doubt(&push.payload, &payload);
-    let mut task = template(&push, payload);
+    let mut task = template(&push, payload)?;
     if let Some(id) = &push.request_id {
         task = task.request_id(id);
     }
     let made = z4.client.make(&push.queue, task).await?;
-    if z4.is_json() && made.existed {
-        return output::json(&json!({ "id": made.id.to_string(), "existed": true }));
+    if !push.wait {
+        print(z4, made)?;
+    } else if made.existed {
+        output::talk(format_args!("task {} has this key already; waiting for that one", made.id));
     }
-    if made.existed {
-        output::talk(format_args!("an open task has this key already; this is its ID"));
-    }
-    print(z4, made.id)?;
     if let Some(doubt) = doubt {
         output::talk_of("note", Mark::Warn, format_args!("{doubt}; to undo: z4t task cancel {}", made.id));
     }
-    Ok(())
+    if push.wait { task_wait::run(z4, made.id).await } else { Ok(()) }
 }
 
-fn print(z4: &Session, id: TaskId) -> Result<(), Failure> {
+fn print(z4: &Session, Created { id, existed }: Created) -> Result<(), Failure> {
+    if z4.is_json() && existed {
+        return output::json(&json!({ "id": id.to_string(), "existed": true }));
+    }
+    if existed {
+        output::talk(format_args!("an open task has this key already; this is its ID"));
+    }
     if z4.is_json() { output::json(&json!({ "id": id.to_string() })) } else { output::line(id) }
 }
 
 /// Returns a task with the given payload and all options.
-pub(super) fn template(push: &Push, payload: Vec<u8>) -> NewTask {
+pub(super) fn template(push: &Push, payload: Vec<u8>) -> Result<NewTask, Failure> {
     let mut task = NewTask::new(payload);
     match push.deliver_at {
         Some(Time::At(time)) => task = task.deliver_at(time),
@@ -72,23 +85,69 @@ pub(super) fn template(push: &Push, payload: Vec<u8>) -> NewTask {
     if let Some(window) = push.key_window {
         task = task.key_window(window);
     }
-    if !push.after.is_empty() {
-        task = task.after(push.after.iter().copied()).on_failure(push.on_failure.into());
+    if let Some(wait) = push.key_max_wait {
+        task = task.key_max_wait(wait);
+    }
+    if let Some(limit) = push.time_limit {
+        task = task.time_limit(limit);
+    }
+    if let Some(span) = push.keep.or(push.wait.then_some(KEEP_FOR_WAIT)) {
+        task = task.keep(span);
+    }
+    for after in &push.after {
+        task = task.on_failure(push.on_failure.into()).after(match after {
+            After::Id(id) => vec![*id],
+            After::List(source) => ids(source)?,
+        });
     }
     if let Some(group) = &push.group {
         task = task.group(group);
     }
-    push.meta.iter().fold(task, |task, (key, value)| task.metadata(key, value))
+    if push.meta.iter().all(|(key, _)| key != "traceparent") {
+        task = traced(task);
+    }
+    Ok(push.meta.iter().fold(task, |task, (key, value)| task.metadata(key, value)))
+}
+
+/// Adds the W3C trace context of the program that runs us, which OpenTelemetry passes in these variables.
+fn traced(task: NewTask) -> NewTask {
+    let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+    match (variable("TRACEPARENT"), variable("TRACESTATE")) {
+        (Some(parent), Some(state)) => task.metadata("traceparent", parent).metadata("tracestate", state),
+        (Some(parent), None) => task.metadata("traceparent", parent),
+        (None, _) => task,
+    }
+}
+
+/// Reads the IDs for `--after` from `@FILE`, or from standard input for `-`.
+fn ids(source: &str) -> Result<Vec<TaskId>, Failure> {
+    let (name, bytes) = read(source)?;
+    let wrong = |what: String| Failure::Usage(format!("--after: {name} {what}"));
+    let text = String::from_utf8_lossy(&bytes);
+    let words: Vec<&str> = text.split_whitespace().collect();
+    if words.is_empty() {
+        // The command that should have printed them has probably failed, and the task must not run at once.
+        return Err(wrong("has no IDs; leave the option out if there is nothing to wait for".to_owned()));
+    }
+    if words.len() > AFTER_TASKS_MAX || bytes.len() > PAYLOAD_BYTES_MAX {
+        let most = output::count(AFTER_TASKS_MAX as u64);
+        return Err(wrong(format!(
+            "has more than {most} IDs; wait for them in groups, with one task for each"
+        )));
+    }
+    let parse = |word: &str| {
+        word.parse()
+            .map_err(|why| wrong(format!("has {:?}, which is not an ID: {why}", output::cut(word, 40))))
+    };
+    words.into_iter().map(parse).collect()
 }
 
 /// Reads a payload: a text, `@FILE`, or `-` for standard input.
 pub(super) fn payload(text: &str) -> Result<Vec<u8>, Failure> {
-    let (name, bytes) = match text.strip_prefix('@') {
-        _ if text == "-" => ("standard input", bounded(std::io::stdin().lock())),
-        Some(path) => (path, std::fs::File::open(path).and_then(bounded)),
-        None => return Ok(text.as_bytes().to_vec()),
-    };
-    let bytes = bytes.map_err(|error| Failure::Failed(format!("cannot read {name}: {error}")))?;
+    if text != "-" && !text.starts_with('@') {
+        return Ok(text.as_bytes().to_vec());
+    }
+    let (name, bytes) = read(text)?;
     if bytes.len() > PAYLOAD_BYTES_MAX {
         let lines =
             if looks_like_lines(&bytes) { "; add --lines to push one task for each line" } else { "" };
@@ -96,6 +155,15 @@ pub(super) fn payload(text: &str) -> Result<Vec<u8>, Failure> {
         return Err(Failure::Usage(what));
     }
     Ok(bytes)
+}
+
+/// Reads `@FILE`, or else standard input. Returns its name for messages, and its bytes.
+fn read(source: &str) -> Result<(&str, Vec<u8>), Failure> {
+    let (name, bytes) = match source.strip_prefix('@') {
+        Some(path) => (path, std::fs::File::open(path).and_then(bounded)),
+        None => ("standard input", bounded(std::io::stdin().lock())),
+    };
+    Ok((name, bytes.map_err(|error| Failure::Failed(format!("cannot read {name}: {error}")))?))
 }
 
 /// Reads an input up to one byte more than a payload may have. That is enough to see that it is too large, and the

@@ -63,13 +63,14 @@ struct Sent {
 }
 
 pub(super) async fn run(z4: &Session, push: Push) -> Result<(), Failure> {
+    let template = template(&push, Vec::new())?;
     let mut signals = Signals::listen()?;
     let (batches, total) = source(&push)?;
     let request_id = push.request_id.clone().unwrap_or_else(z4_client::request_id);
     let mut work = Work {
         z4,
         batches,
-        template: template(&push, Vec::new()),
+        template,
         queue: push.queue.clone(),
         request_id,
         sent: VecDeque::new(),

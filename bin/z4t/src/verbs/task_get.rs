@@ -8,9 +8,12 @@ use crate::failure::Failure;
 use crate::output::{self, TaskJson, Text};
 use crate::session::Session;
 use crate::settings::{retry_json, text};
+use crate::time::format_exact;
 
 /// How many characters of a payload or result are shown to people.
 const SHOWN_MAX: usize = 1_000;
+/// How many of the tasks in `after` are shown to people.
+const AFTER_SHOWN_MAX: usize = 10;
 
 pub(super) async fn run(z4: &Session, one: NamedTask, stale: bool) -> Result<(), Failure> {
     match one {
@@ -45,17 +48,30 @@ async fn show(z4: &Session, task: &StoredTask, freshness: Option<&Freshness>) ->
         ("consumer", task.consumer.clone().into()),
         ("progress", task.progress.clone().into()),
         ("created at", clock.both(task.created_at).into()),
-        ("expires at", time(task.expire_at)),
+        (
+            if task.ended_at.or(task.dead_since).is_some() { "kept until" } else { "expires at" },
+            time(task.expire_at),
+        ),
         ("deliveries", u64::from(task.deliveries).into()),
         ("failures", format!("{} of {}", task.failures, task.max_attempts).into()),
+        (
+            "interrupted",
+            (task.interruptions > 0).then(|| output::things(task.interruptions.into(), "time")).into(),
+        ),
+        ("time limit", task.time_limit.map(format_exact).into()),
+        ("keep", task.keep.map(format_exact).into()),
         ("retry", task.retry.and_then(retry_json).map(|policy| text(&policy)).into()),
         ("priority", u64::from(task.priority).into()),
         ("key", task.key.clone().into()),
         ("group", task.group.clone().into()),
     ];
-    pairs.extend(task.after.iter().map(|id| ("after", id.to_string().into())));
+    pairs.extend(task.after.iter().take(AFTER_SHOWN_MAX).map(|id| ("after", id.to_string().into())));
+    if task.after.len() > AFTER_SHOWN_MAX {
+        let more = output::count((task.after.len() - AFTER_SHOWN_MAX) as u64);
+        pairs.push(("after", format!("and {more} more; -o json shows them").into()));
+    }
     if task.blockers > 0 {
-        pairs.push(("waits for", format!("{} of these", task.blockers).into()));
+        pairs.push(("waits for", format!("{} of these", output::count(task.blockers.into())).into()));
     }
     pairs.extend(task.metadata.iter().map(|(key, value)| ("meta", format!("{key}={value}").into())));
     pairs.push(("etag", task.etag.as_str().into()));

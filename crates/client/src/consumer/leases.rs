@@ -1,4 +1,4 @@
-//! The leases that a consumer holds, and when each has to be extended.
+//! The leases that a lane holds, when each has to be extended, and the progress that goes with the extension.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,31 +9,32 @@ use z4_types::{TaskId, Token};
 use super::outbox::Outbox;
 use crate::{Settlement, Task, Verdict};
 
-/// A task that the consumer holds.
+/// A task that the lane holds.
 struct Held {
     id: TaskId,
-    token: Token,
     bytes: i64,
     /// When to extend the lease of the task. `extensions` lists the task with the same time.
     extend_at: Instant,
     /// Whether an extension of the lease is in the outbox already.
     extending: bool,
+    /// The latest progress that was not sent yet.
+    progress: Option<String>,
 }
 
-/// The leases of a consumer. Each has a key, and the keys follow the order of delivery.
-#[derive(Default)]
+/// The leases of one lane.
 pub(super) struct Leases {
-    held: BTreeMap<u64, Held>,
+    /// How long a lease lasts. The server tells it when the stream is opened.
+    pub(super) duration: Duration,
+    held: BTreeMap<Token, Held>,
     /// How many payload bytes the tasks in `held` have.
     bytes: i64,
-    next_key: u64,
-    /// When to extend each lease. Invariant: the set has each task in `held` at most once, and no others.
-    extensions: BTreeSet<(Instant, u64)>,
+    /// When to extend each lease. Invariant: the set has each task in `held` once, and no others.
+    extensions: BTreeSet<(Instant, Token)>,
 }
 
 impl Leases {
-    pub(super) fn len(&self) -> usize {
-        self.held.len()
+    pub(super) fn new(duration: Duration) -> Self {
+        Self { duration, held: BTreeMap::new(), bytes: 0, extensions: BTreeSet::new() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -45,58 +46,113 @@ impl Leases {
     }
 
     pub(super) fn tokens(&self) -> impl Iterator<Item = Token> {
-        self.held.values().map(|held| held.token)
+        self.held.keys().copied()
     }
 
-    /// Returns when each lease has to be extended and its key, the earliest first.
-    pub(super) fn extensions(&self) -> impl Iterator<Item = (Instant, u64)> {
-        self.extensions.iter().copied()
+    /// Returns when the next lease has to be extended.
+    pub(super) fn timer(&self) -> Option<Instant> {
+        self.extensions.first().map(|(at, _)| *at)
     }
 
-    /// Adds a task that has just arrived with a payload of `bytes`, and returns its key.
-    pub(super) fn add(&mut self, task: &Task, bytes: i64, lease: Duration) -> u64 {
-        let key = self.next_key;
-        self.next_key += 1;
-        let extend_at = Instant::now() + lease / 2;
-        self.held.insert(key, Held { id: task.id, token: task.token, bytes, extend_at, extending: false });
+    /// Adds a task that has just arrived with a payload of `bytes`.
+    pub(super) fn add(&mut self, task: &Task, bytes: i64, now: Instant) {
+        let begun_after =
+            if task.has_time_limit { Duration::from_millis(z4_pool::BEGUN_AFTER.0) } else { Duration::MAX };
+        let extend_at = now + begun_after.min(self.duration / 2);
+        self.held
+            .insert(task.token, Held { id: task.id, bytes, extend_at, extending: false, progress: None });
         self.bytes += bytes;
-        self.extensions.insert((extend_at, key));
-        key
+        self.extensions.insert((extend_at, task.token));
     }
 
-    /// Removes a task that we no longer hold, and returns its id and token.
-    pub(super) fn remove(&mut self, key: u64) -> Option<(TaskId, Token)> {
-        let held = self.held.remove(&key)?;
+    /// Forgets a lease, and returns its task if we have held it.
+    pub(super) fn remove(&mut self, token: Token) -> Option<TaskId> {
+        let held = self.held.remove(&token)?;
         self.bytes -= held.bytes;
-        self.extensions.remove(&(held.extend_at, key));
-        Some((held.id, held.token))
+        self.extensions.remove(&(held.extend_at, token));
+        Some(held.id)
     }
 
-    /// Extends leases when half of their time has passed, so that there is time for a second attempt. If the
-    /// server does not answer, only one extension waits for each lease.
-    pub(super) fn extend(&mut self, now: Instant, lease: Duration, outbox: &mut Outbox) {
-        while let Some(&(at, key)) = self.extensions.first()
+    /// Extends leases when half of their time has passed, so that there is time for a second attempt.
+    pub(super) fn extend_due(&mut self, now: Instant, outbox: &mut Outbox) {
+        while let Some(&(at, token)) = self.extensions.first()
             && at <= now
         {
             self.extensions.pop_first();
-            let held = self.held.get_mut(&key).expect("extensions are removed with their task");
-            held.extend_at = now + lease / 2;
-            self.extensions.insert((held.extend_at, key));
-            if !held.extending {
-                held.extending = true;
-                let verdict = Verdict::Extend { lease };
-                outbox.push(key, Settlement { id: held.id, token: held.token, verdict });
-            }
+            let held = self.held.get_mut(&token).expect("extensions are removed with their task");
+            held.extend_at = now + self.duration / 2;
+            self.extensions.insert((held.extend_at, token));
+            held.extend(token, self.duration, outbox);
         }
     }
 
-    /// Notes the answer to an extension. A lease that is `over` is not extended again.
-    pub(super) fn extended(&mut self, key: u64, over: bool) {
-        // If we do not hold the task any more, its settlement is on its way, and will get an answer of its own.
-        let Some(held) = self.held.get_mut(&key) else { return };
-        held.extending = false;
-        if over {
-            self.extensions.remove(&(held.extend_at, key));
+    /// Extends all leases. The refusals tell us which have ended while we had no stream.
+    pub(super) fn extend_all(&mut self, outbox: &mut Outbox) {
+        for (token, held) in &mut self.held {
+            held.extend(*token, self.duration, outbox);
         }
+    }
+
+    /// Sends progress now, or when the extension that is on its way is answered.
+    pub(super) fn report(&mut self, token: Token, progress: String, outbox: &mut Outbox) {
+        if let Some(held) = self.held.get_mut(&token) {
+            held.progress = Some(progress);
+            held.extend(token, self.duration, outbox);
+        }
+    }
+
+    /// Notes that an extension was answered, or need not be waited for, and sends the progress that has come since.
+    pub(super) fn extended(&mut self, token: Token, outbox: &mut Outbox) {
+        let Some(held) = self.held.get_mut(&token) else { return };
+        held.extending = false;
+        if held.progress.is_some() {
+            held.extend(token, self.duration, outbox);
+        }
+    }
+}
+
+impl Held {
+    /// If the server does not answer, only one extension waits for each lease.
+    fn extend(&mut self, token: Token, lease: Duration, outbox: &mut Outbox) {
+        if !std::mem::replace(&mut self.extending, true) {
+            let verdict = match self.progress.take() {
+                Some(progress) => Verdict::ExtendWith { lease, progress },
+                None => Verdict::Extend { lease },
+            };
+            outbox.push(Settlement { id: self.id, token, verdict });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use z4_proto::v1;
+
+    use super::*;
+
+    /// A task that runs for long must not keep data about the many short tasks that came after it in memory
+    /// (promise P10).
+    #[test]
+    fn p10_only_held_leases_are_extended_and_only_once_at_a_time() {
+        let (mut leases, mut outbox) = (Leases::new(Duration::from_secs(1)), Outbox::default());
+        let now = Instant::now();
+        for token in 0..100 {
+            let task = v1::LeasedTask { id: TaskId(token.into()).to_string(), token, ..Default::default() };
+            leases.add(&Task::from_pb(task, &"q".into()).expect("a task"), 0, now);
+        }
+        for token in 1..100 {
+            leases.remove(Token(token));
+        }
+        // The server never answers.
+        for round in 1..10 {
+            leases.extend_due(now + leases.duration * round, &mut outbox);
+            leases.report(Token(0), round.to_string(), &mut outbox);
+        }
+        assert_eq!((leases.extensions.len(), outbox.waiting()), (1, 1));
+        leases.extended(Token(0), &mut outbox);
+        let (_, words) = outbox.next(1, 1, now).expect("a frame");
+        assert!(
+            matches!(&words[1].verdict, Some(v1::settlement::Verdict::Extend(last)) if last.progress == "9")
+        );
     }
 }

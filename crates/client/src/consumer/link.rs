@@ -1,11 +1,31 @@
-//! A stream of a consumer: how many tasks were asked for over it, and which answers are missing.
+//! One stream of a lane: what was asked for over it, and which answers are missing.
+
+use std::time::Duration;
 
 use tokio::time::Instant;
 use z4_proto::v1;
 
 use super::outbox::Outbox;
-use crate::Error;
+use crate::client::tasks;
 use crate::duplex::Duplex;
+use crate::endpoints::About;
+use crate::pull::{credit, detach, drain, settle};
+use crate::{Client, Pull};
+
+/// If this many frames (messages with several settlements) are on their way, the next one is sent only when it is
+/// full.
+const PARTIAL_FRAMES_MAX: usize = 2;
+/// How many frames of settlements can be on their way.
+const FRAMES_MAX: usize = 4;
+/// How many requests can wait to be sent: the frames above, the requests for tasks between them, and some more.
+const REQUESTS_QUEUED_MAX: usize = 32;
+
+/// If we have not asked for tasks for this long, we ask for none, to show that we are alive. Pings do that too, but a proxy
+/// answers them itself.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
+
+/// The stream's queue of requests is full.
+pub(super) struct Full;
 
 pub(super) struct Link {
     pub(super) address: String,
@@ -17,25 +37,81 @@ pub(super) struct Link {
     /// Whether the server has said that it is about to stop.
     pub(super) draining: bool,
     /// Whether we have told the server that we want no more tasks.
-    pub(super) told: bool,
-    /// How many of the tasks that we have asked for did not arrive yet. `bytes` is how many bytes of payloads they
-    /// may have. It can be negative after a large task.
-    pub(super) tasks: u32,
+    told: bool,
+    /// When we have closed our side of the stream.
+    closed: Option<Instant>,
+    /// When we have last sent credit.
+    asked_at: Instant,
+    /// For how many tasks the pool has given credit that was not sent yet.
+    pub(super) unsent: u32,
+    /// How many bytes of payloads the server may still send. It can be negative after a large task.
     pub(super) bytes: i64,
 }
 
 impl Link {
-    /// Returns since when we have been waiting for an answer, either to our request to open the stream or to the
-    /// oldest settlements.
-    pub(super) fn waiting_since(&self, outbox: &Outbox) -> Option<Instant> {
-        if self.opened { outbox.oldest() } else { Some(self.since) }
+    /// Begins to open a stream, at the leader if we know it.
+    pub(super) fn open(client: &Client, pull: &Pull, now: Instant) -> Self {
+        let (address, channel) = client.endpoints().steady_to(About::Queue(&pull.queue));
+        let open = |requests| async move { tasks(channel).pull(requests).await };
+        let stream = Duplex::new(REQUESTS_QUEUED_MAX, Some(detach()), open);
+        stream.try_send(pull.open_request()).expect("the queue of a new stream is empty");
+        Self {
+            address,
+            since: now,
+            opened: false,
+            stream,
+            draining: false,
+            told: false,
+            closed: None,
+            asked_at: now,
+            unsent: 0,
+            bytes: 0,
+        }
     }
-}
 
-/// Returns the next answer of the server. If there is no stream, this function waits for ever.
-pub(super) async fn receive(link: &mut Option<Link>) -> Result<Option<v1::PullReply>, Error> {
-    match link {
-        Some(link) => Ok(link.stream.recv().await?),
-        None => std::future::pending().await,
+    /// Returns since when we have been waiting for the server: to open the stream, to answer the oldest settlements, or to
+    /// close its side.
+    pub(super) fn waiting_since(&self, outbox: &Outbox) -> Option<Instant> {
+        if self.opened { self.closed.or_else(|| outbox.oldest()) } else { Some(self.since) }
+    }
+
+    /// Closes our side of the stream. The server then gives back whatever is still on its way to us.
+    pub(super) fn close(&mut self, now: Instant) {
+        self.stream.close();
+        self.closed.get_or_insert(now);
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.closed.is_some()
+    }
+
+    /// Returns when [`Link::send`] has to send a sign of life.
+    pub(super) fn timer(&self) -> Option<Instant> {
+        (self.opened && !self.is_closed()).then_some(self.asked_at + SILENCE_MAX)
+    }
+
+    /// Sends settlements, and then asks for tasks. `room` is how many more bytes of payloads the lane can hold. It is `None`
+    /// if the lane wants no more tasks.
+    pub(super) fn send(&mut self, outbox: &mut Outbox, room: Option<i64>, now: Instant) -> Result<(), Full> {
+        if room.is_none() && !self.told {
+            self.stream.try_send(drain()).map_err(|_| Full)?;
+            self.told = true;
+        }
+        while let Some((seq, words)) = outbox.next(PARTIAL_FRAMES_MAX, FRAMES_MAX, now) {
+            if self.stream.try_send(settle(seq, words)).is_err() {
+                outbox.unsent(seq);
+                return Err(Full);
+            }
+        }
+        // We ask for a new task together with the settlement of an old one, but never before it.
+        let wanted = |room: i64| (self.unsent.saturating_sub(outbox.ending()), (room - self.bytes).max(0));
+        let (tasks, bytes) = room.filter(|_| !self.draining).map_or((0, 0), wanted);
+        if tasks > 0 || (bytes > 0 && self.bytes <= 0) || self.asked_at + SILENCE_MAX <= now {
+            self.stream.try_send(credit(tasks, bytes.unsigned_abs())).map_err(|_| Full)?;
+            self.asked_at = now;
+            self.unsent -= tasks;
+            self.bytes += bytes;
+        }
+        Ok(())
     }
 }

@@ -7,10 +7,11 @@
 //! - Each settlement is in `waiting` or in exactly one frame of `flying`, until the server answers it.
 //! - Settlements in doubt go first and keep their order: an extension must not come after the acknowledgement of the
 //!   same lease.
-//! - A frame has at most 1,000 settlements, and each of them is limited in size. So the server can always read it;
-//!   otherwise it would end the stream.
+//! - A frame has at most 1,000 settlements and about 1 MiB of results. So the server can always read it; otherwise it
+//!   would end the stream.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use tokio::time::Instant;
 use z4_proto::v1;
@@ -18,17 +19,17 @@ use z4_types::limits::SETTLE_BATCH_MAX;
 use z4_types::{Kind, Token};
 
 use crate::consumer::Counts;
-use crate::{Error, Settlement, Verdict};
+use crate::{Error, Settlement, Stop, Verdict};
 
 /// How many settlements are sent in one frame at most. This is a tenth of what the server accepts, so that it
 /// answers soon.
 const FRAME_WORDS_MAX: usize = SETTLE_BATCH_MAX / 10;
+/// A frame ends when its results have this many bytes.
+const FRAME_RESULT_BYTES: usize = 1 << 20;
 
 /// A settlement that was not answered yet.
 #[derive(Debug)]
 struct Word {
-    /// The number that the driver has given to the task.
-    key: u64,
     settlement: Settlement,
     /// Whether the settlement was sent before without getting an answer. Then the server may have handled it already.
     in_doubt: bool,
@@ -49,8 +50,11 @@ impl Word {
                 // ended before.
                 Verdict::Ack | Verdict::AckWith { .. } => error.kind() == Kind::NotFound,
                 // These settlements end the lease and keep the task. Another consumer may have finished it since.
-                Verdict::Nack { .. } | Verdict::NackDead { .. } | Verdict::Release { .. } => is_over(error),
-                Verdict::Extend { .. } | Verdict::ExtendWith { .. } => false,
+                Verdict::Nack { .. }
+                | Verdict::NackDead { .. }
+                | Verdict::Release { .. }
+                | Verdict::Unstarted => is_over(error),
+                Verdict::Extend { .. } | Verdict::ExtendWith { .. } | Verdict::Alone { .. } => false,
             }
     }
 }
@@ -60,13 +64,27 @@ fn is_over(error: &Error) -> bool {
     matches!(error.kind(), Kind::Conflict | Kind::NotFound)
 }
 
-/// The server's answer to the extension of a lease.
+/// The server's final answer to a settlement.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Extended {
-    /// The number that the driver has given to the task.
-    pub(super) key: u64,
-    /// Whether the lease has ended. Then another consumer may hold the task.
-    pub(super) over: bool,
+pub(super) struct Answer {
+    pub(super) settlement: Settlement,
+    /// Why the lease was over already, if it was.
+    pub(super) over: Option<Stop>,
+}
+
+/// Returns a simpler verdict for one that the server has refused although the lease is valid. Without it, the task would
+/// stay leased for as long as we are connected.
+fn fallback(refused: &Verdict, error: &Error) -> Option<Verdict> {
+    match refused {
+        Verdict::AckWith { .. } => Some(Verdict::NackDead {
+            reason: format!("the handler succeeded, but its result cannot be stored: {error}"),
+        }),
+        Verdict::Nack { delay, slow_group, reason } if delay.or(*slow_group).is_some() => {
+            Some(Verdict::Nack { delay: None, slow_group: None, reason: reason.clone() })
+        }
+        Verdict::Release { delay } if !delay.is_zero() => Some(Verdict::Release { delay: Duration::ZERO }),
+        _ => None,
+    }
 }
 
 /// Settlements that were sent together.
@@ -87,8 +105,8 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    pub(super) fn push(&mut self, key: u64, settlement: Settlement) {
-        let word = Word { key, settlement, in_doubt: false };
+    pub(super) fn push(&mut self, settlement: Settlement) {
+        let word = Word { settlement, in_doubt: false };
         self.ending += word.ends();
         self.waiting.push_back(word);
     }
@@ -129,7 +147,15 @@ impl Outbox {
             return None;
         }
         self.next_seq += 1;
-        let words: Vec<Word> = self.waiting.drain(..self.waiting.len().min(FRAME_WORDS_MAX)).collect();
+        let mut bytes = 0;
+        let fitting = self.waiting.iter().take(FRAME_WORDS_MAX).take_while(|word| {
+            let fits = bytes < FRAME_RESULT_BYTES;
+            if let Verdict::AckWith { result } = &word.settlement.verdict {
+                bytes += result.len();
+            }
+            fits
+        });
+        let words: Vec<Word> = self.waiting.drain(..fitting.count()).collect();
         self.ending -= words.iter().map(Word::ends).sum::<u32>();
         let settlements = words.iter().map(|word| word.settlement.to_pb()).collect();
         self.flying.insert(self.next_seq, Frame { words, sent_at: now });
@@ -157,11 +183,20 @@ impl Outbox {
 
     fn back(&mut self, seq: u64, in_doubt: bool) {
         let Some(frame) = self.flying.remove(&seq) else { return };
-        for mut word in frame.words.into_iter().rev() {
+        self.requeue(frame.words, in_doubt);
+    }
+
+    fn requeue(&mut self, words: Vec<Word>, in_doubt: bool) {
+        for mut word in words.into_iter().rev() {
             word.in_doubt |= in_doubt;
             self.ending += word.ends();
             self.waiting.push_front(word);
         }
+    }
+
+    /// Returns when a frame without an answer was sent.
+    pub(super) fn sent_at(&self, seq: u64) -> Option<Instant> {
+        self.flying.get(&seq).map(|frame| frame.sent_at)
     }
 
     /// Returns when the oldest frame without an answer was sent.
@@ -170,40 +205,51 @@ impl Outbox {
     }
 
     /// Handles the answer to a frame and updates the counts. `failure` returns the error of the settlement at a
-    /// position in the frame. Returns the answers to extensions.
+    /// position in the frame. Returns the final answers. The other settlements wait to be sent again.
     pub(super) fn answered(
         &mut self,
         seq: u64,
         mut failure: impl FnMut(usize) -> Option<Error>,
         counts: &mut Counts,
-    ) -> Vec<Extended> {
-        let mut extended = Vec::new();
-        let Some(frame) = self.flying.remove(&seq) else { return extended };
-        for (index, word) in frame.words.into_iter().enumerate() {
-            let failure = failure(index);
-            let done = failure.as_ref().is_none_or(|error| word.was_done(error));
-            match (&word.settlement.verdict, done) {
-                (Verdict::Ack | Verdict::AckWith { .. }, true) => counts.acked += 1,
-                (Verdict::Nack { .. } | Verdict::NackDead { .. }, true) => counts.failed += 1,
-                (Verdict::Release { .. }, true) => counts.released += 1,
-                (Verdict::Extend { .. } | Verdict::ExtendWith { .. }, _) => {
-                    extended.push(Extended { key: word.key, over: failure.as_ref().is_some_and(is_over) });
+    ) -> Vec<Answer> {
+        let Some(frame) = self.flying.remove(&seq) else { return Vec::new() };
+        let (mut answers, mut again) = (Vec::with_capacity(frame.words.len()), Vec::new());
+        for (index, mut word) in frame.words.into_iter().enumerate() {
+            let failure = failure(index).filter(|error| !word.was_done(error));
+            let mut over = None;
+            if let Some(error) = &failure {
+                let Settlement { id, token, verdict } = &mut word.settlement;
+                if error.is_retryable() {
+                    word.in_doubt |= error.kind() == Kind::OutcomeUnknown;
+                    again.push(word);
+                    continue;
                 }
-                (_, false) => counts.lost += 1,
-            }
-            if let (Some(error), false) = (failure, done) {
-                let Settlement { id, token, .. } = word.settlement;
                 tracing::warn!(%id, %token, %error, "settlement refused");
+                if is_over(error) {
+                    over =
+                        Some(if error.kind() == Kind::NotFound { Stop::Cancelled } else { Stop::LeaseLost });
+                } else if let Some(simpler) = fallback(verdict, error) {
+                    *verdict = simpler;
+                    again.push(word);
+                    continue;
+                }
             }
+            match &word.settlement.verdict {
+                Verdict::Extend { .. } | Verdict::ExtendWith { .. } | Verdict::Alone { .. } => {}
+                _ if failure.is_some() => counts.lost += 1,
+                Verdict::Ack | Verdict::AckWith { .. } => counts.acked += 1,
+                Verdict::Nack { .. } | Verdict::NackDead { .. } => counts.failed += 1,
+                Verdict::Release { .. } | Verdict::Unstarted => counts.released += 1,
+            }
+            answers.push(Answer { settlement: word.settlement, over });
         }
-        extended
+        self.requeue(again, false);
+        answers
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use z4_proto::reason;
     use z4_types::TaskId;
@@ -225,7 +271,7 @@ mod tests {
     /// this kind. Returns the consumer's counts.
     fn counted(verdict: Verdict, first: First, kind: Kind) -> Counts {
         let mut outbox = Outbox::default();
-        outbox.push(0, Settlement { id: TaskId(1), token: Token(1), verdict });
+        outbox.push(Settlement { id: TaskId(1), token: Token(1), verdict });
         let now = Instant::now();
         outbox.next(1, 1, now).expect("the first time");
         outbox.all_back(first == First::Lost);
@@ -259,5 +305,30 @@ mod tests {
                 assert_eq!(counted(verdict, First::NeverSent, kind), lost);
             }
         }
+    }
+
+    #[test]
+    fn a_thousand_large_results_do_not_go_into_one_frame() {
+        let mut outbox = Outbox::default();
+        let verdict = Verdict::AckWith { result: vec![0; 64 << 10].into() };
+        for number in 0..1_000 {
+            outbox.push(Settlement { id: TaskId(1), token: Token(number), verdict: verdict.clone() });
+        }
+        assert_eq!(outbox.next(1, 1, Instant::now()).expect("a frame").1.len(), 16);
+    }
+
+    #[test]
+    fn a_verdict_that_is_refused_for_its_values_is_sent_again_without_them() {
+        let (mut outbox, mut counts) = (Outbox::default(), Counts::default());
+        let verdict = Verdict::Nack { delay: Some(Duration::MAX), slow_group: None, reason: "no".into() };
+        outbox.push(Settlement { id: TaskId(1), token: Token(1), verdict });
+        let invalid = |_| Some(Error::new(Kind::Invalid, reason::FIELD_INVALID, "x"));
+        let (seq, _) = outbox.next(1, 1, Instant::now()).expect("the first time");
+        assert_eq!(outbox.answered(seq, invalid, &mut counts), []);
+        let (seq, _) = outbox.next(1, 1, Instant::now()).expect("the second time");
+        let answers = outbox.answered(seq, invalid, &mut counts);
+        let plain = Verdict::Nack { delay: None, slow_group: None, reason: "no".into() };
+        assert_eq!(answers[0].settlement.verdict, plain);
+        assert!(outbox.is_empty(), "there is no third time");
     }
 }

@@ -1,6 +1,7 @@
 //! Tests of the consumer, in which the test plays the server.
 
 mod draining;
+mod managed;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,7 +82,7 @@ async fn every_task_is_handled_and_settled_as_the_handler_returned() {
         })
         .expect("consumer");
     let mut session = fake.pull().await;
-    assert_eq!(opened(&mut session).await, 32, "twice the concurrency");
+    assert_eq!(opened(&mut session).await, 16, "the concurrency");
     deliver(&session, 1..=3).await;
     let mut words = Vec::new();
     while words.len() < 3 {
@@ -93,7 +94,9 @@ async fn every_task_is_handled_and_settled_as_the_handler_returned() {
     assert!(matches!(&words[0].verdict, Some(Pb::Ack(_))));
     let Some(Pb::Nack(nack)) = &words[1].verdict else { panic!("nack expected") };
     assert_eq!((nack.reason.as_str(), nack.delay.map(|d| d.seconds)), ("no", Some(7)));
-    assert!(matches!(&words[2].verdict, Some(Pb::Nack(nack)) if nack.reason.contains("panicked")));
+    assert!(
+        matches!(&words[2].verdict, Some(Pb::Nack(nack)) if nack.reason.ends_with("panicked: a handler may panic"))
+    );
 
     let drained = tokio::spawn(consumer.drain());
     while session.next().await.is_some() {}
@@ -222,7 +225,7 @@ async fn an_ack_that_could_not_be_sent_was_certainly_not_done() {
 async fn p10_long_reasons_are_cut_to_the_length_that_is_kept() {
     let mut fake = Fake::start().await;
     let handler = |_| async { Err::<(), _>(HandlerError::new("é".repeat(9_000))) };
-    let consumer = builder(&fake).credit(1_000).run(handler).expect("consumer");
+    let consumer = builder(&fake).concurrency(1_000).run(handler).expect("consumer");
     let mut session = fake.pull().await;
     assert_eq!(opened(&mut session).await, 1_000);
     deliver(&session, 1..=1_000).await;
@@ -305,58 +308,6 @@ async fn p10_without_a_stream_only_one_extension_of_each_lease_is_queued() {
 }
 
 #[tokio::test]
-async fn a_task_whose_lease_was_lost_is_not_started() {
-    let mut fake = Fake::start().await;
-    let (begun_in, mut begun) = mpsc::unbounded_channel();
-    let finish = Arc::new(Notify::new());
-    let may_finish = Arc::clone(&finish);
-    let handler = move |task: Task| {
-        let (begun_in, may_finish) = (begun_in.clone(), Arc::clone(&may_finish));
-        async move {
-            begun_in.send(task.token.0).expect("the test listens");
-            may_finish.notified().await;
-            Ok(())
-        }
-    };
-    let lease = Duration::from_millis(400);
-    let consumer = builder(&fake).concurrency(1).credit(3).lease(lease).run(handler).expect("consumer");
-    let mut session = fake.pull().await;
-    assert_eq!(opened(&mut session).await, 3);
-    deliver(&session, 1..=3).await;
-    assert_eq!(begun.recv().await, Some(1));
-    let mut left = vec![1, 2, 3];
-    while !left.is_empty() {
-        let (seq, words) = settlements(&mut session).await.expect("open");
-        assert!(words.iter().all(|word| matches!(word.verdict, Some(Pb::Extend(_)))), "{words:?}");
-        left.retain(|token| words.iter().all(|word| word.token != *token));
-        match words.iter().position(|word| word.token == 2) {
-            Some(index) => refuse(&session, seq, index, Kind::Conflict, reason::LEASE_LOST).await,
-            None => confirm(&session, seq).await,
-        }
-    }
-    // The consumer asks for another task instead of the lost one, which shows that it has read the answer.
-    loop {
-        match session.next().await.and_then(|r| r.message).expect("open") {
-            pull_request::Message::Credit(credit) if credit.tasks > 0 => break assert_eq!(credit.tasks, 1),
-            pull_request::Message::Settle(settle) => confirm(&session, settle.seq).await,
-            _ => {}
-        }
-    }
-    finish.notify_one();
-    assert_eq!(begun.recv().await, Some(3));
-    finish.notify_one();
-    let mut acked = Vec::new();
-    while acked.len() < 2 {
-        let (seq, words) = settlements(&mut session).await.expect("open");
-        acked.extend(acks(&words));
-        confirm(&session, seq).await;
-    }
-    assert_eq!(acked, [1, 3]);
-    let counts = drained(consumer, session).await;
-    assert_eq!(counts, Counts { delivered: 3, acked: 2, lost: 1, ..Default::default() });
-}
-
-#[tokio::test]
 async fn drain_finishes_running_tasks_and_releases_the_others() {
     let mut fake = Fake::start().await;
     let (begun_in, mut begun) = mpsc::unbounded_channel();
@@ -372,8 +323,8 @@ async fn drain_finishes_running_tasks_and_releases_the_others() {
     };
     let consumer = builder(&fake).concurrency(1).credit(4).run(handler).expect("consumer");
     let mut session = fake.pull().await;
-    assert_eq!(opened(&mut session).await, 4);
-    deliver(&session, 1..=3).await;
+    assert_eq!(opened(&mut session).await, 1);
+    deliver(&session, [1]).await;
     assert_eq!(begun.recv().await, Some(1));
 
     let drained = tokio::spawn(consumer.drain());
@@ -383,12 +334,15 @@ async fn drain_finishes_running_tasks_and_releases_the_others() {
             other => assert!(matches!(other, pull_request::Message::Credit(_)), "{other:?}"),
         }
     }
-    // This task was on its way when the client said that it wants no more.
-    deliver(&session, [4]).await;
+    // These tasks were on their way when the client said that it wants no more.
+    deliver(&session, 2..=4).await;
     let mut released = Vec::new();
     while released.len() < 3 {
         let (seq, words) = settlements(&mut session).await.expect("open while a handler runs");
-        assert!(words.iter().all(|w| matches!(w.verdict, Some(Pb::Release(_)))), "{words:?}");
+        assert!(
+            words.iter().all(|w| matches!(w.verdict, Some(Pb::Release(v1::Release { unstarted: true, .. })))),
+            "{words:?}"
+        );
         released.extend(words.iter().map(|w| w.token));
         confirm(&session, seq).await;
     }

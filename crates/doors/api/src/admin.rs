@@ -30,6 +30,7 @@ z4_grpc::methods! {
         list_shards(ListShardsRequest) -> ListShardsResponse = list_shards;
         transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse => transfer;
         verify_shards(VerifyShardsRequest) -> VerifyShardsResponse = verify;
+        advance_clock(AdvanceClockRequest) -> AdvanceClockResponse = advance_clock;
     }
 
     async fn diagnostic(&self, request: Request<v1::DiagnosticRequest>) -> Result<Response<v1::DiagnosticResponse>, Status> {
@@ -45,6 +46,15 @@ async fn ping(call: Call<'_>, _: v1::PingRequest) -> Result<v1::PingResponse, Fa
     let warnings =
         if call.session.allows(Verb::Monitor, Resource::Cluster) { handle.warnings() } else { Vec::new() };
     Ok(v1::PingResponse { server_id, time, warnings })
+}
+
+async fn advance_clock(
+    call: Call<'_>,
+    request: v1::AdvanceClockRequest,
+) -> Result<v1::AdvanceClockResponse, Failure> {
+    let by = z4_proto::convert::duration(request.by.unwrap_or_default(), "by")?;
+    let time = call.cluster().advance_clock(Duration::from_millis(by.0)).await?;
+    Ok(v1::AdvanceClockResponse { time: Some(timestamp(time)) })
 }
 
 async fn list_shards(call: Call<'_>, _: v1::ListShardsRequest) -> Result<v1::ListShardsResponse, Failure> {

@@ -162,8 +162,10 @@ fn convert_new_task(task: v1::NewTask, queue: &QueueName) -> Result<NewTask, Fai
         max_attempts: task.max_attempts,
         retry: task.retry.map(retry).transpose()?,
         ttl: task.ttl.map(|span| duration(span, "ttl")).transpose()?,
+        time_limit: task.time_limit.map(|span| duration(span, "time_limit")).transpose()?,
+        keep: task.keep.map(|span| duration(span, "keep")).transpose()?,
         request: request_id(&task.request_id, queue, "request_id")?,
-        key: key(task.key, task.key_policy, task.key_window)?,
+        key: key(task.key, task.key_policy, task.key_window, task.key_max_wait)?,
         on_failure: on_failure(task.on_failure, task.after.is_empty())?,
         after: after(&task.after)?,
         group: Some(task.group).filter(|group| !group.is_empty()),
@@ -196,16 +198,21 @@ fn on_failure(policy: i32, alone: bool) -> Result<OnFailure, Failure> {
 }
 
 /// Converts the key of a task, with its policy and the time for which the key stays taken after the task has ended.
-fn key(name: String, policy: i32, window: Option<PbDuration>) -> Result<Option<Box<Key>>, Failure> {
+fn key(
+    name: String,
+    policy: i32,
+    window: Option<PbDuration>,
+    max_wait: Option<PbDuration>,
+) -> Result<Option<Box<Key>>, Failure> {
     if name.is_empty() {
-        return match window {
-            _ if policy != 0 => Err(Failure::invalid(
-                "key_policy",
-                reason::FIELD_INVALID,
-                "needs a key; give the task a key, or leave this out",
-            )),
-            Some(_) => Err(Failure::invalid(
-                "key_window",
+        let options = [
+            ("key_policy", policy != 0),
+            ("key_window", window.is_some()),
+            ("key_max_wait", max_wait.is_some()),
+        ];
+        return match options.into_iter().find(|(_, is_set)| *is_set) {
+            Some((field, _)) => Err(Failure::invalid(
+                field,
                 reason::FIELD_INVALID,
                 "needs a key; give the task a key, or leave this out",
             )),
@@ -227,7 +234,8 @@ fn key(name: String, policy: i32, window: Option<PbDuration>) -> Result<Option<B
         }
     };
     let window = window.map(|span| duration(span, "key_window")).transpose()?.unwrap_or_default();
-    Ok(Some(Box::new(Key { name, on_conflict, window })))
+    let max_wait = max_wait.map(|span| duration(span, "key_max_wait")).transpose()?;
+    Ok(Some(Box::new(Key { name, on_conflict, window, max_wait })))
 }
 
 /// Converts the state machine's error about a value beyond its limits. The name of the field determines the reason.
@@ -236,7 +244,9 @@ fn out_of_limits(invalid: Invalid) -> Failure {
         "payload" => reason::PAYLOAD_TOO_LARGE,
         "metadata" => reason::METADATA_TOO_LARGE,
         "deliver_at" => reason::TIME_OUT_OF_RANGE,
-        "delay" | "ttl" | "key_window" => reason::DURATION_OUT_OF_RANGE,
+        "delay" | "ttl" | "key_window" | "key_max_wait" | "time_limit" | "keep" => {
+            reason::DURATION_OUT_OF_RANGE
+        }
         "ack.result" => reason::RESULT_TOO_LARGE,
         _ => reason::FIELD_INVALID,
     };
@@ -300,14 +310,32 @@ pub(crate) fn settlement(word: v1::Settlement) -> Result<Settlement, Failure> {
             slow_group: nack.slow_group.map(|span| duration(span, "nack.slow_group")).transpose()?,
             reason: cut(nack.reason, REASON_BYTES_MAX),
         },
+        Some(Pb::Release(v1::Release { unstarted: true, delay: None })) => Verdict::Unsent,
+        Some(Pb::Release(v1::Release { unstarted: true, .. })) => {
+            return Err(Failure::invalid(
+                "release.delay",
+                reason::FIELD_INVALID,
+                "cannot be combined with unstarted",
+            ));
+        }
         Some(Pb::Release(release)) => Verdict::Release {
             delay: release.delay.map_or(Ok(Duration(0)), |span| duration(span, "release.delay"))?,
         },
         Some(Pb::Extend(extend)) => {
             let ttl = lease_wish(extend.lease_duration, "extend.lease_duration")?;
-            match extend.progress {
-                progress if progress.is_empty() => Verdict::Extend { ttl },
-                progress => Verdict::ExtendWith { ttl, progress: cut(progress, PROGRESS_BYTES_MAX) },
+            match (extend.alone, extend.progress.is_empty()) {
+                (None, true) => Verdict::Extend { ttl },
+                (None, false) => {
+                    Verdict::ExtendWith { ttl, progress: cut(extend.progress, PROGRESS_BYTES_MAX) }
+                }
+                (Some(is_alone), true) => Verdict::Alone { ttl, is_alone },
+                (Some(_), false) => {
+                    return Err(Failure::invalid(
+                        "extend.progress",
+                        reason::FIELD_INVALID,
+                        "cannot be combined with alone",
+                    ));
+                }
             }
         }
     };

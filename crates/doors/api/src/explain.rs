@@ -328,6 +328,9 @@ mod tests {
             progress: None,
             result_bytes: None,
             revision: 0,
+            interruptions: 0,
+            keep: None,
+            time_limit: None,
             metadata: Vec::new(),
             payload: Vec::new().into(),
         }

@@ -5,12 +5,12 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use z4_proto::v1;
 use z4_service::Call;
-use z4_task_shard::{Delivery, QueueCounts, QueueSetup};
+use z4_task_shard::{ConsumerInfo, Delivery, QueueCounts, QueueSetup, Recall};
 use z4_tasks::command::OnFailure;
-use z4_tasks::{QueueStats, TaskInfo};
+use z4_tasks::{Care, QueueStats, Revocation, TaskInfo};
 use z4_types::{Millis, ShardId, TaskId, TaskState};
 
-use crate::convert::{etag_text, field_path, pb_effective, pb_retry, pb_settings, timestamp};
+use crate::convert::{etag_text, field_path, pb_duration, pb_effective, pb_retry, pb_settings, timestamp};
 
 /// Length of a task id as text.
 const ID_CHARS: usize = 26;
@@ -38,6 +38,45 @@ pub(crate) fn leased_task(delivery: Delivery) -> v1::LeasedTask {
         failures: pick.failures,
         key: body.key.unwrap_or_default(),
         group: body.group.map(String::from).unwrap_or_default(),
+        has_time_limit: pick.has_time_limit,
+        care: match body.care {
+            Care::Ordinary => v1::Care::Unspecified,
+            Care::Confirm => v1::Care::Confirm,
+            Care::Isolate => v1::Care::Isolate,
+        }
+        .into(),
+    }
+}
+
+pub(crate) fn recall(recall: Recall) -> v1::pull_reply::Message {
+    use v1::pull_reply::{Message, Paused, Revoked};
+
+    let Recall::Revoked(leases) = recall else { return Message::Paused(Paused {}) };
+    let revocation = |(token, why): (z4_types::Token, _)| {
+        let reason = match why {
+            Revocation::Cancelled => v1::RevocationReason::Cancelled,
+            Revocation::Expired => v1::RevocationReason::Expired,
+            Revocation::TimeLimit => v1::RevocationReason::TimeLimit,
+            Revocation::LeaseLost => v1::RevocationReason::LeaseLost,
+        };
+        v1::Revocation { token: token.0, reason: reason.into() }
+    };
+    Message::Revoked(Revoked { leases: leases.into_iter().map(revocation).collect() })
+}
+
+pub(crate) fn consumer(info: ConsumerInfo) -> v1::ConsumerInfo {
+    v1::ConsumerInfo {
+        queue: info.queue.as_str().to_owned(),
+        name: info.name,
+        machine: info.origin.machine,
+        process: info.origin.process,
+        address: info.origin.address,
+        user: info.origin.user,
+        connected_at: Some(timestamp(info.origin.connected_at)),
+        held: info.held,
+        tasks: info.tasks.into_iter().map(id_text).collect(),
+        credit: info.credit,
+        draining: info.is_draining,
     }
 }
 
@@ -82,6 +121,9 @@ pub(crate) fn task(call: Call<'_>, info: TaskInfo, now: Millis) -> v1::Task {
         .into(),
         after: info.after.into_iter().map(id_text).collect(),
         blockers: info.blockers,
+        time_limit: info.time_limit.map(pb_duration),
+        keep: info.keep.map(pb_duration),
+        interruptions: info.interruptions.into(),
         next_try: next_try.map(timestamp),
         dead_since: info.ended_at.filter(|_| info.state == TaskState::Dead).map(timestamp),
         group: info.group.unwrap_or_default(),

@@ -11,12 +11,12 @@ use z4_grpc::{Door, Link, Messages};
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1;
 use z4_proto::v1::tasks_server::Tasks;
-use z4_service::{Call, LEASE_WAIT_MAX, Lease, Listing, Staleness, TaskFound, Timing};
+use z4_service::{Call, LEASE_WAIT_MAX, Lease, Listing, Staleness, TaskFound, Timing, Waited};
 use z4_tasks::ListFilter;
 use z4_tasks::command::Which;
 use z4_types::{Failure, ShardId, reason};
 
-use crate::convert::{consumer_name, lease_wish, millis, page_size, queue_name, timestamp, wait};
+use crate::convert::{consumer_name, lease_wish, millis, page_size, queue_name, task_id, timestamp, wait};
 use crate::{explain, messages};
 
 pub(crate) struct TasksService(pub(crate) Door);
@@ -28,12 +28,15 @@ z4_grpc::methods! {
         lease_tasks(LeaseTasksRequest) -> LeaseTasksResponse => lease, waits LEASE_WAIT_MAX;
         settle(SettleRequest) -> SettleResponse => changes::settle;
         get_task(GetTaskRequest) -> GetTaskResponse => get;
+        wait_task(WaitTaskRequest) -> WaitTaskResponse => wait_for, waits LEASE_WAIT_MAX;
         list_tasks(ListTasksRequest) -> ListTasksResponse => list;
         cancel_tasks(CancelTasksRequest) -> CancelTasksResponse => changes::cancel;
         update_task(UpdateTaskRequest) -> UpdateTaskResponse => changes::update_one;
         update_tasks(UpdateTasksRequest) -> UpdateTasksResponse => changes::update_many;
         run_tasks(RunTasksRequest) -> RunTasksResponse => changes::run;
         redrive_tasks(RedriveTasksRequest) -> RedriveTasksResponse => changes::redrive;
+        free_key(FreeKeyRequest) -> FreeKeyResponse => free_key;
+        list_consumers(ListConsumersRequest) -> ListConsumersResponse = list_consumers;
         explain_task(ExplainTaskRequest) -> ExplainTaskResponse => explain;
         list_queues(ListQueuesRequest) -> ListQueuesResponse = list_queues;
         get_queue(GetQueueRequest) -> GetQueueResponse => get_queue;
@@ -49,7 +52,7 @@ z4_grpc::methods! {
 
     async fn pull(&self, request: Request<Streaming<v1::PullRequest>>) -> Result<Response<pull::Replies>, Status> {
         let requests = Messages::of(&request).map_err(|failure| failure.to_status())?;
-        Ok(Response::new(pull::pull(self.0.session(&request), requests)))
+        Ok(Response::new(pull::pull(self.0.session(&request), request.extensions().get::<Link>().cloned(), requests)))
     }
 }
 
@@ -81,6 +84,41 @@ async fn get(call: Call<'_>, request: v1::GetTaskRequest) -> Result<v1::GetTaskR
         };
     let task = Some(v1::Task { result: result.unwrap_or_default(), ..messages::task(call, task, now) });
     Ok(v1::GetTaskResponse { task, freshness: staleness.map(freshness), ..Default::default() })
+}
+
+async fn wait_for(call: Call<'_>, request: v1::WaitTaskRequest) -> Result<v1::WaitTaskResponse, Failure> {
+    let (id, wait) = (task_id(&request.id, "id")?, wait(request.wait)?);
+    Ok(match call.tasks().wait(id, request.was_open, wait).await? {
+        Waited::Open { state, next_try, now } => v1::WaitTaskResponse {
+            state: v1::TaskState::of(state, next_try, now).into(),
+            ..Default::default()
+        },
+        Waited::Ended { end, is_hidden } => v1::WaitTaskResponse {
+            state: v1::TaskState::of(end.state, None, z4_types::Millis(0)).into(),
+            result_gone: end.result.is_none(),
+            result: end.result.unwrap_or_default(),
+            result_hidden: is_hidden,
+            last_error: end.last_error,
+            ..Default::default()
+        },
+    })
+}
+
+async fn free_key(call: Call<'_>, request: v1::FreeKeyRequest) -> Result<v1::FreeKeyResponse, Failure> {
+    call.tasks().free_key(queue_name(&request.queue, "queue")?, request.key).await?;
+    Ok(v1::FreeKeyResponse::default())
+}
+
+async fn list_consumers(
+    call: Call<'_>,
+    request: v1::ListConsumersRequest,
+) -> Result<v1::ListConsumersResponse, Failure> {
+    let queue = (!request.queue.is_empty()).then(|| queue_name(&request.queue, "queue")).transpose()?;
+    let list = call.tasks().consumers(queue.as_ref()).await?;
+    Ok(v1::ListConsumersResponse {
+        consumers: list.consumers.into_iter().map(messages::consumer).collect(),
+        shards_without_leader: list.without_leader.into_iter().map(|shard| shard.0).collect(),
+    })
 }
 
 async fn list(call: Call<'_>, request: v1::ListTasksRequest) -> Result<v1::ListTasksResponse, Failure> {
@@ -129,8 +167,10 @@ async fn list_queues(
     request: v1::ListQueuesRequest,
 ) -> Result<v1::ListQueuesResponse, Failure> {
     let shards: Vec<_> = request.shards.into_iter().map(ShardId).collect();
-    let page =
-        call.queues().list(&shards, &request.page_token, page_size(request.page_size) as usize).await?;
+    let page = call
+        .queues()
+        .list(&shards, &request.prefix, &request.page_token, page_size(request.page_size) as usize)
+        .await?;
     let queues =
         page.queues.iter().map(|(name, shard, stats)| messages::queue(name.as_str(), *shard, stats, None));
     Ok(v1::ListQueuesResponse {

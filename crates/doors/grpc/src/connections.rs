@@ -104,6 +104,8 @@ struct Linked {
     counted: Mutex<Vec<CountedConnection>>,
     /// The places for calls without a login.
     strangers: Arc<Semaphore>,
+    /// How often something was read from the client.
+    reads: AtomicU64,
 }
 
 /// Counts an open call on a connection, until this value is dropped.
@@ -137,7 +139,15 @@ impl Connections {
         let (remote, counted, strangers) =
             (OnceLock::new(), Mutex::default(), Arc::new(Semaphore::new(STRANGER_CALLS_MAX)));
         Some((
-            Link(Arc::new(Linked { id, calls, connections: self.clone(), remote, counted, strangers })),
+            Link(Arc::new(Linked {
+                id,
+                calls,
+                connections: self.clone(),
+                remote,
+                counted,
+                strangers,
+                reads: AtomicU64::new(0),
+            })),
             end,
         ))
     }
@@ -209,6 +219,29 @@ impl Link {
 
     pub(crate) fn remote(&self) -> &Remote {
         self.0.remote.get().expect("calls come after the handshake")
+    }
+
+    /// Returns the address that the client calls from.
+    #[must_use]
+    pub fn address(&self) -> String {
+        self.remote().address.to_string()
+    }
+
+    /// Notes that something was read from the client.
+    pub(crate) fn heard(&self) {
+        self.0.reads.fetch_add(1, Relaxed);
+    }
+
+    /// Waits until nothing has come from the client for `span`, not even a ping. A time during which this process stands
+    /// still does not count.
+    pub async fn silent_for(&self, span: std::time::Duration) {
+        const LOOKS: u32 = 4;
+        let (mut reads, mut in_vain) = (self.0.reads.load(Relaxed), 0);
+        while in_vain < LOOKS {
+            tokio::time::sleep(span / LOOKS).await;
+            let now = self.0.reads.load(Relaxed);
+            (reads, in_vain) = (now, if now == reads { in_vain + 1 } else { 0 });
+        }
     }
 
     /// Counts the connection against the quota of a user, unless that was done before.

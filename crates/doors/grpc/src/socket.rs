@@ -128,6 +128,9 @@ impl AsyncRead for Socket {
             buf.advance(count);
             poll
         };
+        if buf.filled().len() > before {
+            self.link().heard();
+        }
         if let Some(frames) = &mut self.frames {
             frames.follow(&mut buf.filled_mut()[before..]);
         }

@@ -34,7 +34,8 @@ pub(crate) fn of(caller: &Session, scan: &Scan) -> Result<Option<Sight>, Failure
         | Table::Groups
         | Table::Schedules
         | Table::Slots
-        | Table::Events => Realm::Queues,
+        | Table::Events
+        | Table::Consumers => Realm::Queues,
     };
     // For a name that is not valid, nothing is read.
     if let Bounds::Queue(queue) | Bounds::Times { queue, .. } | Bounds::TaskKey { queue, .. } = &scan.bounds

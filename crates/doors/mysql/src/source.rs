@@ -7,6 +7,7 @@
 //! - Different shards are read at different moments.
 
 mod cluster;
+mod consumers;
 mod shards;
 
 use std::collections::BTreeSet;
@@ -93,13 +94,19 @@ impl Source for Cluster {
             Table::Hosts => cluster::hosts(around.service.handle(), &mut page),
             Table::Shards => cluster::shards(around.service.handle(), &mut page),
             Table::Replicas => cluster::replicas(around.service.handle(), &mut page),
+            Table::Consumers => {
+                self.shards.wait(consumers::list(self.shards.call(), &scan.bounds, &mut page))?
+            }
             Table::Processlist => around.processes.list(&self.shards.caller, &mut page),
             _ => {}
         }
         let page = page.finish(None);
         let place = |name: &str| request.columns.iter().position(|wanted| wanted == name);
         let columns = scan.table.columns().iter().map(|(name, ty)| Some((place(name)?, *ty))).collect();
-        let (shards, mut unread) = (Rc::clone(&self.shards), self.destinations(scan)?);
+        let (shards, mut unread) = (
+            Rc::clone(&self.shards),
+            if scan.table == Table::Consumers { Vec::new() } else { self.destinations(scan)? },
+        );
         unread.reverse();
         let id_column = scan.table.column("id").filter(|_| scan.table == Table::Tasks);
         Ok(Box::new(Cursor {

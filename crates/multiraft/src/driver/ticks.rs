@@ -34,6 +34,12 @@ impl<M: StateMachine> Driver<M> {
         self.replicas.len() - active.filter(|shard| self.replicas.contains_key(shard)).count()
     }
 
+    /// Tells all state machines, also those that hibernate, that a test has moved the clock forward.
+    pub fn clock_moved(&mut self, by: z4_types::Duration) {
+        self.replicas.values_mut().for_each(|local| local.machine.clock_moved(by));
+        self.dirty.extend(self.replicas.keys());
+    }
+
     /// Gives a tick to every replica that needs one, and sends the heartbeats that stand in for the others.
     pub(super) fn tick_replicas(&mut self) {
         self.ticks += 1;

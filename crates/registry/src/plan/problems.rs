@@ -162,10 +162,17 @@ impl<'a> Choice<'a> {
         })
     }
 
-    /// Returns why hosts that are pinned or covered have no replica.
+    /// Returns why hosts that are pinned or covered have no replica, or only a learner instead of a voter.
     fn unserved_hosts(&self) -> impl Iterator<Item = String> {
-        self.registry.active_hosts().filter(|host| self.shard.on(&host.id).is_none()).filter_map(|host| {
+        self.registry.active_hosts().filter_map(|host| {
             let pinned = self.rules.pinned.get(&host.id).copied();
+            if self
+                .shard
+                .on(&host.id)
+                .is_some_and(|replica| (pinned, replica.role) != (Some(Role::Voter), Role::Learner))
+            {
+                return None;
+            }
             let role = pinned.or_else(|| self.covers(host).then_some(Role::Learner))?;
             let obstacle =
                 self.obstacle(host, role).or_else(|| self.crowding(host, &self.voters_besides(&host.id)))?;

@@ -22,7 +22,7 @@ use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 use z4_host::Error;
-use z4_task_shard::{Deliver, Delivery};
+use z4_task_shard::{Deliver, Delivery, Recall};
 use z4_tasks::command::{Settlement, Verdict};
 use z4_types::limits::SETTLE_BATCH_MAX;
 use z4_types::{Failure, Kind, QueueName};
@@ -48,7 +48,17 @@ enum Event {
         Vec<Delivery>,
         #[expect(dead_code, reason = "is given back when the event is dropped")] Option<OwnedSemaphorePermit>,
     ),
+    Recall(Recall),
     Closed(Error),
+}
+
+/// What a consumer gets from its shard, in the order in which it has happened.
+#[derive(Debug, serde::Serialize, serde::Deserialize)]
+pub enum Arrival {
+    /// Tasks that were leased for it.
+    Tasks(Vec<Delivery>),
+    /// A message about tasks that it got before.
+    Recall(Recall),
 }
 
 /// How many more tasks and bytes a consumer accepts: the credit that it has granted, minus what was delivered. The
@@ -100,6 +110,11 @@ impl Sink {
         }
     }
 
+    /// Passes a message on, unless the consumer is gone.
+    pub(crate) fn pass_recall(&self, recall: Recall) {
+        drop(self.events.send(Event::Recall(recall)));
+    }
+
     /// Passes tasks on. Returns them if the consumer is gone.
     pub(crate) fn pass(
         &self,
@@ -122,6 +137,10 @@ impl Deliver for Sink {
         self.pass(tasks, None).is_none()
     }
 
+    fn recall(&mut self, recall: Recall) {
+        self.pass_recall(recall);
+    }
+
     fn closed(&mut self, why: Error) {
         // If the consumer is gone, nobody needs to be told.
         drop(self.events.send(Event::Closed(why)));
@@ -129,33 +148,42 @@ impl Deliver for Sink {
 }
 
 impl Arrivals {
-    /// Waits for tasks, and returns as many as fit into one message. `None` if there will be no more.
+    /// Waits for a message, or for tasks, of which it returns as many as fit into one message. `None` if there will be no more.
     ///
     /// # Errors
     /// The reason why the consumer was closed.
-    pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Vec<Delivery>, Failure>>> {
-        let some = ready!(self.poll_some(cx));
-        Poll::Ready(some.map(|some| {
-            some.map(|()| self.message(MESSAGE_BYTES_TARGET)).map_err(|why| self.service.failure(why))
-        }))
+    pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Arrival, Failure>>> {
+        self.poll_message(cx, MESSAGE_BYTES_TARGET).map_err(|why| self.service.failure(why))
     }
 
-    /// Returns the first tasks that fit into a message of `bytes`, but at least one.
-    pub(crate) fn message(&mut self, bytes: usize) -> Vec<Delivery> {
-        let tasks = self.cut(bytes, weight);
-        self.checked.iter().for_each(|queue| self.service.0.task_queues.delivered(queue, &tasks));
-        tasks
+    /// Does the same as [`Arrivals::poll_next`] for messages of `bytes`.
+    pub(crate) fn poll_message(
+        &mut self,
+        cx: &mut Context<'_>,
+        bytes: usize,
+    ) -> Poll<Option<Result<Arrival, Error>>> {
+        self.poll_some(cx).map_ok(|recall| {
+            recall.map_or_else(
+                || {
+                    let tasks = self.cut(bytes, weight);
+                    self.checked.iter().for_each(|queue| self.service.0.task_queues.delivered(queue, &tasks));
+                    Arrival::Tasks(tasks)
+                },
+                Arrival::Recall,
+            )
+        })
     }
 
-    /// Waits until there are tasks. `None` if there will be no more. Cancel safe.
+    /// Waits until there are tasks, for a consumer that is not managed. `None` if there will be no more. Cancel safe.
     ///
     /// # Errors
     /// The reason why the consumer was closed.
     pub(crate) async fn some(&mut self) -> Option<Result<(), Error>> {
-        std::future::poll_fn(|cx| self.poll_some(cx)).await
+        std::future::poll_fn(|cx| self.poll_some(cx).map_ok(drop)).await
     }
 
-    fn poll_some(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<(), Error>>> {
+    /// Waits until `rest` has tasks, or returns a message that comes before them.
+    fn poll_some(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Option<Recall>, Error>>> {
         while self.rest.is_empty() {
             let event = self.events.poll_recv(cx);
             if event.is_pending() && !self.unused.is_waiting.swap(true, Relaxed) {
@@ -163,11 +191,12 @@ impl Arrivals {
             }
             match ready!(event) {
                 Some(Event::Tasks(tasks, _)) => self.rest = tasks.into(),
+                Some(Event::Recall(recall)) => return Poll::Ready(Some(Ok(Some(recall)))),
                 Some(Event::Closed(why)) => return Poll::Ready(Some(Err(why))),
                 None => return Poll::Ready(None),
             }
         }
-        Poll::Ready(Some(Ok(())))
+        Poll::Ready(Some(Ok(None)))
     }
 
     /// Returns the tasks that have arrived and fit into `bytes` of payload and metadata, but at least one if there
@@ -181,12 +210,16 @@ impl Arrivals {
         self.cut(bytes, size)
     }
 
-    /// Gives back all tasks that arrive, until the shard closes the consumer. Returns the reason for that.
-    pub fn poll_closed(&mut self, cx: &mut Context<'_>) -> Poll<Failure> {
+    /// Gives back all tasks that arrive, and waits for a message about earlier ones.
+    ///
+    /// # Errors
+    /// The reason why the consumer was closed.
+    pub fn poll_recall(&mut self, cx: &mut Context<'_>) -> Poll<Result<Recall, Failure>> {
         loop {
             match ready!(self.poll_some(cx)) {
-                Some(Ok(())) => release(&self.service, std::mem::take(&mut self.rest).into()),
-                Some(Err(why)) => return Poll::Ready(self.service.failure(why)),
+                Some(Ok(None)) => release(&self.service, std::mem::take(&mut self.rest).into()),
+                Some(Ok(Some(recall))) => return Poll::Ready(Ok(recall)),
+                Some(Err(why)) => return Poll::Ready(Err(self.service.failure(why))),
                 // The consumer has left by itself.
                 None => return Poll::Pending,
             }

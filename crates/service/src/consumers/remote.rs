@@ -17,10 +17,10 @@ use std::sync::Arc;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Mutex, Semaphore};
 use z4_host::{ELECTION_WAIT, Error};
-use z4_task_shard::{Deliver as _, Delivery};
+use z4_task_shard::Deliver as _;
 use z4_types::{Failure, HostId, Kind, RequestId, ShardId, reason};
 
-use super::arrivals::{Arrivals, Sink, arrivals, release, weight};
+use super::arrivals::{Arrival, Arrivals, Sink, arrivals, release, weight};
 use super::local::{LocalConsumer, Opening, Order};
 use crate::service::Service;
 use crate::step::{Here, Step};
@@ -61,11 +61,11 @@ static TELL: Step<(RequestId, Vec<Order>), ()> = Step::new("consumer.tell", |her
 });
 
 /// The answer is None when the consumer has left.
-static FETCH: Step<RequestId, Option<Vec<Delivery>>> = Step::new("consumer.fetch", |here, id| {
+static FETCH: Step<RequestId, Option<Arrival>> = Step::new("consumer.fetch", |here, id| {
     Box::pin(async move {
         let guest = guest(here, id)?;
         let mut arrivals = guest.arrivals.lock().await;
-        Ok(arrivals.some().await.transpose()?.map(|()| arrivals.message(MESSAGE_BYTES)))
+        std::future::poll_fn(|cx| arrivals.poll_message(cx, MESSAGE_BYTES)).await.transpose()
     })
 });
 
@@ -164,7 +164,14 @@ impl Visit {
                     fetching.await
                 }
             };
-            let Some(mut tasks) = fetched? else { return Ok(()) };
+            let mut tasks = match fetched? {
+                None => return Ok(()),
+                Some(Arrival::Tasks(tasks)) => tasks,
+                Some(Arrival::Recall(recall)) => {
+                    sink.pass_recall(recall);
+                    continue;
+                }
+            };
             let held = Arc::new(outbox.take_always(tasks.iter().map(weight).sum()));
             tasks.iter_mut().for_each(|task| task.held = Some(Arc::clone(&held)));
             release(&self.service, sink.pass(tasks, turn).unwrap_or_default());

@@ -44,9 +44,9 @@ pub struct QueueStatus {
     pub setup: QueueSetup,
 }
 
-type Part = (BucketSet, Vec<(Vec<u8>, Option<Vec<u8>>)>, Option<QueueName>, usize);
+type Part = (BucketSet, Vec<(Vec<u8>, Option<Vec<u8>>)>, String, Option<QueueName>, usize);
 
-/// The arguments are the buckets, the names that the caller may see, the last queue of the page before, and the limit. The answer says whether there are more.
+/// The arguments are the buckets, the names that the caller may see, their prefix, the last queue of the page before, and the limit. The answer says whether there are more.
 type PartStep<T> = Step<Part, (Vec<(QueueName, T)>, bool)>;
 
 pub(super) static NAMES: PartStep<QueueStats> =
@@ -77,7 +77,7 @@ pub(super) static STATUSES: PartStep<QueueStatus> = Step::new("queues.statuses",
 
 async fn names(
     here: Here<'_>,
-    (buckets, names, after, limit): Part,
+    (buckets, names, prefix, after, limit): Part,
 ) -> Result<(Vec<(QueueName, QueueStats)>, bool), Error> {
     let names = Names::from_iter(names);
     // We read one queue more than we return, to see whether there is a next page.
@@ -86,7 +86,7 @@ async fn names(
             Ok(z4_tasks::queues_in(
                 rows,
                 &buckets,
-                &|name| names.contains(name.as_bytes()),
+                &|name| name.starts_with(&prefix) && names.contains(name.as_bytes()),
                 after.as_ref(),
                 limit + 1,
             )?)
@@ -97,14 +97,16 @@ async fn names(
 }
 
 impl Queues<'_> {
-    /// Returns a page of the queues in `shards` that the caller may read, with their counters. If `shards` is empty, all are meant.
+    /// Returns a page of the queues in `shards` that the caller may read, with their counters. If `shards` is empty, all
+    /// are meant. Only names that begin with `prefix` are listed.
     pub async fn list(
         self,
         shards: &[ShardId],
+        prefix: &str,
         page_token: &str,
         limit: usize,
     ) -> Result<QueuePage<QueueStats>, Failure> {
-        self.gather(&NAMES, shards, (page_token, limit), false).await
+        self.gather(&NAMES, (shards, prefix), (page_token, limit), false).await
     }
 
     /// Does the same as [`Queues::list`] with more about each queue. People look at this when something is wrong. So if a
@@ -115,18 +117,26 @@ impl Queues<'_> {
         page_token: &str,
         limit: usize,
     ) -> Result<QueuePage<QueueStatus>, Failure> {
-        self.gather(&STATUSES, shards, (page_token, limit), true).await
+        self.gather(&STATUSES, (shards, ""), (page_token, limit), true).await
     }
 
     async fn gather<T: Sent>(
         self,
         step: &PartStep<T>,
-        shards: &[ShardId],
+        (shards, prefix): (&[ShardId], &str),
         (page_token, limit): (&str, usize),
         skips_leaderless: bool,
     ) -> Result<QueuePage<T>, Failure> {
         let (call, handle) = (self.0.aside(), self.0.handle());
-        let names = call.session.allowed_names(Verb::Read, Realm::Queues)?;
+        // A worker that takes tasks by a pattern must be able to find its queues.
+        let consumed = call.session.account()?.rights.names(Verb::Consume, Realm::Queues).cloned();
+        let names = match consumed.filter(|_| !prefix.is_empty()) {
+            None => call.session.allowed_names(Verb::Read, Realm::Queues)?,
+            Some(consumed) => {
+                let read = call.session.account()?.rights.names(Verb::Read, Realm::Queues).cloned();
+                read.iter().chain([&consumed]).flat_map(|names| names.ranges().to_vec()).collect()
+            }
+        };
         let (after, mut unread) = (after(page_token)?, self.buckets_of(shards)?);
         let (mut queues, mut more, mut without_leader, mut pauses) =
             (Vec::new(), false, Vec::new(), Pauses::default());
@@ -140,7 +150,12 @@ impl Queues<'_> {
                 way.deadline =
                     call.deadline.within(if without_leader.is_empty() { ELECTION } else { ELECTION / 20 });
             }
-            match call.run(way, step, || (buckets, names.ranges().to_vec(), after.clone(), limit)).await {
+            match call
+                .run(way, step, || {
+                    (buckets, names.ranges().to_vec(), prefix.to_owned(), after.clone(), limit)
+                })
+                .await
+            {
                 Ok((some, has_more)) => {
                     queues.extend(some.into_iter().map(|(name, about)| (name, shard, about)));
                     // The page is shortened after each shard, so that there are never more than two pages in memory.

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use z4_env::disk::Faults as DiskFaults;
 use z4_env::{Clock as _, Rng as _};
 use z4_types::ShardId;
+use z4_types::limits::OUTAGE_GRACE_MS;
 
 use super::World;
 use super::clients::Context;
@@ -300,6 +301,12 @@ impl World {
         Ok(())
     }
 
+    /// To the hosts, a leap in time is an outage. Their leases end only if they then run for a while.
+    pub(super) fn outlast_grace(&mut self) -> Checked {
+        let step_ms = self.swarm.sizes.tick_ms.min(100);
+        (0..2 * OUTAGE_GRACE_MS / step_ms).try_for_each(|_| self.moment(step_ms * 1_000_000))
+    }
+
     fn deliver_all(&mut self) -> Checked {
         let mut leap = LEAP_MS.0;
         for _ in 0..ROUNDS_MAX {
@@ -310,6 +317,9 @@ impl World {
             }
             self.pass_time(leap * 1_000_000);
             leap = (leap * 2).min(LEAP_MS.1);
+            if leap == LEAP_MS.1 {
+                self.outlast_grace()?;
+            }
             for _ in 0..30 {
                 self.moment(STEP_NS)?;
             }

@@ -116,6 +116,9 @@ impl World {
                 idle += 1;
                 self.pass_time(leap * 1_000_000);
                 leap = (leap * 2).min(LEAP_MS.1);
+                if leap == LEAP_MS.1 {
+                    self.outlast_grace()?;
+                }
                 for _ in 0..LEAP_STEPS {
                     self.moment(STEP_NS)?;
                 }

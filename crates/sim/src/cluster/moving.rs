@@ -13,7 +13,7 @@
 mod judge;
 mod links;
 mod movers;
-mod report;
+
 mod states;
 
 use std::sync::Arc;
@@ -27,13 +27,14 @@ use z4_tasks::command::{Command, NewTask, Settlement, Verdict};
 use z4_types::{BucketId, Duration, QueueName, RequestId, ShardId, ShardKind};
 
 use super::World;
+use super::scenario;
 use super::swarm::{Swarm, choose};
 use crate::checks::{Checked, Violation};
 use crate::lively::{Lively, Tap};
 use judge::Judge;
 use links::Links;
 use movers::Movers;
-pub use report::Outcome;
+
 pub use states::REACHED;
 
 const QUEUES: usize = 6;
@@ -43,6 +44,26 @@ const LEASE: Duration = Duration::from_secs(12 * 3_600);
 /// How many steps it can take after the faults until all moves are over and all tasks are done.
 const CALM_STEPS: u32 = 60_000;
 const CALM_STEP_NS: u64 = 10_000_000;
+
+/// What has happened in one simulation with moving buckets.
+pub type Outcome = scenario::Outcome<Moves>;
+
+/// The scenario with moving buckets.
+#[derive(Debug, Default)]
+pub struct Moves;
+
+impl scenario::Scenario for Moves {
+    const COMMAND: &str = "moves";
+    const REACHED: &[&str] = REACHED;
+
+    fn swarm(seed: u64) -> Swarm {
+        swarm(seed)
+    }
+
+    fn run(seed: u64, trace: bool) -> super::Outcome {
+        run(seed, trace)
+    }
+}
 
 /// Returns the settings for a seed. A move needs many round trips, so messages are faster than in other simulations.
 fn swarm(seed: u64) -> Swarm {
@@ -59,7 +80,7 @@ fn swarm(seed: u64) -> Swarm {
     swarm
 }
 
-fn run(seed: u64, trace: bool) -> Outcome {
+fn run(seed: u64, trace: bool) -> super::Outcome {
     let mut world = World::new(swarm(seed), trace);
     // The other judges expect queues to stay in their shards, so they get no entries.
     world.lively = Lively::new(seed, &world.swarm.work, &Tap::default());
@@ -77,7 +98,7 @@ fn run(seed: u64, trace: bool) -> Outcome {
         last_create: None,
     };
     let violation = scenario.live().err();
-    Outcome(scenario.world.finish(violation))
+    scenario.world.finish(violation)
 }
 
 struct Scenario {
@@ -218,6 +239,7 @@ impl Scenario {
                 queue,
                 consumer: "worker".into(),
                 owner: Owner::NONE,
+                is_managed: false,
                 max: 2,
                 max_bytes: u64::MAX,
                 ttl: LEASE,

@@ -286,7 +286,7 @@ impl Clients {
             _ => Owner::of(&queue, &(id.0 % 5).to_string()),
         };
         let once = id.0.is_multiple_of(6);
-        let terms = Terms { owner, held: id.0.is_multiple_of(7).then(Vec::new), once };
+        let terms = Terms { owner, held: id.0.is_multiple_of(7).then(Vec::new), once, ..Terms::default() };
         let write =
             Write::Open { consumer: id, queue: queue.clone(), name, lease, terms, sink: Box::new(sink) };
         if context.hosts.write(host, shard, write) {

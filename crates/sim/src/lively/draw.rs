@@ -171,6 +171,7 @@ impl Generator<'_> {
                 name: format!("k{}", self.rng.below(self.features.keys)),
                 on_conflict: all[self.rng.below(4) as usize],
                 window: Duration(window),
+                max_wait: None,
             })
         })
     }

@@ -50,7 +50,7 @@ use crate::checks::{Checked, Violation, ensure};
 use crate::model::Tag;
 use crate::report::Reached;
 use after::compare_waits;
-use state::{Pause, Queue, State, Task, row, state_of};
+use state::{LateAck, Pause, Queue, State, Task, row, state_of};
 
 /// How a purged task has ended, as text for [`State::Ended`]. The key of such a task can be used again at once.
 const PURGE: &str = "a purge";
@@ -346,6 +346,9 @@ impl Judge {
         let before = task.state;
         change(task);
         let (is_open, name) = (task.state.is_open(), task.queue.clone());
+        if !is_open {
+            task.ended_at.get_or_insert(self.elapsed);
+        }
         let key = task.key.clone().filter(|key| key.1.0 > 0);
         let keeps = task.state != State::Ended(PURGE);
         let until = (self.now + key.as_ref().map_or(Duration(0), |key| key.1)).min(Millis::MAX_NAMEABLE);
@@ -370,7 +373,7 @@ impl Judge {
             self.doubt_behind(id);
             let info = row(rows, id);
             self.change(id, |task| {
-                (task.state, task.held) = (state_of(info.as_ref()), None);
+                (task.state, task.held, task.late_ack) = (state_of(info.as_ref()), None, LateAck::Unsure);
                 if let Some(info) = &info {
                     (task.due, task.deliveries) = (info.due, info.deliveries);
                     (task.deliver_at, task.held) = (info.deliver_at, info.held_until);

@@ -167,6 +167,7 @@ impl Model {
             ours: true,
             sure: true,
             over: false,
+            is_settled: false,
             counted: None,
         });
         Ok(())
@@ -180,7 +181,7 @@ impl Model {
         reached: &mut Reached,
     ) -> Checked {
         let Settlement { id, token, verdict } = settlement;
-        let (latest, logged, timeless) = (self.latest, self.logged(id.bucket()), self.timeless);
+        let (latest, timeless) = (self.latest, self.timeless);
         let Some(task) = self.tasks.get_mut(id) else {
             return Err(Violation::new(
                 "T1",
@@ -216,28 +217,26 @@ impl Model {
                 ),
             ));
         };
+        let is_late_ack = !lease.is_settled && matches!(verdict, Verdict::Ack | Verdict::AckWith { .. });
         ensure!(
-            !lease.over,
+            !lease.over || is_late_ack,
             "P3",
             "task {id}: {verdict:?} was accepted, but token {token} was already settled"
         );
-        ensure!(
-            lease.until > logged || !lease.sure || timeless,
-            "P3",
-            "task {id}: {verdict:?} was accepted at {logged}, but the lease ended at {}",
-            lease.until
-        );
+
         ensure!(
             task.end.is_none(),
             "P5",
             "task {id}: {verdict:?} was accepted, but the task has ended: {:?}",
             task.end
         );
+        lease.is_settled = !matches!(settled, Settled::Extended(_));
         let attempts_left = task.failures + 1 < task.max_attempts;
         match (verdict, settled) {
             (Verdict::Ack | Verdict::AckWith { .. }, Settled::Acked) => {
                 self.acks.sure += 1;
-                (lease.over, task.end) = (true, Some(End::Acked));
+                // A late ack also counts for a task that has died of its lease.
+                (lease.over, task.end, task.dead) = (true, Some(End::Acked), false);
             }
             (Verdict::Nack { .. }, Settled::Retried(at)) => {
                 self.nacks.sure += 1;
@@ -292,13 +291,23 @@ impl Model {
             Verdict::Release { .. }
             | Verdict::Unsent
             | Verdict::Lost
+            | Verdict::Overdue
+            | Verdict::Renew { .. }
+            | Verdict::Spare { .. }
+            | Verdict::Alone { .. }
             | Verdict::Extend { .. }
             | Verdict::ExtendWith { .. } => {}
         }
         let Some(task) = self.tasks.get_mut(id) else { return };
-        let Some(lease) = task.lease.as_mut().filter(|lease| lease.token == *token && !lease.over) else {
+        let Some(lease) = task.lease.as_mut().filter(|lease| lease.token == *token && !lease.is_settled)
+        else {
             return;
         };
+        if lease.over {
+            // Only an ack can come late.
+            task.maybe_acked |= matches!(verdict, Verdict::Ack | Verdict::AckWith { .. });
+            return;
+        }
         lease.sure = false;
         match verdict {
             Verdict::Ack | Verdict::AckWith { .. } => task.maybe_acked = true,

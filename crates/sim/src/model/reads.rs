@@ -85,8 +85,9 @@ impl Model {
         if let Some(lease) = task.lease.filter(|lease| lease.sure && info.deliveries == task.deliveries) {
             match info.state {
                 TaskState::Leased => {
+                    // After an outage, the leader may have extended the lease.
                     let held = |found: &LeaseInfo| {
-                        !lease.over && found.token == lease.token && (timeless || found.until == lease.until)
+                        !lease.over && found.token == lease.token && (timeless || found.until >= lease.until)
                     };
                     ensure!(
                         info.lease.as_ref().is_some_and(held),
@@ -144,7 +145,7 @@ impl Model {
                 let held = task.lease.filter(|lease| lease.ours && lease.token == token);
                 let sure = held.is_some_and(|lease| lease.sure || !self.patient);
                 let ours = held.is_some();
-                Some(Lease { token, until, ours, sure, over: false, counted: None })
+                Some(Lease { token, until, ours, sure, over: false, is_settled: false, counted: None })
             }
             // The effect of the earlier lease is included in `failures` by now.
             None => task.lease.map(|lease| Lease { sure: true, over: true, counted: Some(false), ..lease }),

@@ -46,6 +46,9 @@ fn deliver(model: &mut Model, reached: &mut Reached, now: u64, token: u64, deliv
         deliveries,
         failures: 0,
         payload_bytes: 8,
+        interruptions: 0,
+        has_time_limit: false,
+        max_attempts: None,
     };
     let body = Body {
         payload: task.payload,
@@ -54,6 +57,7 @@ fn deliver(model: &mut Model, reached: &mut Reached, now: u64, token: u64, deliv
         key: None,
         priority: task.priority.unwrap_or_default(),
         created_at: Millis(100),
+        care: z4_tasks::Care::Ordinary,
     };
     let delivery = Delivery { pick, until: Millis(now) + LEASE, body, held: None };
     model.delivered(0, LEASE, &delivery, reached)

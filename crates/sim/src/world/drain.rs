@@ -6,6 +6,7 @@
 
 use super::{Checked, Event, Fault, Faults, QueueStats, World, ensure};
 use z4_env::Rng;
+use z4_types::limits::OUTAGE_GRACE_MS;
 
 use crate::shell::Shell;
 
@@ -154,6 +155,13 @@ impl World {
             self.clock.step_ms(step);
             step = (step * 2).min(STEP_MS.1);
             self.ready()?;
+            if step == STEP_MS.1 {
+                // To the host, a long step is an outage. Its leases end only if it then runs for a while.
+                for _ in 0..=OUTAGE_GRACE_MS / STEP_MS.0 {
+                    self.clock.step_ms(STEP_MS.0);
+                    self.ready()?;
+                }
+            }
         }
         let left = self.counted;
         ensure!(false, "LIVE", "after {ROUNDS_MAX} rounds there are still tasks left: {left:?}");

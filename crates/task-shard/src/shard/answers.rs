@@ -3,6 +3,10 @@
 //! # Invariants
 //! - Leased tasks that no consumer gets are given back with the next entry.
 
+use std::collections::BTreeMap;
+
+use z4_tasks::News;
+
 use super::*;
 
 impl TaskShard {
@@ -35,11 +39,30 @@ impl TaskShard {
                     self.metrics.fired(fired);
                 }
             }
-            (Waiter::Nobody, Outcome::Advanced { .. }) => self.advancing = false,
+            (Waiter::Advance, _) => self.advancing = false,
             (Waiter::Nobody, _) => {}
             _ => unreachable!("an outcome is of its command's kind"),
         }
         Ok(())
+    }
+
+    /// Tells consumers and waiting callers what the last entry means for them.
+    pub(super) fn pass_on_news(&mut self) {
+        let mut revoked: BTreeMap<ConsumerId, Vec<_>> = BTreeMap::new();
+        for news in self.machine.take_news() {
+            match news {
+                News::Revoked(owner, token, why) => {
+                    if let Some(stream) = self.owners.stream(owner) {
+                        revoked.entry(stream).or_default().push((token, why));
+                    }
+                }
+                News::Paused(queue) => self.consumers.paused(&queue),
+                News::Ended(task, end) => self.results.ended(task, &end),
+            }
+        }
+        for (stream, leases) in revoked {
+            self.consumers.recall(stream, Recall::Revoked(leases));
+        }
     }
 
     /// Delivers leased tasks to their consumer. If there is not enough memory for all of them, the others go back
@@ -129,7 +152,7 @@ impl Waiter {
     pub(super) fn fail(self, error: &Error) {
         match self {
             Self::Caller { reply, .. } => reply(Err(error.clone())),
-            Self::Lease(_) | Self::Slot | Self::Nobody => {}
+            Self::Lease(_) | Self::Slot | Self::Advance | Self::Nobody => {}
         }
     }
 }

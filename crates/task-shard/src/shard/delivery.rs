@@ -22,13 +22,12 @@ mod waiting;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use z4_tasks::Owner;
 use z4_tasks::command::Command;
 use z4_types::limits::CONSUMER_OUTBOX_BYTES_MAX;
 use z4_types::{BucketId, BucketSet, Duration, Millis, QueueName};
 
 use super::agenda::{Agenda, LineId};
-use super::requests::{Delivery, Waiters};
+use super::requests::{ConsumerInfo, Delivery, Recall, Terms, Waiters};
 use super::room::{Room, Weights, room};
 use waiting::Waiting;
 use z4_host::{Budget, Error, Permit};
@@ -38,8 +37,6 @@ const LEASED_PER_ENTRY_MAX: u64 = 4_096;
 /// A consumer that wants a single delivery gets at most this much memory, because it cannot come back for the
 /// rest. This is enough for the largest request of LeaseTasks, and for what the tasks need besides their payload.
 const ONCE_BYTES_MAX: usize = 17 << 20;
-/// While many tasks are due, a consumer leases at least this many at once, even if other consumers are waiting too.
-const SHARE_MIN: u64 = 16;
 /// How long deliveries pause when they use too much memory. Then the driver checks again, because nothing tells it
 /// when clients have read some of the data.
 const OUTBOX_RETRY: Duration = Duration(10);
@@ -58,6 +55,8 @@ pub struct ConsumerId(pub u64);
 pub trait Deliver: Send {
     /// Takes tasks. Returns false if the consumer is gone. The tasks are then given back at once.
     fn deliver(&mut self, tasks: Vec<Delivery>) -> bool;
+    /// Takes a message about tasks that were delivered before. Only managed consumers get these.
+    fn recall(&mut self, _recall: Recall) {}
     /// Called when this leader stops serving the consumer, even if the consumer wants no more tasks.
     fn closed(&mut self, why: Error);
 }
@@ -65,8 +64,8 @@ pub trait Deliver: Send {
 struct Line {
     queue: QueueName,
     bucket: BucketId,
-    /// How many consumers the queue has.
-    members: usize,
+    /// The consumers of the queue.
+    members: BTreeSet<ConsumerId>,
     ring: VecDeque<ConsumerId>,
     /// How many of the queue's consumers could take a task now.
     hungry: u64,
@@ -94,13 +93,15 @@ pub(crate) struct Backlog {
     pub(crate) next_due: Option<Millis>,
     /// Number of waiting tasks, whether or not they are due.
     pub(crate) waiting: u64,
+    /// About how many of them are due. It decides only how they are shared among several consumers.
+    pub(crate) due: u64,
 }
 
 /// All consumers of a shard.
 pub(crate) struct Consumers {
     by_id: BTreeMap<ConsumerId, Waiting>,
     /// Consumers that take no more tasks. They are in no line, but must hear of a new leader to keep their leases.
-    draining: BTreeMap<ConsumerId, (BucketId, Waiting)>,
+    draining: BTreeMap<ConsumerId, (QueueName, Waiting)>,
     /// The buckets in which nothing is leased, because they are about to be frozen.
     paused: BucketSet,
     lines: BTreeMap<LineId, Line>,
@@ -140,7 +141,7 @@ impl Consumers {
         queue: QueueName,
         name: String,
         lease: Duration,
-        (owner, once): (Owner, bool),
+        terms: Terms,
         sink: Box<dyn Deliver>,
     ) {
         let line = *self.names.entry(queue).or_insert_with_key(|queue| {
@@ -149,17 +150,17 @@ impl Consumers {
             self.lines.insert(line, Line::new(queue.clone()));
             line
         });
-        self.lines.get_mut(&line).expect("every name in the map has a line").members += 1;
-        let consumer = Waiting::new(line, name, lease, (owner, once), self.outbox.part(), sink);
+        self.lines.get_mut(&line).expect("every name in the map has a line").members.insert(id);
+        let consumer = Waiting::new(line, name, lease, terms, self.outbox.part(), sink);
         self.by_id.insert(id, consumer);
     }
 
     /// Stops deliveries to a consumer that stays connected.
     pub(crate) fn drain(&mut self, id: ConsumerId) {
         let Some(consumer) = self.by_id.get(&id) else { return };
-        let bucket = self.lines[&consumer.line].bucket;
+        let queue = self.lines[&consumer.line].queue.clone();
         let consumer = self.close(id).expect("looked at above");
-        self.draining.insert(id, (bucket, consumer));
+        self.draining.insert(id, (queue, consumer));
     }
 
     /// Stops leasing in these buckets, and resumes it in all others.
@@ -178,9 +179,9 @@ impl Consumers {
         };
         self.sated.remove(&id);
         let line = self.lines.get_mut(&consumer.line).expect("every consumer is in a line");
-        line.members -= 1;
+        line.members.remove(&id);
         line.hungry -= u64::from(consumer.hungry);
-        if line.members == 0 {
+        if line.members.is_empty() {
             self.names.remove(&line.queue);
             self.lines.remove(&consumer.line);
             self.agenda.forget(consumer.line);
@@ -199,7 +200,7 @@ impl Consumers {
     /// Returns the consumers of queues in these buckets.
     pub(crate) fn in_buckets(&self, buckets: &BucketSet) -> Vec<(ConsumerId, BucketId)> {
         let taking = self.by_id.iter().map(|(id, consumer)| (*id, self.lines[&consumer.line].bucket));
-        let draining = self.draining.iter().map(|(id, (bucket, _))| (*id, *bucket));
+        let draining = self.draining.iter().map(|(id, (queue, _))| (*id, BucketId::of(queue)));
         taking.chain(draining).filter(|(_, bucket)| buckets.contains(*bucket)).collect()
     }
 
@@ -211,9 +212,34 @@ impl Consumers {
     pub(crate) fn waiting(&self, queue: &QueueName) -> Waiters {
         let line = self.names.get(queue).and_then(|line| self.lines.get(line));
         line.map_or(Waiters::default(), |line| Waiters {
-            consumers: line.members as u64,
+            consumers: line.members.len() as u64,
             hungry: line.hungry,
         })
+    }
+
+    /// Returns the consumers that stay connected, of one queue or of all.
+    pub(crate) fn list(&self, of: Option<&QueueName>) -> Vec<ConsumerInfo> {
+        let taking = self.by_id.values().map(|consumer| (&self.lines[&consumer.line].queue, consumer, false));
+        let draining = self.draining.values().map(|(queue, consumer)| (queue, consumer, true));
+        let all = taking
+            .chain(draining)
+            .filter(|(queue, consumer, _)| !consumer.terms.once && of.is_none_or(|of| of == *queue));
+        all.map(|(queue, consumer, is_draining)| consumer.info(queue, is_draining)).collect()
+    }
+
+    /// Passes a message on to a consumer, if it is managed.
+    pub(crate) fn recall(&mut self, id: ConsumerId, recall: Recall) {
+        let found =
+            self.by_id.get_mut(&id).or_else(|| self.draining.get_mut(&id).map(|(_, consumer)| consumer));
+        if let Some(consumer) = found.filter(|consumer| consumer.terms.is_managed) {
+            consumer.sink.recall(recall);
+        }
+    }
+
+    /// Tells the consumers of a queue that it was paused.
+    pub(crate) fn paused(&mut self, queue: &QueueName) {
+        let members = self.names.get(queue).map(|line| self.lines[line].members.clone());
+        members.into_iter().flatten().for_each(|id| self.recall(id, Recall::Paused));
     }
 
     /// Notes that a create request with `tasks` tasks that are due now was proposed.
@@ -249,14 +275,14 @@ impl Consumers {
     }
 
     /// Returns the leases that a log entry at the elapsed time `now` should contain. `backlog` returns the tasks
-    /// of a queue.
+    /// of a queue, and is told whether several consumers will share them.
     ///
     /// # Errors
     /// Those of `backlog`.
     pub(crate) fn ask_all<E>(
         &mut self,
         now: Millis,
-        mut backlog: impl FnMut(&QueueName) -> Result<Backlog, E>,
+        mut backlog: impl FnMut(&QueueName, bool) -> Result<Backlog, E>,
     ) -> Result<Vec<(Command, Asked)>, E> {
         self.look_at_sated(now);
         let mut out = Vec::new();
@@ -270,7 +296,7 @@ impl Consumers {
             if line.hungry == 0 || self.paused.contains(line.bucket) {
                 continue;
             }
-            let found = backlog(&line.queue)?;
+            let found = backlog(&line.queue, line.hungry > 1)?;
             self.ask(id, found, now, &mut tasks, &mut out);
             if tasks == 0 || self.full_until.is_some() {
                 break;
@@ -294,7 +320,9 @@ impl Consumers {
         let expected = if due { found.waiting } else { 0 };
         let wanted = (expected + line.coming).saturating_sub(line.asked);
         let mut rest = wanted.min(*room_tasks);
-        let share = if rest == 0 { 0 } else { rest.div_ceil(line.hungry).max(rest.min(SHARE_MIN)) };
+        // Equal shares, because we cannot know whether the tasks take long.
+        let shared = (expected.min(found.due) + line.coming).saturating_sub(line.asked);
+        let share = shared.min(rest).div_ceil(line.hungry).max(1);
         let mut left = wanted;
         for _ in 0..line.ring.len() {
             if rest == 0 {
@@ -302,7 +330,7 @@ impl Consumers {
             }
             let Some(name) = line.ring.pop_front() else { break };
             let Some(consumer) = self.by_id.get_mut(&name) else { continue };
-            let most = if consumer.once { ONCE_BYTES_MAX } else { CONSUMER_OUTBOX_BYTES_MAX };
+            let most = if consumer.terms.once { ONCE_BYTES_MAX } else { CONSUMER_OUTBOX_BYTES_MAX };
             let bytes = match room(&self.outbox, &consumer.outbox, line.weights.one(), most) {
                 Room::Bytes(bytes) => bytes,
                 Room::Sated => {
@@ -411,7 +439,7 @@ impl Line {
         Self {
             bucket: BucketId::of(&queue),
             queue,
-            members: 0,
+            members: BTreeSet::new(),
             ring: VecDeque::new(),
             hungry: 0,
             asked: 0,

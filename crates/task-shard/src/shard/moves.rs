@@ -1,7 +1,7 @@
 //! What the leader does about consumers and watchers when buckets leave or arrive.
 //!
 //! To a consumer, a move looks like a change of leader. Its stream ends, it connects again and lists the leases that it
-//! holds, and it keeps them if it is back within two seconds (`owners.rs`).
+//! holds, and it keeps them (`expiry.rs`).
 //!
 //! A frozen bucket cannot take back tasks that were leased for a consumer which has just gone. So the leader first stops
 //! leasing in it, and proposes the freeze when the leases on their way have been delivered or given back.
@@ -47,12 +47,12 @@ impl TaskShard {
             }
         }
         self.watchers.close_buckets(&closed);
+        self.close_results(&closed, Error::BucketMoved);
         let opened = before.without(&closed);
         // Their totals jump from zero to what they were, which is no activity.
         self.activity.forget(|queue| opened.contains(BucketId::of(queue)));
-        let used = opened.intersection(&self.machine.used_buckets());
-        if used != BucketSet::NONE {
-            self.owners.expect_strangers(&used);
+        if opened != BucketSet::NONE {
+            self.outages.begin(opened, None);
         }
     }
 }

@@ -1,8 +1,7 @@
 //! Ends the leases of consumers that are gone (ADR-0013).
 //!
 //! If the connection of a consumer breaks, the consumer may only be on its way to another host. So it has [`ABSENCE`]
-//! to come back. A new leader does not know any consumers yet. It gives all of them the same time, from when it
-//! became the leader. After that, or at once if a consumer has said goodbye, the leader looks through all leases of
+//! to come back. After that, or at once if a consumer has said goodbye, the leader looks through all leases of
 //! the shard and ends those of consumers that are gone. It checks some of them with each entry. One pass is for all
 //! such consumers together, and after a pass over many leases there is a pause. So the work is limited, however many
 //! leases there are and however many consumers leave.
@@ -16,13 +15,14 @@
 //!   come back says which leases it knows. The others were lost on their way to it, so they are given back.
 //! # Not here
 //! - Which consumers get tasks: `delivery.rs`.
+//! - Consumers that this leader has never met. Their leases simply run out: `expiry.rs`.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use z4_tasks::command::{Settlement, Verdict};
 use z4_tasks::{Fault, Lease, Owner, Read};
-use z4_types::limits::CONSUMER_ABSENCE_MS;
-use z4_types::{BucketSet, Duration, Millis, PlantedBug, Token};
+use z4_types::limits::{CONSUMER_ABSENCE_MS, OUTAGE_GRACE_MS};
+use z4_types::{Duration, Millis, PlantedBug, Token};
 
 use super::delivery::ConsumerId;
 
@@ -41,6 +41,18 @@ struct Here {
     stream: ConsumerId,
     /// Whether the consumer may have leases.
     holds: bool,
+    /// For a managed consumer: the duration of its leases.
+    renewal: Option<Duration>,
+    /// Whether this leader has stood still since the consumer connected.
+    has_seen_stall: bool,
+}
+
+/// A consumer whose connection is lost.
+#[derive(Debug, Clone, Copy)]
+struct Away {
+    /// Until when it can come back. `Millis::NEVER` until the time is known.
+    until: Millis,
+    is_managed: bool,
 }
 
 /// What to do with the leases of a consumer.
@@ -69,8 +81,6 @@ struct Pass {
     after: Option<Lease>,
     looked_at: u64,
     wanted: BTreeMap<Owner, Wanted>,
-    /// In these buckets, a lease also ends if its consumer has never connected to this leader.
-    strangers: BucketSet,
 }
 
 /// The owners of leases. See the documentation of the module.
@@ -79,16 +89,14 @@ pub(super) struct Owners {
     here: BTreeMap<Owner, Here>,
     /// The owner of each connected stream. Invariant: contains the streams of `here`.
     streams: BTreeMap<ConsumerId, Owner>,
-    /// Until when each lost consumer can come back. `Millis::NEVER` until the time is known.
-    away: BTreeMap<Owner, Millis>,
-    /// Consumers that were lost since the last tick.
-    just_gone: Vec<Owner>,
+    away: BTreeMap<Owner, Away>,
+    /// Consumers that were lost since the last tick, and whether they had seen a stall.
+    just_gone: Vec<(Owner, bool)>,
     /// The entries of `away`, ordered by time. Some of these consumers may have come back.
-    terms: VecDeque<(Millis, Owner)>,
-    /// The buckets that this leader has begun to serve since the last tick.
-    just_arrived: Option<BucketSet>,
-    /// Until when the earlier consumers of such buckets can connect, ordered by time.
-    strangers: VecDeque<(Millis, BucketSet)>,
+    terms: BTreeSet<(Millis, Owner)>,
+    /// Consumers that have seen a stall can come back until this time: they may have given us up, and need longer then.
+    /// `Millis::NEVER` until the time is known.
+    stall_grace: Millis,
     /// What the next pass over all leases must do, for each owner.
     wanted: BTreeMap<Owner, Wanted>,
     pass: Option<Pass>,
@@ -97,30 +105,32 @@ pub(super) struct Owners {
 }
 
 impl Owners {
-    /// Notes that this host has become the leader. It does not know any consumers yet.
-    pub(super) fn lead(&mut self) {
-        *self = Self { just_arrived: Some(BucketSet::ALL), ..Self::default() };
-    }
-
-    /// Notes that this host is not the leader any more.
-    pub(super) fn follow(&mut self) {
-        *self = Self::default();
-    }
-
-    /// Notes that buckets have arrived. Their consumers get the same time to connect as with a new leader.
-    pub(super) fn expect_strangers(&mut self, buckets: &BucketSet) {
-        self.just_arrived = Some(self.just_arrived.unwrap_or(BucketSet::NONE).union(buckets));
-        let passing = self.pass.as_mut().map(|pass| &mut pass.strangers);
-        for earlier in self.strangers.iter_mut().map(|(_, earlier)| earlier).chain(passing) {
-            *earlier = earlier.without(buckets);
+    /// Notes that this leader has stood still.
+    pub(super) fn stalled(&mut self) {
+        self.stall_grace = Millis::NEVER;
+        self.here.values_mut().for_each(|here| here.has_seen_stall = true);
+        for (owner, away) in &mut self.away {
+            away.until = Millis::NEVER;
+            self.just_gone.push((*owner, true));
         }
+        // They all come again above.
+        self.just_gone.retain(|(_, has_seen_stall)| *has_seen_stall);
     }
 
-    /// Returns whether a consumer that this leader does not know may have leases.
-    fn has_strangers(&self) -> bool {
-        self.just_arrived.is_some()
-            || !self.strangers.is_empty()
-            || self.pass.as_ref().is_some_and(|pass| pass.strangers != BucketSet::NONE)
+    /// Returns the stream of a consumer, if it is connected.
+    pub(super) fn stream(&self, owner: Owner) -> Option<ConsumerId> {
+        self.here.get(&owner).map(|here| here.stream)
+    }
+
+    /// Returns what to do with a lease of this consumer whose time is over. `None`: let it expire.
+    pub(super) fn overdue(&self, owner: Owner) -> Option<Verdict> {
+        match (self.here.get(&owner), self.away.get(&owner)) {
+            (Some(here), _) => here.renewal.map(|ttl| Verdict::Renew { ttl }),
+            // If it has crashed, its tasks must not reach their time limits before we know.
+            (None, Some(away)) => away.is_managed.then_some(Verdict::Spare { ttl: Duration(2 * ABSENCE.0) }),
+            // For the same reason: it has gone, perhaps before we became the leader.
+            (None, None) => (owner != Owner::NONE).then_some(Verdict::Lost),
+        }
     }
 
     /// Forgets a consumer whose bucket is leaving, without ending its leases.
@@ -131,13 +141,16 @@ impl Owners {
         }
     }
 
-    /// Adds a consumer that has connected. `held` are the leases it knows, if it was connected before. Returns the
-    /// earlier stream of this consumer, which the new one replaces.
+    /// Adds a consumer that has connected. `held` are the leases it knows, if it was connected before. `renewal` is
+    /// its lease duration, if it is managed. It `may_hold` leases that we do not know of. Returns its earlier stream, which the
+    /// new one replaces.
     pub(super) fn came(
         &mut self,
         owner: Owner,
         stream: ConsumerId,
         held: Option<Vec<Token>>,
+        renewal: Option<Duration>,
+        may_hold: bool,
     ) -> Option<ConsumerId> {
         if owner == Owner::NONE {
             return None;
@@ -147,8 +160,8 @@ impl Owners {
         if let Some(before) = before {
             self.streams.remove(&before);
         }
-        let holds = held.is_some() || was_away || before.is_some() || self.has_strangers();
-        self.here.insert(owner, Here { stream, holds });
+        let holds = held.is_some() || was_away || before.is_some() || may_hold;
+        self.here.insert(owner, Here { stream, holds, renewal, has_seen_stall: false });
         self.streams.insert(stream, owner);
         if let Some(mut held) = held {
             held.sort_unstable();
@@ -182,50 +195,45 @@ impl Owners {
         if in_order {
             self.wanted.insert(owner, Wanted { fate: Fate::Left, before: None });
         } else {
-            self.away.insert(owner, Millis::NEVER);
-            self.just_gone.push(owner);
+            self.away.insert(owner, Away { until: Millis::NEVER, is_managed: here.renewal.is_some() });
+            self.just_gone.push((owner, here.has_seen_stall));
         }
     }
 
     /// Returns when [`Owners::look`] should be called next.
     pub(super) fn next_look(&self) -> Option<Millis> {
-        if self.pass.is_some() || !self.just_gone.is_empty() || self.just_arrived.is_some() {
+        if self.pass.is_some() || !self.just_gone.is_empty() {
             return Some(Millis(0));
         }
-        let strangers = self.strangers.front().map(|(at, _)| *at);
         let wanted = (!self.wanted.is_empty()).then_some(Millis(0));
-        let first = self.terms.front().map(|(at, _)| *at);
-        let next = [strangers, wanted, first].into_iter().flatten().min();
+        let first = self.terms.first().map(|(at, _)| *at);
+        let next = [wanted, first].into_iter().flatten().min();
         next.map(|at| at.max(self.rest_until))
     }
 
     /// Updates the time. Returns whether there are leases to end.
     pub(super) fn tick(&mut self, now: Millis) -> bool {
-        for owner in std::mem::take(&mut self.just_gone) {
-            if let Some(until) = self.away.get_mut(&owner).filter(|until| **until == Millis::NEVER) {
-                *until = now + ABSENCE;
-                self.terms.push_back((*until, owner));
+        if self.stall_grace == Millis::NEVER {
+            self.stall_grace = now + Duration(OUTAGE_GRACE_MS);
+        }
+        for (owner, has_seen_stall) in std::mem::take(&mut self.just_gone) {
+            if let Some(away) = self.away.get_mut(&owner).filter(|away| away.until == Millis::NEVER) {
+                let wait = if PlantedBug::LeaseGrantedTwice.is_on() { Duration(0) } else { ABSENCE };
+                away.until = (now + wait).max(if has_seen_stall { self.stall_grace } else { now });
+                self.terms.insert((away.until, owner));
             }
         }
-        if let Some(buckets) = self.just_arrived.take() {
-            let wait = if PlantedBug::LeaseGrantedTwice.is_on() { Duration(0) } else { ABSENCE };
-            self.strangers.push_back((now + wait, buckets));
-        }
-        while let Some(&(until, owner)) = self.terms.front()
+        while let Some(&(until, owner)) = self.terms.first()
             && until <= now
         {
-            self.terms.pop_front();
-            if self.away.get(&owner) == Some(&until) {
+            self.terms.pop_first();
+            if self.away.get(&owner).is_some_and(|away| away.until == until) {
                 self.away.remove(&owner);
                 self.wanted.insert(owner, Wanted { fate: Fate::Lost, before: None });
             }
         }
-        let overdue = self.strangers.partition_point(|(at, _)| *at <= now);
-        if self.pass.is_none() && now >= self.rest_until && (overdue > 0 || !self.wanted.is_empty()) {
-            let strangers =
-                self.strangers.drain(..overdue).fold(BucketSet::NONE, |all, (_, more)| all.union(&more));
-            let wanted = std::mem::take(&mut self.wanted);
-            self.pass = Some(Pass { after: None, looked_at: 0, wanted, strangers });
+        if self.pass.is_none() && now >= self.rest_until && !self.wanted.is_empty() {
+            self.pass = Some(Pass { after: None, looked_at: 0, wanted: std::mem::take(&mut self.wanted) });
         }
         self.pass.is_some()
     }
@@ -239,7 +247,7 @@ impl Owners {
         let mut words = Vec::new();
         let after = z4_tasks::leases(rows, pass.after, LOOK_MAX, |lease| {
             pass.looked_at += 1;
-            if let Some(verdict) = self.judge(&pass, &lease) {
+            if let Some(verdict) = pass.judge(&lease) {
                 words.push(Settlement { id: lease.id, token: lease.token, verdict });
             }
         })?;
@@ -250,27 +258,20 @@ impl Owners {
         self.rest_until = now + Duration(pass.looked_at / LOOKED_PER_MS);
         Ok(words)
     }
+}
 
+impl Pass {
     /// Returns how to end a lease, or None if it stays.
-    fn judge(&self, pass: &Pass, lease: &Lease) -> Option<Verdict> {
-        let Lease { owner, token, .. } = *lease;
-        let release = Verdict::Release { delay: Duration(0) };
-        if owner == Owner::NONE {
+    fn judge(&self, lease: &Lease) -> Option<Verdict> {
+        let Wanted { fate, before } = self.wanted.get(&lease.owner)?;
+        if before.is_some_and(|before| lease.token >= before) {
             return None;
         }
-        if let Some(Wanted { fate, before }) = pass.wanted.get(&owner) {
-            if before.is_some_and(|before| token >= before) {
-                return None;
-            }
-            return match fate {
-                Fate::Lost => Some(Verdict::Lost),
-                Fate::Left => Some(release),
-                Fate::Back(held) => held.binary_search(&token).is_err().then_some(release),
-            };
+        let release = Verdict::Release { delay: Duration(0) };
+        match fate {
+            Fate::Lost => Some(Verdict::Lost),
+            Fate::Left => Some(release),
+            Fate::Back(held) => held.binary_search(&lease.token).is_err().then_some(release),
         }
-        let is_known = self.here.contains_key(&owner)
-            || self.away.contains_key(&owner)
-            || self.wanted.contains_key(&owner);
-        (pass.strangers.contains(lease.id.bucket()) && !is_known).then_some(Verdict::Lost)
     }
 }

@@ -10,7 +10,7 @@ use z4_tasks::{Fault, Fields, QueueConfig, Settings};
 use z4_types::{QueueName, Time};
 
 use super::TaskShard;
-use super::requests::{Explained, Held, QueueCounts, QueueSetup};
+use super::requests::{ConsumerInfo, Explained, Held, QueueCounts, QueueSetup};
 use crate::rows::RowsRef;
 
 impl TaskShard {
@@ -53,6 +53,11 @@ impl TaskShard {
     pub fn held(&self, rows: &RowsRef<'_>, queue: &QueueName, now: Time) -> Result<Option<Held>, Fault> {
         let holds = z4_tasks::explain_queue(rows, &self.machine, queue, now)?;
         Ok(holds.map(|holds| Held { holds, waiting: self.consumers.waiting(queue) }))
+    }
+
+    /// Returns the consumers of one queue or of all, without the tasks that they hold.
+    pub fn consumers(&self, of: Option<&QueueName>) -> Vec<ConsumerInfo> {
+        self.consumers.list(of)
     }
 
     /// Returns the counters of a queue, or None if there is no such queue.

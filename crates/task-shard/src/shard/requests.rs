@@ -11,8 +11,8 @@ use z4_multiraft::{Refuse, Refused};
 use z4_tasks::command::Command;
 use z4_tasks::outcome::Outcome;
 use z4_tasks::{
-    Body, DueCounts, EventFilter, Fields, Hold, Notice, Owner, QueueConfig, QueueStats, Start, TaskInfo, Why,
-    encode,
+    Body, DueCounts, EventFilter, Fields, Hold, Notice, Owner, QueueConfig, QueueStats, Revocation, Start,
+    TaskInfo, Why, encode,
 };
 use z4_types::{BucketSet, Duration, Millis, QueueName, ShardId, TaskId, Token};
 
@@ -105,6 +105,13 @@ pub enum Write {
         /// Receives the notices, or an error if this host does not lead the shard any more.
         reply: Reply<Vec<Notice>>,
     },
+    /// Removes a caller who waits for a task ([`crate::TaskShard::wait`]).
+    StopWaiting {
+        /// The task.
+        task: TaskId,
+        /// The caller.
+        waiter: WatcherId,
+    },
     /// Removes a watcher.
     Unwatch {
         /// The watcher.
@@ -122,6 +129,55 @@ pub struct Terms {
     pub held: Option<Vec<Token>>,
     /// Whether the consumer wants only one delivery, with as many tasks as its credit allows.
     pub once: bool,
+    /// Whether the consumer is managed (ADR-0032). Whoever has opened it must then close it if its connection falls silent.
+    pub is_managed: bool,
+    /// Who the consumer is.
+    pub origin: Origin,
+}
+
+/// Who a consumer is, for people who look at the list of them. Texts are empty if they are not known.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    /// The name of its machine, as it says itself.
+    pub machine: String,
+    /// The id of its process, as it says itself, or 0.
+    pub process: u32,
+    /// The address that it calls from.
+    pub address: String,
+    /// The user that it is logged in as.
+    pub user: String,
+    /// When it has opened its stream, by the wall clock.
+    pub connected_at: Millis,
+}
+
+/// A consumer that is connected.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConsumerInfo {
+    /// The queue that it consumes.
+    pub queue: QueueName,
+    /// Its name.
+    pub name: String,
+    /// The owner of its leases.
+    pub owner: Owner,
+    /// Who it is.
+    pub origin: Origin,
+    /// How many more tasks it has asked for.
+    pub credit: u32,
+    /// Whether it wants no more tasks.
+    pub is_draining: bool,
+    /// How many tasks it holds.
+    pub held: u32,
+    /// Some of these tasks.
+    pub tasks: Vec<TaskId>,
+}
+
+/// A message to a managed consumer about tasks that it holds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Recall {
+    /// These leases have ended.
+    Revoked(Vec<(Token, Revocation)>),
+    /// The queue was paused, so tasks that have not begun should be given back.
+    Paused,
 }
 
 /// A request for events.
@@ -218,7 +274,11 @@ impl Write {
             Self::AwaitNotices { reply, .. } => reply(Err(error)),
             Self::Open { mut sink, .. } => sink.closed(error),
             // Nobody waits for an answer to these.
-            Self::Credit { .. } | Self::Close { .. } | Self::Leave { .. } | Self::Unwatch { .. } => {}
+            Self::Credit { .. }
+            | Self::Close { .. }
+            | Self::Leave { .. }
+            | Self::Unwatch { .. }
+            | Self::StopWaiting { .. } => {}
             Self::Watch { bell, .. } => bell.close(error),
         }
     }

@@ -1,4 +1,4 @@
-//! Ack: a consumer reports that a task is done. The task is deleted, unless its queue keeps finished tasks.
+//! Ack: a consumer reports that a task is done. The task is deleted, unless it or its queue asks to keep it.
 
 use z4_types::{TaskId, TaskState};
 
@@ -9,7 +9,7 @@ use crate::rows::State;
 use crate::{Fault, Store};
 
 impl Bucket {
-    /// Marks a leased task as done. `result` is stored only if the queue keeps finished tasks. The caller has
+    /// Marks a task as done. `result` is stored only if the task is kept. The caller has
     /// checked the lease.
     pub(super) fn ack(
         &mut self,
@@ -18,7 +18,9 @@ impl Bucket {
         state: &State,
         result: Option<&[u8]>,
     ) -> Result<Settled, Fault> {
-        self.delivery_ended(store, state, None)?;
+        if state.phase == TaskState::Leased {
+            self.delivery_ended(store, state, None)?;
+        }
         self.end(store, id, &FoundTask { state: *state, has_state: true }, TaskState::Done, result)?;
         self.queue_mut(state.queue)?.stats.acked += 1;
         Ok(Settled::Acked)

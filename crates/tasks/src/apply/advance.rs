@@ -4,7 +4,7 @@
 //! works in this order:
 //!
 //! 1. End tasks whose TTL is over. This comes first, so that they are not delivered once more.
-//! 2. End leases that have expired. Each counts as a failure, and the task is due again at once.
+//! 2. End leases that have expired. Their tasks have failed or are interrupted (`no_report.rs`).
 //! 3. Let go of groups that wait for a failed task although their order is no longer strict (`lift.rs`).
 //! 4. Tell tasks that others, which they had to wait for, have ended.
 //! 5. Delete old data: request ids, keys of ended tasks, finished tasks and events. This comes last, after the other
@@ -18,13 +18,12 @@ use std::cell::Cell;
 
 use z4_types::{Millis, TaskId, Time, Token};
 
-use super::fail::NextTry;
 use crate::bucket::Bucket;
 use crate::codec::Malformed;
 use crate::head::{First, Head, Point};
 use crate::keys::read_end;
 use crate::outcome::Settled;
-use crate::rows::{LeaseRow, OwnedTexts, State, Texts, key};
+use crate::rows::{LeaseRow, State, key};
 use crate::{Fault, Read, Store};
 
 /// What an `Advance` command has done in one bucket.
@@ -35,26 +34,6 @@ pub(super) struct Advanced {
     pub(super) dead: u32,
     /// Whether urgent work is left because the limit was reached.
     pub(super) more: bool,
-}
-
-/// Why a lease has ended although its consumer has not reported anything. This counts as a failure of the task.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum NoReport {
-    /// The lease has expired.
-    LeaseExpired,
-    /// The consumer has disconnected and has not come back in time.
-    ConsumerLost,
-}
-
-impl NoReport {
-    /// Returns the text that is stored as the last error of the task.
-    fn error(self, consumer: &str) -> String {
-        let why = match self {
-            Self::LeaseExpired => "lease expired",
-            Self::ConsumerLost => "consumer lost",
-        };
-        [why, " (consumer ", consumer, ")"].concat()
-    }
 }
 
 impl Bucket {
@@ -122,37 +101,17 @@ impl Bucket {
         Ok(ends.len() as u32)
     }
 
-    /// Ends the lease `token` of a task, because it has expired. This counts as a failure of the task, which is due
-    /// again at once.
+    /// Ends the lease `token` of a task, because its time is over.
     fn expire_lease(&mut self, store: &mut dyn Store, id: TaskId, token: Token) -> Result<Settled, Fault> {
         let value = store
             .get(&key::leased(id))?
             .ok_or_else(|| Fault::corrupt(format!("a lease exists for task {id}, which is not leased")))?;
-        let (state, texts) = State::read(id, &value)?;
+        let (state, _) = State::read(id, &value)?;
         if state.token != token {
             return Err(Fault::corrupt(format!("lease {token} names task {id}, which has another lease")));
         }
-        let before = OwnedTexts::from(texts);
         drop(value);
-        self.fail_without_report(store, id, &state, &before, NoReport::LeaseExpired)
-    }
-
-    /// Ends a lease whose consumer has not reported anything, and counts a failure of the task. The task is due
-    /// again at once.
-    pub(super) fn fail_without_report(
-        &mut self,
-        store: &mut dyn Store,
-        id: TaskId,
-        state: &State,
-        before: &OwnedTexts,
-        why: NoReport,
-    ) -> Result<Settled, Fault> {
-        let last_error = why.error(&before.consumer);
-        let texts = Texts { last_error: &last_error, ..before.as_texts() };
-        self.delivery_ended(store, state, Some(&last_error))?;
-        let settled = self.fail(store, id, state, NextTry::Now, texts)?;
-        self.queue_mut(state.queue)?.stats.lease_expired += 1;
-        Ok(settled)
+        self.end_overdue(store, id, &state)
     }
 }
 

@@ -20,7 +20,7 @@ use crate::keys::Claim;
 use crate::link::Standings;
 use crate::outcome::{Made, Outcome, Refusal};
 use crate::rows::key::{self, Scope};
-use crate::rows::{Defaults, State, write_body};
+use crate::rows::{Defaults, State, Texts, write_body};
 use crate::settings::Effective;
 use crate::{Fault, Store};
 
@@ -256,13 +256,14 @@ impl Bucket {
                 (state.phase, state.blockers) = (TaskState::Blocked, blockers.len() as u32);
                 self.block(store, id, &state, blockers, after.on_failure)?;
             }
-            None => self.schedule_as(
-                store,
-                id,
-                &FoundTask { state, has_state: false },
-                item.group,
-                item.signature(),
-            )?,
+            None => {
+                // Leases and acks do not read the body, so they must find these two in the state.
+                let has_state = item.time_limit.is_some() || item.keep.is_some();
+                if has_state {
+                    self.write_state(store, id, None, &state, Texts::default());
+                }
+                self.schedule_as(store, id, &FoundTask { state, has_state }, item.group, item.signature())?;
+            }
         }
         let stats = &mut self.queue_mut(queue)?.stats;
         stats.pushed += 1;

@@ -1,18 +1,22 @@
-//! Extend: a consumer keeps its lease for longer, and can report progress.
+//! Extend: a lease lasts longer. Its consumer can also report progress, or say whether the task runs alone.
+//!
+//! # Invariants
+//! - The token stays the same.
+//! - Only the leader can move a lease past its time limit, after an outage.
 
-use z4_types::limits::{LEASE_MS_MAX, LEASE_MS_MIN, PROGRESS_BYTES_MAX};
-use z4_types::{Duration, TaskId};
+use z4_types::limits::{INTERRUPTIONS_TO_ISOLATE, LEASE_MS_MAX, LEASE_MS_MIN, PROGRESS_BYTES_MAX};
+use z4_types::{Duration, Millis, TaskId};
 
 use crate::bucket::Bucket;
 use crate::codec::cut;
 use crate::outcome::Settled;
-use crate::rows::{LeaseRow, State, Texts, key};
+use crate::rows::{State, Texts};
 use crate::{Fault, Store};
 
 impl Bucket {
     /// Sets the end of a lease to `ttl` from now. Zero means the lease duration of the queue. This can also shorten
-    /// the lease, but not below the minimum for new leases. The token stays the same. If `progress` is given, it
-    /// replaces what the consumer last reported. The caller has checked the lease.
+    /// the lease, but not below the minimum for new leases. If `progress` is given, it replaces what the consumer last
+    /// reported. The caller has checked the lease.
     pub(super) fn extend(
         &mut self,
         store: &mut dyn Store,
@@ -21,26 +25,86 @@ impl Bucket {
         ttl: Duration,
         progress: Option<&str>,
     ) -> Result<Settled, Fault> {
+        let at = self.lease_end(state, ttl)?.min(state.deadline);
+        self.change_lease(
+            store,
+            id,
+            state,
+            &State { at, has_begun: state.deadline != Millis::NEVER, ..*state },
+            progress,
+        )
+    }
+
+    /// Extends a lease for a consumer that is too busy to do so. A task whose time limit has not started yet is left out, or a consumer
+    /// that hangs would keep it for ever.
+    pub(super) fn renew(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        state: &State,
+        ttl: Duration,
+    ) -> Result<Settled, Fault> {
+        let has_limit = state.time_limit.0 > 0 || self.queue(state.queue)?.effective.time_limit.is_some();
+        let is_left_out =
+            has_limit && state.deadline == Millis::NEVER && state.interruptions >= INTERRUPTIONS_TO_ISOLATE;
+        let at = if is_left_out { state.at } else { self.lease_end(state, ttl)?.min(state.deadline) };
+        self.change_lease(store, id, state, &State { at, ..*state }, None)
+    }
+
+    /// Extends a lease, and notes whether its task is to blame if the consumer is lost.
+    pub(super) fn set_alone(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        state: &State,
+        ttl: Duration,
+        is_alone: bool,
+    ) -> Result<Settled, Fault> {
+        let at = self.lease_end(state, ttl)?.min(state.deadline);
+        let mut changed = State { at, is_blamed: is_alone, ..*state };
+        if is_alone && state.deadline == Millis::NEVER {
+            self.start_attempt(&mut changed, false)?;
+        }
+        self.change_lease(store, id, state, &changed, None)
+    }
+
+    /// Makes sure that neither a lease nor its time limit ends before `ttl` from now.
+    pub(super) fn spare(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        state: &State,
+        ttl: Duration,
+    ) -> Result<Settled, Fault> {
+        let at = self.lease_end(state, ttl)?.max(state.at);
+        self.change_lease(store, id, state, &State { at, deadline: state.deadline.max(at), ..*state }, None)
+    }
+
+    fn lease_end(&self, state: &State, ttl: Duration) -> Result<Millis, Fault> {
         let ttl = if ttl.0 == 0 { self.queue(state.queue)?.effective.lease_duration } else { ttl };
-        let until = self.time().elapsed + Duration(ttl.0.clamp(LEASE_MS_MIN, LEASE_MS_MAX));
-        if until != state.at || progress.is_some() {
+        Ok(self.time().elapsed + Duration(ttl.0.clamp(LEASE_MS_MIN, LEASE_MS_MAX)))
+    }
+
+    fn change_lease(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        state: &State,
+        changed: &State,
+        progress: Option<&str>,
+    ) -> Result<Settled, Fault> {
+        if changed != state || progress.is_some() {
             let before = self.texts(store, id)?;
             let progress = progress.map_or(&*before.progress, |progress| cut(progress, PROGRESS_BYTES_MAX));
             let texts = Texts { progress, ..before.as_texts() };
-            let probe = self.queue(state.queue)?.served.probe;
-            let key = key::lease(self.id, state.at, state.token);
-            let row = store.get(&key)?;
-            let row = row.ok_or_else(|| Fault::corrupt(format!("task {id} lost its lease row")))?;
-            let owner = LeaseRow::read(&key, &row)?.owner;
-            drop(row);
+            let (probe, owner) = (self.queue(state.queue)?.served.probe, self.owner(store, id, state)?);
             self.remove_lease(store, state)?;
             self.queue_mut(state.queue)?.served.probe = probe;
-            let extended = State { at: until, ..*state };
-            self.write_state(store, id, Some(state), &extended, texts);
+            self.write_state(store, id, Some(state), changed, texts);
             // The row may have existed before: an extension can return to an earlier end. So it is not inserted as
             // a new key.
-            self.start_lease(store, id, &extended, owner, false)?;
+            self.start_lease(store, id, changed, owner, false)?;
         }
-        Ok(Settled::Extended(self.time().wall_at(until)))
+        Ok(Settled::Extended(self.time().wall_at(changed.at)))
     }
 }

@@ -28,7 +28,7 @@ pub(super) enum NextTry {
 
 impl Bucket {
     /// Ends the lease of a task and counts a failure. The task is tried again, or it is dead. A dead task loses
-    /// its TTL, so that it is kept until somebody has looked at it. If a newer task with the same key is waiting,
+    /// its TTL: the queue's `dead_retention` says how long it is kept. If a newer task with the same key is waiting,
     /// that one runs instead, and this one is cancelled.
     pub(super) fn fail(
         &mut self,
@@ -52,11 +52,14 @@ impl Bucket {
         self.remove_lease(store, leased)?;
         if matches!(next_try, NextTry::Never) || state.failures >= max_attempts {
             self.end_group_lease(leased)?;
-            self.remove_ttl(store, id, state.ttl_at);
-            (state.phase, state.at, state.ttl_at) = (TaskState::Dead, self.time().wall, Millis::NEVER);
+            (state.phase, state.at) = (TaskState::Dead, self.time().wall);
+            let kept = self.queue(state.queue)?.effective.dead_retention;
+            let until = kept.map_or(Millis::NEVER, |kept| (state.at + kept).min(Millis::MAX_NAMEABLE));
+            self.set_ttl(store, id, &mut state, until);
             self.write_state(store, id, Some(leased), &state, texts);
             self.count_dead(store, id, &state)?;
             self.queue_mut(state.queue)?.deaths += 1;
+            self.tell_end(id, TaskState::Dead, None, || texts.last_error.to_owned());
             self.record_end(store, id, state.queue, Ending::Failed)?;
             let facts = || Facts::failed(&state, texts.last_error, None);
             self.emit(store, state.queue, id, EventKind::Dead, facts)?;

@@ -12,7 +12,10 @@
 //! - A paused queue leases nothing. Limits for concurrency and rate hold for the queue and for each group.
 //! - One command leases at most `LEASE_TASKS_MAX` tasks, and ends at most as many expired ones.
 
-use z4_types::limits::{CONSUMER_NAME_BYTES_MAX, LEASE_MS_MAX, LEASE_MS_MIN, LEASE_TASKS_MAX};
+use z4_types::limits::{
+    CONSUMER_NAME_BYTES_MAX, INTERRUPTIONS_TO_ISOLATE, LEASE_MS_MAX, LEASE_MS_MIN, LEASE_TASKS_MAX,
+    TIME_LIMIT_SLACK_MS,
+};
 use z4_types::{Duration, Millis, QueueName, TaskId, TaskState, Time};
 
 use crate::bucket::Bucket;
@@ -26,7 +29,7 @@ use crate::index::{FoundTask, put_state};
 use crate::outcome::{Leased, Outcome, Pick};
 use crate::queue::Line;
 use crate::rows::{Member, Scheduled, State, Texts, key};
-use crate::{Fault, Owner, Read, Store};
+use crate::{Fault, Read, Store};
 
 /// A waiting task that is due and could be leased, as its row describes it.
 #[derive(Debug, Clone, Copy)]
@@ -122,7 +125,13 @@ impl Bucket {
             if candidate.row.ttl_at <= wall {
                 self.expire(store, candidate.id, candidate.group)?;
             } else {
-                picks.push(self.deliver(store, queue, &candidate, until, (consumer, command.owner))?);
+                picks.push(self.deliver(
+                    store,
+                    queue,
+                    &candidate,
+                    until,
+                    &RawLease { consumer, ..*command },
+                )?);
             }
         }
         if let Some(first) = picks.first() {
@@ -192,8 +201,9 @@ impl Bucket {
         queue: u32,
         candidate: &Candidate,
         until: Millis,
-        (consumer, owner): (&str, Owner),
+        command: &RawLease<'_>,
     ) -> Result<Pick, Fault> {
+        let RawLease { consumer, owner, is_managed, .. } = *command;
         let Candidate { group, priority, place, id, row } = *candidate;
         let mut state = State {
             phase: TaskState::Leased,
@@ -216,6 +226,13 @@ impl Bucket {
             member: group.map_or(Member::None, Member::Leased),
             policy: None,
             blockers: 0,
+            interruptions: 0,
+            is_blamed: !is_managed,
+            has_begun: false,
+            takes_late_ack: false,
+            time_limit: Duration(0),
+            deadline: Millis::NEVER,
+            keep: Duration(0),
         };
         self.unschedule(store, id, &state)?;
         if row.has_state {
@@ -227,6 +244,12 @@ impl Bucket {
             state.deliveries = before.deliveries.saturating_add(1);
             state.failures = before.failures;
             state.policy = before.policy;
+            (state.interruptions, state.time_limit, state.keep) =
+                (before.interruptions, before.time_limit, before.keep);
+            // A task that must run alone may wait long for that. Its time begins when its consumer says so.
+            if !is_managed || state.interruptions < INTERRUPTIONS_TO_ISOLATE {
+                self.start_attempt(&mut state, is_managed)?;
+            }
             state.revision = before.revision.saturating_add(1);
             self.buffer.clear();
             state.write(Texts { consumer, ..texts }, &mut self.buffer);
@@ -237,13 +260,14 @@ impl Bucket {
             }
         } else {
             state.deliveries = 1;
+            self.start_attempt(&mut state, is_managed)?;
             self.write_state(store, id, None, &state, Texts { consumer, ..Texts::default() });
         }
         self.start_lease(store, id, &state, owner, true)?;
         let stats = &mut self.queue_mut(queue)?.stats;
         stats.deliveries += 1;
         stats.redelivered += u64::from(state.deliveries > 1);
-        let shown_until = self.time().wall_at(until);
+        let shown_until = self.time().wall_at(state.at);
         self.emit(store, queue, id, EventKind::Leased, || Facts::delivered(&state, consumer, shown_until))?;
         Ok(Pick {
             id,
@@ -252,13 +276,28 @@ impl Bucket {
             due: place,
             deliveries: state.deliveries,
             failures: state.failures,
+            interruptions: state.interruptions,
+            has_time_limit: state.deadline != Millis::NEVER,
+            max_attempts: state.policy.map(|(attempts, _)| attempts),
             payload_bytes: row.payload_bytes,
         })
     }
 
-    /// Ends a task whose TTL is over. `group` is set if the scheduler no longer counts the task among the waiting
+    /// Sets the deadline of an attempt that begins now, if there is a time limit, and ends the lease no later. If the task
+    /// `may_wait` at its consumer, it gets a little longer.
+    pub(super) fn start_attempt(&self, state: &mut State, may_wait: bool) -> Result<(), Fault> {
+        let own = Some(state.time_limit).filter(|limit| limit.0 > 0);
+        if let Some(limit) = own.or(self.queue(state.queue)?.effective.time_limit) {
+            let slack = Duration(if may_wait { TIME_LIMIT_SLACK_MS } else { 0 });
+            state.deadline = (self.time().elapsed + limit + slack).min(Millis::MAX_NAMEABLE);
+            state.at = state.at.min(state.deadline);
+        }
+        Ok(())
+    }
+
+    /// Ends a task whose TTL is over, or deletes a dead or finished one that has been kept long enough. `group` is set if the scheduler no longer counts the task among the waiting
     /// tasks of that group.
-    pub(super) fn expire(
+    pub(crate) fn expire(
         &mut self,
         store: &mut dyn Store,
         id: TaskId,
@@ -267,6 +306,9 @@ impl Bucket {
         let mut found: FoundTask = self
             .find(store, id)?
             .ok_or_else(|| Fault::corrupt(format!("an index contains task {id}, which does not exist")))?;
+        if found.state.phase.is_finished() {
+            return self.remove(store, id, &found);
+        }
         if let Some(number) = group {
             found.state.member = Member::Leased(number);
         }

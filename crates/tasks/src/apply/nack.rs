@@ -36,7 +36,7 @@ impl Bucket {
         let next_try = if is_final { NextTry::Never } else { next_try };
         let before = self.texts(store, id)?;
         let texts = Texts { last_error: reason, ..before.as_texts() };
-        let settled = self.fail(store, id, state, next_try, texts)?;
+        let settled = self.fail(store, id, &State { interruptions: 0, ..*state }, next_try, texts)?;
         self.queue_mut(state.queue)?.stats.failed += 1;
         Ok(settled)
     }

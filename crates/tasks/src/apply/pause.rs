@@ -1,6 +1,7 @@
 //! Pause and resume: stops a queue from delivering tasks, or lets it go on.
 //!
-//! Consumers keep the leases they have and can settle them. Leases and TTLs end as usual. After a resume the queue
+//! Consumers keep the leases they have, but are told to give back what they have not begun.
+//! Leases and TTLs end as usual. After a resume the queue
 //! counts as touched, because it may have tasks that are due.
 
 use z4_types::limits::NOTE_BYTES_MAX;

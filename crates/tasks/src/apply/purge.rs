@@ -24,6 +24,7 @@ use crate::codec::Malformed;
 use crate::command::{IN_GROUPS, KEYS, LEASED, Purge, PurgeCursor, WALK};
 use crate::event::{EventKind, Facts};
 use crate::keys::Holder;
+use crate::news::Revocation;
 use crate::outcome::{Purged, Refusal};
 use crate::rows::key;
 use crate::{Fault, Read, Store};
@@ -74,6 +75,8 @@ impl Bucket {
             }
         }
         let all = self.find_many(store, &batch.found)?;
+        let open = all.iter().filter(|(_, found)| !found.state.phase.is_finished());
+        self.remember_purged(store, number, open.map(|(id, _)| *id))?;
         for &id in &batch.found {
             // This is safe after `find_many`: ending one task of the batch changes no other task of it. Tasks that
             // wait for it are told later.
@@ -81,6 +84,8 @@ impl Bucket {
                 Fault::corrupt(format!("an index contains task {id}, which does not exist"))
             })?;
             if !found.state.phase.is_finished() {
+                self.revoke(store, id, &found.state, Revocation::Cancelled)?;
+                self.tell_end(id, TaskState::Cancelled, None, String::new);
                 self.free_key(store, id, &found.state, false)?;
                 if found.state.phase != TaskState::Dead {
                     self.record_end(store, id, number, Ending::Failed)?;

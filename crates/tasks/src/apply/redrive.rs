@@ -30,7 +30,14 @@ impl Bucket {
         self.remove_from_indexes(store, id, &dead)?;
         let policy = self.policy_now(store, id, dead.queue)?;
         let due = self.time().wall + delay;
-        let mut state = State { failures: 0, policy, ..dead };
+        let mut state = State {
+            failures: 0,
+            interruptions: 0,
+            takes_late_ack: false,
+            ttl_at: Millis::NEVER,
+            policy,
+            ..dead
+        };
         self.wait_out(&mut state, delay);
         let due = self.wait_again(store, id, Some(&dead), &mut state, due, texts.as_texts())?;
         self.emit(store, state.queue, id, EventKind::Redriven, || Facts::due(due))?;

@@ -1,12 +1,11 @@
 //! Settle: consumers report what became of the tasks that they have leased. Each report succeeds or fails on its
 //! own.
 //!
-//! Whether a lease is still valid depends only on the time of the entry. So it makes no difference whether an
-//! `Advance` has already ended an expired lease; that depends on how busy the leader is.
+//! A lease is valid until something ends it, even if its time is over: nobody else can have the task before that. An ack
+//! can count even later (`no_report.rs`).
 
 use z4_types::TaskState;
 
-use super::advance::NoReport;
 use super::fail::NextTry;
 use crate::bucket::Bucket;
 use crate::codec::{RawSettlement, RawVerdict};
@@ -35,26 +34,33 @@ impl Bucket {
             RawVerdict::NackDead { reason } => self.nack(store, id, &state, NextTry::Never, None, reason),
             RawVerdict::Release { delay } => self.release(store, id, &state, delay),
             RawVerdict::Unsent => self.unsent(store, id, &state),
-            RawVerdict::Lost => {
-                let before = self.texts(store, id)?;
-                self.fail_without_report(store, id, &state, &before, NoReport::ConsumerLost)
-            }
+            RawVerdict::Lost => self.end_unreported(store, id, &state, "consumer lost"),
+            RawVerdict::Overdue => self.end_overdue(store, id, &state),
+            RawVerdict::Renew { ttl } => self.renew(store, id, &state, ttl),
+            RawVerdict::Spare { ttl } => self.spare(store, id, &state, ttl),
+            RawVerdict::Alone { ttl, is_alone } => self.set_alone(store, id, &state, ttl, is_alone),
             RawVerdict::Extend { ttl, progress } => self.extend(store, id, &state, ttl, progress),
         };
         settled.map(Ok)
     }
 
-    /// Returns the state of a task if the settlement is valid: it must have the token of the task's present lease,
-    /// and this lease must not have expired.
+    /// Returns the state of a task if the settlement is valid: it must have the token of the task's last lease,
+    /// and this lease must not have ended.
     fn held(
         &self,
         store: &dyn Store,
         settlement: &RawSettlement<'_>,
     ) -> Result<Result<State, Refusal>, Fault> {
-        let RawSettlement { id, token, .. } = *settlement;
+        let RawSettlement { id, token, verdict } = *settlement;
         if let Some(value) = state_row(store, id)? {
             let (state, _) = State::read(id, &value)?;
-            if state.phase == TaskState::Leased && state.token == token && self.time().elapsed < state.at {
+            let is_valid = match (state.phase, verdict) {
+                (TaskState::Leased, RawVerdict::Overdue) => state.at <= self.time().elapsed,
+                (TaskState::Leased, _) => true,
+                (TaskState::Waiting | TaskState::Dead, RawVerdict::Ack { .. }) => state.takes_late_ack,
+                _ => false,
+            };
+            if is_valid && state.token == token {
                 return Ok(Ok(state));
             }
             if state.phase.is_finished() {

@@ -63,6 +63,8 @@ impl Bucket {
         }
         if update.priority.is_some() || update.payload.is_some() || update.metadata.is_some() {
             self.rewrite_body(store, id, update, &mut state)?;
+            // A consumer that is still at work has not seen this.
+            state.takes_late_ack = false;
         }
         let due = match update.due {
             None => state.next_try,

@@ -25,6 +25,9 @@ const MORE: u8 = 128;
 const GROUP: u8 = 1;
 const KEY: u8 = 2;
 const AFTER: u8 = 4;
+const TIME_LIMIT: u8 = 8;
+const KEEP_FOR: u8 = 16;
+const MAX_WAIT: u8 = 32;
 
 const FAIL: u8 = 1;
 const KEEP: u8 = 2;
@@ -43,6 +46,7 @@ pub(crate) struct RawKey<'a> {
     pub(crate) name: &'a str,
     pub(crate) on_conflict: OnConflict,
     pub(crate) window: Duration,
+    pub(crate) max_wait: Option<Duration>,
 }
 
 /// The ids of the tasks that a new task must wait for. They are read from the encoded bytes without copying them.
@@ -59,12 +63,12 @@ impl<'a> RawAfter<'a> {
     }
 
     fn read(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
-        let count = reader.u8("predecessors")?;
+        let count = reader.u32("predecessors")? as usize;
         let on_failure = read_on_failure(reader.u8("on_failure")?)?;
-        if count == 0 || usize::from(count) > AFTER_TASKS_MAX {
+        if count == 0 || count > AFTER_TASKS_MAX {
             return Err(Malformed("no number of predecessors"));
         }
-        Ok(Self { ids: reader.bytes(usize::from(count) * 16, "predecessors")?, on_failure })
+        Ok(Self { ids: reader.bytes(count * 16, "predecessors")?, on_failure })
     }
 }
 
@@ -79,6 +83,8 @@ pub(crate) struct Item<'a> {
     pub(crate) max_attempts: Option<u32>,
     pub(crate) retry: Option<Retry>,
     pub(crate) ttl: Option<Duration>,
+    pub(crate) time_limit: Option<Duration>,
+    pub(crate) keep: Option<Duration>,
     pub(crate) request: Option<RequestId>,
     /// The name of the group, 1 to 255 bytes.
     pub(crate) group: Option<&'a str>,
@@ -96,7 +102,9 @@ impl<'a> Item<'a> {
         let flags = reader.u8("item flags")?;
         let named = Priority(reader.u8("item priority")?);
         let more = if flags & MORE != 0 { reader.u8("item more flags")? } else { 0 };
-        if more & !(GROUP | KEY | AFTER) != 0 || (flags & MORE != 0 && more == 0) {
+        if more & !(GROUP | KEY | AFTER | TIME_LIMIT | KEEP_FOR | MAX_WAIT) != 0
+            || (flags & MORE != 0 && more == 0)
+        {
             return Err(Malformed("unknown item flags"));
         }
         let priority = (flags & OPEN_PRIORITY == 0).then_some(named);
@@ -111,7 +119,10 @@ impl<'a> Item<'a> {
         let ttl = if flags & TTL != 0 { Some(Duration(reader.u64("ttl")?)) } else { None };
         let request = if flags & REQUEST != 0 { Some(RequestId(reader.u128("item request")?)) } else { None };
         let group = if more & GROUP != 0 { Some(read_group(reader)?) } else { None };
-        let key = if more & KEY != 0 { Some(RawKey::read(reader)?) } else { None };
+        let mut span = |flag, what| (more & flag != 0).then(|| reader.u64(what).map(Duration)).transpose();
+        let (time_limit, keep, max_wait) =
+            (span(TIME_LIMIT, "time limit")?, span(KEEP_FOR, "keep")?, span(MAX_WAIT, "max wait")?);
+        let key = if more & KEY != 0 { Some(RawKey::read(reader, max_wait)?) } else { None };
         let after = if more & AFTER != 0 { Some(RawAfter::read(reader)?) } else { None };
         let pairs = reader.u32("metadata pairs")?;
         let metadata = read_metadata(reader, pairs)?;
@@ -125,6 +136,8 @@ impl<'a> Item<'a> {
             max_attempts,
             retry,
             ttl,
+            time_limit,
+            keep,
             request,
             group,
             key,
@@ -195,6 +208,8 @@ impl<'a> Item<'a> {
             max_attempts: self.max_attempts,
             retry: self.retry,
             ttl: self.ttl,
+            time_limit: self.time_limit,
+            keep: self.keep,
             request: self.request,
             group: self.group.map(str::to_owned),
             key: self.key.map(|key| Box::new(key.to_key())),
@@ -205,7 +220,7 @@ impl<'a> Item<'a> {
 }
 
 impl<'a> RawKey<'a> {
-    fn read(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
+    fn read(reader: &mut Reader<'a>, max_wait: Option<Duration>) -> Result<Self, Malformed> {
         Ok(Self {
             name: read_key(reader)?,
             on_conflict: match reader.u8("on conflict")? {
@@ -217,11 +232,17 @@ impl<'a> RawKey<'a> {
                 _ => return Err(Malformed("unknown on conflict")),
             },
             window: Duration(reader.u64("key window")?),
+            max_wait,
         })
     }
 
     fn to_key(self) -> Key {
-        Key { name: self.name.to_owned(), on_conflict: self.on_conflict, window: self.window }
+        Key {
+            name: self.name.to_owned(),
+            on_conflict: self.on_conflict,
+            window: self.window,
+            max_wait: self.max_wait,
+        }
     }
 }
 
@@ -307,7 +328,10 @@ pub(crate) fn put_item(out: &mut Vec<u8>, task: &NewTask) {
     let key = task.key.as_deref().filter(|key| !key.name.is_empty());
     // Checks refuse a longer list. If one gets here anyway, it is cut.
     let after = &task.after[..task.after.len().min(AFTER_TASKS_MAX)];
+    let spans =
+        [(task.time_limit, TIME_LIMIT), (task.keep, KEEP_FOR), (key.and_then(|key| key.max_wait), MAX_WAIT)];
     let more = if group.is_some() { GROUP } else { 0 }
+        | spans.iter().fold(0, |all, (span, flag)| all | span.map_or(0, |_| *flag))
         | if key.is_some() { KEY } else { 0 }
         | if after.is_empty() { 0 } else { AFTER };
     flags |= if more != 0 { MORE } else { 0 };
@@ -336,6 +360,7 @@ pub(crate) fn put_item(out: &mut Vec<u8>, task: &NewTask) {
     if let Some(group) = group {
         put_group(out, group);
     }
+    spans.iter().filter_map(|(span, _)| *span).for_each(|span| put_u64(out, span.0));
     if let Some(key) = key {
         put_key(out, &key.name);
         out.push(match key.on_conflict {
@@ -348,7 +373,7 @@ pub(crate) fn put_item(out: &mut Vec<u8>, task: &NewTask) {
         put_u64(out, key.window.0);
     }
     if !after.is_empty() {
-        out.push(u8::try_from(after.len()).expect("cut to the limit"));
+        put_len(out, after.len());
         out.push(on_failure_byte(task.on_failure));
         after.iter().for_each(|id| put_u128(out, id.0));
     }

@@ -2,7 +2,7 @@
 
 use z4_types::{Duration, Malformed, QueueName, Reader, RequestId, TaskId, Token};
 
-use super::item::{ITEM_BYTES_MIN, Item};
+use super::item::{ITEM_BYTES_MIN, Item, read_key};
 use bytes::Bytes;
 
 use super::{link, queue, schedule, update};
@@ -29,6 +29,7 @@ pub(super) const CANCEL_IF: u8 = 11;
 pub(super) const REDRIVE: u8 = 12;
 pub(super) const UPDATE: u8 = 13;
 pub(super) const RUN_NOW: u8 = 14;
+pub(super) const FREE_KEY: u8 = 15;
 pub(super) const SET_GROUP: u8 = 20;
 pub(super) const SET_SCHEDULE: u8 = 21;
 pub(super) const DELETE_SCHEDULE: u8 = 22;
@@ -50,6 +51,10 @@ pub(super) const NACK_DEAD: u8 = 8;
 pub(super) const NACK_SLOW: u8 = 9;
 pub(super) const UNSENT: u8 = 10;
 pub(super) const LOST: u8 = 11;
+pub(super) const OVERDUE: u8 = 12;
+pub(super) const SPARE: u8 = 13;
+pub(super) const ALONE: u8 = 14;
+pub(super) const RENEW: u8 = 15;
 
 /// The smallest size of a [`Settlement`] in bytes: task id, lease token and verdict.
 const SETTLEMENT_BYTES_MIN: usize = 25;
@@ -72,6 +77,7 @@ pub(crate) enum Raw<'a> {
     Redrive(List<'a>),
     Update(Box<UpdateTask>),
     RunNow(List<'a>),
+    FreeKey { queue: &'a str, key: &'a str },
     SetGroup(Box<SetGroup>),
     SetSchedule(Box<SetSchedule>),
     DeleteSchedule { queue: &'a str, name: &'a str, etag: Option<u64> },
@@ -99,6 +105,7 @@ pub(crate) struct RawLease<'a> {
     pub(crate) queue: &'a str,
     pub(crate) consumer: &'a str,
     pub(crate) owner: Owner,
+    pub(crate) is_managed: bool,
     pub(crate) max: u32,
     pub(crate) max_bytes: u64,
     pub(crate) ttl: Duration,
@@ -121,6 +128,10 @@ pub(crate) enum RawVerdict<'a> {
     Release { delay: Duration },
     Unsent,
     Lost,
+    Overdue,
+    Spare { ttl: Duration },
+    Renew { ttl: Duration },
+    Alone { ttl: Duration, is_alone: bool },
     Extend { ttl: Duration, progress: Option<&'a str> },
 }
 
@@ -228,6 +239,13 @@ impl<'a> RawSettlement<'a> {
             RELEASE => RawVerdict::Release { delay: Duration(reader.u64("delay")?) },
             UNSENT => RawVerdict::Unsent,
             LOST => RawVerdict::Lost,
+            OVERDUE => RawVerdict::Overdue,
+            RENEW => RawVerdict::Renew { ttl: Duration(reader.u64("ttl")?) },
+            SPARE => RawVerdict::Spare { ttl: Duration(reader.u64("ttl")?) },
+            ALONE => RawVerdict::Alone {
+                ttl: Duration(reader.u64("ttl")?),
+                is_alone: queue::read_flag(reader, "alone")?,
+            },
             EXTEND => RawVerdict::Extend { ttl: Duration(reader.u64("ttl")?), progress: None },
             EXTEND_WITH => RawVerdict::Extend {
                 ttl: Duration(reader.u64("ttl")?),
@@ -252,6 +270,10 @@ impl<'a> RawSettlement<'a> {
             RawVerdict::Release { delay } => Verdict::Release { delay },
             RawVerdict::Unsent => Verdict::Unsent,
             RawVerdict::Lost => Verdict::Lost,
+            RawVerdict::Overdue => Verdict::Overdue,
+            RawVerdict::Renew { ttl } => Verdict::Renew { ttl },
+            RawVerdict::Spare { ttl } => Verdict::Spare { ttl },
+            RawVerdict::Alone { ttl, is_alone } => Verdict::Alone { ttl, is_alone },
             RawVerdict::Extend { ttl, progress: None } => Verdict::Extend { ttl },
             RawVerdict::Extend { ttl, progress: Some(progress) } => {
                 Verdict::ExtendWith { ttl, progress: progress.to_owned() }
@@ -283,6 +305,7 @@ impl<'a> Raw<'a> {
                     queue: queue_name(&mut reader)?,
                     consumer: reader.long_text("consumer")?,
                     owner: Owner(reader.u64("owner")?),
+                    is_managed: queue::read_flag(&mut reader, "managed")?,
                     max: reader.u32("max")?,
                     max_bytes: reader.u64("max_bytes")?,
                     ttl: Duration(reader.u64("ttl")?),
@@ -308,6 +331,10 @@ impl<'a> Raw<'a> {
             REDRIVE => Ok(Self::Redrive(List::read(reader, update::TARGET_BYTES_MIN + 8)?)),
             UPDATE => update::read_update(reader).map(|update| Self::Update(Box::new(update))),
             RUN_NOW => Ok(Self::RunNow(List::read(reader, update::TARGET_BYTES_MIN)?)),
+            FREE_KEY => {
+                let (queue, key) = (queue_name(&mut reader)?, read_key(&mut reader)?);
+                reader.end("bytes behind a key").map(|()| Self::FreeKey { queue, key })
+            }
             SET_GROUP => queue::read_set_group(reader).map(|set| Self::SetGroup(Box::new(set))),
             SET_SCHEDULE => schedule::read_set(reader).map(|set| Self::SetSchedule(Box::new(set))),
             DELETE_SCHEDULE => {
@@ -341,14 +368,17 @@ impl<'a> Raw<'a> {
                     tasks: create.tasks()?,
                 }
             }
-            Self::Lease(RawLease { queue, consumer, owner, max, max_bytes, ttl }) => Command::Lease {
-                queue: owned_queue(queue),
-                consumer: consumer.to_owned(),
-                owner,
-                max,
-                max_bytes,
-                ttl,
-            },
+            Self::Lease(RawLease { queue, consumer, owner, is_managed, max, max_bytes, ttl }) => {
+                Command::Lease {
+                    queue: owned_queue(queue),
+                    consumer: consumer.to_owned(),
+                    owner,
+                    is_managed,
+                    max,
+                    max_bytes,
+                    ttl,
+                }
+            }
             Self::Settle(mut list) => {
                 let mut settlements = Vec::with_capacity(list.len());
                 while let Some(settlement) = list.next_settlement()? {
@@ -390,6 +420,9 @@ impl<'a> Raw<'a> {
                     tasks.push(task);
                 }
                 Command::RunNow(tasks)
+            }
+            Self::FreeKey { queue, key } => {
+                Command::FreeKey { queue: owned_queue(queue), key: key.to_owned() }
             }
             Self::SetGroup(set) => Command::SetGroup(*set),
             Self::SetSchedule(set) => Command::SetSchedule(set),

@@ -41,6 +41,7 @@ impl Command {
             | Self::Purge(_)
             | Self::Redrive(_)
             | Self::RunNow(_)
+            | Self::FreeKey { .. }
             | Self::DeleteSchedule { .. }
             | Self::PauseSchedule(_) => false,
         }

@@ -1,10 +1,10 @@
-//! Goes through all leases of a shard, in portions.
+//! Goes through the leases of a shard: all of them in portions, those of a bucket, or those whose time is over.
 
-use z4_types::{Millis, TaskId, Token};
+use z4_types::{BucketId, Millis, TaskId, Time, Token};
 
 use crate::codec::Malformed;
 use crate::rows::{LeaseRow, key};
-use crate::{Fault, Owner, Read};
+use crate::{Fault, Machine, Owner, Read};
 
 /// A lease, as it is stored in its row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,6 +47,52 @@ pub fn leases(
         malformed.is_none() && count < limit
     })?;
     malformed.map_or(Ok(last.filter(|_| count >= limit)), |error| Err(error.into()))
+}
+
+/// Visits the leases of a bucket by their ends, as long as `visit` returns true.
+///
+/// # Errors
+/// If storage fails, or a row is damaged.
+pub fn leases_in(store: &dyn Read, bucket: BucketId, visit: impl FnMut(Lease) -> bool) -> Result<(), Fault> {
+    leases_from(store, bucket, Millis(0), visit)
+}
+
+fn leases_from(
+    store: &dyn Read,
+    bucket: BucketId,
+    from: Millis,
+    mut visit: impl FnMut(Lease) -> bool,
+) -> Result<(), Fault> {
+    let mut malformed = None;
+    store.scan(&key::lease(bucket, from, Token(0)), &key::span(b'L', bucket)[1], &mut |key, value| {
+        read(key, value).map_err(|error| malformed = Some(error)).is_ok_and(&mut visit)
+    })?;
+    malformed.map_or(Ok(()), |error| Err(error.into()))
+}
+
+impl Machine {
+    /// Returns up to `limit` of the leases that an `Advance` command would end at `now`.
+    ///
+    /// # Errors
+    /// If storage fails, or a row is damaged.
+    pub fn overdue_leases(&self, store: &dyn Read, now: Time, limit: usize) -> Result<Vec<Lease>, Fault> {
+        let mut overdue = Vec::new();
+        for bucket in self.buckets.iter().flatten() {
+            let elapsed = bucket.meta.time_at(now).elapsed;
+            let Some(first) = bucket.first_lease(store)?.filter(|at| *at <= elapsed) else { continue };
+            leases_from(store, bucket.id, first, |lease| {
+                let is_wanted = lease.until <= elapsed && overdue.len() < limit;
+                overdue.extend(is_wanted.then_some(lease));
+                is_wanted
+            })?;
+        }
+        Ok(overdue)
+    }
+
+    /// Returns each bucket that is in use, with a token that is larger than those of all its leases.
+    pub fn next_tokens(&self) -> impl Iterator<Item = (BucketId, Token)> {
+        self.buckets.iter().flatten().map(|bucket| (bucket.id, Token(bucket.meta.next_token)))
+    }
 }
 
 fn read(key: &[u8], value: &[u8]) -> Result<Lease, Malformed> {

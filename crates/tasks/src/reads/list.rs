@@ -391,7 +391,7 @@ impl TaskInfo {
         let consumer = task.lease.as_ref().map_or(0, |lease| lease.consumer.len());
         let kept = [&task.last_error, &task.progress];
         let kept: usize = kept.into_iter().flatten().map(String::len).sum();
-        task.payload.len() + pairs + consumer + kept
+        task.payload.len() + pairs + consumer + kept + 32 * task.after.len()
     }
 }
 

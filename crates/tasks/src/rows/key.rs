@@ -50,6 +50,12 @@ pub(crate) enum Scope {
     Task = 1,
     /// Not a request: the id is that of a task of another bucket, whose notice has arrived.
     Notice = 2,
+    /// Not a request: the id is that of a task that was cancelled (`gone.rs`).
+    Cancelled = 3,
+    /// Not a request: the id is that of a task that has expired.
+    Expired = 4,
+    /// Not a request: the id is the number of a queue that was purged.
+    Purged = 5,
 }
 
 /// Builds a storage key of fixed length from its parts.
@@ -452,6 +458,9 @@ pub(crate) fn read_eviction(key: &[u8]) -> Result<(Millis, RequestId, Scope), Ma
         [0] => Scope::Batch,
         [1] => Scope::Task,
         [2] => Scope::Notice,
+        [3] => Scope::Cancelled,
+        [4] => Scope::Expired,
+        [5] => Scope::Purged,
         _ => return Err(Malformed("unknown request scope")),
     };
     Ok((Millis(u64::from_be_bytes(take(key, 3)?)), RequestId(u128::from_be_bytes(take(key, 11)?)), scope))

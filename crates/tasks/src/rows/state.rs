@@ -36,7 +36,13 @@ const STATE_HAS_POLICY: u16 = 32;
 const STATE_HAS_RETRY: u16 = 64;
 const STATE_HAS_KEY: u16 = 128;
 const STATE_IS_DATED: u16 = 256;
-const STATE_FLAGS: u16 = 511;
+const STATE_HAS_INTERRUPTIONS: u16 = 512;
+const STATE_IS_BLAMED: u16 = 1_024;
+const STATE_TAKES_LATE_ACK: u16 = 2_048;
+const STATE_HAS_TIME_LIMIT: u16 = 4_096;
+const STATE_HAS_DEADLINE: u16 = 8_192;
+const STATE_HAS_KEEP: u16 = 16_384;
+const STATE_HAS_BEGUN: u16 = 32_768;
 
 /// The settings of the queue at the time when a task was created, for the fields that the task's creator left open.
 /// A field is `None` if the task has its own value, or if the built-in default applies.
@@ -268,7 +274,8 @@ pub(crate) struct State {
     /// finished: when the task died or finished. Waiting: when the task is tried again (elapsed time) if the other
     /// tasks of its group have to wait for that, otherwise 0.
     pub(crate) at: Millis,
-    /// When the task expires. `Millis::NEVER`, if it has no TTL, is dead or has finished.
+    /// When the task expires, or `Millis::NEVER`. If it is dead or finished: when it is deleted, unless the retention of
+    /// its queue decides that.
     pub(crate) ttl_at: Millis,
     /// How often the state of the task was written to storage. 0 if that never happened: new tasks have no stored
     /// state.
@@ -282,6 +289,21 @@ pub(crate) struct State {
     pub(crate) policy: Option<(u32, Retry)>,
     /// How many other tasks this one still waits for (see `after`). 0 if it is not blocked.
     pub(crate) blockers: u32,
+    /// How often in a row a lease has ended without a report.
+    pub(crate) interruptions: u8,
+    /// For a leased task: whether it has failed if the lease ends without a report.
+    pub(crate) is_blamed: bool,
+    /// For a leased task with a time limit: whether its consumer has extended the lease, which shows that the task has begun.
+    pub(crate) has_begun: bool,
+    /// Whether the last lease has ended without a report, and nothing has happened to the task since.
+    pub(crate) takes_late_ack: bool,
+    /// The task's own limit for an attempt, as in its body. Zero: none. Invariant: a task with a limit has a state row.
+    pub(crate) time_limit: Duration,
+    /// For a leased task: when the attempt reaches its time limit, in elapsed time, or `Millis::NEVER`. Invariant: not
+    /// before the end of the lease.
+    pub(crate) deadline: Millis,
+    /// How long the task itself asks to be kept, as in its body. Zero: it does not. Invariant: if it does, it has a state row.
+    pub(crate) keep: Duration,
 }
 
 /// The texts that are stored with the state of a task.
@@ -320,6 +342,10 @@ impl From<Texts<'_>> for OwnedTexts {
 }
 
 impl State {
+    fn has_deadline(&self) -> bool {
+        self.phase == TaskState::Leased && self.deadline != Millis::NEVER
+    }
+
     fn flags(&self) -> u16 {
         let flags = [
             (self.next_try != self.deliver_at, STATE_HAS_NEXT_TRY),
@@ -331,6 +357,13 @@ impl State {
             (self.retry_at > Millis(0), STATE_HAS_RETRY),
             (self.has_key, STATE_HAS_KEY),
             (self.is_dated, STATE_IS_DATED),
+            (self.interruptions > 0, STATE_HAS_INTERRUPTIONS),
+            (self.is_blamed, STATE_IS_BLAMED),
+            (self.has_begun, STATE_HAS_BEGUN),
+            (self.takes_late_ack, STATE_TAKES_LATE_ACK),
+            (self.time_limit.0 > 0, STATE_HAS_TIME_LIMIT),
+            (self.has_deadline(), STATE_HAS_DEADLINE),
+            (self.keep.0 > 0, STATE_HAS_KEEP),
         ];
         flags.into_iter().fold(0, |set, (is_set, flag)| set | if is_set { flag } else { 0 })
     }
@@ -370,6 +403,18 @@ impl State {
         if self.retry_at > Millis(0) {
             put_u64(out, self.retry_at.0);
         }
+        if self.interruptions > 0 {
+            out.push(self.interruptions);
+        }
+        if self.time_limit.0 > 0 {
+            put_u64(out, self.time_limit.0);
+        }
+        if self.has_deadline() {
+            put_u64(out, self.deadline.0);
+        }
+        if self.keep.0 > 0 {
+            put_u64(out, self.keep.0);
+        }
         for text in [texts.consumer, texts.last_error, texts.progress] {
             let len = u16::try_from(text.len()).expect("texts were cut to a few KiB before");
             out.extend_from_slice(&len.to_le_bytes());
@@ -386,9 +431,7 @@ impl State {
         let phase =
             TaskState::from_number(reader.u8("task state")?).ok_or(Malformed("unknown task state"))?;
         let flags = reader.u16("state flags")?;
-        if flags & !STATE_FLAGS != 0 {
-            return Err(Malformed("unknown state flags"));
-        }
+
         let has = |flag| flags & flag != 0;
         let priority = reader.u8("state priority")?;
         let deliver_at = Millis(reader.u64("state deliver_at")?);
@@ -412,6 +455,13 @@ impl State {
             member: Member::None,
             policy: None,
             blockers: 0,
+            interruptions: 0,
+            is_blamed: has(STATE_IS_BLAMED),
+            has_begun: has(STATE_HAS_BEGUN),
+            takes_late_ack: has(STATE_TAKES_LATE_ACK),
+            time_limit: Duration(0),
+            deadline: Millis::NEVER,
+            keep: Duration(0),
         };
         if has(STATE_HAS_NEXT_TRY) {
             state.next_try = Millis(reader.u64("state next try")?);
@@ -437,6 +487,18 @@ impl State {
         }
         if has(STATE_HAS_RETRY) {
             state.retry_at = Millis(reader.u64("state retry")?);
+        }
+        if has(STATE_HAS_INTERRUPTIONS) {
+            state.interruptions = reader.u8("state interruptions")?;
+        }
+        if has(STATE_HAS_TIME_LIMIT) {
+            state.time_limit = Duration(reader.u64("state time limit")?);
+        }
+        if has(STATE_HAS_DEADLINE) {
+            state.deadline = Millis(reader.u64("state deadline")?);
+        }
+        if has(STATE_HAS_KEEP) {
+            state.keep = Duration(reader.u64("state keep")?);
         }
         let mut text = |what| {
             let len = reader.u16(what)?;
@@ -486,7 +548,20 @@ impl State {
             member: if item.group.is_some() { Member::Named } else { Member::None },
             policy: None,
             blockers: 0,
+            interruptions: 0,
+            is_blamed: false,
+            has_begun: false,
+            takes_late_ack: false,
+            time_limit: item.time_limit.unwrap_or_default(),
+            deadline: Millis::NEVER,
+            keep: item.keep.unwrap_or_default(),
         }
+    }
+
+    /// Returns the time by which a finished task is sorted among those of its queue, whose retention deletes the first ones. A
+    /// task with a `keep` of its own comes last, and is deleted at `ttl_at`.
+    pub(crate) fn retained_from(&self) -> Millis {
+        if self.keep.0 > 0 { Millis::MAX_NAMEABLE } else { self.at }
     }
 
     /// Returns the key of the state row of this task.

@@ -8,7 +8,7 @@ use z4_types::{Duration, QueueName};
 use super::{Breaker, Patch, Policies, Rate, Settings};
 use crate::command::Invalid;
 use crate::fair::WEIGHT_MAX;
-use crate::task::check::{check_retry, check_span, invalid};
+use crate::task::check::{check_kept, check_retry, check_span, check_time_limit, invalid};
 
 /// The highest rate limit that can be set, in tasks per second. This is more than a shard can deliver.
 const RATE_MAX: u64 = 1_000_000;
@@ -88,6 +88,8 @@ impl Settings {
             return invalid("max_attempts", "is 0; give 1 or more, or clear it for the default".into());
         }
         self.check_reasons()?;
+        check_time_limit(self.time_limit)?;
+        check_kept("dead_retention", self.dead_retention)?;
         if let Some(retention) = self.retention {
             check_span("retention.age", retention.age)?;
             if retention.count == Some(0) {

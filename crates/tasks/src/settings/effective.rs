@@ -46,6 +46,10 @@ pub struct Effective {
     pub breaker: Option<Breaker>,
     /// How many life-cycle events of its tasks the queue keeps.
     pub events: u64,
+    /// How long one attempt may take.
+    pub time_limit: Option<Duration>,
+    /// How long dead tasks are kept.
+    pub dead_retention: Option<Duration>,
 }
 
 impl From<Settings> for Effective {
@@ -68,6 +72,8 @@ impl From<Settings> for Effective {
             ageing: settings.ageing,
             breaker: settings.breaker,
             events: settings.events.unwrap_or(0),
+            time_limit: settings.time_limit,
+            dead_retention: settings.dead_retention,
         }
     }
 }

@@ -8,8 +8,8 @@
 //!   where requests are converted.
 
 use z4_types::limits::{
-    AFTER_TASKS_MAX, GROUP_NAME_BYTES_MAX, KEY_BYTES_MAX, METADATA_BYTES_MAX, METADATA_KEYS_MAX,
-    PAYLOAD_BYTES_MAX,
+    AFTER_TASKS_MAX, GROUP_NAME_BYTES_MAX, KEY_BYTES_MAX, LEASE_MS_MIN, METADATA_BYTES_MAX,
+    METADATA_KEYS_MAX, PAYLOAD_BYTES_MAX,
 };
 use z4_types::{Duration, Millis};
 
@@ -36,6 +36,28 @@ pub struct Invalid {
 
 pub(crate) fn invalid(field: &'static str, problem: String) -> Result<(), Invalid> {
     Err(Invalid { field, problem })
+}
+
+/// Checks the time limit of a task or a queue.
+pub(crate) fn check_time_limit(limit: Option<Duration>) -> Result<(), Invalid> {
+    match limit {
+        Some(span) if span.0 < LEASE_MS_MIN => {
+            invalid("time_limit", format!("is {span}; give 100 ms or more, or leave it out for no limit"))
+        }
+        Some(span) => check_span("time_limit", span),
+        None => Ok(()),
+    }
+}
+
+/// Checks for how long a task should be kept.
+pub(crate) fn check_kept(field: &'static str, span: Option<Duration>) -> Result<(), Invalid> {
+    match span {
+        Some(Duration(0)) => {
+            invalid(field, "is 0; give a longer time, or leave it out for the default".into())
+        }
+        Some(span) => check_span(field, span),
+        None => Ok(()),
+    }
 }
 
 impl NewTask {
@@ -71,6 +93,16 @@ impl NewTask {
         if let Some(key) = &self.key {
             check_key("key", &key.name)?;
             check_span("key_window", key.window)?;
+            if let Some(span) = key.max_wait {
+                check_span("key_max_wait", span)?;
+                if key.on_conflict != OnConflict::Debounce {
+                    return invalid(
+                        "key_policy",
+                        "must be debounce for a `key_max_wait`; choose that, or leave `key_max_wait` out"
+                            .into(),
+                    );
+                }
+            }
             if key.on_conflict == OnConflict::Coalesce && !self.after.is_empty() {
                 return invalid(
                     "key_policy",
@@ -79,6 +111,8 @@ impl NewTask {
                 );
             }
         }
+        check_time_limit(self.time_limit)?;
+        check_kept("keep", self.keep)?;
         if self.after.len() > AFTER_TASKS_MAX {
             let count = self.after.len();
             return invalid(

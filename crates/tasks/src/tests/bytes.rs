@@ -47,6 +47,7 @@ fn task() -> impl Strategy<Value = NewTask> {
         ),
         (proptest::option::of(key()), proptest::collection::vec(any::<u128>().prop_map(TaskId), 0..3)),
         prop_oneof![Just(OnFailure::Cancel), Just(OnFailure::Run)],
+        (span(), span()),
     );
     let metadata = proptest::collection::vec((".{0,4}", ".{0,4}"), 0..3);
     let payload = proptest::collection::vec(any::<u8>(), 0..20).prop_map(Bytes::from);
@@ -55,7 +56,17 @@ fn task() -> impl Strategy<Value = NewTask> {
             payload,
             metadata,
             due,
-            (max_attempts, retry, ttl, request, priority, group, (key, after), on_failure),
+            (
+                max_attempts,
+                retry,
+                ttl,
+                request,
+                priority,
+                group,
+                (key, after),
+                on_failure,
+                (time_limit, keep),
+            ),
         )| NewTask {
             payload,
             metadata,
@@ -69,6 +80,8 @@ fn task() -> impl Strategy<Value = NewTask> {
             key: key.map(Box::new),
             on_failure: if after.is_empty() { OnFailure::default() } else { on_failure },
             after,
+            time_limit,
+            keep,
         },
     )
 }
@@ -81,8 +94,9 @@ fn key() -> impl Strategy<Value = Key> {
         Just(OnConflict::Debounce),
         Just(OnConflict::Coalesce)
     ];
-    ("[a-c]{1,2}", on_conflict, prop_oneof![Just(0), any::<u64>()])
-        .prop_map(|(name, on_conflict, window)| Key { name, on_conflict, window: Duration(window) })
+    ("[a-c]{1,2}", on_conflict, prop_oneof![Just(0), any::<u64>()], span()).prop_map(
+        |(name, on_conflict, window, max_wait)| Key { name, on_conflict, window: Duration(window), max_wait },
+    )
 }
 
 fn queue() -> impl Strategy<Value = QueueName> {
@@ -108,6 +122,10 @@ fn verdict() -> impl Strategy<Value = Verdict> {
         any::<u64>().prop_map(|delay| Verdict::Release { delay: Duration(delay) }),
         Just(Verdict::Unsent),
         Just(Verdict::Lost),
+        Just(Verdict::Overdue),
+        any::<u64>().prop_map(|ttl| Verdict::Renew { ttl: Duration(ttl) }),
+        any::<u64>().prop_map(|ttl| Verdict::Spare { ttl: Duration(ttl) }),
+        any::<(u64, bool)>().prop_map(|(ttl, is_alone)| Verdict::Alone { ttl: Duration(ttl), is_alone }),
         any::<u64>().prop_map(|ttl| Verdict::Extend { ttl: Duration(ttl) }),
         proptest::collection::vec(any::<u8>(), 0..5)
             .prop_map(|bytes| Verdict::AckWith { result: bytes.into() }),
@@ -144,8 +162,8 @@ fn settings() -> impl Strategy<Value = Settings> {
         proptest::option::of(any::<u64>()),
     );
     let limits = (rate(), number(), number(), rate(), number(), proptest::option::of(any::<bool>()), span());
-    let rest = (proptest::option::of(breaker), proptest::option::of(any::<u64>()));
-    (tasks, limits, rest).prop_map(|(tasks, limits, (breaker, events))| {
+    let rest = (proptest::option::of(breaker), proptest::option::of(any::<u64>()), span(), span());
+    (tasks, limits, rest).prop_map(|(tasks, limits, (breaker, events, time_limit, dead_retention))| {
         let (lease_duration, retry, max_attempts, non_retryable, retention, ttl, priority, max_backlog) =
             tasks;
         let (rate, concurrency, group_concurrency, group_rate, group_weight, group_serial, ageing) = limits;
@@ -167,6 +185,8 @@ fn settings() -> impl Strategy<Value = Settings> {
             ageing,
             breaker,
             events,
+            time_limit,
+            dead_retention,
         }
     })
 }
@@ -290,6 +310,7 @@ fn of_tasks() -> impl Strategy<Value = Command> {
         proptest::collection::vec(target(), 0..3).prop_map(Command::CancelIf),
         proptest::collection::vec(redrive, 0..3).prop_map(Command::Redrive),
         proptest::collection::vec(target(), 0..3).prop_map(Command::RunNow),
+        (queue(), "[a-c]{1,2}").prop_map(|(queue, key)| Command::FreeKey { queue, key }),
         (target(), parts).prop_map(|(target, (due, priority, payload, metadata))| {
             Command::UpdateTask(Box::new(UpdateTask { target, due, priority, payload, metadata }))
         }),
@@ -332,11 +353,12 @@ fn command() -> impl Strategy<Value = Command> {
             proptest::collection::vec(task(), 0..4)
         )
             .prop_map(|(queue, request, tasks)| Command::Create { queue, request, tasks }),
-        (queue(), ".{0,6}", any::<u64>().prop_map(Owner), any::<u32>(), any::<u64>(), any::<u64>()).prop_map(
-            |(queue, consumer, owner, max, max_bytes, ttl)| Command::Lease {
+        (queue(), ".{0,6}", any::<(u64, bool)>(), any::<u32>(), any::<u64>(), any::<u64>()).prop_map(
+            |(queue, consumer, (owner, is_managed), max, max_bytes, ttl)| Command::Lease {
                 queue,
                 consumer,
-                owner,
+                owner: Owner(owner),
+                is_managed,
                 max,
                 max_bytes,
                 ttl: Duration(ttl)

@@ -63,7 +63,15 @@ impl Shard {
     /// Leases the next task and ends it.
     fn work(&mut self, verdict: Verdict) {
         let (queue, consumer, owner) = (self.queue.clone(), String::new(), Owner::NONE);
-        let lease = Command::Lease { queue, consumer, owner, max: 1, max_bytes: u64::MAX, ttl: Duration(0) };
+        let lease = Command::Lease {
+            queue,
+            consumer,
+            owner,
+            is_managed: false,
+            max: 1,
+            max_bytes: u64::MAX,
+            ttl: Duration(0),
+        };
         let Outcome::Leased(leased) = self.run(lease) else { panic!("no answer") };
         self.run(Command::Settle(vec![Settlement {
             id: leased.picks[0].id,
@@ -128,7 +136,7 @@ fn a_create_that_its_notice_has_overtaken_does_nothing_even_in_a_bucket_without_
     cut.tell(&mut publish);
     let mut publish = publish.moved();
     assert_eq!(publish.create(&standings, OnFailure::Cancel, 1), Outcome::LinksTooOld);
-    assert_eq!(publish.one(&cut.link(&publish, &[first]), OnFailure::Run), Err(Refusal::AfterUnknown(first)));
+    assert_eq!(cut.link(&publish, &[first])[&first], Standing::Done);
     publish.one(&still_open, OnFailure::Cancel).expect("the notice of another task does not count");
     publish.now = NOW + Duration(REQUEST_WINDOW_MS);
     publish.run(Command::Advance { limit: 10 });

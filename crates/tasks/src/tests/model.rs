@@ -59,6 +59,9 @@ struct Task {
     deliveries: u32,
     failures: u32,
     revision: u64,
+    interruptions: u8,
+    /// The token of a lease that has ended without a report, as long as its ack would count.
+    late_token: Option<u64>,
 }
 
 #[derive(Default)]
@@ -93,6 +96,7 @@ struct Model {
     schedules: schedules::All,
     /// The highest etag that any deleted queue or schedule had.
     spent: u64,
+    gone: after::Gone,
 }
 
 impl Model {
@@ -152,6 +156,7 @@ impl Model {
             Command::Move(_) | Command::Link(_) | Command::CreateLinked { .. } => {
                 unreachable!("the model has a single bucket")
             }
+            Command::FreeKey { .. } => unreachable!("scripts test this"),
             Command::Create { queue, request, tasks } => {
                 Outcome::Created(self.answer(queue, *request, tasks))
             }
@@ -227,6 +232,7 @@ impl Model {
         task.max_attempts = task.new.max_attempts.unwrap_or(effective.max_attempts);
         task.retry = task.new.retry.unwrap_or(effective.retry);
         (task.state, task.failures, task.place) = (State::Waiting, 0, self.now + delay.0);
+        (task.interruptions, task.late_token) = (0, None);
         task.revision += 1;
         Ok(Millis(task.place))
     }
@@ -260,6 +266,9 @@ impl Model {
         task.priority = update.priority.unwrap_or(task.priority);
         task.new.payload = update.payload.clone().unwrap_or(task.new.payload.clone());
         task.new.metadata = update.metadata.clone().unwrap_or(task.new.metadata.clone());
+        if update.priority.is_some() || update.payload.is_some() || update.metadata.is_some() {
+            task.late_token = None;
+        }
         task.revision += 1;
         Ok(Updated { id: task.id, etag: task.revision, next_try: Millis(task.next_try()) })
     }
@@ -300,6 +309,9 @@ impl Model {
             self.windows.insert(of, (task.id, until));
         }
         let (id, was) = (self.tasks[position].id, self.tasks[position].state);
+        if end != TaskState::Done {
+            self.gone.failed.insert(id, self.now);
+        }
         if was != State::Dead {
             self.record_end(id, end == TaskState::Done);
         }
@@ -307,6 +319,7 @@ impl Model {
         if keeps {
             let task = &mut self.tasks[position];
             (task.state, task.ttl_at) = (State::Finished { end, at: self.now }, u64::MAX);
+            task.held = None;
             task.revision += 1;
         } else {
             self.tasks.remove(position);
@@ -448,6 +461,8 @@ impl Model {
                     (None, Some(ttl)) => deliver_at.max(self.now) + ttl.0,
                     (None, None) => u64::MAX,
                 },
+                interruptions: 0,
+                late_token: None,
                 held: None,
                 state: if blockers.is_empty() { State::Waiting } else { State::Blocked },
                 deliveries: 0,
@@ -496,6 +511,7 @@ impl Model {
             }
             self.token += 1;
             task.deliveries += 1;
+            task.late_token = None;
             task.revision += 1;
             (task.state, task.held) = (State::Leased { until, token: self.token }, None);
             picks.push(Pick {
@@ -505,6 +521,9 @@ impl Model {
                 due: Millis(task.place),
                 deliveries: task.deliveries,
                 failures: task.failures,
+                interruptions: task.interruptions,
+                has_time_limit: false,
+                max_attempts: None,
                 payload_bytes: task.new.payload.len() as u32,
             });
         }
@@ -522,7 +541,9 @@ impl Model {
         let effective = self.effective(&self.tasks[position].queue);
         let (fatal, lease_duration) = (effective.non_retryable, effective.lease_duration);
         let task = &self.tasks[position];
-        if !matches!(task.state, State::Leased { until, token: held } if held == token.0 && now < until) {
+        let is_late_ack =
+            task.late_token == Some(token.0) && matches!(verdict, Verdict::Ack | Verdict::AckWith { .. });
+        if !is_late_ack && !matches!(task.state, State::Leased { token: held, .. } if held == token.0) {
             return Err(Refusal::LeaseLost { id: *id, token: *token });
         }
         if let (Verdict::Nack { slow_group: Some(span), .. }, Some(group)) = (verdict, &task.new.group) {
@@ -535,8 +556,14 @@ impl Model {
                 self.end(position, TaskState::Done);
                 Settled::Acked
             }
-            Verdict::Nack { delay, reason, .. } => self.fail(position, *delay, fatal.contains(reason)),
-            Verdict::NackDead { .. } => self.fail(position, None, true),
+            Verdict::Nack { delay, reason, .. } => {
+                task.interruptions = 0;
+                self.fail(position, *delay, fatal.contains(reason))
+            }
+            Verdict::NackDead { .. } => {
+                task.interruptions = 0;
+                self.fail(position, None, true)
+            }
             Verdict::Release { delay } => {
                 let (failed, place) = (task.failures > 0, task.place);
                 let due = if delay.0 == 0 { place } else { now + delay.0 };
@@ -562,7 +589,10 @@ impl Model {
                 }
                 Settled::Released(Millis(place))
             }
-            Verdict::Lost => self.fail(position, Some(Duration(0)), false),
+            Verdict::Lost => self.lose(position),
+            Verdict::Renew { .. } | Verdict::Overdue | Verdict::Spare { .. } | Verdict::Alone { .. } => {
+                unreachable!("scripts test these")
+            }
             Verdict::Extend { ttl } | Verdict::ExtendWith { ttl, .. } => {
                 let ttl = if ttl.0 == 0 { lease_duration } else { *ttl };
                 let until = now + ttl.0.clamp(LEASE_MS_MIN, LEASE_MS_MAX);
@@ -604,12 +634,20 @@ impl Model {
         let due: Vec<TaskId> = lapsed.iter().take(left).map(|&n| self.tasks[n].id).collect();
         for id in due {
             let n = self.open(id).expect("its lease has run out just now");
-            dead += u32::from(self.fail(n, Some(Duration(0)), false) == Settled::Dead);
+            dead += u32::from(self.lose(n) == Settled::Dead);
         }
         self.process_endings(left - lapsed.len().min(left));
         let more = self.tasks.iter().any(|task| is_expired(task) || key(task).is_some());
         let more = more || !self.waits.endings.is_empty();
         Outcome::Advanced { more, dead }
+    }
+
+    /// Ends a lease without a report.
+    fn lose(&mut self, position: usize) -> Settled {
+        let task = &mut self.tasks[position];
+        let State::Leased { token, .. } = task.state else { unreachable!("it is leased") };
+        (task.late_token, task.interruptions) = (Some(token), task.interruptions.saturating_add(1));
+        self.fail(position, Some(Duration(0)), false)
     }
 
     fn fail(&mut self, position: usize, delay: Option<Duration>, is_final: bool) -> Settled {

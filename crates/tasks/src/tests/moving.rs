@@ -73,6 +73,7 @@ fn lease(queue: &QueueName) -> Command {
         queue: queue.clone(),
         consumer: "worker".into(),
         owner: Owner::NONE,
+        is_managed: false,
         max: 1,
         max_bytes: u64::MAX,
         ttl: Duration(30_000),
@@ -90,7 +91,8 @@ fn tasks_leases_counters_and_answers_to_repeated_requests_move_with_their_bucket
     let there = |wall: u64| Time { wall: Millis(wall), elapsed: Millis(wall - 3_600_000) };
     let (mut store, start) = (StrictStore::default(), 10_000_000);
     let mut old = Machine::open(&store).expect("an empty store is a new shard");
-    let key = Key { name: "welcome".into(), on_conflict: OnConflict::Fail, window: Duration(0) };
+    let key =
+        Key { name: "welcome".into(), on_conflict: OnConflict::Fail, window: Duration(0), max_wait: None };
     let task = |due| NewTask { due, key: Some(Box::new(key.clone())), ..NewTask::default() };
     let create = |queue: &QueueName, due| Command::Create {
         queue: queue.clone(),

@@ -12,13 +12,15 @@
 //!             group=NAME [follows=ID,ID,… onfail=run]     x before an id: a task in another bucket
 //!             key=NAME,NAME,… [conflict=keep|replace|debounce|coalesce window=]     a key for each task
 //!             req=N,N,… batch=N raw=1]      req: request ids of the tasks, batch: of the whole batch, raw: no checks
-//! pull QUEUE by=NAME [max= bytes= ttl=]
+//!             also: timelimit= keep= maxwait=
+//! pull QUEUE by=NAME [max= bytes= ttl= managed=1]          managed: also prints the care that each task needs
+//! lost|overdue|spare|alone|together ID… [ttl=]   free QUEUE KEY   watch ID   ending ID   news
 //! ack|nack|kill|release|extend ID… [token= delay= slow= reason= ttl= result= progress=]
 //!                                     uses the last token of the task, unless one is given; kill: a nack without retry
 //! cancel ID…   get ID   why ID   rev ID   result ID   list QUEUE [state= from= to= limit=]
 //! stats QUEUE   due QUEUE   next QUEUE   config QUEUE   queues   rows   deadline
 //! set QUEUE [mode=create|update etag= clear=FIELD,FIELD raw=1 lease= retry= max= fatal=TEXT,TEXT keep=AGE[:COUNT] ttl=
-//!             prio= backlog= rate=THOUSANDTHS:BURST conc= gconc= grate= weight= serial= ageing= events=
+//!             prio= backlog= rate=THOUSANDTHS:BURST conc= gconc= grate= weight= serial= ageing= events= timelimit= keepdead=
 //!             breaker=DELIVERIES:PERCENT:WINDOW:COOL]          without mode: creates or updates
 //! delete QUEUE [etag=]                policies VERSION PATTERN|setting=…|setting=… …
 //! pause QUEUE [note= by=]             resume QUEUE
@@ -49,8 +51,8 @@ use super::strict::StrictStore;
 use crate::command::Command;
 use crate::outcome::Outcome;
 use crate::{
-    EntryBuilder, GroupInfo, ListFilter, Machine, PageToken, Why, by_key, explain, explain_queue, get, list,
-    queues, result,
+    EntryBuilder, GroupInfo, ListFilter, Machine, News, PageToken, Why, by_key, explain, explain_queue, get,
+    list, queues, result,
 };
 use line::Line;
 use numbers::number;
@@ -107,6 +109,10 @@ struct Runner {
     tokens: BTreeMap<TaskId, Token>,
     /// Where to continue reading events: the position after the last page.
     resume: Option<Vec<u8>>,
+    /// The tasks whose end is news. A restart forgets them, so they are named again before each entry.
+    watched: Vec<TaskId>,
+    /// The news that were not printed yet.
+    news: Vec<News>,
     out: String,
 }
 
@@ -129,7 +135,17 @@ impl Runner {
         numbers::reset();
         let tokens = BTreeMap::new();
         let (clock, out) = (0, String::new());
-        let mut runner = Self { store, machine, clock, behind, tokens, resume: None, out };
+        let mut runner = Self {
+            store,
+            machine,
+            clock,
+            behind,
+            tokens,
+            resume: None,
+            watched: Vec::new(),
+            news: Vec::new(),
+            out,
+        };
         for line in commands.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
             runner.line(line);
             runner
@@ -168,8 +184,10 @@ impl Runner {
         let mut entry = EntryBuilder::new(self.time());
         commands.iter().for_each(|command| entry.push(command));
         let entry = entry.finish();
+        self.watched.iter().for_each(|id| self.machine.watch(*id, true));
         let outcomes = self.machine.apply(&mut self.store, &entry).expect("a built entry applies");
         assert_eq!(outcomes.len(), commands.len());
+        self.news.extend(self.machine.take_news());
         for (command, outcome) in commands.iter().zip(&outcomes) {
             self.print(command, outcome);
         }
@@ -204,6 +222,16 @@ impl Runner {
                 self.clock = to;
             }
             "restart" => self.reopen(),
+            "watch" => self.watched.push(self.id(line.about[0])),
+            "ending" => self.say(format_args!(
+                "{:?}",
+                self.machine.ending(&self.store, self.id(line.about[0])).expect("reads")
+            )),
+            "news" => std::mem::take(&mut self.news).into_iter().for_each(|news| match news {
+                News::Revoked(_, token, why) => self.say(format_args!("revoked token {token}: {why:?}")),
+                News::Paused(queue) => self.say(format_args!("{queue} is paused")),
+                News::Ended(id, end) => self.say(format_args!("task {} has ended: {end:?}", number(id))),
+            }),
             "get" => {
                 let found = match line.about[0].split_once(':') {
                     Some((queue, key)) => {

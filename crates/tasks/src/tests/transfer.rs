@@ -47,6 +47,7 @@ impl Shard {
             queue: mail(),
             consumer: "worker".into(),
             owner: Owner::NONE,
+            is_managed: false,
             max: 1,
             max_bytes: 1,
             ttl: Duration(30_000),

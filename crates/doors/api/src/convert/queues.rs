@@ -15,7 +15,7 @@ use z4_proto::{FieldMask, reason, v1};
 use z4_types::{Duration, Failure, Priority, QueueName, TaskState, TaskStates};
 
 /// All settings of a queue. Each has the path that an update mask uses for it, and its flag in `z4-tasks`.
-const PATHS: [(&str, Fields); 17] = [
+const PATHS: [(&str, Fields); 19] = [
     ("lease_duration", Fields::LEASE_DURATION),
     ("retry", Fields::RETRY),
     ("max_attempts", Fields::MAX_ATTEMPTS),
@@ -31,6 +31,8 @@ const PATHS: [(&str, Fields); 17] = [
     ("groups.weight", Fields::GROUP_WEIGHT),
     ("groups.serial", Fields::GROUP_SERIAL),
     ("ageing", Fields::AGEING),
+    ("time_limit", Fields::TIME_LIMIT),
+    ("dead_retention", Fields::DEAD_RETENTION),
     ("breaker", Fields::BREAKER),
     ("events_kept", Fields::EVENTS),
 ];
@@ -220,6 +222,8 @@ fn convert(pb: v1::QueueSettings) -> Result<Settings, Failure> {
         group_weight: groups.weight,
         group_serial: groups.serial,
         ageing: span(pb.ageing, "ageing")?,
+        time_limit: span(pb.time_limit, "time_limit")?,
+        dead_retention: span(pb.dead_retention, "dead_retention")?,
         breaker: pb.breaker.map(breaker).transpose()?,
         events: pb.events_kept,
     })
@@ -306,6 +310,8 @@ pub(crate) fn pb_settings(settings: &Settings) -> v1::QueueSettings {
         concurrency: settings.concurrency,
         groups: (groups != v1::GroupSettings::default()).then_some(groups),
         ageing: settings.ageing.map(pb_duration),
+        time_limit: settings.time_limit.map(pb_duration),
+        dead_retention: settings.dead_retention.map(pb_duration),
         breaker: settings.breaker.map(pb_breaker),
         events_kept: settings.events,
     }
@@ -330,6 +336,8 @@ pub(crate) fn pb_effective(effective: &Effective) -> v1::QueueSettings {
         group_weight: Some(effective.group_weight),
         group_serial: Some(effective.group_serial),
         ageing: effective.ageing,
+        time_limit: effective.time_limit,
+        dead_retention: effective.dead_retention,
         breaker: effective.breaker,
         events: Some(effective.events),
     })
@@ -386,6 +394,8 @@ mod tests {
                 serial: Some(false),
             }),
             ageing: span(1),
+            time_limit: span(2),
+            dead_retention: span(3),
             breaker: Some(v1::Breaker::default()),
             events_kept: Some(0),
         }

@@ -27,7 +27,7 @@ const PATHS: [&str; 7] = ["cron", "time_zone", "start_at", "end_at", "overlap", 
 
 /// The name that an update mask uses for a schedule's task, as in `task` or `task.payload`.
 const TASK: &str = "task";
-const TASK_PATHS: [(&str, TemplateField); 7] = [
+const TASK_PATHS: [(&str, TemplateField); 9] = [
     ("task.payload", TemplateField::Payload),
     ("task.metadata", TemplateField::Metadata),
     ("task.priority", TemplateField::Priority),
@@ -35,6 +35,8 @@ const TASK_PATHS: [(&str, TemplateField); 7] = [
     ("task.retry", TemplateField::Retry),
     ("task.ttl", TemplateField::Ttl),
     ("task.group", TemplateField::Group),
+    ("task.time_limit", TemplateField::TimeLimit),
+    ("task.keep", TemplateField::Keep),
 ];
 
 /// Checks the name of a schedule and returns it.
@@ -189,6 +191,8 @@ fn pb_template(task: &NewTask) -> v1::NewTask {
         max_attempts: task.max_attempts,
         retry: task.retry.map(|retry: Retry| pb_retry(retry)),
         ttl: task.ttl.map(pb_duration),
+        time_limit: task.time_limit.map(pb_duration),
+        keep: task.keep.map(pb_duration),
         group: task.group.clone().unwrap_or_default(),
         ..v1::NewTask::default()
     }

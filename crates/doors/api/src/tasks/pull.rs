@@ -21,6 +21,10 @@
 //! at once. So we wait for a moment before we end our answers: if the call is cancelled in this time, the client
 //! did not leave properly.
 //!
+//! # Managed consumers
+//! The shard does not let their leases run out while they are connected (ADR-0032). So it is our job to notice a dead one,
+//! whose machine cannot close the connection: we end its stream when the connection has been silent for a lease duration.
+//!
 //! # Invariants
 //! - The first message opens the consumer. Anything else before it, or opening it twice, ends the stream.
 //! - After `Draining` no tasks are sent.
@@ -36,18 +40,19 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Sleep, sleep, timeout};
 use tokio_stream::Stream;
 use tonic::Status;
-use z4_grpc::{Broken, Messages, protocol};
+use z4_grpc::{Broken, Link, Messages, protocol};
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1;
 use z4_proto::v1::pull_reply::{Draining, Message as Out, Opened, Settled, Tasks};
 use z4_proto::v1::pull_request::{Message as In, Open, Settle};
-use z4_service::{Answerer, Arrivals, CALL_DEFAULT, Consumer, Session, Subscription};
-use z4_types::limits::{CONSUMER_CREDIT_TASKS_MAX, CONSUMER_ID_BYTES_MAX};
-use z4_types::{Failure, Token, reason};
+use z4_service::{Answerer, Arrival, Arrivals, CALL_DEFAULT, Consumer, Session, Subscription};
+use z4_task_shard::Origin;
+use z4_types::limits::{CONSUMER_CREDIT_TASKS_MAX, CONSUMER_ID_BYTES_MAX, CONSUMER_SILENCE_MS_MIN};
+use z4_types::{Failure, Kind, Token, reason};
 
 use super::changes::settle;
 use crate::convert::{consumer_name, lease_wish, pb_duration, queue_name};
-use crate::messages::leased_task;
+use crate::messages::{self, leased_task};
 
 /// How many batches of settlements (acks, failures and lease extensions) of one stream can be in progress. Above
 /// that, the stream is not read until one of them is answered.
@@ -87,9 +92,9 @@ pub(crate) struct Replies {
 /// Reads and handles the requests of one pull stream, in a tokio task of its own.
 struct Reader {
     session: Session,
+    link: Option<Link>,
     answers: mpsc::Sender<Outgoing>,
     settles: Arc<Semaphore>,
-
     void: Arc<AtomicBool>,
     consumer: Option<Consumer>,
     /// Whether the client has said that it continues on another stream.
@@ -106,11 +111,11 @@ enum Ended {
 }
 
 /// Serves one pull stream in the background, in a tokio task of its own.
-pub(super) fn pull(session: Session, requests: Messages<v1::PullRequest>) -> Replies {
+pub(super) fn pull(session: Session, link: Option<Link>, requests: Messages<v1::PullRequest>) -> Replies {
     let (answers, receiver) = mpsc::channel(SETTLES_MAX);
     let (void, settles) = (Arc::new(AtomicBool::new(false)), Arc::new(Semaphore::new(SETTLES_MAX)));
     let reader =
-        Reader { session, answers, settles, void: Arc::clone(&void), consumer: None, detached: false };
+        Reader { session, link, answers, settles, void: Arc::clone(&void), consumer: None, detached: false };
     tokio::spawn(reader.run(requests));
     Replies { answers: receiver, arrivals: None, void, leaving: None, ended: false }
 }
@@ -162,7 +167,10 @@ impl Stream for Replies {
         let is_void = self.void.load(Relaxed);
         let Some(arrivals) = &mut self.arrivals else { return Poll::Pending };
         if is_void {
-            let why = ready!(arrivals.poll_closed(cx));
+            let why = match ready!(arrivals.poll_recall(cx)) {
+                Ok(recall) => return Poll::Ready(Some(Ok(reply(messages::recall(recall))))),
+                Err(why) => why,
+            };
             if self.leaving.is_some() {
                 // The client only waits for its last answers.
                 return Poll::Pending;
@@ -172,7 +180,10 @@ impl Stream for Replies {
         }
         match arrivals.poll_next(cx) {
             Poll::Pending => Poll::Pending,
-            Poll::Ready(Some(Ok(tasks))) => {
+            Poll::Ready(Some(Ok(Arrival::Recall(recall)))) => {
+                Poll::Ready(Some(Ok(reply(messages::recall(recall)))))
+            }
+            Poll::Ready(Some(Ok(Arrival::Tasks(tasks)))) => {
                 let tasks = tasks.into_iter().map(leased_task).collect();
                 Poll::Ready(Some(Ok(reply(Out::Tasks(Tasks { tasks })))))
             }
@@ -208,17 +219,21 @@ impl Reader {
     /// The error that the client gets, or the fact that it has disconnected.
     async fn converse(&mut self, requests: &mut Messages<v1::PullRequest>) -> Result<Ended, Broken> {
         let refused = |what| Err(Broken::Refused(protocol(what)));
-        match timeout(CALL_DEFAULT, requests.next()).await {
-            Ok(first) => match first? {
-                Some((v1::PullRequest { message: Some(In::Open(open)) }, _)) => tokio::select! {
-                opened = self.open(open) => self.consumer = Some(opened?),
-                () = self.answers.closed() => return Ok(Ended::Lost),
-                },
-                Some(_) => return refused("the first message of a pull stream must be `open`"),
-                None => return Ok(Ended::Closed),
-            },
-            Err(_) => return refused("the stream was opened, but `open` did not follow within ten seconds"),
-        }
+        let Ok(first) = timeout(CALL_DEFAULT, requests.next()).await else {
+            return refused("the stream was opened, but `open` did not follow within ten seconds");
+        };
+        let open = match first? {
+            Some((v1::PullRequest { message: Some(In::Open(open)) }, _)) => open,
+            Some(_) => return refused("the first message of a pull stream must be `open`"),
+            None => return Ok(Ended::Closed),
+        };
+        let watched = self.link.clone().filter(|_| open.managed);
+        let consumer = tokio::select! {
+            opened = self.open(open) => opened?,
+            () = self.answers.closed() => return Ok(Ended::Lost),
+        };
+        let mut silent = pin!(silence(watched, consumer.lease));
+        self.consumer = Some(consumer);
         let service = self.session.service().clone();
         let gone = self.answers.clone();
         let mut stopping = pin!(service.stopping());
@@ -227,6 +242,11 @@ impl Reader {
                 message = requests.next() => message?,
                 () = gone.closed() => return Ok(Ended::Lost),
                 () = &mut stopping => break,
+                why = &mut silent => {
+                    // At once, because the answer may have to wait for a client that does not read.
+                    self.consumer = None;
+                    return Err(Broken::Refused(why));
+                }
             };
             let Some((request, _share)) = message else { return Ok(Ended::Closed) };
             self.take(request).await?;
@@ -249,7 +269,9 @@ impl Reader {
         let queue = queue_name(&open.queue, "open.queue")?;
         consumer_name(&open.consumer, "open.consumer")?;
         let lease = lease_wish(open.lease_duration, "open.lease_duration")?;
-        check_id(&open)?;
+        consumer_name(&open.machine, "open.machine")?;
+        check(&open)?;
+        let address = self.link.as_ref().map(Link::address).unwrap_or_default();
         let held = open.held.map(|held| held.tokens.into_iter().map(Token).collect());
         let subscription = Subscription {
             queue,
@@ -258,6 +280,8 @@ impl Reader {
             lease,
             keep_leases: open.keep_leases,
             held,
+            is_managed: open.managed,
+            origin: Origin { machine: open.machine, process: open.process, address, ..Origin::default() },
         };
         let answerer = Answerer::default();
         let (consumer, arrivals) =
@@ -334,8 +358,27 @@ impl Reader {
     }
 }
 
-/// Returns an error if the id of a consumer is too long, or if it lists too many leases.
-fn check_id(open: &Open) -> Result<(), Failure> {
+/// Waits until the connection of a consumer with this lease duration has been silent for too long, and returns its error.
+/// Without a connection, it waits for ever.
+async fn silence(link: Option<Link>, lease: z4_types::Duration) -> Failure {
+    let Some(link) = link else { return std::future::pending().await };
+    let span = z4_types::Duration(lease.0.max(CONSUMER_SILENCE_MS_MIN));
+    link.silent_for(Duration::from_millis(span.0)).await;
+    let what = format!(
+        "this consumer has sent nothing for {span}, so its tasks go to others; open the stream again"
+    );
+    Failure::new(Kind::Unavailable, reason::CONSUMER_SILENT, what)
+}
+
+/// Returns an error if the id of a consumer is too long, if it lists too many leases, or if its options contradict each other.
+fn check(open: &Open) -> Result<(), Failure> {
+    if open.managed && open.keep_leases {
+        return Err(Failure::invalid(
+            "open.managed",
+            reason::FIELD_INVALID,
+            "cannot be combined with keep_leases",
+        ));
+    }
     if open.id.len() > CONSUMER_ID_BYTES_MAX {
         let what = format_args!("has {} bytes; the limit is {CONSUMER_ID_BYTES_MAX}", open.id.len());
         return Err(Failure::invalid("open.id", reason::FIELD_INVALID, what));

@@ -416,7 +416,7 @@ async fn bad_input_is_refused_with_code_reason_and_field() {
     assert_eq!((unknown[0].1.kind, &*unknown[0].1.reason), (z4_types::Kind::Conflict, reason::LEASE_LOST));
     let id = z4.create("mail", task("stale")).await.expect("created");
     let first = z4.lease("mail", 1, 5).await.expect("leases").remove(0);
-    let release = Verdict::Release(v1::Release { delay: None });
+    let release = Verdict::Release(v1::Release::default());
     assert!(
         z4.settle(vec![v1::Settlement { verdict: Some(release), ..ack(&id, first.token) }]).await.is_empty()
     );

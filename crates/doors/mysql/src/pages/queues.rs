@@ -102,6 +102,8 @@ fn queue(view: &ShardView, QueueInfo { name, stats, .. }: &QueueInfo, page: &mut
         ("rate_per_second", &settings.rate.map(per_second)),
         ("retry_initial_ms", &settings.retry.initial),
         ("retry_max_ms", &settings.retry.cap),
+        ("time_limit_ms", &settings.time_limit),
+        ("dead_retention_ms", &settings.dead_retention),
         ("ttl_ms", &settings.ttl),
         ("retention_ms", &settings.retention.age),
         ("retention_count", &settings.retention.count),

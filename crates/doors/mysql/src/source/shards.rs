@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
 use z4_host::{Attempt, Destination, Repeat};
-use z4_service::{Service, Session};
+use z4_service::{Call, Service, Session};
 use z4_types::{BucketSet, Failure, HostId, Kind, Millis, ShardId};
 
 use crate::errno;
@@ -110,14 +110,19 @@ impl Shards {
         self.views.borrow().iter().map(describe).collect::<Vec<_>>().join("; ")
     }
 
-    fn wait<T>(&self, call: impl Future<Output = Result<T, Failure>>) -> z4_sql::Result<T> {
+    /// Begins a call that gives up a little before the statement's time limit, because its error says more.
+    pub(super) fn call(&self) -> Call<'_> {
+        let (call, left) = (self.caller.call(), self.until.saturating_duration_since(Instant::now()));
+        call.until(call.deadline.sooner(left.mul_f32(0.9)))
+    }
+
+    pub(super) fn wait<T>(&self, call: impl Future<Output = Result<T, Failure>>) -> z4_sql::Result<T> {
         self.around.runtime.block_on(self.stop.unless(call))?.map_err(errno::of_failure)
     }
 
     async fn open(&self, to: Destination) -> Result<Held, Failure> {
-        let (call, left) = (self.caller.call(), self.until.saturating_duration_since(Instant::now()));
-        // We give up a little before the time limit, because our error says more.
-        let way = call.until(call.deadline.sooner(left.mul_f32(0.9))).way(to, Repeat::Reads);
+        let (way, left) =
+            (self.call().way(to, Repeat::Reads), self.until.saturating_duration_since(Instant::now()));
         let bucket = if let Destination::Bucket(bucket) = to { Some(bucket.number().into()) } else { None };
         let request = OpenRequest { bucket, stale: self.stale, keep_ms: left.as_millis() as u64 + 1 };
         let handle = self.around.service.handle();

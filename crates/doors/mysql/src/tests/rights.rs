@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use z4_access::{Command, Role, Scope, Target, Verb};
-use z4_client::{KeyPolicy, Lease, NewTask, QueuePatch, Verdict};
+use z4_client::{KeyPolicy, Lease, NewTask, Pull, QueuePatch, Verdict};
 use z4_sql::Table;
 use z4_testkit::{PATIENCE, until_blocking};
 use z4_types::TaskId;
@@ -112,6 +112,31 @@ fn rows_and_payloads_of_others_do_not_exist() {
     let refusal = client.query("SELECT * FROM events WHERE queue = 'mail'").expect_err("is refused").message;
     assert!(refusal.contains("`read` on queue mail"), "{refusal}");
     assert!(host.metric("rows_read_total") < 200, "hidden rows do not count against the limit");
+}
+
+#[test]
+fn consumers_are_shown_for_the_queues_that_the_user_may_read() {
+    let hosts = secured::<3>();
+    let host = &hosts[0];
+    let _streams = ["own/mail", "other"].map(|queue| {
+        host.push(queue, [dated(0)]);
+        host.call(host.api.pull(Pull { consumer: "sender".into(), ..Pull::new(queue) }))
+    });
+    let role = Role { grants: [(Target::Queues("own/*".into()), [Verb::Read].into_iter().collect())].into() };
+    host.change_users(Command::CreateRole { name: "some".into(), role });
+    check(
+        &hosts,
+        ("ann", &host.add_user("ann", &["some"], &[])),
+        &[
+            (
+                "SELECT queue, name, draining, connected_at > '2020-01-01' FROM consumers",
+                "own/mail,sender,0,1",
+            ),
+            ("SELECT q.name, c.name FROM queues q JOIN consumers c ON c.queue = q.name", "own/mail,sender"),
+            ("SELECT name FROM consumers WHERE queue IN ('own/missing', '')", ""),
+            ("SELECT * FROM consumers WHERE queue = 'other'", "error 1142"),
+        ],
+    );
 }
 
 #[test]

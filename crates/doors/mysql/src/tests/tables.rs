@@ -45,7 +45,7 @@ fn every_table_has_each_of_its_rows_once() {
     let host = one();
     fill(&host);
     let client = &mut host.client();
-    for (table, count) in Table::ALL.into_iter().zip([1_500, 1_502, 2, 1_500, 2, 2, 1_500, 1, 4, 4, 40]) {
+    for (table, count) in Table::ALL.into_iter().zip([1_500, 1_502, 2, 1_500, 2, 2, 1_500, 0, 1, 4, 4, 40]) {
         let mut rows = client.query(&all_of(table)).expect("answers");
         rows.sort();
         assert!(rows.is_sorted_by(|a, b| a < b), "{table:?} has a row twice");

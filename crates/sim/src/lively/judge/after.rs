@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use z4_tasks::command::{NewTask, OnFailure};
 use z4_tasks::outcome::Refusal;
 use z4_tasks::{EventKind, Machine, Read, Why};
+use z4_types::limits::REQUEST_WINDOW_MS;
 use z4_types::{BucketId, Millis, QueueName, TaskId};
 
 use super::Judge;
@@ -85,6 +86,8 @@ impl Judge {
             };
             match (known.state, is_done(known.state)) {
                 (State::Waiting | State::Blocked | State::Leased { .. }, _) => drop(waits.on.insert(*before)),
+                // The end of a task that is not stored is remembered for a limited time.
+                _ if known.ended_at.is_some_and(|at| self.elapsed.since(at).0 >= REQUEST_WINDOW_MS) => {}
                 (state, Some(false)) => ensure!(
                     runs_anyway,
                     "AFTER",

@@ -8,7 +8,7 @@ use z4_tasks::{EventKind, GroupSettings, Policies, Read};
 use z4_types::{Duration, Millis, QueueName, TaskId, TaskState, TaskStates};
 
 use super::keys::Named;
-use super::state::{Pause, Queue, State, after, due_of, row, state_of};
+use super::state::{LateAck, Pause, Queue, State, after, due_of, row, state_of};
 use super::{Judge, PREFIX, PURGE};
 use crate::checks::{Checked, Violation, ensure};
 use crate::report::Reached;
@@ -98,6 +98,7 @@ impl Judge {
                 let of_queue = self.queue_of(id).effective.max_attempts;
                 self.change(id, |task| {
                     (task.state, task.due, task.failures, task.expires) = (State::Waiting, wanted, 0, None);
+                    task.late_ack = LateAck::None;
                     task.is_dated = false;
                     task.max_attempts = task.own_attempts.unwrap_or(of_queue);
                 });
@@ -148,6 +149,9 @@ impl Judge {
             };
             task.priority = update.priority.map_or(task.priority, |priority| priority.0);
             task.payload = update.payload.as_ref().map_or(task.payload, |payload| payload.len() as u64);
+            if update.priority.is_some() || update.payload.is_some() || update.metadata.is_some() {
+                task.late_ack = LateAck::None;
+            }
         });
         self.expect_event(id, EventKind::Updated);
         reached.reach("task updated");

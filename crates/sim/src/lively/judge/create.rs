@@ -7,7 +7,7 @@ use z4_tasks::outcome::{Made, Refusal};
 use z4_types::limits::REQUEST_WINDOW_MS;
 use z4_types::{Duration, Millis, QueueName, TaskId};
 
-use super::state::{Queue, State, Task, due_of};
+use super::state::{LateAck, Queue, State, Task, due_of};
 use super::{Judge, PREFIX};
 use crate::checks::{Checked, ensure};
 use crate::model::read_tag;
@@ -120,6 +120,8 @@ impl Judge {
             failures: 0,
             state: if waits.on.is_empty() { State::Waiting } else { State::Blocked },
             waits,
+            late_ack: LateAck::None,
+            ended_at: None,
             etag: 0,
         };
         let limit = effective.max_backlog;

@@ -7,7 +7,7 @@ use z4_tasks::outcome::Refusal;
 use z4_types::{Millis, QueueName, TaskId};
 
 use super::Judge;
-use super::state::{State, after, due_of};
+use super::state::{LateAck, State, after, due_of};
 use crate::checks::{Checked, ensure};
 use crate::report::Reached;
 
@@ -159,6 +159,7 @@ impl Judge {
             (known.due, known.held) = (due, None);
             known.deliver_at = known.deliver_at.max(wanted);
             known.payload = task.payload.len() as u64;
+            known.late_ack = LateAck::None;
             known.expires = life.map(|life| after(due, life));
         });
         self.expect_event(id, EventKind::Updated);

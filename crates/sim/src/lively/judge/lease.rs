@@ -7,7 +7,7 @@ use z4_types::limits::{LEASE_MS_MAX, LEASE_MS_MIN, LEASE_TASKS_MAX};
 use z4_types::{Duration, Millis, QueueName, TaskId};
 
 use super::Judge;
-use super::state::{Pause, Queue, State, Task};
+use super::state::{LateAck, Pause, Queue, State, Task};
 use crate::checks::{Checked, ensure};
 use crate::report::Reached;
 
@@ -121,6 +121,7 @@ impl Judge {
         self.within_limits(name, id, group.as_deref(), reached)?;
         self.change(id, |task| {
             task.deliveries += 1;
+            task.late_ack = LateAck::None;
             task.state = State::Leased { token: pick.token, until: leased.until };
             task.held = None;
         });

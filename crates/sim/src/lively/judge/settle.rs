@@ -8,7 +8,7 @@ use z4_types::limits::{CONSUMER_ABSENCE_MS, LEASE_MS_MAX, LEASE_MS_MIN, SLOW_GRO
 use z4_types::{Duration, Millis, TaskId};
 
 use super::Judge;
-use super::state::{Pause, Queue, State, after};
+use super::state::{LateAck, Pause, Queue, State, after};
 use crate::checks::{Checked, ensure};
 use crate::report::Reached;
 
@@ -30,7 +30,15 @@ impl Judge {
     fn holds(&self, one: &Settlement) -> Option<bool> {
         let task = self.sure(one.id)?;
         Some(match task.state {
-            State::Leased { token, until } => token == one.token && self.now < until,
+            State::Leased { token, until } => {
+                token == one.token && (one.verdict != Verdict::Overdue || until <= self.now)
+            }
+            State::Waiting | State::Dead if matches!(one.verdict, Verdict::Ack | Verdict::AckWith { .. }) => {
+                match task.late_ack {
+                    LateAck::Unsure => return None,
+                    late_ack => late_ack == LateAck::Of(one.token),
+                }
+            }
             _ => false,
         })
     }
@@ -65,6 +73,7 @@ impl Judge {
             one.token,
             task.state
         );
+        let leased_until = if let State::Leased { until, .. } = task.state { Some(until) } else { None };
         let (failures, max_attempts, due) = (task.failures + 1, task.max_attempts, task.due);
         // When the task is due if it is given back. It was due when it was leased, even if the clock was set back since then.
         let returned = if task.is_dated { due } else { due.min(now) };
@@ -73,6 +82,9 @@ impl Judge {
                 self.change(id, |task| task.state = State::Ended("its ack"));
                 self.queue_of(id).stats.acked += 1;
                 self.expect_event(id, EventKind::Acked);
+                if leased_until.is_none() {
+                    reached.reach("late ack counted");
+                }
                 reached.reach(match one.verdict {
                     Verdict::Ack => "lively task acked",
                     _ => "acked with a result",
@@ -144,8 +156,9 @@ impl Judge {
                 self.expect_event(id, EventKind::Released);
                 reached.reach("lively task not sent");
             }
-            (Verdict::Lost, Settled::Retried(at)) => {
-                self.had_time(one)?;
+            (Verdict::Lost | Verdict::Overdue, Settled::Retried(at)) => {
+                self.had_time(one, leased_until)?;
+                self.change(id, |task| task.late_ack = LateAck::Of(one.token));
                 ensure!(
                     failures < max_attempts && at == now,
                     "P4",
@@ -156,8 +169,9 @@ impl Judge {
                 self.expect_event(id, EventKind::Failed);
                 reached.reach("lively consumer lost");
             }
-            (Verdict::Lost, Settled::Dead) => {
-                self.had_time(one)?;
+            (Verdict::Lost | Verdict::Overdue, Settled::Dead) => {
+                self.had_time(one, leased_until)?;
+                self.change(id, |task| task.late_ack = LateAck::Of(one.token));
                 ensure!(
                     failures >= max_attempts,
                     "P4",
@@ -180,6 +194,16 @@ impl Judge {
                     reached.reach("extended with progress");
                 }
             }
+            (Verdict::Spare { ttl }, Settled::Extended(until)) => {
+                let wanted = (now + Duration(ttl.0.max(LEASE_MS_MIN))).max(leased_until.unwrap_or(now));
+                ensure!(
+                    until == wanted,
+                    "P3",
+                    "the lease of task {id} was spared until {until}, not until {wanted}"
+                );
+                self.change(id, |task| task.state = State::Leased { token: one.token, until });
+                reached.reach("lease spared after an outage");
+            }
             (verdict, settled) => ensure!(false, "P3", "task {id}: wrong answer to {verdict:?}: {settled:?}"),
         }
         if !matches!(settled, Settled::Extended(_)) {
@@ -189,7 +213,10 @@ impl Judge {
     }
 
     /// Checks that a consumer was given enough time to reconnect before its leases were ended.
-    fn had_time(&self, one: &Settlement) -> Checked {
+    fn had_time(&self, one: &Settlement, until: Option<Millis>) -> Checked {
+        if until.is_some_and(|until| until <= self.now) {
+            return Ok(());
+        }
         let met =
             self.owners.get(&(one.id.bucket(), one.token)).and_then(|owner| self.last_leased.get(owner));
         ensure!(
@@ -321,6 +348,9 @@ impl Judge {
                 continue;
             }
             let is_last = task.failures + 1 >= task.max_attempts;
+            if let State::Leased { token, .. } = task.state {
+                self.change(id, |task| task.late_ack = LateAck::Of(token));
+            }
             self.queue_of(id).stats.lease_expired += 1;
             if is_last {
                 self.dies(id, reached);

@@ -80,8 +80,23 @@ pub struct Task {
     pub waits: Waits,
     /// The state of the task.
     pub state: State,
+    /// Which ack counts although its lease has ended.
+    pub late_ack: LateAck,
+    /// When the task has ended, in elapsed time.
+    pub ended_at: Option<Millis>,
     /// The etag of the task at the end of the last entry that touched it.
     pub etag: u64,
+}
+
+/// Which ack of a task counts although its lease has ended without a report.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LateAck {
+    /// None does.
+    None,
+    /// The ack with this token.
+    Of(Token),
+    /// That is uncertain.
+    Unsure,
 }
 
 /// Whether a queue is paused.

@@ -22,7 +22,7 @@ fn consumers(credits: &[u32]) -> Consumers {
     let mut all = nobody();
     for (n, credit) in credits.iter().enumerate() {
         let id = ConsumerId(n as u64);
-        all.open(id, queue(), format!("c{n}"), Duration(1_000), (Owner::NONE, false), Box::new(Nobody));
+        all.open(id, queue(), format!("c{n}"), Duration(1_000), Terms::default(), Box::new(Nobody));
         all.credit(id, *credit, 1 << 20);
     }
     all
@@ -32,8 +32,8 @@ fn consumers(credits: &[u32]) -> Consumers {
 fn leases(consumers: &mut Consumers, expected: u64) -> Vec<Asked> {
     let queues: Vec<_> = consumers.names.keys().cloned().collect();
     queues.iter().for_each(|queue| consumers.touched(queue));
-    let backlog = Backlog { next_due: (expected > 0).then_some(Millis(0)), waiting: expected };
-    let asked: Result<_, ()> = consumers.ask_all(Millis(0), |_| Ok(backlog));
+    let backlog = Backlog { next_due: (expected > 0).then_some(Millis(0)), waiting: expected, due: expected };
+    let asked: Result<_, ()> = consumers.ask_all(Millis(0), |_, _| Ok(backlog));
     asked.expect("nothing fails here").into_iter().map(|(_, asked)| asked).collect()
 }
 
@@ -49,6 +49,8 @@ fn hungry(consumers: &Consumers) -> u64 {
 fn tasks_are_shared_evenly_and_single_ones_go_to_the_consumers_in_turn() {
     let mut all = consumers(&[1_000, 1_000, 0, 1_000]);
     assert_eq!(asked(&mut all, 300), [(0, 100), (1, 100), (3, 100)]);
+    let mut all = consumers(&[16, 16, 16]);
+    assert_eq!(asked(&mut all, 12), [(0, 4), (1, 4), (2, 4)], "few tasks may be long ones");
     let mut all = consumers(&[10, 10]);
     assert_eq!(asked(&mut all, 1), [(0, 1)]);
     assert_eq!(asked(&mut all, 2), [(1, 1)], "a lease for the first task is already requested");
@@ -80,7 +82,7 @@ fn one_entry_leases_a_limited_number_of_tasks_and_all_queues_take_turns() {
     let mut all = nobody();
     for n in 0..8 {
         let name = QueueName::new(&format!("q{n}")).expect("valid");
-        all.open(ConsumerId(n), name, "c".into(), Duration(1_000), (Owner::NONE, false), Box::new(Nobody));
+        all.open(ConsumerId(n), name, "c".into(), Duration(1_000), Terms::default(), Box::new(Nobody));
         all.credit(ConsumerId(n), 10_000, 1 << 20);
     }
     let first = leases(&mut all, 10_000);
@@ -115,14 +117,14 @@ fn queues_in_which_nothing_happens_are_not_checked() {
     let mut all = nobody();
     for n in 0..1_000 {
         let name = QueueName::new(&format!("q{n}")).expect("valid");
-        all.open(ConsumerId(n), name, "c".into(), Duration(1_000), (Owner::NONE, false), Box::new(Nobody));
+        all.open(ConsumerId(n), name, "c".into(), Duration(1_000), Terms::default(), Box::new(Nobody));
         all.credit(ConsumerId(n), 10, 1 << 20);
     }
     let looked_at = |all: &mut Consumers, now: u64, next_due: Option<u64>| {
         let mut looked = Vec::new();
-        let asked: Result<_, ()> = all.ask_all(Millis(now), |queue| {
+        let asked: Result<_, ()> = all.ask_all(Millis(now), |queue, _| {
             looked.push(queue.as_str().to_owned());
-            Ok(Backlog { next_due: next_due.map(Millis), waiting: 1 })
+            Ok(Backlog { next_due: next_due.map(Millis), waiting: 1, due: 1 })
         });
         (looked, asked.expect("nothing fails here").len())
     };
@@ -141,7 +143,7 @@ fn queues_in_which_nothing_happens_are_not_checked() {
 fn rings_do_not_grow_with_consumers_that_come_and_go() {
     let mut all = consumers(&[5]);
     for n in 1..1_000 {
-        all.open(ConsumerId(n), queue(), "c".into(), Duration(1_000), (Owner::NONE, false), Box::new(Nobody));
+        all.open(ConsumerId(n), queue(), "c".into(), Duration(1_000), Terms::default(), Box::new(Nobody));
         all.credit(ConsumerId(n), 1, 1);
         all.close(ConsumerId(n));
     }

@@ -2,21 +2,18 @@
 
 use std::sync::Arc;
 
-use z4_tasks::Owner;
 use z4_tasks::command::Command;
-use z4_types::Duration;
 use z4_types::limits::LEASE_TASKS_MAX;
+use z4_types::{Duration, QueueName};
 
-use super::{Asked, ConsumerId, Deliver, Line, LineId};
+use super::{Asked, ConsumerId, ConsumerInfo, Deliver, Line, LineId, Terms};
 use z4_host::Budget;
 
 pub(crate) struct Waiting {
     pub(super) line: LineId,
     name: String,
     lease: Duration,
-    owner: Owner,
-    /// Whether the consumer wants a single delivery.
-    pub(super) once: bool,
+    pub(super) terms: Terms,
     /// For a consumer that wants a single delivery: whether its lease is proposed, or has found tasks.
     asked: bool,
     tasks: u32,
@@ -38,7 +35,7 @@ impl Waiting {
         line: LineId,
         name: String,
         lease: Duration,
-        (owner, once): (Owner, bool),
+        terms: Terms,
         outbox: Arc<Budget>,
         sink: Box<dyn Deliver>,
     ) -> Self {
@@ -46,8 +43,7 @@ impl Waiting {
             line,
             name,
             lease,
-            owner,
-            once,
+            terms,
             asked: false,
             tasks: 0,
             bytes: 0,
@@ -71,6 +67,19 @@ impl Waiting {
         self.bytes = self.bytes.saturating_sub_unsigned(bytes);
     }
 
+    pub(super) fn info(&self, queue: &QueueName, is_draining: bool) -> ConsumerInfo {
+        ConsumerInfo {
+            queue: queue.clone(),
+            name: self.name.clone(),
+            owner: self.terms.owner,
+            origin: self.terms.origin.clone(),
+            credit: if is_draining { 0 } else { self.tasks },
+            is_draining,
+            held: 0,
+            tasks: Vec::new(),
+        }
+    }
+
     pub(super) fn can_take(&self) -> bool {
         self.tasks > 0 && self.bytes > 0 && !self.sated && !self.asked
     }
@@ -79,19 +88,20 @@ impl Waiting {
     /// Also reduces the consumer's credit, and reserves the memory.
     pub(super) fn lease(&mut self, id: ConsumerId, line: &Line, share: u64, room: usize) -> (Command, Asked) {
         let most = u32::try_from(share).unwrap_or(u32::MAX).min(self.tasks).min(LEASE_TASKS_MAX);
-        let (tasks, fitting) = line.weights.fit(room, most, self.once);
+        let (tasks, fitting) = line.weights.fit(room, most, self.terms.once);
         // Its share of the credit in bytes. A lease finds at least one task, however large that is.
-        let credit = if self.once {
+        let credit = if self.terms.once {
             self.bytes.cast_unsigned()
         } else {
             (self.bytes.cast_unsigned() / u64::from(self.tasks)).saturating_mul(u64::from(tasks))
         };
         let bytes = credit.min(fitting as u64).max(1);
-        self.asked = self.once;
+        self.asked = self.terms.once;
         let command = Command::Lease {
             queue: line.queue.clone(),
             consumer: self.name.clone(),
-            owner: self.owner,
+            owner: self.terms.owner,
+            is_managed: self.terms.is_managed,
             max: tasks,
             max_bytes: bytes,
             ttl: self.lease,

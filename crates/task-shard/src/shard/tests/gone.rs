@@ -6,7 +6,6 @@ use z4_types::limits::CONSUMER_ABSENCE_MS;
 use super::*;
 use crate::mover::Mover;
 
-const ABSENCE: Duration = Duration(CONSUMER_ABSENCE_MS);
 /// A moment less than the time that a consumer has to come back.
 const ALMOST: Duration = Duration(CONSUMER_ABSENCE_MS - 1);
 const LONG: Duration = Duration(2 * CONSUMER_ABSENCE_MS);
@@ -24,20 +23,24 @@ fn back(owner: Owner, held: &[Delivery]) -> Terms {
 
 impl Rig {
     /// Connects a consumer to `mail`, and returns what it gets at once.
-    fn get(&mut self, terms: Terms, tasks: u32) -> (ConsumerId, Receiver<Vec<Delivery>>, Vec<Delivery>) {
+    pub(super) fn get(
+        &mut self,
+        terms: Terms,
+        tasks: u32,
+    ) -> (ConsumerId, Receiver<Vec<Delivery>>, Vec<Delivery>) {
         let (consumer, reader) = self.consume_on(terms, "mail", tasks, 64 << 20);
         self.rest();
         let came = reader.try_iter().flatten().collect();
         (consumer, reader, came)
     }
 
-    fn leave(&mut self, consumer: ConsumerId, in_order: bool) {
+    pub(super) fn leave(&mut self, consumer: ConsumerId, in_order: bool) {
         self.write(Write::Leave { consumer, in_order });
         self.rest();
     }
 
     /// Another host becomes the leader. It has the rows and nothing else.
-    fn change_leader(&mut self) {
+    pub(super) fn change_leader(&mut self) {
         self.apply();
         self.shard.follow();
         let outbox = Arc::clone(&self.outbox);
@@ -52,13 +55,13 @@ impl Rig {
         self.shard.write(Mover::proposal(step, Box::new(drop)));
     }
 
-    fn start_moving(&mut self, queue: &str) {
+    pub(super) fn start_moving(&mut self, queue: &str) {
         self.step(Step::Start(BucketId::of_name(queue).into()));
         self.rest();
     }
 
     /// Closes the moving bucket and opens it again. To the leader, this is as if the bucket had left and come back.
-    fn freeze_and_thaw(&mut self) {
+    pub(super) fn freeze_and_thaw(&mut self) {
         for step in [Step::Freeze(0), Step::Thaw(0)] {
             let closed = self.shard.machine().move_state().closed;
             self.step(step);
@@ -67,13 +70,13 @@ impl Rig {
         }
     }
 
-    fn pass(&mut self, span: Duration) {
+    pub(super) fn pass(&mut self, span: Duration) {
         self.now = self.now + span;
         self.rest();
     }
 
     /// Returns the numbers of failures and attempts of the tasks that are delivered now.
-    fn counts(&mut self) -> Vec<(u32, u32)> {
+    pub(super) fn counts(&mut self) -> Vec<(u32, u32)> {
         let (consumer, _reader, came) = self.get(Terms::default(), 10_000);
         self.write(Write::Close { consumer });
         came.iter().map(|task| (task.pick.failures, task.pick.deliveries)).collect()
@@ -137,30 +140,6 @@ fn a_consumer_that_returns_keeps_the_tasks_of_its_new_stream() {
         "two were never delivered, and the consumer says that it never got the other two"
     );
     rig.pass(LONG);
-    assert_eq!(rig.counts(), []);
-}
-
-#[test]
-fn a_new_leader_waits_for_all_consumers_and_releases_the_tasks_of_those_that_are_gone() {
-    let mut rig = Rig::new(48 << 20);
-    rig.create("mail", 4, &task(10));
-    let (_, _reader, alices) = rig.get(as_who(ALICE), 1);
-    let (_, _reader, _) = rig.get(as_who(BOB), 2);
-    let (_, _reader, _) = rig.get(Terms::default(), 1);
-    // It does not matter how long there was no leader.
-    rig.now = rig.now + Duration(10_000);
-    rig.change_leader();
-    rig.pass(ALMOST);
-    assert_eq!(rig.counts(), []);
-    let (_, _reader, _) = rig.get(back(ALICE, &alices), 0);
-    rig.pass(Duration(1));
-    assert_eq!(
-        rig.counts(),
-        [(1, 2), (1, 2)],
-        "Bob's tasks are released; the last task was leased without a consumer id, so it stays leased"
-    );
-    // This leader knows the consumer Alice now. So if she is gone, her tasks are given back as for any other consumer.
-    rig.pass(ABSENCE);
     assert_eq!(rig.counts(), []);
 }
 
@@ -267,21 +246,4 @@ fn deliveries_go_on_after_a_freeze_that_was_ignored() {
     rig.start_moving("mail");
     rig.step(Step::Freeze(9));
     assert_eq!(rig.counts(), [(0, 1)]);
-}
-
-#[test]
-fn a_bucket_that_arrives_gives_more_time_only_to_its_own_consumers() {
-    let mut rig = Rig::new(48 << 20);
-    rig.create("mail", 1, &task(10));
-    rig.create("news", 2, &task(10));
-    let _bob = rig.consume_on(as_who(BOB), "news", 2, 100);
-    let _alice = rig.get(as_who(ALICE), 1);
-    rig.change_leader();
-    rig.pass(ALMOST);
-    rig.start_moving("news");
-    rig.freeze_and_thaw();
-    rig.pass(Duration(1));
-    assert_eq!(rig.shard.machine().totals().leased, 2, "only Alice's time is over");
-    rig.pass(ALMOST);
-    assert_eq!(rig.shard.machine().totals().leased, 0);
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use z4_types::limits::REQUEST_WINDOW_MS;
 use z4_types::{BucketId, Millis, TaskId, TaskState};
 
 use super::steps::queue;
@@ -39,7 +40,12 @@ impl Model {
             if id.counter() > self.counter {
                 return Err(Refusal::AfterFuture(id));
             }
-            let task = self.tasks.iter().find(|task| task.id == id).ok_or(Refusal::AfterUnknown(id))?;
+            let Some(task) = self.tasks.iter().find(|task| task.id == id) else {
+                if self.has_failed_lately(id)? && new.on_failure == OnFailure::Cancel {
+                    return Err(Refusal::AfterFailed(id));
+                }
+                continue;
+            };
             let failed = replaced == Some(id)
                 || match task.state {
                     State::Waiting | State::Blocked | State::Leased { .. } => false,
@@ -96,6 +102,40 @@ impl Model {
         if self.waits.count(successor) == 0 {
             task.state = State::Waiting;
             task.place = task.place.max(self.now);
+        }
+    }
+}
+
+/// What is remembered about tasks that have ended without an ack.
+#[derive(Default)]
+pub(super) struct Gone {
+    /// When each task was cancelled or has expired.
+    pub(super) failed: BTreeMap<TaskId, u64>,
+    /// For each queue number: the lowest and the highest counter of its purged tasks, and the time of the last purge.
+    purged: BTreeMap<u32, (u64, u64, u64)>,
+}
+
+impl Gone {
+    pub(super) fn purge(&mut self, id: TaskId, now: u64) {
+        let earlier = self.purged.get(&id.queue()).filter(|(.., at)| now < at + REQUEST_WINDOW_MS);
+        let (low, high) = earlier.map_or((u64::MAX, 0), |(low, high, _)| (*low, *high));
+        self.purged.insert(id.queue(), (low.min(id.counter()), high.max(id.counter()), now));
+    }
+}
+
+impl Model {
+    /// Returns whether a task that is not stored counts as failed.
+    fn has_failed_lately(&self, id: TaskId) -> Result<bool, Refusal> {
+        let is_recent = |at: &u64| self.now < at + REQUEST_WINDOW_MS;
+        if id.counter() == 0 || self.queues.values().all(|queue| queue.number as u16 != id.queue() as u16) {
+            return Err(Refusal::AfterUnknown(id));
+        }
+        match (self.gone.failed.get(&id).filter(|at| is_recent(at)), self.gone.purged.get(&id.queue())) {
+            (Some(_), _) => Ok(true),
+            (_, Some((low, high, at))) if is_recent(at) && (*low..=*high).contains(&id.counter()) => {
+                Err(Refusal::AfterUnknown(id))
+            }
+            _ => Ok(false),
         }
     }
 }

@@ -140,6 +140,7 @@ fn serves_when_it_says(
             queue: queue.clone(),
             consumer: "c".into(),
             owner: Owner::NONE,
+            is_managed: false,
             max: 1,
             max_bytes,
             ttl: Duration(0),

@@ -46,7 +46,8 @@ impl Stand {
 struct Reader {
     /// The position of the reader in the events of the queue. `None`, if the queue had no events or did not exist.
     place: Option<Position>,
-    tasks: BTreeMap<TaskId, (Stand, u32, u32)>,
+    /// The state, the deliveries and the failures of each task. A release may have taken a delivery back, so after it their number is unknown.
+    tasks: BTreeMap<TaskId, (Stand, Option<u32>, u32)>,
 }
 
 #[derive(Default)]
@@ -127,12 +128,14 @@ impl Readers {
         if reader.place.is_none() {
             // The reader has missed events. It can only start with the current state of the tasks.
             reader.place = Some(earliest.next);
-            let known = tasks.iter().map(|task| (task.id, (Stand::of(task), task.deliveries, task.failures)));
+            let known =
+                tasks.iter().map(|task| (task.id, (Stand::of(task), Some(task.deliveries), task.failures)));
             reader.tasks = known.collect();
         }
         for task in &tasks {
             let known = reader.tasks.get(&task.id);
-            let expected = (Stand::of(task), task.deliveries, task.failures);
+            let deliveries = known.and_then(|known| known.1).map(|_| task.deliveries);
+            let expected = (Stand::of(task), deliveries, task.failures);
             ensure!(
                 known == Some(&expected),
                 "{name}: task {} is {expected:?}, by events {known:?}",
@@ -152,11 +155,13 @@ impl Reader {
         let before = self.tasks.get(&event.task).copied();
         let leased = |token: u64| before.is_some_and(|(stand, ..)| stand == Stand::Leased { token });
         let held = event.token.is_some_and(|token| leased(token.0));
-        let (stand, mut deliveries, mut failures) = before.unwrap_or((Stand::Waiting, 0, 0));
+        let (stand, mut deliveries, mut failures) = before.unwrap_or((Stand::Waiting, Some(0), 0));
         let fits = match event.kind {
             EventKind::Created => before.is_none(),
             EventKind::Leased | EventKind::Updated => before.is_some() && stand == Stand::Waiting,
-            EventKind::Acked | EventKind::Failed | EventKind::Released => held,
+            // An ack can come late.
+            EventKind::Acked => held || before.is_some() && matches!(stand, Stand::Waiting | Stand::Dead),
+            EventKind::Failed | EventKind::Released => held,
             // Out of attempts.
             EventKind::Dead => held,
             EventKind::Redriven => stand == Stand::Dead,
@@ -180,12 +185,16 @@ impl Reader {
             | EventKind::Redriven => Stand::Waiting,
         };
         match event.kind {
-            EventKind::Leased => deliveries += 1,
+            EventKind::Leased => deliveries = deliveries.map(|before| before + 1).or(event.deliveries),
+            EventKind::Released => deliveries = None,
             EventKind::Failed | EventKind::Dead => failures += 1,
             EventKind::Redriven => failures = 0,
             _ => {}
         }
-        ensure!(event.deliveries.is_none_or(|told| told == deliveries), "{event:?}: delivery {deliveries}");
+        ensure!(
+            event.deliveries.zip(deliveries).is_none_or(|(told, known)| told == known),
+            "{event:?}: delivery {deliveries:?}"
+        );
         ensure!(event.failures.is_none_or(|told| told == failures), "{event:?}: failure {failures}");
         self.tasks.insert(event.task, (stand, deliveries, failures));
         Ok(())

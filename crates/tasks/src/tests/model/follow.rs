@@ -184,6 +184,7 @@ impl Model {
             ensure!(pick.token == Token(self.token), "token {} of {}", pick.token, self.token);
             let task = &mut self.tasks[place];
             task.deliveries += 1;
+            task.late_token = None;
             task.revision += 1;
             (task.state, task.held) = (State::Leased { until: leased.until.0, token: self.token }, None);
             ensure!(

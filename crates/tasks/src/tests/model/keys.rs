@@ -100,6 +100,7 @@ impl Model {
                 let life = new.ttl.map(|ttl| (ttl.0 + now).saturating_sub(due_at(new, now).max(now)));
                 task.ttl_at = life.or(of_queue).map_or(u64::MAX, |life| due + life);
                 (task.new.payload, task.new.metadata) = (new.payload.clone(), new.metadata.clone());
+                task.late_token = None;
                 task.revision += 1;
                 Ok(Claimed::By(changed))
             }
@@ -113,6 +114,7 @@ impl Model {
                 let life = ttl.map(|at| at.saturating_sub(due.max(now))).or(of_queue);
                 task.ttl_at = life.map_or(u64::MAX, |life| task.place + life);
                 (task.new.payload, task.new.metadata) = (new.payload.clone(), new.metadata.clone());
+                task.late_token = None;
                 task.revision += 1;
                 Ok(Claimed::By(id))
             }

@@ -72,6 +72,9 @@ impl Model {
             self.tasks.iter().filter(|task| goes(task)).map(|task| (task.id, task.state)).collect();
         self.tasks.retain(|task| !goes(task));
         for &(id, state) in &gone {
+            if !matches!(state, State::Finished { .. }) {
+                self.gone.purge(id, self.now);
+            }
             if !matches!(state, State::Dead | State::Finished { .. }) {
                 self.record_end(id, false);
             }

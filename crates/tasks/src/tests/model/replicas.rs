@@ -23,6 +23,7 @@ fn elsewhere(number: u8) -> Command {
             queue,
             consumer: "b".into(),
             owner: Owner::NONE,
+            is_managed: false,
             max: 1,
             max_bytes: u64::MAX,
             ttl: Duration(100),

@@ -58,8 +58,14 @@ fn key() -> impl Strategy<Value = Key> {
         2 => Just(OnConflict::Debounce),
         4 => Just(OnConflict::Coalesce)
     ];
-    ("[a-c]", on_conflict, prop_oneof![2 => Just(0), 1 => 1..12u64])
-        .prop_map(|(name, on_conflict, window)| Key { name, on_conflict, window: Duration(window * GRAIN) })
+    ("[a-c]", on_conflict, prop_oneof![2 => Just(0), 1 => 1..12u64]).prop_map(
+        |(name, on_conflict, window)| Key {
+            name,
+            on_conflict,
+            window: Duration(window * GRAIN),
+            max_wait: None,
+        },
+    )
 }
 
 /// Returns a random new task. The strategy is boxed, because it would be too large for the stack of a test that is
@@ -105,6 +111,8 @@ pub(super) fn new_task() -> BoxedStrategy<NewTask> {
                     on_failure: if after.is_empty() { OnFailure::default() } else { on_failure },
                     // Positions in the list of created tasks, see `after_those`.
                     after,
+                    time_limit: None,
+                    keep: None,
                 }
             },
         )
@@ -293,6 +301,7 @@ pub(super) fn command(step: &Step, ids: &[TaskId], tokens: &[(TaskId, Token)]) -
             queue: queue(*number),
             consumer: "c".into(),
             owner: Owner::NONE,
+            is_managed: false,
             max: *max,
             max_bytes: *max_bytes,
             ttl: Duration(*ttl),

@@ -48,6 +48,7 @@ impl Runner {
                     queue: line.queue(),
                     consumer: line.values["by"].into(),
                     owner: Owner::NONE,
+                    is_managed: line.values.contains_key("managed"),
                     max: line.number("max").unwrap_or(1) as u32,
                     max_bytes: line.number("bytes").unwrap_or(u64::MAX),
                     ttl,
@@ -63,6 +64,11 @@ impl Runner {
             "release" => Verdict::Release { delay: delay.unwrap_or_default() },
             "unsent" => Verdict::Unsent,
             "lost" => Verdict::Lost,
+            "overdue" => Verdict::Overdue,
+            "renew" => Verdict::Renew { ttl },
+            "spare" => Verdict::Spare { ttl },
+            "alone" | "together" => Verdict::Alone { ttl, is_alone: line.verb == "alone" },
+            "free" => return Some(Command::FreeKey { queue: line.queue(), key: line.about[1].into() }),
             "extend" => Verdict::Extend { ttl },
             verb => panic!("unknown command {verb}"),
         };
@@ -126,7 +132,14 @@ impl Runner {
             Some(other) => panic!("no conflict {other}"),
         };
         let window = Duration(line.number("window").unwrap_or(0));
-        let key = |name: &&str| Box::new(Key { name: (*name).to_owned(), on_conflict, window });
+        let key = |name: &&str| {
+            Box::new(Key {
+                name: (*name).to_owned(),
+                on_conflict,
+                window,
+                max_wait: line.number("maxwait").map(Duration),
+            })
+        };
         let several = requests.len().max(keys.len()).max(1) as u64;
         let count = line.number("count").unwrap_or(several);
         let payload = match line.values.get("payload") {
@@ -160,6 +173,8 @@ impl Runner {
             max_attempts: line.number("max").map(|max| max as u32),
             retry,
             ttl: line.number("ttl").map(Duration),
+            time_limit: line.number("timelimit").map(Duration),
+            keep: line.number("keep").map(Duration),
             request: requests.get(n as usize).map(|text| RequestId(text.parse().expect("a number"))),
             group: line.values.get("group").map(|group| (*group).to_owned()),
             key: keys.get(n as usize).map(key),

@@ -85,6 +85,8 @@ impl<'l> Line<'l> {
             group_weight: small("weight"),
             group_serial: self.number("serial").map(|serial| serial == 1),
             ageing: span("ageing"),
+            time_limit: span("timelimit"),
+            dead_retention: span("keepdead"),
             breaker: self.numbers("breaker").map(|parts| Breaker {
                 deliveries: parts[0] as u32,
                 failure_percent: parts[1] as u8,

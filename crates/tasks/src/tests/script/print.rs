@@ -86,6 +86,9 @@ impl Runner {
                     if leased.picks.len() > 10 {
                         continue;
                     }
+                    if matches!(command, Command::Lease { is_managed: true, .. }) {
+                        self.say(format_args!("care: {:?}", body.care));
+                    }
                     self.say(format_args!(
                         "{consumer} <- task {} token={} due={} delivery={} failures={} until={}",
                         number(pick.id),
@@ -139,6 +142,7 @@ impl Runner {
                 self.say(result.as_ref().map_or_else(refused, |()| "queue deleted".into()));
             }
             Outcome::PoliciesSet(version) => self.say(format_args!("policies of version {version}")),
+            Outcome::KeyFreed(result) => self.say(result.as_ref().map_or_else(refused, |()| "freed".into())),
             Outcome::QueuePaused(result) => {
                 let Command::Pause(pause) = command else { panic!("an answer to a pause") };
                 let done = if pause.paused { "paused" } else { "resumed" };
@@ -255,6 +259,9 @@ pub(super) fn describe(info: &TaskInfo) -> String {
         let after: Vec<String> = info.after.iter().map(|id| number(id).to_string()).collect();
         let policy = if info.on_failure == OnFailure::Run { "(run)" } else { "" };
         write!(text, " after={}{policy}", after.join(",")).expect("to a string");
+    }
+    if info.interruptions > 0 {
+        write!(text, " interruptions={}", info.interruptions).expect("to a string");
     }
     if let Some(at) = info.expires_at {
         write!(text, " expires={}", at.0).expect("to a string");

@@ -47,8 +47,8 @@ async fn a_chain_through_several_shards_runs_in_order_after_a_split() {
     let late = NewTask::new("step").after([chain[0]]);
     let repeated = client.create(queues[1], late.clone().request_id(queues[1])).await;
     assert_eq!(repeated.expect("is known although its predecessor is gone"), chain[1]);
-    let refused = client.create(queues[1], late).await.expect_err("its predecessor is gone");
-    assert_eq!((refused.kind(), refused.reason()), (Kind::Conflict, "AFTER_UNKNOWN"));
+    let late = client.create(queues[1], late).await.expect("a predecessor that is gone was done");
+    assert_eq!(next(&client, queues[1]).await.id, late);
     cluster.stop();
 }
 
@@ -93,5 +93,33 @@ async fn a_shard_that_is_down_refuses_new_links_and_gets_its_notices_when_it_is_
     assert!(refused.code() == tonic::Code::Unavailable && refused.message().contains("`after`"), "{refused}");
     cluster.start_again(down);
     assert_eq!(next(&client, queue).await.id, second);
+    cluster.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_task_waits_for_thousands_in_other_shards_of_which_some_are_done_already() {
+    let cluster = Cluster::replicated(1).await;
+    let (client, mut parts) = (cluster.client(0), Vec::new());
+    for queue in &QUEUES[..2] {
+        for _ in 0..5 {
+            let created =
+                client.create_batch(queue, vec![NewTask::new("part"); 1_000]).await.expect("answers");
+            parts.extend(created.into_iter().map(|id| id.expect("is created")));
+        }
+    }
+    ack(&client, &next(&client, QUEUES[0]).await).await;
+    let sum = client.create(QUEUES[2], NewTask::new("sum").after(parts)).await.expect("created");
+    assert_eq!(blockers(&client, sum).await, 9_999);
+    let last = next(&client, QUEUES[1]).await;
+    for queue in &QUEUES[..2] {
+        for _ in 0..5 {
+            let tasks = client.lease(Lease { max_tasks: 1_000, ..Lease::one(*queue) }).await.expect("leases");
+            let acks: Vec<_> = tasks.iter().map(|task| task.settle(Verdict::Ack)).collect();
+            client.settle(&acks).await.expect("answers");
+        }
+    }
+    until("only one is left", || async { (blockers(&client, sum).await == 1).then_some(()) }).await;
+    ack(&client, &last).await;
+    assert_eq!(next(&client, QUEUES[2]).await.id, sum);
     cluster.stop();
 }

@@ -53,7 +53,7 @@ async fn if_a_task_fails_the_tasks_that_wait_for_it_are_cancelled_or_run() {
     }
     assert_eq!(client.get(clean).await.expect("is there").state, TaskState::Due);
     let late = client.create("deploy", NewTask::new("late").after([build])).await.expect_err("is gone");
-    assert_eq!((late.kind(), late.reason()), (Kind::Conflict, reason::AFTER_UNKNOWN));
+    assert_eq!((late.kind(), late.reason()), (Kind::Conflict, reason::AFTER_FAILED));
     assert_eq!(late.task(), Some(build));
     z4.stop().await;
 }
@@ -69,7 +69,7 @@ async fn the_list_of_tasks_to_wait_for_is_checked() {
         reason::TASK_ID_INVALID,
     );
     refused(
-        z4.create("mail", after(vec![id.clone(); 65])).await,
+        z4.create("mail", after(vec![id.clone(); 10_001])).await,
         Code::InvalidArgument,
         reason::FIELD_INVALID,
     );

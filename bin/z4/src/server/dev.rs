@@ -1,0 +1,75 @@
+//! `z4 dev`: one host in memory, for development and tests.
+//!
+//! It is the ordinary server with another disk and another clock. It reads no variables and no file, so a test gets the
+//! same server on every machine.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result};
+use z4_env::{MemoryDisk, MovableClock};
+
+use super::run::{Purpose, serve};
+use super::{limits, logs};
+use crate::config::{Settings, resolve};
+
+/// Log files are created in advance, so large ones would waste memory and delay the start.
+const SEGMENT_BYTES: u64 = 1 << 20;
+/// How this host differs from the defaults.
+const SETTINGS: [(&str, &str); 5] = [
+    ("peer_id", "dev"),
+    ("bootstrap_cluster", "true"),
+    ("peer_port", "0"),
+    ("task_shards", "1"),
+    ("log_mode", "inline"),
+];
+
+/// Options of `z4 dev`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  z4 dev                           on the standard ports; stop it with Ctrl-C
+  z4t clock advance 3d             in another terminal: let three days pass
+  z4 dev --port 0 --print-ports    on free ports, for a test
+
+Nothing is written to disk, so all data is gone when it stops. Only this machine can reach it, and it needs no login.
+Variables such as Z4_SERVICE_PORT have no effect.")]
+pub(crate) struct Arguments {
+    /// Port for clients; 0 chooses a free one. With this option, SQL and metrics get free ports too [default: 6355]
+    #[arg(long)]
+    port: Option<u16>,
+    /// Print the ports as a line of JSON on stdout as soon as the server is ready
+    #[arg(long)]
+    print_ports: bool,
+    /// Stop when standard input is closed, so that the server ends with the program that has started it
+    #[arg(long)]
+    exit_with_stdin: bool,
+}
+
+/// Runs the server until it is stopped.
+///
+/// # Errors
+/// If it cannot start; the message says what to do.
+pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
+    let mut flags = BTreeMap::from(SETTINGS.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    if let Some(port) = arguments.port {
+        let ports = [("service_port", port), ("metrics_port", 0), ("sql_port", 0)];
+        flags.extend(ports.map(|(name, port)| (name.to_owned(), port.to_string())));
+    }
+    let mut settings = Settings::new(&resolve(&flags, &BTreeMap::new(), None)?)?;
+    settings.host.sizes.segment_bytes = SEGMENT_BYTES;
+    settings.host.disk = Arc::new(MemoryDisk::default());
+    settings.host.clock = Arc::new(MovableClock::default());
+    if arguments.exit_with_stdin {
+        let watch = || {
+            // An input that cannot be read counts as closed.
+            let _ = io::copy(&mut io::stdin(), &mut io::sink());
+            std::process::exit(0)
+        };
+        std::thread::Builder::new().name("z4-stdin".into()).spawn(watch).context("cannot start a thread")?;
+    }
+    logs::start_quietly();
+    limits::raise_open_files();
+    serve(settings, Purpose::Dev, arguments.print_ports)
+}

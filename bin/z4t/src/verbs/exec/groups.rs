@@ -1,0 +1,79 @@
+//! The process groups of running commands, and the guard that kills them if `z4t` dies.
+//!
+//! When `z4t` is killed, its tasks go to other workers. If their commands went on, these tasks would run twice at once. A
+//! process that gets SIGKILL cannot clean up, so a small shell does it: we write the list of groups to its input whenever
+//! that changes. When the input ends, we are gone, and it kills the groups of the last list.
+
+use std::collections::BTreeSet;
+use std::io::Write as _;
+use std::os::unix::process::CommandExt as _;
+use std::process::{ChildStdin, Command, Stdio};
+use std::sync::{Mutex, PoisonError};
+
+use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::process::Child;
+
+/// It ignores the signals that a service manager sends to all our processes, so that it is the last one to end.
+const SCRIPT: &str = r#"trap '' HUP INT TERM
+last=
+while read -r groups; do last=$groups; done
+for group in $last; do kill -s KILL -- "-$group"; done"#;
+
+/// The input of the guard, and the groups that it knows of.
+pub(super) struct Guard(Mutex<(ChildStdin, BTreeSet<u32>)>);
+
+/// The processes of one command. They are killed when this is dropped.
+pub(super) struct Group<'a> {
+    guard: &'a Guard,
+    id: Option<u32>,
+}
+
+impl Guard {
+    pub(super) fn start() -> std::io::Result<Self> {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", SCRIPT, "z4t-guard"]).process_group(0);
+        let mut shell = shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+        Ok(Self(Mutex::new((shell.stdin.take().expect("it is piped"), BTreeSet::new()))))
+    }
+
+    /// Begins to guard the group that `leader` has founded.
+    pub(super) fn watch(&self, leader: &Child) -> Group<'_> {
+        self.change(|groups| groups.extend(leader.id()));
+        Group { guard: self, id: leader.id() }
+    }
+
+    fn change(&self, change: impl FnOnce(&mut BTreeSet<u32>)) {
+        let (input, groups) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        change(groups);
+        let line = groups.iter().map(u32::to_string).collect::<Vec<_>>().join(" ") + "\n";
+        // If somebody has killed the guard, we go on without it.
+        let _ = input.write_all(line.as_bytes());
+    }
+}
+
+impl Group<'_> {
+    pub(super) fn signal(&self, signal: Signal) {
+        if let Some(group) = self.id.and_then(|id| Pid::from_raw(id.cast_signed())) {
+            // It may have ended by itself.
+            let _ = kill_process_group(group, signal);
+        }
+    }
+
+    /// Lets go of a command that has ended by itself. What it has started in the background can go on.
+    pub(super) fn release(mut self) {
+        self.forget();
+    }
+
+    fn forget(&mut self) {
+        if let Some(id) = self.id.take() {
+            self.guard.change(|groups| groups.retain(|group| *group != id));
+        }
+    }
+}
+
+impl Drop for Group<'_> {
+    fn drop(&mut self) {
+        self.signal(Signal::KILL);
+        self.forget();
+    }
+}

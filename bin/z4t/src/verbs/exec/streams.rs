@@ -1,0 +1,136 @@
+//! What a command writes: its result on stdout, and its messages and progress on stderr.
+//!
+//! Both are read in the background, so that the command never has to wait for us. Stderr is shown as it arrives, except for
+//! lines that begin with `z4-progress:`. These become the progress of the task.
+
+use std::io::Write as _;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+use tokio::process::Child;
+use tokio::task::JoinSet;
+use z4_client::Attempt;
+use z4_types::limits::{PROGRESS_BYTES_MAX, REASON_BYTES_MAX, RESULT_BYTES_MAX};
+
+const PROGRESS: &[u8] = b"z4-progress:";
+
+/// The output of one command. Dropping it ends the reading.
+pub(super) struct Streams {
+    kept: Arc<Mutex<Kept>>,
+    readers: JoinSet<()>,
+}
+
+#[derive(Default)]
+struct Kept {
+    /// The beginning of stdout, and how many bytes it has had in all.
+    result: Vec<u8>,
+    printed: usize,
+    /// The end of stderr.
+    said: Vec<u8>,
+    /// The present line of stderr, as long as it may be a report of progress.
+    line: Vec<u8>,
+    /// Whether the present line is known to be an ordinary one.
+    is_message: bool,
+}
+
+impl Streams {
+    pub(super) fn read(child: &mut Child, attempt: Attempt) -> Self {
+        let (kept, mut readers) = (Arc::default(), JoinSet::new());
+        readers.spawn(read(child.stdout.take(), Arc::clone(&kept), Kept::stdout));
+        readers.spawn(read(child.stderr.take(), Arc::clone(&kept), move |kept, came| {
+            let shown = kept.stderr(came, |progress| attempt.progress(progress));
+            let _ = std::io::stderr().write_all(&shown);
+        }));
+        Self { kept, readers }
+    }
+
+    /// Waits until all processes of the command have closed their output.
+    pub(super) async fn closed(&mut self) {
+        while self.readers.join_next().await.is_some() {}
+    }
+
+    /// Returns stdout, or its length if that is too much for a result.
+    pub(super) fn result(&self) -> Result<Vec<u8>, usize> {
+        let mut kept = lock(&self.kept);
+        if kept.printed > RESULT_BYTES_MAX { Err(kept.printed) } else { Ok(std::mem::take(&mut kept.result)) }
+    }
+
+    /// Returns the last lines of stderr, if there are any. If it was cut within a line, that line is left out.
+    pub(super) fn last_lines(&self) -> Option<String> {
+        let kept = lock(&self.kept);
+        let text = String::from_utf8_lossy(&kept.said);
+        let text = match text.trim().split_once('\n') {
+            Some((_, rest)) if kept.said.len() >= REASON_BYTES_MAX => rest,
+            _ => text.trim(),
+        };
+        (!text.is_empty()).then(|| text.to_owned())
+    }
+}
+
+impl Kept {
+    fn stdout(&mut self, came: &[u8]) {
+        let room = RESULT_BYTES_MAX - self.result.len();
+        self.result.extend_from_slice(&came[..room.min(came.len())]);
+        self.printed = self.printed.saturating_add(came.len());
+    }
+
+    /// Takes the next bytes of stderr, and returns those to show. No bytes mean that stderr has ended.
+    fn stderr(&mut self, came: &[u8], mut report: impl FnMut(&str)) -> Vec<u8> {
+        let mut shown = Vec::new();
+        for piece in came.split_inclusive(|byte| *byte == b'\n').chain(came.is_empty().then_some(came)) {
+            let ends = piece.last().is_none_or(|byte| *byte == b'\n');
+            self.line.extend_from_slice(piece);
+            match self.line.strip_prefix(PROGRESS).filter(|_| !self.is_message) {
+                Some(text) if ends => report(String::from_utf8_lossy(text).trim()),
+                Some(_) => self.line.truncate(PROGRESS.len() + PROGRESS_BYTES_MAX),
+                None if !self.is_message && !ends && PROGRESS.starts_with(&self.line) => {}
+                None => {
+                    shown.append(&mut self.line);
+                    self.is_message = !ends;
+                }
+            }
+            if ends {
+                self.line.clear();
+            }
+        }
+        self.said.extend_from_slice(&shown);
+        self.said.drain(..self.said.len().saturating_sub(REASON_BYTES_MAX));
+        shown
+    }
+}
+
+fn lock(kept: &Mutex<Kept>) -> MutexGuard<'_, Kept> {
+    kept.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+async fn read(
+    output: Option<impl AsyncRead + Unpin>,
+    kept: Arc<Mutex<Kept>>,
+    take: impl Fn(&mut Kept, &[u8]),
+) {
+    let Some(mut output) = output else { return };
+    let mut buffer = vec![0; 8 << 10];
+    while let Ok(count @ 1..) = output.read(&mut buffer).await {
+        take(&mut lock(&kept), &buffer[..count]);
+    }
+    take(&mut lock(&kept), &[]);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_is_told_from_messages_wherever_the_output_is_split() {
+        let text = b"one\nz4-progress: 1 of 2\nnot z4-progress: this\nz4\nz4-progress: 2 of 2\nz4-pro";
+        for size in 1..text.len() {
+            let (mut kept, mut reports, mut shown) = (Kept::default(), Vec::new(), Vec::new());
+            for came in text.chunks(size).chain([&[][..]]) {
+                shown.extend(kept.stderr(came, |progress| reports.push(progress.to_owned())));
+            }
+            assert_eq!(reports, ["1 of 2", "2 of 2"]);
+            assert_eq!(shown, b"one\nnot z4-progress: this\nz4\nz4-pro");
+            assert_eq!(kept.said, shown);
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! What `z4t consume --exec` does with its commands, and what they can do to it.
+
+use z4_client::PurgeState;
+use z4_testkit::Signal;
+
+use super::*;
+
+/// Notes SIGTERM in the file `signalled`, and runs until it is killed.
+const STUBBORN: &str =
+    "trap 'echo $Z4_TASK_ID >> signalled' TERM; echo $$ >> begun; while :; do sleep 0.05; done";
+
+/// Waits until the process with this id has ended. It may stay a zombie, if nobody collects orphans here.
+async fn is_gone(pid: &str) {
+    let state = || std::fs::read_to_string(format!("/proc/{pid}/stat"));
+    until("the command is gone", async || state().ok().is_none_or(|state| state.contains(") Z "))).await;
+}
+
+/// Runs 40 healthy tasks and one that kills the worker, and starts the worker again whenever it has died.
+async fn only_the_poison_dies(parallel: u32) {
+    let cluster = Cluster::start(1).await;
+    let ids = cluster.push_all(QUEUE, (0..41).map(|at| once(if at == 5 { "poison" } else { "fine" }))).await;
+    let command = r#"[ "$(cat)" = fine ] || { kill -9 $PPID; exit; }; sleep 0.02"#;
+    let mut worker = cluster.worker(&format!("jobs --parallel {parallel}"), command);
+    until("all tasks have ended", async || {
+        if worker.check().is_err() {
+            worker = cluster.worker(&format!("jobs --parallel {parallel}"), command);
+        }
+        cluster.client.queue_stats(QUEUE).await.map(|stats| stats.acked_total + stats.dead == 41)
+    })
+    .await;
+    for (at, id) in ids.into_iter().enumerate() {
+        let task = cluster.ended(id).await;
+        let expected = if at == 5 { (TaskState::Dead, 1) } else { (TaskState::Done, 0) };
+        assert_eq!((task.state, task.failures), expected, "{task:?}");
+    }
+}
+
+#[tokio::test]
+async fn p13_only_the_poison_dies_one_at_a_time() {
+    only_the_poison_dies(1).await;
+}
+
+#[tokio::test]
+async fn p13_only_the_poison_dies_16_at_a_time() {
+    only_the_poison_dies(16).await;
+}
+
+#[tokio::test]
+async fn exit_code_127_is_a_failure_of_its_task_but_a_wrong_command_does_not_use_up_the_queue() {
+    let cluster = Cluster::start(1).await;
+    let ids =
+        cluster.push_all(QUEUE, (0..10).map(|at| once(if at == 0 { "exit 127" } else { "true" }))).await;
+    assert_eq!(cluster.worker("jobs", "no-such-program --fast").wait().expect("ends").code(), Some(1));
+    assert_eq!(cluster.client.get(ids[0]).await.expect("kept").deliveries, 0);
+
+    assert!(cluster.worker("jobs --count 2", "sh").wait().expect("ends").success());
+    assert_eq!(cluster.ended(ids[0]).await.last_error.as_deref(), Some("exit code 127"));
+    cluster.done_once(ids[1]).await;
+
+    assert_eq!(cluster.worker("jobs", "true; no-such-program").wait().expect("ends").code(), Some(1));
+    assert_eq!(cluster.client.queue_stats(QUEUE).await.expect("stats").dead, 1 + 5);
+}
+
+#[tokio::test]
+async fn a_command_gets_sigterm_and_then_sigkill_when_its_lease_ends() {
+    let cluster = Cluster::start(1).await;
+    let mut worker = cluster.worker("jobs --parallel 3", STUBBORN);
+    let cancelled = cluster.push(once("")).await;
+    cluster.has_lines("begun", 1).await;
+    let soon = Duration::from_secs(3);
+    let ids = cluster.push_all(QUEUE, [once("").time_limit(soon), once("").ttl(soon)]).await;
+    cluster.client.cancel(&[cancelled]).await.expect("cancelled");
+    cluster.has_lines("signalled", 3).await;
+    for pid in cluster.lines("begun") {
+        is_gone(&pid).await;
+    }
+    let task = cluster.ended(ids[0]).await;
+    assert!(task.last_error.as_ref().is_some_and(|error| error.contains("time limit")), "{task:?}");
+    worker.stop().expect("it is sound");
+}
+
+#[tokio::test]
+async fn commands_do_not_outlive_a_killed_worker() {
+    let cluster = Cluster::start(1).await;
+    cluster.push_all(QUEUE, [once(""), once("")]).await;
+    let mut worker = cluster.worker("jobs --parallel 2", "sleep 600 & echo $! >> begun; wait");
+    cluster.has_lines("begun", 2).await;
+    worker.kill().expect("it runs");
+    for pid in cluster.lines("begun") {
+        is_gone(&pid).await;
+    }
+}
+
+#[tokio::test]
+async fn a_command_that_stops_with_its_worker_has_not_failed() {
+    let cluster = Cluster::start(1).await;
+    let id = cluster.push(once("")).await;
+    let mut worker = cluster.worker("jobs --stop-signal USR1", &format!("trap 'exit 1' USR1; {GATED}"));
+    cluster.has_lines("begun", 1).await;
+    worker.signal(Signal::TERM).expect("it runs");
+    assert!(worker.wait().expect("ends").success());
+    let task = cluster.client.get(id).await.expect("open");
+    assert_eq!((task.state, task.failures), (TaskState::Due, 0));
+}
+
+#[tokio::test]
+async fn a_command_gets_the_trace_and_reports_progress() {
+    let cluster = Cluster::start(1).await;
+    let id = cluster.push(once("").trace_context("00-abc", "k=v")).await;
+    let _worker = cluster.worker("jobs", &format!("echo z4-progress: $TRACEPARENT $TRACESTATE >&2; {GATED}"));
+    cluster.until(id, "it has progress", |task| task.progress.as_deref() == Some("00-abc k=v")).await;
+    cluster.open_gate();
+    cluster.done_once(id).await;
+}
+
+#[tokio::test]
+async fn output_that_is_too_large_for_a_result_makes_the_task_dead() {
+    let cluster = Cluster::start(1).await;
+    let ids = cluster.push_all(QUEUE, [once("65536"), once("65537").max_attempts(5)]).await;
+    let _worker = cluster.worker("jobs", "head -c $(cat) /dev/zero");
+    assert_eq!(cluster.ended(ids[0]).await.result.map(|result| result.len()), Some(65_536));
+    let error = cluster.ended(ids[1]).await.last_error.expect("dead");
+    assert!(error.contains("succeeded") && error.contains("65537 bytes"), "{error}");
+}
+
+#[tokio::test]
+async fn a_pattern_follows_queues_as_they_come_and_go() {
+    let cluster = Cluster::start(1).await;
+    let _worker = cluster.worker("jobs mail/* --weights 3,1", "true");
+    cluster.done_once(cluster.push(once("")).await).await;
+    let other = cluster.push_all("mailbox", [once("")]).await[0];
+    cluster.done_once(cluster.push_all("mail/eu/new", [once("")]).await[0]).await;
+    assert_eq!(cluster.client.get(other).await.expect("open").deliveries, 0);
+
+    cluster.client.purge_queue("mail/eu/new", &[PurgeState::Finished]).await.expect("purged");
+    cluster.client.delete_queue("mail/eu/new", None).await.expect("deleted");
+    until("its stream is closed", async || {
+        cluster.client.consumers(None).await.map(|all| all.consumers.len() == 1)
+    })
+    .await;
+    cluster.done_once(cluster.push_all("mail/eu/new", [once("")]).await[0]).await;
+}

@@ -1,0 +1,85 @@
+//! Hosts that fall silent or go away. Their clients move on, and no running task fails (promise P13).
+
+use tokio::time::{Instant, sleep};
+use z4_client::{EventType, EventsFrom, QueuePatch, WatchEvents};
+use z4_testkit::Signal;
+
+use super::*;
+
+const LEASE: Duration = Duration::from_secs(1);
+
+/// Starts a worker with a free place, and a task that runs until the gate is opened.
+async fn running_task(cluster: &Cluster) -> (Process, TaskId) {
+    let patch = QueuePatch::new().lease_duration(LEASE).events_kept(1_000);
+    cluster.client.create_queue(QUEUE, patch).await.expect("created");
+    let id = cluster.push(once("")).await;
+    let worker = cluster.worker("jobs --parallel 2", GATED);
+    cluster.has_lines("begun", 1).await;
+    (worker, id)
+}
+
+/// Checks that the worker is back, and that its task ends without having begun again.
+async fn ends_well(cluster: &Cluster, id: TaskId) {
+    let second = cluster.push(once("")).await;
+    cluster.has_lines("begun", 2).await;
+    cluster.open_gate();
+    cluster.done_once(id).await;
+    cluster.done_once(second).await;
+    assert_eq!(cluster.lines("begun"), [id.to_string(), second.to_string()]);
+}
+
+#[tokio::test]
+async fn p13_a_frozen_leader_fails_no_task_and_every_client_leaves_it() {
+    let mut cluster = Cluster::start(3).await;
+    let (_worker, id) = running_task(&cluster).await;
+    let leader = cluster.servers.leader_of(QUEUE).await.expect("a leader");
+    // Each client has a connection of its own to the leader, and a deadline that is far away.
+    let connect = async || {
+        let builder = Client::builder([cluster.servers[leader].service.address()]);
+        let client = builder.timeout(Duration::from_secs(600)).build().expect("an address");
+        let _consumer = client.consumer("nothing").run(|_| async { Ok(()) });
+        until("it knows all hosts", async || client.addresses_known() >= 3).await;
+        client
+    };
+    let (caller, pusher, watcher) = (connect().await, connect().await, connect().await);
+    let later = || once("").delay(Duration::from_secs(3_600));
+    let producer = pusher.producer(QUEUE).timeout(Duration::from_secs(600)).build().expect("a producer");
+    producer.push(later()).await.expect("pushed");
+    let wish =
+        WatchEvents { from: EventsFrom::Now, heartbeat: Duration::from_secs(60), ..WatchEvents::new(QUEUE) };
+    let mut events = watcher.watch(WatchEvents { types: vec![EventType::Created], ..wish });
+    events.next().await.expect("it is open");
+
+    cluster.servers[leader].signal(Signal::STOP).expect("it runs");
+    let frozen_at = Instant::now();
+    let timed = |what: &str| {
+        println!("{what} after {:?}", frozen_at.elapsed());
+        assert!(frozen_at.elapsed() < Duration::from_secs(30), "{what} has waited for a deadline");
+    };
+    tokio::join!(
+        async { timed(caller.get(id).await.map(|_| "a call").expect("answered")) },
+        async { timed(producer.push(later()).await.map(|_| "a push").expect("answered")) },
+        async {
+            while events.next().await.expect("it goes on").events.is_empty() {}
+            timed("a watch");
+        },
+        async {
+            ends_well(&cluster, id).await;
+            timed("the worker");
+        },
+    );
+}
+
+#[tokio::test]
+async fn p13_a_server_that_is_away_for_longer_than_the_lease_fails_no_task() {
+    for frozen in [true, false] {
+        let mut cluster = Cluster::start(1).await;
+        let (_worker, id) = running_task(&cluster).await;
+        let server = &mut cluster.servers[0];
+        if frozen { server.signal(Signal::STOP) } else { server.kill() }.expect("it runs");
+        // Long enough for the worker to give up its connection.
+        sleep(if frozen { LEASE * 6 } else { LEASE * 3 }).await;
+        if frozen { server.signal(Signal::CONT) } else { server.start() }.expect("it comes back");
+        ends_well(&cluster, id).await;
+    }
+}

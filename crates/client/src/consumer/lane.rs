@@ -1,0 +1,394 @@
+//! A lane: the stream of one queue, with its leases and its settlements. It tells the pool what the server says.
+//!
+//! **While it runs**, it keeps a stream open. The stream goes to the leader, if we can reach it: if another host passes
+//! the stream on, that host names the leader, and we open another stream there before we ask for tasks. Each stream has
+//! the same consumer id, so the lane keeps its leases, and it repeats settlements that were not answered.
+//!
+//! **While it leaves**, it asks for no more tasks, but keeps the stream open until everything is settled, because a
+//! consumer that is not connected for two seconds loses its tasks. If the stream breaks when it holds no task any more,
+//! the last settlements are sent by single calls.
+
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tokio::time::Instant;
+use z4_pool::{Delivery, LaneId, Lease, Stop};
+use z4_proto::reason;
+use z4_proto::v1::{self, pull_reply};
+use z4_types::limits::{CONSUMER_ABSENCE_MS, LEASE_MS_DEFAULT};
+use z4_types::{Kind, Token};
+
+use super::leases::Leases;
+use super::link::Link;
+use super::outbox::{Answer, Outbox};
+use super::process::Books;
+use super::{Connection, ConsumerBuilder, Counts};
+use crate::backoff::Backoff;
+use crate::call::{Again, HOPS_MAX, deadline, learn};
+use crate::endpoints::About;
+use crate::pull::{Pull, lease_of, over, revocations};
+use crate::tls::Round;
+use crate::{Client, Error, Settlement, Task, Verdict};
+
+/// How long to wait before we try again if the stream's queue is full. Nothing tells us when there is room again.
+const QUEUE_FULL_PAUSE: Duration = Duration::from_millis(20);
+/// The longest wait before we connect again while we hold tasks. It is a quarter of the time after which the
+/// server gives our tasks to others.
+const AWAY_MAX: Duration = Duration::from_millis(CONSUMER_ABSENCE_MS / 4);
+/// If a stream has lasted this long, the back-off starts again with its shortest wait. This time is longer than the
+/// longest wait of the back-off.
+const STEADY: Duration = Duration::from_secs(10);
+/// How long we leave a queue alone that matches a pattern, but that we have no right to consume.
+const DENIED_PAUSE: Duration = Duration::from_secs(60);
+
+type Settling = Pin<Box<dyn Future<Output = Result<Vec<Result<(), Error>>, Error>> + Send>>;
+
+pub(super) struct Lane {
+    id: LaneId,
+    client: Client,
+    pub(super) queue: Arc<str>,
+    /// Whether the queue was found by a pattern, and not named by the user.
+    pub(super) found: bool,
+    /// How each stream is opened. It has the id by which the server knows which leases are ours.
+    pull: Pull,
+    pub(super) connection: Connection,
+    /// Whether a stream was open before. If so, the server may have leased tasks to us that have not arrived.
+    known: bool,
+    pub(super) leaving: bool,
+    link: Option<Link>,
+    /// A frame of settlements that is sent by a call, with its number.
+    settling: Option<(u64, Settling)>,
+    backoff: Backoff,
+    round: Round,
+    paused_until: Instant,
+    /// How often in a row we have left a stream for another leader.
+    hops: u32,
+    leases: Leases,
+    outbox: Outbox,
+}
+
+impl Lane {
+    pub(super) fn new(id: LaneId, queue: &str, found: bool, rules: &ConsumerBuilder) -> Self {
+        let (consumer, lease, bytes) = (rules.name.clone(), rules.lease, rules.credit_bytes);
+        Self {
+            id,
+            client: rules.client.clone(),
+            queue: queue.into(),
+            found,
+            pull: Pull { consumer, lease, bytes, managed: true, ..Pull::new(queue) },
+            connection: Connection::Opening,
+            known: false,
+            leaving: false,
+            link: None,
+            settling: None,
+            backoff: Backoff::default(),
+            round: Round::default(),
+            paused_until: Instant::now(),
+            hops: 0,
+            leases: Leases::new(lease.unwrap_or(Duration::from_millis(LEASE_MS_DEFAULT))),
+            outbox: Outbox::default(),
+        }
+    }
+
+    /// Asks for more tasks.
+    pub(super) fn credit(&mut self, tasks: u32) {
+        if let Some(link) = &mut self.link {
+            link.unsent += tasks;
+        }
+    }
+
+    /// Ends a lease with this verdict.
+    pub(super) fn settle(&mut self, Lease { id, token, .. }: Lease, verdict: Verdict, counts: &mut Counts) {
+        // The last progress of a failed attempt says how far it has got.
+        self.leases.extended(token, &mut self.outbox);
+        if self.leases.remove(token).is_none() {
+            // This is a late ack. Its answer decides whether the task was lost.
+            counts.lost = counts.lost.saturating_sub(1);
+        }
+        self.outbox.push(Settlement { id, token, verdict });
+    }
+
+    pub(super) fn say_alone(&mut self, Lease { id, token, .. }: Lease, alone: bool) {
+        self.outbox.push(Settlement {
+            id,
+            token,
+            verdict: Verdict::Alone { lease: self.leases.duration, alone },
+        });
+    }
+
+    pub(super) fn report(&mut self, token: Token, progress: String) {
+        self.leases.report(token, progress, &mut self.outbox);
+    }
+
+    /// Returns whether the lane has left, and has nothing more to do.
+    pub(super) fn has_left(&self) -> bool {
+        self.leaving && self.is_settled() && self.link.is_none()
+    }
+
+    pub(super) fn unsettled(&self) -> u64 {
+        self.outbox.unsettled()
+    }
+
+    fn is_settled(&self) -> bool {
+        self.leases.is_empty() && self.outbox.is_empty()
+    }
+
+    /// Does what is due: extends leases, opens or closes a stream, and sends what waits.
+    pub(super) fn work(&mut self, books: &mut Books, now: Instant) -> Result<(), Error> {
+        self.leases.extend_due(now, &mut self.outbox);
+        self.leave_link(books, now)?;
+        if now < self.paused_until || self.settling.is_some() {
+            return Ok(());
+        }
+        match &mut self.link {
+            Some(link) if link.opened && !link.is_closed() => {
+                let bytes_max = i64::try_from(self.pull.bytes).expect("bounded by the builder");
+                let room = (!self.leaving).then(|| bytes_max - self.leases.bytes());
+                if link.send(&mut self.outbox, room, now).is_err() {
+                    self.paused_until = now + QUEUE_FULL_PAUSE;
+                }
+            }
+            Some(_) => {}
+            // The settlements of a lease must arrive in order. So we send them either over the stream or by calls,
+            // but never both.
+            None if self.leaving && self.leases.is_empty() => {
+                self.settling = self.outbox.next(1, 1, now).map(|(seq, words)| {
+                    let client = self.client.clone();
+                    (seq, Box::pin(async move { client.settle_pb(words).await }) as Settling)
+                });
+            }
+            None => {
+                let held = self.leases.tokens().chain(self.outbox.ending_tokens());
+                let pull = Pull { held: self.known.then(|| held.collect()), ..self.pull.clone() };
+                self.link = Some(Link::open(&self.client, &pull, now));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns when [`Lane::work`] has something to do.
+    pub(super) fn timer(&self, worked_at: Instant) -> Option<Instant> {
+        let is_paused = self.paused_until > worked_at;
+        let send_at =
+            if is_paused { Some(self.paused_until) } else { self.link.as_ref().and_then(Link::timer) };
+        [send_at, self.leases.timer(), self.stalled_at()].into_iter().flatten().min()
+    }
+
+    /// Handles everything that has arrived. Returns whether there was anything. It reads to the end, so that a task does
+    /// not begin if its cancel is here already.
+    pub(super) fn poll(&mut self, books: &mut Books, cx: &mut Context<'_>) -> Result<bool, Error> {
+        let mut heard = false;
+        while let Some(link) = &mut self.link {
+            let Poll::Ready(reply) = pin!(link.stream.recv()).poll(cx) else { break };
+            heard = true;
+            match reply {
+                Ok(Some(reply)) => self.replied(reply, books),
+                Ok(None) => self.link_failed(None, books)?,
+                Err(status) => self.link_failed(Some(status.into()), books)?,
+            }
+        }
+        if let Some((seq, settling)) = &mut self.settling
+            && let Poll::Ready(answer) = settling.as_mut().poll(cx)
+        {
+            let seq = *seq;
+            (self.settling, heard) = (None, true);
+            match answer.map(Vec::into_iter) {
+                Ok(mut answers) => self.answered(seq, |_| answers.next()?.err(), books),
+                Err(error) => self.not_settled(seq, &error, books),
+            }
+        }
+        Ok(heard)
+    }
+
+    fn stalled_at(&self) -> Option<Instant> {
+        Some(self.link.as_ref()?.waiting_since(&self.outbox)? + self.client.timeout())
+    }
+
+    /// Leaves a stream that does not answer in time, or that we do not need any more.
+    fn leave_link(&mut self, books: &mut Books, now: Instant) -> Result<(), Error> {
+        let (is_settled, is_stalled) = (self.is_settled(), self.stalled_at().is_some_and(|at| at <= now));
+        match &mut self.link {
+            Some(link) if is_stalled => {
+                let error = deadline(&link.address, self.client.timeout(), Again::Always);
+                return self.link_failed(Some(error), books);
+            }
+            Some(link) if is_settled && self.leaving && link.opened => link.close(now),
+            Some(_) if is_settled && self.leaving => self.link = None,
+            Some(link) if is_settled && link.draining => return self.link_failed(None, books),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn replied(&mut self, reply: v1::PullReply, books: &mut Books) {
+        let Some(link) = &mut self.link else { return };
+        match reply.message {
+            Some(pull_reply::Message::Opened(opened)) => self.opened(&opened, books),
+            // The server gives these back by itself, when it sees that we have closed the stream.
+            Some(pull_reply::Message::Tasks(_)) if link.is_closed() => {}
+            Some(pull_reply::Message::Tasks(batch)) => self.delivered(batch.tasks, books),
+            Some(pull_reply::Message::Settled(settled)) => self.settled(settled, books),
+            Some(pull_reply::Message::Draining(_)) => {
+                link.draining = true;
+                books.pool.disconnected(self.id);
+                self.client.endpoints().failed(&link.address);
+            }
+            Some(pull_reply::Message::Revoked(revoked)) => {
+                revocations(&revoked).for_each(|(token, stop)| self.revoked(token, stop, books));
+            }
+            Some(pull_reply::Message::Paused(_)) => books.pool.paused(self.id),
+            None => {}
+        }
+    }
+
+    /// Handles the message that the stream is open. If the host only forwards the stream to the leader, we close it
+    /// and open one at the leader. That is possible because we have not asked for tasks yet.
+    fn opened(&mut self, opened: &pull_reply::Opened, books: &mut Books) {
+        let Some(link) = &mut self.link else { return };
+        // The back-off is not reset here. If something that we send makes the server end the stream, it still opens a
+        // new one each time.
+        self.round = Round::default();
+        self.leases.duration = lease_of(opened, self.leases.duration);
+        let (endpoints, about) = (self.client.endpoints(), About::Queue(&self.queue));
+        self.client.look_around();
+        endpoints.leads(about, &opened.forwarded_to);
+        if !opened.forwarded_to.is_empty() && self.hops < HOPS_MAX && endpoints.to(about).0 != link.address {
+            self.hops += 1;
+            self.link = None;
+            return;
+        }
+        (link.opened, self.known, self.hops, self.connection) = (true, true, 0, Connection::Open);
+        self.leases.extend_all(&mut self.outbox);
+        books.pool.connected(self.id);
+    }
+
+    fn delivered(&mut self, batch: Vec<v1::LeasedTask>, books: &mut Books) {
+        let now = Instant::now();
+        let mut deliveries = Vec::with_capacity(batch.len());
+        for task in batch {
+            let bytes = i64::try_from(task.payload.len()).expect("a frame is bounded");
+            if let Some(link) = &mut self.link {
+                link.bytes -= bytes;
+            }
+            match Task::from_pb(task, &self.queue) {
+                Ok(task) => {
+                    self.leases.add(&task, bytes, now);
+                    let (id, token, care, payload) = (task.id, task.token, task.care, task.payload.clone());
+                    deliveries.push(Delivery { id, token, care, payload, task });
+                }
+                // We cannot settle a task without an id. It is delivered again when this stream ends.
+                Err(error) => tracing::warn!(%error, "delivery cannot be read"),
+            }
+        }
+        books.counts.delivered += deliveries.len() as u64;
+        books.pool.delivered(self.id, deliveries, books.millis(now));
+    }
+
+    fn revoked(&mut self, token: Token, stop: Stop, books: &mut Books) {
+        // If we do not hold the task any more, its settlement is on its way, and will get an answer of its own.
+        if let Some(id) = self.leases.remove(token) {
+            books.counts.lost += 1;
+            books.pool.revoked(Lease { id, lane: self.id, token }, stop, books.millis(Instant::now()));
+        }
+    }
+
+    fn settled(&mut self, settled: pull_reply::Settled, books: &mut Books) {
+        if let Some(failure) = settled.failure {
+            return self.not_settled(settled.seq, &failure.into(), books);
+        }
+        if let Some(sent_at) = self.outbox.sent_at(settled.seq) {
+            books.pool.round_trip(self.id, books.millis(Instant::now()).since(books.millis(sent_at)));
+        }
+        let errors = settled.errors.into_iter();
+        let mut errors: BTreeMap<usize, Error> =
+            errors.map(|item| (item.index as usize, item.failure.unwrap_or_default().into())).collect();
+        self.answered(settled.seq, |index| errors.remove(&index), books);
+    }
+
+    /// Handles the server's answer to a frame. `failure` returns the error of the settlement at a position.
+    fn answered(&mut self, seq: u64, mut failure: impl FnMut(usize) -> Option<Error>, books: &mut Books) {
+        let mut again = false;
+        let failure = |index| failure(index).inspect(|error| again |= error.is_retryable());
+        for Answer { settlement, over } in self.outbox.answered(seq, failure, &mut books.counts) {
+            let lease = Lease { id: settlement.id, lane: self.id, token: settlement.token };
+            match (settlement.verdict, over) {
+                (verdict, _) if !verdict.extends() => books.pool.settled(lease),
+                (_, Some(stop)) => self.revoked(lease.token, stop, books),
+                (Verdict::Alone { .. }, None) => books.pool.alone_answered(lease),
+                (_, None) => self.leases.extended(lease.token, &mut self.outbox),
+            }
+        }
+        if again {
+            self.paused_until = Instant::now() + self.backoff.next(None);
+        } else {
+            self.backoff.reset();
+        }
+    }
+
+    /// Handles the failure of a whole frame of settlements. The settlements are sent again if that can help.
+    fn not_settled(&mut self, seq: u64, error: &Error, books: &mut Books) {
+        if !error.is_retryable() {
+            return self.answered(seq, |_| Some(error.clone()), books);
+        }
+        tracing::debug!(%error, "settlements will be sent again");
+        match error.kind() {
+            Kind::OutcomeUnknown => self.outbox.lost(seq),
+            _ => self.outbox.unsent(seq),
+        }
+        self.paused_until = Instant::now() + self.backoff.next(self.client.endpoints().asked_to_wait(error));
+    }
+
+    /// Handles the end of the stream. We keep the tasks that we hold. Returns an error if the consumer has to end.
+    fn link_failed(&mut self, error: Option<Error>, books: &mut Books) -> Result<(), Error> {
+        let Some(link) = self.link.take() else { return Ok(()) };
+        books.pool.disconnected(self.id);
+        // Nobody knows whether settlements without an answer were done, so they are sent again.
+        self.outbox.all_back(error.as_ref().is_none_or(|error| error.reason() != reason::UNREACHABLE));
+        if link.is_closed() && error.is_none() {
+            return Ok(());
+        }
+        let (endpoints, about, now) = (self.client.endpoints(), About::Queue(&self.queue), Instant::now());
+        let error = error.map(|error| self.round.failed(endpoints, &link.address, error));
+        if let Some(error) = &error
+            && (error.is_refusal() || matches!(error.kind(), Kind::Invalid | Kind::Unsupported))
+        {
+            if self.leaving {
+                // Even if the server refuses this consumer for good, the running handlers can finish.
+                self.paused_until = now + AWAY_MAX;
+            } else if self.found && error.kind() == Kind::Denied {
+                tracing::warn!(queue = &*self.queue, %error, "a queue that matches the pattern is left out");
+                (self.paused_until, self.connection) = (now + DENIED_PAUSE, Connection::Open);
+            } else {
+                return Err(error.clone());
+            }
+            return Ok(());
+        }
+        let led = error.as_ref().is_some_and(|error| learn(endpoints, about, &link.address, error));
+        if !link.draining && !error.as_ref().is_some_and(spares_host) {
+            endpoints.failed(&link.address);
+        }
+        tracing::debug!(address = link.address, "pull stream ended; opening another");
+        if led && self.hops < HOPS_MAX {
+            self.hops += 1;
+            return Ok(());
+        }
+        if link.since + STEADY <= now {
+            self.backoff.reset();
+        }
+        let longest = if self.is_settled() { Duration::MAX } else { AWAY_MAX };
+        self.paused_until =
+            now + self.backoff.next_within(longest, error.as_ref().and_then(Error::retry_after));
+        self.connection = Connection::Broken(error.unwrap_or_else(over));
+        Ok(())
+    }
+}
+
+/// Returns whether the error only says that this host is not the leader, or that the stream has to be opened again.
+fn spares_host(error: &Error) -> bool {
+    [reason::NOT_LEADER, reason::NO_LEADER, reason::BUCKET_MOVED, reason::RIGHTS_CHANGED]
+        .contains(&error.reason())
+}

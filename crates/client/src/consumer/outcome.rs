@@ -1,0 +1,163 @@
+//! What a handler can return, and the verdict that the server gets for it.
+//!
+//! # Invariants
+//! - Every way in which a handler can end becomes a verdict that the server accepts. The server keeps the leases of a
+//!   connected consumer for ever, so a refused verdict would leave its task stuck.
+
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::task::JoinError;
+use z4_types::TaskId;
+use z4_types::limits::{RESULT_BYTES_MAX, SLOW_GROUP_MS_MAX};
+
+use crate::Verdict;
+
+/// The longest delay of a retry. Much longer ones would end after the last date that the API can name.
+const DELAY_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
+
+/// What a handler has returned.
+pub(super) type Outcome = Result<Option<Bytes>, HandlerError>;
+
+/// Why a handler failed. `?` turns any error into this.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HandlerError {
+    delay: Option<Duration>,
+    slow_group: Option<Duration>,
+    reason: String,
+    manner: Manner,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Manner {
+    Failed,
+    ForGood,
+    GivenBack,
+}
+
+impl HandlerError {
+    /// Returns a failure. The task is tried again as its retry policy says, until it has no attempts left. The first
+    /// 1,024 bytes of the reason are kept.
+    #[must_use]
+    pub fn new(reason: impl fmt::Display) -> Self {
+        let reason = reason.to_string();
+        // The text is cut here already, because thousands of them may wait to be sent.
+        let reason = crate::task::cut(&reason).to_owned();
+        Self { delay: None, slow_group: None, reason, manner: Manner::Failed }
+    }
+
+    /// Gives the task back, which does not count as a failure. Another consumer gets it, at once or after
+    /// [`HandlerError::retry_in`].
+    #[must_use]
+    pub fn give_back() -> Self {
+        Self { delay: None, slow_group: None, reason: String::new(), manner: Manner::GivenBack }
+    }
+
+    /// Sets how long to wait before the next delivery, instead of what the retry policy says. For example after a
+    /// response with Retry-After. More than 100 years count as 100 years.
+    #[must_use]
+    pub fn retry_in(mut self, delay: Duration) -> Self {
+        self.delay = Some(delay.min(DELAY_MAX));
+        self
+    }
+
+    /// Stops the delivery of all tasks of the same group for this long, at most 24 h. For example after a response
+    /// with Retry-After that is about the customer, and not about this one request. A longer time counts as 24 h. It has
+    /// no effect together with [`HandlerError::for_good`] or [`HandlerError::give_back`].
+    #[must_use]
+    pub fn slow_group(mut self, span: Duration) -> Self {
+        self.slow_group = Some(span.min(Duration::from_millis(SLOW_GROUP_MS_MAX)));
+        self
+    }
+
+    /// Marks the failure as final, because the task would fail again. The task is dead at once, even if it has
+    /// attempts left.
+    #[must_use]
+    pub fn for_good(mut self) -> Self {
+        self.manner = Manner::ForGood;
+        self
+    }
+}
+
+impl fmt::Display for HandlerError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if self.manner == Manner::GivenBack { "the task is given back" } else { &self.reason })
+    }
+}
+
+/// `HandlerError` does not implement `std::error::Error`. Otherwise Rust would not allow this conversion from all
+/// error types.
+impl<E: std::error::Error> From<E> for HandlerError {
+    fn from(error: E) -> Self {
+        Self::new(error)
+    }
+}
+
+/// What a handler returns for a task that is done: nothing, or a result of at most 64 KiB. The result goes to those
+/// who wait for the task, and is stored if the task is kept. A larger result makes the task dead, with an error that says so.
+pub trait Done: Send + 'static {
+    /// Returns the result, if there is one.
+    fn into_result(self) -> Option<Bytes>;
+}
+
+impl Done for () {
+    fn into_result(self) -> Option<Bytes> {
+        None
+    }
+}
+
+impl Done for Bytes {
+    fn into_result(self) -> Option<Bytes> {
+        Some(self)
+    }
+}
+
+impl Done for Option<Vec<u8>> {
+    fn into_result(self) -> Option<Bytes> {
+        self.map(Bytes::from)
+    }
+}
+
+impl Done for Vec<u8> {
+    fn into_result(self) -> Option<Bytes> {
+        Some(self.into())
+    }
+}
+
+impl Done for String {
+    fn into_result(self) -> Option<Bytes> {
+        Some(self.into())
+    }
+}
+
+/// Returns the outcome of a handler that has not returned.
+pub(super) fn of_broken(error: JoinError) -> Outcome {
+    // A handler that was cut off has not failed.
+    let Ok(panic) = error.try_into_panic() else { return Err(HandlerError::give_back()) };
+    let text = panic.downcast_ref::<&str>().copied().or(panic.downcast_ref::<String>().map(String::as_str));
+    Err(HandlerError::new(format_args!("the handler panicked: {}", text.unwrap_or("no message"))))
+}
+
+/// Returns what to report for the task `id`.
+pub(super) fn verdict(id: TaskId, outcome: Outcome) -> Verdict {
+    match outcome {
+        Ok(None) => Verdict::Ack,
+        Ok(Some(result)) if result.len() <= RESULT_BYTES_MAX => Verdict::AckWith { result },
+        // The work is done, so the task must not run again. But whoever needs the result has to learn that it is lost.
+        Ok(Some(result)) => {
+            let reason = format!(
+                "the handler succeeded, but its result cannot be stored: it has {} bytes, and the limit is \
+                 {RESULT_BYTES_MAX}. Store the data elsewhere, and return its address",
+                result.len()
+            );
+            tracing::error!(%id, "{reason}");
+            Verdict::NackDead { reason }
+        }
+        Err(HandlerError { delay, slow_group, reason, manner }) => match manner {
+            Manner::Failed => Verdict::Nack { delay, slow_group, reason },
+            Manner::ForGood => Verdict::NackDead { reason },
+            Manner::GivenBack => Verdict::Release { delay: delay.unwrap_or_default() },
+        },
+    }
+}

@@ -1,0 +1,239 @@
+//! How the queues of a pool share its places: which lane gets credit, and whose task begins next.
+//!
+//! Credit cannot be taken back, and we do not know which queues have tasks. If we split the free places among all
+//! lanes, empty queues would keep places idle. If we offered every place to every lane, order and weights would mean
+//! nothing. So we guess from the last delivery:
+//!
+//! - A *wet* lane has used up what it was given, so it probably has more. Credit for it reserves a place. The free places
+//!   are dealt to the wet lanes by rank and weight.
+//! - A *dry* lane has left credit unused. It may fill all free places, and reserves none. If several dry lanes deliver
+//!   at once, the pool holds too much for a moment, and gives back what it does not begin soon.
+//!
+//! With one lane, both cases are the same: its credit is the number of free places.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use z4_types::{Duration, Millis};
+
+use crate::{Action, Care, LaneId, Lease, Share};
+
+/// A queue with tasks answers within one commit. So a lane is dry if its credit has been unused for two round trips, but at
+/// least and at most for this many milliseconds.
+const DRY_AFTER_MS: (u64, u64) = (50, 1_000);
+
+/// A task that has not begun.
+#[derive(Debug)]
+pub(crate) struct Ready<T, P> {
+    pub(crate) lease: Lease,
+    pub(crate) care: Care,
+    pub(crate) since: Millis,
+    pub(crate) payload: P,
+    pub(crate) task: T,
+}
+
+/// The two things for which lanes take turns. Each has its own round.
+#[derive(Debug, Clone, Copy)]
+enum Turn {
+    Credit,
+    Begin,
+}
+
+#[derive(Debug)]
+struct Lane<T, P> {
+    share: Share,
+    connected: bool,
+    wet: bool,
+    dry_after: Duration,
+    /// The unused credit, as it was given: when and how much, the oldest first.
+    grants: VecDeque<(Millis, u32)>,
+    /// Invariant: the sum of `grants`.
+    credit: u32,
+    /// The oldest first.
+    ready: VecDeque<Ready<T, P>>,
+    /// For each kind of turn, how far the lane is behind its share.
+    owed: [i64; 2],
+}
+
+impl<T, P> Lane<T, P> {
+    fn wants(&self, turn: Turn) -> bool {
+        match turn {
+            Turn::Credit => self.wet,
+            Turn::Begin => !self.ready.is_empty(),
+        }
+    }
+
+    fn dries_at(&self) -> Option<Millis> {
+        self.grants.front().filter(|_| self.wet).map(|(since, _)| *since + self.dry_after)
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Lanes<T, P> {
+    lanes: BTreeMap<LaneId, Lane<T, P>>,
+    next: u64,
+}
+
+impl<T, P> Lanes<T, P> {
+    pub(crate) fn new() -> Self {
+        Self { lanes: BTreeMap::new(), next: 0 }
+    }
+
+    pub(crate) fn add(&mut self, share: Share) -> LaneId {
+        let id = LaneId(self.next);
+        self.next += 1;
+        let lane = Lane {
+            share: Share { weight: share.weight.max(1), ..share },
+            connected: false,
+            wet: false,
+            dry_after: Duration(DRY_AFTER_MS.0),
+            grants: VecDeque::new(),
+            credit: 0,
+            ready: VecDeque::new(),
+            owed: [0; 2],
+        };
+        self.lanes.insert(id, lane);
+        id
+    }
+
+    pub(crate) fn remove(&mut self, lane: LaneId) {
+        self.lanes.remove(&lane);
+    }
+
+    pub(crate) fn has(&self, lane: LaneId) -> bool {
+        self.lanes.contains_key(&lane)
+    }
+
+    /// Notes that a stream has begun or ended. Credit belongs to one stream.
+    pub(crate) fn set_connected(&mut self, lane: LaneId, connected: bool) {
+        if let Some(lane) = self.lanes.get_mut(&lane) {
+            (lane.connected, lane.wet, lane.credit) = (connected, false, 0);
+            lane.grants.clear();
+        }
+    }
+
+    pub(crate) fn round_trip(&mut self, lane: LaneId, took: Duration) {
+        if let Some(lane) = self.lanes.get_mut(&lane) {
+            // It rises at once and falls slowly, because round trips vary.
+            let wanted = took.0.saturating_mul(2).max(lane.dry_after.0 * 7 / 8);
+            lane.dry_after = Duration(wanted.clamp(DRY_AFTER_MS.0, DRY_AFTER_MS.1));
+        }
+    }
+
+    /// Notes that one delivery has used the credit for `tasks`.
+    pub(crate) fn used(&mut self, lane: LaneId, mut tasks: u32) {
+        let Some(lane) = self.lanes.get_mut(&lane) else { return };
+        // Later grants may not have reached the server yet. So only a grant that is used in part shows an empty queue.
+        while tasks > 0
+            && let Some((_, left)) = lane.grants.front_mut()
+        {
+            let used = tasks.min(*left);
+            (tasks, *left, lane.credit) = (tasks - used, *left - used, lane.credit - used);
+            lane.wet = *left == 0;
+            if lane.wet {
+                lane.grants.pop_front();
+            }
+        }
+    }
+
+    /// Gives credit for `free` places.
+    pub(crate) fn deal(&mut self, free: u32, now: Millis, actions: &mut Vec<Action<T>>) {
+        let mut given = BTreeMap::new();
+        let (mut room, mut wet) = (free, 0);
+        for (id, lane) in &mut self.lanes {
+            lane.wet &= lane.dries_at().is_none_or(|at| now < at);
+            if lane.wet {
+                room = room.saturating_sub(lane.credit);
+                wet += 1;
+            } else if lane.connected && lane.credit < free {
+                given.insert(*id, free - lane.credit);
+            }
+        }
+        while room > 0
+            && let Some(id) = self.take_turn(Turn::Credit)
+        {
+            let tasks = if wet == 1 { room } else { 1 };
+            *given.entry(id).or_default() += tasks;
+            room -= tasks;
+        }
+        for (id, tasks) in given {
+            let lane = self.lanes.get_mut(&id).expect("it was just seen");
+            lane.credit += tasks;
+            lane.grants.push_back((now, tasks));
+            actions.push(Action::Credit { lane: id, tasks });
+        }
+    }
+
+    /// Returns when a wet lane becomes dry, so that its places can go to another lane.
+    pub(crate) fn dries_at(&self) -> Option<Millis> {
+        self.lanes.values().filter_map(Lane::dries_at).min().filter(|_| self.lanes.len() > 1)
+    }
+
+    pub(crate) fn ready(&self) -> usize {
+        self.lanes.values().map(|lane| lane.ready.len()).sum()
+    }
+
+    /// Returns since when the oldest ready task has been waiting.
+    pub(crate) fn oldest(&self) -> Option<Millis> {
+        self.lanes.values().filter_map(|lane| lane.ready.front()).map(|ready| ready.since).min()
+    }
+
+    pub(crate) fn push(&mut self, ready: Ready<T, P>) {
+        self.lanes.get_mut(&ready.lease.lane).expect("the pool has checked the lane").ready.push_back(ready);
+    }
+
+    /// Returns the task that `pop` would return.
+    pub(crate) fn peek(&self) -> Option<&Ready<T, P>> {
+        self.lanes[&self.whose_turn(Turn::Begin)?].ready.front()
+    }
+
+    pub(crate) fn pop(&mut self) -> Option<Ready<T, P>> {
+        let id = self.take_turn(Turn::Begin)?;
+        self.lanes.get_mut(&id)?.ready.pop_front()
+    }
+
+    /// Forgets a ready task.
+    pub(crate) fn forget(&mut self, lease: Lease) {
+        if let Some(lane) = self.lanes.get_mut(&lease.lane)
+            && let Some(index) = lane.ready.iter().position(|ready| ready.lease == lease)
+        {
+            lane.ready.remove(index);
+        }
+    }
+
+    /// Gives back the oldest tasks of each lane, as long as they are `unwanted`. Returns whether there were any.
+    pub(crate) fn give_back(
+        &mut self,
+        unwanted: impl Fn(&Ready<T, P>) -> bool,
+        actions: &mut Vec<Action<T>>,
+    ) -> bool {
+        let before = actions.len();
+        for lane in self.lanes.values_mut() {
+            while let Some(ready) = lane.ready.front().filter(|ready| unwanted(ready)) {
+                actions.push(Action::GiveBack(ready.lease));
+                lane.ready.pop_front();
+            }
+        }
+        actions.len() > before
+    }
+
+    /// Returns the lane of the best rank that is furthest behind its share.
+    fn whose_turn(&self, turn: Turn) -> Option<LaneId> {
+        let wanting = self.lanes.iter().filter(|(_, lane)| lane.wants(turn));
+        let order =
+            |lane: &Lane<T, P>| (lane.share.rank, -lane.owed[turn as usize] - i64::from(lane.share.weight));
+        wanting.min_by_key(|(_, lane)| order(lane)).map(|(id, _)| *id)
+    }
+
+    /// Smooth weighted round robin, as in nginx: every rival gains its weight, and the chosen one pays for all.
+    fn take_turn(&mut self, turn: Turn) -> Option<LaneId> {
+        let chosen = self.whose_turn(turn)?;
+        let rank = self.lanes[&chosen].share.rank;
+        let mut total = 0;
+        for lane in self.lanes.values_mut().filter(|lane| lane.wants(turn) && lane.share.rank == rank) {
+            lane.owed[turn as usize] += i64::from(lane.share.weight);
+            total += i64::from(lane.share.weight);
+        }
+        self.lanes.get_mut(&chosen)?.owed[turn as usize] -= total;
+        Some(chosen)
+    }
+}

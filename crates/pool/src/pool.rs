@@ -1,0 +1,413 @@
+//! The pool: every task that it holds is ready, a suspect, waiting for the answer to `alone`, running, or a twin.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use z4_types::{Duration, Millis, TaskId, Token};
+
+use crate::lanes::{Lanes, Ready};
+use crate::process::PoolId;
+use crate::{Action, Care, Delivery, LaneId, Lease, Process, Rules, Share, Stop};
+
+/// A task that has waited this long for a place is given back, because another worker may be idle. This also limits how
+/// late a task can begin after a cancel whose message was lost.
+pub const READY_WAIT_MAX: Duration = Duration(200);
+/// A task that is still held after this time has begun. If it has a time limit, its lease is extended then, to tell the server.
+pub const BEGUN_AFTER: Duration = Duration(READY_WAIT_MAX.0 + 20);
+/// How long a handler can clean up after its time limit.
+pub const TIME_LIMIT_GRACE: Duration = Duration(5_000);
+/// How long the process stands still for an answer about `alone`. That is enough for a change of leader.
+pub const ANSWER_WAIT_MAX: Duration = Duration(10_000);
+/// Beyond its places, a pool holds as many tasks as it begins in this many microseconds. That hides a few commits.
+const AHEAD_US: u64 = 50_000;
+/// After a shorter run, the estimate moves towards it by one part in this many.
+const ESTIMATE_INERTIA: u64 = 8;
+
+/// A handler that runs.
+#[derive(Debug)]
+struct Run<T, P> {
+    since: Millis,
+    payload: P,
+    told: Option<Stop>,
+    /// A later delivery of the same task, which waits for this run.
+    twin: Option<Ready<T, P>>,
+    /// Whether the queue was paused since the twin arrived, so that it must not begin.
+    twin_paused: bool,
+}
+
+/// A task of which we have said that it runs alone.
+#[derive(Debug)]
+struct Claim<T, P> {
+    lease: Lease,
+    isolated: bool,
+    /// The task, until it begins.
+    ready: Option<Ready<T, P>>,
+    /// Since when we wait for the answer. Before the task begins, that is the answer to `alone`. Later, it is the answer
+    /// to taking that back.
+    asked: Option<Millis>,
+}
+
+/// The state of one worker. `T` is what a handler gets, and `P` a payload. See the [crate] for the rules.
+///
+/// Call [`Pool::step`] after any other call, at [`Pool::timer`], and when [`Process::take_changed`] says so.
+#[derive(Debug)]
+pub struct Pool<T, P = ()> {
+    id: PoolId,
+    rules: Rules,
+    /// How many more tasks may begin. It is 0 when the pool is stopping.
+    left: u64,
+    lanes: Lanes<T, P>,
+    /// Tasks that wait for isolation. After a step, there is at most one in the whole process.
+    suspects: Vec<Ready<T, P>>,
+    claim: Option<Claim<T, P>>,
+    /// Tasks that were alone, and whose settlements are not answered yet, with the time since when. If another task
+    /// crashed the process now, they would be blamed.
+    unsettled: BTreeMap<Lease, Option<Millis>>,
+    running: BTreeMap<Lease, Run<T, P>>,
+    /// How many of `running` the process knows of.
+    counted: usize,
+    /// When handlers that are past their time limit lose their places.
+    overdue: BTreeSet<(Millis, Lease)>,
+    /// How long a handler takes, in microseconds.
+    estimate_us: Option<u64>,
+    actions: Vec<Action<T>>,
+}
+
+impl<T, P: PartialEq> Pool<T, P> {
+    /// Creates a pool without lanes.
+    pub fn new(rules: Rules, process: &mut Process) -> Self {
+        let concurrency = rules.concurrency.max(1);
+        Self {
+            id: process.join(),
+            rules: Rules { concurrency, hold: rules.hold.max(concurrency), ..rules },
+            left: rules.total.unwrap_or(u64::MAX),
+            lanes: Lanes::new(),
+            suspects: Vec::new(),
+            claim: None,
+            unsettled: BTreeMap::new(),
+            running: BTreeMap::new(),
+            counted: 0,
+            overdue: BTreeSet::new(),
+            estimate_us: None,
+            actions: Vec::new(),
+        }
+    }
+
+    /// Adds a lane, which is not connected yet.
+    pub fn add_lane(&mut self, share: Share) -> LaneId {
+        self.lanes.add(share)
+    }
+
+    /// Takes no more tasks from a lane, and gives back those that have not begun.
+    pub fn remove_lane(&mut self, lane: LaneId) {
+        self.paused(lane);
+        self.lanes.remove(lane);
+    }
+
+    /// Notes that the lane has a new stream, which can be given credit.
+    pub fn connected(&mut self, lane: LaneId) {
+        self.lanes.set_connected(lane, true);
+    }
+
+    /// Notes that the lane's stream delivers no more. Its credit is gone, and its leases stay.
+    pub fn disconnected(&mut self, lane: LaneId) {
+        self.lanes.set_connected(lane, false);
+    }
+
+    /// Takes the tasks of one message.
+    pub fn delivered(&mut self, lane: LaneId, tasks: impl IntoIterator<Item = Delivery<T, P>>, now: Millis) {
+        let mut count = 0;
+        for Delivery { id, token, care, payload, task } in tasks {
+            count += 1;
+            let ready = Ready { lease: Lease { id, lane, token }, care, since: now, payload, task };
+            match self.old_run(id, lane) {
+                Some(old) => {
+                    // The new delivery proves that the old lease is over, even if we have not heard of it yet.
+                    self.revoked(old, Stop::LeaseLost, now);
+                    let run = self.running.get_mut(&old).expect("it was just found");
+                    run.twin_paused = false;
+                    self.actions.extend(run.twin.replace(ready).map(|older| Action::GiveBack(older.lease)));
+                }
+                None => self.admit(ready),
+            }
+        }
+        self.lanes.used(lane, count);
+    }
+
+    /// Notes that a handler has ended. Returns the lease to settle with its verdict, which is that of a twin if there
+    /// is one. Returns `None` if the verdict must not be reported, because the lease is over.
+    pub fn finished(&mut self, lease: Lease, succeeded: bool, now: Millis) -> Option<Lease> {
+        let run = self.running.remove(&lease)?;
+        let took_us = now.since(run.since).0.saturating_mul(1_000);
+        let before = self.estimate_us.unwrap_or(0).max(took_us);
+        self.estimate_us = Some(before - (before - took_us).div_ceil(ESTIMATE_INERTIA));
+        if self.claim.take_if(|claim| claim.lease == lease).is_some() {
+            self.unsettled.insert(lease, None);
+        }
+        let may_count = succeeded && run.told == Some(Stop::LeaseLost);
+        match &run.twin {
+            None => (may_count || matches!(run.told, None | Some(Stop::Stopping))).then_some(lease),
+            Some(twin) if may_count && twin.payload == run.payload => Some(twin.lease),
+            Some(_) => {
+                self.free_twin(run, now);
+                None
+            }
+        }
+    }
+
+    /// Notes that the server has ended a lease: it has said so, or has refused to extend it. Unknown leases are ignored.
+    pub fn revoked(&mut self, lease: Lease, stop: Stop, now: Millis) {
+        self.lanes.forget(lease);
+        self.suspects.retain(|suspect| suspect.lease != lease);
+        self.claim.take_if(|claim| claim.lease == lease);
+        self.unsettled.remove(&lease);
+        let is_it = |twin: &mut Ready<T, P>| twin.lease == lease;
+        // An old run works for its twin, so what ends the twin is meant for that run.
+        let mut runs = self.running.range_mut(leases_of(lease.id, lease.lane));
+        let found = runs.find_map(|(key, run)| {
+            (*key == lease || run.twin.take_if(is_it).is_some()).then_some((*key, run))
+        });
+        let Some((lease, run)) = found else { return };
+        if run.told != Some(stop) && matches!(run.told, None | Some(Stop::Stopping | Stop::LeaseLost)) {
+            run.told = Some(stop);
+            self.actions.push(Action::Tell { lease, stop });
+            if stop == Stop::TimeLimit {
+                self.overdue.insert((now + TIME_LIMIT_GRACE, lease));
+            }
+        }
+    }
+
+    /// Notes that the lane's queue was paused, and gives back its tasks that have not begun.
+    pub fn paused(&mut self, lane: LaneId) {
+        self.give_back(|ready| ready.lease.lane == lane);
+        for (_, run) in self.running.iter_mut().filter(|(lease, _)| lease.lane == lane) {
+            run.twin_paused = true;
+        }
+    }
+
+    /// Notes that the server has stored an [`Action::Alone`].
+    pub fn alone_answered(&mut self, lease: Lease) {
+        let Some(claim) = self.claim.as_mut().filter(|claim| claim.lease == lease) else { return };
+        if claim.asked.take().is_some() && claim.ready.is_none() {
+            self.claim = None;
+        }
+    }
+
+    /// Notes that the server has answered an ack, nack or release, whether it has accepted it or not.
+    pub fn settled(&mut self, lease: Lease) {
+        self.unsettled.remove(&lease);
+    }
+
+    /// Notes how long the server has taken to answer some settlements. Without this, the queues of a slow or distant server
+    /// look empty, and their order and weights are lost.
+    pub fn round_trip(&mut self, lane: LaneId, took: Duration) {
+        self.lanes.round_trip(lane, took);
+    }
+
+    /// Begins no more tasks, and tells the running handlers that the worker is stopping.
+    pub fn drain(&mut self) {
+        self.left = 0;
+        for (lease, run) in self.running.iter_mut().filter(|(_, run)| run.told.is_none()) {
+            run.told = Some(Stop::Stopping);
+            self.actions.push(Action::Tell { lease: *lease, stop: Stop::Stopping });
+        }
+    }
+
+    /// Decides what to do now.
+    pub fn step(&mut self, process: &mut Process, now: Millis) -> Vec<Action<T>> {
+        self.expire(now);
+        self.choose_suspect(process);
+        self.publish(process);
+        let waits = self.begin(process, now);
+        if self.left == 0 {
+            self.give_back(|_| true);
+        }
+        process.set_waiting(self.id, waits);
+        self.publish(process);
+        for since in self.unsettled.values_mut() {
+            since.get_or_insert(now);
+        }
+        let free = if process.isolator.is_some() { 0 } else { self.free() };
+        self.lanes.deal(free, now, &mut self.actions);
+        std::mem::take(&mut self.actions)
+    }
+
+    /// Returns when the next step is needed, if nothing happens before.
+    #[must_use]
+    pub fn timer(&self) -> Option<Millis> {
+        let asked = self.claim.iter().map(|claim| &claim.asked).chain(self.unsettled.values());
+        let timers = [
+            self.lanes.oldest().map(|since| since + READY_WAIT_MAX),
+            self.lanes.dries_at(),
+            self.overdue.first().map(|(at, _)| *at),
+            asked.flatten().min().map(|since| *since + ANSWER_WAIT_MAX),
+        ];
+        timers.into_iter().flatten().min()
+    }
+
+    /// Returns whether the pool begins no more tasks, because it drains or has begun its total.
+    #[must_use]
+    pub fn is_closing(&self) -> bool {
+        self.left == 0
+    }
+
+    /// Returns how many tasks wait or run. A twin shares the place of its old run, and is not counted.
+    #[must_use]
+    pub fn held(&self) -> usize {
+        self.waiting() + self.running.len()
+    }
+
+    /// Removes the pool from its process, so that the other pools do not wait for it. Do not use it afterwards.
+    pub fn leave(&mut self, process: &mut Process) {
+        process.count(std::mem::take(&mut self.counted), 0);
+        process.set_claimant(self.id, false);
+        process.set_isolator(self.id, false);
+        process.set_waiting(self.id, false);
+    }
+
+    /// Returns the run of this task whose result may still count.
+    fn old_run(&self, id: TaskId, lane: LaneId) -> Option<Lease> {
+        let mut runs = self.running.range(leases_of(id, lane));
+        let found = runs.find(|(_, run)| matches!(run.told, None | Some(Stop::Stopping | Stop::LeaseLost)));
+        found.map(|(lease, _)| *lease)
+    }
+
+    fn admit(&mut self, ready: Ready<T, P>) {
+        if !self.lanes.has(ready.lease.lane) {
+            self.actions.push(Action::GiveBack(ready.lease));
+        } else if ready.care == Care::Isolate {
+            self.suspects.push(ready);
+        } else {
+            self.lanes.push(ready);
+        }
+    }
+
+    /// Makes an ordinary task of the twin of a run that has ended without settling it.
+    fn free_twin(&mut self, run: Run<T, P>, now: Millis) {
+        match run.twin {
+            Some(twin) if run.twin_paused => self.actions.push(Action::GiveBack(twin.lease)),
+            Some(twin) => self.admit(Ready { since: now, ..twin }),
+            None => {}
+        }
+    }
+
+    /// Gives back the tasks that have not begun and are `unwanted`, except twins.
+    fn give_back(&mut self, unwanted: impl Fn(&Ready<T, P>) -> bool) {
+        if let Some(claim) = self.claim.take_if(|claim| claim.ready.as_ref().is_some_and(&unwanted)) {
+            self.unsettled.insert(claim.lease, claim.asked);
+            self.actions.push(Action::GiveBack(claim.lease));
+        }
+        let suspects = self.suspects.extract_if(.., |suspect| unwanted(suspect));
+        self.actions.extend(suspects.map(|suspect| Action::GiveBack(suspect.lease)));
+        self.lanes.give_back(unwanted, &mut self.actions);
+    }
+
+    /// Ends every wait that has lasted too long.
+    fn expire(&mut self, now: Millis) {
+        while let Some(&(at, lease)) = self.overdue.first()
+            && at <= now
+        {
+            self.overdue.pop_first();
+            if self.running.contains_key(&lease) {
+                self.finished(lease, false, now);
+                self.actions.push(Action::Abandon(lease));
+            }
+        }
+        if self.lanes.give_back(|ready| ready.since + READY_WAIT_MAX <= now, &mut self.actions) {
+            self.estimate_us = None;
+        }
+        let is_late = |since: Option<Millis>| since.is_some_and(|since| since + ANSWER_WAIT_MAX <= now);
+        if let Some(claim) = self.claim.take_if(|claim| is_late(claim.asked)) {
+            self.actions.extend(claim.ready.map(|ready| Action::GiveBack(ready.lease)));
+        }
+        self.unsettled.retain(|_, since| !is_late(*since));
+    }
+
+    /// Keeps one suspect if the process has none yet, and gives back the others. Other workers can run them meanwhile.
+    fn choose_suspect(&mut self, process: &Process) {
+        let is_taken = process.isolator.is_some_and(|pool| pool != self.id) || self.runs_isolated();
+        let kept = self.suspects.len().min(usize::from(!is_taken));
+        self.actions.extend(self.suspects.drain(kept..).map(|suspect| Action::GiveBack(suspect.lease)));
+    }
+
+    fn runs_isolated(&self) -> bool {
+        self.claim.as_ref().is_some_and(|claim| claim.isolated)
+    }
+
+    fn publish(&mut self, process: &mut Process) {
+        process.set_isolator(self.id, !self.suspects.is_empty() || self.runs_isolated());
+        process.set_claimant(self.id, self.claim.is_some() || !self.unsettled.is_empty());
+        process.count(self.counted, self.running.len());
+        self.counted = self.running.len();
+    }
+
+    /// Begins what may begin, or asks the server for leave to do so. Returns whether another pool's claim is in the way.
+    fn begin(&mut self, process: &Process, now: Millis) -> bool {
+        if self.left > 0
+            && self.unsettled.is_empty()
+            && let Some(claim) = self.claim.as_mut().filter(|claim| claim.asked.is_none())
+            && let Some(ready) = claim.ready.take()
+        {
+            self.run(ready, now);
+        }
+        let places = self.rules.concurrency as usize - self.running.len();
+        let could_begin =
+            places.min(self.lanes.ready()).min(usize::try_from(self.left).unwrap_or(usize::MAX));
+        let others_wait = process.waiting.iter().any(|pool| *pool != self.id);
+        if process.claimant.is_some_and(|pool| pool != self.id) {
+            return could_begin > 0 && process.isolator.is_none();
+        }
+        if let Some(claim) = &mut self.claim {
+            let is_in_the_way = (could_begin > 0 || others_wait) && process.isolator.is_none();
+            if is_in_the_way && claim.ready.is_none() && claim.asked.is_none() {
+                claim.asked = Some(now);
+                self.actions.push(Action::Alone { lease: claim.lease, alone: false });
+            }
+            return false;
+        }
+        let is_idle = process.running == 0 && self.left > 0;
+        // Tasks that begin together are not alone. Neither is one that begins just before those of a waiting pool.
+        let would_be_alone = is_idle && could_begin == 1 && !others_wait;
+        let claimed = if process.isolator.is_some() {
+            if is_idle { self.suspects.pop() } else { None }
+        } else if would_be_alone && self.lanes.peek().is_some_and(|next| next.care == Care::Confirm) {
+            self.lanes.pop()
+        } else {
+            for _ in 0..if self.unsettled.is_empty() { could_begin } else { 0 } {
+                let ready = self.lanes.pop().expect("the ready tasks were counted");
+                self.run(ready, now);
+            }
+            None
+        };
+        if let Some(ready) = claimed {
+            let (lease, isolated) = (ready.lease, ready.care == Care::Isolate);
+            self.claim = Some(Claim { lease, isolated, ready: Some(ready), asked: Some(now) });
+            self.actions.push(Action::Alone { lease, alone: true });
+        }
+        false
+    }
+
+    fn run(&mut self, Ready { lease, payload, task, .. }: Ready<T, P>, now: Millis) {
+        self.left -= 1;
+        self.running.insert(lease, Run { since: now, payload, told: None, twin: None, twin_paused: false });
+        self.actions.push(Action::Begin { lease, task });
+    }
+
+    /// Returns how many tasks wait for a place, for isolation, or for the answer to `alone`.
+    fn waiting(&self) -> usize {
+        let claimed = self.claim.as_ref().is_some_and(|claim| claim.ready.is_some());
+        self.lanes.ready() + self.suspects.len() + usize::from(claimed)
+    }
+
+    /// Returns how many more tasks the pool should hold.
+    fn free(&self) -> u32 {
+        let (places, hold) = (u64::from(self.rules.concurrency), u64::from(self.rules.hold));
+        let ahead = self.estimate_us.map_or(0, |took_us| places * AHEAD_US / took_us.max(1));
+        let free = hold.min(places + ahead).saturating_sub(self.held() as u64);
+        u32::try_from(free.min(self.left.saturating_sub(self.waiting() as u64))).expect("at most `hold`")
+    }
+}
+
+/// Returns the range of all leases of one task.
+fn leases_of(id: TaskId, lane: LaneId) -> std::ops::RangeInclusive<Lease> {
+    Lease { id, lane, token: Token(0) }..=Lease { id, lane, token: Token(u64::MAX) }
+}

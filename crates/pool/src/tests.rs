@@ -1,0 +1,226 @@
+//! Tests of single rules. `tests/world.rs` has a server, for the rules that only show over time.
+
+mod world;
+
+use z4_types::{Millis, TaskId, Token};
+
+use crate::Action::{Abandon, Alone, Begin, Credit, GiveBack, Tell};
+use crate::Care::{Confirm, Isolate, Ordinary};
+use crate::*;
+
+const LANE: LaneId = LaneId(0);
+
+/// Returns the lease of a task. The tens are the task's id, so 10 and 11 are two deliveries of one task.
+fn lease(token: u64) -> Lease {
+    Lease { id: TaskId((token / 10).into()), lane: LANE, token: Token(token) }
+}
+
+fn begin(token: u64) -> Action<()> {
+    Begin { lease: lease(token), task: () }
+}
+
+fn alone(token: u64, alone: bool) -> Action<()> {
+    Alone { lease: lease(token), alone }
+}
+
+/// One pool with one lane.
+struct Worker {
+    process: Process,
+    pool: Pool<(), u8>,
+    now: Millis,
+    /// The credit that the last step has given.
+    credit: u32,
+}
+
+impl Worker {
+    fn new(concurrency: u32, total: Option<u64>) -> Self {
+        let mut process = Process::default();
+        let mut pool = Pool::new(Rules { concurrency, hold: 100, total }, &mut process);
+        pool.add_lane(Share::default());
+        pool.connected(LANE);
+        let mut worker = Self { process, pool, now: Millis(0), credit: 0 };
+        worker.step();
+        worker
+    }
+
+    fn step(&mut self) -> Vec<Action<()>> {
+        let mut actions = self.pool.step(&mut self.process, self.now);
+        let credit = actions.pop_if(|last| matches!(last, Credit { .. }));
+        self.credit = if let Some(Credit { tasks, .. }) = credit { tasks } else { 0 };
+        actions
+    }
+
+    fn at(&mut self, now: u64) -> Vec<Action<()>> {
+        self.now = Millis(now);
+        self.step()
+    }
+
+    fn deliver(&mut self, tasks: &[(u64, Care)]) -> Vec<Action<()>> {
+        let delivery = |&(token, care)| Delivery {
+            id: lease(token).id,
+            token: Token(token),
+            care,
+            payload: 0,
+            task: (),
+        };
+        self.pool.delivered(LANE, tasks.iter().map(delivery), self.now);
+        self.step()
+    }
+
+    fn finish(&mut self, token: u64, succeeded: bool) -> Option<u64> {
+        self.pool.finished(lease(token), succeeded, self.now).map(|lease| lease.token.0)
+    }
+
+    fn answer(&mut self, token: u64) -> Vec<Action<()>> {
+        self.pool.alone_answered(lease(token));
+        self.step()
+    }
+
+    fn revoke(&mut self, token: u64, stop: Stop) -> Vec<Action<()>> {
+        self.pool.revoked(lease(token), stop, self.now);
+        self.step()
+    }
+}
+
+#[test]
+fn it_asks_in_advance_only_for_what_it_begins_in_50_ms() {
+    for (took, ahead) in [(0, 98), (10, 10), (100, 1), (101, 0)] {
+        let mut worker = Worker::new(2, None);
+        assert_eq!(worker.credit, 2, "nothing in advance before the first task has ended");
+        worker.deliver(&[(10, Ordinary), (20, Ordinary)]);
+        worker.now = Millis(took);
+        worker.finish(10, true);
+        worker.step();
+        assert_eq!(worker.credit, 1 + ahead, "{took} ms");
+    }
+}
+
+#[test]
+fn a_task_that_has_waited_is_given_back_even_if_a_place_is_free_by_then() {
+    let mut worker = Worker::new(1, None);
+    assert_eq!(worker.deliver(&[(10, Ordinary), (20, Ordinary)]), [begin(10)]);
+    assert_eq!(worker.pool.timer(), Some(Millis(200)));
+    worker.finish(10, true);
+    assert_eq!(worker.at(200), [GiveBack(lease(20))]);
+    assert_eq!(worker.credit, 1, "the estimate is forgotten");
+}
+
+#[test]
+fn the_total_counts_tasks_that_have_begun() {
+    let mut worker = Worker::new(1, Some(2));
+    worker.deliver(&[(10, Ordinary), (20, Ordinary)]);
+    worker.revoke(20, Stop::Cancelled);
+    worker.finish(10, true);
+    worker.step();
+    assert_eq!(worker.credit, 1);
+    assert_eq!(worker.deliver(&[(30, Ordinary), (40, Ordinary)]), [begin(30), GiveBack(lease(40))]);
+    assert!(worker.pool.is_closing());
+}
+
+#[test]
+fn p13_a_lonely_last_attempt_is_confirmed_and_that_is_taken_back_for_a_neighbour() {
+    let mut worker = Worker::new(2, None);
+    assert_eq!(worker.deliver(&[(10, Confirm)]), [alone(10, true)]);
+    assert_eq!(worker.answer(10), [begin(10)]);
+    assert_eq!(worker.deliver(&[(20, Confirm)]), [alone(10, false)]);
+    assert_eq!(worker.answer(10), [begin(20)]);
+    assert_eq!(Worker::new(2, None).deliver(&[(10, Confirm), (20, Confirm)]), [begin(10), begin(20)]);
+}
+
+#[test]
+fn p13_nothing_begins_until_a_task_that_was_alone_is_settled() {
+    let mut worker = Worker::new(1, None);
+    worker.deliver(&[(10, Confirm), (20, Confirm)]);
+    worker.answer(10);
+    worker.finish(10, true);
+    assert_eq!(worker.step(), [alone(20, true)], "this can share a commit with the ack");
+    assert_eq!(worker.answer(20), []);
+    worker.pool.settled(lease(10));
+    assert_eq!(worker.step(), [begin(20)]);
+}
+
+#[test]
+fn p13_a_suspect_waits_until_it_is_alone_and_only_one_is_kept() {
+    let mut worker = Worker::new(4, None);
+    worker.deliver(&[(10, Ordinary)]);
+    assert_eq!(worker.deliver(&[(20, Isolate), (30, Isolate), (40, Ordinary)]), [GiveBack(lease(30))]);
+    assert_eq!((worker.at(60_000), worker.credit), (vec![GiveBack(lease(40))], 0));
+    worker.finish(10, true);
+    assert_eq!(worker.step(), [alone(20, true)]);
+    assert_eq!((worker.answer(20), worker.credit), (vec![begin(20)], 0));
+    worker.finish(20, true);
+    worker.step();
+    assert_eq!(worker.credit, 4);
+}
+
+#[test]
+fn a_silent_shard_does_not_stop_the_process_for_ever() {
+    let mut worker = Worker::new(1, None);
+    worker.deliver(&[(10, Confirm)]);
+    assert_eq!(worker.pool.timer(), Some(Millis(ANSWER_WAIT_MAX.0)));
+    assert_eq!(worker.at(ANSWER_WAIT_MAX.0), [GiveBack(lease(10))]);
+    assert_eq!(worker.deliver(&[(20, Ordinary)]), [begin(20)]);
+}
+
+#[test]
+fn a_revoked_or_paused_task_does_not_begin() {
+    let mut worker = Worker::new(1, None);
+    worker.deliver(&[(10, Confirm), (20, Ordinary), (30, Ordinary)]);
+    worker.revoke(20, Stop::Expired);
+    worker.pool.paused(LANE);
+    assert_eq!(worker.answer(10), [GiveBack(lease(10)), GiveBack(lease(30))]);
+    assert_eq!(worker.pool.held(), 0);
+}
+
+#[test]
+fn only_a_success_after_a_lost_lease_is_still_reported() {
+    for stop in [Stop::Cancelled, Stop::Expired, Stop::TimeLimit, Stop::LeaseLost] {
+        for succeeded in [true, false] {
+            let mut worker = Worker::new(1, None);
+            worker.deliver(&[(10, Ordinary)]);
+            assert_eq!(worker.revoke(10, stop), [Tell { lease: lease(10), stop }]);
+            assert_eq!(worker.finish(10, succeeded).is_some(), succeeded && stop == Stop::LeaseLost);
+        }
+    }
+}
+
+#[test]
+fn a_handler_loses_its_place_five_seconds_after_its_time_limit() {
+    let mut worker = Worker::new(1, None);
+    worker.deliver(&[(10, Ordinary)]);
+    worker.revoke(10, Stop::TimeLimit);
+    assert_eq!(worker.at(4_999), []);
+    assert_eq!((worker.at(5_000), worker.credit), (vec![Abandon(lease(10))], 1));
+    assert_eq!(worker.finish(10, true), None);
+}
+
+#[test]
+fn a_twin_waits_for_the_old_run_and_begins_only_if_that_has_not_done_its_work() {
+    for (succeeded, payload) in [(true, 0), (false, 0), (true, 1)] {
+        let mut worker = Worker::new(2, None);
+        worker.deliver(&[(10, Ordinary)]);
+        let twin = Delivery { id: TaskId(1), token: Token(11), care: Ordinary, payload, task: () };
+        worker.pool.delivered(LANE, [twin], worker.now);
+        assert_eq!(worker.at(60_000), [Tell { lease: lease(10), stop: Stop::LeaseLost }]);
+        let expected = if succeeded && payload == 0 { (Some(11), vec![]) } else { (None, vec![begin(11)]) };
+        assert_eq!((worker.finish(10, succeeded), worker.step()), expected);
+    }
+}
+
+#[test]
+fn the_time_limit_of_a_twin_ends_the_old_run() {
+    let mut worker = Worker::new(2, None);
+    worker.deliver(&[(10, Ordinary)]);
+    worker.deliver(&[(11, Ordinary)]);
+    assert_eq!(worker.revoke(11, Stop::TimeLimit), [Tell { lease: lease(10), stop: Stop::TimeLimit }]);
+    assert_eq!(worker.deliver(&[(12, Ordinary)]), [begin(12)]);
+}
+
+#[test]
+fn draining_gives_back_what_waits_and_tells_what_runs() {
+    let mut worker = Worker::new(1, None);
+    worker.deliver(&[(10, Ordinary), (20, Ordinary)]);
+    worker.pool.drain();
+    assert_eq!(worker.step(), [Tell { lease: lease(10), stop: Stop::Stopping }, GiveBack(lease(20))]);
+    assert_eq!(worker.finish(10, false), Some(10));
+}

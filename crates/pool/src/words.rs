@@ -1,0 +1,138 @@
+//! The values that a pool and its driver exchange.
+
+use std::fmt;
+
+use z4_types::{TaskId, Token};
+
+/// The size of a pool.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Rules {
+    /// How many handlers run at the same time, at least 1.
+    pub concurrency: u32,
+    /// How many tasks to hold at most, including those that run. Less than `concurrency` counts as `concurrency`.
+    pub hold: u32,
+    /// How many tasks to begin in total. `None` for no limit.
+    pub total: Option<u64>,
+}
+
+/// Names one lane of a pool. The number of a removed lane is not used again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct LaneId(pub u64);
+
+/// How a lane shares the places with the other lanes that have tasks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Share {
+    /// Lanes with a lower rank go first.
+    pub rank: u32,
+    /// Lanes of the same rank take turns in proportion to their weights. At least 1.
+    pub weight: u32,
+}
+
+impl Default for Share {
+    fn default() -> Self {
+        Self { rank: 0, weight: 1 }
+    }
+}
+
+/// Names one delivery of a task. Leases are ordered by task first, so that those of one task are neighbours.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Lease {
+    /// The task.
+    pub id: TaskId,
+    /// The lane that has delivered it.
+    pub lane: LaneId,
+    /// The token of this delivery.
+    pub token: Token,
+}
+
+/// How a task must be begun, so that the server can tell which task has crashed a process.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Care {
+    /// At any time.
+    #[default]
+    Ordinary,
+    /// If it would be the only task that runs in the process, the server must know that first.
+    Confirm,
+    /// Only when the process runs nothing else, and the server knows that.
+    Isolate,
+}
+
+/// A task that has arrived.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Delivery<T, P = ()> {
+    /// The id of the task.
+    pub id: TaskId,
+    /// The token of its lease.
+    pub token: Token,
+    /// How it must be begun.
+    pub care: Care,
+    /// The pool keeps this while the task runs. An old run settles a new delivery only if their payloads are equal.
+    pub payload: P,
+    /// What the handler gets.
+    pub task: T,
+}
+
+/// Why a handler should stop.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stop {
+    /// The task was cancelled or purged. What the handler returns is ignored.
+    Cancelled,
+    /// The task's TTL is over. What the handler returns is ignored.
+    Expired,
+    /// The attempt has reached its time limit, and has failed. The handler has five seconds to clean up.
+    TimeLimit,
+    /// The lease is over, so another worker may run the task. A success may still count, and a failure does not.
+    LeaseLost,
+    /// The worker is stopping. The lease is still valid: finish the task soon, or give it back.
+    Stopping,
+}
+
+impl fmt::Display for Stop {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Cancelled => "the task was cancelled",
+            Self::Expired => "the task has expired",
+            Self::TimeLimit => "the attempt has reached its time limit",
+            Self::LeaseLost => "the lease is lost",
+            Self::Stopping => "the worker is stopping",
+        })
+    }
+}
+
+/// What the driver of a pool has to do. Messages to one lane must be sent in the order of their actions.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Action<T> {
+    /// Run the handler, and call [`Pool::finished`](crate::Pool::finished) when it ends.
+    Begin {
+        /// The delivery.
+        lease: Lease,
+        /// What the handler gets.
+        task: T,
+    },
+    /// Release the task as `unstarted`.
+    GiveBack(Lease),
+    /// Extend the lease with `alone`, and repeat that until it is answered. Then call
+    /// [`Pool::alone_answered`](crate::Pool::alone_answered), or [`Pool::revoked`](crate::Pool::revoked) if the lease is over.
+    Alone {
+        /// The delivery.
+        lease: Lease,
+        /// Whether it is the only one that runs in the process.
+        alone: bool,
+    },
+    /// Ask for more tasks.
+    Credit {
+        /// Where to ask.
+        lane: LaneId,
+        /// How many more.
+        tasks: u32,
+    },
+    /// Tell a running handler that it should stop. A later reason replaces an earlier one.
+    Tell {
+        /// The delivery that the handler was begun with.
+        lease: Lease,
+        /// Why it should stop.
+        stop: Stop,
+    },
+    /// Cut off a handler that has ignored its time limit. It has lost its place, and nothing is reported for it.
+    Abandon(Lease),
+}

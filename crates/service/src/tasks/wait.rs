@@ -1,0 +1,115 @@
+//! Waiting until a task has ended: a long poll at the leader of its shard, which goes on at the next leader.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+use z4_access::Verb;
+use z4_host::{Error, Repeat, reply};
+use z4_task_shard::{Awaited, WatcherId, Write};
+use z4_tasks::TaskEnd;
+
+use z4_tasks::outcome::Refusal;
+use z4_types::{Failure, Millis, QueueName, TaskId, TaskState};
+
+use super::Tasks;
+use crate::consumers::LEASE_WAIT_MAX;
+use crate::refused;
+use crate::step::{Here, Step};
+
+/// The answer to a caller who has waited for a task.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Waited {
+    /// The task has ended or is dead.
+    Ended {
+        /// How it has ended.
+        end: TaskEnd,
+        /// Whether the result was left out, because the caller may not see it.
+        is_hidden: bool,
+    },
+    /// The time is over, and the task is still open.
+    Open {
+        /// Its state.
+        state: TaskState,
+        /// If it is waiting: when it is tried next.
+        next_try: Option<Millis>,
+        /// The wall time of the answer.
+        now: Millis,
+    },
+}
+
+/// The wall time, the queue of the task if that exists, and what has become of the task.
+type Found = (Millis, Option<QueueName>, Awaited);
+
+/// The arguments are the task, whether it was open lately, and how long to wait.
+pub(super) static WAIT: Step<(TaskId, bool, Duration), Found> =
+    Step::new("tasks.wait", |here, (task, was_open, wait)| {
+        Box::pin(async move {
+            match look(here, task, was_open, wait).await? {
+                // Its state may have changed meanwhile.
+                (.., Awaited::Open(..)) if !wait.is_zero() => look(here, task, true, Duration::ZERO).await,
+                found => Ok(found),
+            }
+        })
+    });
+
+/// Removes a waiting caller from the shard when it is dropped.
+struct Waiting<'a>(Here<'a>, TaskId, WatcherId);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.local().write(self.0.shard, Write::StopWaiting { task: self.1, waiter: self.2 });
+    }
+}
+
+async fn look(here: Here<'_>, task: TaskId, was_open: bool, wait: Duration) -> Result<Found, Error> {
+    let (waiter, (reply, end)) = (WatcherId(here.service.0.consumers.number()), reply());
+    let _waiting = Waiting(here, task, waiter);
+    let (now, (queue, found)) = here
+        .read([task.bucket()], move |tasks| {
+            let (rows, now) = (z4_task_shard::RowsRef(tasks.store), tasks.now.wall);
+            let open_at = if was_open { now } else { task.created_at() };
+            let queue = tasks.shard.machine().queue_of(task).map(|(queue, _)| queue.clone());
+            Ok((queue, tasks.shard.wait(&rows, (task, open_at), now, (waiter, reply))?))
+        })
+        .await?;
+    if matches!(found, Awaited::Open(..))
+        && !wait.is_zero()
+        && let Ok(end) = timeout(wait, end).await
+    {
+        return Ok((now, queue, Awaited::Ended(end.unwrap_or(Err(Error::Stopping))?)));
+    }
+    Ok((now, queue, found))
+}
+
+impl Tasks<'_> {
+    /// Waits until a task has ended or is dead, but at most for `wait` and `LEASE_WAIT_MAX`. `was_open` says that the caller
+    /// has seen the task open within the last ten minutes.
+    ///
+    /// # Errors
+    /// `NotFound` if the task has never existed, or has ended too long ago.
+    pub async fn wait(self, task: TaskId, was_open: bool, wait: Duration) -> Result<Waited, Failure> {
+        let (call, began) = (self.0, Instant::now());
+        // Whoever pushes a task may wait for it. The result needs a right of its own.
+        call.authorize_tasks(&[Verb::Read, Verb::Push], std::iter::once(task)).await?;
+        let mut found = call.ask(task.bucket(), &WAIT, (task, was_open, Duration::ZERO)).await?;
+        if matches!(found.2, Awaited::Open(..)) && !wait.is_zero() {
+            let _waiting = call.wait()?;
+            // Now we know that it was open, which the next leader may have to be told.
+            let arguments = || (task, true, call.deadline.wait_left(wait.min(LEASE_WAIT_MAX), began));
+            tokio::select! {
+                biased;
+                later = call.run(call.way(task.bucket(), Repeat::Reads), &WAIT, arguments) => found = later?,
+                () = call.service().stopping() => {}
+            }
+        }
+        match found {
+            (_, Some(queue), Awaited::Ended(mut end)) => {
+                let is_hidden = !call.shows_payloads(&queue);
+                end.result.iter_mut().filter(|_| is_hidden).for_each(bytes::Bytes::clear);
+                Ok(Waited::Ended { end, is_hidden })
+            }
+            (now, _, Awaited::Open(state, next_try)) => Ok(Waited::Open { state, next_try, now }),
+            _ => Err(refused(&Refusal::NotFound(task))),
+        }
+    }
+}

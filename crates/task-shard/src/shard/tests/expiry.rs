@@ -1,0 +1,127 @@
+//! Tests of which leases the leader spares, and of what it tells managed consumers (ADR-0032).
+
+use z4_tasks::{Owner, Revocation};
+use z4_types::limits::{CONSUMER_ABSENCE_MS, OUTAGE_GRACE_MS, TIME_LIMIT_SLACK_MS};
+
+use super::*;
+
+const GRACE: Duration = Duration(OUTAGE_GRACE_MS);
+const MOMENT: Duration = Duration(1);
+
+fn managed(owner: u64) -> Terms {
+    Terms { owner: Owner(owner), is_managed: true, ..Terms::default() }
+}
+
+impl Rig {
+    fn leased(&self) -> u64 {
+        self.shard.machine().totals().leased
+    }
+
+    /// Checks that the leases last for exactly this much longer.
+    fn leases_end_after(&mut self, span: Duration) {
+        let before = self.leased();
+        self.pass(Duration(span.0 - 1));
+        assert_eq!(self.leased(), before);
+        self.pass(MOMENT);
+        assert!(self.leased() < before);
+    }
+}
+
+#[test]
+fn the_leases_of_a_managed_consumer_last_as_long_as_it_is_connected() {
+    let mut rig = Rig::new(48 << 20);
+    rig.create("mail", 2, &task(10));
+    let (consumer, _reader, _) = rig.get(managed(1), 1);
+    let _plain = rig.get(Terms { owner: Owner(2), ..Terms::default() }, 1);
+    rig.leases_end_after(LEASE);
+    assert_eq!(rig.leased(), 1, "a consumer that is not managed must extend its leases");
+    (0..5).for_each(|_| rig.pass(LEASE));
+    rig.leave(consumer, false);
+    rig.leases_end_after(Duration(CONSUMER_ABSENCE_MS));
+    assert_eq!(rig.counts(), [(0, 2), (1, 2)], "the first task was only interrupted");
+}
+
+#[test]
+fn a_new_leader_lets_the_leases_of_consumers_that_it_has_not_met_run_out() {
+    let mut rig = Rig::new(48 << 20);
+    rig.create("mail", 1, &task(10));
+    let _gone = rig.get(managed(1), 1);
+    rig.change_leader();
+    rig.leases_end_after(LEASE);
+    assert_eq!(rig.counts(), [(0, 2)]);
+}
+
+#[test]
+fn after_an_outage_all_leases_last_for_ten_more_seconds() {
+    let outages: [fn(&mut Rig); 2] = [Rig::change_leader, |rig| rig.shard.stalled()];
+    for outage in outages {
+        let mut rig = Rig::new(48 << 20);
+        // These are more than one entry can end.
+        rig.create("mail", 5_000, &task(1));
+        drop(rig.get(Terms::default(), 5_000));
+        rig.now = rig.now + LEASE + LEASE;
+        outage(&mut rig);
+        rig.rest();
+        assert_eq!(rig.leased(), 5_000);
+        rig.leases_end_after(GRACE);
+        assert_eq!(rig.leased(), 0);
+    }
+}
+
+#[test]
+fn leases_expire_on_a_host_that_stalls_again_and_again() {
+    let mut rig = Rig::new(48 << 20);
+    rig.create("mail", 1, &task(10));
+    drop(rig.get(Terms::default(), 1));
+    rig.now = rig.now + LEASE;
+    for _ in 0..3 {
+        rig.shard.stalled();
+        rig.rest();
+        rig.pass(Duration(4_000));
+    }
+    assert_eq!(rig.leased(), 0);
+}
+
+#[test]
+fn a_bucket_that_arrives_gives_more_time_only_to_its_own_leases() {
+    let mut rig = Rig::new(48 << 20);
+    rig.create("mail", 1, &task(10));
+    rig.create("news", 2, &task(10));
+    let _news = rig.consume("news", 2, 100);
+    let _mail = rig.get(Terms::default(), 1);
+    rig.pass(Duration(LEASE.0 - 1));
+    rig.start_moving("news");
+    rig.freeze_and_thaw();
+    rig.pass(MOMENT);
+    assert_eq!(rig.leased(), 2);
+    rig.leases_end_after(Duration(GRACE.0 - 1));
+}
+
+/// A consumer that only reports its recalls.
+struct Told(Sender<Recall>);
+
+impl Deliver for Told {
+    fn deliver(&mut self, _: Vec<Delivery>) -> bool {
+        true
+    }
+    fn recall(&mut self, recall: Recall) {
+        self.0.send(recall).expect("the test listens");
+    }
+    fn closed(&mut self, _: Error) {}
+}
+
+#[test]
+fn a_time_limit_ends_the_lease_of_a_connected_consumer_and_that_is_told() {
+    let mut rig = Rig::new(48 << 20);
+    let limit = Duration(LEASE.0 * 3 / 2);
+    rig.create("mail", 1, &NewTask { time_limit: Some(limit), ..task(10) });
+    let (consumer, (sender, told)) = (ConsumerId(0), channel());
+    let (queue, sink) = (QueueName::new("mail").expect("valid"), Box::new(Told(sender)));
+    rig.write(Write::Open { consumer, queue, name: "c".into(), lease: LEASE, terms: managed(1), sink });
+    rig.write(Write::Credit { consumer, tasks: 1, bytes: 100 });
+    rig.rest();
+    rig.pass(LEASE);
+    rig.leases_end_after(Duration(limit.0 - LEASE.0 + TIME_LIMIT_SLACK_MS));
+    let Ok(Recall::Revoked(leases)) = told.try_recv() else { panic!("it was not told") };
+    assert!(matches!(leases[..], [(_, Revocation::TimeLimit)]), "{leases:?}");
+}
