@@ -1,4 +1,5 @@
-"""Generates the protobuf modules in src/z4 from the .proto files. Run it after you have changed one of them:
+"""Generates the protobuf modules in src/z4 from the .proto files, and the calls for asyncio from those for threads.
+Run it after you have changed a .proto file, or a file in src/z4/_api. Only the first needs the compiler:
 
     pip install grpcio-tools==1.62.3
     python clients/python/generate.py
@@ -12,13 +13,17 @@ import re
 import subprocess
 import sys
 from pathlib import Path
+from typing import Dict
 
 HERE = Path(__file__).resolve().parent
 SOURCES = {
-    HERE.parent.parent / "crates/proto/proto": ["z4/v1/tasks", "z4/v1/queues", "z4/v1/schedules", "z4/v1/admin"],
+    HERE.parent.parent / "crates/proto/proto": [
+        f"z4/v1/{name}" for name in ("tasks", "queues", "schedules", "admin", "events")
+    ],
     HERE / "proto": ["z4/wire"],
 }
 STAMP = HERE / "proto/GENERATED"
+API = HERE / "src/z4/_api"
 
 
 def digest() -> str:
@@ -28,7 +33,27 @@ def digest() -> str:
     return hashlib.sha256("".join(text.split()).encode()).hexdigest()
 
 
+def for_asyncio() -> Dict[Path, str]:
+    """Returns the modules with the calls of `AsyncClient`. src/z4/_api/__init__.py explains the rules."""
+    modules = {API / "aio/__init__.py": '"""The calls for asyncio. generate.py makes them from those for threads."""\n'}
+    for file in sorted(API.glob("[a-z]*.py")):
+        text = file.read_text()
+        text = re.sub(r"self\._(call|run|cluster\.call|cluster\.run)\(", r"await \g<0>", text)
+        text = re.sub(r"\b(Iterator|Cluster)\b", r"Async\1", text).replace("z4._api.", "z4._api.aio.")
+        parts = re.split(r"(?m)^(?=    def )", text)
+        text = "".join(
+            part.replace("def", "async def", 1) if re.search(r"\b(await|yield) ", part) else part for part in parts
+        )
+        modules[API / "aio" / file.name] = f"# Generated from ../{file.name} by generate.py. Do not edit.\n{text}"
+    return modules
+
+
 def main() -> None:
+    for file, text in for_asyncio().items():
+        file.parent.mkdir(exist_ok=True)
+        file.write_text(text)
+    if STAMP.read_text().strip() == digest():
+        return
     for folder, names in SOURCES.items():
         files = [f"{name}.proto" for name in names]
         target = HERE / "src"

@@ -1,9 +1,6 @@
 """Consumers, through a real server."""
 
 import asyncio
-import signal
-import subprocess
-import sys
 import threading
 from datetime import timedelta
 from typing import List
@@ -104,36 +101,6 @@ def test_a_task_that_does_not_end_in_time_is_given_back(client: Client, queue: s
         begun.wait()
     assert (client.get(id).state, client.get(id).failures) == ("due", 0)
     end.set()
-
-
-PROGRAM = """
-import sys, threading
-import z4
-
-client = z4.Client(sys.argv[1])
-
-@client.consumer(sys.argv[2], concurrency=1, hold=2)
-def work(task):
-    print("begun", flush=True)
-    sys.stdin.readline()
-
-print(client.run()[0].acked, "done")
-"""
-
-
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_signals_stop_a_program_in_good_order(client: Client, server: Server, queue: str, number: int) -> None:
-    client.push_many(queue, ["a", "b"])
-    command = [sys.executable, "-c", PROGRAM, server.address, queue]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
-        assert process.stdout and process.stdin
-        assert process.stdout.readline() == "begun\n"
-        process.send_signal(number)
-        # The other task is given back at once, while this one still runs.
-        until(lambda: [task.state for task in client.tasks(queue)].count("due") == 1, "one task given back")
-        out, _ = process.communicate("go on\n")
-    assert (out, process.returncode) == ("1 done\n", 0)
-    assert [(task.state, task.failures) for task in client.tasks(queue)] == [("due", 0)]
 
 
 def test_a_consumer_that_the_server_refuses_says_why(client: Client) -> None:

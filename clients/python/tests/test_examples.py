@@ -58,6 +58,7 @@ def test_workers_end_with_sigterm(client: Client, server: Server, tmp_path: Path
 
 def test_every_example_is_tested() -> None:
     assert {path.name for path in EXAMPLES.glob("*.py")} == {
+        "celery_shop.py",  # by test_celery.py
         "settings.py",
         "reminders.py",
         "worker.py",

@@ -21,7 +21,7 @@ def blocks(text: str) -> Iterator[Tuple[int, str, str]]:
 
 def run_until_done(self: Client) -> List[Counts]:
     """Does the same as `Client.run`, and ends when no task is due. A user would press Ctrl-C."""
-    queues = [rules.queue for rules, _ in self._consumers]
+    queues = [name for rules, _ in self._consumers for name in rules.queues([])]
 
     def done() -> bool:
         return not any(task.state in ("due", "leased") for queue in queues for task in self.tasks(queue))
@@ -42,4 +42,4 @@ def test_the_examples_of_the_guide_print_what_it_says(server: Server, monkeypatc
             exec(compile(here, str(PAGE), "exec"), names)
         assert printed.getvalue() == expected, f"{PAGE.name}, line {line}"
         count += 1
-    assert count == 10
+    assert count == 15

@@ -10,7 +10,9 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import random
+import threading
 import time
+import weakref
 from dataclasses import dataclass
 from enum import Enum
 from typing import Any, Callable, Dict, Generator, Generic, Optional, Tuple, TypeVar, Union
@@ -18,6 +20,7 @@ from typing import Any, Callable, Dict, Generator, Generic, Optional, Tuple, Typ
 import grpc
 import grpc.aio
 
+from z4 import _forking as forking
 from z4._channels import Channel, Channels
 from z4._endpoints import Endpoints
 from z4._target import Target
@@ -196,13 +199,14 @@ def look_around(endpoints: Endpoints, address: str) -> Steps[None]:
         endpoints.look_soon()
 
 
-class _Hosts:
+class Hosts:
     """What `Cluster` and `AsyncCluster` have in common."""
 
     def __init__(self, target: Target, timeout: float, library: Any) -> None:
         self.endpoints = Endpoints(target.addresses)
         self.timeout = timeout
         self._channels = Channels(target, library)
+        _all.add(self)
 
     @property
     def metadata(self) -> Tuple[Tuple[str, str], ...]:
@@ -214,32 +218,7 @@ class _Hosts:
         self.endpoints.met(error.initial_metadata(), error.trailing_metadata())
         return self._channels.failure(address, error, began)
 
-
-class Cluster(_Hosts):
-    """Makes calls and waits for their answers. Several threads may use it."""
-
-    def __init__(self, target: Target, timeout: float) -> None:
-        super().__init__(target, timeout, grpc)
-
-    def call(self, call: Call[T]) -> T:
-        """Makes a call."""
-        return self.run(attempts(self.endpoints, call, self.timeout))
-
-    def run(self, steps: Steps[T]) -> T:
-        """Does what the generator asks for, and returns its result."""
-        answer: Any = None
-        while True:
-            try:
-                step = steps.send(answer)
-            except StopIteration as done:
-                return done.value  # type: ignore[no-any-return]
-            answer = None
-            if isinstance(step, Pause):
-                time.sleep(step.seconds)
-            else:
-                answer = self.send(step)
-
-    def send(self, step: Send) -> Any:
+    def send_and_block(self, step: Send) -> Any:
         """Makes one attempt. Returns the answer or the error."""
         began = time.monotonic()
         try:
@@ -264,13 +243,50 @@ class Cluster(_Hosts):
         except concurrent.futures.TimeoutError:
             raise unreachable(address, "timed out") from None
 
+
+_all: weakref.WeakSet[Hosts] = weakref.WeakSet()
+
+
+@forking.in_child
+def _forked() -> None:
+    for hosts in _all:
+        hosts.endpoints.forked()
+        hosts._channels.forked()
+
+
+class Cluster(Hosts):
+    """Makes calls and waits for their answers. Several threads may use it."""
+
+    def __init__(self, target: Target, timeout: float) -> None:
+        super().__init__(target, timeout, grpc)
+
+    def call(self, call: Call[T]) -> T:
+        """Makes a call."""
+        return self.run(attempts(self.endpoints, call, self.timeout))
+
+    def run(self, steps: Steps[T]) -> T:
+        """Does what the generator asks for, and returns its result."""
+        answer: Any = None
+        while True:
+            try:
+                step = steps.send(answer)
+            except StopIteration as done:
+                return done.value  # type: ignore[no-any-return]
+            answer = None
+            if isinstance(step, Pause):
+                time.sleep(step.seconds)
+            else:
+                answer = self.send(step)
+
+    send = Hosts.send_and_block
+
     def close(self) -> None:
         """Closes all connections."""
         for channel in self._channels.take_all():
-            channel.close()
+            channel.grpc.close()
 
 
-class AsyncCluster(_Hosts):
+class AsyncCluster(Hosts):
     """The same for asyncio. All calls must come from one event loop."""
 
     def __init__(self, target: Target, timeout: float) -> None:
@@ -296,9 +312,11 @@ class AsyncCluster(_Hosts):
 
     async def send(self, step: Send) -> Any:
         """Makes one attempt. Returns the answer or the error."""
+        if not forking.use_grpc():
+            return await self._send_in_thread(step)
         began = time.monotonic()
         try:
-            method = _unary(await self.channel(step.address, step.timeout), step.method)
+            method = _unary(await self.await_channel(step.address, step.timeout), step.method)
             call = method(step.request, timeout=_left(step, began), metadata=self.metadata)
             answer = await call
             if not self.endpoints.metadata:
@@ -309,7 +327,21 @@ class AsyncCluster(_Hosts):
         except Error as error:
             return error
 
-    async def channel(self, address: str, timeout: float) -> Channel:
+    async def _send_in_thread(self, step: Send) -> Any:
+        """The channels of `_http2` block. The loop's executor has too few threads for calls that wait long."""
+        answer: concurrent.futures.Future[Any] = concurrent.futures.Future()
+        answer.set_running_or_notify_cancel()
+
+        def send() -> None:
+            try:
+                answer.set_result(self.send_and_block(step))
+            except Exception as error:
+                answer.set_exception(error)
+
+        threading.Thread(target=send, name="z4-call", daemon=True).start()
+        return await asyncio.wrap_future(answer)
+
+    async def await_channel(self, address: str, timeout: float) -> Channel:
         """Returns the channel to a host. With TLS, this can wait, and raise `TryAgain` or `Untrusted`."""
         channel = self._channels.ready(address)
         if channel:
@@ -323,7 +355,10 @@ class AsyncCluster(_Hosts):
     async def close(self) -> None:
         """Closes all connections."""
         for channel in self._channels.take_all():
-            await channel.close()
+            if channel.is_of_grpc:
+                await channel.grpc.close()
+            else:
+                channel.grpc.close()
 
 
 def _left(step: Send, began: float) -> float:

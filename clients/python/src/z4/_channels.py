@@ -10,6 +10,8 @@ changed, later calls get a new channel. The calls on the old one go on.
       ▼
     load ──► (a thread reads files, asks the host) ──► open ──► a channel
 
+In a process where gRPC cannot work, such as a forked child, the channels are those of `_http2`.
+
 Nothing here waits, so the clients for threads and for asyncio can both use it. They wait for `load` in their own way.
 """
 
@@ -17,6 +19,7 @@ from __future__ import annotations
 
 import logging
 import math
+import ssl
 import threading
 import time
 from concurrent.futures import Future
@@ -24,7 +27,9 @@ from dataclasses import dataclass, field
 from typing import Any, Dict, List, Optional, Tuple
 
 import grpc
+import grpc.aio
 
+from z4 import _forking as forking
 from z4._target import Target
 from z4._tls import Files, Roots, fetch_roots, read_files
 from z4.errors import Error, FixRequest, TryAgain, Untrusted, from_rpc
@@ -33,20 +38,29 @@ log = logging.getLogger("z4")
 
 READ_EVERY = 5.0
 """After how many seconds the files are read again."""
+CONNECT_TIMEOUT = 2.0
+"""A host that does not accept a connection in so many seconds is considered down."""
+PING_AFTER = 1.5
+PING_TIMEOUT = 2.5
+"""We ping a host that is silent for the first number of seconds, and leave it after the second one (ADR-0032)."""
 
 OPTIONS = [
     # Answers with large values. The server limits what it sends.
     ("grpc.max_receive_message_length", -1),
     ("grpc.max_send_message_length", -1),
-    # This is also how long a connection may take. A host that does not accept one in this time is considered down.
-    ("grpc.min_reconnect_backoff_ms", 2000),
+    # In spite of its name, this is how long a connection may take.
+    ("grpc.min_reconnect_backoff_ms", int(CONNECT_TIMEOUT * 1000)),
     ("grpc.initial_reconnect_backoff_ms", 100),
-    ("grpc.max_reconnect_backoff_ms", 2000),
-    # The same for a name, such as one that only the hosts can resolve. Otherwise it could use up the time of a call.
+    # Short, so that a worker is soon back at a host that has restarted.
+    ("grpc.max_reconnect_backoff_ms", 500),
+    # A name that only the hosts can resolve must not use up the time of a call.
     ("grpc.dns_ares_query_timeout", 2000),
     # A host that has lost its power cannot close its connections, so we have to notice.
-    ("grpc.keepalive_time_ms", 5000),
-    ("grpc.keepalive_timeout_ms", 5000),
+    ("grpc.keepalive_time_ms", int(PING_AFTER * 1000)),
+    ("grpc.keepalive_timeout_ms", int(PING_TIMEOUT * 1000)),
+    # Newer versions of gRPC go by this one. Its default is a minute.
+    ("grpc.http2.ping_timeout_ms", int(PING_TIMEOUT * 1000)),
+    ("grpc.keepalive_permit_without_calls", 1),
     ("grpc.http2.max_pings_without_data", 0),
 ]
 
@@ -69,6 +83,11 @@ class Channel:
     #: The callables for the methods of the API, by path.
     methods: Dict[str, Any] = field(default_factory=dict)
 
+    @property
+    def is_of_grpc(self) -> bool:
+        """Whether this is a channel of the library, and not of `_http2`."""
+        return isinstance(self.grpc, (grpc.Channel, grpc.aio.Channel))
+
 
 class Channels:
     """The channels to all hosts. `library` is `grpc` or `grpc.aio`. Several threads may use it."""
@@ -89,7 +108,7 @@ class Channels:
         with self._lock:
             channel = self._open.get(address)
             if not channel and not self._target.is_secured:
-                channel = self._open[address] = Channel(self._library.insecure_channel(address, OPTIONS))
+                channel = self._open[address] = Channel(self._insecure(address))
             return channel if channel and not channel.has_refused and time.monotonic() < channel.load_at else None
 
     def load(self, address: str) -> Future[Credentials]:
@@ -126,11 +145,20 @@ class Channels:
                 return TryAgain(error.message, "UNREACHABLE")
         return error
 
-    def take_all(self) -> List[Any]:
+    def take_all(self) -> List[Channel]:
         """Forgets all channels, and returns them for the caller to close."""
         with self._lock:
             channels, self._open = self._open, {}
-        return [channel.grpc for channel in channels.values()]
+        return list(channels.values())
+
+    def forked(self) -> None:
+        """Forgets the channels of the parent. Its other threads are gone, and one of them may have held the lock."""
+        self._lock = threading.Lock()
+        self._loading = {}
+        for channel in self._open.values():
+            if channel.is_of_grpc:
+                forking.keep_for_ever(channel)
+        self._open = {}
 
     def _load(self, address: str, loading: Future[Credentials]) -> None:
         try:
@@ -154,7 +182,33 @@ class Channels:
             return channel.credentials[0]
         return fetch_roots(self._target, address)
 
+    def _insecure(self, address: str) -> Any:
+        return self._library.insecure_channel(address, OPTIONS) if forking.use_grpc() else _without_grpc(address)
+
     def _secure(self, address: str, roots: Roots, files: Files) -> Any:
+        if not forking.use_grpc():
+            return _without_grpc(address, self._context(roots), roots.name)
         name = [("grpc.ssl_target_name_override", roots.name)] if roots.name else []
         credentials = grpc.ssl_channel_credentials(roots.pem, files.key, files.certificate)
         return self._library.secure_channel(address, credentials, [*OPTIONS, *name])
+
+    def _context(self, roots: Roots) -> ssl.SSLContext:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.set_alpn_protocols(["h2"])
+        try:
+            if roots.pem:
+                context.load_verify_locations(cadata=roots.pem.decode("ascii", errors="ignore"))
+            else:
+                context.load_default_certs()
+            if self._target.cert_file:
+                context.load_cert_chain(self._target.cert_file, self._target.key_file, password="")
+        except OSError as error:
+            # They were good a moment ago, so they are in the middle of being replaced.
+            raise TryAgain(f"the files for TLS cannot be used now: {error}", "UNREACHABLE") from None
+        return context
+
+
+def _without_grpc(address: str, tls: Optional[ssl.SSLContext] = None, name: str = "") -> Any:
+    from z4 import _http2  # noqa: PLC0415 (most programs never need it, and it imports this module)
+
+    return _http2.Channel(address, tls, name)

@@ -1,568 +1,590 @@
 """What a consumer does next, without threads and without the network.
 
-`Consumer` is told what has happened: an answer came, a stream ended, a function returned. Then `step` does what
-follows: it opens a stream, starts functions, extends leases, settles tasks and asks for new ones. The classes in
-`consumers` run it, one with threads and one with asyncio.
+A `Pool` has one function, a number of places, and a `Lane` for each of its queues. It is told what has happened: an
+answer came, a stream ended, a function returned. Then `step` does what follows: it begins tasks, gives tasks back and
+asks for new ones. The drivers in `_driving` run it, one with a thread and one with asyncio. ADR-0032 has the reasons.
 
-While one batch of settlements is on its way, the next one fills. If the stream breaks, another one is opened, at
-another host if there is one. It names the consumer's id and the leases that it holds, so the consumer keeps its
-tasks. Settlements that were not answered are sent again.
+    delivered ──► ready ──────────────────────► running ──► settled
+        │           ▲  └──► claimed (`_care`) ──┘  ▲
+        ├─► twin ───┘          ▲                   │ A twin is a second delivery of a task that still runs here.
+        └─► isolated ──────────┘                   │ It waits for the result of the first one.
+
+**How many tasks to ask for.** As many as there are free places, and as many more as the pool begins in 50 ms. Credit
+cannot be taken back, and we do not know which queue will have the next task. So a lane whose queue seems to be empty
+(*dry*) gets credit for all free places and reserves none. The lanes whose queues have tasks (*wet*) share the places by
+order and weight. If too many tasks come, they are given back after 200 ms.
 
 Invariants:
-- The tasks that it holds and those that it has asked for are together at most `hold`.
+- No task begins after it has waited for 200 ms, or after we have heard that its lease is over or its queue is paused.
 - Once a function has begun, its result settles the task, unless the lease has ended. The task is only given back if the
   function says so, or still runs at the end of the drain timeout.
 """
 
 from __future__ import annotations
 
-import inspect
-import io
+import dataclasses
 import logging
-import uuid
-from collections import abc, deque
-from concurrent.futures import Future
-from contextlib import AbstractAsyncContextManager, AbstractContextManager
+import math
 from dataclasses import dataclass
-from functools import partial
-from multiprocessing.pool import AsyncResult
-from typing import Any, Callable, Deque, Dict, Iterator, List, Optional, Protocol, Tuple, Union
+from typing import Dict, List, NamedTuple, Optional, Protocol, Set, Tuple, Union
 
-from z4 import _convert as convert
-from z4._calls import HOPS_MAX, Backoff, Distrust, learn
+from z4._attempt import LEASE_LOST, STOPPING, TIME_LIMIT, Attempt
+from z4._calls import Call, Method, Steps, attempts, look_around
+from z4._care import Mark, Process
 from z4._endpoints import Endpoints
-from z4.errors import (
-    CheckFirst,
-    Denied,
-    Error,
-    FixRequest,
-    NotFound,
-    ReadAgain,
-    TryAgain,
-    Unauthenticated,
-    Untrusted,
-    from_failure,
-)
+from z4._lane import Counts, Held, Lane, Stream
+from z4._rules import HOLD_MAX, Rules, Source, Turns
+from z4._verdicts import release
+from z4.errors import Denied, Error, FixRequest
 from z4.tasks import Task
 from z4.v1 import tasks_pb2 as pb
 
 log = logging.getLogger("z4")
 
-FRAME_MAX = 1000
-"""How many settlements are sent together."""
-FRAMES_MAX = 4
-"""How many frames may be on their way. With two or more, the next one waits until it is full."""
-CREDIT_BYTES = 16 << 20
-"""How many bytes of payload to hold at a time. The last task may exceed this."""
-AWAY_MAX = 0.5
-"""The longest back-off while we hold tasks, in seconds: the server keeps our leases for two seconds."""
-STEADY = 10.0
-"""If a stream has lasted this many seconds, the back-off begins anew."""
-FAILURES_TO_WARN = 5
-"""After how many failed connections in a row the log has a warning. That takes about half a second."""
-LEASE_DEFAULT = 30.0
-RESULT_MAX = 64 << 10
-REASON_MAX = 1024
+AHEAD = 0.05
+"""Beyond its free places, a pool asks for the tasks that it begins in so many seconds."""
+WAIT_MAX = 0.2
+"""A task that has waited so many seconds for a place is given back."""
+DRY_AFTER = 0.05
+"""If credit is unanswered for so many seconds, the queue seems to be empty."""
+GRACE = 5.0
+"""How many seconds a function keeps its place after its time limit."""
+FIND_EVERY = 2.0
+"""How often we ask which queues match a pattern, in seconds."""
+SQUEEZE = 1.0
+"""If a function could not be started, we wait so many seconds before we try more at a time."""
+SLEEP_MAX = 2.0
+
+LIST_QUEUES = Method("/z4.v1.Tasks/ListQueues", pb.ListQueuesResponse)
 
 
-@dataclass(frozen=True)
-class Rules:
-    """How a consumer works."""
-
-    queue: str
-    name: str
-    concurrency: int
-    hold: int
-    lease: Optional[float]
-    total: Optional[int]
-    drain_timeout: float
-    timeout: float
-
-
-@dataclass
-class Counts:
-    """What a consumer has done."""
-
-    #: Tasks that were delivered.
-    delivered: int = 0
-    #: Tasks that were acknowledged, as the server has confirmed. None of them comes again.
-    acked: int = 0
-    #: Tasks that failed.
-    failed: int = 0
-    #: Tasks that were given back.
-    released: int = 0
-    #: Tasks whose lease ended before they were settled. They are delivered again.
-    lost: int = 0
-    #: Tasks whose settlement was not confirmed before the consumer ended. They may be delivered again.
-    unsettled: int = 0
-
-
-class Stream(Protocol):
-    """A stream to the server. None of these functions waits."""
-
-    def send(self, request: pb.PullRequest) -> None:
-        """Sends a request."""
-
-    def close(self) -> None:
-        """Says that there are no more requests."""
-
-    def cancel(self) -> None:
-        """Gives the stream up. The server then waits two seconds for the consumer to come back."""
-
-
-@dataclass(frozen=True)
-class Replied:
+class Replied(NamedTuple):
     """An answer came."""
 
     stream: Stream
     reply: pb.PullReply
 
 
-@dataclass(frozen=True)
-class Ended:
+class Ended(NamedTuple):
     """A stream has ended."""
 
     stream: Stream
     error: Optional[Error]
 
 
-@dataclass(frozen=True)
-class Finished:
+class Finished(NamedTuple):
     """A function has ended. `verdict` is a settlement without id and token."""
 
-    key: int
+    task: Task
     verdict: pb.Settlement
     #: Why this function must get no more tasks.
     error: Optional[Error] = None
 
 
 @dataclass(frozen=True)
+class Progressed:
+    """A function has a progress report."""
+
+    attempt: Attempt
+
+
+@dataclass(frozen=True)
+class Found:
+    """These queues match the patterns, or this is why we do not know."""
+
+    queues: Union[Set[str], Error]
+
+
+@dataclass(frozen=True)
+class Change:
+    """The pool should have other queues, or another number of places."""
+
+    sources: Optional[Tuple[Source, ...]] = None
+    concurrency: Optional[int] = None
+
+
+@dataclass(frozen=True)
 class Stop:
-    """The consumer should leave."""
+    """The pool should leave. With `at_once`, it does not wait for running functions."""
+
+    at_once: bool = False
 
 
-Event = Union[Replied, Ended, Finished, Stop]
+Event = Union[Replied, Ended, Finished, Progressed, Found, Change, Stop, None]
+"""None only asks for a step."""
 
 
-@dataclass
-class _Held:
-    task: Task
-    extended_at: float
-    extending: bool = False
+class Host(Protocol):
+    """What a pool needs from its driver. None of these functions waits."""
+
+    def post(self, event: Event) -> None:
+        """Gives the pool an event later. Any thread may call this."""
+
+    def connect(self, address: str, first: pb.PullRequest) -> Stream:
+        """Opens a stream."""
+
+    def call(self, steps: Steps[Event]) -> bool:
+        """Makes calls in the background, and posts the result. Returns whether that could be started."""
+
+    def start(self, task: Task) -> bool:
+        """Starts the function, and posts `Finished` at its end. Returns whether that was possible."""
+
+    def tell(self, task: Task, reason: str) -> None:
+        """Notes that a function should stop."""
+
+    def abandon(self, task: Task) -> bool:
+        """Gives a function up. Returns whether its place is free now."""
 
 
-@dataclass
-class _Word:
-    """A settlement on its way. `in_doubt`: it was sent before and not answered, so it may have been done."""
+class _Run:
+    """A task whose function runs."""
 
-    key: int
-    settlement: pb.Settlement
-    in_doubt: bool = False
+    #: A second delivery of the task, which waits for this run.
+    twin: Optional[Held] = None
 
-    @property
-    def ends(self) -> bool:
-        """Whether it ends the lease."""
-        return not self.settlement.HasField("extend")
-
-    def was_done(self, error: Error) -> bool:
-        """Returns whether `error`, the answer to the second sending, means that the first one did it."""
-        if not self.in_doubt:
-            return False
-        # An acknowledged task is gone. All others are still there, but somebody else may have finished them since.
-        if self.settlement.WhichOneof("verdict") == "ack":
-            return isinstance(error, NotFound)
-        return isinstance(error, (NotFound, ReadAgain))
+    def __init__(self, held: Held, task: Task, now: float) -> None:
+        self.held = held
+        self.task = task
+        self.began = now
 
 
-class _Link:
-    """A stream, and what we have asked for on it."""
-
-    def __init__(self, stream: Stream, address: str, now: float) -> None:
-        self.stream = stream
-        self.address = address
-        self.since = now
-        self.opened = False
-        #: The server is going to stop.
-        self.draining = False
-        #: We have said that we want no more tasks.
-        self.told = False
-        #: Tasks and bytes that we have asked for and not received.
-        self.tasks = 0
-        self.bytes = 0
-
-
-class Consumer:
+class Pool:
     """The state of one consumer. `step` must be called after each event, and when the time that it returns is over."""
 
-    def __init__(
-        self,
-        rules: Rules,
-        endpoints: Endpoints,
-        connect: Callable[[str, pb.PullRequest], Stream],
-        start: Callable[[int, Task], None],
-        abandon: Callable[[], None],
-        look_around: Callable[[str], None],
-    ) -> None:
+    def __init__(self, rules: Rules, endpoints: Endpoints, host: Host, process: Process) -> None:
         self.rules = rules
+        self.endpoints = endpoints
         self.counts = Counts()
         #: Why this consumer can never work.
         self.error: Optional[Error] = None
-        self._endpoints = endpoints
-        self._connect, self._start, self._abandon, self._look_around = connect, start, abandon, look_around
-        self._id = uuid.uuid4().hex
-        self._lease = rules.lease or LEASE_DEFAULT
+        self._host = host
+        self._process = process
+        self._hold_ratio = rules.hold / max(rules.concurrency, 1)
+        #: How many more tasks may begin.
         self._left = rules.total if rules.total is not None else 1 << 62
-        self._asked = False
-        self._link: Optional[_Link] = None
-        self._distrust = Distrust(endpoints)
-        #: We cannot get another stream, so nothing more can be settled.
-        self._is_locked_out = False
-        self._hops = 0
-        self._backoff = Backoff()
-        self._paused_until = 0.0
-        self._held: Dict[int, _Held] = {}
-        self._ready: Deque[int] = deque()
-        self._running: Dict[int, None] = {}
-        self._next_key = 0
-        self._sweep_at = 0.0
-        self._waiting: Deque[_Word] = deque()
-        self._flying: Dict[int, Tuple[float, List[_Word]]] = {}
-        self._next_seq = 0
-        # When it leaves: when running functions are abandoned, when all is given up, and when the server must have
-        # closed its side of the stream.
-        self._cut_off = self._give_up = self._closed_until = 0.0
+        self._lanes: List[Lane] = []
+        self._begin_turns: Turns[Lane] = Turns()
+        self._credit_turns: Turns[Lane] = Turns()
+        self._runs: Dict[Attempt, _Run] = {}
+        #: The latest run of each task id.
+        self._latest: Dict[str, _Run] = {}
+        #: When the runs that have reached their time limit lose their places.
+        self._overdue: Dict[_Run, float] = {}
+        #: The task that waits for the answer to `alone`, and the suspect that waits until nothing else runs.
+        self._claimed: Optional[Held] = None
+        self._isolated: Optional[Held] = None
+        #: How many seconds a task keeps its place. It rises at once and falls slowly.
+        self._duration: Optional[float] = None
+        self._squeezed_to, self._squeezed_until = 0, 0.0
+        self._found: Set[str] = set()
+        #: Queues that match a pattern, and that the user may not consume.
+        self._denied: Set[str] = set()
+        self._find_at = 0.0
+        self._step_at = math.inf
+        #: When it leaves: when running functions are abandoned, and when all is given up.
+        self._cut_off = self._give_up = math.inf
+        self._is_leaving = False
+        self._choose_lanes(0.0)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether all places are taken."""
+        return len(self._runs) >= self.rules.concurrency
 
     # What has happened
 
     def take(self, event: Event, now: float) -> None:
         """Handles an event."""
-        if isinstance(event, Stop):
-            self._leave(now)
-        elif isinstance(event, Finished):
-            if event.key in self._running:
-                del self._running[event.key]
-                self._settle(event.key, event.verdict)
-            if event.error:
-                self.error = self.error or event.error
-                self._leave(now)
-        elif self._link is None or event.stream is not self._link.stream:
-            pass  # From a stream that we have given up.
-        elif isinstance(event, Ended):
-            self._link_failed(event.error, now)
+        if isinstance(event, Finished):
+            self._finished(event, now)
+        elif isinstance(event, (Replied, Ended)):
+            self._wake_up(now)
+            # None has the stream if we have given it up.
+            for lane in [lane for lane in self._lanes if lane.link and lane.link.stream is event.stream]:
+                if isinstance(event, Replied):
+                    lane.replied(event.reply, now)
+                else:
+                    lane.ended(event.error, now)
+        elif isinstance(event, Progressed):
+            run = self._runs.get(event.attempt)
+            if run:
+                held = run.twin or run.held
+                held.lane.report(held, event.attempt)
+        elif isinstance(event, Found):
+            self._have_found(event.queues, now)
+        elif isinstance(event, Change):
+            self._change(event, now)
+        elif isinstance(event, Stop):
+            self._leave(now, 0.0 if event.at_once else self.rules.drain_timeout)
+
+    def connect(self, address: str, first: pb.PullRequest) -> Stream:
+        """Opens a stream for a lane."""
+        return self._host.connect(address, first)
+
+    def delivered(self, held: Held) -> None:
+        """Takes a task from a lane."""
+        run = self._latest.get(held.id)
+        if run and run.held.over in ("", LEASE_LOST):
+            # The server has given the task out again, so the earlier leases are over, even if we have not heard of it.
+            for earlier in (run.held, run.twin):
+                if earlier:
+                    earlier.lane.revoke(earlier.token, LEASE_LOST, held.since)
+            run.twin = held
         else:
-            self._replied(self._link, event.reply, now)
+            self._line_up(held, held.since)
 
-    def _replied(self, link: _Link, reply: pb.PullReply, now: float) -> None:
-        kind = reply.WhichOneof("message")
-        if kind == "opened":
-            link.opened = True
-            self._distrust = Distrust(self._endpoints)
-            self._lease = reply.opened.lease_duration.ToNanoseconds() / 1e9 or self._lease
-            queue, leader = self.rules.queue, reply.opened.forwarded_to
-            self._endpoints.leads(queue, leader)
-            # Another host leads the queue. We have not asked for tasks yet, so we can go there.
-            if leader and self._hops < HOPS_MAX and self._endpoints.address(queue) != link.address:
-                self._hops += 1
-                self._drop_link(sent=False)
-            else:
-                self._hops = 0
-        elif kind == "tasks":
-            for task in reply.tasks.tasks:
-                link.tasks -= 1
-                link.bytes -= len(task.payload)
-                self.counts.delivered += 1
-                self._held[self._next_key] = _Held(Task.from_pb(task, self.rules.queue), now)
-                self._ready.append(self._next_key)
-                self._next_key += 1
-        elif kind == "settled":
-            self._settled(reply.settled, now)
-        elif kind == "draining":
-            link.draining = True
-            self._endpoints.failed(link.address)
-
-    def _settled(self, settled: pb.PullReply.Settled, now: float) -> None:
-        _, words = self._flying.pop(settled.seq, (0.0, []))
-        errors = {item.index: from_failure(item.failure) for item in settled.errors}
-        if settled.HasField("failure"):
-            error = from_failure(settled.failure)
-            if isinstance(error, (TryAgain, CheckFirst)):
-                self._back(words, in_doubt=isinstance(error, CheckFirst))
-                self._paused_until = now + self._backoff.next(error.retry_after)
-                return
-            errors = {index: error for index in range(len(words))}
-        else:
-            self._backoff.failures = 0
-        for index, word in enumerate(words):
-            self._answered(word, errors.get(index))
-
-    def _answered(self, word: _Word, error: Optional[Error]) -> None:
-        verdict = word.settlement.WhichOneof("verdict")
-        if verdict == "extend":
-            held = self._held.get(word.key)
-            if held:
-                held.extending = False
-                # Somebody else may have the task, so we do not begin. A function that runs will find out at its end.
-                if isinstance(error, (NotFound, ReadAgain)) and word.key in self._ready:
-                    self._ready.remove(word.key)
-                    del self._held[word.key]
-                    self.counts.lost += 1
-        elif error and not word.was_done(error):
+    def revoked(self, held: Held, now: float) -> None:
+        """Drops a task that waits, or tells the function."""
+        with self._process.lock:
+            self._process.unmark(held)
+        run = next((run for run in self._runs.values() if held is run.held or held is run.twin), None)
+        if not run or held is run.twin:
             self.counts.lost += 1
-            log.warning("task %s could not be settled: %s", word.settlement.id, error)
-        elif verdict == "ack":
-            self.counts.acked += 1
-        elif verdict == "nack":
-            self.counts.failed += 1
-        else:
-            self.counts.released += 1
+        if not run:
+            self._withdraw(held, now)
+            return
+        if held is run.twin:
+            run.twin, run.held.over = None, held.over
+        if held.over == TIME_LIMIT:
+            self._overdue[run] = now + GRACE
+        self._tell(run, held.over)
 
-    def _link_failed(self, error: Optional[Error], now: float) -> None:
-        link = self._link
-        assert link, "only called with a link"
-        self._drop_link(sent=not error or error.reason != "UNREACHABLE")
-        if self._closed_until:
+    def paused(self, lane: Lane, now: float) -> None:
+        """Gives back the tasks of a lane that have not begun."""
+        for held in (*lane.ready, self._claimed, self._isolated):
+            if held and held.lane is lane:
+                self._give_back(held, now)
+
+    def answered(self, held: Held, alone: bool) -> None:
+        """Notes what the server believes now."""
+        if held in self._process.marks:
+            with self._process.lock:
+                if not alone:
+                    self._process.unmark(held)
+                elif held in self._process.marks:
+                    self._process.marks[held].is_confirmed = True
+
+    def refused(self, lane: Lane, error: Error, now: float) -> None:
+        """Ends the pool, unless only one of the queues of a pattern is forbidden."""
+        if isinstance(error, Denied) and lane.source.prefix is not None:
+            log.warning("queue %s matches %s, but is left out: %s", lane.queue, lane.source.name, error)
+            self._denied.add(lane.queue)
+            self._choose_lanes(now)
+        else:
+            self._fail(lane.queue, error, now)
+
+    def _finished(self, event: Finished, now: float) -> None:
+        run = self._runs.get(event.task._attempt)
+        if run:
+            took = now - run.began
+            self._duration = max(took, 0.9 * (self._duration or 0.0) + 0.1 * took)
+            self._end(run, event.verdict, now)
+        if event.error:
+            self.error = self.error or event.error
+            self._leave(now, self.rules.drain_timeout)
+
+    def _end(self, run: _Run, verdict: pb.Settlement, now: float) -> None:
+        """Frees the place of a run, and settles its task if the server still wants to know."""
+        held, twin = run.held, run.twin
+        del self._runs[run.task._attempt]
+        if self._latest.get(held.id) is run:
+            del self._latest[held.id]
+        self._overdue.pop(run, None)
+        held.lane.running -= 1
+        with self._process.lock:
+            self._process.ended(held, True, now)
+        if not held.over or (held.over == LEASE_LOST and not twin and verdict.HasField("ack")):
+            held.lane.settle(held, verdict)
             return
-        may_trust_others = isinstance(error, Untrusted) and not self._distrust.is_of_all(link.address, error)
-        if isinstance(error, FixRequest) and not may_trust_others:
-            if not self.error:
-                log.error("the consumer of queue %s ends: %s", self.rules.queue, error)
-            self.error = error
-            self._is_locked_out = isinstance(error, (Unauthenticated, Denied, Untrusted))
-            self._leave(now)
-            self._paused_until = now + AWAY_MAX
+        self.counts.lost += 1
+        if twin and verdict.HasField("ack") and twin.leased.payload == held.leased.payload:
+            twin.lane.settle(twin, verdict)
+        elif twin:
+            self._line_up(twin, now)
+
+    def _line_up(self, held: Held, now: float) -> None:
+        held.since = now
+        if held.lane.is_leaving:
+            held.lane.settle(held, release(unstarted=True))
+        elif held.leased.care != pb.CARE_ISOLATE:
+            held.lane.ready.append(held)
+        else:
+            with self._process.lock:
+                if self._process.isolated or not self._left or not self.rules.concurrency:
+                    held.lane.settle(held, release(unstarted=True))
+                else:
+                    self._process.isolated = self._isolated = held
+
+    def _withdraw(self, held: Held, now: float) -> None:
+        """Forgets a task that has not begun."""
+        if held is not self._claimed and held is not self._isolated:
+            held.lane.ready.remove(held)
             return
-        led = error is not None and learn(self._endpoints, self.rules.queue, link.address, error)
-        if not error and not link.draining:
-            self._endpoints.failed(link.address)
-        if led and self._hops < HOPS_MAX:
-            self._hops += 1
-            return
-        if link.since + STEADY <= now:
-            self._backoff.failures = 0
-        level = logging.WARNING if self._backoff.failures == FAILURES_TO_WARN else logging.DEBUG
-        why = error and self._distrust.clearest(error)
-        log.log(level, "the consumer of queue %s has no connection and tries again: %s", self.rules.queue, why)
-        asked = error.retry_after if error and self._endpoints.count() == 1 else None
-        longest = AWAY_MAX if self._held else 2.0
-        self._paused_until = now + self._backoff.next(asked, longest)
+        with self._process.lock:
+            self._process.ended(held, held is self._claimed, now)
+        if held is self._claimed:
+            self._claimed = None
+        else:
+            self._isolated = None
+
+    def _give_back(self, held: Held, now: float) -> None:
+        self._withdraw(held, now)
+        held.lane.settle(held, release(unstarted=True))
+
+    def _tell(self, run: _Run, reason: str) -> None:
+        if run.task._attempt.reason != reason:
+            run.task._attempt.stop(reason)
+            self._host.tell(run.task, reason)
+
+    def _have_found(self, queues: Union[Set[str], Error], now: float) -> None:
+        self._find_at = now + FIND_EVERY
+        if isinstance(queues, FixRequest):
+            self._fail(", ".join(source.name for source in self.rules.sources), queues, now)
+        elif isinstance(queues, Error):
+            log.debug("the consumer cannot list its queues and tries again: %s", queues)
+        else:
+            self._found = queues
+            self._denied &= queues
+            self._choose_lanes(now)
+
+    def _change(self, change: Change, now: float) -> None:
+        if change.concurrency is not None:
+            places = min(max(change.concurrency, 0), HOLD_MAX)
+            hold = min(max(round(places * self._hold_ratio), places), HOLD_MAX)
+            self.rules = dataclasses.replace(self.rules, concurrency=places, hold=hold)
+            if not places and self._isolated:
+                self._give_back(self._isolated, now)
+        if change.sources is not None:
+            self.rules = dataclasses.replace(self.rules, sources=change.sources)
+            self._choose_lanes(now)
+
+    def _choose_lanes(self, now: float) -> None:
+        wanted = {} if self._is_leaving else self.rules.queues(sorted(self._found - self._denied))
+        for lane in [lane for lane in self._lanes if not lane.is_leaving]:
+            if lane.queue in wanted:
+                lane.source = wanted.pop(lane.queue)
+            else:
+                lane.is_leaving = True
+                self.paused(lane, now)
+        self._lanes += [Lane(self, queue, source) for queue, source in wanted.items()]
+
+    def _fail(self, what: str, error: Error, now: float) -> None:
+        if not self.error:
+            log.error("the consumer of queue %s ends: %s", what, error)
+        self.error = error
+        self._leave(now, self.rules.drain_timeout)
+
+    def _leave(self, now: float, drain_timeout: float) -> None:
+        self._cut_off = min(self._cut_off, now + drain_timeout)
+        self._give_up = self._cut_off + 2 * self.rules.timeout
+        self._is_leaving = True
+        self._choose_lanes(now)
+        for run in self._runs.values():
+            if not run.held.over:
+                self._tell(run, STOPPING)
 
     # What to do
 
     def step(self, now: float) -> Optional[float]:
         """Does all that can be done now. Returns after how many seconds it must be called again, or None at the end."""
-        had_all = self._left == 0 and not self._held and not (self._link and self._link.tasks)
-        if had_all and not self._give_up:
-            self._leave(now)
-        while self._ready and not self._give_up and len(self._running) < self.rules.concurrency:
-            key = self._ready.popleft()
-            self._running[key] = None
-            self._start(key, self._held[key].task)
-        if self._give_up:
-            self._give_back(now)
-        self._extend(now)
-        self._leave_stalled(now)
-        if not self._give_up or self._held or self._waiting:
-            self._open(now)
-        self._send(now)
-        if self._link and self._link.opened and self._endpoints.look_around():
-            self._look_around(self._link.address)
-        if self._give_up and self._is_over(now):
-            self.counts.unsettled = sum(word.ends for word in self._words())
-            if self._link:
-                self._drop_link(sent=True)
+        if not self._left and not self._runs and not self._is_leaving:
+            self._leave(now, self.rules.drain_timeout)
+        self._wake_up(now)
+        for lane in self._lanes:
+            while lane.ready and (lane.ready[0].since + WAIT_MAX <= now or not self._left):
+                self._duration = None
+                self._give_back(lane.ready[0], now)
+        if self._claimed and not self._claimed.lane.link:
+            self._give_back(self._claimed, now)
+        self._abandon(now)
+        with self._process.lock:
+            chosen = self._choose(now)
+        for held in chosen:
+            self._start(held, now)
+        self._take_marks_back()
+        for lane in self._lanes:
+            lane.step(now)
+        self._ask(now)
+        self._look(now)
+        for lane in [lane for lane in self._lanes if lane.is_over(now) or self._give_up <= now]:
+            lane.close()
+            self._lanes.remove(lane)
+            self._begin_turns.forget(lane)
+            self._credit_turns.forget(lane)
+        if self._is_leaving and not self._lanes:
             return None
-        return max(0.0, self._timer(now) - now)
+        self._step_at = max(now, self._timer(now))
+        return self._step_at - now
 
-    def _leave(self, now: float) -> None:
-        if not self._give_up:
-            self._cut_off = now + self.rules.drain_timeout
-            self._give_up = self._cut_off + 2 * self.rules.timeout
+    def close(self, now: float) -> None:
+        """Gives everything up without a word to the server, so that the other pools of the process can go on."""
+        self._leave(now, 0.0)
+        self._abandon(now)
+        for lane in self._lanes:
+            lane.close()
+        self._lanes.clear()
 
-    def _give_back(self, now: float) -> None:
-        """Gives back the tasks that have not begun and, when the time is over, also those that still run."""
-        keys = list(self._ready)
-        self._ready.clear()
-        if now >= self._cut_off and self._running:
-            log.warning("%d tasks did not end in time and were given back", len(self._running))
-            keys += self._running
-            self._running.clear()
-            self._abandon()
-        for key in keys:
-            self._settle(key, pb.Settlement(release=pb.Release()))
+    def _wake_up(self, now: float) -> None:
+        """Notices that our process has stood still, as when a function holds the GIL or blocks the event loop."""
+        if now > self._step_at + WAIT_MAX:
+            self._step_at = math.inf
+            for lane in self._lanes:
+                lane.overslept(now)
 
-    def _is_over(self, now: float) -> bool:
-        """Closes the stream when all is settled. Returns whether the server has closed it, too, or it is time to go."""
-        if now >= self._give_up or (self._is_locked_out and not self._running):
-            return True
-        if self._running or self._waiting or self._flying:
-            return False
-        if not self._link:
-            return True
-        if not self._closed_until:
-            self._link.stream.close()
-            self._closed_until = now + self.rules.timeout
-        return now >= self._closed_until
+    def _abandon(self, now: float) -> None:
+        for run in [run for run, at in self._overdue.items() if at <= now]:
+            del self._overdue[run]
+            if self._host.abandon(run.task):
+                log.warning("task %s still runs %g s after its time limit, and has lost its place", run.held.id, GRACE)
+                self._end(run, release(), now)
+        if self._cut_off <= now and self._runs:
+            log.warning("%d tasks did not end in time and were given back", len(self._runs))
+            for run in list(self._runs.values()):
+                self._host.abandon(run.task)
+                self._end(run, release(), now)
 
-    def _settle(self, key: int, verdict: pb.Settlement) -> None:
-        task = self._held.pop(key).task
-        verdict.id, verdict.token = task.id, task.token
-        self._waiting.append(_Word(key, verdict))
+    def _places(self, now: float) -> int:
+        places = self.rules.concurrency
+        return min(places, self._squeezed_to) if now < self._squeezed_until else places
 
-    def _extend(self, now: float) -> None:
-        """Extends leases before half of their time is over, which leaves time for a second try."""
-        if now < self._sweep_at:
+    def _choose(self, now: float) -> List[Held]:
+        """Returns the tasks that begin now. They count as running in the process."""
+        process, claimed = self._process, self._claimed
+        if claimed:
+            mark = process.marks.get(claimed)
+            if (mark and not mark.is_confirmed) or not process.is_clear(now, but=claimed):
+                process.wait(self._wake)
+                return []
+            self._claimed = None
+            if any(lane.ready for lane in self._lanes):
+                self._wake()
+            return [claimed]
+        free = min(self._places(now) - len(self._runs), self._left)
+        if process.isolated:
+            process.wait(self._wake)
+            if self._isolated and free > 0 and not process.running and self._isolated.lane.link:
+                self._claim(self._isolated)
+                self._isolated = None
+            return []
+        return self._choose_ready(free, now)
+
+    def _choose_ready(self, free: int, now: float) -> List[Held]:
+        process = self._process
+        lanes = [lane for lane in self._lanes if lane.ready]
+        count = min(free, sum(len(lane.ready) for lane in lanes))
+        if count <= 0:
+            return []
+        if count == 1 and not process.running:
+            lane = self._begin_turns.next(lanes)
+            if lane.ready[0].leased.care == pb.CARE_CONFIRM:
+                self._claim(lane.ready.popleft())
+                return []
+            lanes = [lane]
+        if process.marks and not process.is_clear(now):
+            process.wait(self._wake)
+            return []
+        chosen: List[Held] = []
+        for _ in range(count):
+            lane = self._begin_turns.next(lanes)
+            chosen.append(lane.ready.popleft())
+            if not lane.ready:
+                lanes.remove(lane)
+        process.running += count
+        return chosen
+
+    def _claim(self, held: Held) -> None:
+        self._claimed = held
+        self._process.running += 1
+        self._process.marks[held] = Mark(self._wake)
+        held.lane.say_alone(held, True)
+
+    def _take_marks_back(self) -> None:
+        """Takes `alone` back if another task wants to begin, or if we leave: a kill is then not the task's fault."""
+        if not self._process.marks:
             return
-        self._sweep_at = now + self._lease / 4
-        for key, held in self._held.items():
-            if held.extended_at + self._lease / 4 <= now and not held.extending:
-                held.extended_at, held.extending = now, True
-                extend = pb.Extend(lease_duration=convert.duration(self._lease))
-                word = pb.Settlement(id=held.task.id, token=held.task.token, extend=extend)
-                self._waiting.append(_Word(key, word))
+        with self._process.lock:
+            for held, mark in self._process.marks.items():
+                is_wanted = not mark.is_unwanted and not self._is_leaving
+                if held.lane in self._lanes and held is not self._claimed and not is_wanted and not mark.is_taken_back:
+                    mark.is_taken_back = True
+                    held.lane.say_alone(held, False)
 
-    def _waiting_since(self) -> Optional[float]:
-        """Returns since when the server owes us an answer."""
-        if not self._link:
-            return None
-        if not self._link.opened:
-            return self._link.since
-        return min((sent_at for sent_at, _ in self._flying.values()), default=None)
+    def _start(self, held: Held, now: float) -> None:
+        attempt = Attempt(self._announce)
+        run = _Run(held, Task.from_pb(held.leased, held.lane.queue, attempt), now)
+        self._runs[attempt] = self._latest[held.id] = run
+        held.lane.running += 1
+        if self._host.start(run.task):
+            self._left -= 1
+        else:
+            self._end(run, release(unstarted=True), now)
+            self._squeezed_to, self._squeezed_until = len(self._runs), now + SQUEEZE
 
-    def _leave_stalled(self, now: float) -> None:
-        link, since = self._link, self._waiting_since()
-        if link and since is not None and since + self.rules.timeout <= now:
-            self._link_failed(CheckFirst(f"{link.address} did not answer in time", "DEADLINE_EXCEEDED"), now)
-        elif link and link.draining and not self._held and not self._waiting and not self._flying:
-            self._drop_link(sent=True)
-
-    def _open(self, now: float) -> None:
-        if self._link or self._is_locked_out or now < self._paused_until:
+    def _ask(self, now: float) -> None:
+        """Asks for new tasks. That comes behind the settlements of the old ones, never before them."""
+        lanes = [lane for lane in self._lanes if lane.takes_credit(now)]
+        if not lanes:
             return
-        address = self._endpoints.address(self.rules.queue)
-        opening = pb.PullRequest.Open(queue=self.rules.queue, consumer=self.rules.name, id=self._id)
-        if self.rules.lease:
-            opening.lease_duration.CopyFrom(convert.duration(self.rules.lease))
-        if self._asked:
-            tokens = [held.task.token for held in self._held.values()]
-            tokens += [word.settlement.token for word in self._words() if word.ends]
-            opening.held.tokens.extend(tokens)
-            opening.held.SetInParent()
-        self._link = _Link(self._connect(address, pb.PullRequest(open=opening)), address, now)
+        if self._process.isolated:
+            with self._process.lock:
+                if self._process.isolated:
+                    self._process.wait(self._wake)
+                    return
+        capacity = self._places(now)
+        if self._duration is not None:
+            capacity += min(self.rules.hold - capacity, int(capacity * AHEAD / max(self._duration, 1e-6)))
+        waiting = sum(len(lane.ready) for lane in self._lanes) + bool(self._claimed)
+        ending = sum(lane.ending for lane in lanes)
+        free = min(capacity - len(self._runs) - ending, self._left) - waiting
+        wet = [lane for lane in lanes if now < lane.wet_until(DRY_AFTER)] if len(lanes) > 1 else []
+        shares = dict.fromkeys(wet, 0)
+        for _ in range(free - sum(lane.credit for lane in wet) if wet else 0):
+            shares[self._credit_turns.next(wet)] += 1
+        for lane in lanes:
+            lane.ask(shares.get(lane, free - lane.credit), now)
 
-    def _send(self, now: float) -> None:
-        """Sends settlements, and asks for new tasks in place of the settled ones."""
-        link = self._link
-        if not link or not link.opened or now < self._paused_until:
-            return
-        if self._give_up and not link.told:
-            link.stream.send(pb.PullRequest(drain=pb.PullRequest.Drain()))
-            link.told = True
-        while self._waiting and len(self._flying) < FRAMES_MAX:
-            if len(self._flying) >= 2 and len(self._waiting) < FRAME_MAX:
-                break
-            words = [self._waiting.popleft() for _ in range(min(len(self._waiting), FRAME_MAX))]
-            self._next_seq += 1
-            self._flying[self._next_seq] = (now, words)
-            settle = pb.PullRequest.Settle(seq=self._next_seq, settlements=[word.settlement for word in words])
-            link.stream.send(pb.PullRequest(settle=settle))
-        if link.draining or self._give_up:
-            return
-        # We ask for a new task behind the settlement of the old one, never before it.
-        ending = sum(word.ends for word in self._waiting)
-        tasks = min(self.rules.hold - len(self._held) - ending - link.tasks, self._left)
-        size = max(0, CREDIT_BYTES - sum(len(held.task.payload) for held in self._held.values()) - link.bytes)
-        if tasks > 0 or (size > 0 and link.bytes <= 0):
-            credit = pb.PullRequest.Credit(tasks=max(tasks, 0), bytes=size)
-            link.stream.send(pb.PullRequest(credit=credit))
-            link.tasks += credit.tasks
-            link.bytes += size
-            self._left -= credit.tasks
-            self._asked = True
-
-    def _drop_link(self, sent: bool) -> None:
-        """Gives up the stream. If anything was sent, the settlements without an answer are in doubt."""
-        link, self._link = self._link, None
-        assert link, "only called with a link"
-        link.stream.cancel()
-        # We may ask again for the tasks that did not come.
-        self._left += link.tasks
-        for _, words in reversed(list(self._flying.values())):
-            self._back(words, in_doubt=sent)
-        self._flying.clear()
-
-    def _back(self, words: List[_Word], in_doubt: bool) -> None:
-        for word in reversed(words):
-            word.in_doubt |= in_doubt
-            self._waiting.appendleft(word)
-
-    def _words(self) -> List[_Word]:
-        """Returns all settlements that were not answered."""
-        return [*self._waiting, *(word for _, words in self._flying.values() for word in words)]
+    def _look(self, now: float) -> None:
+        """Asks the cluster for its hosts, and for the queues that match our patterns, if it is time."""
+        link = self._lanes[0].link if self._lanes else None
+        if link and link.opened and self.endpoints.look_around():
+            self._host.call(look_around(self.endpoints, link.address))
+        if self._find_at <= now and not self._is_leaving:
+            prefixes = [source.prefix for source in self.rules.sources if source.prefix is not None]
+            is_asking = prefixes and self._host.call(_find(self.endpoints, prefixes, self.rules.timeout))
+            self._find_at = math.inf if is_asking else now + FIND_EVERY
 
     def _timer(self, now: float) -> float:
-        times = [now + 60]
-        if self._paused_until > now:
-            times.append(self._paused_until)
-        if self._held:
-            times.append(self._sweep_at)
-        since = self._waiting_since()
-        if since is not None:
-            times.append(since + self.rules.timeout)
-        if self._give_up:
-            times.append(self._cut_off if now < self._cut_off and self._running else self._give_up)
-        if self._closed_until:
-            times.append(self._closed_until)
-        return min(times)
+        times = [now + SLEEP_MAX, self._give_up, *self._overdue.values()]
+        if self._runs:
+            times += [self._cut_off, now + WAIT_MAX]  # The latter is for `_wake_up`.
+        later = [self._find_at, self._squeezed_until]
+        for lane in self._lanes:
+            times.append(lane.timer(now))
+            if lane.ready:
+                times.append(lane.ready[0].since + WAIT_MAX)
+            if len(self._lanes) > 1:
+                later.append(lane.wet_until(DRY_AFTER))
+        return min(times + [time for time in later if time > now])
+
+    def _wake(self) -> None:
+        self._host.post(None)
+
+    def _announce(self, attempt: Attempt) -> None:
+        self._host.post(Progressed(attempt))
 
 
-def returned(key: int, task: Task, result: Any) -> Finished:
-    """Returns the event for a function that has returned."""
-    unfinished = list(_unfinished(result))
-    if not unfinished:
-        return Finished(key, _ack(task, result))
-    # The work is still to be done. That is not the fault of the task, and the next one would go the same way.
-    for coroutine in filter(inspect.iscoroutine, unfinished):
-        coroutine.close()
-    what = (
-        f"the consumer of queue {task.queue} has returned an object of type {type(unfinished[0]).__name__}, so its work"
-        " may not be done. The task was given back; make the function finish its work before it returns"
-    )
-    log.error("%s", what)
-    return Finished(key, pb.Settlement(release=pb.Release()), FixRequest(what, "FIELD_INVALID"))
-
-
-_LAZY = (abc.Awaitable, abc.Iterator, abc.AsyncIterator, Future, AsyncResult, partial)
-
-
-def _unfinished(result: Any, depth: int = 3) -> Iterator[Any]:
-    """Yields the parts of a result that stand for work that is still to be done, such as a list of coroutines."""
-    if result is None or isinstance(result, (str, bytes, int, float, io.IOBase)):
-        return
-    if isinstance(result, (list, tuple, set, dict)):
-        for part in (result.values() if isinstance(result, dict) else result) if depth else ():
-            yield from _unfinished(part, depth - 1)
-    elif isinstance(result, (AbstractContextManager, AbstractAsyncContextManager)) and hasattr(result, "gen"):
-        yield result  # made by `contextlib.contextmanager`
-    elif isinstance(result, _LAZY) or inspect.isfunction(result):
-        yield result
-
-
-def _ack(task: Task, result: Any) -> pb.Settlement:
-    if result is None:
-        return pb.Settlement(ack=pb.Ack())
+def _find(endpoints: Endpoints, prefixes: List[str], timeout: float) -> Steps[Event]:
+    """Lists the queues whose names begin with one of the prefixes."""
+    queues: Set[str] = set()
     try:
-        data = convert.payload(result)
-    except (TypeError, ValueError) as error:
-        log.warning("the result of task %s was not stored: %s", task.id, error)
-        data = b""
-    if len(data) > RESULT_MAX:
-        log.warning("the result of task %s was not stored: it has more than 64 KiB", task.id)
-        data = b""
-    return pb.Settlement(ack=pb.Ack(result=data))
-
-
-def nack(reason: str, **fields: Any) -> pb.Settlement:
-    """Returns the verdict for a failure."""
-    # Cut here, because it may have to wait with many others. A character has up to four bytes.
-    reason = reason.encode(errors="replace")[:REASON_MAX].decode(errors="ignore")
-    return pb.Settlement(nack=pb.Nack(reason=reason, **fields))
+        for prefix in prefixes:
+            request = pb.ListQueuesRequest(prefix=prefix, page_size=1000)
+            while True:
+                page = yield from attempts(endpoints, Call(LIST_QUEUES, request, lambda reply: reply), timeout)
+                queues.update(queue.name for queue in page.queues)
+                request.page_token = page.next_page_token
+                if not request.page_token:
+                    break
+    except Error as error:
+        return Found(error)
+    return Found(queues)

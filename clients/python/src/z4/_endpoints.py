@@ -54,6 +54,10 @@ class Endpoints:
         #: The metadata for each call. It is empty until we have met a cluster.
         self.metadata: Tuple[Tuple[str, str], ...] = ()
 
+    def forked(self) -> None:
+        """Replaces the lock in a child, because another thread of the parent may have held it."""
+        self._lock = threading.Lock()
+
     def met(self, *metadata: Any) -> None:
         """Remembers the cluster that the metadata of an answer names, if it is the first."""
         named = [(key, value) for each in metadata for key, value in each or () if key == CLUSTER]

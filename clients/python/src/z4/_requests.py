@@ -1,210 +1,339 @@
-"""The calls that `Client` and `AsyncClient` make: how each request is built, and how its answer is read."""
+"""Makes calls of requests, and has the jobs that take more than one call, such as lists and waiting.
+
+Such a job is a generator of steps, as in `z4._calls`, so that `Client` and `AsyncClient` can both run it.
+"""
 
 from __future__ import annotations
 
-from datetime import datetime
-from typing import Any, Dict, Iterable, Iterator, List, Optional, Tuple
+import math
+import time
+from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Tuple, TypeVar, Union, overload
 
+from google.protobuf.descriptor_pb2 import MethodOptions
+
+from z4 import _check as check
 from z4 import _convert as convert
-from z4._calls import Call, Effect, Method
+from z4 import _tracing as tracing
+from z4._calls import AsyncCluster, Call, Cluster, Effect, Method, Steps, attempts
 from z4._convert import Seconds
-from z4.errors import Error, FixRequest, SomeFailed, from_failure
-from z4.schedules import Schedule, overlap_policy
-from z4.tasks import Explanation, NewTask, StoredTask, TaskOptions, choice, new_task, request_id
-from z4.v1 import schedules_pb2 as schedules
+from z4.errors import Error, FixRequest, NotFound, SomeFailed, TaskFailed, TryAgain, WaitTimeout, from_failure
+from z4.queues import ConsumerInfo, Event, QueueStats
+from z4.results import Matched, Result
+from z4.schedules import Schedule
+from z4.tasks import NewTask, TaskOptions, new_task, request_id
+from z4.v1 import admin_pb2, events_pb2, queues_pb2, schedules_pb2
 from z4.v1 import tasks_pb2 as pb
+
+T = TypeVar("T")
+Hosts = Union[Cluster, AsyncCluster]
+Page = Tuple[List[T], Optional[str]]
+"""Some items of a list, and the token for the next ones. That is None at the end."""
 
 BATCH_TASKS_MAX = 8192
 BATCH_BYTES_MAX = 7 << 20
 """A little less than the 8 MiB that the server takes."""
+PAGE_SIZE = 1000
+POLL_SECONDS = 30.0
+"""How long the server waits for us in one call. Proxies often end calls that are silent for a minute."""
+KEEP_FOR_WAITING = 600
+"""How many seconds `push_and_wait` has its task kept. That is as long as a repeated push finds the same task."""
+
+_EFFECTS = {MethodOptions.NO_SIDE_EFFECTS: Effect.READS, MethodOptions.IDEMPOTENT: Effect.WRITES}
+_METHODS: Dict[Any, Tuple[Method, Effect]] = {
+    getattr(module, rpc.input_type.name): (
+        Method(f"/{service.full_name}/{rpc.name}", getattr(module, rpc.output_type.name)),
+        _EFFECTS.get(rpc.GetOptions().idempotency_level, Effect.WRITES_ONCE),
+    )
+    for module in (pb, queues_pb2, schedules_pb2, events_pb2, admin_pb2)
+    for service in module.DESCRIPTOR.services_by_name.values()
+    for rpc in service.methods
+}
+"""For each type of request: its method, and whether the API says that it may be repeated."""
 
 
-def _tasks(name: str, reply: Any) -> Method:
-    return Method(f"/z4.v1.Tasks/{name}", reply)
+@overload
+def call(request: Any, *, repeatable: bool = False) -> Call[Any]: ...
+@overload
+def call(request: Any, read: Callable[[Any], T], *, repeatable: bool = False) -> Call[T]: ...
+def call(request: Any, read: Callable[[Any], Any] = lambda reply: reply, *, repeatable: bool = False) -> Call[Any]:
+    """Returns the call for a request. `repeatable` says that this write changes nothing the second time."""
+    method, effect = _METHODS[type(request)]
+    return Call(method, request, read, Effect.WRITES if repeatable else effect, getattr(request, "queue", ""))
 
 
-def _schedules(name: str, reply: Any) -> Method:
-    return Method(f"/z4.v1.Schedules/{name}", reply)
+def _make(hosts: Hosts, call: Call[T]) -> Steps[T]:
+    return attempts(hosts.endpoints, call, hosts.timeout)
 
 
-CREATE = _tasks("CreateTask", pb.CreateTaskResponse)
-BATCH_CREATE = _tasks("BatchCreateTasks", pb.BatchCreateTasksResponse)
-GET = _tasks("GetTask", pb.GetTaskResponse)
-LIST = _tasks("ListTasks", pb.ListTasksResponse)
-CANCEL = _tasks("CancelTasks", pb.CancelTasksResponse)
-EXPLAIN = _tasks("ExplainTask", pb.ExplainTaskResponse)
-SET_SCHEDULE = _schedules("UpdateSchedule", schedules.UpdateScheduleResponse)
-GET_SCHEDULE = _schedules("GetSchedule", schedules.GetScheduleResponse)
-LIST_SCHEDULES = _schedules("ListSchedules", schedules.ListSchedulesResponse)
-PAUSE_SCHEDULE = _schedules("PauseSchedule", schedules.PauseScheduleResponse)
-RESUME_SCHEDULE = _schedules("ResumeSchedule", schedules.ResumeScheduleResponse)
-RUN_SCHEDULE = _schedules("RunSchedule", schedules.RunScheduleResponse)
-DELETE_SCHEDULE = _schedules("DeleteSchedule", schedules.DeleteScheduleResponse)
+# Pushing
 
 
-def push(queue: str, payload: Any, options: TaskOptions) -> Call[str]:
+def push(hosts: Hosts, queue: str, payload: Any, options: TaskOptions) -> Steps[str]:
     """Creates a task. Returns its id."""
-    task = new_task(payload, options)
+    request = pb.CreateTaskRequest(queue=check.filled("queue", queue), task=new_task(payload, options))
+    task = request.task
     task.request_id = task.request_id or request_id()
-    request = pb.CreateTaskRequest(queue=queue, task=task)
-    return Call(CREATE, request, lambda reply: reply.id, Effect.WRITES, queue, task.request_id)
+    create = Call(_METHODS[pb.CreateTaskRequest][0], request, _id, Effect.WRITES, queue, task.request_id)
+    with tracing.sending(queue, (task,)) as span:
+        id = yield from _make(hosts, create)
+        tracing.sent(span, id)
+    return id
 
 
-def push_many(queue: str, tasks: Iterable[Any]) -> Iterator[Call[pb.BatchCreateTasksResponse]]:
-    """Creates tasks, in batches of a size that the server takes."""
-    batch: List[pb.NewTask] = []
+def _id(reply: pb.CreateTaskResponse) -> str:
+    return reply.id
+
+
+def push_many(hosts: Hosts, queue: str, tasks: Iterable[Any]) -> Steps[List[str]]:
+    """Creates tasks. Returns their ids, or raises `SomeFailed`."""
+    check.filled("queue", queue)
+    ids: Dict[int, str] = {}
+    errors: Dict[int, Error] = {}
+    for batch in _batches(check.items("tasks", tasks), errors):
+        request = pb.BatchCreateTasksRequest(queue=queue, tasks=batch.values(), request_id=request_id())
+        with tracing.sending(queue, request.tasks):
+            reply = yield from _make(hosts, call(request, repeatable=True))
+        indexes = list(batch)
+        ids.update((index, id) for index, id in zip(indexes, reply.ids) if id)
+        errors.update((indexes[item.index], from_failure(item.failure)) for item in reply.errors)
+    if errors:
+        raise SomeFailed([ids.get(index) for index in range(len(ids) + len(errors))], dict(sorted(errors.items())))
+    return list(ids.values())
+
+
+def _batches(tasks: Iterable[Any], errors: Dict[int, Error]) -> Iterator[Dict[int, pb.NewTask]]:
+    """Returns tasks by their indexes, in batches of a size that the server takes. Wrong ones go to `errors`."""
+    batch: Dict[int, pb.NewTask] = {}
     size = 0
-    for task in tasks:
-        new = task.to_pb() if isinstance(task, NewTask) else new_task(task, {})
-        new_size = new.ByteSize() + 8
+    for index, task in enumerate(tasks):
+        try:
+            is_whole = isinstance(task, NewTask)
+            new = task.to_pb() if is_whole else pb.NewTask(payload=check.payload(f"tasks[{index}]", task))
+        except FixRequest as error:
+            # Earlier batches may have been sent, and the caller needs their ids.
+            errors[index] = error
+            continue
+        new_size = new.ByteSize() + 8 + tracing.LABEL_BYTES
         if batch and (len(batch) == BATCH_TASKS_MAX or size + new_size > BATCH_BYTES_MAX):
-            yield _batch(queue, batch)
-            batch, size = [], 0
-        batch.append(new)
+            yield batch
+            batch, size = {}, 0
+        batch[index] = new
         size += new_size
     if batch:
-        yield _batch(queue, batch)
+        yield batch
 
 
-def _batch(queue: str, tasks: List[pb.NewTask]) -> Call[pb.BatchCreateTasksResponse]:
-    request = pb.BatchCreateTasksRequest(queue=queue, tasks=tasks, request_id=request_id())
-    return Call(BATCH_CREATE, request, lambda reply: reply, Effect.WRITES, queue)
+# Waiting
 
 
-class Pushed:
-    """Collects the answers to several batches."""
+def wait(hosts: Hosts, id: str, timeout: Optional[Seconds]) -> Steps[Result]:
+    """Waits until a task has ended. Returns its result if it is done."""
+    request = pb.WaitTaskRequest(id=check.id("id", id))
+    seconds = math.inf if timeout is None else check.seconds("timeout", timeout)
+    until = time.monotonic() + seconds
+    while True:
+        reply = yield from _poll(hosts, call(request), min(until, time.monotonic() + POLL_SECONDS))
+        state = convert.short_name(pb.TaskState.DESCRIPTOR, reply.state)
+        facts = {"taskId": id, "state": state}
+        if state == "done":
+            return Result.from_pb(id, reply)
+        if state in _ENDS:
+            said = f"task {id} {_ENDS[state]}" + (f": {reply.last_error}" if reply.last_error else "")
+            raise TaskFailed(said, f"TASK_{state.upper()}", metadata={**facts, "lastError": reply.last_error})
+        request.was_open = True
+        if time.monotonic() >= until:
+            said = f"task {id} is still {state} after {seconds:g} s; wait again, or ask `explain` why"
+            raise WaitTimeout(said, "WAIT_TIMEOUT", metadata=facts)
 
-    def __init__(self) -> None:
-        self._ids: List[Optional[str]] = []
-        self._errors: Dict[int, Error] = {}
 
-    def add(self, reply: pb.BatchCreateTasksResponse) -> None:
-        """Adds the answer to the next batch."""
-        for item in reply.errors:
-            self._errors[len(self._ids) + item.index] = from_failure(item.failure)
-        self._ids.extend(id or None for id in reply.ids)
-
-    def ids(self) -> List[str]:
-        """Returns the ids of all tasks. Raises `SomeFailed` if some were refused."""
-        if self._errors:
-            raise SomeFailed(self._ids, self._errors)
-        return [id for id in self._ids if id]
+_ENDS = {"dead": "is dead", "cancelled": "was cancelled", "expired": "has expired"}
 
 
-def _which(id: Optional[str], queue: str, key: str) -> Dict[str, Any]:
+def _poll(hosts: Hosts, call: Call[T], until: float) -> Steps[T]:
+    """Makes a call in which the server waits. Each attempt asks it to wait only for the time that is left."""
+    steps = attempts(hosts.endpoints, call, max(until - time.monotonic(), 0) + hosts.timeout)
+    answer = None
+    while True:
+        call.request.wait.CopyFrom(convert.duration(max(until - time.monotonic(), 0)))
+        try:
+            step = steps.send(answer)
+        except StopIteration as done:
+            return done.value  # type: ignore[no-any-return]
+        answer = yield step
+
+
+# Changing
+
+
+def which(id: Optional[str], queue: str, key: str) -> Dict[str, Any]:
     """Returns the fields that name one task, by its id or by its queue and key."""
-    if id and not queue and not key:
-        return {"id": id}
-    if queue and key and not id:
+    has_queue, has_key = check.text("queue", queue), check.text("key", key)
+    if id is not None and not has_queue and not has_key:
+        return {"id": check.id("id", id)}
+    if has_queue and has_key and id is None:
         return {"queue": queue, "key": key}
-    raise FixRequest("name the task either by its id or by its queue and key", "FIELD_INVALID")
+    raise check.refuse("name the task either by its id or by its queue and key")
 
 
-def get(id: Optional[str], queue: str, key: str) -> Call[StoredTask]:
-    """Returns a task."""
-    request = pb.GetTaskRequest(**_which(id, queue, key))
-    return Call(GET, request, lambda reply: StoredTask.from_pb(reply.task), queue=queue)
+def one(request: Any, id: Optional[str], queue: str, key: str, etag: str) -> Call[None]:
+    """Returns the call that cancels, runs or redrives one task."""
+    if "id" in which(id, queue, key):
+        request.ids.append(id)
+    else:
+        request.queue = queue
+        request.keys.append(key)
+    if check.text("etag", etag):
+        if not id:
+            raise check.refuse("an etag needs the id of the task, not its key")
+        request.etags.append(etag)
 
-
-def explain(id: Optional[str], queue: str, key: str) -> Call[Explanation]:
-    """Explains why a task is not running."""
-    request = pb.ExplainTaskRequest(**_which(id, queue, key))
-    return Call(EXPLAIN, request, lambda reply: Explanation.from_pb(reply.explanation), queue=queue)
-
-
-def cancel(id: Optional[str], queue: str, key: str) -> Call[None]:
-    """Cancels a task."""
-    _which(id, queue, key)
-    request = pb.CancelTasksRequest(ids=[id]) if id else pb.CancelTasksRequest(queue=queue, keys=[key])
-
-    def read(reply: pb.CancelTasksResponse) -> None:
+    def read(reply: Any) -> None:
         for item in reply.errors:
             raise from_failure(item.failure)
 
-    return Call(CANCEL, request, read, Effect.WRITES_ONCE, queue)
+    return call(request, read)
 
 
-Page = Tuple[List[StoredTask], str]
-
-
-def list_tasks(queue: str, state: Optional[str], filter: str, token: str) -> Call[Page]:
-    """Returns a page of tasks, and the token for the next page."""
-    request = pb.ListTasksRequest(queue=queue, filter=filter, page_token=token, page_size=1000)
-    if state is not None:
-        request.state = getattr(pb, choice("state", "TASK_STATE_", state))
-    return Call(
-        LIST,
-        request,
-        lambda reply: ([StoredTask.from_pb(task) for task in reply.tasks], reply.next_page_token),
-        queue=queue,
-    )
-
-
-def schedule(
+def many(
+    hosts: Hosts,
+    request: Any,
+    ids: Optional[Iterable[str]],
     queue: str,
-    name: str,
-    cron: str,
-    payload: Any,
-    time_zone: str,
-    overlap: Optional[str],
-    start_at: Optional[datetime],
-    end_at: Optional[datetime],
-    catch_up: Optional[Seconds],
-    jitter: Optional[Seconds],
-    options: TaskOptions,
-) -> Call[Schedule]:
-    """Creates a schedule, or changes the one that has this name."""
-    plan = schedules.Schedule(
-        cron=cron,
-        time_zone=time_zone,
-        start_at=convert.timestamp(start_at) if start_at else None,
-        end_at=convert.timestamp(end_at) if end_at else None,
-        overlap=overlap_policy(overlap),
-        catch_up_window=convert.duration(catch_up) if catch_up is not None else None,
-        jitter=convert.duration(jitter) if jitter is not None else None,
-        task=new_task(payload, options),
+    keys: Optional[Iterable[str]],
+    filter: Optional[str],
+    dry_run: bool,
+) -> Steps[Matched]:
+    """Cancels, runs, redrives or updates tasks."""
+    given = sum(each is not None for each in (ids, keys, filter))
+    if given != 1 or bool(check.text("queue", queue)) == (ids is not None):
+        raise check.refuse("name the tasks either by ids, or by queue and keys, or by queue and filter")
+    if filter is not None:
+        selection = pb.Selection(queue=queue, filter=check.text("filter", filter))
+        selection.dry_run = check.flag("dry_run", dry_run)
+        request.selection.CopyFrom(selection)
+        return _selected(hosts, request)
+    if check.flag("dry_run", dry_run):
+        raise check.refuse("dry_run needs a filter")
+    if ids is not None:
+        return _named(hosts, request, request.ids, check.ids("ids", ids))
+    request.queue = queue
+    return _named(hosts, request, request.keys, check.texts("keys", keys))
+
+
+def _selected(hosts: Hosts, request: Any) -> Steps[Matched]:
+    changed = skipped = 0
+    while True:
+        matched = (yield from _make(hosts, call(request))).matched
+        changed, skipped = changed + matched.changed, skipped + matched.skipped
+        if not matched.next_page_token:
+            return Matched(changed, skipped)
+        request.selection.page_token = matched.next_page_token
+
+
+def _named(hosts: Hosts, request: Any, field: Any, names: List[str]) -> Steps[Matched]:
+    if getattr(request, "rate", 0) and len(names) > BATCH_TASKS_MAX:
+        raise check.refuse(f"a rate works for at most {BATCH_TASKS_MAX} ids or keys; for more tasks, use a filter")
+    errors: Dict[int, Error] = {}
+    for first in range(0, len(names), BATCH_TASKS_MAX):
+        field[:] = names[first : first + BATCH_TASKS_MAX]
+        reply = yield from _make(hosts, call(request))
+        errors.update((first + item.index, from_failure(item.failure)) for item in reply.errors)
+    if errors:
+        raise SomeFailed([None if index in errors else name for index, name in enumerate(names)], errors)
+    return Matched(len(names), 0)
+
+
+def purge(hosts: Hosts, queue: str, states: Iterable[str]) -> Steps[int]:
+    """Deletes the tasks in some states. Returns how many."""
+    request = queues_pb2.PurgeQueueRequest(
+        queue=check.filled("queue", queue), states=check.choices("states", states, queues_pb2.PurgeState)
     )
-    request = schedules.UpdateScheduleRequest(queue=queue, name=name, schedule=plan, allow_missing=True)
-    request.update_mask.paths.append("*")
-    return Call(SET_SCHEDULE, request, lambda reply: Schedule.from_pb(reply.schedule), Effect.WRITES, queue)
+    if not request.states:
+        # The server would take that for "waiting".
+        raise check.wrong("states", states, "name at least one", check.WrongValue)
+    purged = 0
+    while True:
+        reply = yield from _make(hosts, call(request))
+        purged += reply.purged
+        if not reply.next_page_token:
+            return int(purged)
+        request.page_token = reply.next_page_token
 
 
-def get_schedule(queue: str, name: str) -> Call[Schedule]:
-    """Returns a schedule."""
-    request = schedules.GetScheduleRequest(queue=queue, name=name)
-    return Call(GET_SCHEDULE, request, lambda reply: Schedule.from_pb(reply.schedule), queue=queue)
+# Lists
 
 
-def list_schedules(queue: str, token: str) -> Call[Tuple[List[Schedule], str]]:
-    """Returns a page of schedules, and the token for the next page."""
-    request = schedules.ListSchedulesRequest(queue=queue, page_token=token)
-    return Call(
-        LIST_SCHEDULES,
-        request,
-        lambda reply: ([Schedule.from_pb(each) for each in reply.schedules], reply.next_page_token),
-        queue=queue,
+def pages(hosts: Hosts, request: Any, read: Callable[[Any], Iterable[T]]) -> Callable[[str], Steps[Page[T]]]:
+    """Returns the function that gets a page of a list."""
+
+    def page(token: str) -> Steps[Page[T]]:
+        request.page_token = token
+        return _make(hosts, call(request, lambda reply: (list(read(reply)), reply.next_page_token or None)))
+
+    return page
+
+
+def schedule_pages(hosts: Hosts, queue: Optional[str]) -> Callable[[str], Steps[Page[Schedule]]]:
+    """Returns the function that gets a page of the schedules of one queue, or of all."""
+
+    def of(queue: str) -> Callable[[str], Steps[Page[Schedule]]]:
+        request = schedules_pb2.ListSchedulesRequest(queue=queue)
+        return pages(hosts, request, lambda reply: map(Schedule.from_pb, reply.schedules))
+
+    def of_all(token: str) -> Steps[Page[Schedule]]:
+        queues, next_queues = yield from pages(hosts, pb.ListQueuesRequest(), lambda reply: reply.queues)(token)
+        found: List[Schedule] = []
+        for each in queues:
+            more: Optional[str] = ""
+            while more is not None:
+                try:
+                    page, more = yield from of(each.name)(more)
+                except NotFound:  # It was deleted since.
+                    break
+                found += page
+        return found, next_queues
+
+    return of(queue) if queue else of_all
+
+
+def events(
+    hosts: Hosts, queue: str, types: Iterable[str], id: Optional[str], resume_token: str, *, follow: bool, past: bool
+) -> Callable[[str], Steps[Page[Event]]]:
+    """Returns the function that gets the next events. With `follow`, it waits for them."""
+    request = events_pb2.ListEventsRequest(
+        queue=check.filled("queue", queue),
+        types=check.choices("types", types, events_pb2.EventType),
+        task_id=check.optional(check.id, "id", id),
+        resume_token=check.text("resume_token", resume_token),
+        page_size=PAGE_SIZE,
     )
+    if not check.flag("past", past) and not resume_token:
+        setattr(request, "from", events_pb2.EVENTS_FROM_NOW)
+
+    def page(token: str) -> Steps[Page[Event]]:
+        if token:
+            request.resume_token = token
+            request.ClearField("from")
+        # The first call does not wait: it gets a token, so that no event is missed if a later call is repeated.
+        reply = yield from _poll(hosts, call(request), time.monotonic() + (POLL_SECONDS if follow and token else 0))
+        found = [convert.record(Event, each) for each in reply.events]
+        return found, reply.resume_token if follow or reply.more else None
+
+    return page
 
 
-def pause_schedule(queue: str, name: str, note: str) -> Call[None]:
-    """Pauses a schedule."""
-    request = schedules.PauseScheduleRequest(queue=queue, name=name, note=note)
-    return Call(PAUSE_SCHEDULE, request, lambda _: None, Effect.WRITES, queue)
+def read_all_stats(reply: queues_pb2.ListQueueStatsResponse) -> List[QueueStats]:
+    """Reads a page of statistics."""
+    _refuse_gaps(reply.shards_without_leader, "queues")
+    return [convert.record(QueueStats, each.stats, queue=each.queue) for each in reply.queues]
 
 
-def resume_schedule(queue: str, name: str) -> Call[None]:
-    """Ends the pause of a schedule."""
-    request = schedules.ResumeScheduleRequest(queue=queue, name=name)
-    return Call(RESUME_SCHEDULE, request, lambda _: None, Effect.WRITES, queue)
+def read_consumers(reply: pb.ListConsumersResponse) -> List[ConsumerInfo]:
+    """Reads a list of consumers."""
+    _refuse_gaps(reply.shards_without_leader, "consumers")
+    return [convert.record(ConsumerInfo, each) for each in reply.consumers]
 
 
-def run_schedule(queue: str, name: str) -> Call[str]:
-    """Creates a task of a schedule now."""
-    request = schedules.RunScheduleRequest(queue=queue, name=name, request_id=request_id())
-    return Call(RUN_SCHEDULE, request, lambda reply: reply.task_id, Effect.WRITES, queue)
-
-
-def delete_schedule(queue: str, name: str) -> Call[None]:
-    """Deletes a schedule."""
-    request = schedules.DeleteScheduleRequest(queue=queue, name=name)
-    return Call(DELETE_SCHEDULE, request, lambda _: None, Effect.WRITES_ONCE, queue)
+def _refuse_gaps(shards: Iterable[int], what: str) -> None:
+    for shard in shards:
+        raise TryAgain(f"shard {shard} has no leader now, so its {what} are not known", "NO_LEADER")

@@ -19,6 +19,7 @@ import re
 from dataclasses import dataclass, field
 from typing import Iterable, List, Optional, Sequence, Tuple, Union
 
+from z4 import _check as check
 from z4.errors import FixRequest
 
 DEFAULT_PORT = 6355
@@ -62,6 +63,14 @@ def resolve(
     port: int = DEFAULT_PORT,
 ) -> Target:
     """Completes the arguments of a client from the environment. `port` is for addresses that have none."""
+    if token is not None and not isinstance(token, str):
+        what = f"token cannot be of type {type(token).__name__}; give a string"
+        raise check.WrongType(what, "FIELD_INVALID", field="token")
+    for name, file in {"ca_file": ca_file, "cert_file": cert_file, "key_file": key_file}.items():
+        # Not with its value, which may be the content of a key.
+        if file is not None and not isinstance(file, (str, os.PathLike)):
+            what = f"{name} cannot be of type {type(file).__name__}; give the path of a file"
+            raise check.WrongType(what, "FIELD_INVALID", field=name)
     variable = os.environ.get
     named = _read(addresses or [variable("Z4_URL") or variable("Z4_TARGET") or "localhost"], port)
     in_code = named if addresses else Target(())
@@ -97,9 +106,13 @@ def parse(text: str, default_port: int = DEFAULT_PORT) -> str:
     return f"{host}:{port}"
 
 
+def _is_list(value: object) -> bool:
+    return isinstance(value, Iterable) and not isinstance(value, (str, bytes))
+
+
 def _read(given: Iterable[Addresses], port: int) -> Target:
     texts: List[str] = []
-    for text in (text for each in given for text in ([each] if isinstance(each, str) else each)):
+    for text in (text for each in given for text in (each if _is_list(each) else [each])):
         if not isinstance(text, str):
             what = f"an object of type {type(text).__name__} is not an address; give each as 'host:port'"
             raise FixRequest(what, "FIELD_INVALID")

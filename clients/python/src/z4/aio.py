@@ -2,27 +2,24 @@
 
 from __future__ import annotations
 
-from datetime import datetime
-from typing import Any, AsyncIterator, Awaitable, Callable, Iterable, List, Optional, Tuple
+from typing import Any, Awaitable, Callable, List, Optional, Tuple
 
-from z4 import _requests as requests
+from z4 import _check as check
 from z4 import consumers
+from z4._api.aio.queues import QueueCalls
+from z4._api.aio.schedules import ScheduleCalls
+from z4._api.aio.tasks import TaskCalls
 from z4._calls import AsyncCluster
-from z4._consuming import Rules
-from z4._convert import Seconds, seconds
+from z4._convert import Seconds
+from z4._rules import Queues, Rules
 from z4._target import Addresses, File, resolve
 from z4.consumers import AsyncRunning, Counts, Function
 from z4.errors import FixRequest
-from z4.schedules import Schedule
-from z4.tasks import Explanation, StoredTask, Task, TaskOptions
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
+from z4.tasks import Task
 
 
-class AsyncClient:
-    """Creates tasks, looks at them, and runs consumers.
+class AsyncClient(TaskCalls, QueueCalls, ScheduleCalls):
+    """Creates tasks, runs consumers, and manages queues and schedules.
 
     Without an address, it uses the environment variable `Z4_URL` or `Z4_TARGET`, or `localhost:6355`. One address is
     enough, such as `AsyncClient("localhost:6355")`: the client learns the other hosts from the first one that
@@ -42,7 +39,8 @@ class AsyncClient:
         cert_file: Optional[File] = None,
         key_file: Optional[File] = None,
     ) -> None:
-        self._cluster = AsyncCluster(resolve(addresses, token, ca_file, cert_file, key_file), seconds(timeout))
+        target = resolve(addresses, token, ca_file, cert_file, key_file)
+        self._cluster = AsyncCluster(target, check.seconds("timeout", timeout))
         self._consumers: List[Tuple[Rules, Callable[[Task], Awaitable[Any]]]] = []
 
     async def close(self) -> None:
@@ -55,116 +53,11 @@ class AsyncClient:
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    # Tasks
-
-    async def push(self, queue: str, payload: Any, **options: Unpack[TaskOptions]) -> str:
-        """Creates a task and returns its id. Then it is on the disks of a majority of the hosts.
-
-        The payload can be bytes, text, or anything that JSON can express. `TaskOptions` lists the options, such as
-        `delay=60`, `deliver_at=...`, `priority=1`, `key="order-7"`, `group="acme"` and `metadata={"user": "u1"}`.
-        """
-        return await self._cluster.call(requests.push(queue, payload, options))
-
-    async def push_many(self, queue: str, tasks: Iterable[Any]) -> List[str]:
-        """Creates many tasks and returns their ids. Each is a payload, or a `NewTask` if it has options.
-
-        If some of them are refused, the others are created, and `SomeFailed` says which is which.
-        """
-        pushed = requests.Pushed()
-        for call in requests.push_many(queue, tasks):
-            pushed.add(await self._cluster.call(call))
-        return pushed.ids()
-
-    async def get(self, id: Optional[str] = None, *, queue: str = "", key: str = "") -> StoredTask:
-        """Returns a task by its id, or by its queue and key. Raises `NotFound` if it has ended and was not kept."""
-        return await self._cluster.call(requests.get(id, queue, key))
-
-    async def tasks(self, queue: str, state: Optional[str] = None, *, filter: str = "") -> AsyncIterator[StoredTask]:
-        """Returns the tasks of a queue, ordered by when they are due. By default, all that have not ended.
-
-        `filter` is an expression such as `metadata.user = "u1" AND failures > 2`.
-        """
-        token = ""
-        while True:
-            page, token = await self._cluster.call(requests.list_tasks(queue, state, filter, token))
-            for each in page:
-                yield each
-            if not token:
-                return
-
-    async def explain(self, id: Optional[str] = None, *, queue: str = "", key: str = "") -> Explanation:
-        """Explains why a task is not running, and what would change that."""
-        return await self._cluster.call(requests.explain(id, queue, key))
-
-    async def cancel(self, id: Optional[str] = None, *, queue: str = "", key: str = "") -> None:
-        """Cancels a task, by its id, or by its queue and key."""
-        await self._cluster.call(requests.cancel(id, queue, key))
-
-    # Schedules
-
-    async def schedule(
-        self,
-        queue: str,
-        name: str,
-        cron: str,
-        payload: Any = b"",
-        *,
-        time_zone: str = "",
-        overlap: Optional[str] = None,
-        start_at: Optional[datetime] = None,
-        end_at: Optional[datetime] = None,
-        catch_up: Optional[Seconds] = None,
-        jitter: Optional[Seconds] = None,
-        **options: Unpack[TaskOptions],
-    ) -> Schedule:
-        """Creates a schedule, or changes the one that has this name. So a program can call this whenever it starts.
-
-        `cron` is an expression such as `0 9 * * mon-fri`, or `@every 90s`. `overlap` says what to do if the last
-        task is still open: `skip` (the default), `allow`, `buffer_one` or `cancel_previous`. `catch_up` is how
-        late a task may be created after an outage. The other options are those of the tasks.
-        """
-        call = requests.schedule(
-            queue, name, cron, payload, time_zone, overlap, start_at, end_at, catch_up, jitter, options
-        )
-        return await self._cluster.call(call)
-
-    async def get_schedule(self, queue: str, name: str) -> Schedule:
-        """Returns a schedule with its next times."""
-        return await self._cluster.call(requests.get_schedule(queue, name))
-
-    async def schedules(self, queue: str) -> AsyncIterator[Schedule]:
-        """Returns the schedules of a queue by name."""
-        token = ""
-        while True:
-            page, token = await self._cluster.call(requests.list_schedules(queue, token))
-            for each in page:
-                yield each
-            if not token:
-                return
-
-    async def pause_schedule(self, queue: str, name: str, note: str = "") -> None:
-        """Pauses a schedule. Tasks that it would have created during the pause are not created later."""
-        await self._cluster.call(requests.pause_schedule(queue, name, note))
-
-    async def resume_schedule(self, queue: str, name: str) -> None:
-        """Ends the pause of a schedule."""
-        await self._cluster.call(requests.resume_schedule(queue, name))
-
-    async def run_schedule(self, queue: str, name: str) -> str:
-        """Creates a task of a schedule now, and returns its id. It is empty if the task has to wait for the last
-        one.
-        """
-        return await self._cluster.call(requests.run_schedule(queue, name))
-
-    async def delete_schedule(self, queue: str, name: str) -> None:
-        """Deletes a schedule. Its tasks stay."""
-        await self._cluster.call(requests.delete_schedule(queue, name))
-
     # Consumers
 
     def consumer(
         self,
-        queue: str,
+        queue: Queues,
         *,
         concurrency: int = 16,
         name: str = "",
@@ -175,14 +68,18 @@ class AsyncClient:
     ) -> Callable[[Function], Function]:
         """Registers the decorated `async` function for the tasks of a queue. It runs when you call `run` or `start`.
 
-        If the function returns, its task is done, and what it returns is stored if the queue keeps finished tasks.
+        If the function returns, its task is done, and what it returns is the task's result.
         If it raises an exception, the task has failed and is tried again later. Raise `Retry`, `Reject` or
-        `Release` to decide yourself. The lease is extended while the function works, however long that takes.
+        `Release` to decide yourself. The lease lasts while the function works, up to the task's time limit.
+        `Task.stop_reason` tells the function when it should stop.
 
+        * `queue`: a name, or a pattern such as `mail/*`. For several, give a list with the most urgent one first,
+          or a dictionary with a weight for each.
         * `concurrency`: how many tasks it works on at the same time.
-        * `hold`: how many tasks to have here at a time, running or waiting. By default, twice the concurrency.
+        * `hold`: the most tasks to have here at a time, running or waiting. By default 256, or twice the concurrency.
+          Only tasks that will begin soon are fetched ahead.
         * `lease`: how long the server waits for this consumer if its machine vanishes. By default, 30 seconds.
-        * `total`: end after so many tasks.
+        * `total`: end after so many tasks have run.
         * `drain_timeout`: how long functions may go on after a stop. Then their tasks are given back.
         """
         checked = consumers.rules(

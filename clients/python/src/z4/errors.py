@@ -11,6 +11,7 @@
 | `TryAgain` | Nothing was done. Make the same call again later. |
 | `SlowDown` | The same, but a limit was reached: wait at least `retry_after` seconds. |
 | `CheckFirst` | Nobody knows whether it was done. Check before you repeat it. |
+| `TaskFailed`, `WaitTimeout` | From `wait`: the task has ended badly, or has not ended yet. |
 | `ReportBug` | This should not happen. Please report it. |
 
 Calls already repeat themselves as long as that is safe and there is time. So you see `TryAgain` and `SlowDown` only if
@@ -101,15 +102,42 @@ class ReportBug(Error):
 
 
 class SomeFailed(Error):
-    """Some tasks of a `push_many` were refused. The others were created."""
+    """`push_many`, `cancel_many` or a similar call has failed for some tasks. It was done for the others."""
 
     def __init__(self, ids: List[Optional[str]], errors: Dict[int, Error]) -> None:
         first = next(iter(errors.values()))
         super().__init__(f"{len(errors)} of {len(ids)} tasks were refused; the first: {first.message}", first.reason)
-        #: One id for each task, in the same order, and None for those that were refused.
+        #: The id of each task, or the key that named it, in the same order. None for those that were refused.
         self.ids = ids
         #: Why the others were refused, by their index.
         self.errors = errors
+
+
+class _NotDone(Error):
+    """`wait` has no result."""
+
+    @property
+    def id(self) -> str:
+        """The id of the task."""
+        return self.metadata["taskId"]
+
+    @property
+    def state(self) -> str:
+        """The state of the task."""
+        return self.metadata["state"]
+
+
+class TaskFailed(_NotDone):
+    """The task that you waited for will not be done: its `state` is `dead`, `cancelled` or `expired`."""
+
+    @property
+    def last_error(self) -> str:
+        """Why its last attempt has failed, if that is known."""
+        return self.metadata["lastError"]
+
+
+class WaitTimeout(_NotDone, TimeoutError):
+    """The task that you waited for has not ended in time. It goes on, and you can wait again."""
 
 
 _KINDS: Dict[int, Type[Error]] = {

@@ -4,11 +4,16 @@ from __future__ import annotations
 
 import json
 import uuid
-from dataclasses import dataclass, field
-from datetime import datetime
-from typing import TYPE_CHECKING, Any, Dict, List, Mapping, Optional, Sequence, TypedDict
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from functools import partial
+from typing import TYPE_CHECKING, Any, Callable, ClassVar, Dict, List, Mapping, Optional, Sequence, TypedDict
 
+from google.protobuf.field_mask_pb2 import FieldMask
+
+from z4 import _check as check
 from z4 import _convert as convert
+from z4._attempt import Attempt
 from z4._convert import Seconds
 from z4.v1 import tasks_pb2 as pb
 
@@ -26,14 +31,28 @@ class RetryPolicy:
     #: Which part of each wait is random.
     jitter: float = 0.2
 
-    def to_pb(self) -> pb.RetryPolicy:
-        """Returns the policy as it is sent."""
-        return pb.RetryPolicy(
-            initial_delay=convert.duration(self.initial),
-            max_delay=convert.duration(self.longest),
-            multiplier_percent=round(self.multiplier * 100),
-            jitter_percent=round(self.jitter * 100),
+    @classmethod
+    def from_pb(cls, policy: pb.RetryPolicy) -> RetryPolicy:
+        """Reads a policy."""
+        return cls(
+            convert.field(policy, "initial_delay") if policy.HasField("initial_delay") else cls.initial,
+            convert.field(policy, "max_delay") if policy.HasField("max_delay") else cls.longest,
+            policy.multiplier_percent / 100 if policy.HasField("multiplier_percent") else cls.multiplier,
+            policy.jitter_percent / 100 if policy.HasField("jitter_percent") else cls.jitter,
         )
+
+
+def retry_policy(name: str, value: Any) -> pb.RetryPolicy:
+    """Checks a `RetryPolicy`, and returns it as it is sent."""
+    policy = check.instance(name, value, RetryPolicy, "initial=5, longest=600")
+    multiplier = check.number(f"{name}.multiplier", policy.multiplier, "give a number from 1 to 100", 1, 100)
+    jitter = check.number(f"{name}.jitter", policy.jitter, "give a number from 0 to 1", 0, 1)
+    return pb.RetryPolicy(
+        initial_delay=check.span(f"{name}.initial", policy.initial),
+        max_delay=check.span(f"{name}.longest", policy.longest),
+        multiplier_percent=round(multiplier * 100),
+        jitter_percent=round(jitter * 100),
+    )
 
 
 class TaskOptions(TypedDict, total=False):
@@ -46,11 +65,14 @@ class TaskOptions(TypedDict, total=False):
     * `key_policy`: what to do if an open task has the key: `fail` (the default), `keep`, `replace`, `debounce` or
       `coalesce`.
     * `key_window`: how long the key stays taken after the task has ended.
+    * `key_max_wait`: with `debounce`, the task is not postponed beyond this long after its creation.
     * `group`: the group of the task, such as a customer. The groups of a queue take turns.
     * `metadata`: labels, as a dictionary of strings.
     * `max_attempts`: how many failures make the task dead. By default 20.
     * `retry`: a `RetryPolicy`, which says how long to wait after a failure.
     * `ttl`: the task expires if it has not ended this long after its creation.
+    * `time_limit`: how long one attempt may take. Then it has failed.
+    * `keep`: how long the task and its result are kept after it has ended. By default, as the queue's retention says.
     * `after`: the ids of tasks that have to end before this one is delivered.
     * `on_failure`: what to do if one of those fails: `cancel` this one (the default), or `run` it.
     * `request_id`: if you create a task again with the same request id within ten minutes, you get the first one.
@@ -62,14 +84,27 @@ class TaskOptions(TypedDict, total=False):
     key: str
     key_policy: str
     key_window: Seconds
+    key_max_wait: Seconds
     group: str
     metadata: Mapping[str, str]
     max_attempts: int
     retry: RetryPolicy
     ttl: Seconds
+    time_limit: Seconds
+    keep: Seconds
     after: Sequence[str]
     on_failure: str
     request_id: str
+
+
+class TaskChanges(TypedDict, total=False):
+    """What you can change about a task that waits. `delay` counts from now, and `metadata` replaces all labels."""
+
+    delay: Seconds
+    deliver_at: datetime
+    priority: int
+    payload: Any
+    metadata: Mapping[str, str]
 
 
 class NewTask:
@@ -83,44 +118,52 @@ class NewTask:
         return self._pb
 
 
-_SPANS = {"delay", "key_window", "ttl"}
-_ENUMS = {"key_policy": "KEY_POLICY_", "on_failure": "ON_FAILURE_"}
+_CHECKS: Dict[str, Callable[[str, Any], Any]] = {
+    "delay": check.span,
+    "deliver_at": check.moment,
+    "priority": check.priority,
+    "key": check.text,
+    "key_policy": partial(check.choice, enum=pb.KeyPolicy),
+    "key_window": check.span,
+    "key_max_wait": check.span,
+    "group": check.text,
+    "metadata": check.labels,
+    "max_attempts": check.whole,
+    "retry": retry_policy,
+    "ttl": check.span,
+    "time_limit": check.span,
+    "keep": check.span,
+    "after": check.ids,
+    "on_failure": partial(check.choice, enum=pb.OnFailure),
+    "request_id": check.text,
+}
+"""How each of the `TaskOptions` is checked and sent."""
 
 
-def new_task(payload: Any, options: TaskOptions) -> pb.NewTask:
+def new_task(payload: Any, options: Mapping[str, Any]) -> pb.NewTask:
     """Returns a new task as it is sent."""
-    unknown = options.keys() - TaskOptions.__annotations__.keys()
-    if unknown:
-        known = ", ".join(TaskOptions.__annotations__)
-        raise TypeError(f"a task has no option {min(unknown)!r}; it has {known}")
-    fields: Dict[str, Any] = {"payload": convert.payload(payload)}
-    for name, value in options.items():
-        if value is not None:
-            fields[name] = _field(name, value)
-    return pb.NewTask(**fields)
+    if isinstance(payload, NewTask):
+        raise check.WrongType("payload cannot be a NewTask; that is for push_many", "FIELD_INVALID", field="payload")
+    check.known("a task", options, _CHECKS)
+    return pb.NewTask(payload=check.payload("payload", payload), **_fields(options))
 
 
-def _field(name: str, value: Any) -> Any:
-    if name in _SPANS:
-        return convert.duration(value)
-    if name in _ENUMS:
-        return choice(name, _ENUMS[name], value)
-    if name == "deliver_at":
-        return convert.timestamp(value)
-    if name == "retry":
-        return value.to_pb()
-    return value
+def task_update(changes: Mapping[str, Any]) -> Dict[str, Any]:
+    """Returns the fields of a request that changes tasks."""
+    check.known("an update", changes, TaskChanges.__annotations__)
+    fields = _fields({name: value for name, value in changes.items() if name != "payload"})
+    if "payload" in changes:
+        fields["payload"] = check.payload("payload", changes["payload"])
+    if not fields:
+        raise check.refuse(f"say what to change: {', '.join(TaskChanges.__annotations__)}")
+    return {"update": pb.TaskUpdate(**fields), "update_mask": FieldMask(paths=fields)}
 
 
-def choice(name: str, prefix: str, value: Any) -> str:
-    """Returns the full name of a value of a protobuf enum, such as `KEY_POLICY_KEEP` for `keep`."""
-    enum = {"KEY_POLICY_": pb.KeyPolicy, "ON_FAILURE_": pb.OnFailure, "TASK_STATE_": pb.TaskState}[prefix]
-    full = prefix + str(value).upper()
-    names = enum.keys()
-    if full not in names:
-        known = ", ".join(each[len(prefix) :].lower() for each in names[1:])
-        raise ValueError(f"{name} cannot be {value!r}; it can be {known}")
-    return full
+def _fields(options: Mapping[str, Any]) -> Dict[str, Any]:
+    fields = {name: _CHECKS[name](name, value) for name, value in options.items() if value is not None}
+    if "delay" in fields and "deliver_at" in fields:
+        raise check.refuse("give either delay or deliver_at, not both")
+    return fields
 
 
 def request_id() -> str:
@@ -162,23 +205,67 @@ class Task(_Payload):
     key: str
     group: str
 
+    # A task that a test has made, or that was pickled for another process, is never told to stop.
+    _attempt: ClassVar[Attempt] = Attempt(lambda _: None)
+
+    @property
+    def stop_reason(self) -> Optional[str]:
+        """Why the function should stop, or None.
+
+        * `cancelled`, `expired`, `time_limit`: the attempt is over. What the function returns or raises is ignored.
+        * `lease_lost`: another worker may get the task. If the function returns first, the task is still done.
+        * `stopping`: the worker is stopping. Finish within its `drain_timeout`.
+
+        To give up, raise `Release`. A function that returns says that its task is done.
+        """
+        return self._attempt.reason
+
+    def wait_for_stop(self, timeout: Optional[Seconds] = None) -> Optional[str]:
+        """Waits until there is a `stop_reason` and returns it, or None after the timeout. Use it in place of sleep."""
+        return self._attempt.wait(None if timeout is None else convert.seconds(timeout))
+
+    async def stopped(self, timeout: Optional[Seconds] = None) -> Optional[str]:
+        """The same as `wait_for_stop`, for asyncio."""
+        return await self._attempt.wait_async(None if timeout is None else convert.seconds(timeout))
+
+    def progress(self, text: str) -> None:
+        """Says how far the work has got, in up to 1,024 bytes. It does not wait, so call it as often as you like."""
+        if not isinstance(text, str):
+            raise check.wrong("text", text, "give a string")
+        if text:
+            self._attempt.report(text)
+
+    def __getstate__(self) -> Dict[str, Any]:
+        return {name: getattr(self, name) for name in self.__dataclass_fields__ if name != "_attempt"}
+
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> Any:
+            # Few functions look at the dates, and they take longer to make than all the rest.
+            if name in ("deliver_at", "created_at"):
+                return convert.date(self._leased, name)
+            raise AttributeError(f"a task has no attribute {name!r}")
+
     @classmethod
-    def from_pb(cls, task: pb.LeasedTask, queue: str) -> Task:
+    def from_pb(cls, task: pb.LeasedTask, queue: str, attempt: Attempt) -> Task:
         """Reads a task that was delivered."""
-        return cls(
+        # The constructor of a frozen class is slow, and this is done for every task.
+        made = object.__new__(cls)
+        made.__dict__.update(
             payload=task.payload,
             id=task.id,
             queue=queue,
             token=task.token,
-            metadata=dict(task.metadata),
+            metadata=dict(task.metadata) if task.metadata else {},
             priority=task.priority,
-            deliver_at=convert.date(task, "deliver_at"),
-            created_at=convert.date(task, "created_at"),
             deliveries=task.deliveries,
             failures=task.failures,
             key=task.key,
             group=task.group,
+            _leased=task,
+            _attempt=attempt,
         )
+        return made
 
 
 @dataclass(frozen=True)
@@ -207,9 +294,30 @@ class StoredTask(_Payload):
     key: str
     group: str
     #: What the consumer returned. Only `get` has this.
-    result: bytes = field(default=b"")
+    result: bytes
+    #: The length of the result. Lists have this, too.
+    result_bytes: int
     #: Whether `payload` and `result` were left empty, because the user lacks the right `read-payloads`.
-    payload_hidden: bool = False
+    payload_hidden: bool
+    #: What its handler has reported last.
+    progress: str
+    #: Changes whenever the task does.
+    etag: str
+    #: When it was done or cancelled, or has expired.
+    ended_at: Optional[datetime]
+    dead_since: Optional[datetime]
+    #: When it expires; or, if it is dead or has ended, when it is deleted.
+    expire_at: Optional[datetime]
+    #: None if the queue's setting applies.
+    time_limit: Optional[timedelta]
+    #: None if the queue's retention applies.
+    keep: Optional[timedelta]
+    #: How often in a row its consumer was lost. That need not be its fault.
+    interruptions: int
+    #: The tasks that have to end first. Some may have ended already.
+    after: List[str]
+    #: How many of them have not.
+    blockers: int
 
     @classmethod
     def from_pb(cls, task: pb.Task) -> StoredTask:
@@ -218,7 +326,7 @@ class StoredTask(_Payload):
             payload=task.payload,
             id=task.id,
             queue=task.queue,
-            state=pb.TaskState.Name(task.state)[len("TASK_STATE_") :].lower(),
+            state=_STATES.get(task.state, "unknown"),
             metadata=dict(task.metadata),
             priority=task.priority,
             deliver_at=convert.date(task, "deliver_at"),
@@ -233,13 +341,27 @@ class StoredTask(_Payload):
             key=task.key,
             group=task.group,
             result=task.result,
+            result_bytes=task.result_bytes,
             payload_hidden=task.payload_hidden,
+            progress=task.progress,
+            etag=task.etag,
+            ended_at=convert.date(task, "ended_at"),
+            dead_since=convert.date(task, "dead_since"),
+            expire_at=convert.date(task, "expire_at"),
+            time_limit=convert.span(task.time_limit) if task.HasField("time_limit") else None,
+            keep=convert.span(task.keep) if task.HasField("keep") else None,
+            interruptions=task.interruptions,
+            after=list(task.after),
+            blockers=task.blockers,
         )
+
+
+_STATES = {number: convert.short_name(pb.TaskState.DESCRIPTOR, number) for number in pb.TaskState.values()}
 
 
 @dataclass(frozen=True)
 class Explanation:
-    """Why a task is not running."""
+    """Why a task is not running, or a queue does not deliver tasks."""
 
     #: The obstacle, such as `not_due`, `queue_paused`, `no_consumer` or `dead`.
     obstacle: str
@@ -258,10 +380,4 @@ class Explanation:
     @classmethod
     def from_pb(cls, why: pb.Explanation) -> Explanation:
         """Reads an explanation."""
-        return cls(
-            obstacle=pb.Obstacle.Name(why.obstacle)[len("OBSTACLE_") :].lower(),
-            because=why.because,
-            remedy=why.remedy,
-            until=convert.date(why, "until"),
-            blockers=list(why.blockers),
-        )
+        return convert.record(cls, why)

@@ -24,6 +24,20 @@ class KeyPolicy(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     KEY_POLICY_DEBOUNCE: _ClassVar[KeyPolicy]
     KEY_POLICY_COALESCE: _ClassVar[KeyPolicy]
 
+class RevocationReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    REVOCATION_REASON_UNSPECIFIED: _ClassVar[RevocationReason]
+    REVOCATION_REASON_CANCELLED: _ClassVar[RevocationReason]
+    REVOCATION_REASON_EXPIRED: _ClassVar[RevocationReason]
+    REVOCATION_REASON_TIME_LIMIT: _ClassVar[RevocationReason]
+    REVOCATION_REASON_LEASE_LOST: _ClassVar[RevocationReason]
+
+class Care(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    CARE_UNSPECIFIED: _ClassVar[Care]
+    CARE_CONFIRM: _ClassVar[Care]
+    CARE_ISOLATE: _ClassVar[Care]
+
 class TaskState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     TASK_STATE_UNSPECIFIED: _ClassVar[TaskState]
@@ -66,6 +80,14 @@ KEY_POLICY_KEEP: KeyPolicy
 KEY_POLICY_REPLACE: KeyPolicy
 KEY_POLICY_DEBOUNCE: KeyPolicy
 KEY_POLICY_COALESCE: KeyPolicy
+REVOCATION_REASON_UNSPECIFIED: RevocationReason
+REVOCATION_REASON_CANCELLED: RevocationReason
+REVOCATION_REASON_EXPIRED: RevocationReason
+REVOCATION_REASON_TIME_LIMIT: RevocationReason
+REVOCATION_REASON_LEASE_LOST: RevocationReason
+CARE_UNSPECIFIED: Care
+CARE_CONFIRM: Care
+CARE_ISOLATE: Care
 TASK_STATE_UNSPECIFIED: TaskState
 TASK_STATE_SCHEDULED: TaskState
 TASK_STATE_DUE: TaskState
@@ -96,7 +118,7 @@ OBSTACLE_EMPTY: Obstacle
 OBSTACLE_GROUPS_HELD: Obstacle
 
 class NewTask(_message.Message):
-    __slots__ = ("payload", "metadata", "deliver_at", "delay", "priority", "max_attempts", "retry", "ttl", "request_id", "key", "key_policy", "key_window", "after", "on_failure", "group")
+    __slots__ = ("payload", "metadata", "deliver_at", "delay", "priority", "max_attempts", "retry", "ttl", "request_id", "key", "key_policy", "key_window", "key_max_wait", "time_limit", "keep", "after", "on_failure", "group")
     class MetadataEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -116,6 +138,9 @@ class NewTask(_message.Message):
     KEY_FIELD_NUMBER: _ClassVar[int]
     KEY_POLICY_FIELD_NUMBER: _ClassVar[int]
     KEY_WINDOW_FIELD_NUMBER: _ClassVar[int]
+    KEY_MAX_WAIT_FIELD_NUMBER: _ClassVar[int]
+    TIME_LIMIT_FIELD_NUMBER: _ClassVar[int]
+    KEEP_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
     ON_FAILURE_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
@@ -131,10 +156,13 @@ class NewTask(_message.Message):
     key: str
     key_policy: KeyPolicy
     key_window: _duration_pb2.Duration
+    key_max_wait: _duration_pb2.Duration
+    time_limit: _duration_pb2.Duration
+    keep: _duration_pb2.Duration
     after: _containers.RepeatedScalarFieldContainer[str]
     on_failure: OnFailure
     group: str
-    def __init__(self, payload: _Optional[bytes] = ..., metadata: _Optional[_Mapping[str, str]] = ..., deliver_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., delay: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., priority: _Optional[int] = ..., max_attempts: _Optional[int] = ..., retry: _Optional[_Union[RetryPolicy, _Mapping]] = ..., ttl: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., request_id: _Optional[str] = ..., key: _Optional[str] = ..., key_policy: _Optional[_Union[KeyPolicy, str]] = ..., key_window: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., after: _Optional[_Iterable[str]] = ..., on_failure: _Optional[_Union[OnFailure, str]] = ..., group: _Optional[str] = ...) -> None: ...
+    def __init__(self, payload: _Optional[bytes] = ..., metadata: _Optional[_Mapping[str, str]] = ..., deliver_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., delay: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., priority: _Optional[int] = ..., max_attempts: _Optional[int] = ..., retry: _Optional[_Union[RetryPolicy, _Mapping]] = ..., ttl: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., request_id: _Optional[str] = ..., key: _Optional[str] = ..., key_policy: _Optional[_Union[KeyPolicy, str]] = ..., key_window: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., key_max_wait: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., time_limit: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., keep: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., after: _Optional[_Iterable[str]] = ..., on_failure: _Optional[_Union[OnFailure, str]] = ..., group: _Optional[str] = ...) -> None: ...
 
 class RetryPolicy(_message.Message):
     __slots__ = ("initial_delay", "max_delay", "multiplier_percent", "jitter_percent")
@@ -252,20 +280,26 @@ class PushReply(_message.Message):
 class PullRequest(_message.Message):
     __slots__ = ("open", "credit", "settle", "drain", "detach")
     class Open(_message.Message):
-        __slots__ = ("queue", "consumer", "lease_duration", "id", "held", "keep_leases")
+        __slots__ = ("queue", "consumer", "lease_duration", "id", "held", "keep_leases", "managed", "machine", "process")
         QUEUE_FIELD_NUMBER: _ClassVar[int]
         CONSUMER_FIELD_NUMBER: _ClassVar[int]
         LEASE_DURATION_FIELD_NUMBER: _ClassVar[int]
         ID_FIELD_NUMBER: _ClassVar[int]
         HELD_FIELD_NUMBER: _ClassVar[int]
         KEEP_LEASES_FIELD_NUMBER: _ClassVar[int]
+        MANAGED_FIELD_NUMBER: _ClassVar[int]
+        MACHINE_FIELD_NUMBER: _ClassVar[int]
+        PROCESS_FIELD_NUMBER: _ClassVar[int]
         queue: str
         consumer: str
         lease_duration: _duration_pb2.Duration
         id: str
         held: PullRequest.Leases
         keep_leases: bool
-        def __init__(self, queue: _Optional[str] = ..., consumer: _Optional[str] = ..., lease_duration: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., id: _Optional[str] = ..., held: _Optional[_Union[PullRequest.Leases, _Mapping]] = ..., keep_leases: bool = ...) -> None: ...
+        managed: bool
+        machine: str
+        process: int
+        def __init__(self, queue: _Optional[str] = ..., consumer: _Optional[str] = ..., lease_duration: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., id: _Optional[str] = ..., held: _Optional[_Union[PullRequest.Leases, _Mapping]] = ..., keep_leases: bool = ..., managed: bool = ..., machine: _Optional[str] = ..., process: _Optional[int] = ...) -> None: ...
     class Leases(_message.Message):
         __slots__ = ("tokens",)
         TOKENS_FIELD_NUMBER: _ClassVar[int]
@@ -304,7 +338,7 @@ class PullRequest(_message.Message):
     def __init__(self, open: _Optional[_Union[PullRequest.Open, _Mapping]] = ..., credit: _Optional[_Union[PullRequest.Credit, _Mapping]] = ..., settle: _Optional[_Union[PullRequest.Settle, _Mapping]] = ..., drain: _Optional[_Union[PullRequest.Drain, _Mapping]] = ..., detach: _Optional[_Union[PullRequest.Detach, _Mapping]] = ...) -> None: ...
 
 class PullReply(_message.Message):
-    __slots__ = ("opened", "tasks", "settled", "draining")
+    __slots__ = ("opened", "tasks", "settled", "draining", "revoked", "paused")
     class Opened(_message.Message):
         __slots__ = ("consumer", "lease_duration", "id", "forwarded_to")
         CONSUMER_FIELD_NUMBER: _ClassVar[int]
@@ -333,18 +367,38 @@ class PullReply(_message.Message):
     class Draining(_message.Message):
         __slots__ = ()
         def __init__(self) -> None: ...
+    class Revoked(_message.Message):
+        __slots__ = ("leases",)
+        LEASES_FIELD_NUMBER: _ClassVar[int]
+        leases: _containers.RepeatedCompositeFieldContainer[Revocation]
+        def __init__(self, leases: _Optional[_Iterable[_Union[Revocation, _Mapping]]] = ...) -> None: ...
+    class Paused(_message.Message):
+        __slots__ = ()
+        def __init__(self) -> None: ...
     OPENED_FIELD_NUMBER: _ClassVar[int]
     TASKS_FIELD_NUMBER: _ClassVar[int]
     SETTLED_FIELD_NUMBER: _ClassVar[int]
     DRAINING_FIELD_NUMBER: _ClassVar[int]
+    REVOKED_FIELD_NUMBER: _ClassVar[int]
+    PAUSED_FIELD_NUMBER: _ClassVar[int]
     opened: PullReply.Opened
     tasks: PullReply.Tasks
     settled: PullReply.Settled
     draining: PullReply.Draining
-    def __init__(self, opened: _Optional[_Union[PullReply.Opened, _Mapping]] = ..., tasks: _Optional[_Union[PullReply.Tasks, _Mapping]] = ..., settled: _Optional[_Union[PullReply.Settled, _Mapping]] = ..., draining: _Optional[_Union[PullReply.Draining, _Mapping]] = ...) -> None: ...
+    revoked: PullReply.Revoked
+    paused: PullReply.Paused
+    def __init__(self, opened: _Optional[_Union[PullReply.Opened, _Mapping]] = ..., tasks: _Optional[_Union[PullReply.Tasks, _Mapping]] = ..., settled: _Optional[_Union[PullReply.Settled, _Mapping]] = ..., draining: _Optional[_Union[PullReply.Draining, _Mapping]] = ..., revoked: _Optional[_Union[PullReply.Revoked, _Mapping]] = ..., paused: _Optional[_Union[PullReply.Paused, _Mapping]] = ...) -> None: ...
+
+class Revocation(_message.Message):
+    __slots__ = ("token", "reason")
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    token: int
+    reason: RevocationReason
+    def __init__(self, token: _Optional[int] = ..., reason: _Optional[_Union[RevocationReason, str]] = ...) -> None: ...
 
 class LeasedTask(_message.Message):
-    __slots__ = ("id", "token", "payload", "metadata", "priority", "deliver_at", "created_at", "lease_until", "deliveries", "failures", "group", "key")
+    __slots__ = ("id", "token", "payload", "metadata", "priority", "deliver_at", "created_at", "lease_until", "deliveries", "failures", "group", "key", "care", "has_time_limit")
     class MetadataEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -364,6 +418,8 @@ class LeasedTask(_message.Message):
     FAILURES_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
+    CARE_FIELD_NUMBER: _ClassVar[int]
+    HAS_TIME_LIMIT_FIELD_NUMBER: _ClassVar[int]
     id: str
     token: int
     payload: bytes
@@ -376,7 +432,9 @@ class LeasedTask(_message.Message):
     failures: int
     group: str
     key: str
-    def __init__(self, id: _Optional[str] = ..., token: _Optional[int] = ..., payload: _Optional[bytes] = ..., metadata: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., deliver_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., created_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., lease_until: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., deliveries: _Optional[int] = ..., failures: _Optional[int] = ..., group: _Optional[str] = ..., key: _Optional[str] = ...) -> None: ...
+    care: Care
+    has_time_limit: bool
+    def __init__(self, id: _Optional[str] = ..., token: _Optional[int] = ..., payload: _Optional[bytes] = ..., metadata: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., deliver_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., created_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., lease_until: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., deliveries: _Optional[int] = ..., failures: _Optional[int] = ..., group: _Optional[str] = ..., key: _Optional[str] = ..., care: _Optional[_Union[Care, str]] = ..., has_time_limit: bool = ...) -> None: ...
 
 class LeaseTasksRequest(_message.Message):
     __slots__ = ("queue", "consumer", "max_tasks", "max_bytes", "lease_duration", "wait")
@@ -437,18 +495,22 @@ class Nack(_message.Message):
     def __init__(self, delay: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., reason: _Optional[str] = ..., dead: bool = ..., slow_group: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class Release(_message.Message):
-    __slots__ = ("delay",)
+    __slots__ = ("delay", "unstarted")
     DELAY_FIELD_NUMBER: _ClassVar[int]
+    UNSTARTED_FIELD_NUMBER: _ClassVar[int]
     delay: _duration_pb2.Duration
-    def __init__(self, delay: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ...) -> None: ...
+    unstarted: bool
+    def __init__(self, delay: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., unstarted: bool = ...) -> None: ...
 
 class Extend(_message.Message):
-    __slots__ = ("lease_duration", "progress")
+    __slots__ = ("lease_duration", "progress", "alone")
     LEASE_DURATION_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_FIELD_NUMBER: _ClassVar[int]
+    ALONE_FIELD_NUMBER: _ClassVar[int]
     lease_duration: _duration_pb2.Duration
     progress: str
-    def __init__(self, lease_duration: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., progress: _Optional[str] = ...) -> None: ...
+    alone: bool
+    def __init__(self, lease_duration: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., progress: _Optional[str] = ..., alone: bool = ...) -> None: ...
 
 class SettleRequest(_message.Message):
     __slots__ = ("settlements",)
@@ -465,7 +527,7 @@ class SettleResponse(_message.Message):
     def __init__(self, errors: _Optional[_Iterable[_Union[ItemError, _Mapping]]] = ..., forwarded_to: _Optional[str] = ...) -> None: ...
 
 class Task(_message.Message):
-    __slots__ = ("id", "queue", "state", "payload", "metadata", "priority", "deliver_at", "created_at", "expire_at", "deliveries", "failures", "max_attempts", "retry", "lease_until", "consumer", "token", "last_error", "etag", "key", "progress", "ended_at", "result", "result_bytes", "after", "on_failure", "blockers", "group", "next_try", "dead_since", "payload_hidden")
+    __slots__ = ("id", "queue", "state", "payload", "metadata", "priority", "deliver_at", "created_at", "expire_at", "deliveries", "failures", "max_attempts", "retry", "lease_until", "consumer", "token", "last_error", "etag", "key", "progress", "ended_at", "result", "result_bytes", "after", "on_failure", "blockers", "group", "next_try", "dead_since", "payload_hidden", "time_limit", "keep", "interruptions")
     class MetadataEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -503,6 +565,9 @@ class Task(_message.Message):
     NEXT_TRY_FIELD_NUMBER: _ClassVar[int]
     DEAD_SINCE_FIELD_NUMBER: _ClassVar[int]
     PAYLOAD_HIDDEN_FIELD_NUMBER: _ClassVar[int]
+    TIME_LIMIT_FIELD_NUMBER: _ClassVar[int]
+    KEEP_FIELD_NUMBER: _ClassVar[int]
+    INTERRUPTIONS_FIELD_NUMBER: _ClassVar[int]
     id: str
     queue: str
     state: TaskState
@@ -533,7 +598,10 @@ class Task(_message.Message):
     next_try: _timestamp_pb2.Timestamp
     dead_since: _timestamp_pb2.Timestamp
     payload_hidden: bool
-    def __init__(self, id: _Optional[str] = ..., queue: _Optional[str] = ..., state: _Optional[_Union[TaskState, str]] = ..., payload: _Optional[bytes] = ..., metadata: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., deliver_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., created_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., expire_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., deliveries: _Optional[int] = ..., failures: _Optional[int] = ..., max_attempts: _Optional[int] = ..., retry: _Optional[_Union[RetryPolicy, _Mapping]] = ..., lease_until: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., consumer: _Optional[str] = ..., token: _Optional[int] = ..., last_error: _Optional[str] = ..., etag: _Optional[str] = ..., key: _Optional[str] = ..., progress: _Optional[str] = ..., ended_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., result: _Optional[bytes] = ..., result_bytes: _Optional[int] = ..., after: _Optional[_Iterable[str]] = ..., on_failure: _Optional[_Union[OnFailure, str]] = ..., blockers: _Optional[int] = ..., group: _Optional[str] = ..., next_try: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., dead_since: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., payload_hidden: bool = ...) -> None: ...
+    time_limit: _duration_pb2.Duration
+    keep: _duration_pb2.Duration
+    interruptions: int
+    def __init__(self, id: _Optional[str] = ..., queue: _Optional[str] = ..., state: _Optional[_Union[TaskState, str]] = ..., payload: _Optional[bytes] = ..., metadata: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., deliver_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., created_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., expire_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., deliveries: _Optional[int] = ..., failures: _Optional[int] = ..., max_attempts: _Optional[int] = ..., retry: _Optional[_Union[RetryPolicy, _Mapping]] = ..., lease_until: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., consumer: _Optional[str] = ..., token: _Optional[int] = ..., last_error: _Optional[str] = ..., etag: _Optional[str] = ..., key: _Optional[str] = ..., progress: _Optional[str] = ..., ended_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., result: _Optional[bytes] = ..., result_bytes: _Optional[int] = ..., after: _Optional[_Iterable[str]] = ..., on_failure: _Optional[_Union[OnFailure, str]] = ..., blockers: _Optional[int] = ..., group: _Optional[str] = ..., next_try: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., dead_since: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., payload_hidden: bool = ..., time_limit: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., keep: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., interruptions: _Optional[int] = ...) -> None: ...
 
 class Freshness(_message.Message):
     __slots__ = ("host", "applied", "time")
@@ -566,6 +634,86 @@ class GetTaskResponse(_message.Message):
     freshness: Freshness
     forwarded_to: str
     def __init__(self, task: _Optional[_Union[Task, _Mapping]] = ..., freshness: _Optional[_Union[Freshness, _Mapping]] = ..., forwarded_to: _Optional[str] = ...) -> None: ...
+
+class WaitTaskRequest(_message.Message):
+    __slots__ = ("id", "wait", "was_open")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    WAIT_FIELD_NUMBER: _ClassVar[int]
+    WAS_OPEN_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    wait: _duration_pb2.Duration
+    was_open: bool
+    def __init__(self, id: _Optional[str] = ..., wait: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., was_open: bool = ...) -> None: ...
+
+class WaitTaskResponse(_message.Message):
+    __slots__ = ("state", "result", "last_error", "result_gone", "result_hidden", "forwarded_to")
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    RESULT_FIELD_NUMBER: _ClassVar[int]
+    LAST_ERROR_FIELD_NUMBER: _ClassVar[int]
+    RESULT_GONE_FIELD_NUMBER: _ClassVar[int]
+    RESULT_HIDDEN_FIELD_NUMBER: _ClassVar[int]
+    FORWARDED_TO_FIELD_NUMBER: _ClassVar[int]
+    state: TaskState
+    result: bytes
+    last_error: str
+    result_gone: bool
+    result_hidden: bool
+    forwarded_to: str
+    def __init__(self, state: _Optional[_Union[TaskState, str]] = ..., result: _Optional[bytes] = ..., last_error: _Optional[str] = ..., result_gone: bool = ..., result_hidden: bool = ..., forwarded_to: _Optional[str] = ...) -> None: ...
+
+class FreeKeyRequest(_message.Message):
+    __slots__ = ("queue", "key")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    key: str
+    def __init__(self, queue: _Optional[str] = ..., key: _Optional[str] = ...) -> None: ...
+
+class FreeKeyResponse(_message.Message):
+    __slots__ = ("forwarded_to",)
+    FORWARDED_TO_FIELD_NUMBER: _ClassVar[int]
+    forwarded_to: str
+    def __init__(self, forwarded_to: _Optional[str] = ...) -> None: ...
+
+class ListConsumersRequest(_message.Message):
+    __slots__ = ("queue",)
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    def __init__(self, queue: _Optional[str] = ...) -> None: ...
+
+class ListConsumersResponse(_message.Message):
+    __slots__ = ("consumers", "shards_without_leader")
+    CONSUMERS_FIELD_NUMBER: _ClassVar[int]
+    SHARDS_WITHOUT_LEADER_FIELD_NUMBER: _ClassVar[int]
+    consumers: _containers.RepeatedCompositeFieldContainer[ConsumerInfo]
+    shards_without_leader: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, consumers: _Optional[_Iterable[_Union[ConsumerInfo, _Mapping]]] = ..., shards_without_leader: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class ConsumerInfo(_message.Message):
+    __slots__ = ("queue", "name", "machine", "process", "address", "user", "connected_at", "held", "tasks", "credit", "draining")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    MACHINE_FIELD_NUMBER: _ClassVar[int]
+    PROCESS_FIELD_NUMBER: _ClassVar[int]
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    USER_FIELD_NUMBER: _ClassVar[int]
+    CONNECTED_AT_FIELD_NUMBER: _ClassVar[int]
+    HELD_FIELD_NUMBER: _ClassVar[int]
+    TASKS_FIELD_NUMBER: _ClassVar[int]
+    CREDIT_FIELD_NUMBER: _ClassVar[int]
+    DRAINING_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    name: str
+    machine: str
+    process: int
+    address: str
+    user: str
+    connected_at: _timestamp_pb2.Timestamp
+    held: int
+    tasks: _containers.RepeatedScalarFieldContainer[str]
+    credit: int
+    draining: bool
+    def __init__(self, queue: _Optional[str] = ..., name: _Optional[str] = ..., machine: _Optional[str] = ..., process: _Optional[int] = ..., address: _Optional[str] = ..., user: _Optional[str] = ..., connected_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., held: _Optional[int] = ..., tasks: _Optional[_Iterable[str]] = ..., credit: _Optional[int] = ..., draining: bool = ...) -> None: ...
 
 class ListTasksRequest(_message.Message):
     __slots__ = ("queue", "state", "to", "page_size", "page_token", "stale", "filter")
@@ -641,14 +789,16 @@ class Queue(_message.Message):
     def __init__(self, name: _Optional[str] = ..., shard: _Optional[int] = ..., waiting: _Optional[int] = ..., leased: _Optional[int] = ..., dead: _Optional[int] = ..., oldest_due_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., finished: _Optional[int] = ...) -> None: ...
 
 class ListQueuesRequest(_message.Message):
-    __slots__ = ("page_size", "page_token", "shards")
+    __slots__ = ("page_size", "page_token", "shards", "prefix")
     PAGE_SIZE_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     SHARDS_FIELD_NUMBER: _ClassVar[int]
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
     page_size: int
     page_token: str
     shards: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., shards: _Optional[_Iterable[int]] = ...) -> None: ...
+    prefix: str
+    def __init__(self, page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., shards: _Optional[_Iterable[int]] = ..., prefix: _Optional[str] = ...) -> None: ...
 
 class ListQueuesResponse(_message.Message):
     __slots__ = ("queues", "next_page_token", "forwarded_to")

@@ -1,0 +1,1 @@
+"""The calls for asyncio. generate.py makes them from those for threads."""

@@ -1,0 +1,72 @@
+"""What a running function and its consumer tell each other: why to stop, and how far it has got."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import threading
+from typing import Callable, Iterator, List, Optional
+
+CANCELLED = "cancelled"
+EXPIRED = "expired"
+TIME_LIMIT = "time_limit"
+LEASE_LOST = "lease_lost"
+STOPPING = "stopping"
+
+
+class Attempt:
+    """One run of a task. Any thread may use it.
+
+    It needs no lock, because each side first writes its own field and then reads the other one.
+    """
+
+    __slots__ = ("_announce", "_waiters", "is_announced", "progress", "reason")
+
+    def __init__(self, announce: Callable[[Attempt], None]) -> None:
+        #: Why the function should stop.
+        self.reason: Optional[str] = None
+        #: The last report of the function.
+        self.progress = ""
+        #: Whether the consumer knows that there is a report which it has not sent.
+        self.is_announced = False
+        self._announce = announce
+        self._waiters: List[Callable[[], object]] = []
+
+    def report(self, progress: str) -> None:
+        """Replaces the report. However often that happens, the consumer is woken once for each one that it sends."""
+        self.progress = progress
+        if not self.is_announced:
+            self.is_announced = True
+            self._announce(self)
+
+    def stop(self, reason: str) -> None:
+        """Tells the function to stop."""
+        self.reason = reason
+        for wake in self._waiters.copy():
+            # The event loop of a waiter may be closed.
+            with contextlib.suppress(RuntimeError):
+                wake()
+
+    def wait(self, timeout: Optional[float]) -> Optional[str]:
+        """Waits in a thread until there is a reason to stop, and returns it."""
+        told = threading.Event()
+        with self._waiter(told.set):
+            if not self.reason:
+                told.wait(timeout)
+        return self.reason
+
+    async def wait_async(self, timeout: Optional[float]) -> Optional[str]:
+        """The same for asyncio."""
+        loop, told = asyncio.get_running_loop(), asyncio.Event()
+        with self._waiter(lambda: loop.call_soon_threadsafe(told.set)), contextlib.suppress(asyncio.TimeoutError):
+            if not self.reason:
+                await asyncio.wait_for(told.wait(), timeout)
+        return self.reason
+
+    @contextlib.contextmanager
+    def _waiter(self, wake: Callable[[], object]) -> Iterator[None]:
+        self._waiters.append(wake)
+        try:
+            yield
+        finally:
+            self._waiters.remove(wake)

@@ -1,0 +1,13 @@
+"""Celery on z4: a broker and a result backend. Install `z4[celery]`, and give Celery the address of the cluster.
+
+    app = Celery("shop", broker="z4://localhost:6355", backend="z4://localhost:6355")
+
+No import is needed. Only programs that use kombu without Celery, or that are packed without the metadata of their
+packages, have to `import z4.celery`. The guide is in docs/guide/celery.md.
+
+* `transport`: the broker, as kombu sees it. It uses `_messages`, `_queues`, `_intake` and `_broadcasts`.
+* `backend`: results and chords.
+* `_store`: the connection, and the parts of the key-value store that both need.
+"""
+
+import z4_kombu  # noqa: F401

@@ -1,0 +1,308 @@
+"""The transport that lets kombu, and so Celery, use z4 as its broker.
+
+kombu's virtual transport keeps the exchanges and bindings in the memory of each connection. This module decides where a
+message goes: into z4 queues (`_queues`, and back through `_intake`), or to all who listen (`_broadcasts`).
+
+    publish ──► a queue in z4 ──► the consumer's thread ──┐
+            └─► a key in z4 ────► a watch's thread ───────┴─► inbox ──► Celery's thread
+
+Not here: `basic_get`, and with it the result backend `rpc://`.
+"""
+
+from __future__ import annotations
+
+import logging
+import socket
+import time
+from collections import defaultdict
+from contextlib import suppress
+from typing import Any, Callable, Dict, List, Optional
+
+from amqp.protocol import queue_declare_ok_t
+from celery import current_app
+from celery._state import _get_active_apps
+from kombu import serialization
+from kombu.exceptions import ChannelError
+from kombu.transport import virtual
+from kombu.utils.functional import maybe_list
+from kombu.utils.uuid import uuid
+
+from z4._calls import INFO, Call
+from z4._requests import BATCH_BYTES_MAX, BATCH_TASKS_MAX
+from z4._target import DEFAULT_PORT, SCHEME
+from z4.celery import _messages as messages
+from z4.celery._broadcasts import Broadcasts
+from z4.celery._inbox import Inbox
+from z4.celery._intake import Intake
+from z4.celery._queues import Queues
+from z4.celery._store import connect, namespace, split_token
+from z4.errors import CheckFirst, Denied, TryAgain
+from z4.tasks import request_id
+from z4.v1 import admin_pb2
+from z4.v1 import tasks_pb2 as pb
+
+log = logging.getLogger("z4")
+
+Push = Callable[[str, pb.NewTask], None]
+
+
+class Channel(virtual.Channel):  # type: ignore[misc]
+    """Publishes and consumes. Acks and rejects may come from any thread."""
+
+    def __init__(self, connection: Transport, **options: Any) -> None:
+        super().__init__(connection, **options)
+        self._queues, self._broadcasts = connection.queues, connection.broadcasts
+        self._intake = Intake(self, self._queues, connection.inbox, connection.client.transport_options.get("lease"))
+
+    # Queues
+
+    def queue_declare(self, queue: Optional[str] = None, passive: bool = False, **options: Any) -> Any:
+        """Returns the size of a queue. z4 creates it with its first task."""
+        queue, size = queue or f"amq.gen-{uuid()}", 0
+        if passive:
+            size = self._size(queue)
+        elif not options.get("auto_delete"):
+            # Celery declares the queues that it uses, and should not need the right to read for that.
+            with suppress(Denied):
+                size = self._size(queue)
+        return queue_declare_ok_t(queue, size, 0)
+
+    def queue_bind(self, queue: str, exchange: str = "", routing_key: str = "", *more: Any, **options: Any) -> None:
+        """Binds a queue to an exchange, for this connection."""
+        if self._is_broadcast(exchange):
+            self._broadcasts.bind(queue, exchange, self.typeof(exchange).type, routing_key or "")
+        else:
+            super().queue_bind(queue, exchange, routing_key, *more, **options)
+
+    def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any) -> None:
+        """Deletes the waiting tasks of a queue. Its settings in z4 stay."""
+        if queue in self._broadcasts:
+            self._broadcasts.forget(queue)
+        elif not (if_empty and self._size(queue)):
+            self._purge(queue)
+
+    def _size(self, queue: str) -> int:
+        return 0 if queue in self._broadcasts else self._queues.size(queue)
+
+    def _purge(self, queue: str) -> int:
+        return 0 if queue in self._broadcasts else self._queues.purge(queue)
+
+    def _get(self, queue: str, timeout: Optional[float] = None) -> None:
+        raise NotImplementedError("z4 has no basic_get; use a consumer, and z4:// instead of rpc:// for results")
+
+    # Publishing
+
+    def basic_publish(self, message: messages.Outgoing, exchange: str, routing_key: str, **_: Any) -> None:
+        """Sends a message. When this returns, it is on the disks of a majority of the hosts."""
+        self.route(message, exchange, routing_key, self._queues.push)
+
+    def create_publish_batch(self, max_size: int) -> Batch:
+        """Begins `with producer.batch()`."""
+        return Batch(self, self._queues, max_size)
+
+    def route(self, message: messages.Outgoing, exchange: str, routing_key: str, push: Push) -> None:
+        """Broadcasts a message, or calls `push` for each of its queues."""
+        properties = message["properties"]
+        # When kombu tries again, it passes the same properties. So the tag serves as the id of the request.
+        properties["delivery_tag"] = properties.get("delivery_tag") or request_id()
+        properties["delivery_info"] = {"exchange": exchange, "routing_key": routing_key}
+        queues = self._lookup(exchange, routing_key)
+        if not queues and not self._is_broadcast(exchange):
+            self._declare_configured(exchange)
+            queues = self._lookup(exchange, routing_key)
+        if self._is_broadcast(exchange):
+            self._broadcasts.send(exchange, routing_key or "", message)
+            if exchange.endswith(".pidbox") and not exchange.startswith("reply."):
+                self._after_command(message)
+        elif not queues:
+            what = f"no queue is bound to exchange {exchange!r} with routing key {routing_key!r}; add it to task_queues"
+            raise ValueError(what)
+        else:
+            task = messages.new_task(message)
+            for queue in queues:
+                push(queue, task)
+
+    def _is_broadcast(self, exchange: str) -> bool:
+        if not exchange:
+            return False
+        if exchange.endswith(".pidbox") or exchange == "celeryev" or self.typeof(exchange).type == "fanout":
+            return True
+        return bool(exchange == self.connection.app.conf.event_exchange)
+
+    def _declare_configured(self, exchange: str) -> None:
+        """Learns an exchange from `task_queues`. Celery expects the broker to know it from the workers."""
+        for queue in self.connection.app.amqp.queues.values():
+            for binding in [queue, *queue.bindings]:
+                if binding.exchange is not None and binding.exchange.name == exchange:
+                    binding.exchange(self).declare()
+                    if not self._is_broadcast(exchange):
+                        self.queue_bind(queue.name, exchange, binding.routing_key)
+
+    def _after_command(self, message: messages.Outgoing) -> None:
+        """Cancels revoked tasks in z4. Workers remember them only until they stop."""
+        command = serialization.loads(message["body"], message["content-type"], message["content-encoding"], force=True)
+        if command.get("method") != "revoke" or command.get("destination") or command.get("pattern"):
+            return
+        try:
+            for id in self._queues.revoke([str(id) for id in maybe_list(command["arguments"].get("task_id")) or ()]):
+                self.connection.app.backend.mark_as_revoked(id, "revoked")
+        except Denied as error:
+            log.warning("only the workers that run now know that the task is revoked: %s", error)
+
+    # Consuming
+
+    def basic_consume(
+        self, queue: str, no_ack: bool, callback: Callable[[Any], None], consumer_tag: str, **_: Any
+    ) -> None:
+        """Begins to deliver the messages of a queue."""
+        if queue in self._broadcasts:
+            self._broadcasts.listen(queue, self, callback)
+        else:
+            self._intake.consume(queue, callback, no_ack)
+        self._tag_to_queue[consumer_tag] = queue
+        self._consumers.add(consumer_tag)
+
+    def basic_cancel(self, consumer_tag: str) -> None:
+        """Ends what `basic_consume` has begun."""
+        self._consumers.discard(consumer_tag)
+        queue = self._tag_to_queue.pop(consumer_tag, None)
+        if queue is not None:
+            self._broadcasts.cancel(queue)
+            self._intake.cancel(queue)
+
+    def message_to_python(self, raw_message: Any) -> Any:
+        """Returns the message, which is decoded already."""
+        return raw_message
+
+    def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False) -> None:
+        """Sets how many tasks this channel may have without an ack, of all its queues together."""
+        self._intake.prefetch(prefetch_count)
+
+    def basic_ack(self, delivery_tag: int, multiple: bool = False) -> None:
+        """Says that a task is done. It does not wait for the server."""
+        self._intake.ack(delivery_tag)
+
+    def basic_reject(self, delivery_tag: int, requeue: bool = False) -> None:
+        """Says that a task has failed. Without `requeue`, it is dead."""
+        self._intake.reject(delivery_tag, requeue)
+
+    def basic_recover(self, requeue: bool = False) -> None:
+        """Gives back all tasks that have no ack."""
+        self._intake.give_back()
+
+    def close(self) -> None:
+        """Gives back all tasks that have no ack, and closes the channel."""
+        if not self.closed:
+            super().close()
+            self._intake.close()
+
+
+class Batch:
+    """Collects the tasks of `with producer.batch()`, and creates those of each queue with one call."""
+
+    def __init__(self, channel: Channel, queues: Queues, tasks_max: int) -> None:
+        self.channel, self._queues, self._tasks_max = channel, queues, min(tasks_max, BATCH_TASKS_MAX)
+        self._tasks: Dict[str, List[pb.NewTask]] = defaultdict(list)
+        self._count = self._bytes = 0
+
+    def publish(self, message: messages.Outgoing, exchange: str, routing_key: str, **_: Any) -> None:
+        """Adds a message. A broadcast is sent at once."""
+        self.channel.route(message, exchange, routing_key, self._add)
+
+    def flush(self) -> None:
+        """Creates the tasks."""
+        tasks = self._tasks
+        self.discard()
+        for queue, some in tasks.items():
+            self._queues.push_many(queue, some)
+
+    def discard(self) -> None:
+        """Forgets the tasks that were not created yet."""
+        self._tasks, self._count, self._bytes = defaultdict(list), 0, 0
+
+    close = discard
+
+    def _add(self, queue: str, task: pb.NewTask) -> None:
+        size = task.ByteSize() + 8
+        if self._count >= self._tasks_max or self._bytes + size > BATCH_BYTES_MAX:
+            self.flush()
+        self._tasks[queue].append(task)
+        self._count += 1
+        self._bytes += size
+
+
+class Transport(virtual.Transport):  # type: ignore[misc]
+    """One connection of kombu. The guide lists its `broker_transport_options`."""
+
+    Channel = Channel
+    driver_type = driver_name = "z4"
+    can_parse_url = True
+    default_port = DEFAULT_PORT
+    connection_errors = (*virtual.Transport.connection_errors, TryAgain, CheckFirst)
+    channel_errors = (ChannelError,)
+    implements = virtual.Transport.implements.extend(
+        asynchronous=True, batch_publish=True, exchange_type=frozenset(["direct", "topic", "fanout"])
+    )
+
+    def __init__(self, client: Any, **options: Any) -> None:
+        super().__init__(client, **options)
+        url = client.hostname
+        if not url.startswith(SCHEME):
+            # kombu has taken the URL apart, as it does when it moves on in a list of brokers.
+            url = f"{SCHEME}{client.userid or ''}@{url}:{client.port or DEFAULT_PORT}"
+        # Celery shows the host name in `inspect stats`, and hides only the password.
+        client.hostname, token = split_token(url)
+        client.password = token or client.password
+        store = connect(client.hostname, client.password, client.transport_options)
+        self.inbox = Inbox()
+        self.queues = Queues(store.client, namespace(client.transport_options))
+        self.broadcasts = Broadcasts(store, self.queues.prefix, self.inbox)
+        self._loop: Any = None
+
+    @property
+    def app(self) -> Any:
+        """The application that this connection belongs to. kombu does not say, and `current_app` is per thread."""
+        for app in (current_app._get_current_object(), *_get_active_apps()):
+            is_here = split_token(str(app.conf.broker_write_url))[0] == self.client.hostname
+            if is_here and namespace(app.conf.broker_transport_options) == self.queues.prefix:
+                return app
+        return current_app
+
+    def as_uri(self, uri: str, include_password: bool = False, mask: str = "**") -> str:
+        """Returns the URL for logs."""
+        hosts, token = split_token(self.client.hostname)[0][len(SCHEME) :], self.client.password
+        return f"{SCHEME}{token if include_password else mask}@{hosts}" if token else SCHEME + hosts
+
+    def establish_connection(self) -> Any:
+        """Checks that a host answers and accepts the login."""
+        self.queues.cluster.call(Call(INFO, admin_pb2.InfoRequest(addresses_only=True), lambda _: None))
+        return super().establish_connection()
+
+    def close_connection(self, connection: Any) -> None:
+        """Closes all channels."""
+        super().close_connection(connection)
+        if self._loop:
+            self._loop.remove(self.inbox.fileno())
+            self._loop = None
+        self.inbox.close()
+
+    def register_with_event_loop(self, connection: Any, loop: Any) -> None:
+        """Makes Celery's event loop deliver the messages."""
+        self._loop = loop
+        loop.add_reader(self.inbox.fileno(), self._on_readable)
+
+    def drain_events(self, connection: Any, timeout: Optional[float] = None) -> None:
+        """Delivers one message. Raises `socket.timeout` if none comes in time."""
+        until = None if timeout is None else time.monotonic() + timeout
+        while True:
+            work = self.inbox.take(None if until is None else max(0.0, until - time.monotonic()))
+            if not work:
+                raise socket.timeout
+            if work():
+                return
+
+    def _on_readable(self) -> None:
+        # Only one: the pool `solo` runs the task right here, and its ack must not wait for the next task.
+        work = self.inbox.take(0)
+        if work:
+            work()

@@ -1,0 +1,105 @@
+"""A real server for tests: `z4 dev` has its data in memory, and a clock that can be moved.
+
+With pytest, use the fixture `z4_server`. With other tools, use `with DevServer() as server:`.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import tempfile
+import threading
+from datetime import datetime, timedelta
+from typing import Optional
+
+from z4 import _check as check
+from z4._convert import Seconds
+from z4._target import File
+from z4.client import Client
+
+__all__ = ["DevServer", "StartFailed"]
+
+START_TIMEOUT = 60.0
+"""How many seconds the server may take to start. It needs far less, but test machines can be very busy."""
+
+
+class StartFailed(RuntimeError):
+    """The program `z4` was not found, or has not started."""
+
+
+class DevServer:
+    """Starts `z4 dev` on a free port, and returns when it is ready. It ends with `close`, or with this process.
+
+    The program is `program`, or the one that the variable `Z4_BINARY` names, or `z4` on the PATH.
+    """
+
+    def __init__(self, program: Optional[File] = None) -> None:
+        named = os.fspath(program or os.environ.get("Z4_BINARY") or "z4")
+        found = shutil.which(named)
+        if not found:
+            raise StartFailed(f"cannot find the program {named}; put z4 on the PATH, or set Z4_BINARY to its path")
+        with tempfile.TemporaryFile() as log:
+            self._process = subprocess.Popen(
+                [found, "dev", "--port", "0", "--print-ports", "--exit-with-stdin"],
+                # Settings that are meant for another server must not change this one.
+                env={name: value for name, value in os.environ.items() if not name.startswith("Z4_")},
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=log,
+                # Ctrl-C is for the tests, which may need the server to clean up.
+                start_new_session=True,
+            )
+            port = self._read_port()
+            if port is None:
+                self._end()
+                log.seek(0)
+                said = log.read().decode(errors="replace").strip()
+                raise StartFailed(f"`{found} dev` has not started; check that it is a recent z4. It said:\n{said}")
+        #: Its address, as host:port.
+        self.address = f"127.0.0.1:{port}"
+        #: A client that talks to it.
+        self.client = Client(self.address, token="", ca_file="", cert_file="", key_file="")
+
+    def advance(self, by: Seconds = 0, *, days: float = 0, hours: float = 0, minutes: float = 0) -> datetime:
+        """Moves its clock forward, and returns what it shows then: `advance(90)` seconds, or `advance(days=3)`.
+
+        Tasks come due, schedules create theirs, and so on. The clock of your own process stays as it is.
+        """
+        more = {"days": days, "hours": hours, "minutes": minutes}
+        more = {
+            name: check.number(name, value, "give a number from 0 to 1,000,000", 0, 1e6) for name, value in more.items()
+        }
+        return self.client.advance_clock(timedelta(seconds=check.seconds("by", by), **more))
+
+    def now(self) -> datetime:
+        """Returns what its clock shows."""
+        return self.client.advance_clock(0)
+
+    def close(self) -> None:
+        """Ends the server. Its data is gone."""
+        self.client.close()
+        self._end()
+
+    def __enter__(self) -> DevServer:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _read_port(self) -> Optional[int]:
+        assert self._process.stdout, "it is a pipe"
+        timer = threading.Timer(START_TIMEOUT, self._process.kill)
+        timer.start()
+        try:
+            return int(json.loads(self._process.stdout.readline())["service_port"])
+        except (ValueError, LookupError, TypeError):
+            return None
+        finally:
+            timer.cancel()
+
+    def _end(self) -> None:
+        # There is nothing to save. Closing its input would not end it if a forked child still has the pipe.
+        with self._process:
+            self._process.kill()

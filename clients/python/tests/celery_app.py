@@ -1,0 +1,177 @@
+"""The Celery application of the tests, and a way to start workers for it.
+
+A worker gets its settings as JSON in the variable `SETTINGS`. Tasks tell what they do by lines in the file `NOTES`.
+This module does not import z4, as a user's application would not.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Dict, List
+
+from celery import Celery, shared_task, signals
+from celery.exceptions import Reject
+from celery.worker.control import control_command
+
+app = Celery("celery_app", set_as_current="SETTINGS" in os.environ)
+app.conf.update(json.loads(os.environ.get("SETTINGS", "{}")))
+
+
+def note(*words: object) -> None:
+    """Adds a line to the notes, in one write."""
+    file = os.open(os.environ["NOTES"], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+    os.write(file, f"{' '.join(map(str, words))}\n".encode())
+    os.close(file)
+
+
+def notes(file: Path, first: str) -> List[List[str]]:
+    """Returns the other words of the lines that begin with a word."""
+    lines = file.read_text().split("\n")[:-1] if file.exists() else []
+    return [words[1:] for words in map(str.split, lines) if words[0] == first]
+
+
+@signals.worker_ready.connect
+def ready(**_: Any) -> None:
+    note("ready", os.getpid())
+
+
+@control_command()
+def lose_connection(state: Any) -> None:
+    """Makes the event loop fail, as a call does if the cluster is down for long."""
+
+    def fail() -> None:
+        raise state.consumer.connection_errors[-1]("the cluster is down")
+
+    state.consumer.hub.call_soon(fail)
+
+
+@shared_task(name="add")
+def add(a: Any, b: Any = 0) -> Any:
+    return a + b
+
+
+@shared_task(name="echo")
+def echo(value: Any) -> Any:
+    return value
+
+
+@shared_task(name="mark")
+def mark(name: str) -> None:
+    note("mark", name, time.time())
+
+
+@shared_task(name="fail")
+def fail() -> None:
+    raise KeyError("no such thing")
+
+
+@shared_task(name="large")
+def large(size: int) -> str:
+    return "x" * size
+
+
+@shared_task(name="hold", bind=True)
+def hold(self: Any, name: str) -> str:
+    """Runs until there is a file with this name beside the notes."""
+    note("hold", name)
+    self.update_state(state="HOLDING")
+    while not Path(os.environ["NOTES"]).with_name(name).exists():
+        time.sleep(0.02)
+    return name
+
+
+@shared_task(name="flaky", bind=True)
+def flaky(self: Any) -> int:
+    if self.request.retries < 2:
+        raise self.retry(countdown=0.1)
+    return self.request.retries
+
+
+@shared_task(name="reject", bind=True)
+def reject(self: Any, requeue: bool) -> str:
+    if not self.request.delivery_info["redelivered"]:
+        raise Reject("not now", requeue=requeue)
+    return "again"
+
+
+@shared_task(name="crash", bind=True)
+def crash(self: Any) -> str:
+    if not self.request.delivery_info["redelivered"]:
+        os.kill(os.getpid(), signal.SIGKILL)
+    return "again"
+
+
+@shared_task(name="count_down")
+def count_down(left: int) -> None:
+    """Pushes the next task. It also uses gRPC by itself, as the libraries of many clouds do."""
+    import grpc  # noqa: PLC0415
+
+    with grpc.insecure_channel(app.conf.broker_url.removeprefix("z4://")) as channel:
+        channel.unary_unary("/z4.v1.Admin/Info")(b"", timeout=30)
+    note("count_down", left, os.getpid())
+    if left:
+        count_down.delay(left - 1)
+
+
+@shared_task(name="recruit", bind=True)
+def recruit(self: Any) -> int:
+    self.add_to_chord(echo.s(2))
+    return 1
+
+
+@shared_task(name="work", ignore_result=True)
+def work(number: int, seconds: float) -> None:
+    note("begin", number, os.getpgrp(), time.time())
+    time.sleep(seconds)
+    note("end", number, os.getpgrp(), time.time())
+
+
+@shared_task(name="stamp", ignore_result=True)
+def stamp(sent: float) -> None:
+    note("stamp", sent, time.time())
+
+
+class Program:
+    """A program with its children. Its output goes into a file."""
+
+    def __init__(self, command: List[Any], log: Path, **variables: str) -> None:
+        self.log = log
+        with open(log, "ab") as file:
+            self.process = subprocess.Popen(
+                list(map(str, command)),
+                cwd=log.parent,
+                env={**os.environ, **variables},
+                stdin=subprocess.DEVNULL,
+                stdout=file,
+                stderr=file,
+                # Not a session: Linux shares the CPU between sessions, which would favour those that have their own.
+                process_group=0,
+            )
+
+    def kill(self) -> None:
+        """Ends all its processes without giving them time for anything."""
+        with suppress(ProcessLookupError):
+            os.killpg(self.process.pid, signal.SIGKILL)
+        self.process.wait()
+
+
+class Worker(Program):
+    """A process of `celery worker`. It writes into the file `notes`."""
+
+    def __init__(self, settings: Dict[str, Any], notes: Path, name: str, *arguments: str) -> None:
+        self.name, self._notes = f"{name}@test", notes
+        command = [sys.executable, "-m", "celery", "-A", "celery_app", "worker", "-n", self.name, *arguments]
+        variables = {"SETTINGS": json.dumps(settings), "NOTES": str(notes), "PYTHONPATH": str(Path(__file__).parent)}
+        super().__init__(command, notes.with_name(f"{name}.log"), **variables)
+
+    def is_ready(self) -> bool:
+        """Returns whether it takes tasks. Fails if it has ended."""
+        assert self.process.poll() is None, self.log.read_text()
+        return [str(self.process.pid)] in notes(self._notes, "ready")

@@ -1,0 +1,190 @@
+"""The ways in which a function can run things at once, and in which a worker and its children can end."""
+
+import os
+import signal
+import subprocess
+import sys
+import threading
+from pathlib import Path
+from typing import Any, List, Tuple
+
+import pytest
+from conftest import WITHIN, Server, until
+from test_security import Secured
+from workers import Workers, both_clients, consuming
+
+from z4 import Client, NewTask
+
+WAYS = [
+    "pool fork",
+    "pool spawn",
+    "pool forkserver",
+    "brief_pools",
+    "executor fork",
+    "executor spawn",
+    "process",
+    "fork return",
+    "fork exit",
+    "fork raise",
+    "threads",
+    "loop_in_thread",
+    "command",
+]
+"""Each of these pushes two tasks."""
+
+
+def left(client: Client, queue: str) -> List[Tuple[str, int]]:
+    return [(task.state, task.failures) for task in client.tasks(queue)]
+
+
+@both_clients
+def test_functions_can_run_things_at_once_and_push_from_there(
+    client: Client, server: Server, queue: str, tmp_path: Path, kind: str
+) -> None:
+    ids = client.push_many(queue, [NewTask(way, max_attempts=1) for way in WAYS])
+    with Workers(tmp_path, queue) as workers:
+        worker = workers.start(server.address, kind, concurrency=1, total=len(WAYS))
+        for id, way in zip(ids, WAYS):
+            until(lambda: id in workers.begun(), f"the end of the task before {way}")  # noqa: B023
+        assert worker.wait(WITHIN) == 0
+    assert [(task.text, task.last_error) for task in client.tasks(queue)] == []
+    assert sorted(task.text for task in client.tasks(f"{queue}/children")) == sorted(ids * 2)
+
+
+@pytest.mark.parametrize("kind", ["forked", "forked-asyncio", "gevent"])
+def test_a_whole_worker_runs_where_grpc_cannot(
+    client: Client, server: Server, queue: str, tmp_path: Path, kind: str
+) -> None:
+    client.push_many(queue, ["push"] * 50 + ["nothing" + " " * 900_000] * 20)
+    with Workers(tmp_path, queue) as workers:
+        assert workers.start(server.address, kind, total=70).wait(WITHIN) == 0
+    assert (left(client, queue), len(left(client, f"{queue}/children"))) == ([], 50)
+
+
+CHILD = """
+import os, sys, z4
+
+url, plain = sys.argv[1:]
+client = z4.Client(url)
+client.push("mail/a", "parent")
+if child := os.fork():
+    sys.exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+
+large = os.urandom(1 << 20)
+assert client.get(client.push("mail/a", large, key="k")).payload == large
+for call in (
+    lambda: client.push("mail/a", "again", key="k"),
+    lambda: client.push("other", "x"),
+    lambda: z4.Client(url, token="z4token_wrong").push("mail/a", "x"),
+    lambda: z4.Client("127.0.0.1:1", timeout=0.1).push("mail/a", "x"),
+    lambda: z4.Client(plain, token="z4token_any").push("mail/a", "x"),
+    lambda: z4.Client(url.split("?")[0]).push("mail/a", "x"),
+):
+    try:
+        call()
+    except z4.Error as error:
+        print(type(error).__name__, error.reason)
+"""
+
+
+def test_a_forked_child_has_tls_and_the_same_errors(program: Path, server: Server, tmp_path: Path) -> None:
+    secured = Secured(program, tmp_path)
+    try:
+        command = [sys.executable, "-c", CHILD, secured.url("shop", "admin"), server.address]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=WITHIN, check=False)
+    finally:
+        secured.kill()
+    assert done.returncode == 0, done.stderr
+    assert done.stdout.splitlines() == [
+        "AlreadyExists KEY_TAKEN",
+        "Denied PERMISSION_DENIED",
+        "Unauthenticated LOGIN_FAILED",
+        "TryAgain UNREACHABLE",
+        "Untrusted UNTRUSTED",
+        "Untrusted UNTRUSTED",
+    ]
+
+
+@both_clients
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+def test_a_signal_lets_running_tasks_finish(
+    client: Client, server: Server, queue: str, tmp_path: Path, kind: str, number: int
+) -> None:
+    client.push_many(queue, ["gate", "gate"])
+    with Workers(tmp_path, queue) as workers:
+        worker = workers.start(server.address, kind, concurrency=1)
+        until(workers.begun, "a task begun")
+        worker.send_signal(number)
+        until(lambda: client.consumers(queue)[0].draining, "a worker that stops")
+        workers.open_gate()
+        assert worker.wait(WITHIN) == 0
+    assert left(client, queue) == [("due", 0)]
+
+
+@both_clients
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+def test_a_second_signal_ends_the_worker_and_is_not_the_fault_of_its_task(
+    client: Client, server: Server, queue: str, tmp_path: Path, kind: str, number: int
+) -> None:
+    id = client.push(queue, "gate", max_attempts=1)
+    with Workers(tmp_path, queue) as workers:
+        worker = workers.start(server.address, kind)
+        until(workers.begun, "the task begun")
+        etag = client.get(id).etag
+        worker.send_signal(number)
+        until(lambda: client.consumers(queue)[0].draining and client.get(id).etag != etag, "a worker that stops")
+        worker.send_signal(number)
+        until(lambda: left(client, queue) != [("leased", 0)], "the end of the lease")
+        workers.open_gate()  # asyncio waits for its threads.
+        assert worker.wait(WITHIN) != 0
+    assert left(client, queue) == [("due", 0)]
+
+
+@both_clients
+def test_a_signal_to_the_whole_group_is_not_the_fault_of_a_task(
+    client: Client, server: Server, queue: str, tmp_path: Path, kind: str
+) -> None:
+    client.push(queue, "long_command", max_attempts=1)
+    with Workers(tmp_path, queue) as workers:
+        worker = workers.start(server.address, kind)
+        until(lambda: workers.log("child"), "the command begun")
+        os.killpg(worker.pid, signal.SIGTERM)
+        assert worker.wait(WITHIN) == 0
+    assert left(client, queue) == [("due", 0)]
+
+
+@both_clients
+def test_children_do_not_keep_the_leases_of_a_killed_worker(
+    client: Client, server: Server, queue: str, tmp_path: Path, kind: str
+) -> None:
+    client.push(queue, "long_child")
+    with Workers(tmp_path, queue) as workers:
+        worker = workers.start(server.address, kind, lease=3600)
+        until(lambda: workers.log("child"), "the child begun")
+        worker.kill()
+        until(lambda: left(client, queue) == [("due", 0)], "the task back in its queue")
+        os.kill(workers.log("child")[0][1], 0)
+
+
+def test_a_program_that_ends_gives_back_its_tasks(client: Client, server: Server, queue: str, tmp_path: Path) -> None:
+    client.push(queue, "gate", max_attempts=1)
+    with Workers(tmp_path, queue) as workers:
+        assert workers.start(server.address, "leave-early").wait(WITHIN) == 0
+    until(lambda: left(client, queue) != [("leased", 0)], "the end of the lease")
+    assert left(client, queue) == [("due", 0)]
+
+
+def test_a_worker_goes_on_if_threads_cannot_be_started(
+    client: Client, server: Server, queue: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client.push_many(queue, [NewTask(number, max_attempts=1) for number in range(20)])
+    start, refusals = threading.Thread.start, {"z4-stream": [1], "z4-task": [1, 0, *[1] * 1000]}
+
+    def start_some(thread: Any) -> None:
+        if refusals.get(thread.name) and refusals[thread.name].pop(0):
+            raise RuntimeError("can't start new thread")
+        start(thread)
+
+    monkeypatch.setattr(threading.Thread, "start", start_some)
+    with consuming(server.address, "threads", queue, lambda _: None):
+        until(lambda: not left(client, queue), "all tasks done")
