@@ -9,6 +9,8 @@
 //! - A *dry* lane has left credit unused. It may fill all free places, and reserves none. If several dry lanes deliver
 //!   at once, the pool holds too much for a moment, and gives back what it does not begin soon.
 //!
+//! A dry lane gets no credit while a lane of a better rank is wet, or is new and has not shown yet whether it has tasks.
+//!
 //! With one lane, both cases are the same: its credit is the number of free places.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -20,6 +22,9 @@ use crate::{Action, Care, LaneId, Lease, Share};
 /// A queue with tasks answers within one commit. So a lane is dry if its credit has been unused for two round trips, but at
 /// least and at most for this many milliseconds.
 const DRY_AFTER_MS: (u64, u64) = (50, 1_000);
+
+/// How long a new lane may take to connect and deliver, before lanes of worse ranks stop waiting for it.
+const TRIAL: Duration = Duration(300);
 
 /// A task that has not begun.
 #[derive(Debug)]
@@ -43,6 +48,8 @@ struct Lane<T, P> {
     share: Share,
     connected: bool,
     wet: bool,
+    /// Until when the lane is new, unless it delivers. `None`: it has not been dealt with yet.
+    new_until: Option<Millis>,
     dry_after: Duration,
     /// The unused credit, as it was given: when and how much, the oldest first.
     grants: VecDeque<(Millis, u32)>,
@@ -85,6 +92,7 @@ impl<T, P> Lanes<T, P> {
             share: Share { weight: share.weight.max(1), ..share },
             connected: false,
             wet: false,
+            new_until: None,
             dry_after: Duration(DRY_AFTER_MS.0),
             grants: VecDeque::new(),
             credit: 0,
@@ -122,6 +130,7 @@ impl<T, P> Lanes<T, P> {
     /// Notes that one delivery has used the credit for `tasks`.
     pub(crate) fn used(&mut self, lane: LaneId, mut tasks: u32) {
         let Some(lane) = self.lanes.get_mut(&lane) else { return };
+        lane.new_until = Some(Millis(0));
         // Later grants may not have reached the server yet. So only a grant that is used in part shows an empty queue.
         while tasks > 0
             && let Some((_, left)) = lane.grants.front_mut()
@@ -139,12 +148,23 @@ impl<T, P> Lanes<T, P> {
     pub(crate) fn deal(&mut self, free: u32, now: Millis, actions: &mut Vec<Action<T>>) {
         let mut given = BTreeMap::new();
         let (mut room, mut wet) = (free, 0);
-        for (id, lane) in &mut self.lanes {
+        let mut best = None;
+        for lane in self.lanes.values_mut() {
             lane.wet &= lane.dries_at().is_none_or(|at| now < at);
+            let new_until = lane.new_until.get_or_insert(now + TRIAL);
+            if *new_until <= now {
+                *new_until = Millis(0);
+            }
+            if lane.wet || *new_until > now {
+                best = Some(best.map_or(lane.share.rank, |best| lane.share.rank.min(best)));
+            }
+        }
+        for (id, lane) in &self.lanes {
             if lane.wet {
                 room = room.saturating_sub(lane.credit);
                 wet += 1;
-            } else if lane.connected && lane.credit < free {
+            } else if lane.connected && lane.credit < free && best.is_none_or(|best| lane.share.rank <= best)
+            {
                 given.insert(*id, free - lane.credit);
             }
         }
@@ -163,9 +183,10 @@ impl<T, P> Lanes<T, P> {
         }
     }
 
-    /// Returns when a wet lane becomes dry, so that its places can go to another lane.
+    /// Returns when a wet or new lane becomes dry, so that its places can go to another lane.
     pub(crate) fn dries_at(&self) -> Option<Millis> {
-        self.lanes.values().filter_map(Lane::dries_at).min().filter(|_| self.lanes.len() > 1)
+        let new = self.lanes.values().filter_map(|lane| lane.new_until).filter(|until| until.0 > 0);
+        self.lanes.values().filter_map(Lane::dries_at).chain(new).min().filter(|_| self.lanes.len() > 1)
     }
 
     pub(crate) fn ready(&self) -> usize {

@@ -24,7 +24,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, timeout};
 use z4_access::{Resource, Verb};
 use z4_host::{Attempt, Error, Repeat};
-use z4_task_shard::{Delivery, Origin, Terms};
+use z4_task_shard::{Delivery, Departure, Origin, Terms};
 use z4_tasks::Owner;
 use z4_types::limits::{CONSUMER_CREDIT_BYTES_MAX, CONSUMER_CREDIT_TASKS_MAX, LEASE_TASKS_MAX};
 use z4_types::{BucketId, Failure, QueueName, Token, reason};
@@ -288,7 +288,12 @@ impl Consumer {
 
     /// Disconnects the consumer. Tasks that it still has are given to others at once, as nobody's fault.
     pub fn leave(self) {
-        self.seat.tell(Order::Leave { in_order: true });
+        self.seat.tell(Order::Leave(Departure::Goodbye));
+    }
+
+    /// Disconnects a consumer that has fallen silent. Unlike a broken connection, that is no sign of a crash.
+    pub fn give_up(self) {
+        self.seat.tell(Order::Leave(Departure::Silent));
     }
 }
 
@@ -304,8 +309,6 @@ impl Seat {
 
 impl Drop for Seat {
     fn drop(&mut self) {
-        if let Self::There(_) = self {
-            self.tell(Order::Leave { in_order: false });
-        }
+        self.tell(Order::Leave(Departure::Broken));
     }
 }

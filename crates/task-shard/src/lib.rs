@@ -20,8 +20,8 @@ pub use mover::{ChunkRead, MoveAction, MoveResult, Mover};
 pub use rows::{Rows, RowsRef, ViewRows};
 pub use schedules::{ScheduleChange, SchedulePause, next_slots, preview_slots};
 pub use shard::{
-    Awaited, Bell, ConsumerId, ConsumerInfo, Deliver, Delivery, EventsRequest, Explained, Held, Origin,
-    QueueCounts, QueueSetup, Rates, Recall, TaskMetrics, TaskProposal, TaskShard, Terms, Waiters, WatcherId,
-    Write,
+    Awaited, Bell, ConsumerId, ConsumerInfo, Deliver, Delivery, Departure, EventsRequest, Explained, Held,
+    Origin, QueueCounts, QueueSetup, Rates, Recall, TaskMetrics, TaskProposal, TaskShard, Terms, Waiters,
+    WatcherId, Write,
 };
 pub use times::schedule_out_of_limits;

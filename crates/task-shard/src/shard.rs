@@ -111,8 +111,8 @@ pub use delivery::{ConsumerId, Deliver};
 pub use metrics::TaskMetrics;
 pub use rates::Rates;
 pub use requests::{
-    ConsumerInfo, Delivery, EventsRequest, Explained, Held, Origin, QueueCounts, QueueSetup, Recall,
-    TaskProposal, Terms, Waiters, Write,
+    ConsumerInfo, Delivery, Departure, EventsRequest, Explained, Held, Origin, QueueCounts, QueueSetup,
+    Recall, TaskProposal, Terms, Waiters, Write,
 };
 pub use results::Awaited;
 use watchers::Watchers;
@@ -341,9 +341,9 @@ impl StateMachine for TaskShard {
             }
             Write::Credit { consumer, tasks, bytes } => self.consumers.credit(consumer, tasks, bytes),
             Write::Close { consumer } => self.consumers.drain(consumer),
-            Write::Leave { consumer, in_order } => {
+            Write::Leave { consumer, how } => {
                 self.consumers.close(consumer);
-                self.owners.went(consumer, in_order);
+                self.owners.went(consumer, how);
             }
             Write::Watch { watcher, queue, bell } => self.watchers.open(watcher, queue, bell),
             Write::AwaitNotices { busy, reply } => self.courier.wait(*busy, reply),

@@ -345,6 +345,7 @@ fn put_verdict(out: &mut Vec<u8>, verdict: &Verdict) {
         }
         Verdict::Unsent => out.push(raw::UNSENT),
         Verdict::Lost => out.push(raw::LOST),
+        Verdict::Silent => out.push(raw::SILENT),
         Verdict::Overdue => out.push(raw::OVERDUE),
         Verdict::Renew { ttl } => {
             out.push(raw::RENEW);

@@ -67,6 +67,8 @@ pub enum Verdict {
     /// The consumer has disappeared. The task has failed or is interrupted, as after an expired lease. Only the leader
     /// reports this.
     Lost,
+    /// Like `Lost`, but nothing shows that the consumer has crashed: it may be busy, or cut off. Only the leader reports this.
+    Silent,
     /// The lease has expired, and ends as it would by an `Advance`. Refused if it has been extended since. Only the leader
     /// reports this.
     Overdue,

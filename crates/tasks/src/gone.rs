@@ -17,6 +17,13 @@ use crate::dedup::EarlierRequest;
 use crate::rows::key::Scope;
 use crate::{Fault, Machine, Read, Store};
 
+/// The ends that are remembered.
+const FAILED: [(Scope, TaskState); 3] = [
+    (Scope::Cancelled, TaskState::Cancelled),
+    (Scope::Expired, TaskState::Expired),
+    (Scope::Dead, TaskState::Dead),
+];
+
 impl Machine {
     /// Returns how a task has ended that is not stored. `None`: it has never existed, or we cannot tell. `Done` is certain only
     /// if the task was open within the last `REQUEST_WINDOW_MS`.
@@ -36,8 +43,7 @@ impl Bucket {
         if !was_created || self.queues.get(id.queue()).is_none() {
             return Ok(None);
         }
-        for (scope, phase) in [(Scope::Cancelled, TaskState::Cancelled), (Scope::Expired, TaskState::Expired)]
-        {
+        for (scope, phase) in FAILED {
             if let EarlierRequest::Answered(_) = self.recall(store, scope, RequestId(id.0))? {
                 return Ok(Some(phase));
             }
@@ -52,9 +58,9 @@ impl Bucket {
         Ok(Some(TaskState::Done))
     }
 
-    /// Notes that a task was cancelled or has expired.
+    /// Notes that a task was cancelled, has expired, or was dead when its retention ended.
     pub(crate) fn remember_failed(&mut self, store: &mut dyn Store, id: TaskId, phase: TaskState) {
-        let scope = if phase == TaskState::Expired { Scope::Expired } else { Scope::Cancelled };
+        let (scope, _) = FAILED.into_iter().find(|(_, of)| *of == phase).expect("the task has failed");
         self.remember(store, scope, RequestId(id.0), None, std::iter::empty(), None);
     }
 

@@ -97,7 +97,8 @@ impl Bucket {
         if phase != TaskState::Done {
             let why = if phase == TaskState::Expired { Revocation::Expired } else { Revocation::Cancelled };
             self.revoke(store, id, state, why)?;
-            self.remember_failed(store, id, phase);
+            let has_died = state.phase == TaskState::Dead && phase == TaskState::Expired;
+            self.remember_failed(store, id, if has_died { TaskState::Dead } else { phase });
         }
         if state.phase != TaskState::Dead {
             // Tasks that wait for it were told when it died.

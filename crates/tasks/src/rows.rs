@@ -11,6 +11,7 @@ mod lease;
 mod moves;
 mod queue;
 mod request;
+mod run;
 mod schedule;
 mod state;
 
@@ -21,6 +22,7 @@ pub(crate) use lease::LeaseRow;
 pub(crate) use moves::StepBack;
 pub(crate) use queue::{Counted, Meta, QueueRecord, Served, read_queue_id, read_time, write_time};
 pub(crate) use request::{Remembered, write_list, write_run};
+pub(crate) use run::Run;
 pub(crate) use schedule::{Definition, Progress, read_fate, write_definition, write_fate};
 pub(crate) use state::{
     Dated, Defaults, Member, OwnedTexts, Scheduled, State, Texts, read_body, read_defaults, write_body,

@@ -19,12 +19,13 @@ from __future__ import annotations
 
 import logging
 import math
+import queue
 import ssl
 import threading
 import time
 from concurrent.futures import Future
 from dataclasses import dataclass, field
-from typing import Any, Dict, List, Optional, Tuple
+from typing import Any, Callable, Dict, List, Optional, Tuple
 
 import grpc
 import grpc.aio
@@ -65,6 +66,36 @@ OPTIONS = [
 ]
 
 Credentials = Tuple[Roots, Files]
+
+
+class Requests:
+    """The requests of a stream. gRPC iterates over them in a thread of its own, which `_http2` does without."""
+
+    def __init__(self) -> None:
+        self._waiting: queue.SimpleQueue[Any] = queue.SimpleQueue()
+        self._send: Callable[[Any], None] = self._waiting.put
+        self._lock = threading.Lock()
+
+    def __iter__(self) -> Requests:
+        return self
+
+    def __next__(self) -> Any:
+        request = self._waiting.get()
+        if request is None:
+            raise StopIteration
+        return request
+
+    def put(self, request: Any) -> None:
+        """Adds a request. None ends them."""
+        with self._lock:
+            self._send(request)
+
+    def pass_to(self, send: Callable[[Any], None]) -> None:
+        """Gives all requests to `send`, both the earlier and the later ones."""
+        with self._lock:
+            while not self._waiting.empty():
+                send(self._waiting.get())
+            self._send = send
 
 
 @dataclass

@@ -540,8 +540,11 @@ class Pool:
         shares = dict.fromkeys(wet, 0)
         for _ in range(free - sum(lane.credit for lane in wet) if wet else 0):
             shares[self._credit_turns.next(wet)] += 1
+        # A lane waits while one of a better rank has tasks, or is new and has not shown yet whether it has any.
+        ahead = [*wet, *(lane for lane in self._lanes if now < lane.new_until)]
+        best = min((lane.source.rank for lane in ahead), default=math.inf)
         for lane in lanes:
-            lane.ask(shares.get(lane, free - lane.credit), now)
+            lane.ask(shares.get(lane, free - lane.credit if lane.source.rank <= best else 0), now)
 
     def _look(self, now: float) -> None:
         """Asks the cluster for its hosts, and for the queues that match our patterns, if it is time."""
@@ -563,7 +566,7 @@ class Pool:
             if lane.ready:
                 times.append(lane.ready[0].since + WAIT_MAX)
             if len(self._lanes) > 1:
-                later.append(lane.wet_until(DRY_AFTER))
+                later += [lane.wet_until(DRY_AFTER), lane.new_until]
         return min(times + [time for time in later if time > now])
 
     def _wake(self) -> None:

@@ -15,7 +15,6 @@ import math
 import selectors
 import socket
 import ssl
-import threading
 import time
 from collections import deque
 from typing import Any, Callable, Deque, Iterable, Iterator, List, Optional, Sequence, Tuple
@@ -27,7 +26,7 @@ from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.exceptions import H2Error
 
-from z4._channels import CONNECT_TIMEOUT, PING_AFTER, PING_TIMEOUT
+from z4._channels import CONNECT_TIMEOUT, PING_AFTER, PING_TIMEOUT, Requests
 
 WINDOW = 16 << 20
 """How many bytes the server may send before we have read them."""
@@ -79,10 +78,16 @@ class Channel:
         return Unary(self, path, request_serializer, response_deserializer)
 
     def stream_stream(self, path: str, request_serializer: Any, response_deserializer: Any) -> Callable[..., Stream]:
-        """Returns a method with streams of requests and answers."""
+        """Returns a method with streams of requests and answers. It takes `Requests`, or all requests at once."""
 
         def call(requests: Iterable[Any], metadata: Metadata = ()) -> Stream:
-            return Stream(self, path, metadata, map(request_serializer, requests), response_deserializer)
+            stream = Stream(self, path, metadata, request_serializer, response_deserializer)
+            if isinstance(requests, Requests):
+                requests.pass_to(stream.send)
+            else:
+                for request in (*requests, None):
+                    stream.send(request)
+            return stream
 
         return call
 
@@ -140,16 +145,15 @@ class Unary:
 
 
 class Stream:
-    """A call with streams. A thread of its own waits for the requests. Whoever reads the answers also sends these."""
+    """A call with streams. Whoever reads the answers also writes the requests to the socket."""
 
-    def __init__(self, channel: Channel, path: str, metadata: Metadata, requests: Iterator[bytes], read: Any) -> None:
-        self._channel, self._path, self._metadata, self._read = channel, path, metadata, read
+    def __init__(self, channel: Channel, path: str, metadata: Metadata, write: Any, read: Any) -> None:
+        self._channel, self._path, self._metadata, self._write, self._read = channel, path, metadata, write, read
         self._call = _Call()
         self._is_cancelled = False
         self._bell, self._ringer = socket.socketpair()
         self._ringer.setblocking(False)
         self._rounds = self._exchange()
-        threading.Thread(target=self._feed, args=(requests,), name="z4-requests", daemon=True).start()
 
     def initial_metadata(self) -> Metadata:
         """Waits for the headers."""
@@ -172,11 +176,9 @@ class Stream:
         self._is_cancelled = True
         self._ring()
 
-    def _feed(self, requests: Iterator[bytes]) -> None:
-        for request in requests:
-            self._call.requests.append(request)
-            self._ring()
-        self._call.requests.append(None)
+    def send(self, request: Any) -> None:
+        """Adds a request. None ends them. Any thread may do that."""
+        self._call.requests.append(None if request is None else self._write(request))
         self._ring()
 
     def _ring(self) -> None:

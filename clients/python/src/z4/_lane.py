@@ -14,6 +14,7 @@ import logging
 import math
 import os
 import socket
+import time
 import uuid
 from collections import deque
 from dataclasses import dataclass
@@ -59,6 +60,8 @@ FAILURES_TO_WARN = 5
 """After how many failed connections in a row the log has a warning. That takes about half a second."""
 UNREAD_MAX = 0.2
 """How many seconds it may take to read what has come while our process stood still."""
+TRIAL = 0.3
+"""How many seconds a new lane may take to connect and deliver."""
 BEGUN_AFTER = 0.22
 """A task that is still held after so many seconds has begun. If it has a time limit, we tell the server."""
 LEASE_DEFAULT = 30.0
@@ -203,6 +206,8 @@ class Lane:
         self.is_leaving = False
         #: How many settlements that end a lease are not sent yet.
         self.ending = 0
+        #: Until when lanes of worse ranks wait for its first delivery.
+        self.new_until = time.monotonic() + TRIAL
         self.link: Optional[_Link] = None
         self._owner = owner
         self._endpoints = owner.endpoints
@@ -298,7 +303,7 @@ class Lane:
         self._renew(now, older_than=0)
 
     def _delivered(self, link: _Link, tasks: pb.PullReply.Tasks, now: float) -> None:
-        count = len(tasks.tasks)
+        count, self.new_until = len(tasks.tasks), 0.0
         # If they may have waited unread, so may the news that they are cancelled. Then we assume the longest wait.
         asked_at = link.grants[0][0] if link.grants else now
         since = asked_at if asked_at < self._awake_since and now < self._awake_since + UNREAD_MAX else now

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import queue
 import threading
 import time
 from typing import Any, Callable, Optional
@@ -13,7 +12,7 @@ import grpc
 
 from z4 import _forking as forking
 from z4._calls import AsyncCluster, Hosts
-from z4._channels import Channel
+from z4._channels import Channel, Requests
 from z4._consuming import Ended, Event, Replied
 from z4.errors import CheckFirst, Error
 from z4.v1 import tasks_pb2 as pb
@@ -27,7 +26,7 @@ class ThreadStream:
     """A stream with a thread that opens and reads it."""
 
     def __init__(self, hosts: Hosts, address: str, first: pb.PullRequest, post: Post) -> None:
-        self._requests: queue.SimpleQueue[Optional[pb.PullRequest]] = queue.SimpleQueue()
+        self._requests = Requests()
         self._requests.put(first)
         self._post = post
         # It keeps the call from being made after the stream was cancelled.
@@ -47,7 +46,7 @@ class ThreadStream:
             with self._lock:
                 if self._is_cancelled:
                     return
-                self._call = pull(iter(self._requests.get, None), metadata=hosts.metadata)
+                self._call = pull(self._requests, metadata=hosts.metadata)
             hosts.endpoints.met(self._call.initial_metadata())
             for reply in self._call:
                 self._post(Replied(self, reply))

@@ -126,7 +126,7 @@ def raised(task: Task, error: BaseException) -> pb.Settlement:
         if all(isinstance(leaf, Retry) for leaf in leaves):
             return _retry(leaves[0])
         if all(isinstance(leaf, Reject) for leaf in leaves):
-            return nack(_text(leaves[0]), dead=True)
+            return nack(_text(leaves[0]) or "Reject", dead=True)
         if all(isinstance(leaf, Release) for leaf in leaves):
             return release(leaves[0].after)
         reason = "; ".join(map(_describe, leaves[:10]))
@@ -157,7 +157,7 @@ def refuse_lazy(function: Any, *, awaited: bool) -> None:
 def _retry(retry: Retry) -> pb.Settlement:
     reason = _describe(retry.reason) if isinstance(retry.reason, BaseException) else _text(retry.reason)
     delay = _span("the time of Retry", retry.after, DELAY_MAX)
-    return nack(reason, delay=delay, slow_group=_span("slow_group", retry.slow_group, SLOW_GROUP_MAX))
+    return nack(reason or "Retry", delay=delay, slow_group=_span("slow_group", retry.slow_group, SLOW_GROUP_MAX))
 
 
 def _span(what: str, span: Any, most: int) -> Optional[Duration]:

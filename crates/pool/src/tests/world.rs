@@ -187,7 +187,8 @@ fn shares(takes: u64, queues: &[(u32, u32, usize)]) -> Vec<u64> {
     let mut world = World::default();
     let queue = |&(rank, weight, tasks)| (Share { rank, weight }, 1, vec![(Care::Ordinary, takes); tasks]);
     world.add_pool(4, 32, queues.iter().map(queue).collect());
-    world.run(takes * 500);
+    // The others wait for an empty queue of a better rank while that is new.
+    world.run(takes * 500 + if queues[0].2 == 0 { 300 } else { 0 });
     let begun: Vec<u64> = world.queues.values().map(|queue| queue.begun).collect();
     assert!(begun.iter().sum::<u64>() > 1_800, "places were idle: {begun:?} of {takes} ms");
     begun
@@ -208,7 +209,7 @@ fn weights_hold_for_short_and_long_tasks() {
 fn the_order_holds_for_short_and_long_tasks() {
     for takes in [1, 20, 150, 5_000] {
         let begun = shares(takes, &[(0, 1, 0), (1, 1, 5_000), (2, 1, 5_000)]);
-        assert!(begun[2] <= 8, "{begun:?} of {takes} ms");
+        assert_eq!(begun[2], 0, "{begun:?} of {takes} ms");
         assert_eq!(shares(takes, &[(0, 1, 500), (1, 1, 5_000)])[0], 500);
     }
 }

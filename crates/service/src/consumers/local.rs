@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedSemaphorePermit;
 use z4_host::Error;
-use z4_task_shard::{ConsumerId, Terms, Write};
+use z4_task_shard::{ConsumerId, Departure, Terms, Write};
 use z4_types::{Duration, QueueName, ShardId};
 
 use super::arrivals::Sink;
@@ -26,11 +26,11 @@ pub(super) enum Order {
     Credit(u32, u64),
     /// It wants no more tasks, but keeps its leases.
     Close,
-    /// It is gone. Unless it has left `in_order`, it may come back.
-    Leave { in_order: bool },
+    /// It is gone.
+    Leave(Departure),
 }
 
-/// A consumer that a shard on this host knows. Dropping it means that its connection was lost.
+/// A consumer that a shard on this host knows. If it is dropped without a `Leave`, we have lost the host that it came through.
 pub(super) struct LocalConsumer {
     service: Service,
     shard: ShardId,
@@ -53,7 +53,7 @@ impl LocalConsumer {
         let write = match order {
             Order::Credit(tasks, bytes) => Write::Credit { consumer, tasks, bytes },
             Order::Close => Write::Close { consumer },
-            Order::Leave { in_order } => Write::Leave { consumer, in_order },
+            Order::Leave(how) => Write::Leave { consumer, how },
         };
         self.service.handle().router().local.write(self.shard, write);
     }
@@ -62,6 +62,6 @@ impl LocalConsumer {
 impl Drop for LocalConsumer {
     fn drop(&mut self) {
         // If the consumer has left already, the shard no longer knows it.
-        self.tell(Order::Leave { in_order: false });
+        self.tell(Order::Leave(Departure::Silent));
     }
 }

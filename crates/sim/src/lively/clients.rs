@@ -321,7 +321,8 @@ impl Clients {
         let write = match id.0 % 3 {
             // The consumer is closed without leaving: it takes no more tasks, but keeps its leases.
             0 => Write::Close { consumer: id },
-            how => Write::Leave { consumer: id, in_order: how == 1 },
+            1 => Write::Leave { consumer: id, how: z4_task_shard::Departure::Goodbye },
+            _ => Write::Leave { consumer: id, how: z4_task_shard::Departure::Broken },
         };
         context.hosts.write(consumer.host, consumer.shard, write);
     }

@@ -292,6 +292,7 @@ impl Model {
             | Verdict::Unsent
             | Verdict::Lost
             | Verdict::Overdue
+            | Verdict::Silent
             | Verdict::Renew { .. }
             | Verdict::Spare { .. }
             | Verdict::Alone { .. }

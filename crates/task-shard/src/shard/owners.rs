@@ -25,6 +25,7 @@ use z4_types::limits::{CONSUMER_ABSENCE_MS, OUTAGE_GRACE_MS};
 use z4_types::{Duration, Millis, PlantedBug, Token};
 
 use super::delivery::ConsumerId;
+use super::requests::Departure;
 
 /// How long a consumer that has lost its connection has to come back. After that, its leases end.
 const ABSENCE: Duration = Duration(CONSUMER_ABSENCE_MS);
@@ -53,6 +54,8 @@ struct Away {
     /// Until when it can come back. `Millis::NEVER` until the time is known.
     until: Millis,
     is_managed: bool,
+    /// Whether it may not have crashed. If we have stood still, it may have given up on us.
+    is_silent: bool,
 }
 
 /// What to do with the leases of a consumer.
@@ -67,7 +70,7 @@ struct Wanted {
 #[derive(Debug, Clone)]
 enum Fate {
     /// The consumer has not come back in time.
-    Lost,
+    Lost { is_silent: bool },
     /// The consumer has said goodbye.
     Left,
     /// The consumer is back, and still has these leases, in ascending order.
@@ -129,7 +132,7 @@ impl Owners {
             // If it has crashed, its tasks must not reach their time limits before we know.
             (None, Some(away)) => away.is_managed.then_some(Verdict::Spare { ttl: Duration(2 * ABSENCE.0) }),
             // For the same reason: it has gone, perhaps before we became the leader.
-            (None, None) => (owner != Owner::NONE).then_some(Verdict::Lost),
+            (None, None) => (owner != Owner::NONE).then_some(Verdict::Silent),
         }
     }
 
@@ -166,7 +169,7 @@ impl Owners {
         if let Some(mut held) = held {
             held.sort_unstable();
             self.wanted.insert(owner, Wanted { fate: Fate::Back(held), before: None });
-        } else if self.wanted.get(&owner).is_some_and(|wanted| matches!(wanted.fate, Fate::Lost)) {
+        } else if self.wanted.get(&owner).is_some_and(|wanted| matches!(wanted.fate, Fate::Lost { .. })) {
             // It is late, but its leases were not checked yet.
             self.wanted.remove(&owner);
         }
@@ -185,17 +188,24 @@ impl Owners {
         }
     }
 
-    /// Notes that a stream has ended: either the consumer has said goodbye (`in_order`), or its connection was lost.
-    pub(super) fn went(&mut self, stream: ConsumerId, in_order: bool) {
+    /// Notes that a stream has ended.
+    pub(super) fn went(&mut self, stream: ConsumerId, how: Departure) {
         let Some(owner) = self.streams.remove(&stream) else { return };
         let here = self.here.remove(&owner).expect("a consumer with a stream is not gone");
         if !here.holds {
             return;
         }
-        if in_order {
+        if how == Departure::Goodbye {
             self.wanted.insert(owner, Wanted { fate: Fate::Left, before: None });
         } else {
-            self.away.insert(owner, Away { until: Millis::NEVER, is_managed: here.renewal.is_some() });
+            self.away.insert(
+                owner,
+                Away {
+                    until: Millis::NEVER,
+                    is_managed: here.renewal.is_some(),
+                    is_silent: how == Departure::Silent || here.has_seen_stall,
+                },
+            );
             self.just_gone.push((owner, here.has_seen_stall));
         }
     }
@@ -227,9 +237,9 @@ impl Owners {
             && until <= now
         {
             self.terms.pop_first();
-            if self.away.get(&owner).is_some_and(|away| away.until == until) {
+            if let Some(&Away { is_silent, .. }) = self.away.get(&owner).filter(|away| away.until == until) {
                 self.away.remove(&owner);
-                self.wanted.insert(owner, Wanted { fate: Fate::Lost, before: None });
+                self.wanted.insert(owner, Wanted { fate: Fate::Lost { is_silent }, before: None });
             }
         }
         if self.pass.is_none() && now >= self.rest_until && !self.wanted.is_empty() {
@@ -269,7 +279,8 @@ impl Pass {
         }
         let release = Verdict::Release { delay: Duration(0) };
         match fate {
-            Fate::Lost => Some(Verdict::Lost),
+            Fate::Lost { is_silent: true } => Some(Verdict::Silent),
+            Fate::Lost { is_silent: false } => Some(Verdict::Lost),
             Fate::Left => Some(release),
             Fate::Back(held) => held.binary_search(&lease.token).is_err().then_some(release),
         }

@@ -85,8 +85,8 @@ pub enum Write {
     Leave {
         /// The consumer.
         consumer: ConsumerId,
-        /// Whether the consumer has said goodbye. If not, its connection was lost and it may come back.
-        in_order: bool,
+        /// How it has gone.
+        how: Departure,
     },
     /// Adds a watcher for the events of a queue. The queue does not have to exist.
     Watch {
@@ -169,6 +169,17 @@ pub struct ConsumerInfo {
     pub held: u32,
     /// Some of these tasks.
     pub tasks: Vec<TaskId>,
+}
+
+/// How a consumer has gone. Unless it has said goodbye, it may come back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Departure {
+    /// It has said goodbye.
+    Goodbye,
+    /// Its connection has broken, as it does in a crash.
+    Broken,
+    /// We do not hear it any more, or the host through which it was connected.
+    Silent,
 }
 
 /// A message to a managed consumer about tasks that it holds.

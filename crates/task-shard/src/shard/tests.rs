@@ -324,7 +324,7 @@ fn a_consumer_of_one_delivery_gets_all_tasks_that_fit_and_no_others_are_leased()
         rig.rest();
         let came: Vec<Vec<Delivery>> = reader.try_iter().collect();
         assert_eq!(came.iter().map(Vec::len).collect::<Vec<_>>(), [expected], "{tasks} of {size} bytes");
-        rig.write(Write::Leave { consumer, in_order: false });
+        rig.write(Write::Leave { consumer, how: Departure::Broken });
         rig.rest();
         let stats = rig.shard.machine().totals();
         assert_eq!((stats.leased, stats.deliveries), (expected as u64, expected as u64));

@@ -10,7 +10,7 @@ use z4_types::{Duration, Millis, TaskId};
 use crate::bucket::Bucket;
 use crate::codec::cut;
 use crate::outcome::Settled;
-use crate::rows::{State, Texts};
+use crate::rows::{Run, State, Texts};
 use crate::{Fault, Store};
 
 impl Bucket {
@@ -26,13 +26,9 @@ impl Bucket {
         progress: Option<&str>,
     ) -> Result<Settled, Fault> {
         let at = self.lease_end(state, ttl)?.min(state.deadline);
-        self.change_lease(
-            store,
-            id,
-            state,
-            &State { at, has_begun: state.deadline != Millis::NEVER, ..*state },
-            progress,
-        )
+        let run =
+            if state.run == Run::Held && state.deadline != Millis::NEVER { Run::Begun } else { state.run };
+        self.change_lease(store, id, state, &State { at, run, ..*state }, progress)
     }
 
     /// Extends a lease for a consumer that is too busy to do so. A task whose time limit has not started yet is left out, or a consumer
@@ -61,7 +57,7 @@ impl Bucket {
         is_alone: bool,
     ) -> Result<Settled, Fault> {
         let at = self.lease_end(state, ttl)?.min(state.deadline);
-        let mut changed = State { at, is_blamed: is_alone, ..*state };
+        let mut changed = State { at, run: if is_alone { Run::Alone } else { Run::Begun }, ..*state };
         if is_alone && state.deadline == Millis::NEVER {
             self.start_attempt(&mut changed, false)?;
         }

@@ -28,7 +28,7 @@ use crate::head::{First, Head, Point};
 use crate::index::{FoundTask, put_state};
 use crate::outcome::{Leased, Outcome, Pick};
 use crate::queue::Line;
-use crate::rows::{Member, Scheduled, State, Texts, key};
+use crate::rows::{Member, Run, Scheduled, State, Texts, key};
 use crate::{Fault, Read, Store};
 
 /// A waiting task that is due and could be leased, as its row describes it.
@@ -227,8 +227,7 @@ impl Bucket {
             policy: None,
             blockers: 0,
             interruptions: 0,
-            is_blamed: !is_managed,
-            has_begun: false,
+            run: if is_managed { Run::Held } else { Run::Unmanaged },
             takes_late_ack: false,
             time_limit: Duration(0),
             deadline: Millis::NEVER,

@@ -8,22 +8,35 @@
 //! |---|---|
 //! | the attempt has reached its time limit | has failed, and waits as its retry policy says |
 //! | the same, but a managed consumer has said nothing about the task, so another one may have kept it from beginning | is interrupted |
-//! | it has expired or its consumer is lost, and the task ran alone or the consumer is not managed | has failed, and is due at once |
-//! | the same, in all other cases | is *interrupted*: it returns to its place without a failure |
+//! | its consumer is not managed, or the task ran alone when the connection broke | has failed, and is due at once |
+//! | its consumer has fallen silent, and the task ran alone after two interruptions | the same |
+//! | anything else | is *interrupted*: it returns to its place without a failure |
 //!
 //! A task that was interrupted twice in a row must run alone. So the culprit is found, and the others get through.
 //!
 //! The consumer may still be alive and finish the task. Except after a time limit, its ack then counts, as long as nothing
 //! else has happened to the task.
 
+use z4_types::limits::INTERRUPTIONS_TO_ISOLATE;
 use z4_types::{Duration, PlantedBug, TaskId};
 
 use super::fail::NextTry;
 use crate::bucket::Bucket;
 use crate::news::Revocation;
 use crate::outcome::Settled;
-use crate::rows::{State, Texts};
+use crate::rows::{Run, State, Texts};
 use crate::{Fault, Store};
+
+/// Why a lease ends without a report.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Unreported {
+    /// The consumer's connection has broken, as it does in a crash.
+    Lost,
+    /// We have not heard from the consumer. It may only be busy or cut off.
+    Silent,
+    /// It was not extended.
+    Expired,
+}
 
 impl Bucket {
     /// Ends a lease whose time is over.
@@ -34,10 +47,10 @@ impl Bucket {
         state: &State,
     ) -> Result<Settled, Fault> {
         if state.at < state.deadline {
-            return self.end_unreported(store, id, state, "lease expired");
+            return self.end_unreported(store, id, state, Unreported::Expired);
         }
         self.revoke(store, id, state, Revocation::TimeLimit)?;
-        if !state.is_blamed && !state.has_begun {
+        if state.run == Run::Held {
             let state = State { interruptions: state.interruptions.saturating_add(1), ..*state };
             return self.release(store, id, &state, Duration(0));
         }
@@ -45,18 +58,24 @@ impl Bucket {
         self.fail_because(store, id, &state, NextTry::ByPolicy, "time limit reached")
     }
 
-    /// Ends a lease because of its consumer. `why` begins the task's last error, if it has failed.
+    /// Ends a lease because of its consumer.
     pub(super) fn end_unreported(
         &mut self,
         store: &mut dyn Store,
         id: TaskId,
         state: &State,
-        why: &str,
+        how: Unreported,
     ) -> Result<Settled, Fault> {
         self.revoke(store, id, state, Revocation::LeaseLost)?;
+        let has_failed = match state.run {
+            Run::Held | Run::Begun => PlantedBug::NeighboursBlamed.is_on(),
+            Run::Alone => how == Unreported::Lost || state.interruptions >= INTERRUPTIONS_TO_ISOLATE,
+            Run::Unmanaged => true,
+        };
+        let why = if how == Unreported::Expired { "lease expired" } else { "consumer lost" };
         let interruptions = state.interruptions.saturating_add(1);
         let state = State { interruptions, takes_late_ack: true, ..*state };
-        if state.is_blamed || PlantedBug::NeighboursBlamed.is_on() {
+        if has_failed {
             self.fail_because(store, id, &state, NextTry::Now, why)
         } else {
             self.release(store, id, &state, Duration(0))

@@ -7,6 +7,7 @@
 use z4_types::TaskState;
 
 use super::fail::NextTry;
+use super::no_report::Unreported;
 use crate::bucket::Bucket;
 use crate::codec::{RawSettlement, RawVerdict};
 use crate::index::state_row;
@@ -34,7 +35,8 @@ impl Bucket {
             RawVerdict::NackDead { reason } => self.nack(store, id, &state, NextTry::Never, None, reason),
             RawVerdict::Release { delay } => self.release(store, id, &state, delay),
             RawVerdict::Unsent => self.unsent(store, id, &state),
-            RawVerdict::Lost => self.end_unreported(store, id, &state, "consumer lost"),
+            RawVerdict::Lost => self.end_unreported(store, id, &state, Unreported::Lost),
+            RawVerdict::Silent => self.end_unreported(store, id, &state, Unreported::Silent),
             RawVerdict::Overdue => self.end_overdue(store, id, &state),
             RawVerdict::Renew { ttl } => self.renew(store, id, &state, ttl),
             RawVerdict::Spare { ttl } => self.spare(store, id, &state, ttl),

@@ -55,6 +55,7 @@ pub(super) const OVERDUE: u8 = 12;
 pub(super) const SPARE: u8 = 13;
 pub(super) const ALONE: u8 = 14;
 pub(super) const RENEW: u8 = 15;
+pub(super) const SILENT: u8 = 16;
 
 /// The smallest size of a [`Settlement`] in bytes: task id, lease token and verdict.
 const SETTLEMENT_BYTES_MIN: usize = 25;
@@ -128,6 +129,7 @@ pub(crate) enum RawVerdict<'a> {
     Release { delay: Duration },
     Unsent,
     Lost,
+    Silent,
     Overdue,
     Spare { ttl: Duration },
     Renew { ttl: Duration },
@@ -239,6 +241,7 @@ impl<'a> RawSettlement<'a> {
             RELEASE => RawVerdict::Release { delay: Duration(reader.u64("delay")?) },
             UNSENT => RawVerdict::Unsent,
             LOST => RawVerdict::Lost,
+            SILENT => RawVerdict::Silent,
             OVERDUE => RawVerdict::Overdue,
             RENEW => RawVerdict::Renew { ttl: Duration(reader.u64("ttl")?) },
             SPARE => RawVerdict::Spare { ttl: Duration(reader.u64("ttl")?) },
@@ -270,6 +273,7 @@ impl<'a> RawSettlement<'a> {
             RawVerdict::Release { delay } => Verdict::Release { delay },
             RawVerdict::Unsent => Verdict::Unsent,
             RawVerdict::Lost => Verdict::Lost,
+            RawVerdict::Silent => Verdict::Silent,
             RawVerdict::Overdue => Verdict::Overdue,
             RawVerdict::Renew { ttl } => Verdict::Renew { ttl },
             RawVerdict::Spare { ttl } => Verdict::Spare { ttl },

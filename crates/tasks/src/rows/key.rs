@@ -56,6 +56,8 @@ pub(crate) enum Scope {
     Expired = 4,
     /// Not a request: the id is the number of a queue that was purged.
     Purged = 5,
+    /// Not a request: the id is that of a dead task that was deleted.
+    Dead = 6,
 }
 
 /// Builds a storage key of fixed length from its parts.
@@ -461,6 +463,7 @@ pub(crate) fn read_eviction(key: &[u8]) -> Result<(Millis, RequestId, Scope), Ma
         [3] => Scope::Cancelled,
         [4] => Scope::Expired,
         [5] => Scope::Purged,
+        [6] => Scope::Dead,
         _ => return Err(Malformed("unknown request scope")),
     };
     Ok((Millis(u64::from_be_bytes(take(key, 3)?)), RequestId(u128::from_be_bytes(take(key, 11)?)), scope))

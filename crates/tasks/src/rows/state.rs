@@ -2,6 +2,7 @@
 
 use z4_types::{Duration, Millis, Priority, TaskId, TaskState, Time, Token};
 
+use super::run::Run;
 use crate::codec::{Item, Malformed, Reader, put_retry, put_u32, put_u64, read_retry};
 use crate::command::{Due, Retry};
 use crate::fair::Number;
@@ -291,10 +292,8 @@ pub(crate) struct State {
     pub(crate) blockers: u32,
     /// How often in a row a lease has ended without a report.
     pub(crate) interruptions: u8,
-    /// For a leased task: whether it has failed if the lease ends without a report.
-    pub(crate) is_blamed: bool,
-    /// For a leased task with a time limit: whether its consumer has extended the lease, which shows that the task has begun.
-    pub(crate) has_begun: bool,
+    /// For a leased task: what is known about its run.
+    pub(crate) run: Run,
     /// Whether the last lease has ended without a report, and nothing has happened to the task since.
     pub(crate) takes_late_ack: bool,
     /// The task's own limit for an attempt, as in its body. Zero: none. Invariant: a task with a limit has a state row.
@@ -358,8 +357,8 @@ impl State {
             (self.has_key, STATE_HAS_KEY),
             (self.is_dated, STATE_IS_DATED),
             (self.interruptions > 0, STATE_HAS_INTERRUPTIONS),
-            (self.is_blamed, STATE_IS_BLAMED),
-            (self.has_begun, STATE_HAS_BEGUN),
+            (matches!(self.run, Run::Unmanaged | Run::Alone), STATE_IS_BLAMED),
+            (matches!(self.run, Run::Begun | Run::Alone), STATE_HAS_BEGUN),
             (self.takes_late_ack, STATE_TAKES_LATE_ACK),
             (self.time_limit.0 > 0, STATE_HAS_TIME_LIMIT),
             (self.has_deadline(), STATE_HAS_DEADLINE),
@@ -456,8 +455,12 @@ impl State {
             policy: None,
             blockers: 0,
             interruptions: 0,
-            is_blamed: has(STATE_IS_BLAMED),
-            has_begun: has(STATE_HAS_BEGUN),
+            run: match (has(STATE_IS_BLAMED), has(STATE_HAS_BEGUN)) {
+                (false, false) => Run::Held,
+                (false, true) => Run::Begun,
+                (true, true) => Run::Alone,
+                (true, false) => Run::Unmanaged,
+            },
             takes_late_ack: has(STATE_TAKES_LATE_ACK),
             time_limit: Duration(0),
             deadline: Millis::NEVER,
@@ -549,8 +552,7 @@ impl State {
             policy: None,
             blockers: 0,
             interruptions: 0,
-            is_blamed: false,
-            has_begun: false,
+            run: Run::Held,
             takes_late_ack: false,
             time_limit: item.time_limit.unwrap_or_default(),
             deadline: Millis::NEVER,

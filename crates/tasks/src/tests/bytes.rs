@@ -122,6 +122,7 @@ fn verdict() -> impl Strategy<Value = Verdict> {
         any::<u64>().prop_map(|delay| Verdict::Release { delay: Duration(delay) }),
         Just(Verdict::Unsent),
         Just(Verdict::Lost),
+        Just(Verdict::Silent),
         Just(Verdict::Overdue),
         any::<u64>().prop_map(|ttl| Verdict::Renew { ttl: Duration(ttl) }),
         any::<u64>().prop_map(|ttl| Verdict::Spare { ttl: Duration(ttl) }),

@@ -589,7 +589,7 @@ impl Model {
                 }
                 Settled::Released(Millis(place))
             }
-            Verdict::Lost => self.lose(position),
+            Verdict::Silent | Verdict::Lost => self.lose(position),
             Verdict::Renew { .. } | Verdict::Overdue | Verdict::Spare { .. } | Verdict::Alone { .. } => {
                 unreachable!("scripts test these")
             }

@@ -273,7 +273,7 @@ impl Worker {
     fn disconnect(&mut self, world: &mut World) {
         let Some(streams) = self.life.link.as_ref().map(|link| link.streams.clone()) else { return };
         for (lane, consumer) in streams {
-            self.write(world, Write::Leave { consumer, in_order: false });
+            self.write(world, Write::Leave { consumer, how: z4_task_shard::Departure::Broken });
             self.life.pool.disconnected(lane);
         }
         self.life.link = None;

@@ -156,7 +156,7 @@ impl Judge {
                 self.expect_event(id, EventKind::Released);
                 reached.reach("lively task not sent");
             }
-            (Verdict::Lost | Verdict::Overdue, Settled::Retried(at)) => {
+            (Verdict::Lost | Verdict::Silent | Verdict::Overdue, Settled::Retried(at)) => {
                 self.had_time(one, leased_until)?;
                 self.change(id, |task| task.late_ack = LateAck::Of(one.token));
                 ensure!(
@@ -169,7 +169,7 @@ impl Judge {
                 self.expect_event(id, EventKind::Failed);
                 reached.reach("lively consumer lost");
             }
-            (Verdict::Lost | Verdict::Overdue, Settled::Dead) => {
+            (Verdict::Lost | Verdict::Silent | Verdict::Overdue, Settled::Dead) => {
                 self.had_time(one, leased_until)?;
                 self.change(id, |task| task.late_ack = LateAck::Of(one.token));
                 ensure!(

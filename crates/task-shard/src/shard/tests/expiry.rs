@@ -36,7 +36,7 @@ fn the_leases_of_a_managed_consumer_last_as_long_as_it_is_connected() {
     rig.leases_end_after(LEASE);
     assert_eq!(rig.leased(), 1, "a consumer that is not managed must extend its leases");
     (0..5).for_each(|_| rig.pass(LEASE));
-    rig.leave(consumer, false);
+    rig.leave(consumer, Departure::Broken);
     rig.leases_end_after(Duration(CONSUMER_ABSENCE_MS));
     assert_eq!(rig.counts(), [(0, 2), (1, 2)], "the first task was only interrupted");
 }
@@ -49,6 +49,23 @@ fn a_new_leader_lets_the_leases_of_consumers_that_it_has_not_met_run_out() {
     rig.change_leader();
     rig.leases_end_after(LEASE);
     assert_eq!(rig.counts(), [(0, 2)]);
+}
+
+#[test]
+fn a_task_that_ran_alone_has_failed_only_if_its_connection_has_broken() {
+    for (how, failures) in [(Some(Departure::Broken), 1), (Some(Departure::Silent), 0), (None, 0)] {
+        let mut rig = Rig::new(48 << 20);
+        rig.create("mail", 1, &task(10));
+        let (consumer, _reader, came) = rig.get(managed(1), 1);
+        rig.settle(&came, &Verdict::Alone { ttl: LEASE, is_alone: true });
+        rig.rest();
+        match how {
+            Some(how) => rig.leave(consumer, how),
+            None => rig.change_leader(),
+        }
+        rig.pass(LEASE);
+        assert_eq!(rig.counts(), [(failures, 2)], "{how:?}");
+    }
 }
 
 #[test]

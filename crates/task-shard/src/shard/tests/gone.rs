@@ -34,8 +34,8 @@ impl Rig {
         (consumer, reader, came)
     }
 
-    pub(super) fn leave(&mut self, consumer: ConsumerId, in_order: bool) {
-        self.write(Write::Leave { consumer, in_order });
+    pub(super) fn leave(&mut self, consumer: ConsumerId, how: Departure) {
+        self.write(Write::Leave { consumer, how });
         self.rest();
     }
 
@@ -90,7 +90,7 @@ fn the_tasks_of_a_consumer_that_leaves_properly_are_released_without_a_failure()
     let (consumer, _reader, came) = rig.get(as_who(ALICE), 10);
     // The ack that the consumer sent before its goodbye counts.
     rig.settle(&came[..1], &Verdict::Ack);
-    rig.leave(consumer, true);
+    rig.leave(consumer, Departure::Goodbye);
     assert_eq!(rig.counts(), [(0, 2), (0, 2)]);
 }
 
@@ -99,7 +99,7 @@ fn a_lost_consumer_has_two_seconds_to_return_before_its_tasks_have_failed() {
     let mut rig = Rig::new(48 << 20);
     rig.create("mail", 2, &task(10));
     let (consumer, _reader, _) = rig.get(as_who(ALICE), 10);
-    rig.leave(consumer, false);
+    rig.leave(consumer, Departure::Broken);
     rig.pass(ALMOST);
     assert_eq!(rig.counts(), []);
     let deadline = rig.shard.deadline(&rig.store, rig.now.into()).expect("tells");
@@ -113,7 +113,7 @@ fn a_consumer_that_returns_in_time_keeps_only_the_tasks_that_it_has_received() {
     let mut rig = Rig::new(48 << 20);
     rig.create("mail", 3, &task(10));
     let (consumer, _reader, came) = rig.get(as_who(ALICE), 10);
-    rig.leave(consumer, false);
+    rig.leave(consumer, Departure::Broken);
     rig.pass(ALMOST);
     // It has no credit, so the tasks that were lost on their way to it go to others.
     let (_, _reader, none) = rig.get(back(ALICE, &came[..2]), 0);
@@ -132,7 +132,7 @@ fn a_consumer_that_returns_keeps_the_tasks_of_its_new_stream() {
     let mut rig = Rig::new(48 << 20);
     rig.create("mail", 4, &task(10));
     let (consumer, _reader, _) = rig.get(as_who(ALICE), 2);
-    rig.leave(consumer, false);
+    rig.leave(consumer, Departure::Broken);
     let (_, _reader, came) = rig.get(back(ALICE, &[]), 4);
     assert_eq!(
         came.len(),
@@ -150,7 +150,7 @@ fn a_consumer_that_leaves_a_new_leader_also_releases_its_older_tasks() {
     let (_, _reader, _) = rig.get(as_who(ALICE), 2);
     rig.change_leader();
     let (consumer, _reader, _) = rig.get(as_who(ALICE), 0);
-    rig.leave(consumer, true);
+    rig.leave(consumer, Departure::Goodbye);
     assert_eq!(rig.counts(), [(0, 2), (0, 2)]);
 }
 
@@ -164,7 +164,7 @@ fn a_new_stream_of_a_consumer_replaces_its_old_one() {
     rig.rest();
     assert_eq!((old.try_iter().count(), new.try_iter().count()), (0, 1));
     // Only now does the host notice that the old connection was lost.
-    rig.leave(first, false);
+    rig.leave(first, Departure::Broken);
     rig.pass(LONG);
     assert_eq!(rig.counts(), []);
 }
@@ -176,10 +176,10 @@ fn many_leases_are_released_in_several_commands() {
     let (consumer, _reader, came) = rig.get(as_who(ALICE), 5_000);
     assert_eq!(came.len(), 5_000);
     drop(came);
-    rig.leave(consumer, true);
+    rig.leave(consumer, Departure::Goodbye);
     assert_eq!(rig.shard.machine().totals().leased, 0);
     let (consumer, _reader, _) = rig.get(as_who(BOB), 5_000);
-    rig.leave(consumer, true);
+    rig.leave(consumer, Departure::Goodbye);
     // The next pass starts after a short pause, because the first one has checked many leases.
     rig.pass(Duration(20));
     assert_eq!(rig.shard.machine().totals().leased, 0);

@@ -64,6 +64,7 @@ impl Runner {
             "release" => Verdict::Release { delay: delay.unwrap_or_default() },
             "unsent" => Verdict::Unsent,
             "lost" => Verdict::Lost,
+            "silent" => Verdict::Silent,
             "overdue" => Verdict::Overdue,
             "renew" => Verdict::Renew { ttl },
             "spare" => Verdict::Spare { ttl },
