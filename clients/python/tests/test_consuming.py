@@ -122,7 +122,7 @@ def revoked(token: int, reason: Any) -> pb.PullReply.Revoked:
 
 
 def test_it_asks_for_new_tasks_behind_the_settlement_of_old_ones() -> None:
-    world = World()
+    world = World(hold=4)
     assert [request.WhichOneof("message") for request in world.streams[0].sent] == ["open"]
     world.reply(opened=OPENED)
     assert world.last().credit.tasks == 2, "none ahead before it knows how long they take"
@@ -371,6 +371,8 @@ def test_a_shard_that_is_down_does_not_stop_the_other_queues_for_ever() -> None:
 def test_free_places_go_to_the_first_queue_until_it_seems_empty() -> None:
     world = opened(["high", "low"], concurrency=1, hold=1)
     high, low = world.streams
+    assert (high.asked(), low.asked()) == (1, 0), "nobody knows yet whether the first queue has tasks"
+    world.pass_time(0.3)
     assert (high.asked(), low.asked()) == (1, 1)
     world.deliver(1, stream=1)
     world.deliver(2, stream=0)

@@ -15,7 +15,7 @@ from conftest import WITHIN, Server, until
 from workers import both_clients, consuming
 
 import z4
-from z4 import AsyncClient, Client, NewTask, Task, _consuming
+from z4 import AsyncClient, Client, NewTask, Task, _consuming, _lane
 
 
 class Mute(Exception):
@@ -246,14 +246,16 @@ def test_queues_are_served_by_order_or_by_weight(
 ) -> None:
     # On a busy machine, a slow answer must not look like an empty queue.
     monkeypatch.setattr(_consuming, "DRY_AFTER", 1)
+    monkeypatch.setattr(_lane, "TRIAL", 5)
     high, low = f"{queue}/high", f"{queue}/low"
-    for queues, least, most in (([high, low], 90, 100), ({high: 3, low: 1}, 65, 85)):
+    for queues, least, most in (([high, low], 100, 100), ({high: 3, low: 1}, 65, 85)):
         for name in (high, low):
             client.push_many(name, range(150))
         begun: List[str] = []
-        with consuming(server.address, kind, queues, lambda task: begun.append(task.queue), concurrency=1):  # noqa: B023
+        note = lambda task: begun.append(task.queue)  # noqa: B023, E731
+        with consuming(server.address, kind, queues, note, concurrency=1, hold=2):
             until(lambda: len(begun) == 300, "all tasks done")  # noqa: B023
-        both = max(begun.index(high), begun.index(low))
+        both = 0 if least == 100 else max(begun.index(high), begun.index(low))
         assert least <= begun[both : both + 100].count(high) <= most
 
 

@@ -14,7 +14,6 @@ import logging
 import math
 import os
 import socket
-import time
 import uuid
 from collections import deque
 from dataclasses import dataclass
@@ -207,7 +206,7 @@ class Lane:
         #: How many settlements that end a lease are not sent yet.
         self.ending = 0
         #: Until when lanes of worse ranks wait for its first delivery.
-        self.new_until = time.monotonic() + TRIAL
+        self.new_until = math.inf
         self.link: Optional[_Link] = None
         self._owner = owner
         self._endpoints = owner.endpoints
@@ -430,6 +429,7 @@ class Lane:
 
     def step(self, now: float) -> None:
         """Opens a stream if it needs one, and sends all that waits, except for credit."""
+        self.new_until = min(self.new_until, now + TRIAL)
         if self._sweep_at <= now:
             self._renew(now, older_than=self._lease / 4)
         while self._limited and (self._limited[0][0] <= now or self._limited[0][1] not in self._held):

@@ -239,16 +239,16 @@ impl Reader {
         let mut stopping = pin!(service.stopping());
         loop {
             let message = tokio::select! {
-                           message = requests.next() => message?,
-                           () = gone.closed() => return Ok(Ended::Lost),
-                           () = &mut stopping => break,
-                           why = &mut silent => {
-            
-                               // At once, because the answer may have to wait for a client that does not read.
-self.consumer.take().into_iter().for_each(Consumer::give_up);
-                               return Err(Broken::Refused(why));
-                           }
-                       };
+                                       message = requests.next() => message?,
+                                       () = gone.closed() => return Ok(Ended::Lost),
+                                       () = &mut stopping => break,
+                                       why = &mut silent => {
+
+                                           // At once, because the answer may have to wait for a client that does not read.
+            self.consumer.take().into_iter().for_each(Consumer::give_up);
+                                           return Err(Broken::Refused(why));
+                                       }
+                                   };
             let Some((request, _share)) = message else { return Ok(Ended::Closed) };
             self.take(request).await?;
         }
