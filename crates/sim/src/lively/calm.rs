@@ -49,8 +49,12 @@ impl Lively {
     /// there is progress.
     #[must_use]
     pub fn progress(&self) -> (u64, usize, usize) {
-        let etags =
-            self.twins.values().flat_map(|twin| twin.judge.tasks.values()).map(|task| task.etag).sum::<u64>();
+        // A lease that is spared after an outage gets a new etag, but that is no progress.
+        let steps = |task: &state::Task| match task.state {
+            State::Leased { token, .. } => token.0,
+            _ => task.etag,
+        };
+        let etags: u64 = self.twins.values().flat_map(|twin| twin.judge.tasks.values()).map(steps).sum();
         let queues = self.twins.values().flat_map(|twin| twin.judge.queues.values());
         let schedules = queues.flat_map(|queue| queue.schedules.values());
         let slots: u64 = schedules.map(|one| one.info.etag + one.rows).sum();

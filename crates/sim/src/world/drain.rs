@@ -125,6 +125,14 @@ impl World {
         Ok(())
     }
 
+    /// To the host, a long step is an outage. Its leases end only if it then runs for a while.
+    pub(super) fn outlast_grace(&mut self) -> Checked {
+        (0..=OUTAGE_GRACE_MS / STEP_MS.0 + 1).try_for_each(|_| {
+            self.clock.step_ms(STEP_MS.0);
+            self.ready()
+        })
+    }
+
     fn deliver_all(&mut self) -> Checked {
         let mut step = STEP_MS.0;
         self.none_due_before = None;
@@ -156,11 +164,7 @@ impl World {
             step = (step * 2).min(STEP_MS.1);
             self.ready()?;
             if step == STEP_MS.1 {
-                // To the host, a long step is an outage. Its leases end only if it then runs for a while.
-                for _ in 0..=OUTAGE_GRACE_MS / STEP_MS.0 {
-                    self.clock.step_ms(STEP_MS.0);
-                    self.ready()?;
-                }
+                self.outlast_grace()?;
             }
         }
         let left = self.counted;

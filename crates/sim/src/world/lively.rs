@@ -106,6 +106,9 @@ impl World {
                 idle += 1;
                 self.clock.step_ms(step);
                 step = (step * 2).min(STEP_MS.1);
+                if step == STEP_MS.1 {
+                    self.outlast_grace()?;
+                }
             } else {
                 (idle, step) = (0, STEP_MS.0);
             }
