@@ -184,7 +184,7 @@ impl<T, P: PartialEq> Pool<T, P> {
         }
     }
 
-    /// Notes that the server has stored an [`Action::Alone`].
+    /// Notes that the server has confirmed an [`Action::Alone`].
     pub fn alone_answered(&mut self, lease: Lease) {
         let Some(claim) = self.claim.as_mut().filter(|claim| claim.lease == lease) else { return };
         if claim.asked.take().is_some() && claim.ready.is_none() {

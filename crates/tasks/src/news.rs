@@ -1,6 +1,6 @@
-//! What a log entry has done that the leader must pass on at once: to consumers, and to callers who wait for a task.
+//! Changes that the leader reports at once to consumers, and to callers who wait for a task.
 //!
-//! News are kept only in memory, and only until the next entry. No row depends on them. Whoever misses one, for example
+//! They are kept only in memory, and only until the next entry. No row depends on them. Whoever misses one, for example
 //! because the leader has changed, finds out the same by asking.
 
 use bytes::Bytes;

@@ -145,6 +145,7 @@ async fn p13_a_handler_that_blocks_the_runtime_keeps_its_lease() {
         begun.send(()).expect("the test listens");
         async move {
             tokio::task::yield_now().await;
+            // The blocking is what is tested. It lasts longer than the server tolerates a silent connection.
             std::thread::sleep(Duration::from_secs(9));
             task.attempt.stop_reason().map_or(Ok(()), |stop| Err(HandlerError::new(stop)))
         }
@@ -169,6 +170,7 @@ async fn queues_are_served_by_their_order_and_weights() {
     let consumer = builder.run(move |task: Task| {
         noted.lock().expect("no panic").push(task.queue);
         async {
+            // This stands for work, so that the queues compete for places.
             tokio::time::sleep(Duration::from_millis(20)).await;
             Ok(())
         }

@@ -11,7 +11,7 @@ use crate::report::{Reached, Seeded, Tally};
 pub trait Scenario: Default + Send {
     /// The command of `z4-sim` that runs it.
     const COMMAND: &str;
-    /// What must have happened at least once in a batch of seeds.
+    /// The situations that a batch of seeds must reach at least once.
     const REACHED: &[&str];
 
     /// Returns the settings for a seed.

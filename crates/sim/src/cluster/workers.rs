@@ -1,6 +1,6 @@
-//! Workers that crash, on a cluster that fails: a failure is counted only for a task whose attempt has failed (P13).
+//! Simulates crashing workers on a failing cluster, and checks that no task is blamed for a failure that it did not have (P13).
 //!
-//! The workers decide with the code of the client library (`z4-pool`). Their tasks are short or long, fail, hang, or crash
+//! The workers use the same logic as the Rust client (`z4-pool`). Their tasks are short or long, fail, hang, or crash
 //! their process. One upset follows another: the leader dies or freezes, all hosts lose their power or stand still, a worker
 //! is too busy to talk, or is killed. The simulation knows what each attempt has really done, and compares (`truth.rs`).
 //!
