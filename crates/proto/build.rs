@@ -7,11 +7,12 @@ use std::path::PathBuf;
 use prost::Message as _;
 use tonic_prost_build::{Config, configure};
 
-const FILES: [&str; 8] = [
+const FILES: [&str; 9] = [
     "z4/v1/tasks.proto",
     "z4/v1/queues.proto",
     "z4/v1/schedules.proto",
     "z4/v1/events.proto",
+    "z4/v1/insights.proto",
     "z4/v1/admin.proto",
     "z4/v1/cluster.proto",
     "z4/v1/sql.proto",

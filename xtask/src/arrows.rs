@@ -115,7 +115,15 @@ const ARROWS: &[(&str, Allowed)] = &[
             "z4-tasks",
         ]),
     ),
-    ("z4-http", Only(&["z4-net", "z4-grpc", "z4-host", "z4-service", "z4-tasks", "z4-types"])),
+    (
+        "z4-http",
+        Only(&["z4-dashboard", "z4-net", "z4-grpc", "z4-host", "z4-service", "z4-tasks", "z4-types"]),
+    ),
+    // It gets its data from the API, so it knows neither the host nor the state machines.
+    (
+        "z4-dashboard",
+        Only(&["z4-types", "z4-cron", "z4-filter", "z4-kv", "z4-net", "z4-proto", "z4-grpc", "z4-service"]),
+    ),
     // It knows servers only from outside, so that xtask does not have to compile one.
     ("z4-testkit", Only(&["z4-env", "z4-proto", "z4-client"])),
     ("z4-testkit-hosts", Only(&["z4-types", "z4-access", "z4-net", "z4-host", "z4-service", "z4-testkit"])),

@@ -18,9 +18,10 @@ use crate::{arrows, changed, circles, essays, features, guide};
 const LEFT_OUT: &str = "\
 left out, because they need other programs (.ci/run installs those, and runs everything):
   cargo xtask foreign     etcdctl, mariadb and PyMySQL
-  cargo xtask real gateway coredns secured
+  cargo xtask real gateway coredns secured json monitoring
   cargo deny check licenses bans sources
-  pytest clients/python   the Python client";
+  pytest clients/python   the Python client
+  pytest crates/doors/dashboard/tests/browser";
 
 /// Options of `check`.
 #[derive(clap::Args)]

@@ -20,7 +20,9 @@ use store::Store;
 
 mod coredns;
 mod gateway;
+mod json;
 mod kubernetes;
+mod monitoring;
 mod patroni;
 mod secured;
 mod store;
@@ -30,14 +32,17 @@ mod tools;
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
     /// The trials to run.
-    #[arg(default_values = ["gateway", "coredns", "secured", "patroni", "kubernetes"])]
+    #[arg(default_values = ["gateway", "coredns", "secured", "json", "monitoring", "patroni", "kubernetes"])]
     trials: Vec<Trial>,
     /// Use a real etcd instead of z4, to check the trials themselves.
     #[arg(long, conflicts_with = "programs")]
     etcd: bool,
-    /// Give z4 a cluster secret, so that the programs need TLS and a login. Only for patroni and kubernetes.
+    /// Give z4 a cluster secret, so that the programs need TLS and a login. Only for json, patroni and kubernetes.
     #[arg(long, conflicts_with = "etcd")]
     secured: bool,
+    /// For json: send ten times as many random requests, and also ones that the OpenAPI file forbids.
+    #[arg(long)]
+    long: bool,
     #[command(flatten)]
     programs: Programs,
 }
@@ -50,6 +55,10 @@ enum Trial {
     Coredns,
     /// Use a secured cluster with etcdctl, grpcurl and Prometheus, and scan its TLS with sslyze. Not with --etcd.
     Secured,
+    /// Use JSON over HTTP with connectrpc, schemathesis and the workers of the guide. Not with --etcd.
+    Json,
+    /// Let Prometheus watch a cluster, and make the fault of each alert in deploy/. Not with --etcd.
+    Monitoring,
     /// Restart one host after the other under a PostgreSQL that Patroni manages.
     Patroni,
     /// Give kube-apiserver many large objects, kill the leader meanwhile, and restart the apiserver.
@@ -69,14 +78,15 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let z4 = if arguments.etcd { None } else { Some(arguments.programs.folder()?) };
     let mut failed = Vec::new();
     for trial in &arguments.trials {
-        if arguments.etcd && *trial == Trial::Secured {
-            say!("== secured is left out, because it is about z4 alone");
+        if arguments.etcd && matches!(trial, Trial::Secured | Trial::Json | Trial::Monitoring) {
+            say!("== {} is left out, because it is about z4 alone", format!("{trial:?}").to_lowercase());
             continue;
         }
         let (name, began) = (format!("{trial:?}").to_lowercase(), Instant::now());
         say!("== {name}, against {}", if arguments.etcd { "etcd" } else { "z4" });
         let work = async {
             let mut store = match &z4 {
+                Some(programs) if *trial == Trial::Monitoring => return monitoring::run(programs).await,
                 Some(programs) => Store::z4(programs, arguments.secured || *trial == Trial::Secured).await?,
                 None => Store::etcd().await?,
             };
@@ -84,6 +94,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
                 Trial::Gateway => gateway::run(&mut store).await,
                 Trial::Coredns => coredns::run(&mut store).await,
                 Trial::Secured => secured::run(&mut store).await,
+                Trial::Json => json::run(&mut store, arguments.long).await,
+                Trial::Monitoring => unreachable!("it starts its own hosts"),
                 Trial::Patroni => patroni::run(&mut store).await,
                 Trial::Kubernetes => kubernetes::run(&mut store).await,
             }?;

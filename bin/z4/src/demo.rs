@@ -12,11 +12,15 @@
 //! # Not here
 //! - The load, and the check that nothing was lost: [`z4_testkit::crash`]. This module decides when to kill, and shows
 //!   what happens.
+//! - The other demo, which leaves its hosts running for the dashboard: [`stay`].
 //! # Caveats
 //! - The rates are those of the steady pace, not the most that the servers can do. `z4-bench` measures that.
 
 mod screen;
+mod shop;
+mod stay;
 
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
@@ -49,13 +53,15 @@ const INTERRUPTED: u8 = 130;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   z4 demo                       three hosts, 100,000 tasks, about 15 seconds
+  z4 demo --stay                three hosts with the load of a web shop, to look at in the dashboard
   z4 demo --hosts 1             one host, which is killed and restarted
   z4 demo --tasks 1000000       ten times as many
   z4 demo --kills 20            kill the leader twenty times
   z4 demo --data /mnt/disk      use another disk
   NO_COLOR=1 z4 demo | cat      plain text, at most one line per second
 
-Exit code: 0 nothing was lost, 1 a task is missing or came back after its ack (its id is printed), 130 interrupted.")]
+Exit code: 0 nothing was lost, 1 a task is missing or came back after its ack (its id is printed), 130 interrupted.
+With --stay, Ctrl-C is the normal end, and the exit code is 0.")]
 pub(crate) struct Arguments {
     /// Number of tasks: half are due at once, the others during the next seconds. Example: --tasks 20000
     #[arg(long, value_name = "COUNT", default_value_t = 100_000,
@@ -72,7 +78,13 @@ pub(crate) struct Arguments {
     gracefully: bool,
     /// Where to create the temporary folder, which is removed at the end. Example: --data /mnt/disk
     #[arg(long, value_name = "DIR")]
-    data: Option<std::path::PathBuf>,
+    data: Option<PathBuf>,
+    /// Kill nothing: run three hosts with the load of a web shop until Ctrl-C, and print the dashboard's address
+    #[arg(long, conflicts_with_all = ["tasks", "hosts", "kills", "gracefully"])]
+    stay: bool,
+    /// With --stay: leave the standard ports 6355, 2112 and 3306 alone, even if they are free
+    #[arg(long, requires = "stay")]
+    free_ports: bool,
 }
 
 /// Runs the demo and prints its result.
@@ -80,8 +92,15 @@ pub(crate) struct Arguments {
 /// # Errors
 /// If a server does not start. Lost tasks are not an error, but lead to exit code 1.
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
-    match run_until_signal(play(arguments))? {
-        Some(true) => Ok(ExitCode::SUCCESS),
+    let parent = arguments.data.clone().unwrap_or_else(std::env::temp_dir);
+    if arguments.stay {
+        return stay::run(&parent, arguments.free_ports);
+    }
+    match run_until_signal(play(arguments, &parent))? {
+        Some(true) => {
+            say!("\nTo see the dashboard of a cluster at work, run the demo again with --stay.");
+            Ok(ExitCode::SUCCESS)
+        }
         Some(false) => Ok(ExitCode::FAILURE),
         None => {
             say!("\ninterrupted; the servers are stopped and their folder is removed");
@@ -90,18 +109,21 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     }
 }
 
+/// Prepares `count` servers of this program, with their folder inside `parent`.
+fn servers(parent: &Path, count: usize) -> Result<Servers> {
+    let program = std::env::current_exe().context("cannot find the path of this program")?;
+    Servers::new(parent, count, || Command::new(&program)).context("choose another place with --data")
+}
+
 /// Plays the whole demo. Returns whether no task was lost.
-async fn play(arguments: &Arguments) -> Result<bool> {
+async fn play(arguments: &Arguments, parent: &Path) -> Result<bool> {
     ensure!(
         arguments.hosts != 2,
         "two hosts have no majority once one is killed; use --hosts 1 or --hosts 3"
     );
     let mut screen = Screen::new();
-    let program = std::env::current_exe().context("cannot find the path of this program")?;
-    let parent = arguments.data.clone().unwrap_or_else(std::env::temp_dir);
     let hosts = usize::try_from(arguments.hosts).expect("a few");
-    let mut servers = Servers::new(&parent, hosts, || Command::new(&program))
-        .context("choose another place with --data")?;
+    let mut servers = servers(parent, hosts)?;
     let what = if hosts == 1 { "one host".to_owned() } else { format!("{hosts} hosts") };
     screen.say(&format!("{what}, data in {}; every OK comes after an fdatasync", servers.folder().display()));
     let begin = Instant::now();

@@ -36,7 +36,7 @@ enum Verb {
     /// Make the secret that secures a cluster
     #[command(subcommand)]
     Secret(secret::Arguments),
-    /// Push and consume tasks, kill the leader half-way, and show that nothing is lost
+    /// Push and consume tasks, kill the leader half-way, and show that nothing is lost; or --stay for the dashboard
     Demo(demo::Arguments),
     /// Print a script for command-line completion, for example: z4 completions bash > /etc/bash_completion.d/z4
     Completions {

@@ -17,13 +17,15 @@ mod logs;
 mod run;
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use z4_testkit::say;
 
 use crate::config::{Error, Flags, Resolved, Settings, parse_file, resolve};
+pub(crate) use run::Signals;
 
 /// Exit code for a wrong configuration.
 const USAGE: u8 = 2;
@@ -53,6 +55,9 @@ pub(crate) struct Arguments {
     /// Print the ports as a line of JSON on stdout as soon as they are open
     #[arg(long)]
     print_ports: bool,
+    /// End at once when standard input is closed. `z4 demo --stay` uses this, so that its hosts end with it
+    #[arg(long, hide = true)]
+    exit_with_stdin: bool,
     #[command(flatten)]
     flags: Flags,
 }
@@ -75,9 +80,23 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
         say!("{:#}", resolved.to_json());
         return Ok(ExitCode::SUCCESS);
     }
+    if arguments.exit_with_stdin {
+        exit_with_stdin()?;
+    }
     logs::start(settings.debug);
     limits::raise_open_files();
     run::serve(settings, run::Purpose::Server, arguments.print_ports)
+}
+
+/// Starts a thread that ends the process when standard input is closed.
+fn exit_with_stdin() -> Result<()> {
+    let watch = || {
+        // An input that cannot be read counts as closed.
+        let _ = io::copy(&mut io::stdin(), &mut io::sink());
+        std::process::exit(0)
+    };
+    std::thread::Builder::new().name("z4-stdin".into()).spawn(watch).context("cannot start a thread")?;
+    Ok(())
 }
 
 fn load(arguments: &Arguments) -> Result<Resolved, Error> {

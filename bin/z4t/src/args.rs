@@ -13,6 +13,7 @@ mod consume;
 mod help;
 mod hints;
 mod host;
+mod insights;
 mod kv;
 mod placement;
 mod push;
@@ -36,6 +37,7 @@ pub(crate) use access::{Audit, QuotaFlags, RoleVerb, Targets, UserCreate, UserVe
 pub(crate) use connection::{ConnectionFlags, ContextVerb};
 pub(crate) use consume::Consume;
 pub(crate) use host::{HostAdd, HostDrain, HostRemove, HostVerb};
+pub(crate) use insights::{HistorySpan, Period, QueueForecast, QueueStats, Search};
 pub(crate) use kv::{KeyVerb, KvRead, KvScan, KvSet, KvVerb, KvWatch};
 pub(crate) use placement::{PlacementFlags, Rule};
 pub(crate) use push::{After, Push};

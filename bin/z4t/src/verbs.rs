@@ -30,8 +30,11 @@ mod queue_create;
 mod queue_delete;
 mod queue_events;
 mod queue_explain;
+mod queue_failures;
+mod queue_forecast;
 mod queue_get;
 mod queue_group;
+mod queue_history;
 mod queue_list;
 mod queue_pause;
 mod queue_policy;
@@ -66,6 +69,7 @@ mod task_get;
 mod task_list;
 mod task_redrive;
 mod task_run;
+mod task_search;
 mod task_tail;
 mod task_update;
 mod task_wait;
@@ -144,6 +148,7 @@ async fn task(z4: &Session, verb: TaskVerb) -> Result<(), Failure> {
         TaskVerb::Wait { id } => task_wait::run(z4, id).await,
         TaskVerb::FreeKey { queue, key } => task_free_key::run(z4, &queue, &key).await,
         TaskVerb::List(list) => task_list::run(z4, list).await,
+        TaskVerb::Search(search) => task_search::run(z4, search).await,
         TaskVerb::Get { one, stale } => task_get::run(z4, one.named()?, stale).await,
         TaskVerb::Explain(one) => task_explain::run(z4, one.named()?).await,
         TaskVerb::Run(which) => task_run::run(z4, which).await,
@@ -160,7 +165,12 @@ async fn queue(z4: &Session, verb: QueueVerb) -> Result<(), Failure> {
         QueueVerb::Top(top) => queue_top::run(z4, top).await,
         QueueVerb::Get { queue, effective: false } => queue_get::run(z4, &queue.queue).await,
         QueueVerb::Get { queue, effective: true } => queue_get::effective(z4, &queue.queue).await,
-        QueueVerb::Stats(queue) => queue_stats::run(z4, &queue.queue).await,
+        QueueVerb::Stats(stats) => match stats.history {
+            Some(span) => queue_history::run(z4, stats.queue.as_deref(), span).await,
+            None => queue_stats::run(z4, &stats.queue.expect("clap requires it without --history")).await,
+        },
+        QueueVerb::Forecast(forecast) => queue_forecast::run(z4, forecast).await,
+        QueueVerb::Failures(queue) => queue_failures::run(z4, &queue.queue).await,
         QueueVerb::Explain(queue) => queue_explain::run(z4, &queue.queue).await,
         QueueVerb::Pause(pause) => queue_pause::pause(z4, pause).await,
         QueueVerb::Resume(queue) => queue_pause::resume(z4, &queue.queue).await,

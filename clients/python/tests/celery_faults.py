@@ -23,7 +23,8 @@ from typing import Any, Dict, List, Tuple
 
 from celery import Celery
 from celery_app import Worker, notes
-from conftest import REPOSITORY, Server, _is_complete, until
+from conftest import _is_complete
+from servers import REPOSITORY, Server, until
 
 from z4 import Client
 from z4._requests import call

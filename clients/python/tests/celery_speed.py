@@ -27,7 +27,7 @@ from typing import Any, Dict, Iterator, List, Tuple
 
 from celery import Celery
 from celery_app import Program, Worker, notes
-from conftest import REPOSITORY, Server
+from servers import REPOSITORY, Server
 
 import z4
 

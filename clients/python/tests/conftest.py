@@ -1,4 +1,4 @@
-"""Starts real servers for the tests.
+"""The servers that the tests use.
 
 The program is the one that the environment variable `Z4_BINARY` names, or `target/debug/z4` of this repository, which
 `cargo build` makes. Without either, the tests that need a server are skipped.
@@ -6,72 +6,16 @@ The program is the one that the environment variable `Z4_BINARY` names, or `targ
 
 from __future__ import annotations
 
-import json
 import os
-import signal
-import subprocess
-import time
 from pathlib import Path
-from typing import Callable, Iterator, List, Optional
+from typing import Iterator, List
 
 import pytest
+from servers import REPOSITORY, Server, until
 
 from z4 import Client
 from z4._calls import INFO, Call
 from z4.v1 import admin_pb2 as admin
-
-REPOSITORY = Path(__file__).resolve().parents[3]
-WITHIN = 30.0
-"""How many seconds anything in these tests may take."""
-
-
-def until(condition: Callable[[], object], what: str) -> None:
-    """Asks until the condition holds."""
-    end = time.monotonic() + WITHIN
-    while not condition():
-        assert time.monotonic() < end, f"still waiting for: {what}"
-        time.sleep(0.02)
-
-
-class Server:
-    """A server process with its data in a folder of its own."""
-
-    def __init__(self, program: Path, folder: Path, name: str, join: Optional[Server] = None, **more: str) -> None:
-        folder.mkdir()
-        clean = {key: value for key, value in os.environ.items() if not key.startswith("Z4_")}
-        settings = {
-            "Z4_PEER_ID": name,
-            "Z4_SERVICE_PORT": "0",
-            "Z4_PEER_PORT": "0",
-            "Z4_METRICS_PORT": "0",
-            "Z4_SQL_PORT": "0",
-            "Z4_DB_DATA_DIR": str(folder / "db"),
-            "Z4_PEER_DATA_DIR": str(folder / "peer"),
-        }
-        if join:
-            settings["Z4_JOIN"] = f"127.0.0.1:{join.peer_port}"
-        else:
-            settings["Z4_BOOTSTRAP_CLUSTER"] = "true"
-        with open(folder / "log", "wb") as log:
-            self.process = subprocess.Popen(
-                [program, "server", "--print-ports"],
-                cwd=folder,
-                env={**clean, **settings, **more},
-                stdout=subprocess.PIPE,
-                stderr=log,
-            )
-        assert self.process.stdout, "it is a pipe"
-        line = self.process.stdout.readline()
-        assert line, (folder / "log").read_text()
-        ports = json.loads(line)
-        self.port: int = ports["service_port"]
-        self.peer_port: int = ports["peer_port"]
-        self.address = f"127.0.0.1:{self.port}"
-
-    def kill(self) -> None:
-        """Ends the process without giving it time for anything."""
-        self.process.send_signal(signal.SIGKILL)
-        self.process.wait()
 
 
 @pytest.fixture(autouse=True)

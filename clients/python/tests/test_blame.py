@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, List
 
 import pytest
-from conftest import WITHIN, Server, until
+from servers import WITHIN, Server, until
 from workers import Workers, both_clients
 
 from z4 import Client, NewTask, RetryPolicy

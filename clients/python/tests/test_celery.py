@@ -19,10 +19,10 @@ from celery import Celery, chain, chord, group
 from celery.exceptions import BackendStoreError, ChordError, TaskRevokedError
 from celery.exceptions import TimeoutError as ResultTimeout
 from celery_app import Program, Worker, notes
-from conftest import WITHIN, Server, until
 from kombu import Exchange, Queue
 from kombu.common import Broadcast
 from kombu.exceptions import OperationalError
+from servers import WITHIN, Server, until
 from test_security import Secured, hashes
 
 import z4

@@ -5,8 +5,8 @@ import threading
 from typing import List, Set
 
 import grpc
-from conftest import Server, until
 from google.protobuf.wrappers_pb2 import StringValue
+from servers import Server, until
 
 from z4 import AsyncClient, Client, DistributedDict, Task
 from z4.v1 import tasks_pb2 as tasks

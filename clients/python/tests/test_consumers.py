@@ -6,7 +6,7 @@ from datetime import timedelta
 from typing import List
 
 import pytest
-from conftest import Server, until
+from servers import Server, until
 
 import z4
 from z4 import AsyncClient, Client, NewTask, Task

@@ -4,7 +4,7 @@ import math
 from typing import Any, Iterator, List
 
 import pytest
-from conftest import Server
+from servers import Server
 
 from z4 import DistributedDict, FixRequest
 from z4._calls import INFO

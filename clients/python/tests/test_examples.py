@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import List
 
 import pytest
-from conftest import Server, until
+from servers import Server, until
 
 from z4 import Client
 

@@ -9,7 +9,7 @@ from typing import Any, Callable, Iterator, List
 
 import grpc
 import pytest
-from conftest import Server, until
+from servers import Server, until
 
 from z4 import AsyncClient, Client, DistributedDict, FixRequest, Task, TryAgain
 from z4.v1 import tasks_pb2 as pb

@@ -6,7 +6,7 @@ import re
 from typing import Any, Dict, Iterator, List, Tuple
 
 import pytest
-from conftest import REPOSITORY, Server, until
+from servers import REPOSITORY, Server, until
 
 from z4 import Client, Counts
 

@@ -11,7 +11,7 @@ from datetime import datetime, timedelta, timezone
 from typing import Any, Dict, List, Optional, Tuple
 
 import pytest
-from conftest import WITHIN, Server, until
+from servers import WITHIN, Server, until
 from workers import both_clients, consuming
 
 import z4

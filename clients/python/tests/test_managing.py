@@ -9,7 +9,7 @@ from datetime import datetime, timedelta, timezone
 from typing import Any, Callable, List
 
 import pytest
-from conftest import WITHIN, Server, until
+from servers import WITHIN, Server, until
 
 import z4
 from z4 import AsyncClient, Client, Matched, NewTask, _requests

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, List, Tuple
 
 import pytest
-from conftest import WITHIN, Server, until
+from servers import WITHIN, Server, until
 from test_security import Secured
 from workers import Workers, both_clients, consuming
 

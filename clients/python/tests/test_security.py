@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Iterator, List
 
 import pytest
-from conftest import WITHIN, Server, until
+from servers import WITHIN, Server, until
 
 import z4
 from z4 import AsyncClient, Client, DistributedDict, Task

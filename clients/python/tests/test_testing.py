@@ -8,7 +8,7 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
-from conftest import REPOSITORY, WITHIN, until
+from servers import REPOSITORY, WITHIN, until
 
 import z4
 from z4.testing import DevServer, StartFailed

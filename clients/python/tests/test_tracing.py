@@ -6,11 +6,11 @@ import sys
 from typing import Dict, Iterator, List
 
 import pytest
-from conftest import Server
 from opentelemetry import trace
 from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+from servers import Server
 
 import z4
 from z4 import AsyncClient, Client, NewTask

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Callable, Iterator, List, Tuple
 
 import pytest
-from conftest import WITHIN
+from servers import WITHIN
 
 from z4 import AsyncClient, Client, Counts, Task
 

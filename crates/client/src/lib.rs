@@ -62,6 +62,8 @@ mod events;
 #[cfg(test)]
 mod fake;
 mod groups;
+mod history;
+mod insights;
 mod keys;
 mod kv;
 mod members;
@@ -109,12 +111,19 @@ pub use z4_proto::v1::{
     WhoAmIResponse as WhoAmI, target,
 };
 pub use z4_proto::v1::{
+    Attention, AttentionCount, GetHistoryResponse as History, GetOverviewRequest as OverviewRequest,
+    GetOverviewResponse as Overview, HistoryStep, QueueSummary, Span,
+};
+pub use z4_proto::v1::{
     Breaker, ExplainQueueResponse, Explanation, Group, GroupSettings, Obstacle, Pause, Policy, PurgeState,
     QueueConfig, QueueSettings, QueueStats, QueueStatus,
 };
-pub use z4_proto::v1::{ClusterChange, ClusterChanges, Placement, placement};
+pub use z4_proto::v1::{ClusterChange, ClusterChanges, HostReport, Placement, placement};
 pub use z4_proto::v1::{ConsumerInfo, ListConsumersResponse as ConsumerList};
 pub use z4_proto::v1::{EventType, TaskState};
+pub use z4_proto::v1::{
+    FailureCount, ForecastPeriod, GetForecastResponse as Forecast, ListFailuresResponse as Failures,
+};
 pub use z4_proto::v1::{
     InfoResponse as Info, Member, ReplicaDigest, ReplicaPlacement, ReplicaRole, Shard, ShardPlacement,
     ShardVerdict,

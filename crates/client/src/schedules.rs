@@ -270,6 +270,23 @@ impl Client {
         Ok((reply.schedules, Some(reply.next_page_token).filter(|token| !token.is_empty())))
     }
 
+    /// Returns a page of the schedules of all queues that you may read, by queue and name, like [`Client::list_schedules`].
+    /// `page_size` 0 means 100.
+    ///
+    /// # Errors
+    /// An error of any kind.
+    pub async fn list_all_schedules(
+        &self,
+        page_size: u32,
+        token: Option<&str>,
+    ) -> Result<(Vec<v1::ScheduleStatus>, Option<String>), Error> {
+        let page_token = token.unwrap_or_default().into();
+        let request = v1::ListSchedulesRequest { queue: String::new(), page_size, page_token };
+        let send = |c, r| async move { schedules(c).list_schedules(r).await };
+        let reply = self.call(About::Nothing, Again::Always, request, send).await?;
+        Ok((reply.schedules, Some(reply.next_page_token).filter(|token| !token.is_empty())))
+    }
+
     /// Stops a schedule, and returns its new etag. Times that pass during the pause are skipped for good.
     ///
     /// # Errors

@@ -212,6 +212,17 @@ impl Client {
         let send = |c, r| async move { cluster(c).set_grace(r).await };
         self.call(About::Nothing, Again::Always, request, send).await.map(drop)
     }
+
+    /// Returns what each host says about its disk, its version and its warnings, by name. Hosts that do not answer at once
+    /// are left out.
+    ///
+    /// # Errors
+    /// An error of any kind.
+    pub async fn host_reports(&self) -> Result<Vec<v1::HostReport>, Error> {
+        let send = |c, r| async move { cluster(c).list_host_reports(r).await };
+        let reply = self.call(About::Nothing, Again::Always, v1::ListHostReportsRequest {}, send).await?;
+        Ok(reply.reports)
+    }
 }
 
 pub(crate) fn cluster(channel: Channel) -> ClusterClient<Channel> {

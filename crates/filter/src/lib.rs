@@ -43,7 +43,7 @@
 //! - Mixing AND and OR without parentheses. In AIP-160, OR binds more tightly, in SQL it is AND. A filter may cancel a
 //!   million tasks, so we refuse to guess.
 //! - Functions, `-` for NOT, words without a field, fields of payloads, and comparisons that ignore case.
-//! - Bounds for ids and keys. If you know the id or the key, there are calls for that.
+//! - Bounds for ids and keys. [`Filter::required`] returns them, so that a search can look them up.
 //! # Caveats
 //! - `state` is what is stored. A lease or TTL that has run out is noticed only at the shard's next `Advance` command.
 //! - The printed form may be longer than the original text. A very long one might be refused when it is parsed again.
@@ -57,6 +57,7 @@ mod filter;
 mod lexer;
 mod parse;
 mod print;
+mod required;
 mod term;
 mod time;
 mod value;
@@ -69,3 +70,5 @@ pub use error::ParseError;
 pub use field::{Field, Fields};
 pub use filter::Filter;
 pub use parse::{DEPTH_MAX, TERMS_MAX, TEXT_BYTES_MAX};
+pub use print::quote;
+pub use required::Required;

@@ -15,8 +15,9 @@ use crate::lexer::{Lexer, Operator, Start};
 use crate::term::{NumberField, Term, TextField, TimeField};
 use crate::value;
 
-/// The longest filter that is accepted, bytes. This is about as much as fits into a URL.
-pub const TEXT_BYTES_MAX: usize = 4 << 10;
+/// The longest filter that is accepted, bytes. The longest error text must fit, even if each of its bytes needs an escape
+/// of six.
+pub const TEXT_BYTES_MAX: usize = 8 << 10;
 /// How deeply parentheses and NOTs can be nested. This limits the use of the stack.
 pub const DEPTH_MAX: usize = 32;
 /// How many terms a filter can have. This limits how long it takes to check a task.

@@ -12,6 +12,18 @@ impl fmt::Display for Filter {
     }
 }
 
+/// Returns a text in quotes, as a value that stands for exactly this text. The result has no control characters.
+///
+/// ```
+/// assert_eq!(z4_filter::quote("no \"*\"\n"), r#""no \"\*\"\n""#);
+/// ```
+#[must_use]
+pub fn quote(text: &str) -> String {
+    let mut written = String::with_capacity(text.len() + 2);
+    quoted(text, false, false, &mut written).expect("writing to a string cannot fail");
+    written
+}
+
 fn node(shown: &Node, f: &mut Formatter<'_>) -> fmt::Result {
     let (nodes, word) = match shown {
         Node::Term(shown) => return term(shown, f),
@@ -86,7 +98,7 @@ fn is_plain(name: &str) -> bool {
     !name.is_empty() && name.chars().all(is_name_letter)
 }
 
-fn quoted(text: &str, open_start: bool, open_end: bool, f: &mut Formatter<'_>) -> fmt::Result {
+fn quoted(text: &str, open_start: bool, open_end: bool, f: &mut impl fmt::Write) -> fmt::Result {
     f.write_char('"')?;
     if open_start {
         f.write_char('*')?;

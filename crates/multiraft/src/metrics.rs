@@ -70,6 +70,12 @@ pub struct Metrics {
     disk_fullness: AtomicU64,
     /// How many bytes new data can still use: the free space without the reserve.
     pub disk_left_bytes: AtomicU64,
+    /// The size of the file system with the database, bytes. Zero until it was looked at.
+    pub disk_size_bytes: AtomicU64,
+    /// The fuller one of the file systems with the log and with the database. None until they were looked at.
+    pub fuller_disk: std::sync::Mutex<Option<z4_env::Space>>,
+    /// Size of the log's files on disk, bytes. Spare files are included.
+    pub log_files_bytes: AtomicU64,
     /// Bytes that the log can write into files that exist already.
     pub log_room_bytes: AtomicU64,
     /// Files of the log that are in use.

@@ -91,6 +91,16 @@ pub struct Room {
     reserve_left: u64,
 }
 
+impl Disks {
+    /// Returns the file system of which the smaller part is free.
+    #[must_use]
+    pub fn fuller(&self) -> Space {
+        let Self { log, base } = *self;
+        let times = |free: u64, total: u64| u128::from(free) * u128::from(total);
+        if times(log.free, base.total) < times(base.free, log.total) { log } else { base }
+    }
+}
+
 impl Fullness {
     /// Returns what a host accepts if its disks are this full.
     #[must_use]
@@ -247,6 +257,14 @@ mod tests {
         let mut room = Room::new(RESERVE);
         let log_is_full = Disks { log: Space { free: 0, total: 100, filesystem: 8 }, ..disks(600, 7) };
         assert_eq!(after(&mut room, &log_is_full, &log_wants), Fullness::Spent);
+    }
+
+    #[test]
+    fn the_fuller_disk_is_that_with_the_smaller_free_part_not_with_fewer_free_bytes() {
+        let small = Space { free: 5, total: 10, filesystem: 1 };
+        let large = Space { free: 100, total: 1_000, filesystem: 2 };
+        assert_eq!(Disks { log: small, base: large }.fuller(), large);
+        assert_eq!(Disks { log: large, base: small }.fuller(), large);
     }
 
     #[test]

@@ -143,6 +143,7 @@ fn measure_log(wal: &Wal, metrics: &Metrics) {
     metrics.log_segments.store(stats.segments as u64, Relaxed);
     metrics.log_bytes.store(stats.written_bytes, Relaxed);
     metrics.log_room_bytes.store(wal.room(), Relaxed);
+    metrics.log_files_bytes.store(stats.bytes + stats.spare_bytes, Relaxed);
 }
 
 /// Carries out an order of the driver, before the log takes the next batch.

@@ -17,6 +17,19 @@ use crate::refusals::accepted;
 
 /// How much is kept of the text of an entry, bytes.
 const TEXT_BYTES_MAX: usize = 2 << 10;
+/// The fields of settings that are durations. `serde` makes plain milliseconds of them.
+const DURATIONS: [&str; 10] = [
+    "lease_duration",
+    "ttl",
+    "ageing",
+    "time_limit",
+    "dead_retention",
+    "age",
+    "initial",
+    "cap",
+    "window",
+    "cool_down",
+];
 
 impl Call<'_> {
     /// Writes `text` to the audit trail, and then makes the change. `kind` names it for programs, as `docs/FORMATS.md` lists.
@@ -89,12 +102,33 @@ impl Cluster<'_> {
     }
 }
 
-/// Shows the fields of `settings` that are set, such as ` max_attempts=3`. Durations are in milliseconds.
+/// Shows the fields of `settings` that are set, such as ` max_attempts=3 retention=(age=1d count=100)`.
 pub(crate) fn set_fields(settings: &impl Serialize) -> String {
-    let Ok(Value::Object(fields)) = serde_json::to_value(settings) else { return String::new() };
-    fields
-        .iter()
-        .filter(|(_, value)| !value.is_null())
-        .map(|(name, value)| format!(" {name}={value}"))
-        .collect()
+    serde_json::to_value(settings).map(|settings| fields(&settings)).unwrap_or_default()
+}
+
+fn fields(settings: &Value) -> String {
+    let field = |(name, value): (&String, &Value)| match (value, value.as_u64()) {
+        (Value::Null, _) => String::new(),
+        (Value::Object(_), _) => format!(" {name}=({})", fields(value).trim_start()),
+        (_, Some(rate)) if name == "billionths" => format!(" per_second={}", rate as f64 / 1e9),
+        (_, Some(ms)) if DURATIONS.contains(&name.as_str()) => {
+            let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
+            let (unit, word) = units.into_iter().find(|(unit, _)| ms % unit == 0).unwrap_or((1, "ms"));
+            format!(" {name}={}{word}", ms / unit)
+        }
+        _ => format!(" {name}={value}"),
+    };
+    settings.as_object().into_iter().flatten().map(field).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    #[test]
+    fn settings_are_shown_in_the_units_of_people() {
+        let settings = json!({"ageing": null, "rate": {"billionths": 5_500_000_000_u64, "burst": 10}, "ttl": 21_600_000});
+        assert_eq!(super::set_fields(&settings), " rate=(per_second=5.5 burst=10) ttl=6h");
+    }
 }

@@ -6,6 +6,7 @@
 //! # Not here
 //! - Whether a change is possible: the registry decides that.
 
+mod reports;
 mod snapshot;
 mod verify;
 
@@ -21,6 +22,7 @@ use crate::call::Call;
 use crate::refusals::defect;
 use crate::service::Service;
 use crate::step::Step;
+pub use reports::HostReport;
 pub use snapshot::Snapshot;
 pub use verify::{Agreement, ReplicaDigest, ShardVerdict};
 
@@ -55,6 +57,7 @@ static DRAIN: Step<(HostId, Option<String>), (usize, bool)> =
 pub(crate) fn offer(service: &Service) {
     TRANSFER.offer(service);
     DRAIN.offer(service);
+    reports::REPORT.offer(service);
     verify::DIGESTS.offer(service);
 }
 
@@ -78,7 +81,6 @@ impl<'a> Cluster<'a> {
         let is_shown = |queue: &QueueName| self.0.session.allows(Verb::Read, Resource::Queue(queue.as_str()));
         snapshot.queues.retain(|(queue, _)| is_shown(queue));
         snapshot.rates.retain(|queue, _| is_shown(queue));
-        snapshot.due.retain(|(queue, _)| is_shown(queue));
         Ok(snapshot)
     }
 

@@ -22,6 +22,8 @@ pub struct DenialCounts {
     pub rights: BTreeMap<(Verb, Realm), u64>,
     /// Pushes and connections above a quota.
     pub quotas: u64,
+    /// Tasks whose queue had too many tasks or groups already.
+    pub tasks: u64,
 }
 
 pub(crate) struct Denials {

@@ -5,7 +5,7 @@
 //! | part | is about |
 //! |---|---|
 //! | [`Call::tasks`] | pushing, leasing, consuming, settling, listing, changing and explaining tasks |
-//! | [`Call::queues`] | settings, groups, policies, counters, purges and events |
+//! | [`Call::queues`] | settings, groups, policies, counters, purges and events; the overview of all queues, and their history |
 //! | [`Call::schedules`] | schedules and their history |
 //! | [`Call::keys`] | the key-value store |
 //! | [`Call::cluster`] | hosts, shards and replicas, and the audit trail |
@@ -50,19 +50,23 @@ mod cluster;
 mod consumers;
 mod deadline;
 mod denials;
+mod forecast;
 mod ids;
 mod keys;
 mod leading;
 mod login;
+mod metric;
 mod passwords;
 mod queues;
 mod quotas;
 mod refusals;
+mod reuse;
 mod schedules;
 mod service;
 mod session;
 mod start;
 mod step;
+mod survey;
 mod task_queues;
 mod tasks;
 mod tokens;
@@ -70,23 +74,28 @@ mod usage;
 mod users;
 
 pub use call::{Answerer, Call};
-pub use cluster::{Agreement, Cluster, ReplicaDigest, ShardVerdict, Snapshot};
+pub use cluster::{Agreement, Cluster, HostReport, ReplicaDigest, ShardVerdict, Snapshot};
 pub use consumers::{Arrival, Arrivals, Consumer, ConsumerList, LEASE_WAIT_MAX, Lease, Subscription};
 pub use deadline::{CALL_DEFAULT, CALL_MAX, Deadline};
 pub use denials::DenialCounts;
+pub use forecast::{Forecast, ForecastPeriod, Horizon};
 pub use keys::{KEY_STORE, KeyFeed, KeyNews, Keys, with_keys};
+pub use metric::{Combine, Metric, Reading};
 pub use queues::{EVENTS_WAIT_MAX, Purged, QueuePage, QueueStatus, Queues};
 pub use quotas::USER_CALLS_MAX;
 pub use refusals::{bad_token, defect, etag_text, refused};
-pub use schedules::Schedules;
+pub use schedules::{SchedulePage, Schedules};
 pub use service::{API, Service};
 pub use session::{Caller, Session};
+pub use survey::{
+    Attention, History, HistoryStep, Numbers, QueueOverview, QueueSelection, Span, Survey, SurveyedQueue,
+};
 pub use tasks::{
-    Action, Change, Listing, Matched, Selection, Spread, Staleness, TaskFound, TaskPage, Tasks, Timing,
-    Waited,
+    Action, Change, Listing, Matched, SearchPage, Selection, Spread, Staleness, TaskFound, TaskPage, Tasks,
+    Timing, Waited,
 };
 pub use usage::{CountedCall, CountedConnection};
 pub use users::Users;
 pub use z4_access::{Names, Realm, Resource, Verb};
 pub use z4_host::{Pauses, Waiting};
-pub use z4_task_shard::{Delivery, with_tasks};
+pub use z4_task_shard::{Delivery, TaskMetrics, with_tasks};

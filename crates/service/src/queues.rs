@@ -1,6 +1,8 @@
 //! Calls about queues: their settings, groups, policies and counters. Reads are linearizable, and none creates a queue.
 
 mod events;
+mod failures;
+mod forecast;
 mod list;
 mod purge;
 
@@ -28,7 +30,7 @@ const SEEN_MAX: std::time::Duration = std::time::Duration::from_secs(3);
 
 /// The calls about queues. See [`Call::queues`].
 #[derive(Clone, Copy)]
-pub struct Queues<'a>(Call<'a>);
+pub struct Queues<'a>(pub(crate) Call<'a>);
 
 pub(crate) static SETUP: Step<QueueName, (Millis, QueueSetup)> =
     Step::new("queues.setup", |here, queue| {
@@ -66,6 +68,8 @@ pub(crate) fn offer(service: &Service) {
     GROUP.offer(service);
     GROUPS.offer(service);
     events::EVENTS.offer(service);
+    failures::FAILURES.offer(service);
+    forecast::FORECAST.offer(service);
     list::NAMES.offer(service);
     list::STATUSES.offer(service);
 }
@@ -126,7 +130,9 @@ impl Queues<'_> {
     pub async fn set(self, set: SetQueue) -> Result<QueueSetup, Failure> {
         let queue = self.may_configure(&set.queue)?;
         valid(set.check())?;
-        let cleared: String = set.patch.clear.names().map(|name| format!(" {name}=default")).collect();
+        let is_cleared = |name: &&str| set.patch.set.fields().names().all(|given| given != *name);
+        let cleared: String =
+            set.patch.clear.names().filter(is_cleared).map(|name| format!(" {name}=default")).collect();
         let text = format!("set queue {queue}{}{cleared}", set_fields(&set.patch.set));
         self.0
             .manage_audited(

@@ -6,6 +6,8 @@
 //! # Not here
 //! - Computing the times: `schedules.rs` in `z4-task-shard`.
 
+mod all;
+
 use z4_access::{Resource, Verb};
 use z4_host::{Error, Repeat};
 use z4_task_shard::{ScheduleChange, SchedulePause};
@@ -19,6 +21,7 @@ use crate::refusals::{accepted, after_change, of_queue, valid};
 use crate::service::Service;
 use crate::step::{Step, outcome};
 use crate::usage::Amount;
+pub use all::SchedulePage;
 
 /// How many times we try to change a schedule, if it fires during each attempt. Even a schedule that fires every
 /// second rarely does so during one round trip.
@@ -56,6 +59,7 @@ static HISTORY: Step<(QueueName, String, usize), Vec<SlotRecord>> =
 pub(crate) fn offer(service: &Service) {
     FIND.offer(service);
     LIST.offer(service);
+    all::PART.offer(service);
     HISTORY.offer(service);
 }
 

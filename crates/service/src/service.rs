@@ -11,8 +11,11 @@ use z4_types::{Failure, HostId, Leader};
 use crate::accounts::Accounts;
 use crate::consumers::ConsumerTable;
 use crate::denials::{DenialCounts, Denials};
+use crate::forecast::{Forecast, Horizon};
 use crate::keys::Seen;
 use crate::passwords::Passwords;
+use crate::reuse::Reuse;
+use crate::survey::Surveys;
 use crate::task_queues::TaskQueues;
 
 /// The name under which the registry stores the address of z4's own API on each host.
@@ -38,6 +41,9 @@ pub(crate) struct Shared {
     pub(crate) consumers: ConsumerTable,
     pub(crate) watchers: Semaphore,
     pub(crate) keys: Seen,
+    pub(crate) surveys: Surveys,
+    pub(crate) forecasts: Reuse<Horizon, Forecast>,
+    pub(crate) failures: Reuse<(), z4_tasks::Failures>,
 }
 
 impl Service {
@@ -53,6 +59,9 @@ impl Service {
             consumers: ConsumerTable::new(&handle),
             watchers: Semaphore::new(WATCHERS_MAX),
             keys: Seen::default(),
+            surveys: Surveys::default(),
+            forecasts: Reuse::default(),
+            failures: Reuse::default(),
             handle,
         }))
     }
@@ -74,6 +83,12 @@ impl Service {
     #[must_use]
     pub fn task_metrics(&self) -> &TaskMetrics {
         &self.0.tasks.metrics
+    }
+
+    /// Drops the kept answers about a queue, so that somebody who has changed many of its tasks sees the effect at once.
+    pub(crate) fn forget_answers(&self, queue: &z4_types::QueueName) {
+        self.0.forecasts.forget(queue);
+        self.0.failures.forget(queue);
     }
 
     /// Returns how many callers this host has refused.

@@ -6,7 +6,7 @@ use tokio::sync::watch;
 use z4_host::Handle;
 
 use crate::service::Service;
-use crate::{cluster, consumers, ids, leading, queues, quotas, schedules, step, tasks, users};
+use crate::{cluster, consumers, ids, leading, queues, quotas, schedules, step, survey, tasks, users};
 
 /// How often the background work of a secured host checks whether the host has stopped.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -26,6 +26,7 @@ impl Service {
         quotas::REPORT.offer(&service);
         users::CONFIRM.offer(&service);
         leading::start(&service);
+        survey::start(&service);
         if service.is_secured() {
             tokio::spawn(guard(service.clone()));
         }

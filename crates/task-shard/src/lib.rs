@@ -14,6 +14,7 @@ mod rows;
 mod schedules;
 mod shard;
 mod times;
+mod upcoming;
 
 pub use kind::{TaskKind, TasksShown, read_tasks, with_tasks};
 pub use mover::{ChunkRead, MoveAction, MoveResult, Mover};
@@ -25,3 +26,4 @@ pub use shard::{
     WatcherId, Write,
 };
 pub use times::schedule_out_of_limits;
+pub use upcoming::{SlotCounts, Upcoming};

@@ -84,8 +84,8 @@ impl Bucket {
     }
 
     /// Returns how many tasks of a queue are due at `now` and how many will be soon, or `None` if there is no such
-    /// queue. Tasks are counted in steps of ten seconds: this reads one row for each step of the next hour that has
-    /// tasks, and a limited number of tasks in the current step.
+    /// queue. Tasks are counted in steps of ten seconds: this reads at most one row for each step of the next hour that
+    /// has tasks, and a limited number of tasks in the current step.
     ///
     /// # Errors
     /// If storage fails.
@@ -95,55 +95,69 @@ impl Bucket {
         queue: &QueueName,
         now: Millis,
     ) -> Result<Option<DueCounts>, Fault> {
-        let Some((number, queue)) = self.named(queue.as_str()) else {
-            return Ok(None);
-        };
-        let now = now.max(self.time().wall);
-        let within = |minutes: u64| step_of(now + Duration::from_secs(60 * minutes));
-        let counts = queue.steps.counts(store, number, within(60))?;
-        let up_to = |step: u64| counts.range(..=step).map(|(_, count)| count).sum::<u64>();
-        let present = step_of(now);
-        let soon = if counts.get(&present).is_some_and(|count| *count > 0) {
-            self.due_later_in_step(store, number, now)?
-        } else {
-            0
-        };
-        // The counts of the current step may include earlier steps, if no entry has changed the queue for a while.
-        // All of these tasks are due.
-        let due = up_to(present).saturating_sub(soon);
-        let oldest = self.earliest(store, number)?.filter(|at| *at <= now);
-        Ok(Some(DueCounts {
-            due,
-            in_1_minute: up_to(within(1)) - due,
-            in_5_minutes: up_to(within(5)) - due,
-            in_60_minutes: up_to(within(60)) - due,
-            oldest_due: oldest,
-        }))
+        self.named(queue.as_str()).map(|(number, _)| self.due_of(store, number, now)).transpose()
     }
 
-    /// Returns how many tasks will become due between `now` and the end of the current step of ten seconds. Stops
-    /// counting at [`LOOKED_AT_MAX`].
-    fn due_later_in_step(&self, store: &dyn Read, number: u32, now: Millis) -> Result<u64, Fault> {
-        let end = Millis((step_of(now) + 1) * STEP_MS);
-        let mut found = 0;
-        for line in self.queue(number)?.lines.iter().filter(|line| line.waiting > 0) {
-            let from = key::schedule(number, line.priority, now + Duration(1), z4_types::TaskId(0));
-            let to = key::schedule(number, line.priority, end, z4_types::TaskId(0));
-            store.scan(&from, &to, &mut |_, _| {
-                found += 1;
-                found < LOOKED_AT_MAX
-            })?;
-            if found >= LOOKED_AT_MAX {
-                return Ok(found);
+    /// Does the same as [`Bucket::due`] for the queue with this number.
+    pub(crate) fn due_of(&self, store: &dyn Read, number: u32, now: Millis) -> Result<DueCounts, Fault> {
+        let queue = self.queue(number)?;
+        if queue.stats.waiting == 0 {
+            return Ok(DueCounts::default());
+        }
+        let now = now.max(self.time().wall);
+        let present = step_of(now);
+        let within = |minutes: u64| step_of(now + Duration::from_secs(60 * minutes));
+        let lasts = [present.saturating_sub(1), present, within(1), within(5), within(60)];
+        let [passed, by_present, by_1_minute, by_5_minutes, by_60_minutes] =
+            queue.steps.sums(store, number, lasts)?;
+        let oldest_due = self.earliest(store, number)?.filter(|at| *at <= now);
+        let due = match oldest_due {
+            None => 0,
+            Some(_) if present > 0 && by_present == passed => passed,
+            Some(_) => {
+                let priorities = queue.lines.iter().filter(|line| line.waiting > 0).map(|line| line.priority);
+                let soon = due_later_in_step(store, number, priorities, !queue.grouped.is_empty(), now)?;
+                by_present.saturating_sub(soon)
             }
-        }
-        if !self.queue(number)?.grouped.is_empty() {
-            let from = key::timed(number, now + Duration(1), z4_types::TaskId(0));
-            store.scan(&from, &key::timed(number, end, z4_types::TaskId(0)), &mut |_, _| {
-                found += 1;
-                found < LOOKED_AT_MAX
-            })?;
-        }
-        Ok(found)
+        };
+        Ok(DueCounts {
+            due,
+            in_1_minute: by_1_minute - due,
+            in_5_minutes: by_5_minutes - due,
+            in_60_minutes: by_60_minutes - due,
+            oldest_due,
+        })
     }
+}
+
+/// Returns how many tasks will become due between `now` and the end of the current step of ten seconds. `priorities` are
+/// those of the waiting tasks without a group. Stops counting at [`LOOKED_AT_MAX`].
+pub(crate) fn due_later_in_step(
+    store: &dyn Read,
+    number: u32,
+    priorities: impl Iterator<Item = u8>,
+    has_groups: bool,
+    now: Millis,
+) -> Result<u64, Fault> {
+    let end = Millis((step_of(now) + 1) * STEP_MS);
+    let mut found = 0;
+    for priority in priorities {
+        let from = key::schedule(number, priority, now + Duration(1), z4_types::TaskId(0));
+        let to = key::schedule(number, priority, end, z4_types::TaskId(0));
+        store.scan(&from, &to, &mut |_, _| {
+            found += 1;
+            found < LOOKED_AT_MAX
+        })?;
+        if found >= LOOKED_AT_MAX {
+            return Ok(found);
+        }
+    }
+    if has_groups {
+        let from = key::timed(number, now + Duration(1), z4_types::TaskId(0));
+        store.scan(&from, &key::timed(number, end, z4_types::TaskId(0)), &mut |_, _| {
+            found += 1;
+            found < LOOKED_AT_MAX
+        })?;
+    }
+    Ok(found)
 }

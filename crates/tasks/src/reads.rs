@@ -10,22 +10,28 @@
 mod events;
 mod explain;
 mod explain_queue;
+mod failures;
+mod forecast;
 mod groups;
 mod leases;
 mod list;
 mod prompt;
 mod scan;
 mod schedules;
+mod survey;
 
 pub use events::{EventFilter, EventPage, Events, Position, ResumeToken, Start, events};
 pub use explain::{AHEAD_MAX, Why, explain};
 pub use explain_queue::{GROUPS_COUNTED_MAX, HeldGroups, Hold, explain_queue};
+pub use failures::{FailureCount, Failures, failures};
+pub use forecast::{ComingDue, Periods, coming_due};
 pub use groups::{GroupCursor, GroupInfo, GroupPage};
 pub use leases::{Lease, leases, leases_in};
 pub(crate) use list::in_line;
 pub use list::{ListFilter, Page, PageToken, list};
 pub use scan::{Details, Scan, ScanPosition, ScannedTask};
-pub use schedules::{schedule, schedule_history, schedules};
+pub use schedules::{schedule, schedule_history, schedules, schedules_in};
+pub use survey::QueueReading;
 
 use std::collections::BTreeMap;
 
@@ -246,6 +252,17 @@ pub fn by_key(store: &dyn Read, queue: &QueueName, key: &str) -> Result<Option<T
     }
 }
 
+/// Returns the open tasks that have this key: the one that holds it, and the one that waits behind that (see `keys`).
+///
+/// # Errors
+/// If storage fails.
+pub fn open_with_key(store: &dyn Read, queue: &QueueName, key: &str) -> Result<Vec<TaskInfo>, Fault> {
+    let Some(number) = queue_number(store, queue)? else { return Ok(Vec::new()) };
+    let holder = holder(store, number, key)?.filter(|holder| holder.is_open());
+    let ids = holder.into_iter().flat_map(|holder| [Some(holder.id), holder.next]).flatten();
+    ids.filter_map(|id| get(store, id).transpose()).collect()
+}
+
 /// Returns the result that was stored with the ack of a task. `None`, if there is none, or if the task is not kept.
 ///
 /// # Errors
@@ -326,6 +343,30 @@ pub fn queues_in(
     }
     malformed.map_or(Ok(()), |error| Err(Fault::from(error)))?;
     first.into_values().map(|number| queue_record(store, number)).collect()
+}
+
+/// Returns the first `limit` queues of one bucket whose names are `wanted`, from the name `from` on. The bucket must not be
+/// closed.
+///
+/// # Errors
+/// If storage fails.
+pub fn queues_from(
+    store: &dyn Read,
+    bucket: BucketId,
+    from: &str,
+    wanted: &dyn Fn(&str) -> bool,
+    limit: usize,
+) -> Result<Vec<QueueInfo>, Fault> {
+    let (mut numbers, mut malformed) = (Vec::new(), None);
+    store.scan(&key::name_from(bucket, from), &key::span(b'N', bucket)[1], &mut |key, value| {
+        match (key::read_name(key), rows::read_queue_id(value)) {
+            (Ok(name), Ok(number)) => numbers.extend(wanted(name).then_some(number)),
+            (Err(error), _) | (_, Err(error)) => malformed = Some(error),
+        }
+        malformed.is_none() && numbers.len() < limit
+    })?;
+    malformed.map_or(Ok(()), |error| Err(Fault::from(error)))?;
+    numbers.into_iter().map(|number| queue_record(store, number)).collect()
 }
 
 /// Returns the first bucket after `bucket` that has queues.

@@ -12,6 +12,10 @@
 //! `current`. Both are in the queue's record, which every entry writes anyway, so a task that is due at once costs
 //! nothing extra. Each later step has a row, which is written at most once per entry.
 //!
+//! The next hour can still have 360 rows, and the survey asks every few seconds about every queue. So a queue remembers
+//! the sums that were asked for last, and keeps them right when tasks come and go. The next reader only adds the rows
+//! that time has passed over since.
+//!
 //! # Invariants
 //! - `passed`, `current` and the rows add up to the number of waiting tasks.
 //! - The current step changes only when the record is written. It is never later than the wall clock, and goes
@@ -20,6 +24,7 @@
 //! - If no entry concerns a queue for a while, its current step stays behind. Then a reader also adds up the rows
 //!   of the steps since.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use z4_types::Millis;
@@ -42,11 +47,25 @@ pub(crate) struct Steps {
     /// Changes to the counts of later steps that are not written to storage yet. Invariant: empty between log
     /// entries.
     pub(crate) changes: BTreeMap<u64, i64>,
+    /// What [`Steps::sums`] has found last time. This is only a cache, and no row depends on it.
+    sums: Cell<Option<[Sum; SUMS]>>,
+}
+
+/// For how many steps [`Steps::sums`] is asked.
+const SUMS: usize = 5;
+
+/// How many waiting tasks are due by the end of a step.
+#[derive(Debug, Clone, Copy)]
+struct Sum {
+    step: u64,
+    tasks: u64,
+    /// Invariant: no step after `step` and before this one has tasks.
+    next: u64,
 }
 
 impl From<Counted> for Steps {
     fn from(counted: Counted) -> Self {
-        Self { counted, changes: BTreeMap::new() }
+        Self { counted, ..Self::default() }
     }
 }
 
@@ -68,6 +87,16 @@ impl Steps {
     #[inline]
     pub(crate) fn count(&mut self, at: Millis, change: i64) -> Result<(), Fault> {
         let step = step_of(at);
+        if let Some(sums) = self.sums.get_mut() {
+            for sum in sums {
+                if step <= sum.step {
+                    // Only some replicas have this cache, so it must not make an entry fail.
+                    sum.tasks = sum.tasks.saturating_add_signed(change);
+                } else {
+                    sum.next = sum.next.min(step);
+                }
+            }
+        }
         match step.cmp(&self.counted.step) {
             std::cmp::Ordering::Less => plus(&mut self.counted.passed, change),
             std::cmp::Ordering::Equal => plus(&mut self.counted.current, change),
@@ -145,6 +174,30 @@ impl Steps {
         Ok(counts)
     }
 
+    /// Returns how many waiting tasks are due by the end of each of these steps. They must be in ascending order, and none
+    /// may be before the last step that has passed. Call this only between log entries.
+    pub(crate) fn sums(
+        &self,
+        store: &dyn Read,
+        queue: u32,
+        lasts: [u64; SUMS],
+    ) -> Result<[u64; SUMS], Fault> {
+        let Counted { step, passed, current } = self.counted;
+        // The rows of earlier steps are gone, so no sum can go on from there.
+        let mut known = Sum { step, tasks: passed + current, next: step + 1 };
+        let mut sums = self.sums.get().unwrap_or([known; SUMS]);
+        let mut found = [passed; SUMS];
+        for (at, last) in lasts.into_iter().enumerate().filter(|(_, last)| *last >= step) {
+            if (known.step..=last).contains(&sums[at].step) && sums[at].next >= known.next {
+                known = sums[at];
+            }
+            known = known.up_to(store, queue, last)?;
+            (sums[at], found[at]) = (known, known.tasks);
+        }
+        self.sums.set(Some(sums));
+        Ok(found)
+    }
+
     /// Compares the counts by due time with `due`, the true number of tasks in each ten-second step. Returns an
     /// error that describes the first difference.
     pub(crate) fn check(&self, store: &dyn Read, queue: u32, due: &BTreeMap<u64, u64>) -> Result<(), String> {
@@ -163,6 +216,12 @@ impl Steps {
         if passed != sum(&mut due.range(..step)) || current != due.get(&step).copied().unwrap_or(0) {
             return Err(format!("queue {queue}: {:?}, counted {due:?}", self.counted));
         }
+        for known in self.sums.get().into_iter().flatten() {
+            let next = due.range(known.step + 1..).next().map_or(u64::MAX, |(of, _)| *of);
+            if known.tasks != sum(&mut due.range(..=known.step)) || known.next > next {
+                return Err(format!("queue {queue}: remembered {known:?}, counted {due:?}"));
+            }
+        }
         if later != expected {
             return Err(format!("queue {queue}: steps {later:?}, counted {expected:?}"));
         }
@@ -170,25 +229,57 @@ impl Steps {
     }
 }
 
+impl Sum {
+    /// Returns the sum for the step `last`, which is not before the step of this one.
+    fn up_to(self, store: &dyn Read, queue: u32, last: u64) -> Result<Self, Fault> {
+        if last < self.next {
+            return Ok(Self { step: last, ..self });
+        }
+        let mut sum = Self { step: last, tasks: self.tasks, next: u64::MAX };
+        each_row(store, queue, self.next, u64::MAX, |step, count| {
+            if step <= last {
+                sum.tasks += count;
+            } else {
+                sum.next = step;
+            }
+            step <= last
+        })?;
+        Ok(sum)
+    }
+}
+
 /// Returns how many tasks are stored as due in each ten-second step from `from` to `last`, as pairs of step and
 /// count. Returns at most `limit` pairs.
 fn rows(store: &dyn Read, queue: u32, from: u64, last: u64, limit: usize) -> Result<Vec<(u64, u64)>, Fault> {
-    let (mut rows, mut malformed) = (Vec::new(), None);
+    let mut rows = Vec::new();
+    each_row(store, queue, from, last, |step, count| {
+        rows.push((step, count));
+        rows.len() < limit
+    })?;
+    Ok(rows)
+}
+
+/// Visits the stored steps from `from` to `last` with their counts, as long as `visit` returns true.
+pub(crate) fn each_row(
+    store: &dyn Read,
+    queue: u32,
+    from: u64,
+    last: u64,
+    mut visit: impl FnMut(u64, u64) -> bool,
+) -> Result<(), Fault> {
     let to = match last.checked_add(1) {
-        Some(end) => key::step(queue, end).to_vec(),
-        None => key::step(queue + 1, 0).to_vec(),
+        Some(end) => key::step(queue, end),
+        None => key::step(queue + 1, 0),
     };
     if from > last {
-        return Ok(rows);
+        return Ok(());
     }
+    let mut malformed = None;
     store.scan(&key::step(queue, from), &to, &mut |key, value| {
-        match key::read_step(key).and_then(|step| Ok((step, read_count(value)?))) {
-            Ok(row) => rows.push(row),
-            Err(error) => malformed = Some(error),
-        }
-        malformed.is_none() && rows.len() < limit
+        let row = key::read_step(key).and_then(|step| Ok((step, read_count(value)?)));
+        row.map_err(|error| malformed = Some(error)).is_ok_and(|(step, count)| visit(step, count))
     })?;
-    malformed.map_or(Ok(rows), |error| Err(error.into()))
+    malformed.map_or(Ok(()), |error| Err(error.into()))
 }
 
 pub(crate) fn read_count(value: &[u8]) -> Result<u64, Malformed> {

@@ -23,14 +23,27 @@ impl Port {
     /// Panics if the system has no free port or file descriptor.
     #[must_use]
     pub fn reserve() -> Self {
-        let reserve = || {
-            let socket = TcpSocket::new_v4()?;
-            socket.set_reuseaddr(true)?;
-            // Not 127.0.0.1, because only Linux lets two sockets bind exactly the same address.
-            socket.bind(([0, 0, 0, 0], 0).into())?;
-            std::io::Result::Ok(Self { number: socket.local_addr()?.port(), _socket: socket })
-        };
-        reserve().expect("the system has a free port")
+        Self::bind(0).expect("the system has a free port")
+    }
+
+    /// Reserves the port `number` if nobody listens on it, or else one that the kernel chooses. Tests should use
+    /// [`Port::reserve`], because two callers can get the same number here as long as neither listens.
+    ///
+    /// # Panics
+    /// Panics if the system has no free port or file descriptor.
+    #[must_use]
+    pub fn prefer(number: u16) -> Self {
+        // Outside Linux, binding all addresses succeeds although somebody listens on loopback.
+        let can_listen = |port: &Self| std::net::TcpListener::bind(port.address()).is_ok();
+        Self::bind(number).ok().filter(can_listen).unwrap_or_else(Self::reserve)
+    }
+
+    fn bind(number: u16) -> std::io::Result<Self> {
+        let socket = TcpSocket::new_v4()?;
+        socket.set_reuseaddr(true)?;
+        // Not 127.0.0.1, because only Linux lets two sockets bind exactly the same address.
+        socket.bind(([0, 0, 0, 0], number).into())?;
+        Ok(Self { number: socket.local_addr()?.port(), _socket: socket })
     }
 
     /// Returns the number of the port.
@@ -73,5 +86,13 @@ mod tests {
         }
         let stranger = TcpSocket::new_v4().expect("a socket");
         assert!(stranger.bind(([127, 0, 0, 1], port.number()).into()).is_err());
+    }
+
+    #[tokio::test]
+    async fn a_preferred_port_is_taken_only_if_nobody_listens() {
+        let port = Port::reserve();
+        assert_eq!(Port::prefer(port.number()).number(), port.number());
+        let _listener = port.listen();
+        assert_ne!(Port::prefer(port.number()).number(), port.number());
     }
 }

@@ -88,6 +88,8 @@ pub struct Stats {
     pub bytes: u64,
     /// Number of spare files.
     pub spares: usize,
+    /// Total length in bytes of the spare files.
+    pub spare_bytes: u64,
     /// Number of batches written, including empty ones that only prove that the batch before them was synced.
     pub batches: u64,
     /// Total length in bytes of all records written.
@@ -253,7 +255,9 @@ impl Wal {
     pub fn stats(&self) -> Stats {
         let log = self.read();
         let bytes = log.segments.values().map(|s| s.bytes).sum();
-        Stats { segments: log.segments.len(), bytes, spares: self.spares.ready(), ..self.counters }
+        let spares = self.spares.ready();
+        let spare_bytes = spares as u64 * self.config.segment_bytes;
+        Stats { segments: log.segments.len(), bytes, spares, spare_bytes, ..self.counters }
     }
 
     fn write(&mut self, batch: &Batch, seal: bool) -> Result<(), Error> {

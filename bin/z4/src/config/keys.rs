@@ -147,6 +147,13 @@ pub(crate) const KEYS: &[Key] = &[
         ..required(Kind::Port)
     },
     Key {
+        name: "metrics_queues",
+        help: "queue,…: queues that always have a label of their own in /metrics, however many others there are. Use the \
+               same value on all hosts",
+        value_name: "QUEUES",
+        ..required(Kind::Queues)
+    },
+    Key {
         name: "peer_port",
         default: || Some("6356".into()),
         help: "Port for other hosts; 0 chooses a free one",

@@ -9,12 +9,12 @@ use z4_kv::Retention;
 use z4_multiraft::LogMode;
 use z4_net::{Files, Source, Tls, TlsConfig, machine};
 use z4_service::{with_keys, with_tasks};
-use z4_types::HostId;
+use z4_types::{HostId, QueueName};
 
 use super::error::Error;
 use super::keys::{key, log_mode_name};
 use super::resolve::Resolved;
-use super::value::{Value, addresses, peers};
+use super::value::{Value, addresses, peers, queues};
 
 /// The APIs that share the service port. Other hosts look up the addresses of this host by these names.
 const DOORS: [&str; 2] = ["api", z4_etcd::DOOR];
@@ -30,6 +30,8 @@ pub(crate) struct Settings {
     pub(crate) service_port: u16,
     /// Port for HTTP: metrics and health checks.
     pub(crate) metrics_port: u16,
+    /// The queues that always have a label of their own in the metrics.
+    pub(crate) metrics_queues: Vec<QueueName>,
     /// More names under which HTTP requests are answered, separated by commas.
     http_names: Option<String>,
     /// Port for other hosts.
@@ -103,6 +105,10 @@ impl Settings {
             bind: read.text("bind_addr")?.parse().unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)),
             service_port: read.port("service_port")?,
             metrics_port: read.port("metrics_port")?,
+            metrics_queues: read
+                .optional("metrics_queues")
+                .and_then(|list| queues(&list))
+                .unwrap_or_default(),
             http_names: read.optional("http_names"),
             peer_port: read.port("peer_port")?,
             sql_port: read.port("sql_port")?,

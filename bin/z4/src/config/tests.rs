@@ -101,6 +101,10 @@ fn each_mistake_is_one_line_that_names_source_and_key() {
         (line(&[], &[id], "a = = 1"), "z4.toml: this is not TOML: "),
         (line(&[], &[id], "{\"a\": }"), "z4.json: this is not JSON: "),
         (
+            line(&[], &[id, ("Z4_METRICS_QUEUES", "mail,acme/*")], ""),
+            "environment variable Z4_METRICS_QUEUES: \"mail,acme/*\" is not a list of whole names of queues",
+        ),
+        (
             line(&[], &[id, ("Z4_JOIN", "b:1,c")], ""),
             "environment variable Z4_JOIN: \"b:1,c\" is not a list of host:port, separated by commas",
         ),

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use z4_net::Source;
+use z4_types::QueueName;
 
 /// The value of a setting before it is parsed. Flags and environment variables contain only text, the file also
 /// numbers and booleans.
@@ -32,6 +33,8 @@ pub(crate) enum Kind {
     Addresses,
     /// A list of hosts with their names: id=host:port,…
     Peers,
+    /// A list of queues: name,…
+    Queues,
     /// A list of tags: key=value,…
     Tags,
     Count {
@@ -125,6 +128,9 @@ fn parse_text(kind: Kind, text: &str) -> Result<(), &'static str> {
         Kind::Peers if peers(text).is_none() => {
             Err("a list of id=host:port, separated by commas, as in a=host-a:6356,b=host-b:6356")
         }
+        Kind::Queues if queues(text).is_none() => {
+            Err("a list of whole names of queues, separated by commas; patterns with * do not work here")
+        }
         Kind::OneOf(choices) if !choices.contains(&text) => Err(match choices {
             ["thread", "inline"] => "thread or inline",
             _ => "one of the choices",
@@ -136,6 +142,12 @@ fn parse_text(kind: Kind, text: &str) -> Result<(), &'static str> {
 /// Returns the parts of a list, without spaces around them.
 pub(crate) fn addresses(text: &str) -> Vec<&str> {
     text.split(',').map(str::trim).collect()
+}
+
+/// Returns the names in a list of queues, or `None` if it is not valid.
+pub(crate) fn queues(text: &str) -> Option<Vec<QueueName>> {
+    let queue = |name: &str| QueueName::new(name).ok().filter(|_| !name.ends_with('*'));
+    addresses(text).into_iter().map(queue).collect()
 }
 
 /// Returns the ids and addresses in a list of peers, or `None` if it is not valid.

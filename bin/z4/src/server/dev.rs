@@ -4,15 +4,14 @@
 //! same server on every machine.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use z4_env::{MemoryDisk, MovableClock};
 
 use super::run::{Purpose, serve};
-use super::{limits, logs};
+use super::{exit_with_stdin, limits, logs};
 use crate::config::{Settings, resolve};
 
 /// Log files are created in advance, so large ones would waste memory and delay the start.
@@ -62,12 +61,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     settings.host.disk = Arc::new(MemoryDisk::default());
     settings.host.clock = Arc::new(MovableClock::default());
     if arguments.exit_with_stdin {
-        let watch = || {
-            // An input that cannot be read counts as closed.
-            let _ = io::copy(&mut io::stdin(), &mut io::sink());
-            std::process::exit(0)
-        };
-        std::thread::Builder::new().name("z4-stdin".into()).spawn(watch).context("cannot start a thread")?;
+        exit_with_stdin()?;
     }
     logs::start_quietly();
     limits::raise_open_files();

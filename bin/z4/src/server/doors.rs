@@ -5,6 +5,7 @@ mod tests;
 
 use std::sync::Arc;
 
+use z4_dashboard::Dashboard;
 use z4_grpc::Port;
 use z4_http::MoreMetrics;
 use z4_kv::Retention;
@@ -18,6 +19,7 @@ pub(super) struct Doors {
     pub(super) sql: Sql,
     /// The metrics of the doors.
     pub(super) more: MoreMetrics,
+    pub(super) dashboard: Dashboard,
 }
 
 pub(super) fn open(service: &Service, sql: z4_mysql::Config, retention: Retention) -> Doors {
@@ -32,5 +34,6 @@ pub(super) fn open(service: &Service, sql: z4_mysql::Config, retention: Retentio
         Box::pin(async move { [store.metrics().await, sql].concat() })
     });
     port.add_routes(z4_http::metrics_route(service.clone(), Arc::clone(&more)));
-    Doors { port, sql, more }
+    let dashboard = Dashboard::new(service.clone(), port.local());
+    Doors { port, sql, more, dashboard }
 }

@@ -93,7 +93,8 @@ async fn live(mut settings: Settings, purpose: Purpose, print_ports: bool) -> Re
 
     let (stop, stopping) = watch::channel(false);
     let calls = Service::start(host.handle().clone(), stopping.clone());
-    let Doors { mut port, sql, more } = doors::open(&calls, settings.sql, settings.retention);
+    calls.task_metrics().always_count(&settings.metrics_queues);
+    let Doors { mut port, sql, more, dashboard } = doors::open(&calls, settings.sql, settings.retention);
     port.answer_to(settings.host_names());
     match mysql {
         Ok(listener) => drop(tokio::spawn(sql.clone().serve(listener))),
@@ -104,7 +105,7 @@ async fn live(mut settings: Settings, purpose: Purpose, print_ports: bool) -> Re
         }
     }
     let api = tokio::spawn(port.serve(service));
-    let http = tokio::spawn(z4_http::serve(calls, more, settings.host_names(), metrics, stopping));
+    let http = tokio::spawn(z4_http::serve(calls, more, dashboard, settings.host_names(), metrics, stopping));
     let identity = host.handle().identity();
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
@@ -112,6 +113,7 @@ async fn live(mut settings: Settings, purpose: Purpose, print_ports: bool) -> Re
         cluster = %identity.cluster_name,
         service = %service_address,
         metrics = %metrics_address,
+        dashboard = dashboard_url(&settings, metrics_address),
         peers = %peer_address,
         sql = sql_address.map(tracing::field::display),
         secured = settings.host.tls.is_some(),
@@ -222,14 +224,23 @@ async fn bind(address: SocketAddr, key: &str, purpose: Purpose) -> Result<Listen
     })
 }
 
+/// Returns the address to open in a browser. If the host listens on all addresses, it has the name that other hosts use.
+fn dashboard_url(settings: &Settings, http: SocketAddr) -> String {
+    let scheme = if settings.host.tls.is_some() { "https" } else { "http" };
+    match settings.host.advertise.rsplit_once(':') {
+        Some((name, _)) if http.ip().is_unspecified() => format!("{scheme}://{name}:{}/", http.port()),
+        _ => format!("{scheme}://{http}/"),
+    }
+}
+
 /// Tells the person who has started `z4 dev` how to use it.
 fn greet(service: SocketAddr, metrics: SocketAddr, sql: Option<SocketAddr>) {
     say!("z4 dev is ready. All data is in memory, and is gone when you stop it with Ctrl-C.");
-    say!("  clients  {service}");
+    say!("  clients    {service}");
     if let Some(sql) = sql {
-        say!("  SQL      {sql}");
+        say!("  SQL        {sql}");
     }
-    say!("  metrics  http://{metrics}/metrics");
+    say!("  dashboard  http://{metrics}/");
     say!("To let time pass: z4t -t {service} clock advance 3d");
 }
 
@@ -250,7 +261,7 @@ fn say_ports(
 }
 
 /// The signals that stop a server.
-struct Signals {
+pub(crate) struct Signals {
     terminate: Signal,
     interrupt: Signal,
     /// SIGHUP, which is sent when the terminal closes from which the server was started. To keep the server
@@ -259,7 +270,8 @@ struct Signals {
 }
 
 impl Signals {
-    fn new() -> Result<Self> {
+    /// Begins to listen for them.
+    pub(crate) fn new() -> Result<Self> {
         let listen = |kind| signal(kind).context("cannot listen for signals");
         Ok(Self {
             terminate: listen(SignalKind::terminate())?,
@@ -268,7 +280,8 @@ impl Signals {
         })
     }
 
-    async fn next(&mut self) -> &'static str {
+    /// Waits for the next one, and returns its name.
+    pub(crate) async fn next(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",

@@ -3,6 +3,7 @@
 mod demo;
 mod dev;
 mod etcd;
+mod metrics;
 mod secured;
 mod server;
 mod sql_port;

@@ -15,6 +15,7 @@ Tasks
   task push QUEUE PAYLOAD       push a task, or one for each line of a file
   task wait ID                  wait until a task has ended; print its result
   task list QUEUE               list tasks; --state dead shows why tasks failed
+  task search FILTER            find tasks in all queues, such as key = order-7
   task get | explain ID         show a task; say why a task is not running
   task run | redrive ID         run a task now; try a dead task again
   task update | cancel ID       change a waiting task; cancel a task
@@ -26,6 +27,8 @@ Tasks
 Queues
   queue list | top              show all queues; the same, updated live
   queue get | stats QUEUE       show its settings; show its counts and rates
+  queue forecast QUEUE          show how many tasks come due in the next hours
+  queue failures QUEUE          count its failed tasks by their error
   queue explain QUEUE           say why its tasks are not delivered
   queue pause | resume QUEUE    stop deliveries; start them again
   queue create | set QUEUE      set retries, limits, retention and so on

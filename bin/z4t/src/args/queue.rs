@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use z4_client::{EventType, EventsFrom, PurgeState, TaskId};
 
-use super::{QueueRedrive, SettingFlags};
+use super::{QueueForecast, QueueRedrive, QueueStats, SettingFlags};
 use crate::settings::parse_rate;
 use crate::time::parse_span;
 
@@ -50,8 +50,27 @@ Ctrl-C ends the command. If the connection to the server breaks, z4t tries to re
     },
 
     /// Show how many tasks of a queue are in each state, how many are due soon, and how many are handled per second
-    #[command(after_help = "Example:\n  z4t queue stats shop/mail")]
-    Stats(QueueName),
+    #[command(after_help = "\
+Examples:
+  z4t queue stats shop/mail
+  z4t queue stats shop/mail --history
+  z4t queue stats --history day
+
+In a history, ▁ stands for zero, and · for a time that the cluster knows nothing about.")]
+    Stats(QueueStats),
+
+    /// Show how many tasks of a queue come due in the next minutes, hours or days
+    #[command(after_help = "\
+Examples:
+  z4t queue forecast shop/mail
+  z4t queue forecast shop/mail --by day --count 7
+
+In a bar, █ stands for tasks that exist, and ░ for those that schedules will create.")]
+    Forecast(QueueForecast),
+
+    /// Count the dead tasks of a queue, and those that wait for another try, by their last error
+    #[command(alias = "errors", after_help = "Example:\n  z4t queue failures shop/mail")]
+    Failures(QueueName),
 
     /// Say why a queue does not deliver its tasks, and what to do about it
     #[command(aliases = ["why", "diagnose"], after_help = "Example:\n  z4t queue explain shop/mail")]

@@ -8,6 +8,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use z4_client::{EventsFrom, TaskId, TaskState};
 
+use super::insights::Search;
 use super::push::Push;
 use super::queue::{WhichEvents, parse_from};
 use super::values::{parse_id, parse_pair};
@@ -61,6 +62,19 @@ Examples:
 Filters: see docs/guide/tasks.md."
     )]
     List(List),
+
+    /// Find tasks in all queues
+    #[command(
+        alias = "find",
+        after_help = "\
+Examples:
+  z4t task search 'key = order-7'
+  z4t task search 'metadata.customer = c7 AND state = dead' -o json
+
+Finished tasks that are kept are found if the filter names their state, or uses id, key or metadata.
+Filters: see docs/guide/tasks.md."
+    )]
+    Search(Search),
 
     /// Show one task
     #[command(aliases = ["show", "info", "describe"])]

@@ -1,7 +1,7 @@
-//! `host list`: the hosts of the cluster, how much each of them does, and which of them are silent.
+//! `host list`: the hosts of the cluster, how much each of them does, how full their disks are, and which of them are silent.
 
 use serde_json::json;
-use z4_client::Member;
+use z4_client::{Error, HostReport, Kind, Member};
 
 use crate::failure::Failure;
 use crate::output::{self, Column, Table, Text};
@@ -9,13 +9,15 @@ use crate::session::Session;
 use crate::shards::{role, tags};
 
 pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
-    let (info, shards) = tokio::try_join!(z4.client.cluster_info(), z4.client.list_shards())?;
+    let (info, shards, reports) =
+        tokio::try_join!(z4.client.cluster_info(), z4.client.list_shards(), reports(z4))?;
     let columns = [
         Column::name("HOST"),
         Column::word("ADDRESS"),
         Column::word("PEER ADDRESS").only_wide(),
         Column::number("LEADS").always(),
         Column::number("COPIES").always(),
+        Column::number("DISK").spare(),
         Column::word("REGISTRY").only_wide(),
         Column::word("STATUS"),
         Column::text("TAGS", 12),
@@ -27,12 +29,14 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
         let holds =
             |shard: &&z4_client::ShardPlacement| shard.replicas.iter().any(|each| each.host == host.id);
         let copies = shards.iter().filter(holds).count() as u64;
+        let report = reports.iter().find(|report| report.host == host.id && report.disk_bytes > 0);
         if z4.is_json() {
             output::json(&json!({
                 "id": host.id, "service_address": host.service_address, "address": host.address,
                 "role": role(host.role()), "leader": host.leader, "draining": host.draining, "silent": host.silent,
                 "shards_led": leads, "replicas": copies, "liveness": host.liveness, "learner": host.learner,
-                "tags": host.tags, "kinds": host.kinds,
+                "tags": host.tags, "kinds": host.kinds, "disk_bytes": report.map(|it| it.disk_bytes),
+                "disk_free_bytes": report.map(|it| it.disk_free_bytes), "data_bytes": report.map(|it| it.data_bytes),
             }))?;
             continue;
         }
@@ -53,6 +57,7 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
             peer.into(),
             leads.into(),
             copies.into(),
+            report.map_or("-".to_owned(), disk_used).into(),
             registry.into(),
             status,
             tags(&host.tags).into(),
@@ -60,6 +65,20 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
         ]);
     }
     table.print()
+}
+
+/// Returns what the hosts say about themselves. The list is useful without that, if the user may not ask or the server is older.
+async fn reports(z4: &Session) -> Result<Vec<HostReport>, Error> {
+    match z4.client.host_reports().await {
+        Err(error) if matches!(error.kind(), Kind::Denied | Kind::Unsupported) => Ok(Vec::new()),
+        answer => answer,
+    }
+}
+
+/// Returns how much of a host's disk is used, in percent and rounded up. What the file system reserves for root counts as used.
+fn disk_used(report: &HostReport) -> String {
+    let used = report.disk_bytes.saturating_sub(report.disk_free_bytes);
+    format!("{}%", (u128::from(used) * 100).div_ceil(u128::from(report.disk_bytes)))
 }
 
 /// Returns the member with this name.

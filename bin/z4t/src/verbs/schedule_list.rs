@@ -1,27 +1,18 @@
 //! `schedule list [QUEUE]`: the schedules of a queue, or of all queues.
-//!
-//! The server lists the schedules of one queue at a time. So a list of all schedules needs a request for each queue;
-//! many are sent at once.
 
-use tokio::task::JoinSet;
-use z4_client::{Client, Error, Kind, ScheduleStatus};
+use z4_client::{Client, Error, ScheduleStatus};
 
 use crate::failure::Failure;
 use crate::output::{self, Column, Table};
 use crate::schedules::{next_text, overlap_text, status_json};
 use crate::session::Session;
 
-/// How many queues are requested at a time.
+/// How many schedules of all queues are requested at a time.
 const PAGE: u32 = 1_000;
-/// How many requests for the schedules of a queue are sent at the same time.
-const AT_ONCE: usize = 64;
 
 pub(super) async fn run(z4: &Session, queue: Option<String>) -> Result<(), Failure> {
     let of_one = queue.is_some();
-    let found = match queue {
-        Some(queue) => of_queue(&z4.client, &queue).await?,
-        None => of_all(&z4.client).await?,
-    };
+    let found = all(&z4.client, queue.as_deref()).await?;
     if z4.is_json() {
         return found.iter().try_for_each(|status| output::json(&status_json(status)));
     }
@@ -56,42 +47,18 @@ pub(super) async fn run(z4: &Session, queue: Option<String>) -> Result<(), Failu
     table.print()
 }
 
-async fn of_queue(client: &Client, queue: &str) -> Result<Vec<ScheduleStatus>, Error> {
+/// Returns the schedules of a queue, or of all queues that the user may read.
+pub(super) async fn all(client: &Client, queue: Option<&str>) -> Result<Vec<ScheduleStatus>, Error> {
     let (mut found, mut token) = (Vec::new(), None);
     loop {
-        let (page, next) = client.list_schedules(queue, token.as_deref()).await?;
+        let (page, next) = match queue {
+            Some(queue) => client.list_schedules(queue, token.as_deref()).await?,
+            None => client.list_all_schedules(PAGE, token.as_deref()).await?,
+        };
         found.extend(page);
         token = next;
         if token.is_none() {
             return Ok(found);
         }
     }
-}
-
-pub(super) async fn of_all(client: &Client) -> Result<Vec<ScheduleStatus>, Error> {
-    let (mut found, mut token) = (Vec::new(), String::new());
-    loop {
-        let page = client.list_queues(PAGE, &token).await?;
-        for some in page.items.chunks(AT_ONCE) {
-            let mut asked = JoinSet::new();
-            for queue in some {
-                let (client, name) = (client.clone(), queue.name.clone());
-                asked.spawn(async move { of_queue(&client, &name).await });
-            }
-            for answer in asked.join_all().await {
-                match answer {
-                    Ok(schedules) => found.extend(schedules),
-                    // Deleted since it was listed.
-                    Err(error) if error.kind() == Kind::NotFound => {}
-                    Err(error) => return Err(error),
-                }
-            }
-        }
-        match page.next {
-            Some(next) => token = next,
-            None => break,
-        }
-    }
-    found.sort_by(|a, b| (&a.queue, &a.name).cmp(&(&b.queue, &b.name)));
-    Ok(found)
 }

@@ -8,7 +8,8 @@
 use std::collections::BTreeMap;
 
 use serde_json::json;
-use z4_client::{Error, Kind, Member, ReplicaRole, ScheduleStatus, ShardPlacement};
+use z4_client::{Error, Kind, Member, ScheduleStatus, ShardPlacement};
+use z4_proto::failures_tolerated;
 
 use super::queue_list::{Queues, lateness, why_late};
 use super::schedule_list;
@@ -20,8 +21,6 @@ use crate::time::Clock;
 
 /// At most this many problems are shown, so that the output of `status` stays short.
 const PROBLEMS_MAX: usize = 20;
-/// Finding paused schedules takes a request for each queue. With more queues than this, `status` would be slow.
-const SCHEDULE_QUEUES_MAX: usize = 1_000;
 
 /// A shard can have this many voters.
 const VOTERS_MAX: usize = 7;
@@ -66,10 +65,8 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
     let clock = z4.clock().await;
     let mut problems: Vec<_> = info.members.iter().filter_map(of_host).chain(of_shards(&shards)).collect();
     problems.extend(of_queues(z4, &queues, clock).await);
-    if queues.list.len() > SCHEDULE_QUEUES_MAX {
-        output::talk(format_args!("too many queues to look for paused schedules; see `z4t schedule list`"));
-    } else if !queues.list.is_empty() && queues.shards_without_leader.is_empty() {
-        match schedule_list::of_all(client).await {
+    if !queues.list.is_empty() && queues.shards_without_leader.is_empty() {
+        match schedule_list::all(client, None).await {
             Ok(schedules) => problems.extend(schedules.iter().filter_map(of_schedule)),
             Err(error) => warnings.push(format!("cannot list the schedules: {error}")),
         }
@@ -86,8 +83,8 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
             .iter()
             .map(|each| json!({ "place": each.place, "trouble": each.trouble.text, "next": each.next }))
             .collect();
-        let [hosts, tolerated, shards] =
-            [info.members.len(), tolerated(&shards), shards.len()].map(|count| sees_hosts.then_some(count));
+        let [hosts, tolerated, shards] = [info.members.len(), failures_tolerated(&shards), shards.len()]
+            .map(|count| sees_hosts.then_some(count));
         let [queues, waiting, leased, dead] =
             [queues.list.len() as u64, waiting, leased, dead].map(|count| sees_queues.then_some(count));
         return output::json(&json!({
@@ -137,22 +134,10 @@ fn print(z4: &Session, problems: Vec<Problem>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns how many more hosts can fail, whichever they are, without any shard losing its majority.
-fn tolerated(shards: &[ShardPlacement]) -> usize {
-    let spare = |shard: &ShardPlacement| {
-        let voters = shard.replicas.iter().filter(|replica| replica.role() == ReplicaRole::Voter);
-        // These get their votes later.
-        let voters = voters.filter(|replica| !["copying", "changing"].contains(&replica.state.as_str()));
-        let working = voters.clone().filter(|replica| replica.state == "ok").count();
-        working.saturating_sub(voters.count() / 2 + 1)
-    };
-    shards.iter().map(spare).min().unwrap_or(0)
-}
-
 /// Says what the cluster tolerates, and how to raise that if it has the hosts for more.
 fn tolerance(hosts: &[Member], shards: &[ShardPlacement]) -> String {
     let (now, active) =
-        (tolerated(shards), hosts.iter().filter(|host| !host.draining && !host.learner).count());
+        (failures_tolerated(shards), hosts.iter().filter(|host| !host.draining && !host.learner).count());
     let possible = active.clamp(1, VOTERS_MAX).saturating_sub(1) / 2;
     let said = match now {
         0 => "tolerates no failure of a host".to_owned(),
@@ -161,7 +146,7 @@ fn tolerance(hosts: &[Member], shards: &[ShardPlacement]) -> String {
     if possible <= now || shards.iter().any(|shard| shard.state != "ok") {
         return said;
     }
-    let spare = |shard: &&ShardPlacement| tolerated(std::slice::from_ref(shard)) == now;
+    let spare = |shard: &&ShardPlacement| failures_tolerated(std::slice::from_ref(shard)) == now;
     let own = shards
         .iter()
         .filter(spare)
@@ -276,7 +261,7 @@ mod tests {
     #[test]
     fn five_hosts_with_three_voters_are_told_what_they_tolerate_and_how_to_raise_it() {
         let said = |hosts: usize, states: &[&str]| {
-            let role = ReplicaRole::Voter.into();
+            let role = z4_client::ReplicaRole::Voter.into();
             let voter = |state: &&str| z4_client::ReplicaPlacement {
                 role,
                 state: (*state).into(),

@@ -12,7 +12,7 @@ use crate::session::{Session, tell_of_more};
 use crate::time::Clock;
 
 /// How many tasks are requested at a time.
-const PAGE: u64 = 500;
+pub(super) const PAGE: u64 = 500;
 /// How many characters of a payload are shown in a table, also with `-o wide`. `task get` shows more, and JSON
 /// everything.
 const PAYLOAD_MAX: usize = 200;
@@ -73,7 +73,7 @@ fn filter(filter: Option<String>, state: Option<State>) -> String {
     }
 }
 
-fn columns(state: Option<State>) -> [Column; 11] {
+pub(super) fn columns(state: Option<State>) -> [Column; 11] {
     // Dead tasks have used up their attempts, nearly always. The reason needs the room.
     let failures = Column::word("FAILURES");
     let failures = if state == Some(State::Dead) { failures.only_wide() } else { failures };
@@ -100,7 +100,7 @@ fn columns(state: Option<State>) -> [Column; 11] {
     ]
 }
 
-fn row(task: &StoredTask, clock: Clock, wide: bool) -> [Text; 11] {
+pub(super) fn row(task: &StoredTask, clock: Clock, wide: bool) -> [Text; 11] {
     let when = match task.state {
         TaskState::Leased => task.lease_until,
         TaskState::Dead => task.dead_since,

@@ -12,10 +12,10 @@ use z4_grpc::Door;
 use z4_proto::v1::cluster_server::Cluster;
 use z4_proto::v1::{self, ShardPlacement};
 use z4_registry::Command;
-use z4_service::Call;
+use z4_service::{Call, HostReport};
 use z4_types::{Failure, ShardId, reason};
 
-use crate::convert::duration;
+use crate::convert::{duration, timestamp};
 use messages::{host_id, placement};
 pub(crate) use messages::{pb_role, pb_shard};
 
@@ -43,6 +43,7 @@ z4_grpc::methods! {
         tag_host(TagHostRequest) -> TagHostResponse = tag_host;
         set_grace(SetGraceRequest) -> SetGraceResponse = set_grace;
         list_changes(ListChangesRequest) -> ClusterChanges = changes::list;
+        list_host_reports(ListHostReportsRequest) -> ListHostReportsResponse = host_reports;
     }
 
     type WatchChangesStream = ReceiverStream<Result<v1::ClusterChanges, Status>>;
@@ -146,6 +147,23 @@ async fn set_grace(call: Call<'_>, request: v1::SetGraceRequest) -> Result<v1::S
     let grace_ms = duration(request.grace.ok_or_else(missing)?, "grace")?.0;
     call.cluster().operate(Command::SetGrace { grace_ms }).await?;
     Ok(v1::SetGraceResponse {})
+}
+
+async fn host_reports(
+    call: Call<'_>,
+    _: v1::ListHostReportsRequest,
+) -> Result<v1::ListHostReportsResponse, Failure> {
+    let message = |report: HostReport| v1::HostReport {
+        host: report.host.0,
+        version: report.version,
+        started_at: Some(timestamp(report.started_at)),
+        disk_bytes: report.disk_bytes,
+        disk_free_bytes: report.disk_free_bytes,
+        data_bytes: report.data_bytes,
+        warnings: report.warnings,
+    };
+    let reports = call.cluster().host_reports().await?;
+    Ok(v1::ListHostReportsResponse { reports: reports.into_iter().map(message).collect() })
 }
 
 /// Changes a shard, given by its name or number.

@@ -6,6 +6,7 @@ use z4_proto::v1::access_server::AccessServer;
 use z4_proto::v1::admin_server::AdminServer;
 use z4_proto::v1::cluster_server::ClusterServer;
 use z4_proto::v1::events_server::EventsServer;
+use z4_proto::v1::insights_server::InsightsServer;
 use z4_proto::v1::queues_server::QueuesServer;
 use z4_proto::v1::schedules_server::SchedulesServer;
 use z4_proto::v1::tasks_server::TasksServer;
@@ -15,6 +16,7 @@ use crate::access::AccessService;
 use crate::admin::AdminService;
 use crate::cluster::ClusterService;
 use crate::events::EventsService;
+use crate::insights::InsightsService;
 use crate::queues::QueuesService;
 use crate::schedules::SchedulesService;
 
@@ -31,7 +33,7 @@ const QUEUE_SETTINGS_BYTES_MAX: usize = 256 << 10;
 /// and the rest is much smaller.
 const SCHEDULE_BYTES_MAX: usize = 3 << 19;
 
-/// Adds the gRPC services of the task API to `port`.
+/// Adds the services of the task API to `port`, for gRPC and for JSON over HTTP.
 pub fn open(port: &mut Port) {
     let door = port.open(DoorConfig {
         descriptors: FILE_DESCRIPTOR_SET,
@@ -55,9 +57,14 @@ pub fn open(port: &mut Port) {
         .max_decoding_message_size(SCHEDULE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     port.add(schedules);
+    let insights = InsightsServer::new(InsightsService(door.clone()))
+        .max_decoding_message_size(QUESTION_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    port.add(insights);
     port.add(
         ClusterServer::new(ClusterService::new(door.clone())).max_decoding_message_size(QUESTION_BYTES_MAX),
     );
     port.add(AccessServer::new(AccessService(door.clone())).max_decoding_message_size(QUESTION_BYTES_MAX));
     port.add(AdminServer::new(AdminService(door)).max_decoding_message_size(QUESTION_BYTES_MAX));
+    crate::http::open(port);
 }

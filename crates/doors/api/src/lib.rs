@@ -1,7 +1,7 @@
-//! The task API: the gRPC services `z4.v1.Tasks`, `Queues`, `Schedules`, `Events`, `Admin`, `Cluster` and `Access`.
+//! The task API: the gRPC services `z4.v1.Tasks`, `Queues`, `Schedules`, `Events`, `Insights`, `Admin`, `Cluster` and `Access`.
 //!
 //! Each method converts its request (`convert.rs`), makes a call of `z4-service`, and converts the answer back. The door
-//! decides nothing by itself.
+//! decides nothing by itself. The methods without streams can also be called with JSON over HTTP (`http.rs`).
 //!
 //! A program that embeds a host opens the API with a [`Listener`]. To share the port with other doors, use [`open`]:
 //!
@@ -32,6 +32,8 @@ mod convert;
 mod door;
 mod events;
 mod explain;
+mod http;
+mod insights;
 
 mod listener;
 mod messages;

@@ -78,15 +78,39 @@ async fn list(
     call: Call<'_>,
     request: v1::ListSchedulesRequest,
 ) -> Result<v1::ListSchedulesResponse, Failure> {
-    let queue = queue_name(&request.queue, "queue")?;
     let after =
         unhex(&request.page_token).and_then(|bytes| String::from_utf8(bytes).ok()).ok_or_else(bad_token)?;
-    let after = Some(after).filter(|name| !name.is_empty());
-    let (now, page) = call.schedules().list(&queue, after, page_size(request.page_size) as usize).await?;
+    let (after, limit) = (Some(after).filter(|name| !name.is_empty()), page_size(request.page_size) as usize);
+    if request.queue.is_empty() {
+        return list_all(call, after, limit).await;
+    }
+    let (now, page) = call.schedules().list(&queue_name(&request.queue, "queue")?, after, limit).await?;
     // A page can be short because its payloads are large. So only an empty one is certainly the last.
     let next_page_token = page.last().map(|info| hex(info.name.as_bytes())).unwrap_or_default();
     let schedules = page.iter().map(|info| shown(call, info, now)).collect();
     Ok(v1::ListSchedulesResponse { schedules, next_page_token, ..Default::default() })
+}
+
+/// Lists the schedules of all queues. A page token has two lines: the queue and the name of the last schedule.
+async fn list_all(
+    call: Call<'_>,
+    after: Option<String>,
+    limit: usize,
+) -> Result<v1::ListSchedulesResponse, Failure> {
+    let read = |text: &str| {
+        let (queue, name) = text.split_once('\n')?;
+        Some((QueueName::new(queue).ok()?, name.to_owned()))
+    };
+    let after = after.map(|text| read(&text).ok_or_else(bad_token)).transpose()?;
+    let page = call.schedules().list_all(after, limit).await?;
+    let last = page.schedules.last().filter(|_| page.has_more);
+    Ok(v1::ListSchedulesResponse {
+        schedules: page.schedules.iter().map(|info| shown(call, info, page.now)).collect(),
+        next_page_token: last
+            .map(|info| hex(format!("{}\n{}", info.queue, info.name).as_bytes()))
+            .unwrap_or_default(),
+        ..Default::default()
+    })
 }
 
 async fn pause(

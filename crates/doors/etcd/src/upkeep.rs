@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use z4_kv::{Body, Command, KeyRange, Question, Range, Retention};
-use z4_service::KEY_STORE;
+use z4_service::{Combine, KEY_STORE, Metric, Reading};
 use z4_types::ShardKind;
 
 use crate::hub::Hub;
@@ -45,14 +45,14 @@ impl Upkeep {
         );
     }
 
-    /// Returns the name, the description and the value of each metric. Those about the data come from this host's
-    /// replica, and are left out if it has none.
-    pub async fn metrics(self) -> Vec<(&'static str, &'static str, u64)> {
+    /// Returns the metrics. Those about the data come from this host's replica, and are left out if it has none.
+    pub async fn metrics(self) -> Vec<Reading> {
         let (streams, watchers, behind) = self.hub.counts();
+        let own = |name, meaning, value| Metric::gauge(name, Combine::Sum, meaning).reads(value);
         let mut metrics = vec![
-            ("z4_kv_watch_streams", "Watch streams and waiting locks on this host.", streams),
-            ("z4_kv_watchers", "Watchers in these streams.", watchers),
-            (
+            own("z4_kv_watch_streams", "Watch streams and waiting locks on this host.", streams),
+            own("z4_kv_watchers", "Watchers in these streams.", watchers),
+            own(
                 "z4_kv_watch_streams_behind",
                 "Streams that have to read missed events from the history.",
                 behind,
@@ -61,20 +61,29 @@ impl Upkeep {
         if !self.store.is_here() {
             return metrics;
         }
+        let copy = |name, meaning, value| Metric::gauge(name, Combine::Max, meaning).reads(value);
         let store = self.store.within(METRICS_WAIT);
         let keys = Range { range: KeyRange::prefix(b""), count_only: true, ..Range::default() };
         for question in [Question::Status, Question::Range(keys), Question::Leases] {
             match store.ask_here(&question).await.map(|answer| answer.body) {
                 Ok(Body::Status(status)) => metrics.extend([
-                    ("z4_kv_revision", "The newest revision of the key-value store.", status.revision.0),
-                    ("z4_kv_compacted_revision", "The oldest revision that can be read.", status.compacted.0),
-                    ("z4_kv_compacting", "1 while old versions are being removed.", status.sweeping.into()),
+                    copy("z4_kv_revision", "The newest revision of the key-value store.", status.revision.0),
+                    copy(
+                        "z4_kv_compacted_revision",
+                        "The oldest revision that can be read.",
+                        status.compacted.0,
+                    ),
+                    copy(
+                        "z4_kv_compacting",
+                        "1 while old versions are being removed.",
+                        status.sweeping.into(),
+                    ),
                 ]),
                 Ok(Body::Range { count, .. }) => {
-                    metrics.push(("z4_kv_keys", "Keys in the key-value store.", count))
+                    metrics.push(copy("z4_kv_keys", "Keys in the key-value store.", count))
                 }
                 Ok(Body::Leases(all)) => {
-                    metrics.push(("z4_kv_leases", "Leases in the key-value store.", all.len() as u64));
+                    metrics.push(copy("z4_kv_leases", "Leases in the key-value store.", all.len() as u64));
                 }
                 // The replica is installing a snapshot, or is too busy.
                 _ => break,

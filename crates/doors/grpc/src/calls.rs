@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!   request ──► gRPC?  ──► login ──► method by path ──► place, budget ──► service ──► AnswerBody
-//!                 └─no──► login ──► routes of plain HTTP, with a complete body  ──────┘
+//!                 ├─no──► Connect: login, place, and convert the request ───┘             │
+//!                 └─no──► login ──► routes of plain HTTP, with a complete body  ──────────┘
 //! ```
 //!
 //! A new call costs a look-up, one allocation for its body and one for its answer, besides those of the generated code.
@@ -33,6 +34,7 @@ use crate::answer::{AnswerBody, Places};
 use crate::budget::{Budget, Purpose};
 
 use crate::cluster::Membership;
+use crate::connect::Connect;
 use crate::connections::Link;
 use crate::counts::End;
 use crate::handed::Handed;
@@ -55,8 +57,9 @@ pub(crate) struct Calls {
     pub(crate) budget: Budget,
     /// All gRPC methods, by their paths.
     pub(crate) methods: HashMap<Arc<str>, Served>,
-    pub(crate) services: Vec<Box<dyn Serve>>,
+    pub(crate) services: Vec<Arc<dyn Serve>>,
     pub(crate) plain: Plain,
+    pub(crate) connect: Option<Connect>,
 }
 
 /// A gRPC method that is served on the port.
@@ -100,7 +103,11 @@ impl Calls {
     /// Answers a request. `link` is the connection that it came over.
     pub(crate) async fn answer(&self, link: Link, mut request: Request<Body>) -> Response<AnswerBody> {
         if !is_grpc(&request) {
-            return self.plain.answer(self, link, request).await;
+            return match self.connect.as_ref().filter(|connect| connect.claims(request.uri().path())) {
+                // In a box, so that gRPC calls do not need its memory.
+                Some(connect) => Box::pin(connect.answer(self, link, request)).await,
+                None => self.plain.answer(self, link, request).await,
+            };
         }
         let served = self.methods.get(request.uri().path());
         let visitor = match self.logins.admit(&link, &mut request).await {
@@ -137,7 +144,7 @@ impl Calls {
         visitor: Visitor,
         request: Request<Body>,
     ) -> Response<AnswerBody> {
-        let (Served { method, schema, .. }, status) = (served, served.status);
+        let (method, status) = (served.method, served.status);
         let mut end = End::new(&self.handle, Some(&served.path));
         let waits = served.waits || method.client_streams || method.server_streams;
         let session = visitor.session();
@@ -145,6 +152,29 @@ impl Calls {
             Ok(places) => places,
             Err(failure) => return refused(status(failure), link, end),
         };
+        let mut answer = match self.run(served, &link, session.as_ref(), request).await {
+            Ok(answer) => answer,
+            Err(failure) => return refused(status(failure), link, end),
+        };
+        end.see(answer.headers());
+        let mut streams = method.server_streams;
+        if let Some(long) = answer.extensions_mut().remove::<LongAnswer>() {
+            (*answer.body_mut(), streams) = (long.into_body(), true);
+        }
+        answer.map(|body| {
+            AnswerBody::new(body, streams, link, end, Some(places)).until_revoked(session, Some(status))
+        })
+    }
+
+    /// Hands a gRPC request to its method, within the limits for memory and time. The caller has taken the places.
+    pub(crate) async fn run(
+        &self,
+        served: &Served,
+        link: &Link,
+        session: Option<&Session>,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, Failure> {
+        let Served { method, schema, .. } = served;
         let (mut parts, body) = request.into_parts();
         let meter = Meter::new(body, self.budget.clone(), served.purpose).of(schema, *method);
         let shares = meter.shares();
@@ -159,25 +189,12 @@ impl Calls {
             Body::new(meter)
         };
         let answering = self.services[served.service].serve(Request::from_parts(parts, body));
-        let answering = while_allowed(session.as_ref(), answering);
+        let answering = while_allowed(session, answering);
         let answered = if served.waits { Ok(answering.await) } else { timeout(ANSWER_MAX, answering).await };
-        let mut answer = match answered.unwrap_or_else(|_| Err(Error::Unknown.into())) {
-            Ok(Ok(answer)) => answer,
-            Err(failure) => return refused(status(failure), link, end),
-        };
+        let Ok(answer) = answered.unwrap_or_else(|_| Err(Error::Unknown.into()))?;
         // A unary call has ended here, so its memory is free again. A stream has taken the shares itself.
         drop(shares);
-        if let Some(failure) = misread(&answer) {
-            return refused(status(failure), link, end);
-        }
-        end.see(answer.headers());
-        let mut streams = method.server_streams;
-        if let Some(long) = answer.extensions_mut().remove::<LongAnswer>() {
-            (*answer.body_mut(), streams) = (long.into_body(), true);
-        }
-        answer.map(|body| {
-            AnswerBody::new(body, streams, link, end, Some(places)).until_revoked(session, Some(status))
-        })
+        misread(&answer).map_or(Ok(answer), Err)
     }
 
     /// Takes a place for a call, on the port and on its connection.

@@ -49,7 +49,7 @@ impl Drop for End {
 }
 
 /// Returns the name of a status code as gRPC spells it.
-fn name(code: Code) -> &'static str {
+pub(crate) fn name(code: Code) -> &'static str {
     match code {
         Code::Ok => "OK",
         Code::Cancelled => "CANCELLED",

@@ -92,6 +92,20 @@ impl Json {
         Ok(message.map_err(|error| error.to_string())?.encode_to_vec())
     }
 
+    /// Does the same as [`Json::to_protobuf`] for JSON that is not parsed yet.
+    pub(crate) fn text_to_protobuf(
+        &self,
+        message: MessageDescriptor,
+        text: &[u8],
+    ) -> Result<Vec<u8>, String> {
+        let options = DeserializeOptions::new().deny_unknown_fields(self.style.refuses_unknown);
+        let mut parser = serde_json::Deserializer::from_slice(text);
+        let message = DynamicMessage::deserialize_with_options(message, &mut parser, &options);
+        message
+            .and_then(|message| parser.end().map(|()| message.encode_to_vec()))
+            .map_err(|error| error.to_string())
+    }
+
     /// Converts an encoded message to JSON, for callers that do not know its Rust type.
     ///
     /// # Errors

@@ -7,7 +7,8 @@
 //! - it ends calls in time,
 //! - it speaks TLS, logs callers in, and ends the calls of a user who is removed,
 //! - it counts calls, and serves health checks and reflection,
-//! - it serves plain HTTP on the same port, for clients without gRPC. [`Json`] converts their messages.
+//! - it serves plain HTTP on the same port, for clients without gRPC. [`Json`] converts their messages,
+//! - it lets them call any method without streams, by the Connect protocol ([`Port::offer_connect`]).
 //!
 //! # How to add a door
 //! Compile the .proto files with `tonic-prost-build`, with type names (`Config::enable_type_names`), and keep their
@@ -54,6 +55,7 @@
 //! | sends or announces very much at once | a refusal when the memory for requests is used up | `budget.rs` |
 //! | sends a message slowly, or stops in the middle | the end of its call | `meter.rs` |
 //! | sends a small message that is huge once decoded | a refusal before it is decoded | `schema.rs` |
+//! | does the same with JSON or gzip | the same | `connect/convert.rs`, `connect/request.rs` |
 //! | does not read its answers | the end of its connection, if others need the memory | `answer.rs` |
 //! | opens many connections and sends nothing | the end of idle ones, if others need the place | `connections.rs` |
 //! | keeps thousands of long polls or streams open | a refusal; some places are only for short calls | `budget.rs`, `connections.rs` |
@@ -69,6 +71,7 @@ mod answer;
 mod budget;
 mod calls;
 mod cluster;
+mod connect;
 mod connections;
 mod counts;
 mod door;
@@ -78,10 +81,12 @@ mod health;
 mod http2;
 mod inbound;
 mod json;
+mod local;
 mod login;
 mod long;
 mod messages;
 mod meter;
+mod openapi;
 mod origin;
 mod plain;
 mod port;
@@ -90,13 +95,16 @@ mod socket;
 
 pub use budget::{Budget, REQUEST_BYTES_MAX, Share};
 pub use calls::Serve;
+pub use connect::{ConnectConfig, Shortcut, did_you_mean};
 pub use connections::{Link, Unread};
 pub use door::{Door, DoorConfig, Unary, deadline, session};
 pub use json::{Json, JsonStyle};
+pub use local::{Local, LocalChannel};
 pub use login::{Needs, token};
 pub use long::LongAnswer;
 pub use messages::{Messages, Next, protocol};
 pub use meter::Broken;
+pub use openapi::openapi;
 pub use origin::HostNames;
 pub use plain::http_error;
 pub use port::Port;

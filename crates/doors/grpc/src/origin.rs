@@ -2,7 +2,7 @@
 //!
 //! Listening on loopback keeps other machines out, but not the browser on this one. Any page that it shows can send a
 //! request to `127.0.0.1`. The page may not read the answer, but the keys are deleted all the same. Browsers say where
-//! such a request comes from, in `Sec-Fetch-Site` and `Origin`, and we refuse it.
+//! such a request comes from, in `Sec-Fetch-Site` and `Origin`, and we refuse it. Only following a link is allowed, so a GET must change nothing.
 //!
 //! A page can also let its own name point to `127.0.0.1` after it has loaded ("DNS rebinding"). Then its requests are of
 //! the same origin, and it can read the answers too. But they carry its name in `Host`. So we answer only to names
@@ -18,8 +18,9 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use tonic::codegen::http::header::{HOST, HeaderMap, ORIGIN};
-use tonic::codegen::http::uri::{Authority, Uri};
+use tonic::codegen::http::header::{HOST, ORIGIN};
+use tonic::codegen::http::uri::Authority;
+use tonic::codegen::http::{Method, Request};
 use z4_net::{Proof, Remote};
 
 /// The names to which a host answers over HTTP, besides `localhost` and IP addresses. Cheap to clone.
@@ -37,7 +38,8 @@ impl HostNames {
     ///
     /// # Errors
     /// Why it is refused, for people.
-    pub fn admit(&self, remote: &Remote, uri: &Uri, headers: &HeaderMap) -> Result<(), String> {
+    pub fn admit<B>(&self, remote: &Remote, request: &Request<B>) -> Result<(), String> {
+        let (uri, headers) = (request.uri(), request.headers());
         let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
         // Only HTTP/1.0 may name no host, and no browser speaks that.
         let host = uri.authority().map(Authority::as_str).or(text(HOST.as_str())).unwrap_or("localhost");
@@ -48,9 +50,14 @@ impl HostNames {
                 "this host does not answer to the name {host:.100}; use its IP address, or add the name to Z4_HTTP_NAMES"
             ));
         }
+        // A link from a chat or a wiki must open the dashboard. The page with the link learns nothing of the answer.
+        let is_link = request.method() == Method::GET
+            && text("sec-fetch-mode") == Some("navigate")
+            && text("sec-fetch-dest") == Some("document");
         let is_foreign = match (text("sec-fetch-site"), text(ORIGIN.as_str())) {
-            (Some(site), _) if !["same-origin", "none"].contains(&site) => true,
-            (_, Some(origin)) => {
+            // The browser knows best. A proxy may have changed `Host`.
+            (Some(site), _) => !is_link && !["same-origin", "none"].contains(&site),
+            (None, Some(origin)) => {
                 !origin.split_once("://").is_some_and(|(_, from)| from.eq_ignore_ascii_case(host))
             }
             _ => false,
@@ -97,22 +104,21 @@ mod tests {
             ("host=localhost:1 origin=null", false),
             ("host=localhost:1 sec-fetch-site=same-site", false),
             ("host=localhost:1 sec-fetch-site=cross-site", false),
+            (
+                "host=localhost:1 sec-fetch-site=cross-site sec-fetch-mode=navigate sec-fetch-dest=document",
+                true,
+            ),
+            (
+                "host=localhost:1 sec-fetch-site=cross-site sec-fetch-mode=navigate sec-fetch-dest=iframe",
+                false,
+            ),
+            ("host=localhost:1 origin=https://proxy.example sec-fetch-site=same-origin", true),
         ];
         for (lines, expected) in cases {
             let pairs = lines.split(' ').filter_map(|line| line.split_once('='));
-            let headers =
-                pairs.map(|(name, value)| (name.parse().expect("valid"), value.parse().expect("valid")));
-            assert_eq!(
-                names
-                    .admit(
-                        &Remote { address: ([127, 0, 0, 1], 1).into(), proof: Proof::Plaintext },
-                        &Uri::from_static("/"),
-                        &headers.collect()
-                    )
-                    .is_ok(),
-                expected,
-                "{lines}"
-            );
+            let request = pairs.fold(Request::get("/"), |request, (name, value)| request.header(name, value));
+            let remote = Remote { address: ([127, 0, 0, 1], 1).into(), proof: Proof::Plaintext };
+            assert_eq!(names.admit(&remote, &request.body(()).expect("valid")).is_ok(), expected, "{lines}");
         }
         assert!(HostNames::new(["*"]).knows("any.example"));
     }

@@ -4,6 +4,7 @@
 //! before its route gets it, unless the route has asked for a stream. An answer can be complete or a stream.
 //!
 //! # Not here
+//! - gRPC methods that are called with JSON: `connect.rs`.
 //! - Metrics and health checks. They have a port of their own, which answers even if this one is busy: `z4-http`.
 
 use std::sync::Arc;
@@ -15,7 +16,8 @@ use http_body::Body as _;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::body::Body;
 use tonic::codegen::Service as _;
-use tonic::codegen::http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER};
+use tonic::codegen::http::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderValue, RETRY_AFTER};
+use tonic::codegen::http::request::Parts;
 use tonic::codegen::http::{Request, Response, StatusCode};
 use tonic::{Code, Status};
 use z4_proto::reason;
@@ -54,7 +56,7 @@ impl Plain {
         let path: Arc<str> = request.uri().path().into();
         let (mut places, mut session) = (None, None);
         let answer = async {
-            if let Err(why) = self.host_names.admit(link.remote(), request.uri(), request.headers()) {
+            if let Err(why) = self.host_names.admit(link.remote(), &request) {
                 return Ok(http_error(&Status::permission_denied(why)));
             }
             let visitor = calls.logins.admit(&link, &mut request).await?;
@@ -107,7 +109,7 @@ impl Plain {
             let Ok(answer) = self.routes.clone().call(Request::from_parts(parts, body)).await;
             return Ok(answer);
         }
-        let (body, _share) = read(body, &calls.budget).await?;
+        let (body, _share) = read(&parts, body, &calls.budget, Purpose::Other).await?;
         let request = Request::from_parts(parts, axum::body::Body::from(body));
         let Ok(answer) = timeout(CALL_MAX, self.routes.clone().call(request)).await else {
             return Err(z4_host::Error::Unknown.into());
@@ -118,10 +120,17 @@ impl Plain {
 }
 
 /// Reads the whole body of a request. Its bytes count as used memory until the returned share is dropped.
-async fn read(mut body: Body, budget: &Budget) -> Result<(Bytes, Share), Failure> {
+pub(crate) async fn read(
+    head: &Parts,
+    mut body: Body,
+    budget: &Budget,
+    purpose: Purpose,
+) -> Result<(Bytes, Share), Failure> {
     // If the request announces no length, it counts as one of the largest size.
-    let length = body.size_hint().exact().map_or(REQUEST_BYTES_MAX, |length| length as usize);
-    let mut share = budget.announce(length, Purpose::Other)?;
+    let announced = || head.headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok();
+    let length =
+        body.size_hint().exact().or_else(announced).map_or(REQUEST_BYTES_MAX, |length| length as usize);
+    let mut share = budget.announce(length, purpose)?;
     let mut all = BytesMut::new();
     let end = Instant::now() + MESSAGE_MAX;
     loop {
@@ -149,15 +158,20 @@ pub fn http_error(status: &Status) -> Response<axum::body::Body> {
     *answer.status_mut() = status_of(status.code());
     let headers = answer.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    tell_retry(status, headers);
+    answer
+}
+
+/// Adds `Retry-After` to the headers of an answer, if `status` says when to try again.
+pub(crate) fn tell_retry(status: &Status, headers: &mut HeaderMap) {
     if let Some(delay) = Failure::from_status(status).retry_after {
         let seconds = delay.saturating_add(Duration::from_millis(999)).as_secs();
         headers.insert(RETRY_AFTER, HeaderValue::from(seconds));
     }
-    answer
 }
 
 /// Returns the HTTP status for a gRPC code, as the gateways of other gRPC services do.
-fn status_of(code: Code) -> StatusCode {
+pub(crate) fn status_of(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
         Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,

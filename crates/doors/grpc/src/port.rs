@@ -1,8 +1,8 @@
 //! Opens one TCP port for any number of doors, over HTTP/2 and HTTP/1.1.
 //!
 //! Clients are told apart by their first bytes: HTTP/2 begins with a fixed text. gRPC calls are found by their
-//! path, and all other requests go to the plain routes (`plain.rs`). Health checks and reflection for all services
-//! are added here.
+//! path, as are calls by the Connect protocol (`connect.rs`). All other requests go to the plain routes (`plain.rs`). Health
+//! checks and reflection for all services are added here.
 //!
 //! When the host stops, health says NOT_SERVING, streams end, long polls return, and no connection is accepted any
 //! more. Calls that have begun are answered. What is left after `DRAIN_MAX` is cut off.
@@ -28,12 +28,14 @@ use z4_service::Service;
 use crate::budget::{Budget, Purpose};
 use crate::calls::{Calls, Serve, Served};
 use crate::cluster::Membership;
+use crate::connect::{Connect, ConnectConfig};
 use crate::connections::{CONNECTIONS_MAX, Connections, Link};
 use crate::door::{Door, DoorConfig};
 
 use crate::answer::ToStatus;
 use crate::health::Health;
 use crate::http2;
+use crate::local::Local;
 use crate::login::{Logins, Needs};
 use crate::origin::HostNames;
 use crate::plain::Plain;
@@ -46,7 +48,13 @@ const HTTP1_BUFFER_BYTES: usize = 128 << 10;
 const DRAIN_MAX: Duration = Duration::from_millis(6_500);
 
 /// The answer to requests that are neither gRPC calls nor for one of the plain routes.
-const NOT_FOUND: &str = "not found. This port is for gRPC, which needs HTTP/2; metrics and health checks have a port of their own\n";
+const NOT_FOUND: &str = "\
+not found. This port is for gRPC, and for the same calls as JSON:
+  POST /v1/push/QUEUE             push a task whose payload is the body
+  POST /z4.v1.Tasks/LeaseTasks    or any other method without streams
+  GET  /v1/openapi.json           all methods and their fields
+The dashboard is on another port, the HTTP port.
+";
 
 const CA_PATH: &str = "/ca.pem";
 
@@ -56,13 +64,14 @@ pub struct Port {
     budget: Budget,
     doors: Vec<(DoorConfig, Schema)>,
     /// The gRPC services of all APIs on the port, by name.
-    services: Vec<(&'static str, Box<dyn Serve>)>,
+    services: Vec<(&'static str, Arc<dyn Serve>)>,
     routes: Router,
     streams: Vec<String>,
     host_names: HostNames,
     connections_max: usize,
     exempt: BTreeMap<String, Needs>,
     statuses: Vec<(&'static str, ToStatus)>,
+    connect: Option<ConnectConfig>,
 }
 
 impl Port {
@@ -80,6 +89,7 @@ impl Port {
             connections_max: CONNECTIONS_MAX,
             exempt: BTreeMap::new(),
             statuses: Vec::new(),
+            connect: None,
         }
     }
 
@@ -101,7 +111,12 @@ impl Port {
 
     /// Adds a gRPC service of an API: the type that tonic has generated for it.
     pub fn add<S: Serve + NamedService + 'static>(&mut self, service: S) {
-        self.services.push((S::NAME, Box::new(service)));
+        self.services.push((S::NAME, Arc::new(service)));
+    }
+
+    /// Also serves the methods of one API over plain HTTP, by the Connect protocol, unless they have streams.
+    pub fn offer_connect(&mut self, config: ConnectConfig) {
+        self.connect = Some(config);
     }
 
     /// Adds routes for plain HTTP, without a fallback. They have the same limits as gRPC calls, and get complete
@@ -176,6 +191,12 @@ impl Port {
         self.doors.iter().map(|(config, _)| config.descriptors)
     }
 
+    /// Returns the services that were added so far, for calls from inside the process.
+    #[must_use]
+    pub fn local(&self) -> Local {
+        Local(self.services.clone().into())
+    }
+
     /// Returns the names of all services.
     pub fn names(&self) -> impl Iterator<Item = &'static str> {
         self.services.iter().map(|(name, _)| *name)
@@ -209,6 +230,7 @@ impl Port {
             budget: self.budget,
             methods,
             services: self.services.into_iter().map(|(_, service)| service).collect(),
+            connect: self.connect.map(Connect::new),
             plain: Plain {
                 routes: self.routes,
                 streams: self.streams,

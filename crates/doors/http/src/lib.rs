@@ -1,9 +1,9 @@
-//! The HTTP door: `/metrics` for Prometheus, and the health checks `/healthz` and `/readyz`.
+//! The HTTP door: `/metrics` for Prometheus, the health checks `/healthz` and `/readyz`, and the dashboard.
 //!
 //! It is HTTP/1 on its own port. So it answers even if the gRPC port is busy, and can be closed to users.
 //!
 //! # Not here
-//! - The gRPC health service: the api door has it.
+//! - The gRPC health service: the api door has it. The pages of the dashboard: `z4-dashboard`.
 
 mod listener;
 mod metrics;
@@ -11,5 +11,4 @@ mod process;
 mod server;
 mod text;
 
-pub use metrics::Gauges;
 pub use server::{MoreMetrics, metrics_route, serve};

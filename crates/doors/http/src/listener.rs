@@ -70,7 +70,11 @@ impl Drop for Registration {
 
 /// The client of a connection. It is known when the TLS handshake is over, and so before the first request.
 #[derive(Clone, Default)]
-pub(crate) struct Client(Arc<OnceLock<Remote>>);
+pub(crate) struct Client {
+    remote: Arc<OnceLock<Remote>>,
+    /// Has a weak reference while an answer is being made.
+    answering: Arc<()>,
+}
 
 /// The handshake is done on first use, so that the limits of a connection also hold for it.
 enum State {
@@ -81,7 +85,12 @@ enum State {
 
 impl Client {
     pub(crate) fn remote(&self) -> &Remote {
-        self.0.get().expect("requests come after the handshake")
+        self.remote.get().expect("requests come after the handshake")
+    }
+
+    /// Keeps the connection open as long as the result is kept, for a route that has time limits of its own.
+    pub(crate) fn answering(&self) -> std::sync::Weak<()> {
+        Arc::downgrade(&self.answering)
     }
 }
 
@@ -168,11 +177,15 @@ impl Connection {
         let poll = match &mut self.state {
             State::Opening(_) => Poll::Pending,
             State::Open(stream) => {
-                self.client.0.get_or_init(|| stream.remote().clone());
+                self.client.remote.get_or_init(|| stream.remote().clone());
                 poll(Pin::new(stream), cx)
             }
             State::Failed => return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())),
         };
+        if self.end.is_elapsed() && Arc::weak_count(&self.client.answering) > 0 {
+            let end = Instant::now() + self.patience;
+            self.end.as_mut().reset(end);
+        }
         if poll.is_pending()
             && (Pin::new(&mut self.place.taken).poll(cx).is_ready() || self.end.as_mut().poll(cx).is_ready())
         {

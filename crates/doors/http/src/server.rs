@@ -3,6 +3,7 @@
 //! `/healthz` says that the process is running: restart it if there is no answer. `/readyz` says that the host can
 //! serve requests: it belongs to a cluster, every shard on it has a leader, and it is not stopping. Send it no traffic
 //! otherwise. Both need no login and no TLS. On a secured host, `/metrics` needs TLS and a user with the verb `monitor`.
+//! All other paths are the dashboard's.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,14 +18,14 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use tokio::sync::watch;
 use tokio::time::timeout;
+use z4_dashboard::Dashboard;
 use z4_grpc::HostNames;
-
 use z4_net::Listener;
-use z4_service::{Service, Session};
+use z4_service::{Reading, Service, Session};
 use z4_types::{Failure, Kind};
 
 use crate::listener::{CONNECTIONS_MAX, Client, Limited, PATIENCE};
-use crate::metrics::{Gauges, metrics};
+use crate::metrics::metrics;
 
 /// How long the driver, the thread that runs all shards, may take to answer. It does so between two rounds of its
 /// work, so a longer delay means trouble.
@@ -35,7 +36,7 @@ const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 const JSON: &str = "application/json";
 
 /// Reads the metrics that the host itself does not know, such as those of the key-value store.
-pub type MoreMetrics = Arc<dyn Fn() -> Pin<Box<dyn Future<Output = Gauges> + Send>> + Send + Sync>;
+pub type MoreMetrics = Arc<dyn Fn() -> Pin<Box<dyn Future<Output = Vec<Reading>> + Send>> + Send + Sync>;
 
 #[derive(Clone)]
 struct Door {
@@ -49,6 +50,7 @@ struct Door {
 pub async fn serve(
     service: Service,
     more: MoreMetrics,
+    dashboard: Dashboard,
     names: HostNames,
     listener: Listener,
     stopping: watch::Receiver<bool>,
@@ -58,7 +60,10 @@ pub async fn serve(
         .route("/metrics", get(show_metrics))
         .route("/healthz", get(async || "ok\n"))
         .route("/readyz", get(ready))
-        .fallback(async || (StatusCode::NOT_FOUND, "not found; there are /metrics, /healthz and /readyz\n"))
+        .fallback(async move |ConnectInfo(client): ConnectInfo<Client>, request: Request| {
+            let _answering = client.answering();
+            dashboard.answer(client.remote(), request).await
+        })
         .layer(from_fn_with_state(names, admit))
         .with_state(Door { service, more, stopping });
     let end = async move { while ended.changed().await.is_ok() {} };
@@ -96,7 +101,7 @@ async fn admit(
     request: Request,
     next: Next,
 ) -> Response {
-    match names.admit(client.remote(), request.uri(), request.headers()) {
+    match names.admit(client.remote(), &request) {
         Ok(()) => next.run(request).await,
         Err(why) => (StatusCode::FORBIDDEN, why + "\n").into_response(),
     }
@@ -111,12 +116,7 @@ async fn show_metrics(
 }
 
 async fn page(session: Result<Session, Failure>, more: &MoreMetrics) -> Response {
-    let text = async {
-        let session = session?;
-        let snapshot =
-            session.call().until(session.call().deadline.sooner(LOOK_MAX)).cluster().snapshot().await?;
-        Ok::<_, Failure>(metrics(&session, &snapshot, more().await))
-    };
+    let text = async { metrics(&session?, LOOK_MAX, more()).await };
     match text.await {
         Ok(text) => ([(CONTENT_TYPE, TEXT)], text).into_response(),
         Err(failure) => match failure.kind {

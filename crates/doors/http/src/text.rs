@@ -1,9 +1,14 @@
-//! Writes metrics in the text format of Prometheus. All values come from a snapshot, so there is no registry of
-//! metrics.
+//! Writes metrics in the text format of Prometheus. All values are read when the page is asked for, so there is no
+//! registry of metrics.
+//!
+//! A sample can only be written through its [`Metric`]. So each has a type and a help text, and the help text says how to
+//! combine the values of several hosts.
 //!
 //! Source: Prometheus, "Exposition formats", text version 0.0.4.
 
-use std::fmt::Write as _;
+use std::fmt::{Display, Write as _};
+
+use z4_service::Metric;
 
 /// A page of metrics that is being written.
 #[derive(Default)]
@@ -11,57 +16,41 @@ pub(crate) struct Page {
     out: String,
 }
 
+/// The metric of a page to which samples are being added.
+pub(crate) struct Samples<'a> {
+    page: &'a mut Page,
+    name: &'static str,
+}
+
 impl Page {
-    /// Writes the name, type and description of a metric. Its samples must be added next.
-    pub(crate) fn metric(&mut self, name: &str, kind: &str, help: &str) {
-        self.put(format_args!("# HELP {name} {help}\n# TYPE {name} {kind}\n"));
+    /// Begins a metric, and returns it for its samples.
+    pub(crate) fn begin(&mut self, metric: Metric) -> Samples<'_> {
+        let name = metric.name();
+        self.put(format_args!("# HELP {name} {}\n# TYPE {name} {}\n", metric.help(), metric.type_name()));
+        Samples { page: self, name }
     }
 
     /// Adds a metric with a single sample and no labels.
-    pub(crate) fn single(&mut self, name: &str, kind: &str, help: &str, value: impl std::fmt::Display) {
-        self.metric(name, kind, help);
-        self.put(format_args!("{name} {value}\n"));
+    pub(crate) fn single(&mut self, metric: Metric, value: impl Display) {
+        self.begin(metric).add(&[], value);
     }
 
-    /// Adds a sample with one label.
-    pub(crate) fn sample(
+    /// Adds a metric with one label. Each sample has the text of the label, and a value.
+    pub(crate) fn by(
         &mut self,
-        name: &str,
+        metric: Metric,
         label: &str,
-        label_value: &str,
-        value: impl std::fmt::Display,
+        samples: impl IntoIterator<Item = (impl AsRef<str>, impl Display)>,
     ) {
-        self.labelled(name, &[(label, label_value)], value);
-    }
-
-    /// Adds a sample with one or more labels.
-    pub(crate) fn labelled(&mut self, name: &str, labels: &[(&str, &str)], value: impl std::fmt::Display) {
-        self.put(format_args!("{name}"));
-        for (at, (label, text)) in labels.iter().enumerate() {
-            let before = if at == 0 { '{' } else { ',' };
-            self.put(format_args!("{before}{label}=\""));
-            for c in text.chars() {
-                match c {
-                    '\\' => self.out.push_str("\\\\"),
-                    '"' => self.out.push_str("\\\""),
-                    '\n' => self.out.push_str("\\n"),
-                    c => self.out.push(c),
-                }
-            }
-            self.out.push('"');
+        let mut begun = self.begin(metric);
+        for (text, value) in samples {
+            begun.add(&[(label, text.as_ref())], value);
         }
-        self.put(format_args!("}} {value}\n"));
     }
 
     /// Adds a histogram. Each bucket has its upper bound, in seconds, and its count; the last one has no upper bound.
-    pub(crate) fn histogram(
-        &mut self,
-        name: &str,
-        help: &str,
-        buckets: impl Iterator<Item = (f64, u64)>,
-        sum: f64,
-    ) {
-        self.metric(name, "histogram", help);
+    pub(crate) fn histogram(&mut self, metric: Metric, buckets: impl Iterator<Item = (f64, u64)>, sum: f64) {
+        let name = self.begin(metric).name;
         let mut total = 0;
         let mut buckets = buckets.peekable();
         while let Some((bound, count)) = buckets.next() {
@@ -85,26 +74,59 @@ impl Page {
     }
 }
 
+impl Samples<'_> {
+    /// Adds a sample.
+    pub(crate) fn add(&mut self, labels: &[(&str, &str)], value: impl Display) {
+        let page = &mut *self.page;
+        page.out.push_str(self.name);
+        for (at, (label, text)) in labels.iter().enumerate() {
+            let before = if at == 0 { '{' } else { ',' };
+            page.put(format_args!("{before}{label}=\""));
+            for c in text.chars() {
+                match c {
+                    '\\' => page.out.push_str("\\\\"),
+                    '"' => page.out.push_str("\\\""),
+                    '\n' => page.out.push_str("\\n"),
+                    c => page.out.push(c),
+                }
+            }
+            page.out.push('"');
+        }
+        page.put(format_args!("{} {value}\n", if labels.is_empty() { "" } else { "}" }));
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use z4_service::Combine;
+
     use super::*;
 
     #[test]
     fn a_page_is_what_prometheus_reads() {
         let mut page = Page::default();
-        page.single("z4_tasks_pushed_total", "counter", "Tasks created.", 3);
-        page.metric("z4_queue_waiting", "gauge", "Tasks.");
-        page.sample("z4_queue_waiting", "queue", "a\"b\\c", 7);
-        page.labelled("z4_calls_total", &[("method", "A/B"), ("code", "OK")], 5);
-        page.histogram("z4_x_seconds", "X.", [(0.5, 2), (1.0, 0), (2.0, 1)].into_iter(), 1.25);
-        let expected = "# HELP z4_tasks_pushed_total Tasks created.\n# TYPE z4_tasks_pushed_total counter\n\
-             z4_tasks_pushed_total 3\n\
-             # HELP z4_queue_waiting Tasks.\n# TYPE z4_queue_waiting gauge\n\
-             z4_queue_waiting{queue=\"a\\\"b\\\\c\"} 7\n\
-             z4_calls_total{method=\"A/B\",code=\"OK\"} 5\n\
-             # HELP z4_x_seconds X.\n# TYPE z4_x_seconds histogram\n\
-             z4_x_seconds_bucket{le=\"0.5\"} 2\nz4_x_seconds_bucket{le=\"1\"} 2\n\
-             z4_x_seconds_bucket{le=\"+Inf\"} 3\nz4_x_seconds_sum 1.25\nz4_x_seconds_count 3\n";
+        page.single(Metric::gauge("z4_keys", Combine::Max, "Keys."), 3);
+        page.by(Metric::gauge("z4_waiting", Combine::Sum, "Tasks."), "queue", [("a\"b\\c", 7)]);
+        page.begin(Metric::counter("z4_calls_total", "Calls.")).add(&[("method", "A/B"), ("code", "OK")], 5);
+        let buckets = [(0.5, 2), (1.0, 0), (2.0, 1)].into_iter();
+        page.histogram(Metric::histogram("z4_x_seconds", "X."), buckets, 1.25);
+        let expected = r#"# HELP z4_keys Keys. Combine hosts with max().
+# TYPE z4_keys gauge
+z4_keys 3
+# HELP z4_waiting Tasks. Combine hosts with sum().
+# TYPE z4_waiting gauge
+z4_waiting{queue="a\"b\\c"} 7
+# HELP z4_calls_total Calls. Combine hosts with sum(rate()).
+# TYPE z4_calls_total counter
+z4_calls_total{method="A/B",code="OK"} 5
+# HELP z4_x_seconds X. Combine hosts with sum(rate()).
+# TYPE z4_x_seconds histogram
+z4_x_seconds_bucket{le="0.5"} 2
+z4_x_seconds_bucket{le="1"} 2
+z4_x_seconds_bucket{le="+Inf"} 3
+z4_x_seconds_sum 1.25
+z4_x_seconds_count 3
+"#;
         assert_eq!(page.finish(), expected);
     }
 }

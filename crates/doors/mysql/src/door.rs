@@ -9,6 +9,7 @@ use z4_grpc::{DoorConfig, Port};
 use z4_net::Listener;
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1::sql_server::SqlServer;
+use z4_service::{Combine, Metric, Reading};
 
 use crate::connection;
 use crate::grpc::Queries;
@@ -78,15 +79,16 @@ impl Sql {
         self.statements.shutdown.stop(crate::errno::shutdown());
     }
 
-    /// Returns the name, the description and the value of each metric.
+    /// Returns the metrics.
     #[must_use]
-    pub fn metrics(&self) -> Vec<(&'static str, &'static str, u64)> {
+    pub fn metrics(&self) -> Vec<Reading> {
         let mut metrics = self.statements.metrics();
-        metrics.push((
+        let lent = Metric::gauge(
             "z4_sql_lent_views",
+            Combine::Sum,
             "Views that statements on other hosts are reading.",
-            self.views.count() as u64,
-        ));
+        );
+        metrics.push(lent.reads(self.views.count() as u64));
         metrics
     }
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use z4_service::Service;
+use z4_service::{Combine, Metric, Reading, Service};
 use z4_sql::{Engine, Error, Limits, Outcome, Result, Session, Source};
 
 use crate::memory::{BUFFER_BYTES, Memory, PREPARED_BYTES};
@@ -137,38 +137,26 @@ impl Statements {
         }
     }
 
-    pub(crate) fn metrics(&self) -> Vec<(&'static str, &'static str, u64)> {
+    pub(crate) fn metrics(&self) -> Vec<Reading> {
         let around = &self.around;
+        let gauge =
+            |name, meaning, value: usize| Metric::gauge(name, Combine::Sum, meaning).reads(value as u64);
+        let counter =
+            |name, meaning, value: &AtomicU64| Metric::counter(name, meaning).reads(value.load(Relaxed));
+        let buffers = around.memory.used() + around.prepared.used();
         vec![
-            ("z4_sql_connections", "Open SQL connections.", around.processes.count() as u64),
-            ("z4_sql_busy_threads", "Threads that are running a statement.", self.threads.busy() as u64),
-            (
-                "z4_sql_buffer_bytes",
-                "Memory of packets, pages and prepared statements.",
-                (around.memory.used() + around.prepared.used()) as u64,
-            ),
-            ("z4_sql_statements_total", "Statements that were answered.", self.ended.load(Relaxed)),
-            (
-                "z4_sql_errors_total",
-                "Statements that were answered with an error.",
-                self.failed.load(Relaxed),
-            ),
-            (
-                "z4_sql_timeouts_total",
-                "Statements that reached the time limit.",
-                self.timed_out.load(Relaxed),
-            ),
-            (
-                "z4_sql_statement_microseconds_total",
-                "The time that statements took.",
-                self.micros.load(Relaxed),
-            ),
-            (
-                "z4_sql_rows_read_total",
-                "Rows that statements read from shards.",
-                around.rows_read.load(Relaxed),
-            ),
-            ("z4_sql_refused_logins_total", "Logins that failed.", self.refused_logins.load(Relaxed)),
+            gauge("z4_sql_connections", "Open SQL connections.", around.processes.count()),
+            gauge("z4_sql_busy_threads", "Threads that are running a statement.", self.threads.busy()),
+            gauge("z4_sql_buffer_bytes", "Memory of packets, pages and prepared statements.", buffers),
+            counter("z4_sql_statements_total", "Statements that were answered.", &self.ended),
+            counter("z4_sql_errors_total", "Statements that were answered with an error.", &self.failed),
+            counter("z4_sql_timeouts_total", "Statements that reached the time limit.", &self.timed_out),
+            Reading {
+                metric: Metric::counter("z4_sql_statement_seconds_total", "The time that statements took."),
+                value: self.micros.load(Relaxed) as f64 / 1e6,
+            },
+            counter("z4_sql_rows_read_total", "Rows that statements read from shards.", &around.rows_read),
+            counter("z4_sql_refused_logins_total", "Logins that failed.", &self.refused_logins),
         ]
     }
 }

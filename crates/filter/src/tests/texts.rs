@@ -17,7 +17,7 @@ fn the_longest_filter_is_accepted_and_a_longer_one_is_refused() {
     assert!(Filter::parse(&longest, NOW).is_ok());
     let (line, column, why) = problem(&format!("{longest}x"));
     assert_eq!((line, column), (1, TEXT_BYTES_MAX + 1));
-    assert_eq!(why, "a filter has at most 4096 bytes, this one has 4097");
+    assert_eq!(why, "a filter has at most 8192 bytes, this one has 8193");
     // The limit for the length can be in the middle of a character.
     assert_eq!(problem(&format!("key = é{:é<1$}", "", TEXT_BYTES_MAX)).0, 1);
 }

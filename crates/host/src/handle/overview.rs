@@ -172,6 +172,22 @@ impl Overview<'_> {
         (state, None)
     }
 
+    /// Returns how many more hosts can fail, whichever they are, without any shard losing its majority.
+    #[must_use]
+    pub fn failures_tolerated(&self) -> usize {
+        let spare = |shard: &Shard| {
+            let voters = shard.replicas.iter().filter(|replica| replica.role == Role::Voter);
+            // These get their votes later.
+            let states: Vec<_> = voters
+                .map(|replica| self.replica(shard.id, replica).0)
+                .filter(|state| !matches!(state, ReplicaState::Copying | ReplicaState::Changing))
+                .collect();
+            let working = states.iter().filter(|state| **state == ReplicaState::Ok).count();
+            working.saturating_sub(states.len() / 2 + 1)
+        };
+        self.registry.shards.iter().map(spare).min().unwrap_or(0)
+    }
+
     fn leader(&self, shard: &Shard) -> Option<HostId> {
         let reported = || self.handle.router().reported_leader(shard.id);
         let id = self.handle.router().local.elected(shard.id).or_else(reported)?;

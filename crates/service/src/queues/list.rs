@@ -179,7 +179,8 @@ impl Queues<'_> {
         Ok(QueuePage { queues, next_page_token, without_leader })
     }
 
-    fn buckets_of(self, shards: &[ShardId]) -> Result<BucketSet, Failure> {
+    /// Returns the buckets of `shards`. If that is empty, all shards are meant.
+    pub(crate) fn buckets_of(self, shards: &[ShardId]) -> Result<BucketSet, Failure> {
         self.0.handle().router().refuse_if_idle()?;
         let registry = self.0.handle().registry();
         if let Some(unknown) = shards.iter().find(|shard| !registry.has_task_shard(**shard)) {

@@ -43,7 +43,10 @@ impl Queues<'_> {
             "purge {} tasks of queue {queue} that are {names}",
             if page_token.is_empty() { "all" } else { "more" }
         );
-        self.0.audited("queue-purged", text, self.purge_batches(queue, states, page_token)).await
+        let purged =
+            self.0.audited("queue-purged", text, self.purge_batches(queue.clone(), states, page_token)).await;
+        self.0.service().forget_answers(&queue);
+        purged
     }
 
     async fn purge_batches(

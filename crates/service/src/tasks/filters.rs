@@ -76,7 +76,11 @@ pub(crate) fn wanted(text: &str, mut filter: ListFilter, now: Millis) -> Result<
     Ok(Some(Wanted { filter, test: Some(test) }))
 }
 
-fn parse(text: &str, now: Millis) -> Result<Filter, Failure> {
+/// Parses a filter.
+///
+/// # Errors
+/// `Invalid`, with the position of the mistake.
+pub(crate) fn parse(text: &str, now: Millis) -> Result<Filter, Failure> {
     Filter::parse(text, now).map_err(|error| Failure::invalid("filter", reason::FILTER_INVALID, error))
 }
 

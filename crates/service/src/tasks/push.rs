@@ -40,10 +40,23 @@ impl<'a> Tasks<'a> {
         let after: BTreeSet<TaskId> = tasks.iter().flat_map(|task| &task.after).copied().collect();
         let proposal = self.encode(queue, request, tasks);
         async move {
-            if after.is_empty() {
-                return self.0.propose(bucket, repeat, proposal?, outcome!(Created)).await;
-            }
-            Box::pin(self.push_after(bucket, repeat, proposal?, after)).await
+            let made = if after.is_empty() {
+                self.0.propose(bucket, repeat, proposal?, outcome!(Created)).await?
+            } else {
+                Box::pin(self.push_after(bucket, repeat, proposal?, after)).await?
+            };
+            self.count_refused(&made);
+            Ok(made)
+        }
+    }
+
+    fn count_refused(self, made: &[Result<Made, Refusal>]) {
+        let refusals = made.iter().filter_map(|made| made.as_ref().err());
+        let full = refusals
+            .filter(|why| matches!(why, Refusal::BacklogFull { .. } | Refusal::TooManyGroups(_)))
+            .count();
+        if full > 0 {
+            self.0.session.service().0.denials.counts().tasks += full as u64;
         }
     }
 

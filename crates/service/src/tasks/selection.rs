@@ -144,7 +144,10 @@ impl Tasks<'_> {
             "{verb} {} tasks of queue {queue}{which}",
             if page_token.is_empty() { "all" } else { "more" }
         );
-        self.0.audited(kind, text, self.change_batches(selection, action)).await
+        let queue = queue.clone();
+        let matched = self.0.audited(kind, text, self.change_batches(selection, action)).await;
+        self.0.service().forget_answers(&queue);
+        matched
     }
 
     async fn change_batches(self, selection: Selection, action: Action) -> Result<Matched, Failure> {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use z4_env::{MemoryDisk, MovableClock};
 use z4_host::{Config, Host};
-use z4_service::{Caller, Deadline, Lease, Service, with_tasks};
+use z4_service::{Attention, Caller, Deadline, Lease, QueueSelection, Service, Span, with_tasks};
 use z4_tasks::command::{Due, NewTask};
 use z4_testkit::PATIENCE;
 use z4_types::QueueName;
@@ -44,4 +44,35 @@ async fn a_host_in_memory_keeps_a_task_over_a_restart_and_delivers_it_when_its_c
     clock.advance(Duration::from_secs(WEEK));
     assert_eq!(lease(PATIENCE).await, 1);
     assert!(!std::path::Path::new("/nowhere").exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_survey_follows_a_moved_clock_and_writes_nothing() {
+    let (clock, (_stop, stopping)) = (MovableClock::default(), tokio::sync::watch::channel(false));
+    let config = Config { clock: std::sync::Arc::new(clock), ..in_memory() };
+    let host = Host::start(config).await.expect("starts");
+    let session = Service::start(host.handle().clone(), stopping).session(Caller::Anonymous);
+    let after = |minutes: u64| NewTask {
+        due: Due::After(z4_types::Duration::from_secs(60 * minutes)),
+        ..NewTask::default()
+    };
+    session.call().tasks().push(queue("mail"), None, &[after(30), after(90)]).await.expect("is pushed");
+    let look_after = async |seconds| {
+        session.call().cluster().advance_clock(Duration::from_secs(seconds)).await.expect("moves");
+        let selection = QueueSelection { limit: 1, ..QueueSelection::default() };
+        let mail = session.call().queues().overview(&selection).await.expect("answers").queues.remove(0);
+        (mail.numbers.due.due, mail.numbers.due.in_60_minutes, Vec::from_iter(mail.attention()))
+    };
+    assert_eq!(look_after(100).await, (0, 1, vec![]));
+    assert_eq!(look_after(1_730).await, (1, 1, vec![Attention::NoConsumer]));
+    let last = async || host.handle().replicas().await.expect("runs").pop().expect("has the task shard").last;
+    let written = last().await;
+    assert_eq!(look_after(50).await, (1, 1, vec![Attention::NoConsumer, Attention::Late]));
+
+    let steps =
+        session.call().queues().history(Some(&queue("mail")), Span::Hour).await.expect("answers").steps;
+    let known: Vec<_> = steps.iter().filter(|step| step.due == 1).collect();
+    assert!(known.len() >= 5 && known.is_sorted_by(|a, b| a.lateness < b.lateness), "{steps:?}");
+    assert!(steps.len() < 20, "the half hour that was skipped is a gap: {steps:?}");
+    assert_eq!(last().await, written);
 }

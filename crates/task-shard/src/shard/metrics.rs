@@ -12,7 +12,7 @@ use z4_tasks::Tally;
 use z4_tasks::outcome::{Fired, Pick, Refusal, Settled};
 use z4_types::{Millis, QueueName};
 
-/// For how many queues there are separate counters.
+/// For how many queues there are separate counters, besides those that the operator has named.
 const QUEUES_MAX: usize = 100;
 
 /// Counters of all shards that this host leads, since the host was started.
@@ -35,12 +35,14 @@ pub struct TaskMetrics {
 
 /// What happened to tasks, by queue.
 ///
-/// The first hundred queues have counters of their own, and all others share one. Otherwise a program that invents
-/// queue names could fill the memory of the monitoring system. A queue never loses its counter again, because that
-/// would look as if it had started at zero.
+/// The first hundred queues have counters of their own, and so have those that the operator has named. All others share
+/// one. Otherwise a program that invents queue names could fill the memory of the monitoring system. A queue never
+/// loses its counter again, because its count would have to vanish, or make the shared counter jump.
 #[derive(Debug, Default)]
 struct Queues {
     named: BTreeMap<QueueName, Tally>,
+    /// How many queues in `named` got their place because they came first.
+    first: usize,
     others: Tally,
 }
 
@@ -48,7 +50,8 @@ impl Queues {
     fn count(&mut self, queue: &QueueName, tally: Tally) {
         let counted = if let Some(counted) = self.named.get_mut(queue) {
             counted
-        } else if self.named.len() < QUEUES_MAX {
+        } else if self.first < QUEUES_MAX {
+            self.first += 1;
             self.named.entry(queue.clone()).or_default()
         } else {
             &mut self.others
@@ -71,7 +74,15 @@ impl TaskMetrics {
         self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the counters of up to a hundred queues, and those of all others together.
+    /// Gives these queues counters of their own from now on, however many other queues there are.
+    pub fn always_count(&self, names: &[QueueName]) {
+        let mut queues = self.queues();
+        for name in names {
+            queues.named.entry(name.clone()).or_default();
+        }
+    }
+
+    /// Returns the counters of the queues that have their own, and those of all others together.
     #[must_use]
     pub fn by_queue(&self) -> (Vec<(QueueName, Tally)>, Tally) {
         let queues = self.queues();
@@ -123,16 +134,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hundred_queues_have_their_own_counters_and_the_others_share_one() {
+    fn the_first_hundred_queues_and_the_named_ones_have_their_own_counters() {
         let metrics = TaskMetrics::default();
         let names: Vec<QueueName> =
             (0..150).map(|n| QueueName::new(&format!("q{n}")).expect("valid")).collect();
+        metrics.always_count(&names[149..]);
         let one = Tally { pushed: 1, ..Tally::default() };
         for _ in 0..2 {
             metrics.applied(names.iter().map(|name| (name, one)));
         }
         let (named, others) = metrics.by_queue();
-        assert_eq!((named.len(), named[0].1.pushed, others.pushed), (QUEUES_MAX, 2, 100));
+        assert_eq!((named.len(), named[0].1.pushed, others.pushed), (QUEUES_MAX + 1, 2, 98));
+        assert!(named.iter().any(|(name, tally)| *name == names[149] && tally.pushed == 2));
         assert_eq!(metrics.totals().pushed, 300);
     }
 }

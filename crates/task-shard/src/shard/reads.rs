@@ -60,6 +60,11 @@ impl TaskShard {
         self.consumers.list(of)
     }
 
+    /// Returns how many consumers of a queue are connected, including long polls that wait now.
+    pub fn consumer_count(&self, queue: &QueueName) -> u64 {
+        self.consumers.waiting(queue).consumers
+    }
+
     /// Returns the counters of a queue, or None if there is no such queue.
     pub fn counts(
         &mut self,

@@ -22,6 +22,9 @@ use crate::{Fault, Read};
 /// The largest number of event rows that are read for one page.
 const ROWS_MAX: usize = 1_000;
 
+/// How many events are looked through for the creation of a task, from its millisecond on. The largest batch has fewer.
+const SAME_TIME_MAX: u64 = 10_000;
+
 /// A page of events ends early when its rows have this many bytes, but it has at least one event.
 const PAGE_BYTES_MAX: usize = 128 << 10;
 
@@ -176,7 +179,12 @@ pub fn events(
     }
     let oldest = Position { stream, next: row.oldest() };
     let from = match start {
-        Start::Earliest => oldest.next,
+        Start::Earliest => match filter.task {
+            Some(task) => {
+                creation(store, (bucket, stream), oldest.next..row.next, task)?.unwrap_or(oldest.next)
+            }
+            None => oldest.next,
+        },
         Start::Now => row.next,
         Start::At(position) if position.stream != stream || position.next < oldest.next => {
             return Ok(Events::Compacted { oldest });
@@ -205,6 +213,31 @@ pub fn events(
     }
     page.more = page.next.next < row.next;
     Ok(Events::Page(page))
+}
+
+/// Looks for the number of the event that has created `task`, by bisection over the times of the events. No event of the task
+/// comes before it. Returns `None` if it is not kept, or is not where its time says, because the clock was set back.
+fn creation(
+    store: &dyn Read,
+    (bucket, stream): (BucketId, u64),
+    kept: std::ops::Range<u64>,
+    task: TaskId,
+) -> Result<Option<u64>, Fault> {
+    let (mut low, mut high) = (kept.start, kept.end);
+    while low < high {
+        let middle = low.midpoint(high);
+        let Some(value) = store.get(&key::event(bucket, stream, middle))? else { return Ok(None) };
+        if read_event(middle, &value)?.at < task.created_at() { low = middle + 1 } else { high = middle }
+    }
+    let (mut sequence, mut found) = (low, None);
+    let end = kept.end.min(low + SAME_TIME_MAX);
+    store.scan(&key::event(bucket, stream, low), &key::event(bucket, stream, end), &mut |_, value| {
+        found =
+            read_event_head(value).is_ok_and(|head| head == (EventKind::Created, task)).then_some(sequence);
+        sequence += 1;
+        found.is_none()
+    })?;
+    Ok(found)
 }
 
 /// Returns an event for the caller, or `None` if the filter excludes it.

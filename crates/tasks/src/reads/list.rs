@@ -141,6 +141,10 @@ impl Row {
 
 /// Puts a page together from the rows of several indexes.
 pub(super) trait Collector {
+    /// Whether `tried_from` and `tried_to` also exclude tasks that have a state row. No index has these in that order, so there
+    /// is then no limit for the rows that are passed.
+    const TESTS_NEXT_TRY: bool = true;
+
     /// Adds a task that may belong on the page.
     fn keep(&mut self, row: Row);
 
@@ -252,14 +256,14 @@ pub(crate) fn in_line(
 }
 
 /// Collects from all indexes the tasks that can be on the page, from `start` to `end`.
-pub(super) fn gather(
+pub(super) fn gather<C: Collector>(
     store: &dyn Read,
     queue: u32,
     filter: &ListFilter,
     start: (Millis, TaskId),
     end: Millis,
     time: Time,
-    top: &mut impl Collector,
+    top: &mut C,
 ) -> Result<(), Fault> {
     let tried = filter.tried_from.unwrap_or(Millis(0))..filter.tried_to.unwrap_or(Millis::NEVER);
     // The index by date comes first. The others also have rows of tasks that are in this one. Once the page is full, these
@@ -274,7 +278,7 @@ pub(super) fn gather(
                     return Ok(row);
                 }
                 let next_try = Dated::read(value)?.tried_at(time);
-                Ok(Row { next_try, is_wanted: tried.contains(&next_try), ..row })
+                Ok(Row { next_try, is_wanted: !C::TESTS_NEXT_TRY || tried.contains(&next_try), ..row })
             };
             top.offer_row(read())
         })?;

@@ -1,4 +1,4 @@
-//! Reads very many tasks of a queue, and only as much of each as the reader needs. SQL uses this.
+//! Reads very many tasks of a queue, and only as much of each as the reader needs. SQL and searches use this.
 //!
 //! A list creates a [`TaskInfo`](super::TaskInfo) for each task, with copies of all its texts. That is too slow for a
 //! million tasks that are only counted. So a scan has two steps. [`Scan::first`] and [`Scan::last`] read the indexes,
@@ -168,7 +168,8 @@ pub struct Scan<'a> {
     store: &'a dyn Read,
     queue: u32,
     time: Time,
-    states: TaskStates,
+    /// Only its states and its times of the next try are used.
+    filter: ListFilter,
 }
 
 impl<'a> Scan<'a> {
@@ -185,14 +186,21 @@ impl<'a> Scan<'a> {
             store,
             queue: number,
             time: time(store, BucketId::of(queue))?,
-            states: TaskStates::ALL,
+            filter: ListFilter { states: TaskStates::ALL, ..ListFilter::OPEN },
         }))
     }
 
     /// Returns a scan that finds only the tasks in these states. It does not read the indexes of the others.
     #[must_use]
     pub fn only(self, states: TaskStates) -> Self {
-        Self { states, ..self }
+        Self { filter: ListFilter { states, ..self.filter }, ..self }
+    }
+
+    /// Returns a scan that leaves out new tasks that are tried before `from`, or at `to` or later. It still finds the other
+    /// waiting tasks, whenever they are tried.
+    #[must_use]
+    pub fn new_ones_between(self, from: Option<Millis>, to: Option<Millis>) -> Self {
+        Self { filter: ListFilter { tried_from: from, tried_to: to, ..self.filter }, ..self }
     }
 
     /// Returns the first `limit` tasks of a range, in order.
@@ -207,8 +215,8 @@ impl<'a> Scan<'a> {
         let mut first =
             First { limit, end, kept: Vec::with_capacity(limit), sort_at: limit, malformed: None };
         let until = Millis(end.0.0.saturating_add(u64::from(range.end.rank > 0)));
-        let all = ListFilter { states: self.states, ..ListFilter::OPEN };
-        gather(self.store, self.queue, &all, range.start.in_queue(self.queue), until, self.time, &mut first)?;
+        let start = range.start.in_queue(self.queue);
+        gather(self.store, self.queue, &self.filter, start, until, self.time, &mut first)?;
         first.sort();
         Ok(first.kept)
     }
@@ -316,6 +324,8 @@ impl First {
 }
 
 impl Collector for First {
+    const TESTS_NEXT_TRY: bool = false;
+
     #[inline]
     fn keep(&mut self, Row { at: (deliver_at, id), state, next_try, payload_bytes, signature, .. }: Row) {
         self.kept.push(ScannedTask { id, deliver_at, state, next_try, payload_bytes, signature });

@@ -1,7 +1,9 @@
 //! Reads schedules and their history.
 
-use z4_types::QueueName;
+use std::collections::BTreeMap;
+
 use z4_types::limits::SCHEDULE_HISTORY_MAX;
+use z4_types::{BucketId, BucketSet, QueueName};
 
 use super::{queue_number, queue_record};
 use crate::rows::{Definition, Progress, key, read_fate};
@@ -37,29 +39,113 @@ pub fn schedules(
 ) -> Result<Option<Vec<ScheduleInfo>>, Fault> {
     let Some(number) = queue_number(store, queue)? else { return Ok(None) };
     let queue = queue_record(store, number)?.name;
-    let [mut from, to] = key::schedules_of(number);
-    if let Some(after) = after {
-        // The first possible key after that name.
-        from.extend_from_slice(after.as_bytes());
-        from.push(0);
+    let mut page = Page::new(limit);
+    page.add(store, number, &queue, after)?;
+    Ok(Some(page.found))
+}
+
+/// Returns up to `limit` schedules of the queues in `buckets` whose names are `wanted`, and whether there are more. They
+/// are sorted by queue and name, and start after `after`. Returns fewer if the schedules are large, but at least one. The
+/// buckets must not be closed.
+///
+/// Queues without schedules cost nothing. Each queue with schedules costs two reads, even if it is on another page.
+///
+/// # Errors
+/// If storage fails.
+pub fn schedules_in(
+    store: &dyn Read,
+    buckets: &BucketSet,
+    wanted: &dyn Fn(&str) -> bool,
+    after: Option<(&QueueName, &str)>,
+    limit: usize,
+) -> Result<(Vec<ScheduleInfo>, bool), Fault> {
+    // The rows are sorted by the numbers of their queues, so we must see all names to know the first ones.
+    let mut first: BTreeMap<QueueName, u32> = BTreeMap::new();
+    let mut from = 0;
+    while let Some(number) = next_with_schedules(store, from)? {
+        from = number + 1;
+        if !buckets.contains(BucketId::of_queue(number)) {
+            continue;
+        }
+        let queue = queue_record(store, number)?.name;
+        if wanted(queue.as_str()) && after.is_none_or(|(last, _)| queue >= *last) {
+            first.insert(queue, number);
+        }
+        // The queue of `after` may have nothing left, and one more queue shows that there is a next page.
+        if first.len() > limit.saturating_add(2) {
+            first.pop_last();
+        }
     }
-    let (mut found, mut bytes, mut malformed) = (Vec::new(), 0, None);
-    store.scan(&from, &to, &mut |key, value| {
-        if found.len() >= limit || bytes >= PAGE_BYTES {
-            return false;
+    let mut page = Page::new(limit);
+    for (queue, number) in first {
+        page.add(store, number, &queue, after.filter(|(last, _)| **last == queue).map(|(_, name)| name))?;
+        if page.has_more {
+            break;
         }
-        bytes += value.len();
-        match key::read_schedule_of(key) {
-            Ok((_, name)) => found.push((name.to_owned(), value.to_vec())),
-            Err(error) => malformed = Some(error),
-        }
-        malformed.is_none()
+    }
+    Ok((page.found, page.has_more))
+}
+
+/// Returns the lowest number of a queue that has schedules, beginning at `from`.
+fn next_with_schedules(store: &dyn Read, from: u32) -> Result<Option<u32>, Fault> {
+    let ([from, _], mut next) = (key::schedules_of(from), None);
+    store.scan(&from, b"t", &mut |key, _| {
+        next = Some(key::read_schedule_of(key).map(|(number, _)| number));
+        false
     })?;
-    if let Some(error) = malformed {
-        return Err(error.into());
+    Ok(next.transpose()?)
+}
+
+/// A page of schedules while it is filled.
+struct Page {
+    found: Vec<ScheduleInfo>,
+    limit: usize,
+    /// The size of the definitions in `found`.
+    bytes: usize,
+    /// Whether a schedule was left out because the page is full.
+    has_more: bool,
+}
+
+impl Page {
+    fn new(limit: usize) -> Self {
+        Self { found: Vec::new(), limit, bytes: 0, has_more: false }
     }
-    let all = found.iter().map(|(name, value)| describe(store, number, &queue, name, value));
-    all.collect::<Result<_, _>>().map(Some)
+
+    /// Adds the schedules of a queue whose names come after `after`, as far as they fit.
+    fn add(
+        &mut self,
+        store: &dyn Read,
+        number: u32,
+        queue: &QueueName,
+        after: Option<&str>,
+    ) -> Result<(), Fault> {
+        let [mut from, to] = key::schedules_of(number);
+        if let Some(after) = after {
+            // The first possible key after that name.
+            from.extend_from_slice(after.as_bytes());
+            from.push(0);
+        }
+        let (mut rows, mut malformed) = (Vec::new(), None);
+        store.scan(&from, &to, &mut |key, value| {
+            if self.found.len() + rows.len() >= self.limit || self.bytes >= PAGE_BYTES {
+                self.has_more = true;
+                return false;
+            }
+            self.bytes += value.len();
+            match key::read_schedule_of(key) {
+                Ok((_, name)) => rows.push((name.to_owned(), value.to_vec())),
+                Err(error) => malformed = Some(error),
+            }
+            malformed.is_none()
+        })?;
+        if let Some(error) = malformed {
+            return Err(error.into());
+        }
+        for (name, value) in rows {
+            self.found.push(describe(store, number, queue, &name, &value)?);
+        }
+        Ok(())
+    }
 }
 
 /// Returns the history of a schedule: what it did each time it should have created a task, the latest first.

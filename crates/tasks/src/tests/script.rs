@@ -19,6 +19,7 @@
 //!                                     uses the last token of the task, unless one is given; kill: a nack without retry
 //! cancel ID…   get ID   why ID   rev ID   result ID   list QUEUE [state= from= to= limit=]
 //! stats QUEUE   due QUEUE   next QUEUE   config QUEUE   queues   rows   deadline
+//! forecast QUEUE from= period= count=   failures QUEUE [errors= tasks=]
 //! set QUEUE [mode=create|update etag= clear=FIELD,FIELD raw=1 lease= retry= max= fatal=TEXT,TEXT keep=AGE[:COUNT] ttl=
 //!             prio= backlog= rate=THOUSANDTHS:BURST conc= gconc= grate= weight= serial= ageing= events= timelimit= keepdead=
 //!             breaker=DELIVERIES:PERCENT:WINDOW:COOL]          without mode: creates or updates
@@ -37,6 +38,7 @@
 
 mod commands;
 mod events;
+mod insights;
 mod line;
 mod numbers;
 mod print;
@@ -307,6 +309,8 @@ impl Runner {
                 }));
             }
             "list" => self.list(line),
+            "forecast" => self.forecast(line),
+            "failures" => self.failures(line),
             "events" => self.events(line),
             "stats" => {
                 let text = self.machine.stats(&line.queue()).map_or("no such queue".into(), |stats| {

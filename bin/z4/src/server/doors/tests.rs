@@ -217,10 +217,17 @@ async fn every_method_of_every_door_has_a_verb_and_a_resource() {
         ("POST /v3/lease/keepalive", r#"{"ID":1}"#),
         ("POST /v3/election/observe", r#"{"name":"YQ=="}"#),
         ("POST /v3/maintenance/snapshot", "{}"),
+        // The same goes for the other paths of the Connect protocol.
+        ("POST /z4.v1.Tasks/LeaseTasks", r#"{"queue":"a"}"#),
+        ("POST /z4.v1.Sql/Query", r#"{"statement":"SELECT * FROM queues"}"#),
+        ("GET /z4.v1.Access/ListUsers", ""),
+        ("POST /v1/push/a", "hello"),
+        ("GET /v1/openapi.json", ""),
     ] {
         let call = async |token: Option<&str>| {
             let header = format!("Authorization: {}", token.unwrap_or_default());
-            let (status, text) = https(&tls, &address, request, &[&header], body).await.expect("is answered");
+            let headers = [&*header, "Content-Type: application/json"];
+            let (status, text) = https(&tls, &address, request, &headers, body).await.expect("is answered");
             status != 200 || text.contains("permission denied")
         };
         lines += &line(&service, request, &token, call).await;

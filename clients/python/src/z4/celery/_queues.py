@@ -14,7 +14,7 @@ from z4.tasks import StoredTask, request_id
 from z4.v1 import tasks_pb2 as pb
 
 FILTER_IDS_MAX = 50
-"""How many ids one filter names. It can have 4 KiB."""
+"""How many ids one filter names. It can have 8 KiB."""
 
 
 class Queues:

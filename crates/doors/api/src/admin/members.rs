@@ -25,6 +25,11 @@ pub(super) async fn add(call: Call<'_>, request: v1::AddPeerRequest) -> Result<v
         let what = "is empty; give the peer address of the new host, as host:port";
         return Err(Failure::invalid("address", reason::FIELD_MISSING, what));
     }
+    // Otherwise the caller would be told to try again, as for a host that is down.
+    if request.address.rsplit_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_err()) {
+        let what = "has no port; give the peer address of the new host, as host:port";
+        return Err(Failure::invalid("address", reason::FIELD_INVALID, what));
+    }
     let patience = call.deadline.earlier(ANSWER).left();
     call.cluster().change(|handle| handle.add_peer(host, request.address, patience)).await?;
     Ok(v1::AddPeerResponse {})

@@ -7,8 +7,12 @@ mod events;
 mod links;
 mod machines;
 mod operating;
+mod reports;
+mod schedules;
+mod searching;
 mod split;
 mod stale;
+mod survey;
 mod users;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -21,8 +21,9 @@ fn txn(operation: Operation) -> pb::TxnRequest {
 }
 
 async fn metric(member: &Member, name: &str) -> u64 {
-    let find = async || member.doors().clone().metrics().await.into_iter().find(|metric| metric.0 == name);
-    until(name, find).await.2
+    let find =
+        async || member.doors().clone().metrics().await.into_iter().find(|it| it.metric.name() == name);
+    until(name, find).await.value as u64
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

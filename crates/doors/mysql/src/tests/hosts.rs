@@ -86,7 +86,8 @@ impl Member {
     }
 
     pub(super) fn metric(&self, name: &str) -> u64 {
-        self.sql.metrics().iter().find(|metric| metric.0 == format!("z4_sql_{name}")).expect("a metric").2
+        let found = self.sql.metrics().into_iter().find(|it| it.metric.name() == format!("z4_sql_{name}"));
+        found.expect("a metric").value as u64
     }
 
     /// Closes all connections of the host, as its death would.

@@ -121,6 +121,13 @@ fn compare_due(
         let end_of_step = (model.now + minutes * 60_000) / 10_000 * 10_000 + 9_999;
         prop_assert_eq!(count, up_to(end_of_step) - counts.due);
     }
+    let periods = crate::Periods::new(Millis(model.now) - Duration(10_000), Duration(10_000), 3);
+    let coming = crate::coming_due(store, queue, periods, Millis(model.now)).expect("reads").expect("exists");
+    let before = |period| {
+        due.iter().filter(|at| (model.now + 1..periods.start_of(period).0).contains(at)).count() as u64
+    };
+    prop_assert_eq!(coming.periods, [0, 1, 2].map(|period| before(period + 1) - before(period)));
+    prop_assert_eq!((coming.due, coming.later), (counts.due, due.len() as u64 - counts.due - before(3)));
     Ok(())
 }
 

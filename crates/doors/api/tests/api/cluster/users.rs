@@ -147,6 +147,16 @@ async fn lists_have_only_what_the_user_may_see() {
     let second = ann.list_queues(1, &first.next.expect("there are two")).await.expect("lists");
     assert_eq!((&*first.items[0].name, &*second.items[0].name, second.next), ("mail/a", "mail/b", None));
 
+    for queue in ["bills", "mail/b", "mailbox"] {
+        admin
+            .create_schedule(queue, "yearly", SchedulePatch::new().cron("@yearly"))
+            .await
+            .expect("is created");
+    }
+    let (schedules, next) = ann.list_all_schedules(1, None).await.expect("lists");
+    assert_eq!((&*schedules[0].queue, next), ("mail/b", None));
+    denied(ann.host_reports().await);
+
     let patch = || QueuePatch::new().max_attempts(2);
     for pattern in ["*", "pay/*", "mail"] {
         admin.set_policy(pattern, patch()).await.expect("is set");
@@ -178,6 +188,30 @@ async fn lists_have_only_what_the_user_may_see() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn searches_forecasts_and_failures_show_no_more_than_lists() {
+    let cluster = Secured::start(1).await;
+    let (admin, ann, foreign_queue) =
+        (&cluster.admin, cluster.ann(&["viewer"]).await, neighbour_of("mail/a"));
+    let (own, foreign) = (cluster.push("mail/a").await, cluster.push(&foreign_queue).await);
+    let found = async |client: &Client, filter: &str| {
+        let (mut found, mut token) = (Vec::new(), Some(String::new()));
+        while let Some(from) = token {
+            let page = client.search(filter, 0, &from).await.expect("searches");
+            found.extend(page.items.iter().map(|task| (task.id, task.payload.len(), task.payload_hidden)));
+            token = page.next;
+        }
+        found
+    };
+    assert_eq!(found(admin, "state = due").await, [(own, 7, false), (foreign, 7, false)]);
+    assert_eq!(found(&ann, "state = due").await, [(own, 0, true)]);
+    assert_eq!(found(&ann, &format!("id = {foreign}")).await, []);
+    let minute = Duration::from_secs(60);
+    assert!(ann.forecast("mail/a", None, minute, 1).await.is_ok() && ann.failures("mail/a").await.is_ok());
+    denied(ann.forecast(&foreign_queue, None, minute, 1).await);
+    denied(ann.failures(&foreign_queue).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn payloads_and_schedules_need_their_own_verbs() {
     let cluster = Secured::start(1).await;
     let role = Role {
@@ -201,9 +235,10 @@ async fn payloads_and_schedules_need_their_own_verbs() {
         let (task, stale) = (client.get(id).await.expect("gets"), client.get_stale(id).await.expect("gets"));
         let schedules =
             (client.schedule("mail/a", "daily").await, client.list_schedules("mail/a", None).await);
-        format!("{task:?} {stale:?} {schedules:?}").matches(r#""payload""#).count()
+        let of_all = client.list_all_schedules(0, None).await.expect("lists");
+        format!("{task:?} {stale:?} {schedules:?} {of_all:?}").matches(r#""payload""#).count()
     };
-    assert_eq!((shown(admin).await, shown(&ann).await, listed.items[0].payload.len()), (6, 0, 0));
+    assert_eq!((shown(admin).await, shown(&ann).await, listed.items[0].payload.len()), (7, 0, 0));
     let all =
         Selection { queue: "mail/a".into(), filter: String::new(), dry_run: true, page_token: String::new() };
     assert!(denied(ann.update_all(&all, TaskPatch::new().payload("guess")).await).contains("read-payloads"));
@@ -433,4 +468,33 @@ async fn every_change_of_an_operator_is_in_the_audit_trail() {
         if has_all { Ok(true) } else { Err(lines.join("\n")) }
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_overview_and_the_history_have_only_her_queues_also_in_their_sums() {
+    let cluster = Secured::start(3).await;
+    let (ann, foreign) = (cluster.ann(&["viewer"]).await, neighbour_of("mail/a"));
+    for queue in ["mail/a", "mail/b", &foreign, &foreign, &foreign] {
+        cluster.push(queue).await;
+    }
+    cluster.admin.pause_queue(&foreign, "", "").await.expect("pauses");
+    let waiting = async |client: &Client| {
+        let history = client.history(None, z4_client::Span::Day).await.expect("answers");
+        history.steps.last().map(|step| step.waiting)
+    };
+    until("the admin sees it all", async || {
+        let all = cluster.admin.overview(Default::default()).await.expect("answers");
+        all.queue_count == 3 && !all.attention.is_empty() && waiting(&cluster.admin).await == Some(5)
+    })
+    .await;
+
+    let hers = ann.overview(Default::default()).await.expect("answers");
+    assert_eq!(Vec::from_iter(hers.queues.iter().map(|queue| &queue.queue)), ["mail/a", "mail/b"]);
+    assert_eq!((hers.queue_count, hers.selected, hers.total.expect("is set").waiting), (2, 2, 2));
+    assert!(hers.attention.iter().all(|kind| kind.attention() != z4_client::Attention::Paused));
+    let search = z4_client::OverviewRequest { name_contains: "pay".into(), ..Default::default() };
+    assert_eq!(ann.overview(search).await.expect("answers").selected, 0);
+    assert_eq!(until("she has a history", async || waiting(&ann).await).await, 2);
+    denied(ann.history(Some(&foreign), z4_client::Span::Hour).await);
+    denied(ann.history(Some("pay/missing"), z4_client::Span::Hour).await);
 }

@@ -1,0 +1,116 @@
+//! An imaginary web shop that uses z4, so that the dashboard has something to show.
+//!
+//! [`set_up`] creates what a shop would have after some weeks: queues, schedules, keys, a few dead tasks, and many
+//! reminders for later. [`open`] starts its producers and consumers, which handle some tens of tasks a second. Like in any real system,
+//! not everything is all right: one queue has lost its consumer, one is paused, and one tenant sends too much.
+//!
+//! # Invariants
+//! - The data is bounded, however long the shop runs. Each queue has a limit on its backlog, and on what it keeps.
+//! - Once the shop is open, no error stops it. What could not be pushed during an outage is left out.
+//! # Not here
+//! - Real work. Consumers only wait, and then succeed or fail as [`plan`] says.
+
+mod dice;
+mod keys;
+mod plan;
+mod reminders;
+mod tasks;
+mod traffic;
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use tokio::task::JoinSet;
+use z4_client::{Client, Consumer, GroupPatch, Lease, NewTask, QueuePatch, SchedulePatch, Verdict};
+
+use dice::Dice;
+use plan::{QUEUES, Queue, SCHEDULES, TENANTS};
+
+const MINUTE: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_secs(60 * 60);
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+/// How many tasks of the setup are sent in one call.
+const BATCH: usize = 2_000;
+
+/// The running shop. It closes when this is dropped.
+pub(super) struct Open {
+    _producers: JoinSet<()>,
+    _consumers: Vec<Consumer>,
+}
+
+/// Fills an empty cluster with the queues, tasks, schedules and keys of the shop.
+///
+/// # Errors
+/// If a call fails.
+pub(super) async fn set_up(client: &Client) -> Result<()> {
+    let mut dice = Dice::new(0);
+    client.set_policy("mail/*", plan::mail_policy()).await?;
+    for queue in &QUEUES {
+        create(client, queue, &mut dice).await.with_context(|| format!("queue {}", queue.name))?;
+    }
+    push_all(client, plan::REMINDERS, reminders::booked(&mut dice)).await?;
+    for (queue, name, cron, zone, payload) in SCHEDULES {
+        let schedule = SchedulePatch::new().cron(cron).time_zone(zone).payload(payload);
+        client.create_schedule(queue, name, schedule).await?;
+    }
+    keys::set_up(client).await?;
+    operate(client).await
+}
+
+/// Starts the producers and consumers of the shop, on the hosts with these addresses.
+///
+/// # Errors
+/// If an address is not valid.
+pub(super) fn open(addresses: &[String]) -> Result<Open> {
+    let client = Client::connect(addresses)?;
+    let (mut producers, mut consumers) = (JoinSet::new(), Vec::new());
+    let mut dice = Dice::new(1);
+    for queue in &QUEUES {
+        producers.spawn(traffic::produce(client.clone(), queue, dice.fork()));
+        for name in queue.consumers {
+            let consumer = client.consumer(queue.name).name(*name).concurrency(queue.concurrency);
+            consumers.push(consumer.run(move |task| traffic::work(queue, task))?);
+        }
+    }
+    producers.spawn(traffic::sell(client.clone(), dice.fork()));
+    producers.spawn(keys::count_visitors(client.clone(), dice.fork()));
+    producers.spawn(keys::stay_registered(client, addresses.to_vec()));
+    Ok(Open { _producers: producers, _consumers: consumers })
+}
+
+/// Creates a queue with its dead tasks and its backlog.
+async fn create(client: &Client, queue: &Queue, dice: &mut Dice) -> Result<()> {
+    client.create_queue(queue.name, (queue.settings)(plan::bounds())).await?;
+    for trouble in queue.troubles.iter().filter(|trouble| trouble.dead_at_start > 0) {
+        let count = trouble.dead_at_start;
+        push_all(client, queue.name, (0..count).map(|_| (queue.task)(dice)).collect()).await?;
+        let lease = Lease { consumer: queue.consumers[0].into(), max_tasks: count, ..Lease::one(queue.name) };
+        let dead = || Verdict::NackDead { reason: trouble.error.into() };
+        let settlements: Vec<_> = client.lease(lease).await?.iter().map(|task| task.settle(dead())).collect();
+        client.settle(&settlements).await?.into_iter().collect::<Result<(), _>>()?;
+    }
+    push_all(client, queue.name, (0..queue.backlog).map(|_| (queue.task)(dice)).collect()).await
+}
+
+async fn push_all(client: &Client, queue: &str, tasks: Vec<NewTask>) -> Result<()> {
+    for batch in tasks.chunks(BATCH) {
+        client.create_batch(queue, batch.to_vec()).await?.into_iter().try_for_each(|id| id.map(drop))?;
+    }
+    Ok(())
+}
+
+/// Makes the changes that the shop's operators have made lately. They are the newest entries of the audit trail.
+async fn operate(client: &Client) -> Result<()> {
+    client.update_queue(plan::WEBHOOKS, QueuePatch::new().group_concurrency(12)).await?;
+    for tenant in TENANTS.iter().filter(|tenant| tenant.weight > 1) {
+        client.set_group(plan::WEBHOOKS, tenant.name, GroupPatch::new().weight(tenant.weight)).await?;
+    }
+    let limits = GroupPatch::new().rate(5.5, Some(10)).concurrency(10);
+    client.set_group(plan::WEBHOOKS, plan::NOISY_TENANT, limits).await?;
+    client.update_queue(plan::SEARCH, QueuePatch::new().rate(7.0, Some(10))).await?;
+    let note = "Nobody reads it until the new warehouse opens";
+    client.pause_schedule(plan::REPORTS, plan::PAUSED_SCHEDULE, note, "jonas").await?;
+    let note = "The CRM is moving to its new API. Resume when OPS-482 is closed";
+    client.pause_queue(plan::CRM, note, "maria").await?;
+    Ok(())
+}

@@ -1,0 +1,45 @@
+//! `task search FILTER`: the tasks of all queues that match a filter.
+//!
+//! The table is that of `task list`, with the queue as its second column.
+
+use super::task_list::{PAGE, columns, row};
+use crate::args::Search;
+use crate::failure::Failure;
+use crate::output::{self, Column, Table, TaskJson};
+use crate::session::{Session, tell_of_more};
+
+pub(super) async fn run(z4: &Session, Search { filter, limit }: Search) -> Result<(), Failure> {
+    let limit = z4.limit(limit);
+    let clock = if z4.is_json() { None } else { Some(z4.clock().await) };
+    let mut table = Table::new(z4.format, with_queue(columns(None), Column::name("QUEUE")));
+    let (mut shown, mut is_hidden, mut token) = (0, false, Some(String::new()));
+    while let Some(from) = token.as_ref().filter(|_| shown < limit) {
+        let page_size = u32::try_from((limit - shown).min(PAGE)).expect("a page is small");
+        let page = z4.client.search(&filter, page_size, from).await?;
+        for task in &page.items {
+            (shown, is_hidden) = (shown + 1, is_hidden || task.payload_hidden);
+            match clock {
+                Some(clock) => {
+                    table.row(with_queue(row(task, clock, z4.is_wide()), task.queue.as_str().into()))
+                }
+                None => output::json(&TaskJson::new(task, None))?,
+            }
+        }
+        token = page.next;
+    }
+    table.print()?;
+    if is_hidden && clock.is_some() {
+        output::talk(format_args!("to see payloads, you need the verb read-payloads"));
+    }
+    if token.is_some() {
+        tell_of_more(shown, "task");
+    } else if shown == 0 && clock.is_some() {
+        output::talk(format_args!("no tasks"));
+    }
+    Ok(())
+}
+
+fn with_queue<T>([id, rest @ ..]: [T; 11], queue: T) -> [T; 12] {
+    let mut cells = [id, queue].into_iter().chain(rest);
+    std::array::from_fn(|_| cells.next().expect("there are twelve"))
+}

@@ -1,0 +1,87 @@
+//! The task API without gRPC: JSON over HTTP, a short way to push with curl, and the OpenAPI file that describes both.
+//!
+//! The port does the work (`z4_grpc::ConnectConfig`). This module only says what is special about our API.
+
+mod push;
+
+use std::sync::LazyLock;
+
+use axum::Router;
+use axum::http::header::CONTENT_TYPE;
+use axum::routing::get;
+use serde_json::json;
+use z4_grpc::{ConnectConfig, Port};
+use z4_proto::FILE_DESCRIPTOR_SET;
+
+/// The methods with streams, and what does the same without a stream.
+const INSTEAD: [(&str, &str); 4] = [
+    ("/z4.v1.Tasks/Push", "BatchCreateTasks"),
+    ("/z4.v1.Tasks/Pull", "LeaseTasks and Settle"),
+    ("/z4.v1.Events/Watch", "ListEvents"),
+    ("/z4.v1.Cluster/WatchChanges", "ListChanges"),
+];
+
+const ABOUT: &str = "\
+The API of z4 as JSON over HTTP, by the Connect protocol. You can send every call to any host.
+
+Bytes are base64, numbers with 64 bits are strings, and durations are seconds, such as `\"90s\"`. Answers leave out fields that are \
+empty, zero or false. Unknown fields in a request are errors. The descriptions name fields as the .proto files do: \
+`max_attempts` is `maxAttempts`. Requests may use either form.
+
+This file is generated from the .proto files. The guide has examples in `docs/guide/http.md`.";
+
+/// The text of the OpenAPI file. It is made when somebody first asks for it.
+static OPENAPI: LazyLock<String> = LazyLock::new(|| {
+    let mut document = z4_grpc::openapi(FILE_DESCRIPTOR_SET);
+    document["info"] = json!({ "title": "z4", "version": "v1", "description": ABOUT });
+    document["servers"] = json!([{
+        "url": "{scheme}://{host}",
+        "description": "The service port of any host. A secured cluster needs https.",
+        "variables": {
+            "scheme": { "default": "http", "enum": ["http", "https"] },
+            "host": { "default": "localhost:6355" },
+        },
+    }]);
+    let push = push::operation(&document);
+    document["paths"][format!("{}{{queue}}", push::SHORTCUT.start)] = json!({ "post": push });
+    format!("{document:#}\n")
+});
+
+/// Offers the API over plain HTTP on `port`. That includes the services that other doors add, such as `z4.v1.Sql`.
+pub(crate) fn open(port: &mut Port) {
+    port.offer_connect(ConnectConfig {
+        descriptors: FILE_DESCRIPTOR_SET,
+        instead: &INSTEAD,
+        shortcuts: &[push::SHORTCUT],
+    });
+    let openapi = async || ([(CONTENT_TYPE, "application/json")], OPENAPI.as_str());
+    port.add_routes(Router::new().route("/v1/openapi.json", get(openapi)));
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn the_openapi_file_in_the_docs_is_current() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/openapi.json");
+        if std::env::var_os("UPDATE_SCRIPTS").is_some() {
+            std::fs::write(path, &*OPENAPI).expect("writes");
+        }
+        assert!(
+            std::fs::read_to_string(path).is_ok_and(|text| text == *OPENAPI),
+            "docs/openapi.json is out of date; rewrite it with `UPDATE_SCRIPTS=1 cargo test -p z4-api --lib openapi`"
+        );
+    }
+
+    /// Generated clients name their functions so.
+    #[test]
+    fn no_two_operations_in_the_openapi_file_have_the_same_name() {
+        let document: serde_json::Value = serde_json::from_str(&OPENAPI).expect("is JSON");
+        let paths = document["paths"].as_object().expect("has paths");
+        let names: BTreeSet<_> = paths.values().map(|path| path["post"]["operationId"].as_str()).collect();
+        assert_eq!(names.len(), paths.len());
+    }
+}

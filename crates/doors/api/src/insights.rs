@@ -1,0 +1,22 @@
+//! The service `z4.v1.Insights`: questions about many queues or tasks at once.
+
+mod failures;
+mod forecast;
+mod history;
+mod overview;
+mod search;
+
+use z4_grpc::Door;
+use z4_proto::v1::{self, insights_server::Insights};
+
+pub(crate) struct InsightsService(pub(crate) Door);
+
+z4_grpc::methods! {
+    impl Insights for InsightsService, in v1 {
+        get_overview(GetOverviewRequest) -> GetOverviewResponse = overview::get;
+        get_history(GetHistoryRequest) -> GetHistoryResponse = history::get;
+        get_forecast(GetForecastRequest) -> GetForecastResponse = forecast::get;
+        list_failures(ListFailuresRequest) -> ListFailuresResponse = failures::list;
+        search_tasks(SearchTasksRequest) -> SearchTasksResponse = search::tasks;
+    }
+}

@@ -1,0 +1,41 @@
+//! `GetHistory`: what happened in the last hour or day.
+
+use z4_proto::v1;
+use z4_service::{Call, HistoryStep, Span};
+use z4_types::{Failure, reason};
+
+use crate::convert::{pb_duration, queue_name, timestamp};
+
+pub(super) async fn get(
+    call: Call<'_>,
+    request: v1::GetHistoryRequest,
+) -> Result<v1::GetHistoryResponse, Failure> {
+    let span = match v1::Span::try_from(request.span) {
+        Ok(v1::Span::Unspecified | v1::Span::Hour) => Span::Hour,
+        Ok(v1::Span::Day) => Span::Day,
+        Err(_) => {
+            let what = format_args!("{} is not a span; use SPAN_HOUR or SPAN_DAY", request.span);
+            return Err(Failure::invalid("span", reason::FIELD_INVALID, what));
+        }
+    };
+    let queue = (!request.queue.is_empty()).then(|| queue_name(&request.queue, "queue")).transpose()?;
+    let history = call.queues().history(queue.as_ref(), span).await?;
+    Ok(v1::GetHistoryResponse {
+        steps: history.steps.iter().map(step).collect(),
+        step: Some(pb_duration(span.step())),
+        until: Some(timestamp(history.until)),
+    })
+}
+
+fn step(step: &HistoryStep) -> v1::HistoryStep {
+    v1::HistoryStep {
+        at: Some(timestamp(step.at)),
+        created_per_second: step.created_per_second,
+        acked_per_second: step.acked_per_second,
+        failed_per_second: step.failed_per_second,
+        waiting: step.waiting,
+        due: step.due,
+        dead: step.dead,
+        lateness: Some(pb_duration(step.lateness)),
+    }
+}

@@ -1,0 +1,80 @@
+//! `GetOverview`: the sums of all queues, and those that need attention.
+
+use z4_proto::v1;
+use z4_service::{Attention, Call, Numbers, QueueSelection, SurveyedQueue};
+use z4_types::{Failure, reason};
+
+use crate::convert::timestamp;
+
+/// How many queues a page has if the request does not say, and at most.
+const PAGE_DEFAULT: u32 = 50;
+const PAGE_MAX: u32 = 1_000;
+/// How many queues can be skipped. Each shard has to send that many.
+const SKIP_MAX: u32 = 10_000;
+
+pub(super) async fn get(
+    call: Call<'_>,
+    request: v1::GetOverviewRequest,
+) -> Result<v1::GetOverviewResponse, Failure> {
+    let overview = call.queues().overview(&selection(request)?).await?;
+    let needed = Attention::ALL.into_iter().zip(overview.needing).filter(|(_, queues)| *queues > 0);
+    Ok(v1::GetOverviewResponse {
+        total: Some(summary(&overview.total)),
+        queue_count: overview.queue_count,
+        attention: needed
+            .map(|(kind, queues)| v1::AttentionCount { attention: pb_attention(kind), queues })
+            .collect(),
+        queues: overview.queues.iter().map(queue).collect(),
+        selected: overview.selected,
+        shards_without_leader: overview.without_leader.iter().map(|shard| shard.0).collect(),
+        read_at: overview.read_at.map(timestamp),
+    })
+}
+
+fn selection(request: v1::GetOverviewRequest) -> Result<QueueSelection, Failure> {
+    let v1::GetOverviewRequest { name_contains, attention: number, page_size, skip } = request;
+    let attention = Attention::ALL.into_iter().find(|kind| pb_attention(*kind) == number);
+    if attention.is_none() && number != i32::from(v1::Attention::Unspecified) {
+        let what = format_args!("{number} is not a kind of attention; leave it out to get all queues");
+        return Err(Failure::invalid("attention", reason::FIELD_INVALID, what));
+    }
+    if skip > SKIP_MAX {
+        let what =
+            format_args!("is more than {SKIP_MAX}; select fewer queues with `name_contains` or `attention`");
+        return Err(Failure::invalid("skip", reason::FIELD_INVALID, what));
+    }
+    let limit = if page_size == 0 { PAGE_DEFAULT } else { page_size.min(PAGE_MAX) };
+    Ok(QueueSelection { name_contains, attention, skip: skip as usize, limit: limit as usize })
+}
+
+fn pb_attention(attention: Attention) -> i32 {
+    i32::from(match attention {
+        Attention::NoConsumer => v1::Attention::NoConsumer,
+        Attention::Late => v1::Attention::Late,
+        Attention::Paused => v1::Attention::Paused,
+        Attention::Dead => v1::Attention::Dead,
+    })
+}
+
+fn queue(queue: &SurveyedQueue) -> v1::QueueSummary {
+    let attention = queue.attention().map(pb_attention).collect();
+    v1::QueueSummary { queue: queue.name.to_string(), attention, ..summary(&queue.numbers) }
+}
+
+fn summary(numbers: &Numbers) -> v1::QueueSummary {
+    let Numbers { stats, due, .. } = numbers;
+    v1::QueueSummary {
+        queue: String::new(),
+        attention: Vec::new(),
+        waiting: stats.waiting,
+        due: due.due,
+        leased: stats.leased,
+        blocked: stats.blocked,
+        dead: stats.dead,
+        oldest_due_at: due.oldest_due.map(timestamp),
+        due_in_60m: due.in_60_minutes,
+        consumers: numbers.consumers,
+        acked_per_second: numbers.acked_per_second,
+        failed_per_second: numbers.failed_per_second,
+    }
+}

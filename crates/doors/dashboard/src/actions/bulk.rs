@@ -1,0 +1,254 @@
+//! The actions on many tasks: retry, run or cancel all that match a filter, and purge a queue.
+//!
+//! ```text
+//!   GET: count ─┬─► "Retry 312 tasks?" ─► POST: change ─┬─► "Retried 312 tasks"
+//!       ▲───────┘ not finished               ▲──────────┘ not finished
+//! ```
+//! Counting and changing both go piece by piece, a few seconds with each request. The form of each answer has all that is
+//! needed to go on, so the host keeps nothing, and the work stops when the visitor leaves the page.
+
+use z4_proto::v1::{self, Matched, PurgeState};
+use z4_service::Verb;
+use z4_types::Failure;
+
+use super::{Question, form};
+use crate::frame::Page;
+use crate::link::Link;
+use crate::parts::{Card, Facts, Field, Form, Notice, Span, Tone, paragraph, progress, stack};
+use crate::visit::{Called as _, Visit, queue_or_any};
+use crate::words::{Command, count, things};
+
+/// How many tasks of all queues one piece has.
+const PIECE: u32 = 1_000;
+
+/// The choices of a purge, by the words of `z4t queue purge --state`.
+const PURGES: &[(&str, &str)] = &[
+    ("waiting", "Waiting tasks: scheduled and due"),
+    ("dead", "Dead tasks"),
+    ("finished", "Finished tasks that are kept"),
+    ("all", "All tasks, also running ones"),
+];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Bulk {
+    Retry,
+    Run,
+    Cancel,
+    Purge,
+}
+
+impl Bulk {
+    /// Returns the verb, its past, and what will happen.
+    fn words(self) -> [&'static str; 3] {
+        match self {
+            Self::Retry => [
+                "Retry",
+                "Retried",
+                "The dead tasks that match get all their attempts again, and are due now.",
+            ],
+            Self::Run => ["Run", "Made due", "The tasks that match and are not due yet become due now."],
+            Self::Cancel => [
+                "Cancel",
+                "Cancelled",
+                "The tasks that match are never delivered again. This cannot be undone.",
+            ],
+            Self::Purge => {
+                ["Purge", "Purged", "The tasks are deleted and are not kept. This cannot be undone."]
+            }
+        }
+    }
+
+    /// Returns the page that the visitor has come from.
+    fn back(visit: &Visit) -> Link {
+        match visit.get("filter") {
+            "" if !visit.get("queue").is_empty() => Link::queue(visit.get("queue")),
+            filter => Link::tasks(visit.get("queue"), "").with("filter", filter),
+        }
+    }
+
+    /// Returns whether the visitor has chosen other tasks to purge than those whose number was on the button.
+    pub(super) fn must_ask_again(self, visit: &Visit) -> bool {
+        self == Self::Purge && !["", purged(visit).0].contains(&visit.get("shown"))
+    }
+
+    /// Counts the tasks, and asks. After a piece `has_failed`, it asks whether to go on from there.
+    pub(super) async fn question(self, visit: &Visit, has_failed: bool) -> Result<Question, Failure> {
+        let ([verb, _, what], queue, filter) = (self.words(), visit.get("queue"), visit.get("filter"));
+        visit.session.authorize(Verb::Change, queue_or_any(queue))?;
+        let (section, back) = (if queue.is_empty() { "tasks" } else { "queues" }, Self::back(visit));
+        let facts = Facts::default()
+            .add("Queue", if queue.is_empty() { "all queues".into() } else { Span::queue(queue) })
+            .maybe("Filter", (!filter.is_empty()).then(|| Span::code(filter)));
+        let question = |title, text: &str, form: Form| Question {
+            title,
+            section,
+            body: stack([paragraph(text), facts.into(), form.or("Back", &back).into()]),
+        };
+        if has_failed {
+            let text = format!("{} changed before this.", things(visit.link.number("changed")?, "task"));
+            return Ok(question(format!("{verb} tasks"), &text, Form::post(visit.link.clone(), "Try again")));
+        }
+        let counted = self.piece(visit, true).await?;
+        let total = visit.link.number("counted")?.saturating_add(counted.changed);
+        if !counted.next_page_token.is_empty() {
+            let form =
+                Form::get(visit.here("counted", total).with("page", counted.next_page_token), "Continue");
+            let text = format!("{} so far. Nothing is changed yet.", things(total, "task"));
+            return Ok(question("Counting…".to_owned(), &text, form.continuing().add(progress(0, None))));
+        }
+        let fields = if self == Self::Purge {
+            vec![Field::choice("which", "Which tasks?", PURGES)]
+        } else {
+            Vec::new()
+        };
+        let (tasks, link) =
+            (things(total, "task"), visit.here("page", "").with("counted", "").with("total", total));
+        let link = link.with("shown", if self == Self::Purge { purged(visit).0 } else { "" });
+        let form = form(link, &format!("{verb} {tasks}"), fields, None, &self.command(visit));
+        let form = if matches!(self, Self::Cancel | Self::Purge) { form.dangerous() } else { form };
+        Ok(question(format!("{verb} {tasks}?"), what, form))
+    }
+
+    /// Changes the next piece, and returns the progress or the result.
+    pub(super) async fn run(self, visit: &Visit) -> Result<Page, Failure> {
+        visit.session.authorize(Verb::Change, queue_or_any(visit.get("queue")))?;
+        let [total, changed, skipped] = ["total", "changed", "skipped"].map(|name| visit.link.number(name));
+        let (total, changed, skipped) = (total?, changed?, skipped?);
+        let piece = self.piece(visit, false).await?;
+        let (changed, skipped) =
+            (changed.saturating_add(piece.changed), skipped.saturating_add(piece.skipped));
+        let ([verb, past, _], back) = (self.words(), Self::back(visit));
+        let page = Page::new(format!("{verb} tasks"))
+            .below(if visit.get("queue").is_empty() { "tasks" } else { "queues" })
+            .narrow();
+        if piece.next_page_token.is_empty() {
+            let mut notice = Notice::new(Tone::Good, format!("{past} {}.", things(changed, "task")));
+            if skipped > 0 {
+                notice = notice.line(format!(
+                    "Left out: {}, which had changed meanwhile or which you may not change.",
+                    things(skipped, "task")
+                ));
+            }
+            return Ok(page.add(notice).add(paragraph(Span::button("Back", &back).primary())));
+        }
+        let next =
+            visit.here("page", piece.next_page_token).with("changed", changed).with("skipped", skipped);
+        let form = Form::post(next, "Continue")
+            .continuing()
+            .add(progress(changed, Some(total.max(changed))))
+            .or("Stop", &back);
+        let card = Card::new(format!("{past} {} of {}…", count(changed), things(total.max(changed), "task")));
+        Ok(page.add(card.note("Keep this page open. If you leave it, the rest stays as it is").add(form)))
+    }
+
+    /// Counts or changes the tasks from the token `page` on.
+    async fn piece(self, visit: &Visit, dry_run: bool) -> Result<Matched, Failure> {
+        let [queue, filter, page_token] =
+            ["queue", "filter", "page"].map(|value| visit.get(value).to_owned());
+        if self == Self::Purge {
+            return purge(visit, queue, page_token, dry_run).await;
+        }
+        if !queue.is_empty() {
+            let selection = Some(v1::Selection { queue, filter, dry_run, page_token });
+            return Ok(self.change(visit, selection, Vec::new(), Vec::new()).await?.0.unwrap_or_default());
+        }
+        // A selection has one queue. So we search, and name the tasks. Their etags make sure that they still match.
+        let request = v1::SearchTasksRequest { filter: self.narrowed(&filter), page_size: PIECE, page_token };
+        let found = visit.insights().search_tasks(request).await.answer()?;
+        let (ids, etags): (Vec<_>, _) = found.tasks.into_iter().map(|task| (task.id, task.etag)).unzip();
+        let matched = ids.len() as u64;
+        let skipped = if dry_run || ids.is_empty() {
+            0
+        } else {
+            self.change(visit, None, ids, etags).await?.1.len() as u64
+        };
+        Ok(Matched { changed: matched - skipped, skipped, next_page_token: found.next_page_token })
+    }
+
+    async fn change(
+        self,
+        visit: &Visit,
+        selection: Option<v1::Selection>,
+        ids: Vec<String>,
+        etags: Vec<String>,
+    ) -> Result<(Option<Matched>, Vec<v1::ItemError>), Failure> {
+        let mut tasks = visit.tasks();
+        match self {
+            Self::Retry => {
+                let request = v1::RedriveTasksRequest { selection, ids, etags, ..Default::default() };
+                tasks.redrive_tasks(request).await.answer().map(|done| (done.matched, done.errors))
+            }
+            Self::Run => {
+                let request = v1::RunTasksRequest { selection, ids, etags, ..Default::default() };
+                tasks.run_tasks(request).await.answer().map(|done| (done.matched, done.errors))
+            }
+            Self::Cancel | Self::Purge => {
+                let request = v1::CancelTasksRequest { selection, ids, etags, ..Default::default() };
+                tasks.cancel_tasks(request).await.answer().map(|done| (done.matched, done.errors))
+            }
+        }
+    }
+
+    /// Returns `filter` for the tasks that this action can change. An empty one stays empty, and is refused.
+    fn narrowed(self, filter: &str) -> String {
+        let states = match self {
+            _ if filter.trim().is_empty() => return String::new(),
+            Self::Retry => "state = dead",
+            Self::Run => "state = scheduled",
+            Self::Cancel | Self::Purge => "state != done AND state != cancelled AND state != expired",
+        };
+        if filter == states { filter.to_owned() } else { format!("{states} AND ({filter})") }
+    }
+
+    fn command(self, visit: &Visit) -> Command {
+        let (queue, filter) = (visit.get("queue"), visit.get("filter"));
+        let words = format!("task {}", self.words()[0].to_lowercase());
+        match (self, purged(visit).0) {
+            (Self::Purge, "all") => Command::z4t("queue purge").value(queue).then("--all"),
+            (Self::Purge, which) => Command::z4t("queue purge").value(queue).option("state", which),
+            _ if queue.is_empty() => Command::z4t("task search")
+                .value(&self.narrowed(filter))
+                .then(&format!("-o json | jq -r .id | xargs z4t {words}")),
+            _ => Command::z4t(&words)
+                .value(queue)
+                .option("filter", if filter.is_empty() { "state = dead" } else { filter }),
+        }
+    }
+}
+
+/// Returns which tasks to purge, as a word and for the API.
+fn purged(visit: &Visit) -> (&'static str, &'static [PurgeState]) {
+    match visit.get("which") {
+        "dead" => ("dead", &[PurgeState::Dead]),
+        "finished" => ("finished", &[PurgeState::Finished]),
+        "all" => ("all", &[PurgeState::Waiting, PurgeState::Leased, PurgeState::Dead, PurgeState::Finished]),
+        _ => ("waiting", &[PurgeState::Waiting]),
+    }
+}
+
+async fn purge(visit: &Visit, queue: String, page_token: String, dry_run: bool) -> Result<Matched, Failure> {
+    let states = purged(visit).1;
+    if dry_run {
+        let stats = visit
+            .queues()
+            .get_queue_stats(v1::GetQueueStatsRequest { queue })
+            .await
+            .answer()?
+            .stats
+            .unwrap_or_default();
+        let of = |state: &PurgeState| match state {
+            PurgeState::Waiting => stats.waiting + stats.blocked,
+            PurgeState::Leased => stats.leased,
+            PurgeState::Dead => stats.dead,
+            _ => stats.finished,
+        };
+        return Ok(Matched { changed: states.iter().map(of).sum(), ..Default::default() });
+    }
+    let request = v1::PurgeQueueRequest {
+        queue,
+        states: states.iter().map(|state| (*state).into()).collect(),
+        page_token,
+    };
+    let done = visit.queues().purge_queue(request).await.answer()?;
+    Ok(Matched { changed: done.purged, skipped: 0, next_page_token: done.next_page_token })
+}

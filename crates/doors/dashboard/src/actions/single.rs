@@ -1,0 +1,243 @@
+//! The actions that are one call: on a queue, a task, a schedule or a host.
+
+use z4_proto::convert::timestamp;
+use z4_proto::status::FailureExt as _;
+use z4_proto::v1::{self, task_update::Schedule};
+use z4_service::{Resource, Verb};
+use z4_types::{Failure, Millis, reason};
+
+use super::{Question, form};
+use crate::link::Link;
+use crate::parts::{Field, paragraph, stack};
+use crate::visit::{Called as _, Visit, queue_or_any};
+use crate::words::Command;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Single {
+    PauseQueue,
+    ResumeQueue,
+    RunTask,
+    RescheduleTask,
+    RetryTask,
+    CancelTask,
+    PauseSchedule,
+    ResumeSchedule,
+    RunSchedule,
+    DeleteSchedule,
+    DrainHost,
+    UndrainHost,
+}
+
+/// What an action is about. Its URL names that with `queue`, `id`, `queue` and `name`, or `host`.
+enum Subject {
+    Queue,
+    Task,
+    Schedule,
+    Host,
+}
+
+impl Single {
+    /// Returns the subject, the text of the button, the words of the command, and what will happen.
+    fn words(self) -> (Subject, &'static str, &'static str, &'static str) {
+        use Subject::{Host, Queue, Schedule, Task};
+        match self {
+            Self::PauseQueue => (
+                Queue,
+                "Pause",
+                "queue pause",
+                "No further task is delivered until somebody resumes the queue. Running tasks go on, and new ones are still accepted.",
+            ),
+            Self::ResumeQueue => (Queue, "Resume", "queue resume", "Due tasks are delivered again at once."),
+            Self::RunTask => (
+                Task,
+                "Run",
+                "task run",
+                "The task becomes due now. It is delivered as soon as a consumer is free.",
+            ),
+            Self::RescheduleTask => {
+                (Task, "Reschedule", "task update", "The task is not delivered before its new time.")
+            }
+            Self::RetryTask => {
+                (Task, "Retry", "task retry", "The dead task gets all its attempts again, and is due now.")
+            }
+            Self::CancelTask => (
+                Task,
+                "Cancel",
+                "task cancel",
+                "The task is never delivered again. If it is running, its worker is told to stop. This cannot be undone.",
+            ),
+            Self::PauseSchedule => (
+                Schedule,
+                "Pause",
+                "schedule pause",
+                "The schedule creates no tasks until somebody resumes it.",
+            ),
+            Self::ResumeSchedule => (
+                Schedule,
+                "Resume",
+                "schedule resume",
+                "The schedule creates tasks again, from its next time on.",
+            ),
+            Self::RunSchedule => (
+                Schedule,
+                "Run",
+                "schedule run",
+                "The schedule creates a task now. Its next times stay as they are.",
+            ),
+            Self::DeleteSchedule => (
+                Schedule,
+                "Delete",
+                "schedule delete",
+                "The schedule and its history are deleted. The tasks that it has created stay. This cannot be undone.",
+            ),
+            Self::DrainHost => (
+                Host,
+                "Drain",
+                "host drain",
+                "All data moves to other hosts, for example before a long repair. The host stays a member, and still answers clients. With fewer hosts, the cluster may tolerate fewer failures.",
+            ),
+            Self::UndrainHost => {
+                (Host, "Undrain", "host undrain", "The host gets its share of the data again.")
+            }
+        }
+    }
+
+    /// Returns the page to show afterwards.
+    pub(super) fn subject(self, visit: &Visit) -> Link {
+        match self.words().0 {
+            Subject::Queue => Link::queue(visit.get("queue")),
+            Subject::Task => Link::task(visit.get("id")),
+            Subject::Schedule if self == Self::DeleteSchedule => Link::to("schedules"),
+            Subject::Schedule => Link::schedule(visit.get("queue"), visit.get("name")),
+            Subject::Host => Link::to("cluster"),
+        }
+    }
+
+    pub(super) async fn question(self, visit: &Visit) -> Result<Question, Failure> {
+        let ((subject, button, words, what), queue) = (self.words(), visit.get("queue"));
+        let (section, noun, name, verb, resource) = match subject {
+            Subject::Queue => ("queues", "queue", queue, Verb::Configure, Resource::Queue(queue)),
+            Subject::Task => ("tasks", "task", visit.get("id"), Verb::Change, queue_or_any("")),
+            Subject::Schedule => {
+                ("schedules", "schedule", visit.get("name"), Verb::Configure, Resource::Queue(queue))
+            }
+            Subject::Host => ("cluster", "host", visit.get("host"), Verb::Operate, Resource::Cluster),
+        };
+        visit.session.authorize(verb, resource)?;
+        let same = Command::z4t(words);
+        let same = if matches!(subject, Subject::Schedule) { same.value(queue) } else { same }.value(name);
+        let (fields, about, same) = match self {
+            Self::PauseQueue | Self::PauseSchedule => {
+                let note = Field::text("note", "Why?").help("Your colleagues see this note.");
+                (vec![note], None, same.option("note", visit.get("note")))
+            }
+            Self::RescheduleTask => {
+                let (clock, time) = (&visit.clock, new_time(visit).ok());
+                let example = clock.format(clock.midnight(1), "%Y-%m-%d 09:00");
+                let help = format!("A time in {}, or a delay such as 90m or 2d.", clock.zone.name());
+                let field = Field::text("time", "New time").required().example(example).help(help);
+                let about = paragraph(time.map(|time| clock.both(time)).unwrap_or_else(|| "".into()));
+                (
+                    vec![field],
+                    Some(about),
+                    same.option("deliver-at", &time.map_or("TIME".to_owned(), Millis::rfc3339)),
+                )
+            }
+            _ => (Vec::new(), None, same),
+        };
+        let back =
+            if self == Self::DeleteSchedule { Link::schedule(queue, name) } else { self.subject(visit) };
+        let form =
+            form(visit.link.clone(), &format!("{button} the {noun}"), fields, about, &same).or("Back", &back);
+        let form =
+            if matches!(self, Self::CancelTask | Self::DeleteSchedule) { form.dangerous() } else { form };
+        Ok(Question {
+            title: format!("{button} {noun} {name}?"),
+            section,
+            body: stack([paragraph(what), form.into()]),
+        })
+    }
+
+    pub(super) async fn run(self, visit: &Visit) -> Result<(), Failure> {
+        let [queue, name, id, host, note] =
+            ["queue", "name", "id", "host", "note"].map(|value| visit.get(value).to_owned());
+        let (author, etag, ids) = (visit.author(), String::new(), vec![id.clone()]);
+        let (mut queues, mut tasks, mut schedules, mut admin) =
+            (visit.queues(), visit.tasks(), visit.schedules(), visit.admin());
+        match self {
+            Self::PauseQueue => {
+                queues.pause_queue(v1::PauseQueueRequest { queue, note, author }).await.answer().map(drop)
+            }
+            Self::ResumeQueue => {
+                queues.resume_queue(v1::ResumeQueueRequest { queue }).await.answer().map(drop)
+            }
+            Self::RunTask => only(
+                tasks.run_tasks(v1::RunTasksRequest { ids, ..Default::default() }).await.answer()?.errors,
+            ),
+            Self::RetryTask => only(
+                tasks
+                    .redrive_tasks(v1::RedriveTasksRequest { ids, ..Default::default() })
+                    .await
+                    .answer()?
+                    .errors,
+            ),
+            Self::CancelTask => only(
+                tasks
+                    .cancel_tasks(v1::CancelTasksRequest { ids, ..Default::default() })
+                    .await
+                    .answer()?
+                    .errors,
+            ),
+            Self::RescheduleTask => {
+                let schedule = Some(Schedule::DeliverAt(timestamp(new_time(visit)?)));
+                let update = Some(v1::TaskUpdate { schedule, ..Default::default() });
+                tasks
+                    .update_task(v1::UpdateTaskRequest { id, update, ..Default::default() })
+                    .await
+                    .answer()
+                    .map(drop)
+            }
+            Self::PauseSchedule => schedules
+                .pause_schedule(v1::PauseScheduleRequest { queue, name, note, author, etag })
+                .await
+                .answer()
+                .map(drop),
+            Self::ResumeSchedule => schedules
+                .resume_schedule(v1::ResumeScheduleRequest { queue, name, etag })
+                .await
+                .answer()
+                .map(drop),
+            Self::RunSchedule => schedules
+                .run_schedule(v1::RunScheduleRequest { queue, name, ..Default::default() })
+                .await
+                .answer()
+                .map(drop),
+            Self::DeleteSchedule => schedules
+                .delete_schedule(v1::DeleteScheduleRequest { queue, name, etag })
+                .await
+                .answer()
+                .map(drop),
+            Self::DrainHost => admin
+                .drain_host(v1::DrainHostRequest { id: host, progress_only: false })
+                .await
+                .answer()
+                .map(drop),
+            Self::UndrainHost => {
+                admin.undrain_host(v1::UndrainHostRequest { id: host }).await.answer().map(drop)
+            }
+        }
+    }
+}
+
+/// Returns the error of the only task of a call.
+fn only(errors: Vec<v1::ItemError>) -> Result<(), Failure> {
+    errors
+        .into_iter()
+        .find_map(|error| error.failure)
+        .map_or(Ok(()), |failure| Err(Failure::from_pb(failure)))
+}
+
+fn new_time(visit: &Visit) -> Result<Millis, Failure> {
+    let what = "is not a time; write it as 2030-01-31 09:30, or as a delay such as 90m";
+    visit.clock.read(visit.get("time")).ok_or_else(|| Failure::invalid("time", reason::FIELD_INVALID, what))
+}

@@ -1,0 +1,154 @@
+//! Answers a request for the dashboard: finds the page, logs the visitor in, and sets the headers that protect it.
+
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use axum::body::{Body, to_bytes};
+use axum::http::header::{self, HeaderName, HeaderValue};
+use axum::http::request::Parts;
+use axum::http::{Method, Request, StatusCode};
+use axum::response::{IntoResponse, Response};
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+use z4_cron::Zone;
+use z4_grpc::Local;
+use z4_net::Remote;
+use z4_service::Service;
+use z4_types::{Failure, Kind, reason};
+
+use crate::clock::Clock;
+use crate::frame::{Answer, Page};
+use crate::link::Link;
+use crate::visit::Visit;
+use crate::{actions, login, pages};
+
+/// How many pages are made at the same time. This bounds what viewers can cost a host.
+const PAGES_MAX: usize = 8;
+/// How long a request may take to arrive, and how long it waits for its turn.
+const WAIT_MAX: Duration = Duration::from_secs(8);
+/// The largest form, bytes. The longest field is the payload of a schedule.
+const FORM_BYTES_MAX: usize = 256 << 10;
+
+/// Even if a text were not escaped, a browser would run no script in it, and load nothing from elsewhere.
+const PROTECTION: [(HeaderName, &str); 3] = [
+    (
+        header::CONTENT_SECURITY_POLICY,
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+         form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
+    ),
+    (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    (header::REFERRER_POLICY, "same-origin"),
+];
+
+/// The name, the type and the content of each file.
+const ASSETS: [(&str, &str, &str); 3] = [
+    ("z4.css", "text/css; charset=utf-8", include_str!("../assets/z4.css")),
+    ("z4.js", "text/javascript; charset=utf-8", include_str!("../assets/z4.js")),
+    ("z4.svg", "image/svg+xml", include_str!("../assets/z4.svg")),
+];
+
+/// Changes with the files. It is in their URLs, so browsers may keep them for ever.
+static ASSETS_VERSION: LazyLock<u64> = LazyLock::new(|| {
+    std::hash::BuildHasher::hash_one(
+        &std::hash::BuildHasherDefault::<std::hash::DefaultHasher>::new(),
+        ASSETS,
+    )
+});
+
+/// The dashboard of a host. Clones are cheap.
+#[derive(Clone)]
+pub struct Dashboard {
+    service: Service,
+    api: Local,
+    places: Arc<Semaphore>,
+}
+
+impl Dashboard {
+    /// Returns the dashboard. `api` must have the services of `z4.v1`, including `Sql`.
+    #[must_use]
+    pub fn new(service: Service, api: Local) -> Self {
+        Self { service, api, places: Arc::new(Semaphore::new(PAGES_MAX)) }
+    }
+
+    /// Answers a request from `remote`. The caller must have refused it if it comes from a foreign web page.
+    pub async fn answer(&self, remote: &Remote, request: Request<Body>) -> Response {
+        let (head, body) = request.into_parts();
+        let link = Link::parse(head.uri.path_and_query().map_or("/", |path| path.as_str()));
+        let (mut response, keep) = match ASSETS.iter().find(|(name, ..)| *name == link.page) {
+            Some(&(_, kind, content)) => {
+                // During an upgrade, another host may have made the page.
+                let is_ours = link.number("v").is_ok_and(|version| version == *ASSETS_VERSION);
+                let keep = if is_ours { "max-age=31536000, immutable" } else { "no-cache" };
+                (([(header::CONTENT_TYPE, kind)], content).into_response(), keep)
+            }
+            None => (self.page(remote, &head, link, body).await, "no-store"),
+        };
+        for (name, value) in PROTECTION.into_iter().chain([(header::CACHE_CONTROL, keep)]) {
+            response.headers_mut().insert(name, HeaderValue::from_static(value));
+        }
+        response
+    }
+
+    async fn page(&self, remote: &Remote, head: &Parts, link: Link, body: Body) -> Response {
+        let is_post = head.method == Method::POST;
+        if !is_post && head.method != Method::GET && head.method != Method::HEAD {
+            return (StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, "GET, HEAD, POST")]).into_response();
+        }
+        let Ok(Ok(form)) = timeout(WAIT_MAX, to_bytes(body, FORM_BYTES_MAX)).await else {
+            let what =
+                format!("the form has more than {FORM_BYTES_MAX} bytes, or has not arrived in time; use z4t");
+            return respond(Err(Failure::new(Kind::Invalid, reason::BATCH_TOO_LARGE, what)), None);
+        };
+        let link = link.and_form(&form);
+        match link.page.as_str() {
+            "login" if is_post => return respond(login::log_in(&self.service, remote, &link), None),
+            "logout" if is_post => return respond(Ok(login::log_out()), None),
+            _ => {}
+        }
+        let token = z4_grpc::token(&head.headers).map(<[u8]>::to_vec);
+        let token = token.or_else(|| cookie(head, login::COOKIE).map(String::into_bytes));
+        let session = match self.service.login(remote, token.as_deref()) {
+            Ok(session) => session,
+            // A form is not sent again after the login, so it leads to the overview.
+            Err(failure) => {
+                let next = if is_post { Link::to("") } else { link };
+                return respond(login::refused(remote, token.is_some(), failure, &next), None);
+            }
+        };
+        let zone = cookie(head, "z4_zone").and_then(|name| Zone::named(&name).ok()).unwrap_or_else(Zone::utc);
+        let clock = Clock { now: self.service.handle().wall(), zone };
+        let visit = Visit { session, link, clock, from: remote.address.ip(), api: self.api.clone() };
+        let answer = async {
+            let _call = visit.session.count_call()?;
+            let _place = timeout(WAIT_MAX, self.places.acquire()).await.map_err(|_| {
+                let what =
+                    "this host is busy with other pages; try again, or use the dashboard of another host";
+                Failure::new(Kind::Overloaded, reason::OVERLOADED, what)
+            })?;
+            match actions::find(&visit.link.page) {
+                Some(action) => Box::pin(action.answer(&visit, is_post)).await,
+                None => pages::show(&visit).await,
+            }
+        };
+        respond(answer.await, Some(&visit))
+    }
+}
+
+fn respond(answer: Result<Answer, Failure>, visit: Option<&Visit>) -> Response {
+    let see = |link: Link| (StatusCode::SEE_OTHER, [(header::LOCATION, link.to_string())]);
+    match answer.unwrap_or_else(|failure| Page::of_failure(&failure).into()) {
+        Answer::Page(page) => {
+            let kind = [(header::CONTENT_TYPE, "text/html; charset=utf-8")];
+            (page.status, kind, page.framed(visit, *ASSETS_VERSION)).into_response()
+        }
+        Answer::See(link) => see(link).into_response(),
+        Answer::SeeWithCookie(link, cookie) => ([(header::SET_COOKIE, cookie)], see(link)).into_response(),
+    }
+}
+
+fn cookie(head: &Parts, name: &str) -> Option<String> {
+    let lines = head.headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes);
+    let pairs = lines.flat_map(|line| line.split(|byte| *byte == b';'));
+    let mut pairs = pairs.filter_map(|pair| form_urlencoded::parse(pair.trim_ascii()).next());
+    pairs.find(|(known, _)| known == name).map(|(_, value)| value.into_owned())
+}

@@ -1,0 +1,42 @@
+//! The dashboard: web pages that show a cluster, and forms that change it.
+//!
+//! ```text
+//!   request ──► door ──► page or action ──► the API, with the visitor's session
+//!                              │
+//!   HTML ◄──── frame ◄────── parts
+//! ```
+//! The **door** logs the visitor in and finds the page by its name. A **page** asks the API and puts the answers into
+//! **parts**: cards, tables, charts and forms. Each part has one template, and these are the only places with HTML. So
+//! all pages look alike, and none can forget to escape a text. An **action** is a form that says what it will do and shows
+//! the same as a `z4t` command. Only a POST does it.
+//!
+//! Everything works without a script. `assets/z4.js` adds comfort: it fetches a live page again every few seconds and
+//! copies the differences, and it sends the forms that continue a long search or change.
+//!
+//! # How to add a page
+//! Write a function from a [`Visit`](visit::Visit) to a [`Page`](frame::Page) in `pages`, and name it in `pages.rs`. Add
+//! it to `PAGES` in `tests/browser/test_pages.py`, which checks it for accessibility and takes its screenshots.
+//!
+//! # Invariants
+//! - Data comes only from calls with the visitor's session. A button is hidden from those who may not use it, but it is
+//!   the service that refuses them.
+//! - All links are relative and stay in one folder, so the pages work under any path prefix.
+//!
+//! # Not here
+//! - The port, TLS, and refusing the requests of foreign web pages: `z4-http`.
+//!
+//! Sources: ADR-0033; Oban Web and Sidekiq's Web UI, for what to show.
+
+mod actions;
+mod clock;
+mod door;
+mod frame;
+mod link;
+mod login;
+mod pages;
+mod parts;
+mod payload;
+mod visit;
+mod words;
+
+pub use door::Dashboard;

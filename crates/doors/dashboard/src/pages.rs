@@ -1,0 +1,52 @@
+//! The pages, by name. They only read.
+
+mod audit;
+mod cluster;
+mod future;
+mod keys;
+mod overview;
+mod past;
+mod queue;
+mod queue_tabs;
+mod queues;
+mod schedules;
+mod search;
+mod sql;
+mod task;
+mod tasks;
+mod timeline;
+
+use z4_types::{Failure, Kind, reason};
+
+use crate::frame::Answer;
+use crate::visit::Visit;
+
+/// Returns the page that `visit` asks for.
+pub(crate) async fn show(visit: &Visit) -> Result<Answer, Failure> {
+    // Without the boxes, each request would have room for the largest of these futures on its stack.
+    let page = match visit.link.page.as_str() {
+        "" | "login" | "logout" => Box::pin(overview::page(visit)).await,
+        "queues" => Box::pin(queues::page(visit)).await,
+        "queue" => Box::pin(queue::page(visit)).await,
+        "failures" => Box::pin(queue_tabs::failures(visit)).await,
+        "groups" => Box::pin(queue_tabs::groups(visit)).await,
+        "consumers" => Box::pin(queue_tabs::consumers(visit)).await,
+        "settings" => Box::pin(queue_tabs::settings(visit)).await,
+        "search" => return Box::pin(search::answer(visit)).await,
+        "tasks" => Box::pin(tasks::page(visit)).await,
+        "task" => Box::pin(task::page(visit)).await,
+        "schedules" => Box::pin(schedules::list(visit)).await,
+        "schedule" => Box::pin(schedules::one(visit)).await,
+        "keys" => Box::pin(keys::list(visit)).await,
+        "key" => Box::pin(keys::one(visit)).await,
+        "sql" => Box::pin(sql::page(visit)).await,
+        "cluster" => Box::pin(cluster::page(visit)).await,
+        "audit" => Box::pin(audit::page(visit)).await,
+        _ => {
+            let what =
+                "there is no such page; besides the dashboard, this port has /metrics, /healthz and /readyz";
+            Err(Failure::new(Kind::NotFound, reason::UNSUPPORTED, what))
+        }
+    };
+    page.map(Answer::from)
+}

@@ -1,0 +1,269 @@
+//! The cluster: its hosts and zones, its shards, and what is wrong with them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use z4_proto::failures_tolerated;
+use z4_proto::v1::{self, HostReport, Member, ReplicaPlacement, ReplicaRole, ShardPlacement};
+use z4_service::{Resource, Verb};
+use z4_types::Failure;
+
+use crate::frame::Page;
+use crate::link::Link;
+use crate::parts::{Card, Line, Notice, Span, Table, Tile, Tiles, Tone, more, row};
+use crate::visit::{Called as _, ROWS, Visit};
+use crate::words::{bytes, count, roughly, sentence, things};
+
+/// What this host knows about the cluster.
+pub(super) struct State {
+    hosts: Vec<Member>,
+    shards: Vec<ShardPlacement>,
+    reports: Vec<HostReport>,
+}
+
+impl State {
+    pub(super) async fn read(visit: &Visit) -> Result<Self, Failure> {
+        let (mut first, mut second, mut cluster) = (visit.admin(), visit.admin(), visit.cluster());
+        let (info, shards, reports) = tokio::join!(
+            first.info(v1::InfoRequest { without_shards: true, addresses_only: false }),
+            second.list_shards(v1::ListShardsRequest {}),
+            cluster.list_host_reports(v1::ListHostReportsRequest {}),
+        );
+        Ok(Self {
+            hosts: info.answer()?.members,
+            shards: shards.answer()?.shards,
+            reports: reports.answer()?.reports,
+        })
+    }
+
+    /// Returns a sentence about a cluster without problems.
+    pub(super) fn summary(&self) -> String {
+        let hosts = things(self.hosts.len() as u64, "host");
+        match failures_tolerated(&self.shards) {
+            0 => format!("The cluster is healthy. It has {hosts}, and tolerates no failure."),
+            failures => {
+                format!("The cluster is healthy. It has {hosts}, and tolerates the failure of {failures}.")
+            }
+        }
+    }
+
+    /// Returns what is wrong. Shards with the same problem share a line, because there may be thousands.
+    pub(super) fn problems(&self) -> Vec<(Tone, Line)> {
+        let mut problems = Vec::new();
+        if self.hosts.is_empty() {
+            problems.push((
+                Tone::Bad,
+                "This host belongs to no cluster yet. Add it with z4t host add.".to_owned(),
+            ));
+        }
+        for host in &self.hosts {
+            let (id, (tone, word)) = (&host.id, state(host));
+            problems.extend(match word {
+                "up" => None,
+                "drained" => Some((tone, format!("Host {id} is drained: it gets no data."))),
+                "learner" => Some((tone, format!("Host {id} is a learner: it has no vote yet."))),
+                _ => Some((tone, format!("Host {id} is {word}: it is down or cut off."))),
+            });
+        }
+        let warnings: BTreeSet<_> = self.reports.iter().flat_map(|report| &report.warnings).collect();
+        problems.extend(warnings.into_iter().map(|warning| (Tone::Warn, sentence(warning))));
+        let mut alike = BTreeMap::<_, u64>::new();
+        for shard in self.shards.iter().filter(|shard| shard.state != "ok") {
+            *alike.entry((shard_tone(shard), shard.state.as_str())).or_default() += 1;
+        }
+        problems.extend(alike.into_iter().map(|((tone, state), shards)| {
+            (tone, format!("{} {} {state}.", things(shards, "shard"), if shards == 1 { "is" } else { "are" }))
+        }));
+        problems
+            .into_iter()
+            .map(|(tone, text)| (tone.min(Tone::Warn), Span::link(&text, &Link::to("cluster")).into()))
+            .collect()
+    }
+}
+
+pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
+    let mut cluster = State::read(visit).await?;
+    cluster.hosts.sort_by_key(|host| (host.tags.get("zone").cloned(), host.id.clone()));
+    cluster.shards.sort_by_key(|shard| (shard_tone(shard), shard.id));
+    let mut problems = cluster.problems();
+    problems.sort_by_key(|(tone, _)| *tone);
+    let notice = match problems.first() {
+        None => Notice::new(Tone::Good, "All hosts are up, and all data is where it belongs.")
+            .line(cluster.summary()),
+        Some((tone, _)) => Notice::new(*tone, "The cluster needs attention"),
+    };
+    let notice = problems.into_iter().fold(notice, |notice, (_, line)| notice.line(line));
+    let skip = visit.link.number("page")?.min(cluster.shards.len() as u64) as usize;
+    let next =
+        Some(skip + ROWS as usize).filter(|next| *next < cluster.shards.len()).map(|next| next.to_string());
+    let shards =
+        Card::new("Shards").note("Each holds a part of the data, and has a replica on several hosts");
+    Ok(Page::new("Cluster")
+        .live()
+        .add(notice)
+        .add(tiles(&cluster))
+        .add(Card::new("Hosts").add(hosts(visit, &cluster)))
+        .add(moves(&cluster))
+        .add(shards.add(self::shards(&cluster.shards[skip..])))
+        .add(more(&visit.link, &next.unwrap_or_default())))
+}
+
+/// Returns the state of a host in a word.
+fn state(host: &Member) -> (Tone, &'static str) {
+    match host.liveness.as_str() {
+        "lost" if !host.draining => (Tone::Bad, "lost"),
+        "missing" if !host.draining => (Tone::Bad, "missing"),
+        _ if host.draining => (Tone::Warn, "drained"),
+        _ if host.silent => (Tone::Bad, "silent"),
+        _ if host.learner => (Tone::Warn, "learner"),
+        _ => (Tone::Good, "up"),
+    }
+}
+
+fn shard_tone(shard: &ShardPlacement) -> Tone {
+    let is_broken =
+        shard.replicas.iter().any(|replica| ["stopped", "hanging", "full"].contains(&replica.state.as_str()));
+    match shard.state.as_str() {
+        "ok" => Tone::Good,
+        "failed" | "leaderless" => Tone::Bad,
+        "moving" => Tone::Busy,
+        _ if is_broken => Tone::Bad,
+        _ => Tone::Warn,
+    }
+}
+
+fn tiles(State { hosts, shards, .. }: &State) -> Tiles {
+    let up = hosts.iter().filter(|host| !host.silent && host.liveness == "up").count();
+    let zones: BTreeSet<_> = hosts.iter().filter_map(|host| host.tags.get("zone")).collect();
+    let zones = if zones.is_empty() {
+        "no zones are set".to_owned()
+    } else {
+        format!("in {}", things(zones.len() as u64, "zone"))
+    };
+    let led = shards.iter().filter(|shard| !shard.leader.is_empty()).count();
+    let (tolerated, moving) =
+        (failures_tolerated(shards), shards.iter().filter(|shard| !shard.settled).count());
+    let of = |part: usize, all: usize| format!("{} of {}", count(part as u64), count(all as u64));
+    Tiles(vec![
+        Tile::new("Hosts up", of(up, hosts.len()), zones).tone_if(up < hosts.len(), Tone::Bad),
+        Tile::new("Failures tolerated", tolerated.to_string(), "hosts that may go down")
+            .tone_if(tolerated == 0, Tone::Warn),
+        Tile::new("Shards with a leader", of(led, shards.len()), "each needs one to work")
+            .tone_if(led < shards.len(), Tone::Bad),
+        Tile::new("Moves", count(moving as u64), "shards on their way").tone_if(moving > 0, Tone::Busy),
+    ])
+}
+
+fn hosts(visit: &Visit, cluster: &State) -> Table {
+    let may_drain = visit.may(Verb::Operate, Resource::Cluster);
+    let row = |host: &Member| {
+        let report = cluster.reports.iter().find(|report| report.host == host.id);
+        // A drained host keeps a copy of the registry, as every member does. Nobody needs that copy once it has no vote.
+        let is_needed = |shard: &ShardPlacement, it: &ReplicaPlacement| {
+            !host.draining || shard.kind != "registry" || it.role() == ReplicaRole::Voter
+        };
+        let replicas = cluster
+            .shards
+            .iter()
+            .filter(|shard| shard.replicas.iter().any(|it| it.host == host.id && is_needed(shard, it)))
+            .count();
+        let leads = cluster.shards.iter().filter(|shard| shard.leader == host.id).count();
+        let (tone, word) = if host.draining && replicas > 0 { (Tone::Busy, "draining") } else { state(host) };
+        let disk = report.filter(|report| report.disk_bytes > 0).map_or_else(Span::nothing, |report| {
+            let (size, free) = (report.disk_bytes, report.disk_free_bytes);
+            let tone = if free < size / 10 { Tone::Bad } else { Tone::Quiet };
+            Span::meter(size.saturating_sub(free), size, tone, format!("{} free", bytes(free)))
+                .hint(format!("of {}", bytes(size)))
+        });
+        let of_report = |text: &dyn Fn(&HostReport) -> String| {
+            report.map_or_else(Span::nothing, |it| Span::whole(text(it)))
+        };
+        let (text, action) =
+            if host.draining { ("Undrain", "undrain-host") } else { ("Drain", "drain-host") };
+        let tags: Vec<_> = host.tags.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        row![
+            [Span::from(host.id.as_str()).strong(), Span::code(&host.service_address).faint()],
+            host.tags
+                .get("zone")
+                .map_or_else(Span::nothing, |zone| zone.as_str().into())
+                .hint(tags.join(", ")),
+            Span::badge(tone, word),
+            Span::count(replicas as u64),
+            Span::count(leads as u64),
+            disk,
+            of_report(&|it| bytes(it.data_bytes)),
+            of_report(&|it| it.version.clone()),
+            of_report(&|it| roughly(visit.clock.age(it.started_at))),
+            if may_drain {
+                Span::button(text, &Link::to(action).with("host", &host.id))
+            } else {
+                Span::default()
+            },
+        ]
+    };
+    let table = Table::new("Hosts")
+        .text("Host")
+        .text("Zone")
+        .spare()
+        .text("State")
+        .number("Replicas")
+        .spare()
+        .number("Leads")
+        .spare();
+    let table =
+        table.text("Disk").spare().number("Data").spare().text("Version").spare().number("Up for").spare();
+    table.number("Action").rows(cluster.hosts.iter().map(row))
+}
+
+/// Returns the replicas and buckets that are on their way, if there are any.
+fn moves(cluster: &State) -> Option<Card> {
+    let mut rows = Vec::new();
+    for shard in &cluster.shards {
+        let replicas = shard.replicas.iter().filter_map(|replica| match replica.state.as_str() {
+            "copying" => Some(format!("is being copied to {}", replica.host)),
+            "changing" => Some(format!("changes its role on {}", replica.host)),
+            "leaving" => Some(format!("is leaving {}", replica.host)),
+            _ => None,
+        });
+        let buckets = (shard.buckets_moving > 0).then(|| {
+            format!("has {} of queues still to move", things(shard.buckets_moving.into(), "bucket"))
+        });
+        rows.extend(replicas.chain(buckets).map(|text| row![Span::from(shard.name.as_str()).strong(), text]));
+    }
+    rows.truncate(ROWS as usize);
+    (!rows.is_empty())
+        .then(|| Card::new("Moves").add(Table::new("Moves").text("Shard").text("What happens").rows(rows)))
+}
+
+fn shards(shards: &[ShardPlacement]) -> Table {
+    let row = |shard: &ShardPlacement| {
+        let replica = |replica: &ReplicaPlacement| {
+            let (tone, note) = match replica.state.as_str() {
+                "ok" if replica.host == shard.leader => (Tone::Info, "leads"),
+                "ok" if replica.role() == ReplicaRole::Learner => (Tone::Quiet, "learner"),
+                "ok" => return Span::badge(Tone::Quiet, &replica.host),
+                state @ ("copying" | "changing" | "leaving") => (Tone::Busy, state),
+                state => (Tone::Bad, state),
+            };
+            Span::badge(tone, format!("{} · {note}", replica.host)).hint(&replica.problem)
+        };
+        let mut replicas: Vec<_> = shard.replicas.iter().collect();
+        replicas.sort_by_key(|replica| &replica.host);
+        let problems = shard.problems.iter().map(|problem| Span::from(sentence(problem)).faint());
+        row![
+            Span::from(shard.name.as_str()).strong().hint(format!("Shard {}", shard.id)),
+            shard.kind.as_str(),
+            [Span::badge(shard_tone(shard), &shard.state)].into_iter().chain(problems).collect::<Line>(),
+            replicas.into_iter().map(replica).collect::<Line>(),
+            Span::from(shard.placement_text.as_str()).faint(),
+        ]
+    };
+    let table = Table::new("Shards")
+        .text("Shard")
+        .text("Kind")
+        .spare()
+        .text("State")
+        .text("Replicas")
+        .text("Placement")
+        .spare();
+    table.rows(shards.iter().take(ROWS as usize).map(row))
+}

@@ -1,0 +1,166 @@
+//! The first page of a queue, and the heading that all its pages have.
+
+use z4_proto::v1::{self, Explanation, Obstacle, QueueConfig, QueueStats};
+use z4_service::{Resource, Verb};
+use z4_types::Failure;
+
+use super::queues::LATE;
+use super::{future, past};
+use crate::clock::{Clock, millis};
+use crate::frame::Page;
+use crate::link::Link;
+use crate::parts::{Html, Notice, Span, Tabs, Tile, Tiles, Tone};
+use crate::visit::{Called as _, Visit};
+use crate::words::{about, count, roughly, sentence, shortened, things};
+
+/// The pages of a queue: the name, the page, and the value of its URL that names the queue.
+const TABS: [(&str, &str, &str); 7] = [
+    ("Summary", "queue", "name"),
+    ("Tasks", "tasks", "queue"),
+    ("Failures", "failures", "name"),
+    ("Groups", "groups", "name"),
+    ("Consumers", "consumers", "name"),
+    ("Schedules", "schedules", "queue"),
+    ("Settings", "settings", "name"),
+];
+
+/// The sentence of `explain` can end in a whole stack trace. This much of it is shown, bytes.
+const BECAUSE_BYTES_MAX: usize = 400;
+
+/// What the heading of a queue is made from.
+pub(super) struct Queue {
+    pub(super) config: QueueConfig,
+    pub(super) stats: QueueStats,
+}
+
+impl Queue {
+    pub(super) async fn read(visit: &Visit, name: &str) -> Result<Self, Failure> {
+        let (mut first, mut second) = (visit.queues(), visit.queues());
+        let (settings, stats) = tokio::join!(
+            first.get_queue_settings(v1::GetQueueSettingsRequest { queue: name.to_owned() }),
+            second.get_queue_stats(v1::GetQueueStatsRequest { queue: name.to_owned() }),
+        );
+        Ok(Self {
+            config: settings.answer()?.config.unwrap_or_default(),
+            stats: stats.answer()?.stats.unwrap_or_default(),
+        })
+    }
+
+    /// Returns a page with the queue's name, its buttons and its tabs.
+    pub(super) fn page(&self, visit: &Visit) -> Page {
+        let (name, is_paused) = (self.config.queue.as_str(), self.config.pause.is_some());
+        let button = |verb, text, action| {
+            visit
+                .may(verb, Resource::Queue(name))
+                .then(|| Span::button(text, &Link::to(action).with("queue", name)))
+        };
+        let tabs = TABS.into_iter().fold(Tabs::pages("Pages of the queue"), |tabs, (text, page, value)| {
+            tabs.add(text, Link::to(page).with(value, name), page == visit.link.page)
+        });
+        Page::new(name)
+            .below("queues")
+            .badge(is_paused.then(|| Span::badge(Tone::Quiet, "paused")))
+            .button(if is_paused {
+                button(Verb::Configure, "Resume", "resume-queue").map(Span::primary)
+            } else {
+                button(Verb::Configure, "Pause", "pause-queue")
+            })
+            .button(button(Verb::Change, "Retry dead tasks", "retry-tasks").filter(|_| self.stats.dead > 0))
+            .button(button(Verb::Change, "Purge", "purge-queue"))
+            .add(tabs)
+    }
+}
+
+pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
+    let (name, mut queues) = (visit.get("name"), visit.queues());
+    let (queue, explained, future, past) = tokio::join!(
+        Queue::read(visit, name),
+        queues.explain_queue(v1::ExplainQueueRequest { queue: name.to_owned() }),
+        future::card(visit, name),
+        past::charts(visit, name),
+    );
+    let (queue, explained) = (queue?, explained.answer()?);
+    let page = queue.page(visit).live().add(state(visit, &queue.stats, &explained));
+    Ok(page.add(tiles(visit, &queue, explained.consumers)).add(future).add(past))
+}
+
+/// Says what keeps the queue from delivering tasks. It is always there, so that the page does not jump.
+fn state(visit: &Visit, stats: &QueueStats, explained: &v1::ExplainQueueResponse) -> Html {
+    let is_late = visit.clock.age(stats.oldest_due_at) > LATE;
+    let Some(first) = explained.obstacles.first() else {
+        let consumers = things(explained.consumers, "consumer");
+        return Notice::new(Tone::Good, "Tasks are being delivered.")
+            .line(format!("The queue has {consumers}."))
+            .into();
+    };
+    let (tone, title) = match first.obstacle() {
+        Obstacle::QueuePaused | Obstacle::QueueProbing => (Tone::Warn, None),
+        Obstacle::Empty | Obstacle::NotDue if explained.consumers > 0 => {
+            (Tone::Good, Some("The queue keeps up."))
+        }
+        Obstacle::Empty | Obstacle::NotDue => {
+            (Tone::Quiet, Some("Nothing is due, and no consumer is connected."))
+        }
+        Obstacle::NoConsumer if explained.consumers == 0 => (Tone::Warn, None),
+        _ => (if is_late { Tone::Warn } else { Tone::Busy }, None),
+    };
+    match title {
+        Some(title) => {
+            let next = millis(first.until).map(|at| {
+                format!("The next task is due {}, {}.", visit.clock.distance(at), visit.clock.date(at))
+            });
+            Notice::new(tone, title).line(next.unwrap_or_else(|| "No task is waiting.".to_owned())).into()
+        }
+        None => explanation(&visit.clock, tone, first).into(),
+    }
+}
+
+/// Returns the sentences of `explain`.
+pub(super) fn explanation(clock: &Clock, tone: Tone, said: &Explanation) -> Notice {
+    let notice = Notice::new(tone, because(clock, said));
+    match said.remedy.as_str() {
+        remedy if remedy.is_empty() || remedy.starts_with("nothing") => notice,
+        // The button says "Retry".
+        remedy => notice.line([
+            Span::from("What to do:").strong(),
+            format!("{}.", remedy.replace("redrive", "retry")).into(),
+        ]),
+    }
+}
+
+/// Returns what is in the way, with times in the visitor's zone.
+fn because(clock: &Clock, said: &Explanation) -> String {
+    let times = [said.until, said.since].into_iter().filter_map(|time| Some((time?, millis(time)?)));
+    sentence(&times.fold(shortened(&said.because, BECAUSE_BYTES_MAX), |text, (time, at)| {
+        text.replacen(&time.to_string(), &format!("{} ({})", clock.date(at), clock.distance(at)), 1)
+    }))
+}
+
+fn tiles(visit: &Visit, queue: &Queue, consumers: u64) -> Tiles {
+    let (stats, late) = (&queue.stats, visit.clock.age(queue.stats.oldest_due_at));
+    let tasks = |name, number, note: String, state| {
+        Tile::new(name, count(number), note).link(Link::tasks(&queue.config.queue, state))
+    };
+    let oldest = if stats.oldest_due_at.is_some() {
+        format!("the oldest for {}", roughly(late))
+    } else {
+        "none has to wait".to_owned()
+    };
+    Tiles(vec![
+        Tile::new(
+            "Done",
+            format!("{}/s", about(stats.acked_per_second)),
+            format!("{} in all", count(stats.acked_total)),
+        ),
+        tasks("Running", stats.leased, things(consumers, "consumer"), "leased"),
+        tasks("Due", stats.due, oldest, "due").tone_if(late > LATE, Tone::Warn),
+        tasks(
+            "Scheduled",
+            stats.waiting.saturating_sub(stats.due),
+            format!("{} in the next hour", count(stats.due_in_60m)),
+            "scheduled",
+        ),
+        tasks("Blocked", stats.blocked, "wait for other tasks".to_owned(), "blocked"),
+        tasks("Dead", stats.dead, "out of attempts".to_owned(), "dead").tone_if(stats.dead > 0, Tone::Bad),
+    ])
+}

@@ -1,0 +1,70 @@
+//! Tables, and the links to their other pages.
+
+use askama::Template;
+
+use super::{Html, Line, Span, paragraph};
+use crate::link::Link;
+
+/// Rows of text below headings.
+#[derive(Template)]
+#[template(path = "table.html")]
+pub(crate) struct Table {
+    /// For screen readers. It must be unique on its page.
+    label: &'static str,
+    /// The heading and the classes of each column.
+    columns: Vec<(String, &'static str)>,
+    rows: Vec<Vec<Line>>,
+}
+
+impl Table {
+    pub(crate) fn new(label: &'static str) -> Self {
+        Self { label, columns: Vec::new(), rows: Vec::new() }
+    }
+
+    pub(crate) fn text(self, heading: &str) -> Self {
+        self.column(heading, "")
+    }
+
+    /// Adds a column that is aligned to the right.
+    pub(crate) fn number(self, heading: &str) -> Self {
+        self.column(heading, "number")
+    }
+
+    /// Leaves the last column out on a telephone.
+    pub(crate) fn spare(mut self) -> Self {
+        if let Some((_, class)) = self.columns.last_mut() {
+            *class = if class.is_empty() { "spare" } else { "number spare" };
+        }
+        self
+    }
+
+    fn column(mut self, heading: &str, class: &'static str) -> Self {
+        self.columns.push((heading.to_owned(), class));
+        self
+    }
+
+    /// Sets the rows. Each must have a cell for each column.
+    pub(crate) fn rows<Row: Into<Vec<Line>>>(self, rows: impl IntoIterator<Item = Row>) -> Self {
+        Self { rows: rows.into_iter().map(Into::into).collect(), ..self }
+    }
+
+    /// Returns the table, or `empty` if it has no rows.
+    pub(crate) fn or(self, empty: impl Into<Html>) -> Html {
+        if self.rows.is_empty() { empty.into() } else { self.into() }
+    }
+}
+
+/// Returns the buttons that lead to the first and to the next page of the list at `here`. Its value `page` says where a
+/// page begins, and `next` is empty on the last one.
+pub(crate) fn more(here: &Link, next: &str) -> Option<Html> {
+    let button = |text, page| Span::button(text, &here.clone().with("done", "").with("page", page));
+    let first = (!here.get("page").is_empty()).then(|| button("First page", ""));
+    let line: Line = first.into_iter().chain((!next.is_empty()).then(|| button("Next page", next))).collect();
+    (!line.0.is_empty()).then(|| paragraph(line))
+}
+
+/// Returns a row of a table. Each cell is anything that can become a [`Line`].
+macro_rules! row {
+    ($($cell:expr),* $(,)?) => { [$($crate::parts::Line::from($cell)),*] };
+}
+pub(crate) use row;

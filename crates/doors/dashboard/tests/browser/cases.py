@@ -1,0 +1,117 @@
+"""For each action, something to do it to, and a way to see whether it was done."""
+
+from __future__ import annotations
+
+import itertools
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta, timezone
+from typing import Callable
+
+from clusters import Cluster
+from visitors import link
+
+_NUMBERS = itertools.count()
+
+
+@dataclass
+class Case:
+    #: The page that offers the action.
+    start: str
+    #: The query of the action's URL.
+    values: dict[str, str]
+    is_done: Callable[[], bool]
+    #: What to type, by the names of the fields.
+    typed: dict[str, str] = field(default_factory=dict)
+
+
+def prepare(cluster: Cluster, action: str) -> Case:
+    """Returns a case of `action` that is not done yet. Its texts need quotes in a URL and in a shell."""
+    queue = f"it's $HOME & 100%/{next(_NUMBERS)}"
+    subject = action.rpartition("-")[2]
+    make = {"queue": _queue, "task": _task, "tasks": _tasks, "schedule": _schedule, "host": _host}[subject]
+    case = make(cluster, action, queue)
+    assert not case.is_done()
+    return case
+
+
+def _queue(cluster: Cluster, action: str, queue: str) -> Case:
+    client, note = cluster.client, '-1 for the "relay"'
+    client.push_many(queue, ["x"] * 3)
+    if action == "resume-queue":
+        client.pause_queue(queue)
+    is_done, typed = {
+        "pause-queue": (lambda: getattr(client.get_queue(queue).pause, "note", None) == note, {"note": note}),
+        "resume-queue": (lambda: not client.get_queue(queue).pause, {}),
+        "purge-queue": (lambda: client.queue_stats(queue).waiting == 0, {}),
+    }[action]
+    return Case(link("queue", name=queue), {"queue": queue}, is_done, typed)
+
+
+def _task(cluster: Cluster, action: str, queue: str) -> Case:
+    client, year = cluster.client, datetime.now(timezone.utc).year + 1
+    client.create_queue(queue, retention=timedelta(hours=1))
+    id = cluster.dead(queue, "no")[0] if action == "retry-task" else client.push(queue, "x", delay=3_600)
+    later = datetime(year, 3, 4, 9, 30, tzinfo=timezone.utc)
+    is_done, typed = {
+        "run-task": (lambda: client.get(id).state == "due", {}),
+        "retry-task": (lambda: client.get(id).state == "due", {}),
+        "cancel-task": (lambda: client.get(id).state == "cancelled", {}),
+        "reschedule-task": (lambda: client.get(id).deliver_at == later, {"time": f"{year}-03-04 09:30"}),
+    }[action]
+    return Case(link("task", id=id), {"id": id}, is_done, typed)
+
+
+def _tasks(cluster: Cluster, action: str, queue: str, everywhere: bool = False) -> Case:
+    """Two tasks match the filter, and a third must stay as it is."""
+    client, label = cluster.client, f"n{next(_NUMBERS)}"
+    client.create_queue(queue, retention=timedelta(hours=1))
+    delay = 0 if action == "retry-tasks" else 3_600
+    *ids, other = (client.push(queue, "x", delay=delay, metadata={"case": it}) for it in (label, label, "other"))
+    if action == "retry-tasks":
+        cluster.z4t("consume", queue, "--count", 3, "--nack", "no", "--dead")
+    before = client.get(other).state
+    after = {"retry-tasks": "due", "run-tasks": "due", "cancel-tasks": "cancelled"}[action]
+
+    def is_done() -> bool:
+        assert client.get(other).state == before
+        return cluster.states(ids) == {after}
+
+    values = {"filter": f'metadata.case = "{label}"', **({} if everywhere else {"queue": queue})}
+    return Case(link("tasks", **values), values, is_done)
+
+
+def prepare_in_all_queues(cluster: Cluster, action: str) -> Case:
+    """Returns a case of an action on many tasks that names no queue."""
+    return _tasks(cluster, action, f"any/{next(_NUMBERS)}", everywhere=True)
+
+
+def _schedule(cluster: Cluster, action: str, queue: str) -> Case:
+    client, name, cron = cluster.client, "New Year's", "0 8 1 1 *"
+
+    def found(holds: Callable[..., object]) -> Callable[[], bool]:
+        return lambda: any(holds(it) for it in client.schedules(queue))
+
+    client.create_queue(queue)
+    if action == "new-schedule":
+        typed = {"name": name, "cron": cron, "zone": "Asia/Tokyo", "payload": '@all:\n"$1"'}
+        is_done = found(lambda it: [it.name, it.cron, it.time_zone, it.payload.decode()] == list(typed.values()))
+        return Case(link("schedules", queue=queue), {"queue": queue}, is_done, typed)
+    client.create_schedule(queue, name, cron)
+    if action == "resume-schedule":
+        client.pause_schedule(queue, name)
+    is_done, typed = {
+        "pause-schedule": (found(lambda it: it.pause and it.pause.note == "not now"), {"note": "not now"}),
+        "resume-schedule": (found(lambda it: not it.pause), {}),
+        "run-schedule": (found(lambda it: it.last_task_id), {}),
+        "delete-schedule": (lambda: not list(client.schedules(queue)), {}),
+    }[action]
+    values = {"queue": queue, "name": name}
+    return Case(link("schedule", **values), values, is_done, typed)
+
+
+def _host(cluster: Cluster, action: str, _: str) -> Case:
+    """The host is the last of the cluster."""
+    host, drains = "abcde"[len(cluster.hosts) - 1], {"drain-host": True, "undrain-host": False}[action]
+    if cluster.host(host)["draining"] == drains:
+        cluster.z4t("host", *(["undrain"] if drains else ["drain", "--yes", "--no-wait"]), host)
+    return Case("cluster", {"host": host}, lambda: cluster.host(host)["draining"] == drains)

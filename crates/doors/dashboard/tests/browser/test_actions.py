@@ -1,0 +1,138 @@
+"""Each action works by its button, and by the command that it shows."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from datetime import timedelta
+from typing import Callable
+
+import pytest
+from playwright.sync_api import Page, expect
+from servers import until
+
+from cases import Case, prepare, prepare_in_all_queues
+from clusters import Cluster
+from visitors import ACTIONS, ACTIONS_IN_ORDER, command, link, main, offer, rows, submit, title
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with Cluster(tmp_path_factory.mktemp("z4"), hosts=3) as cluster:
+        yield cluster
+
+
+def fill_in(page: Page, cluster: Cluster, action: str, case: Case) -> None:
+    """Goes to the form of an action as a visitor does, and waits until it shows the command for what is typed."""
+    page.goto(cluster.url + case.start)
+    offer(page, action).last.click()
+    expect(command(page)).to_be_visible()
+    page.wait_for_load_state()
+    for name, text in case.typed.items():
+        before = command(page).inner_text()
+        main(page).locator(f"[name={name}]").fill(text)
+        expect(command(page)).not_to_have_text(before)
+    assert not case.is_done(), "looking at a form must change nothing"
+
+
+def check(page: Page, cluster: Cluster, action: str, make: Callable[[Cluster, str], Case]) -> None:
+    case = make(cluster, action)
+    fill_in(page, cluster, action, case)
+    submit(page).click()
+    expect(main(page).locator("#news .good, .notice.good").first).to_be_visible()
+    until(case.is_done, "the effect of the button")
+
+    case = make(cluster, action)
+    fill_in(page, cluster, action, case)
+    cluster.shell(command(page).text_content())
+    until(case.is_done, "the effect of the command")
+
+
+def test_drain_a_host(page: Page, cluster: Cluster) -> None:
+    cluster.client.push("kept", "x")
+    page.goto(cluster.url + "cluster")
+    row = rows(page, "Hosts").filter(has_text=cluster.hosts[2].address)
+    row.get_by_role("link", name="Drain").click()
+    expect(title(page)).to_contain_text("host c")
+    submit(page).click()
+    expect(row).to_contain_text("drained")
+    needed = [
+        (it["kind"], copy["role"])
+        for it in cluster.rows("shard", "list")
+        for copy in it["replicas"]
+        if copy["host"] == "c"
+    ]
+    assert needed == [("registry", "learner")]
+    assert cluster.client.queue_stats("kept").waiting == 1
+
+    row.get_by_role("link", name="Undrain").click()
+    submit(page).click()
+    expect(row.get_by_text("up", exact=True)).to_be_visible()
+    cluster.wait_for_replicas(3)
+
+
+@pytest.mark.parametrize("action", ACTIONS_IN_ORDER)
+def test_the_button_and_the_command(page: Page, cluster: Cluster, action: str) -> None:
+    check(page, cluster, action, prepare)
+
+
+@pytest.mark.parametrize("action", sorted(action for action in ACTIONS if action.endswith("-tasks")))
+def test_the_button_and_the_command_for_all_queues(page: Page, cluster: Cluster, action: str) -> None:
+    check(page, cluster, action, prepare_in_all_queues)
+
+
+@pytest.mark.parametrize("which", ["waiting", "dead", "finished", "all"])
+def test_a_purge_deletes_as_many_tasks_as_it_says(page: Page, cluster: Cluster, queue: str, which: str) -> None:
+    client = cluster.client
+
+    def fill(queue: str) -> None:
+        """Each state has its own power of two."""
+        client.create_queue(queue, retention=timedelta(hours=1))
+        cluster.dead(queue, "no", 1)
+        client.cancel_many(client.push_many(queue, ["x"] * 2))
+        first = client.push(queue + "/other", "x", delay=3_600)
+        for _ in range(4):
+            client.push(queue, "x", after=[first])
+        client.push_many(queue, ["x"] * 8)
+
+    def left(queue: str) -> int:
+        stats = client.queue_stats(queue)
+        return stats.waiting + stats.blocked + stats.leased + stats.dead + stats.finished
+
+    for name in (queue, queue + "/by-command"):
+        fill(name)
+        page.goto(cluster.url + link("purge-queue", queue=name))
+        page.get_by_role("combobox").select_option(which)
+        expect(command(page)).to_contain_text(re.compile(f"--(state )?{which}"))
+        said = int(re.findall(r"\d+", submit(page).inner_text())[0])
+        if name == queue:
+            submit(page).click()
+            expect(main(page)).to_contain_text(f"Purged {said} task")
+        else:
+            cluster.shell(command(page).text_content())
+        assert 15 - left(name) == said > 0
+
+
+def test_a_purge_asks_again_if_its_number_was_for_other_tasks(
+    visitor: Callable[..., Page], cluster: Cluster, queue: str
+) -> None:
+    page = visitor(java_script_enabled=False)
+    cluster.dead(queue, "no", 2)
+    cluster.client.push(queue, "x")
+    page.goto(cluster.url + link("purge-queue", queue=queue))
+    page.get_by_role("combobox").select_option("all")
+    page.get_by_role("button", name="Purge 1 task").click()
+    expect(submit(page)).to_have_text("Purge 3 tasks")
+    assert cluster.client.queue_stats(queue).dead == 2
+    submit(page).click()
+    expect(main(page)).to_contain_text("Purged 3 tasks")
+
+
+def test_an_action_that_comes_too_late_says_so(page: Page, cluster: Cluster, queue: str) -> None:
+    id = cluster.client.push(queue, "x", delay=3_600)
+    page.goto(cluster.url + link("run-task", id=id))
+    cluster.client.cancel(id)
+    with page.expect_response(lambda response: response.request.method == "POST") as posted:
+        submit(page).click()
+    assert posted.value.status == 404
+    expect(main(page).locator(".notice")).to_contain_text(id)

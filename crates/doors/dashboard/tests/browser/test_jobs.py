@@ -1,0 +1,207 @@
+"""What people come to the dashboard for. The search in a large queue is in `test_million`."""
+
+from __future__ import annotations
+
+import re
+from typing import Callable
+
+from playwright.sync_api import Page, expect
+
+from clusters import Cluster, output
+from visitors import command, link, main, name_of, offer, refresh, rows, search, submit, title
+
+
+def test_read_why_a_task_waits(page: Page, cluster: Cluster, queue: str) -> None:
+    client, why = cluster.client, main(page).locator(".notice").first
+    id = client.push(queue, "x")
+    page.goto(cluster.url + link("task", id=id))
+    expect(why).to_contain_text(re.compile("no consumer", re.IGNORECASE))
+    client.pause_queue(queue, "the relay is down")
+    expect(why).to_contain_text("the relay is down")
+
+    page.goto(cluster.url + link("task", id=client.push(queue + "/next", "x", after=[id])))
+    rows(page, "Tasks to wait for").get_by_role("link", name=id[-6:]).click()
+    expect(title(page)).to_have_text(id)
+
+
+def test_retry_all_dead_tasks_with_one_error(page: Page, cluster: Cluster, queue: str) -> None:
+    error = 'relay said "550"\\ try later'
+    wanted, others = cluster.dead(queue, error, 7), cluster.dead(queue, error + " or never", 3)
+    others += cluster.dead(queue + "/other", error, 2)
+    page.goto(cluster.url + link("queue", name=queue))
+    offer(page, "failures").first.click()
+    expect(rows(page, "Failures")).to_have_count(2)
+    offer(rows(page, "Failures").filter(has_not_text="or never"), "retry-tasks").click()
+    expect(title(page)).to_contain_text("Retry 7 tasks")
+    assert cluster.states(wanted) == {"dead"}
+    submit(page).click()
+    expect(main(page)).to_contain_text("Retried 7 tasks")
+    assert (cluster.states(wanted), cluster.states(others)) == ({"due"}, {"dead"})
+
+
+def test_retry_thousands_in_all_queues_with_progress(page: Page, cluster: Cluster, queue: str) -> None:
+    queues = [f"{queue}/{number}" for number in range(3)]
+    for name in queues:
+        cluster.dead(name, "disk on fire", 800)
+    others = cluster.dead(queue, "something else", 5)
+    page.goto(cluster.url)
+    search(page, 'last_error = "disk on fire"')
+    offer(page, "retry-tasks").click()
+    expect(title(page)).to_contain_text("Retry 2,400 tasks")
+
+    # The script's requests are held up, so that we can see the progress.
+    held = []
+    page.route("**/retry-tasks", lambda it: it.continue_() if it.request.is_navigation_request() else held.append(it))
+    with page.expect_request(lambda request: request.resource_type == "fetch"):
+        submit(page).click()
+    expect(main(page)).to_contain_text(re.compile(r"Retried [\d,]+ of 2,400 tasks"))
+    done = int(page.get_by_role("progressbar").get_attribute("value"))
+    assert 0 < done == sum(cluster.client.queue_stats(name).due for name in queues) < 2_400
+    page.unroute("**/retry-tasks")
+
+    expect(main(page).locator(".notice.good")).to_contain_text("Retried 2,400 tasks")
+    assert [cluster.client.queue_stats(name).due for name in queues] == [800] * 3
+    assert cluster.states(others) == {"dead"}
+
+
+def test_create_a_schedule(visitor: Callable[..., Page], cluster: Cluster, queue: str) -> None:
+    page = visitor(timezone_id="Africa/Nairobi")
+    page.goto(cluster.url + "schedules")
+    # The first page has told the server our zone.
+    expect(page.get_by_role("navigation", name="Sections")).to_contain_text("Africa/Nairobi")
+    offer(page, "new-schedule").first.click()
+    page.wait_for_load_state()
+    zone, times = page.get_by_label("Time zone"), page.get_by_role("textbox", name="Times")
+    expect(zone).to_have_value("Africa/Nairobi")
+    typed = {"Queue": queue, "Name": "daily", "Payload": "two\nlines", "Time zone": "Asia/Tokyo", "Times": "0 88 * * *"}
+    for label, text in typed.items():
+        page.get_by_role("textbox", name=label).fill(text)
+    page.get_by_role("combobox").select_option("allow")
+
+    with page.expect_navigation():
+        submit(page).click()
+    expect(main(page).locator(".notice")).to_contain_text("88")
+    for label, text in typed.items():
+        expect(page.get_by_role("textbox", name=label)).to_have_value(text)
+    expect(page.get_by_role("combobox")).to_have_value("allow")
+
+    times.clear()
+    times.press_sequentially("30 8 * * MON")
+    expect(rows(page, "Next times").first).to_contain_text(re.compile("Mon.*08:30.*Mon.*02:30"))
+    expect(times).to_be_focused()
+    submit(page).click()
+    expect(title(page)).to_have_text("daily")
+    made = cluster.client.get_schedule(queue, "daily")
+    assert (made.cron, made.time_zone, made.overlap) == ("30 8 * * MON", "Asia/Tokyo", "allow")
+    assert made.payload == b"two\nlines"
+
+
+def test_the_search_box_finds_queues_and_explains_mistakes(page: Page, cluster: Cluster) -> None:
+    for name in ("found/first", "found/second"):
+        cluster.client.push(name, "x")
+    page.goto(cluster.url + link("queues", name="found/"))
+    expect(rows(page, "Queues")).to_have_count(2)
+    search(page, "found/")
+    expect(rows(page, "Queues")).to_have_count(2)
+    search(page, "found/sec")
+    expect(title(page)).to_have_text("found/second")
+    search(page, "stat = dead")
+    expect(main(page).locator(".notice")).to_contain_text("stat")
+    expect(page.get_by_role("searchbox")).to_have_value("stat = dead")
+
+
+def test_the_examples_of_filters_and_of_sql_run(page: Page, cluster: Cluster, queue: str) -> None:
+    cluster.dead(queue, "timeout")
+    for name in ("tasks", "sql"):
+        page.goto(cluster.url + name)
+        examples = main(page).locator("dd a").evaluate_all("all => all.map(link => link.href)")
+        assert len(examples) >= 5
+        for url in examples:
+            assert page.goto(url).status == 200, main(page).inner_text()
+            if name == "sql":
+                cluster.shell(command(page).text_content())
+
+
+def test_sql_shows_rows_and_mistakes(page: Page, cluster: Cluster, queue: str) -> None:
+    id, statement = cluster.client.push(queue, "x"), page.get_by_label("Statement")
+    page.goto(cluster.url + "sql")
+    statement.fill("SELECT nothing FROM queues")
+    with page.expect_navigation():
+        statement.press("Control+Enter")
+    expect(main(page).locator(".notice")).to_contain_text("nothing")
+    expect(statement).to_have_value("SELECT nothing FROM queues")
+    statement.fill(f"SELECT id FROM all_tasks WHERE queue = '{queue}'")
+    page.get_by_role("button", name="Run").click()
+    rows(page, "Result").get_by_role("link").click()
+    expect(title(page)).to_have_text(id)
+
+
+def pages_of(page: Page, table: str, column: int) -> list[list[str]]:
+    """Returns a column of a table, from each of its pages."""
+    found, more = [], page.get_by_role("link", name="Next page")
+    while True:
+        found.append(rows(page, table).locator(f"td:nth-child({column})").all_inner_texts())
+        if not more.count():
+            return found
+        assert len(found) < 10, "the pages do not end"
+        with page.expect_navigation():
+            more.click()
+
+
+def test_browse_keys(page: Page, cluster: Cluster) -> None:
+    names = [f"{number:03}" for number in range(60)]
+    # A folder with more keys than a page has is one row.
+    puts = [f"put shop/{folder}{name} v{name}" for name in names for folder in ("", "010x/")]
+    # In this format, an empty line ends each of the three parts of a transaction.
+    text = "\n" + "\n".join([*puts, r'put "shop/\xff\x00/\xfe" "\x00\x01\x02"']) + "\n\n\n"
+    output("etcdctl", "--endpoints", cluster.hosts[0].address, "txn", stdin=None, input=text)
+
+    page.goto(cluster.url + "keys")
+    with page.expect_navigation():
+        rows(page, "Keys").get_by_role("link", name="shop/").click()
+    first, second = pages_of(page, "Keys", 1)
+    assert first + second == [*names[:11], "010x/", *names[11:], r"\xff\x00/"]
+
+    rows(page, "Keys").get_by_role("link", name=r"\xff").click()
+    rows(page, "Keys").get_by_role("link", name=r"\xfe").click()
+    expect(page.get_by_role("group", name="Value")).to_contain_text("00 01 02")
+    main(page).get_by_role("link", name="shop/", exact=True).click()
+    rows(page, "Keys").get_by_role("link", name="007").click()
+    expect(page.get_by_role("group", name="Value")).to_have_text("v007")
+
+
+def test_watch_keys(page: Page, cluster: Cluster) -> None:
+    cluster.z4t("set", "watched/colour", "blue")
+    page.goto(cluster.url + link("keys", prefix="watched/"))
+    loads = []
+    page.on("load", loads.append)
+    expect(rows(page, "Keys")).to_contain_text(["blue"])
+    cluster.z4t("set", "watched/colour", "green")
+    cluster.z4t("set", "unwatched", "x")
+    expect(rows(page, "Keys")).to_contain_text(["green"])
+    cluster.z4t("delete", "watched/colour")
+    refresh(page)
+    expect(rows(page, "Changes")).to_have_text(
+        [re.compile(it) for it in ("deleted", "changed.*green", "created.*blue")]
+    )
+    expect(rows(page, "Keys")).to_have_count(0)
+    assert not loads
+
+
+def test_the_pages_of_tasks_have_each_task_once(page: Page, cluster: Cluster, queue: str) -> None:
+    payloads = [f"number {number:03}" for number in range(120)]
+    cluster.client.push_many(queue, payloads)
+    page.goto(cluster.url + link("tasks", queue=queue))
+    shown = pages_of(page, "Tasks", 5)
+    assert len(shown) == 3 and sorted(text for some in shown for text in some) == payloads
+
+
+def test_the_pages_of_the_audit_trail_have_each_change_once(page: Page, cluster: Cluster) -> None:
+    for number in range(70):
+        cluster.client.create_queue(f"audited-{number:02}")
+    page.goto(cluster.url + "audit")
+    expect(main(page)).to_contain_text("audited-69")
+    shown = pages_of(page, "Changes", 4)
+    assert len(shown) > 1 and name_of(page.url) == "audit"
+    numbers = [int(found) for some in shown for text in some for found in re.findall(r"audited-(\d+)", text)]
+    assert numbers == list(reversed(range(70)))

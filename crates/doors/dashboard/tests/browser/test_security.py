@@ -1,0 +1,216 @@
+"""Who may see and change what."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+from html import escape
+from pathlib import Path
+from typing import Callable
+
+import pytest
+from playwright.sync_api import Page, expect
+from servers import until
+
+from cases import prepare, prepare_in_all_queues
+from clusters import Cluster
+from proxy import serve
+from visitors import (
+    ACTIONS,
+    ACTIONS_IN_ORDER,
+    crawl,
+    link,
+    links,
+    main,
+    name_of,
+    offer,
+    refresh,
+    request,
+    rows,
+    search,
+    submit,
+    title,
+)
+
+PRIVATE = "4111-1111"
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    """A secured cluster. It has three hosts, so that one can be drained."""
+    with Cluster(tmp_path_factory.mktemp("z4"), hosts=3, secured=True) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def viewer(cluster: Cluster) -> str:
+    return cluster.z4t("user", "create", "vera", "--role", "viewer")
+
+
+@pytest.fixture(scope="module")
+def admin(cluster: Cluster) -> str:
+    return cluster.z4t("user", "create", "adam", "--role", "admin")
+
+
+def log_in(page: Page, token: str, url: str | None = None) -> None:
+    if url:
+        page.goto(url)
+    page.get_by_label("Token").fill(token)
+    with page.expect_navigation():
+        page.get_by_role("button", name="Log in").click()
+
+
+def test_log_in_and_out(page: Page, cluster: Cluster, viewer: str) -> None:
+    cluster.client.push("a/deep link", "x")
+    wanted = cluster.url + "tasks?queue=a/deep+link&state=due"
+    assert page.goto(wanted).status == 401
+    log_in(page, "z4token_wrong")
+    expect(main(page).locator(".notice.bad")).to_be_visible()
+    assert "z4token_wrong" not in page.content() + page.url
+
+    log_in(page, viewer)
+    expect(page).to_have_url(wanted)
+    expect(rows(page, "Tasks")).to_have_count(1)
+    expect(page.get_by_role("banner")).to_contain_text("vera")
+    assert viewer not in page.content() + page.evaluate("document.cookie")
+
+    page.get_by_role("button", name="Log out").click()
+    expect(page.get_by_label("Token")).to_be_visible()
+    assert page.goto(wanted).status == 401
+
+
+def test_an_open_page_ends_when_its_token_is_revoked(page: Page, cluster: Cluster) -> None:
+    log_in(page, cluster.z4t("user", "create", "leaver", "--role", "viewer"), cluster.url + "cluster")
+    expect(rows(page, "Hosts")).to_have_count(3)
+    [token] = next(user for user in cluster.rows("user", "list") if user["name"] == "leaver")["tokens"]
+    cluster.z4t("user", "token", "leaver", "--revoke", token["id"])
+    expect(page.get_by_label("Token")).to_be_visible()
+    expect(rows(page, "Hosts")).to_have_count(0)
+
+
+def test_without_tls_it_says_what_to_do(page: Page, cluster: Cluster, admin: str) -> None:
+    plain = cluster.url.replace("https", "http")
+    page.goto(plain)
+    expect(main(page)).to_contain_text("https://")
+    expect(page.get_by_label("Token")).to_have_count(0)
+    assert request(plain + "queues", Cookie=f"z4_token={admin}")[0] == 401
+
+
+def test_a_viewer_sees_no_buttons_and_no_payloads(
+    visitor: Callable[..., Page], cluster: Cluster, viewer: str, admin: str, queue: str
+) -> None:
+    client = cluster.client
+    done = client.push(queue, PRIVATE, keep=3_600)
+    cluster.z4t("consume", queue, "--count", 1, "--exec", "cat")
+    dead = client.push(queue, PRIVATE)
+    cluster.z4t("consume", queue, "--count", 1, "--nack", "no", "--dead")
+    waiting = client.push(queue, PRIVATE, delay=3_600)
+    client.create_schedule(queue, "yearly", "@yearly", PRIVATE)
+    cluster.z4t("set", "card", PRIVATE)
+    private = [link("task", id=id) for id in (done, dead, waiting)]
+    private += [link("tasks", queue=queue), link("tasks", filter="failures > 0"), link("tasks", state="scheduled")]
+    private += [link("schedule", queue=queue, name="yearly"), "keys", link("key", key="card")]
+    private += [link("sql", statement=f"SELECT payload FROM all_tasks WHERE queue = '{queue}'")]
+    offering = ["cluster", "schedules", link("queue", name=queue), link("failures", name=queue)]
+
+    for token in (admin, viewer):
+        page, offered = visitor(), set()
+        log_in(page, token, cluster.url)
+        for url in private + offering:
+            page.goto(cluster.url + url)
+            assert (PRIVATE in page.content()) == (token == admin and url in private), url
+            offered |= ACTIONS & set(map(name_of, links(page)))
+        # An admin is offered all but the actions that undo others.
+        assert offered == (
+            {it for it in ACTIONS if not it.startswith(("resume", "undrain"))} if token == admin else set()
+        )
+
+    for url, status in crawl(page, cluster.url):
+        assert status == 200 and name_of(url) not in ACTIONS and PRIVATE not in page.content(), url
+
+
+@pytest.mark.parametrize("action", ACTIONS_IN_ORDER)
+def test_a_viewer_can_do_no_action_by_hand(cluster: Cluster, viewer: str, admin: str, action: str) -> None:
+    for make in (prepare, prepare_in_all_queues) if action.endswith("-tasks") else (prepare,):
+        case = make(cluster, action)
+        url, form = cluster.url + action, {**case.values, **case.typed}
+        assert request(url, form, Cookie=f"z4_token={viewer}")[0] == 403
+        assert request(url, form, Authorization=f"Bearer {viewer}")[0] == 403
+        assert request(url, form)[0] == 401
+        assert request(link(url, **form), Cookie=f"z4_token={viewer}")[0] == 403
+        # Not even an admin changes anything with a GET, or from another site.
+        assert request(link(url, **form), Cookie=f"z4_token={admin}")[0] == 200
+        assert request(url, form, Cookie=f"z4_token={admin}", Origin="https://evil.example")[0] == 403
+        assert not case.is_done()
+
+        # This shows that nothing else was wrong with these requests.
+        assert request(url, form, Cookie=f"z4_token={admin}")[0] in (200, 303)
+        until(case.is_done, "the effect of the admin's request")
+
+
+def test_a_user_of_some_queues_sees_only_these(page: Page, cluster: Cluster) -> None:
+    client, ids = cluster.client, {}
+    for name in ("acme/mail", "globex/mail"):
+        cluster.dead(name, "tenant trouble")
+        ids[name] = client.push(name, "x", key="order-1", metadata={"tenant": "any"})
+        client.create_schedule(name, "yearly", "@yearly")
+    log_in(page, cluster.z4t("user", "create", "acme", "--role", "admin", "--queues", "acme/*"), cluster.url)
+    expect(rows(page, "Queues")).to_contain_text(["acme/mail"])
+    expect(rows(page, "Queues")).to_have_count(1)
+    for text in ("mail", "order-1", "metadata.tenant = any"):
+        search(page, text)
+        expect(main(page)).to_contain_text("acme/mail")
+        assert "globex" not in page.content()
+    page.goto(cluster.url + "schedules")
+    expect(rows(page, "Schedules")).to_have_count(1)
+    for url, status in crawl(page, cluster.url):
+        assert (status == 200 or name_of(url) == "sql") and "globex" not in page.content(), url
+
+    for url in (link("queue", name="globex/mail"), link("task", id=ids["globex/mail"]), "cluster"):
+        assert page.goto(cluster.url + url).status in (403, 404), url
+    page.goto(cluster.url + link("retry-tasks", filter='last_error = "tenant trouble"'))
+    submit(page).click()
+    expect(main(page)).to_contain_text("Retried 1 task")
+    assert [client.queue_stats(name).dead for name in ids] == [0, 1]
+
+
+def check_another_site(page: Page, cluster: Cluster, queue: str) -> None:
+    """The form of another site must be refused, and its link must open."""
+    cluster.client.push(queue, "x")
+    html = f"""<form method=post action="{escape(cluster.url + link("purge-queue", queue=queue))}"><button>Win</button>
+        </form><a href="{escape(cluster.url + link("queue", name=queue))}">Look</a>"""
+    with serve(lambda _: (200, [("Content-Type", "text/html")], html.encode())) as site:
+        page.goto(site)
+        with page.expect_navigation() as posted:
+            page.get_by_role("button").click()
+        assert posted.value.status == 403
+        assert cluster.client.queue_stats(queue).waiting == 1
+        page.goto(site)
+        page.get_by_role("link").click()
+        expect(title(page)).to_have_text(queue)
+
+
+def test_another_site_can_link_but_not_post(page: Page, cluster: Cluster, admin: str, queue: str) -> None:
+    log_in(page, admin, cluster.url)
+    check_another_site(page, cluster, queue)
+
+
+def test_without_users_only_the_own_machine_makes_changes(page: Page, tmp_path: Path, queue: str) -> None:
+    with socket.socket(type=socket.SOCK_DGRAM) as probe:
+        # This sends nothing. It finds an address of this machine that is not loopback.
+        probe.connect(("198.51.100.1", 9))
+        address = probe.getsockname()[0]
+    settings = {"Z4_BIND_ADDR": "0.0.0.0", "Z4_INSECURE": "true"}
+    with Cluster(tmp_path, **settings) as cluster:
+        check_another_site(page, cluster, queue)
+        expect(offer(page, "purge-queue")).to_be_visible()
+
+        remote = cluster.url.replace("127.0.0.1", address)
+        page.goto(remote + link("queue", name=queue))
+        refresh(page)
+        expect(page.get_by_role("banner")).to_contain_text("read-only")
+        expect(offer(page, "purge-queue")).to_have_count(0)
+        for action in ACTIONS:
+            status, body = request(remote + action, {"queue": queue}, X_Forwarded_For="127.0.0.1")
+            assert status == 403 and "own machine" in body, action
+        assert cluster.client.queue_stats(queue).waiting == 1

@@ -1,0 +1,162 @@
+//! Metrics of this host alone: its version, calls, disk, memory, clock and certificates.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use z4_host::{Fullness, Handle};
+use z4_service::Combine::{Max, Min, Never, Sum};
+use z4_service::{Metric, Service};
+
+use crate::process::resident_bytes;
+use crate::text::Page;
+
+/// Adds who the host is, and what its process does.
+pub(super) fn process(page: &mut Page, service: &Service) {
+    let handle = service.handle();
+    let identity = handle.identity();
+    let labels = [
+        ("version", env!("CARGO_PKG_VERSION")),
+        ("host", identity.host.0.as_str()),
+        ("cluster_name", identity.cluster_name.as_str()),
+    ];
+    let meaning = "1, with the version and the name of this host.";
+    page.begin(Metric::gauge("z4_build_info", Sum, meaning)).add(&labels, 1);
+    page.single(
+        Metric::gauge("z4_uptime_seconds", Never, "Time since this host was started."),
+        service.uptime().as_secs(),
+    );
+    let meaning = "Finished calls, by gRPC method and status. A stream counts as one call.";
+    let mut calls = page.begin(Metric::counter("z4_calls_total", meaning));
+    for (method, code, count) in handle.calls().all() {
+        calls.add(&[("method", &method), ("code", code)], count);
+    }
+    page.single(
+        Metric::gauge("z4_request_bytes", Sum, "Bytes of requests that are being handled."),
+        handle.router().local.budget().used(),
+    );
+    if let Some(bytes) = resident_bytes() {
+        page.single(
+            Metric::gauge("process_resident_memory_bytes", Sum, "Resident memory of the process."),
+            bytes,
+        );
+    }
+}
+
+/// Adds the log, checkpoints and snapshots.
+pub(super) fn storage(page: &mut Page, handle: &Handle) {
+    let threads = handle.runner_metrics();
+    let histograms = [
+        ("z4_log_fsync_seconds", "Duration of an fdatasync of the log.", &threads.fsync),
+        ("z4_apply_seconds", "Time to apply the entries that were committed together.", &threads.apply),
+        ("z4_checkpoint_seconds", "Duration of a checkpoint of all shards.", &threads.checkpoint),
+    ];
+    for (name, meaning, histogram) in histograms {
+        page.histogram(Metric::histogram(name, meaning), histogram.buckets(), histogram.sum_seconds());
+    }
+    let counters = [
+        ("z4_log_written_bytes_total", "Bytes written to the log.", &threads.log_bytes),
+        ("z4_snapshots_sent_total", "Snapshots sent completely to other hosts.", &threads.snapshots_sent),
+        (
+            "z4_snapshot_sent_bytes_total",
+            "Bytes of snapshots sent to other hosts, including repeated ones.",
+            &threads.snapshot_bytes_sent,
+        ),
+        (
+            "z4_snapshots_received_total",
+            "Snapshots from other hosts that were installed.",
+            &threads.snapshots_received,
+        ),
+        (
+            "z4_snapshot_received_bytes_total",
+            "Bytes of snapshots received from other hosts.",
+            &threads.snapshot_bytes_received,
+        ),
+        (
+            "z4_checkpoint_failures_total",
+            "Checkpoints that failed and were repeated.",
+            &threads.checkpoint_failures,
+        ),
+    ];
+    for (name, meaning, value) in counters {
+        page.single(Metric::counter(name, meaning), value.load(Relaxed));
+    }
+    let meaning =
+        "Time during which no writes were accepted because the changes in memory had reached their limit.";
+    page.single(
+        Metric::counter("z4_stalled_seconds_total", meaning),
+        threads.stalled_ns.load(Relaxed) as f64 / 1e9,
+    );
+    let gauges = [
+        ("z4_delta_bytes", "Memory taken by changes since the last checkpoint.", &threads.delta_bytes),
+        (
+            "z4_base_bytes",
+            "Disk space taken by the base, which has a copy of each shard of this host.",
+            &threads.base_bytes,
+        ),
+        ("z4_log_segments", "Log segments in use, without spares.", &threads.log_segments),
+    ];
+    for (name, meaning, value) in gauges {
+        page.single(Metric::gauge(name, Sum, meaning), value.load(Relaxed));
+    }
+}
+
+/// Adds how full the disk is.
+pub(super) fn disk(page: &mut Page, handle: &Handle) {
+    let threads = handle.runner_metrics();
+    page.single(
+        Metric::gauge("z4_disk_size_bytes", Never, "Size of the file system with the data directory."),
+        threads.disk_size_bytes.load(Relaxed),
+    );
+    let meaning = "Disk space left for new tasks, without the reserve for acks and purges.";
+    page.single(Metric::gauge("z4_disk_left_bytes", Min, meaning), threads.disk_left_bytes.load(Relaxed));
+    let levels = [
+        ("z4_disk_nearly_full", "1 if the disk is nearly full, or full.", Fullness::NearlyFull),
+        ("z4_disk_full", "1 if the disk is too full for new tasks.", Fullness::Full),
+    ];
+    for (name, meaning, level) in levels {
+        page.single(Metric::gauge(name, Max, meaning), u8::from(threads.disk_fullness() >= level));
+    }
+}
+
+/// Adds how this host's clock differs from the others.
+pub(super) fn clocks(page: &mut Page, handle: &Handle) {
+    let meaning = "How far this host's wall clock is ahead of that of most hosts.";
+    page.single(
+        Metric::gauge("z4_wall_clock_offset_seconds", Never, meaning),
+        handle.runner_metrics().wall_ahead_ms.load(Relaxed).cast_signed() as f64 / 1e3,
+    );
+    let meaning = "How far another host's wall clock is ahead of this one's. Missing if it is unknown.";
+    page.by(
+        Metric::gauge("z4_host_clock_offset_seconds", Never, meaning),
+        "peer",
+        handle.peer_clocks().into_iter().map(|(peer, clock)| (peer.0, clock.offset_ms as f64 / 1e3)),
+    );
+}
+
+/// Adds the certificates and the refused callers, if the host is secured.
+pub(super) fn security(page: &mut Page, service: &Service) {
+    let Some(tls) = service.handle().tls() else { return };
+    let denials = service.denials();
+    let meaning = "When the certificate for clients expires.";
+    page.single(Metric::gauge("z4_tls_certificate_expiry_timestamp_seconds", Min, meaning), tls.expires_at());
+    let meaning =
+        "1 while the secrets or certificates in the files cannot be used, and the previous ones are.";
+    page.single(Metric::gauge("z4_tls_files_broken", Max, meaning), u8::from(tls.problem().is_some()));
+    page.single(
+        Metric::counter("z4_tls_handshakes_refused_total", "Connections that were refused for their TLS."),
+        tls.refused(),
+    );
+    page.by(
+        Metric::counter("z4_logins_refused_total", "Calls without a valid login."),
+        "reason",
+        &denials.logins,
+    );
+    let mut denied =
+        page.begin(Metric::counter("z4_calls_denied_total", "Calls of users who lacked a right."));
+    for ((verb, realm), count) in &denials.rights {
+        denied.add(&[("verb", verb.name()), ("on", &format!("{realm:?}").to_lowercase())], count);
+    }
+    page.single(
+        Metric::counter("z4_quota_refusals_total", "Pushes and connections above a quota."),
+        denials.quotas,
+    );
+}

@@ -1,0 +1,69 @@
+//! The exact values that a filter requires. A search uses them to look tasks up, instead of testing them all.
+//!
+//! # Invariants
+//! - Every task that matches the filter has all of these values.
+//! # Caveats
+//! - Only `=` counts, without `*`, and only outside of any OR.
+
+use z4_types::TaskId;
+
+use crate::filter::{Filter, Node};
+use crate::term::{Order, Term, Test, TextField, TextTest};
+
+/// Values that all tasks have that match a filter.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Required<'a> {
+    /// Their id.
+    pub id: Option<TaskId>,
+    /// Their key. It is not empty.
+    pub key: Option<&'a str>,
+    /// Names and values of their metadata.
+    pub metadata: Vec<(&'a str, &'a str)>,
+}
+
+impl Filter {
+    /// Returns the values that a task must have to match.
+    #[must_use]
+    pub fn required(&self) -> Required<'_> {
+        let nodes = match &self.root {
+            Node::All(nodes) => nodes.as_slice(),
+            node => std::slice::from_ref(node),
+        };
+        let mut required = Required::default();
+        for node in nodes {
+            let Node::Term(Term { negated: false, test }) = node else { continue };
+            match test {
+                Test::Id(Order::Equal, id) => required.id = Some(*id),
+                // `key = ""` matches the tasks without a key.
+                Test::Text(TextField::Key, TextTest::Compare(Order::Equal, key)) if !key.is_empty() => {
+                    required.key = Some(key);
+                }
+                Test::Text(TextField::Metadata(name), TextTest::Compare(Order::Equal, value)) => {
+                    required.metadata.push((name, value));
+                }
+                _ => {}
+            }
+        }
+        required
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use z4_types::Millis;
+
+    use super::*;
+
+    #[test]
+    fn only_what_every_matching_task_has_is_required() {
+        let parse = |text: &str| Filter::parse(text, Millis(0)).expect("valid");
+        let id = TaskId::new(Millis(5), 1, 2);
+        let all = parse(&format!("key = k (metadata.a = b AND id = {id}) (metadata.c = d OR failures > 0)"));
+        assert_eq!(all.required(), Required { id: Some(id), key: Some("k"), metadata: vec![("a", "b")] });
+        for text in
+            ["key = k OR key = l", "key != k", "NOT metadata.a = b", "key = k*", "key = \"\"", "key > k"]
+        {
+            assert_eq!(parse(text).required(), Required::default(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! What each host says about itself: its version, its disk and its warnings.
+//!
+//! People ask for this when something is wrong, and the dashboard asks each time it shows the overview. So a host answers from
+//! counters that it keeps anyway, all hosts are asked at the same time, and nobody waits long for one that does not answer.
+//! It needs no leader and no majority.
+
+use std::sync::PoisonError;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use z4_types::{Failure, HostId, Millis, ShardId};
+
+use super::Cluster;
+use crate::service::Service;
+use crate::step::Step;
+
+/// How long a host may take to answer. That is enough for a round trip between continents. A frozen host counts as silent only
+/// after half a minute, and until then every call waits this long.
+const ANSWER_MAX: Duration = Duration::from_millis(300);
+
+/// What a host says about itself.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostReport {
+    /// The name of the host.
+    pub host: HostId,
+    /// The version of its program.
+    pub version: String,
+    /// When it was started, by its own clock.
+    pub started_at: Millis,
+    /// The size of the file system with its data, bytes. If there are two, the fuller one. 0 if it is not known.
+    pub disk_bytes: u64,
+    /// How much of that is free, bytes.
+    pub disk_free_bytes: u64,
+    /// The size of its log and its database, bytes.
+    pub data_bytes: u64,
+    /// Problems that do not stop it from working. Some are about the cluster, so several hosts have the same.
+    pub warnings: Vec<String>,
+}
+
+pub(super) static REPORT: Step<(), HostReport> =
+    Step::new("cluster.report", |here, ()| Box::pin(async move { Ok(own(here.service)) }));
+
+impl Cluster<'_> {
+    /// Returns the reports of this host and of the members that answer at once, sorted by name.
+    pub async fn host_reports(self) -> Result<Vec<HostReport>, Failure> {
+        let (handle, call) = (self.inspect()?, self.0.until(self.0.deadline.sooner(ANSWER_MAX)));
+        let (registry, silent) = (handle.registry(), handle.silent_hosts());
+        let asked: Vec<_> = registry
+            .members()
+            .filter(|host| host.id != handle.identity().host && !silent.contains(&host.id))
+            .map(|host| call.read(REPORT.send(call.service(), &host.id, ShardId(0), &())))
+            .collect();
+        let mut reports: Vec<HostReport> = join_all(asked).await.into_iter().flatten().collect();
+        reports.push(own(call.service()));
+        reports.sort_by(|a, b| a.host.cmp(&b.host));
+        Ok(reports)
+    }
+}
+
+fn own(service: &Service) -> HostReport {
+    let (handle, metrics) = (service.handle(), service.handle().runner_metrics());
+    let disk = *metrics.fuller_disk.lock().unwrap_or_else(PoisonError::into_inner);
+    let uptime_ms = u64::try_from(service.uptime().as_millis()).unwrap_or(u64::MAX);
+    HostReport {
+        host: handle.identity().host.clone(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        started_at: Millis(handle.wall().0.saturating_sub(uptime_ms)),
+        disk_bytes: disk.map_or(0, |disk| disk.total),
+        disk_free_bytes: disk.map_or(0, |disk| disk.free),
+        data_bytes: metrics.log_files_bytes.load(Relaxed) + metrics.base_bytes.load(Relaxed),
+        warnings: handle.warnings(),
+    }
+}

@@ -1,0 +1,97 @@
+//! Lists the schedules of all queues. The leader of each shard returns a whole page, and we keep the first of all these.
+//!
+//! As in `queues/list.rs`, each shard is asked for exactly its part of the buckets that are still unread. So a bucket that moves
+//! is read once. One thing is different: a shard's page can be short because its payloads are large. Then we do not know
+//! what that shard has after its last schedule, so our page must end there too, whatever the other shards have returned.
+
+use serde::{Deserialize, Serialize};
+use z4_access::{Names, Realm, Verb};
+use z4_host::{Destination, Pauses, Repeat};
+use z4_tasks::ScheduleInfo;
+use z4_types::{BucketSet, Failure, Millis, QueueName};
+
+use super::Schedules;
+use crate::refusals::has_moved;
+use crate::step::Step;
+
+/// A page ends when its tasks have this many bytes. Without a limit, it would grow with the number of shards.
+const PAGE_BYTES: usize = 1 << 20;
+
+/// A page of the schedules of all queues.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct SchedulePage {
+    /// The schedules, sorted by queue and name.
+    pub schedules: Vec<ScheduleInfo>,
+    /// Whether there are more after the last one.
+    pub has_more: bool,
+    /// The wall time of the answer.
+    pub now: Millis,
+}
+
+/// The buckets, the queues that the caller may read, the last schedule of the page before, and the limit.
+type Part = (BucketSet, Vec<(Vec<u8>, Option<Vec<u8>>)>, Option<(QueueName, String)>, usize);
+
+pub(super) static PART: Step<Part, SchedulePage> =
+    Step::new("schedules.all", |here, (buckets, names, after, limit)| {
+        let names = Names::from_iter(names);
+        Box::pin(here.view(buckets, move |rows, now| {
+            let after = after.as_ref().map(|(queue, name)| (queue, name.as_str()));
+            let wanted = |queue: &str| names.contains(queue.as_bytes());
+            let (schedules, has_more) = z4_tasks::schedules_in(rows, &buckets, &wanted, after, limit)?;
+            Ok(SchedulePage { schedules, has_more, now })
+        }))
+    });
+
+impl Schedules<'_> {
+    /// Returns up to `limit` schedules of all queues that the caller may read. There are fewer if they are large. `after` is the
+    /// queue and the name of the last schedule on the page before.
+    pub async fn list_all(
+        self,
+        after: Option<(QueueName, String)>,
+        limit: usize,
+    ) -> Result<SchedulePage, Failure> {
+        let (call, handle) = (self.0.aside(), self.0.handle());
+        let names = call.session.allowed_names(Verb::Read, Realm::Queues)?;
+        let mut unread = call.queues().buckets_of(&[])?;
+        let (mut page, mut pauses) = (SchedulePage::default(), Pauses::default());
+        while let Some(first) = unread.first() {
+            let registry = handle.registry();
+            let shard = Destination::Bucket(first).shard(&registry)?;
+            let buckets = unread.intersection(&registry.buckets.of(shard).collect());
+            let part = || (buckets, names.ranges().to_vec(), after.clone(), limit);
+            match call.run(call.way(shard, Repeat::Reads), &PART, part).await {
+                Ok(part) => {
+                    page.merge(part, limit);
+                    unread = unread.without(&buckets);
+                }
+                Err(failure) if has_moved(&failure) => call.pause(&mut pauses, failure).await?,
+                Err(failure) => return Err(failure),
+            }
+        }
+        page.schedules = page.schedules.into_iter().map(|found| self.shown(found)).collect();
+        Ok(page)
+    }
+}
+
+impl SchedulePage {
+    /// Adds the page of another shard, and keeps the first schedules of both.
+    fn merge(&mut self, other: Self, limit: usize) {
+        let end = [&*self, &other]
+            .into_iter()
+            .filter_map(|page| page.schedules.last().filter(|_| page.has_more))
+            .map(|last| (last.queue.clone(), last.name.clone()))
+            .min();
+        self.now = self.now.max(other.now);
+        self.schedules.extend(other.schedules);
+        self.schedules.sort_by(|a, b| (&a.queue, &a.name).cmp(&(&b.queue, &b.name)));
+        let mut bytes = 0;
+        let fits = |found: &&ScheduleInfo| {
+            let had_room = bytes < PAGE_BYTES;
+            bytes += found.schedule.template.weight();
+            had_room && end.as_ref().is_none_or(|(queue, name)| (&found.queue, &found.name) <= (queue, name))
+        };
+        let kept = self.schedules.iter().take(limit).take_while(fits).count();
+        self.has_more = end.is_some() || kept < self.schedules.len();
+        self.schedules.truncate(kept);
+    }
+}

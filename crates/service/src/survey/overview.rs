@@ -1,0 +1,159 @@
+//! The overview of all queues, put together from the surveys of all leaders.
+//!
+//! A survey is sorted and summed already. So for a caller who may read all queues, a leader only copies its first ones.
+//!
+//! Shards are surveyed at different times, so a bucket that moves can be in two surveys or in none. We keep the set of
+//! buckets that are still unread, and ask each shard for exactly its part of them, until none is left.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use z4_access::{Names, Realm, Verb};
+use z4_host::{Error, Pauses, Repeat, Way};
+use z4_types::{BucketId, BucketSet, Failure, Millis, ShardId};
+
+use super::numbers::{Attention, Numbers, Survey, SurveyedQueue};
+use super::{holders, is_unanswered};
+use crate::queues::Queues;
+use crate::refusals::has_moved;
+use crate::step::Step;
+
+/// How long we wait for buckets that are between two shards. That usually takes milliseconds.
+const MOVE_WAIT: Duration = Duration::from_secs(1);
+
+/// Which queues an overview lists.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct QueueSelection {
+    /// Only those whose names contain this text.
+    pub name_contains: String,
+    /// Only those that need this attention.
+    pub attention: Option<Attention>,
+    /// How many to leave out at the beginning.
+    pub skip: usize,
+    /// How many to list at most.
+    pub limit: usize,
+}
+
+/// The sums of all queues that the caller may read, and some of these queues.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct QueueOverview {
+    /// The sums. `oldest_due` leaves out paused queues.
+    pub total: Numbers,
+    /// How many queues there are.
+    pub queue_count: u64,
+    /// How many of them need each kind of attention, in the order of [`Attention::ALL`].
+    pub needing: [u64; 4],
+    /// The selected queues, the most urgent first.
+    pub queues: Vec<SurveyedQueue>,
+    /// How many queues are selected, including those that were skipped or did not fit.
+    pub selected: u64,
+    /// The shards whose queues are missing, because they have no leader or a move of their buckets is stuck.
+    pub without_leader: Vec<ShardId>,
+    /// When the oldest of the numbers were read. None if no shard has answered.
+    pub read_at: Option<Millis>,
+}
+
+/// The names that a caller may read, as [`Names::ranges`].
+pub(super) type Ranges = Vec<(Vec<u8>, Option<Vec<u8>>)>;
+
+/// The answer says which of the buckets it is about. Its queues include those to skip.
+pub(super) static PART: Step<(BucketSet, Ranges, QueueSelection), (BucketSet, QueueOverview)> =
+    Step::new("survey.overview", |here, (buckets, names, selection)| {
+        Box::pin(async move {
+            let survey = here.service.0.surveys.of(here.service.handle(), here.shard, Some(buckets)).await?;
+            let found = buckets.intersection(&survey.buckets);
+            Ok((found, part(&survey, &found, &Names::from_iter(names), &selection)))
+        })
+    });
+
+impl Queues<'_> {
+    /// Returns the sums of all queues that the caller may read, and the most urgent of the selected ones. The numbers are up
+    /// to some seconds old.
+    pub async fn overview(self, selection: &QueueSelection) -> Result<QueueOverview, Failure> {
+        let (call, handle) = (self.0.aside(), self.0.handle());
+        let names = call.session.allowed_names(Verb::Read, Realm::Queues)?;
+        handle.router().refuse_if_idle()?;
+        let (mut overview, mut unread, mut pauses) =
+            (QueueOverview::default(), BucketSet::ALL, Pauses::default());
+        let (ranges, mut moves_until) = (names.ranges(), None);
+        while unread != BucketSet::NONE {
+            let shards = holders(handle, &unread);
+            if shards.is_empty() {
+                return Err(Error::NoTaskShards.into());
+            }
+            let ask = |(&shard, &buckets): (&ShardId, &BucketSet)| {
+                let way = Way::until(shard, Repeat::Reads, call.patience(shard));
+                call.run(way, &PART, move || (buckets, ranges.to_vec(), selection.clone()))
+            };
+            let answers = join_all(shards.iter().map(ask).collect::<Vec<_>>()).await;
+            for ((shard, buckets), answer) in shards.iter().zip(answers) {
+                match answer {
+                    Ok((found, part)) => {
+                        overview.add(part);
+                        unread = unread.without(&found);
+                    }
+                    Err(failure) if has_moved(&failure) => {}
+                    Err(failure) if is_unanswered(&failure) => {
+                        overview.without_leader.push(*shard);
+                        unread = unread.without(buckets);
+                    }
+                    Err(failure) => return Err(failure),
+                }
+            }
+            let until = *moves_until.get_or_insert_with(|| call.deadline.part(2).within(MOVE_WAIT));
+            if unread != BucketSet::NONE && !pauses.wait(until, None).await? {
+                overview.without_leader.extend(holders(handle, &unread).into_keys());
+                break;
+            }
+        }
+        overview.without_leader.sort_unstable();
+        overview.without_leader.dedup();
+        overview.queues.sort_by(SurveyedQueue::cmp_urgency);
+        overview.queues = overview.queues.into_iter().skip(selection.skip).take(selection.limit).collect();
+        Ok(overview)
+    }
+}
+
+impl QueueOverview {
+    fn add(&mut self, part: Self) {
+        self.total = self.total.plus(&part.total);
+        self.queue_count += part.queue_count;
+        self.needing.iter_mut().zip(part.needing).for_each(|(count, more)| *count += more);
+        self.queues.extend(part.queues);
+        self.selected += part.selected;
+        self.read_at = self.read_at.into_iter().chain(part.read_at).min();
+    }
+}
+
+/// Returns the overview of those queues in a survey that are in `buckets` and have one of these names.
+fn part(survey: &Survey, buckets: &BucketSet, names: &Names, selection: &QueueSelection) -> QueueOverview {
+    let mut part = QueueOverview { read_at: Some(survey.read_at), ..QueueOverview::default() };
+    let (has_all_buckets, has_all_names) = (*buckets == survey.buckets, names.is_all());
+    let is_whole = has_all_buckets && has_all_names;
+    let shown = || {
+        survey.queues().filter(|queue| {
+            (has_all_names || names.contains(queue.name.as_str().as_bytes()))
+                && (has_all_buckets || buckets.contains(BucketId::of(&queue.name)))
+        })
+    };
+    if is_whole {
+        (part.total, part.needing, part.queue_count) =
+            (survey.total, survey.needing, survey.queues().len() as u64);
+    } else {
+        for queue in shown() {
+            queue.add_to(&mut part.total, &mut part.needing);
+            part.queue_count += 1;
+        }
+    }
+    let QueueSelection { name_contains, attention, skip, limit } = selection;
+    // We know how many need the attention, so the search can end at the last of them.
+    let count = attention.map_or(part.queue_count, |attention| part.needing[attention as usize]);
+    let needing =
+        shown().filter(|queue| attention.is_none_or(|attention| queue.needs(attention))).take(count as usize);
+    let mut selected = needing.filter(|queue| queue.name.as_str().contains(name_contains));
+    part.queues = selected.by_ref().take(skip.saturating_add(*limit)).cloned().collect();
+    part.selected =
+        if name_contains.is_empty() { count } else { (part.queues.len() + selected.count()) as u64 };
+    part
+}

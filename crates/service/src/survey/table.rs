@@ -1,0 +1,81 @@
+//! Where a host keeps its surveys and histories. The rounds fill it, and calls read it or wait for the next round.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU32;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+use z4_host::{Error, Handle};
+use z4_types::{BucketSet, ShardId};
+
+use super::history::ShardHistory;
+use super::numbers::Survey;
+use super::pace::Pace;
+
+/// The surveys and histories of a host.
+#[derive(Default)]
+pub(crate) struct Surveys {
+    /// The task shards that have a replica here.
+    pub(super) shards: Mutex<BTreeMap<ShardId, Arc<Watched>>>,
+    /// Tells that a call waits for a round.
+    pub(super) wanted: Notify,
+    /// Changes at the end of each round.
+    pub(super) pace: watch::Sender<Pace>,
+    /// When a call has last asked for a survey.
+    pub(super) asked_at: Mutex<Option<Instant>>,
+}
+
+/// What is known about one shard.
+#[derive(Default)]
+pub(super) struct Watched {
+    pub(super) history: Mutex<ShardHistory>,
+    /// The last survey, if this host was the leader in the last round.
+    pub(super) survey: Mutex<Option<Arc<Survey>>>,
+    /// How many more times the other replicas are asked for their history. 0: ours is as good as theirs.
+    pub(super) asks_left: AtomicU32,
+}
+
+impl Surveys {
+    /// Returns a recent survey of a shard that this host leads. It waits for a new one if the last has read other buckets than
+    /// `expected`, but even that may have, because buckets move.
+    pub(super) async fn of(
+        &self,
+        handle: &Handle,
+        shard: ShardId,
+        expected: Option<BucketSet>,
+    ) -> Result<Arc<Survey>, Error> {
+        let (called, mut rounds) = (Instant::now(), self.pace.subscribe());
+        *locked(&self.asked_at) = Some(called);
+        while handle.leads(shard) {
+            let age_max = rounds.borrow_and_update().age_max();
+            let is_recent = |survey: &Survey| {
+                // A test can move the clock, and then the survey is old at once.
+                let moved = Duration::from_millis(handle.wall().0.abs_diff(survey.origin.clock.0));
+                survey.age().max(moved) <= age_max && expected.is_none_or(|all| all == survey.buckets)
+            };
+            let last = self.last(handle, shard);
+            if let Some(survey) = last.filter(|survey| survey.origin.began >= called || is_recent(survey)) {
+                return Ok(survey);
+            }
+            self.wanted.notify_one();
+            rounds.changed().await.map_err(|_| Error::Stopping)?;
+        }
+        Err(Error::NotLeader(shard))
+    }
+
+    /// Returns the last survey of a shard, unless there was an election since.
+    pub(super) fn last(&self, handle: &Handle, shard: ShardId) -> Option<Arc<Survey>> {
+        let survey = locked(&self.watched(shard)?.survey).clone();
+        survey.filter(|survey| handle.term(shard) == Some(survey.origin.term))
+    }
+
+    pub(super) fn watched(&self, shard: ShardId) -> Option<Arc<Watched>> {
+        locked(&self.shards).get(&shard).cloned()
+    }
+}
+
+pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,207 @@
+//! Lets a real Prometheus watch three hosts under load, with the files in `deploy/`, and makes the fault of each alert.
+//!
+//! Each step makes or ends faults, and names the alerts that must then fire. It waits until exactly those do. Meanwhile, no
+//! alert may fire that belongs neither to this step nor to the one before. So the trial also finds false alarms. Faults that
+//! have nothing to do with each other share a step, because each step takes about ten seconds.
+//!
+//! # Not here
+//! - Whether the numbers are right: `bin/z4/tests/z4/metrics.rs` holds them against those of the API.
+//! # Caveats
+//! - Grafana itself is not run. The trial checks the expressions of its dashboard, but not the layout.
+
+mod hosts;
+mod prometheus;
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use serde_json::Value;
+use z4_client::{Client, HandlerError, Millis, NewTask, PurgeState, QueuePatch, SchedulePatch, Task};
+use z4_env::{Clock as _, RealClock};
+use z4_testkit::say;
+
+use super::store::WAIT;
+use crate::workspace;
+use hosts::{Disk, Hosts};
+use prometheus::Prometheus;
+
+const DAY: Duration = Duration::from_secs(86_400);
+/// For how long the healthy cluster is watched: longer than any alert needs to fire.
+const HEALTHY_FOR: Duration = Duration::from_secs(10);
+/// The pause between two pushes of the load.
+const PUSH_EVERY: Duration = Duration::from_millis(50);
+
+/// Runs the trial with the programs in this folder.
+pub(super) async fn run(programs: &Path) -> Result<()> {
+    let mut hosts = Hosts::start(programs).await?;
+    let mut prometheus = Prometheus::start(&hosts).await?;
+    let client = hosts.admin.clone();
+
+    // Of the mails, every tenth fails once.
+    let _mail = client.consumer("mail").run(async |task: Task| {
+        match task.payload.is_empty() && task.deliveries == 1 {
+            true => Err(HandlerError::new("the relay is busy")),
+            false => Ok(()),
+        }
+    })?;
+    let _reports = client.consumer("reports").run(async |_: Task| Ok::<_, HandlerError>(()))?;
+    let _invoices = client
+        .consumer("invoices")
+        .run(async |_: Task| Err::<(), _>(HandlerError::new("no such customer").for_good()))?;
+    client.create_schedule("reports", "often", SchedulePatch::new().cron("@every 1s")).await?;
+    for queue in (0..21).map(|number| format!("tomorrow/{number}")).chain(["reports".into()]) {
+        client.create_batch(&queue, vec![NewTask::new("later").delay(DAY); 5]).await?;
+    }
+
+    let steps = async {
+        healthy(&hosts, &mut prometheus).await?;
+        faults_in_operation(&mut hosts, &mut prometheus).await?;
+        failures_of_hosts(&mut hosts, &mut prometheus).await
+    };
+    tokio::select! {
+        result = steps => result?,
+        () = push(&client, "mail", Duration::ZERO) => {}
+        () = push(&client, "uploads", DAY) => {}
+    }
+    let untried = Vec::from_iter(alerts()?.into_iter().filter(|alert| !prometheus.has_fired(alert)));
+    ensure!(untried.is_empty(), "no step makes the fault of {untried:?}; add one");
+    hosts.servers.check()
+}
+
+/// Pushes tasks until it is dropped. The faults make some pushes fail, and it goes on.
+async fn push(client: &Client, queue: &str, delay: Duration) {
+    for number in 0_u64.. {
+        let task = NewTask::new(if number % 10 == 0 { "" } else { "hello" }).delay(delay);
+        drop(client.create_batch(queue, vec![task]).await);
+        tokio::time::sleep(PUSH_EVERY).await;
+    }
+}
+
+async fn healthy(hosts: &Hosts, prometheus: &mut Prometheus) -> Result<()> {
+    let (shard, leader) = hosts.leader_of("mail").await?;
+    let next = &hosts.servers[(leader + 1) % hosts.servers.len()].id;
+    WAIT.until("another host leads", async || hosts.admin.transfer_leader(shard, next).await.map(Some))
+        .await?;
+    prometheus.until_all_are_scraped().await?;
+    prometheus.check_files_and_metrics(hosts).await?;
+    say!("promtool accepts the settings, the rules, and the metrics of each host");
+    let expressions = expressions()?;
+    for expression in &expressions {
+        prometheus.until_it_has_data(expression).await?;
+    }
+    say!("all {} expressions of the Grafana dashboard return data", expressions.len());
+    prometheus.expect_after(HEALTHY_FOR, "healthy under load, after a change of leader", &[]).await
+}
+
+/// Makes the faults that leave all hosts working, and ends them again.
+async fn faults_in_operation(hosts: &mut Hosts, prometheus: &mut Prometheus) -> Result<()> {
+    let client = hosts.admin.clone();
+    let limit = |tasks| QueuePatch::new().max_backlog(tasks);
+
+    let long_ago = Millis(RealClock::new().wall().0 - 600_000);
+    client.create("stuck", NewTask::new("waits").deliver_at(long_ago)).await?;
+    hosts.issue_certificate(0, 3).await?;
+    hosts.fill_disk(Disk::NearlyFull)?;
+    let alerts = ["Z4QueueLate stuck", "Z4CertificateExpires peer1", "Z4DiskNearlyFull peer3"];
+    prometheus
+        .expect("one task without a consumer; a certificate for three days; little disk space", &alerts)
+        .await?;
+
+    client.pause_queue("stuck", "", "").await?;
+    hosts.issue_certificate(0, hosts::CERTIFICATE_DAYS).await?;
+    hosts.fill_disk(Disk::Empty)?;
+    client.update_queue("reports", limit(1)).await?;
+    hosts.set_clock(5)?;
+    let alerts = ["Z4QueuePaused stuck", "Z4ScheduleSkipped", "Z4ClockWrong peer2"];
+    prometheus
+        .expect("the late queue is paused; a schedule's queue is full; a clock is 5 s ahead", &alerts)
+        .await?;
+
+    client.purge_queue("stuck", &[]).await?;
+    client.resume_queue("stuck").await?;
+    client.update_queue("reports", limit(u32::MAX.into())).await?;
+    hosts.set_clock(0)?;
+    client.create("invoices", NewTask::new("fails")).await?;
+    client.update_queue("uploads", limit(1)).await?;
+    hosts.break_certificate(0)?;
+    let alerts = ["Z4QueueHasDeadTasks invoices", "Z4CallsRefused", "Z4CertificateFilesBroken peer1"];
+    prometheus
+        .expect("a task dies; a producer's queue is full; a certificate file is garbage", &alerts)
+        .await?;
+
+    client.purge_queue("invoices", &[PurgeState::Dead]).await?;
+    client.update_queue("uploads", limit(u32::MAX.into())).await?;
+    hosts.issue_certificate(0, hosts::CERTIFICATE_DAYS).await?;
+    prometheus.scrape_all_but(Some(hosts.leader_of("mail").await?.1))?;
+    prometheus.expect("a leader is missing from Prometheus's targets", &["Z4MetricsIncomplete"]).await?;
+    prometheus.scrape_all_but(None)?;
+    prometheus.until_all_are_scraped().await
+}
+
+async fn failures_of_hosts(hosts: &mut Hosts, prometheus: &mut Prometheus) -> Result<()> {
+    hosts.fill_disk(Disk::Full)?;
+    prometheus.expect("a disk is full", &["Z4DiskFull peer3", "Z4ShardsDegraded"]).await?;
+    hosts.fill_disk(Disk::Empty)?;
+    prometheus.expect("there is room again", &[]).await?;
+
+    hosts.kill(0)?;
+    prometheus.expect("a host is killed", &["Z4HostDown peer1", "Z4ShardsDegraded"]).await?;
+    hosts.kill(1)?;
+    prometheus
+        .expect("the majority is lost", &["Z4HostDown peer1", "Z4HostDown peer2", "Z4ShardsUnavailable"])
+        .await?;
+    hosts.servers[..2].iter_mut().try_for_each(|server| server.start())?;
+    prometheus.expect("both hosts are back", &[]).await
+}
+
+/// Returns the text of a file in `deploy/`.
+fn deployed(path: &str) -> Result<String> {
+    let path = workspace::root().join("deploy").join(path);
+    std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
+}
+
+/// Returns the names of all alerts.
+fn alerts() -> Result<BTreeSet<String>> {
+    let rules = deployed("prometheus/alerts.yml")?;
+    Ok(rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).map(str::to_owned).collect())
+}
+
+/// Returns the expressions of the Grafana dashboard, with values for its variables.
+fn expressions() -> Result<Vec<String>> {
+    let dashboard: Value = serde_json::from_str(&deployed("grafana/z4.json")?)?;
+    let mut expressions = Vec::new();
+    for panel in dashboard["panels"].as_array().context("the dashboard has no panels")? {
+        // A row that is saved while it is folded hides its panels inside itself.
+        ensure!(panel["panels"][0].is_null(), "unfold the row {} before you save", panel["title"]);
+        for target in panel["targets"].as_array().into_iter().flatten() {
+            let expression =
+                target["expr"].as_str().with_context(|| format!("{target} has no expression"))?;
+            expressions.push(expression.replace("$job", "z4").replace("$__rate_interval", "30s"));
+        }
+    }
+    Ok(expressions)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_guide_says_what_to_do_about_each_alert_and_about_no_other() {
+        let guide =
+            std::fs::read_to_string(workspace::root().join("docs/guide/monitoring.md")).expect("exists");
+        let rules = deployed("prometheus/alerts.yml").expect("exists");
+        let mut described = BTreeSet::new();
+        for section in guide.split("\n#").filter(|section| section.starts_with("## Z4")) {
+            let (alert, text) = section["## ".len()..].split_once('\n').expect("a heading and a text");
+            assert!(text.split_whitespace().count() >= 20, "{alert} needs a paragraph");
+            let link = format!("guide: docs/guide/monitoring.md#{}\n", alert.to_lowercase());
+            assert!(rules.contains(&link), "the rule of {alert} lacks `{link}`");
+            described.insert(alert.to_owned());
+        }
+        assert!(!described.is_empty());
+        assert_eq!(described, alerts().expect("are there"));
+    }
+}
