@@ -8,7 +8,7 @@ use prost::Message as _;
 use prost_reflect::MessageDescriptor;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
-use tonic::codegen::http::{HeaderMap, HeaderValue, Uri};
+use tonic::codegen::http::{HeaderMap, HeaderValue, Request, Uri};
 use z4_net::{Proof, Remote};
 use z4_types::{ClusterId, HostId};
 
@@ -148,7 +148,9 @@ fn frames_examples() -> Vec<Vec<u8>> {
 fn origin(input: &[u8]) {
     let mut lines = input.split(|byte| *byte == b'\n');
     let uri = lines.next().and_then(|line| Uri::try_from(line).ok()).unwrap_or_default();
-    let mut headers = HeaderMap::new();
+    let mut request = Request::new(());
+    *request.uri_mut() = uri;
+    let headers = request.headers_mut();
     for (name, line) in ["host", "origin", "sec-fetch-site"].into_iter().zip(lines) {
         if let Ok(value) = HeaderValue::from_bytes(line) {
             headers.insert(name, value);
@@ -157,7 +159,7 @@ fn origin(input: &[u8]) {
     let is_cross_site = headers.get("sec-fetch-site").is_some_and(|site| site == "cross-site");
     for proof in [Proof::Plaintext, Proof::Nothing] {
         let remote = Remote { address: ([127, 0, 0, 1], 1).into(), proof };
-        let admitted = origin::HostNames::new(["peer1:6356", "*.z4.example"]).admit(&remote, &uri, &headers);
+        let admitted = origin::HostNames::new(["peer1:6356", "*.z4.example"]).admit(&remote, &request);
         assert!(admitted.is_err() || !is_cross_site);
     }
 }

@@ -15,11 +15,14 @@ use z4_types::{Duration, Millis};
 
 use crate::times::Times;
 
+/// The expression of a schedule, its zone, its end and its next time.
+type Likeness = (String, String, Option<Millis>, Millis);
+
 /// Collects schedules, and then counts when they fire.
 #[derive(Debug, Default)]
 pub struct Upcoming {
-    /// For schedules with the same expression, zone, end and next time: how many they are, and the anchor of one of them.
-    alike: BTreeMap<(String, String, Option<Millis>, Millis), (u64, Millis)>,
+    /// For schedules that are alike: how many they are, and the anchor of one of them.
+    alike: BTreeMap<Likeness, (u64, Millis)>,
 }
 
 /// How often schedules fire in each period.

@@ -37,9 +37,10 @@ pub(crate) fn task(explained: Explained, now: Millis) -> Explanation {
         }
         Why::Dead { since, reason } => {
             let last = if reason.is_empty() { String::new() } else { format!(": {reason}") };
+            let early = if task.failures < task.max_attempts { ", and was not to be retried" } else { "" };
             let said = say(
                 Obstacle::Dead,
-                format!("its last attempt failed at {}{last}", time(since)),
+                format!("its last attempt failed at {}{early}{last}", time(since)),
                 "redrive it, so that it gets all its attempts again".to_owned(),
             );
             let (state, since) = (v1::TaskState::Dead.into(), Some(timestamp(since)));
@@ -203,12 +204,13 @@ fn one(queue: &str, hold: Hold) -> Explanation {
         Hold::Rate { next } => rate(queue, next),
         Hold::Groups(HeldGroups { full, slowed, rate, next }) => {
             let when = next.map_or(String::new(), |at| format!(", the first one until {}", time(at)));
+            let reasons =
+                [(full, "at the concurrency limit"), (slowed, "paused"), (rate, "at the rate limit")];
+            let reasons = reasons.iter().filter(|(groups, _)| *groups > 0);
+            let reasons: Vec<_> = reasons.map(|(groups, why)| format!("{groups} {why}")).collect();
             let said = say(
                 Obstacle::GroupsHeld,
-                format!(
-                    "all groups with due tasks have to wait{when}: {full} have reached their concurrency, {slowed} are paused, \
-                     {rate} have used up their rate"
-                ),
+                format!("all groups with due tasks have to wait ({}){when}", reasons.join(", ")),
                 "wait, or raise the limits of the groups".to_owned(),
             );
             Explanation {

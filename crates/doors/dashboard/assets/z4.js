@@ -78,7 +78,7 @@ async function refresh() {
     shownAt = new Date();
   } catch {
     page.dataset.stale = "";
-    say("bad", `This host does not answer. The page shows how things were at ${shownAt.toLocaleTimeString()}.`);
+    say("bad", `This host does not answer. The page shows how things were at ${shownAt.toLocaleTimeString("en-GB")}.`);
   }
   plan();
   goOn();

@@ -87,7 +87,7 @@ pub(crate) fn paragraph(line: impl Into<Line>) -> Html {
 
 /// Returns a command with a button that copies it.
 pub(crate) fn command(command: &Command) -> Html {
-    html(&Small::Command { text: command.text() })
+    html(&Small::Command { text: &command.text() })
 }
 
 /// Returns a text with its spaces and lines. `label` is for screen readers.
@@ -166,7 +166,8 @@ impl Notice {
     pub(crate) fn of_failure(failure: &Failure) -> Self {
         let tone =
             if matches!(failure.kind, Kind::NotFound | Kind::Denied) { Tone::Quiet } else { Tone::Bad };
-        let (what, advice) = failure.message.split_once("; ").unwrap_or((&failure.message, ""));
+        let message = without_field(failure);
+        let (what, advice) = message.split_once("; ").unwrap_or((message, ""));
         let notice = Self::new(tone, sentence(what));
         if advice.is_empty() { notice } else { notice.line(sentence(advice)) }
     }
@@ -175,6 +176,13 @@ impl Notice {
         self.lines.push(line.into());
         self
     }
+}
+
+/// Returns the message of a failure without the name of a field of the API, if the rest says as much.
+pub(crate) fn without_field(failure: &Failure) -> &str {
+    let field = failure.field.as_deref().unwrap_or_default();
+    let rest = failure.message.strip_prefix(field).and_then(|rest| rest.strip_prefix(": "));
+    rest.filter(|rest| rest.contains(field.rsplit('.').next().unwrap_or(field))).unwrap_or(&failure.message)
 }
 
 /// What is shown in place of an empty list: why it is empty, and how to fill it.

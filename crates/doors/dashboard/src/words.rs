@@ -69,36 +69,44 @@ pub(crate) fn shortened(text: &str, bytes_max: usize) -> String {
 }
 
 /// A command line that can be pasted into a shell, whatever its values are.
-pub(crate) struct Command(String);
+pub(crate) struct Command {
+    line: String,
+    /// The arguments from the first one on that begins with a hyphen. They come last, after `--`.
+    last: String,
+}
 
 impl Command {
     /// Begins a `z4t` command with `words`, which are not quoted.
     pub(crate) fn z4t(words: &str) -> Self {
-        Self(format!("z4t {words}"))
+        Self { line: format!("z4t {words}"), last: String::new() }
     }
 
+    /// Adds an argument.
     pub(crate) fn value(self, value: &str) -> Self {
-        Self(format!("{} {}", self.0, quoted(value)))
+        if self.last.is_empty() && !value.starts_with('-') {
+            return self.then(&quoted(value));
+        }
+        Self { last: format!("{} {}", self.last, quoted(value)), ..self }
     }
 
     /// Adds an option, unless its value is empty.
     pub(crate) fn option(self, name: &str, value: &str) -> Self {
         let joint = if value.starts_with('-') { '=' } else { ' ' };
-        if value.is_empty() { self } else { Self(format!("{} --{name}{joint}{}", self.0, quoted(value))) }
+        if value.is_empty() { self } else { self.then(&format!("--{name}{joint}{}", quoted(value))) }
     }
 
     /// Gives the command `text` as its standard input.
     pub(crate) fn input(self, text: &str) -> Self {
-        Self(format!("printf %s {} | {}", quoted(text), self.0))
+        Self { line: format!("printf %s {} | {}", quoted(text), self.line), ..self }
     }
 
     /// Adds words that are not quoted.
     pub(crate) fn then(self, words: &str) -> Self {
-        Self(format!("{} {words}", self.0))
+        Self { line: format!("{} {words}", self.line), ..self }
     }
 
-    pub(crate) fn text(&self) -> &str {
-        &self.0
+    pub(crate) fn text(&self) -> String {
+        format!("{}{}{}", self.line, if self.last.is_empty() { "" } else { " --" }, self.last)
     }
 }
 
@@ -132,5 +140,7 @@ mod tests {
         let command =
             Command::z4t("queue pause").value("a/b").option("note", "it's $(x)").option("author", "");
         assert_eq!(command.text(), r"z4t queue pause a/b --note 'it'\''s $(x)'");
+        let command = Command::z4t("schedule pause").value("--help").value("daily").option("note", "-");
+        assert_eq!(command.text(), "z4t schedule pause --note=- -- --help daily");
     }
 }

@@ -58,6 +58,14 @@ impl Bulk {
         }
     }
 
+    /// Says which tasks are meant.
+    fn subject(visit: &Visit) -> Facts {
+        let (queue, filter) = (visit.get("queue"), visit.get("filter"));
+        Facts::default()
+            .add("Queue", if queue.is_empty() { "all queues".into() } else { Span::queue(queue) })
+            .maybe("Filter", (!filter.is_empty()).then(|| Span::code(filter)))
+    }
+
     /// Returns the page that the visitor has come from.
     fn back(visit: &Visit) -> Link {
         match visit.get("filter") {
@@ -73,12 +81,10 @@ impl Bulk {
 
     /// Counts the tasks, and asks. After a piece `has_failed`, it asks whether to go on from there.
     pub(super) async fn question(self, visit: &Visit, has_failed: bool) -> Result<Question, Failure> {
-        let ([verb, _, what], queue, filter) = (self.words(), visit.get("queue"), visit.get("filter"));
+        let ([verb, _, what], queue) = (self.words(), visit.get("queue"));
         visit.session.authorize(Verb::Change, queue_or_any(queue))?;
         let (section, back) = (if queue.is_empty() { "tasks" } else { "queues" }, Self::back(visit));
-        let facts = Facts::default()
-            .add("Queue", if queue.is_empty() { "all queues".into() } else { Span::queue(queue) })
-            .maybe("Filter", (!filter.is_empty()).then(|| Span::code(filter)));
+        let facts = Self::subject(visit);
         let question = |title, text: &str, form: Form| Question {
             title,
             section,
@@ -129,7 +135,8 @@ impl Bulk {
                     things(skipped, "task")
                 ));
             }
-            return Ok(page.add(notice).add(paragraph(Span::button("Back", &back).primary())));
+            let buttons = paragraph(Span::button("Back", &back).primary());
+            return Ok(page.add(notice).add(Card::plain().add(Self::subject(visit)).add(buttons)));
         }
         let next =
             visit.here("page", piece.next_page_token).with("changed", changed).with("skipped", skipped);

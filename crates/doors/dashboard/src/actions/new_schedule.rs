@@ -8,7 +8,7 @@ use z4_types::Failure;
 use super::{Question, form};
 use crate::clock::{Clock, millis};
 use crate::link::Link;
-use crate::parts::{Field, Html, Span, Table, Tone, paragraph, row};
+use crate::parts::{Field, Html, Span, Table, Tone, paragraph, row, without_field};
 use crate::visit::{Called as _, Visit, queue_or_any};
 use crate::words::{Command, sentence};
 
@@ -32,7 +32,7 @@ pub(super) async fn question(visit: &Visit) -> Result<Question, Failure> {
             v1::ListSlotsRequest { cron: cron.to_owned(), time_zone: zone.to_owned(), ..Default::default() };
         match visit.schedules().list_slots(request).await.answer() {
             Ok(listed) => next_times(&visit.clock, zone, &listed.slots),
-            Err(failure) => paragraph(Span::from(sentence(&failure.message)).tone(Tone::Bad)),
+            Err(failure) => paragraph(Span::from(sentence(without_field(&failure))).tone(Tone::Bad)),
         }
     };
     let fields = vec![

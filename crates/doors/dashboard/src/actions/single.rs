@@ -8,9 +8,9 @@ use z4_types::{Failure, Millis, reason};
 
 use super::{Question, form};
 use crate::link::Link;
-use crate::parts::{Field, paragraph, stack};
+use crate::parts::{Field, Notice, Tone, paragraph, stack};
 use crate::visit::{Called as _, Visit, queue_or_any};
-use crate::words::Command;
+use crate::words::{Command, things};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Single {
@@ -94,7 +94,7 @@ impl Single {
                 Host,
                 "Drain",
                 "host drain",
-                "All data moves to other hosts, for example before a long repair. The host stays a member, and still answers clients. With fewer hosts, the cluster may tolerate fewer failures.",
+                "All data moves to other hosts, for example before a long repair. The host stays a member, and still answers clients. ",
             ),
             Self::UndrainHost => {
                 (Host, "Undrain", "host undrain", "The host gets its share of the data again.")
@@ -143,6 +143,7 @@ impl Single {
                     same.option("deliver-at", &time.map_or("TIME".to_owned(), Millis::rfc3339)),
                 )
             }
+            Self::DrainHost => (Vec::new(), Some(after_drain(visit, name).await.into()), same),
             _ => (Vec::new(), None, same),
         };
         let back =
@@ -229,6 +230,29 @@ impl Single {
     }
 }
 
+/// Says what is left of the cluster without `host`.
+async fn after_drain(visit: &Visit, host: &str) -> Result<Notice, Failure> {
+    let members = visit
+        .admin()
+        .info(v1::InfoRequest { without_shards: true, addresses_only: false })
+        .await
+        .answer()?
+        .members;
+    if members.iter().all(|member| member.id != host) {
+        return Ok(Notice::new(Tone::Bad, "The cluster has no host with this name."));
+    }
+    let others = || members.iter().filter(|member| member.id != host && !member.draining && !member.learner);
+    let (left, down) = (others().count() as u64, others().filter(|member| member.silent).count() as u64);
+    Ok(match (left, down) {
+        (0, _) => Notice::new(Tone::Bad, "No other host can take the data.").line("Add a host first."),
+        (_, 1..) => Notice::new(Tone::Bad, format!("Of the other hosts, {down} cannot be reached."))
+            .line("Bring them back first, or the cluster may stop."),
+        (..3, _) => Notice::new(Tone::Warn, format!("Only {} will hold the data.", things(left, "host")))
+            .line("Then the cluster tolerates no failure."),
+        _ => Notice::new(Tone::Quiet, format!("{left} hosts will hold the data.")),
+    })
+}
+
 /// Returns the error of the only task of a call.
 fn only(errors: Vec<v1::ItemError>) -> Result<(), Failure> {
     errors
@@ -238,6 +262,6 @@ fn only(errors: Vec<v1::ItemError>) -> Result<(), Failure> {
 }
 
 fn new_time(visit: &Visit) -> Result<Millis, Failure> {
-    let what = "is not a time; write it as 2030-01-31 09:30, or as a delay such as 90m";
+    let what = "that is not a time; write it as 2030-01-31 09:30, or as a delay such as 90m";
     visit.clock.read(visit.get("time")).ok_or_else(|| Failure::invalid("time", reason::FIELD_INVALID, what))
 }

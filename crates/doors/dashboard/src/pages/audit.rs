@@ -6,8 +6,11 @@ use z4_types::Failure;
 
 use crate::clock::millis;
 use crate::frame::Page;
-use crate::parts::{Card, Empty, Notice, Span, Table, Tone, more, row};
+use crate::parts::{Card, Empty, Line, Notice, Span, Table, Tone, more, row};
 use crate::visit::{Called as _, ROWS, Visit};
+
+/// The kind of the entry that says that a change has failed.
+const FAILED: &str = "change-failed";
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let list = async |after, page_size| {
@@ -32,7 +35,17 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
         let when = millis(change.time).map_or_else(Span::nothing, |time| {
             Span::from(visit.clock.date(time)).hint(visit.clock.distance(time))
         });
-        row![when, who, Span::badge(Tone::Quiet, &change.kind), change.text.as_str()]
+        // A change is recorded before it is made. If it then fails, another entry repeats its text (ADR-0031).
+        let mut later = changes.iter().filter(|it| it.sequence > change.sequence && it.user == change.user);
+        let next = later.find(|it| it.text.ends_with(&change.text));
+        let has_failed = change.kind != FAILED
+            && next.is_some_and(|it| it.kind == FAILED && it.text.starts_with("this has failed"));
+        let text: Line = has_failed
+            .then(|| Span::badge(Tone::Bad, "failed"))
+            .into_iter()
+            .chain([change.text.as_str().into()])
+            .collect();
+        row![when, who, Span::badge(Tone::Quiet, &change.kind), text]
     };
     let rows = changes.iter().rev().filter(|change| change.sequence <= last).map(row);
     let table = Table::new("Changes").text("When").text("Who").text("Kind").spare().text("What").rows(rows);

@@ -46,6 +46,12 @@ impl State {
         }
     }
 
+    /// Returns whether no shard with tasks has a leader.
+    pub(super) fn has_stopped(&self) -> bool {
+        !self.shards.is_empty()
+            && self.shards.iter().all(|shard| shard.kind != "tasks" || shard.state == "leaderless")
+    }
+
     /// Returns what is wrong. Shards with the same problem share a line, because there may be thousands.
     pub(super) fn problems(&self) -> Vec<(Tone, Line)> {
         let mut problems = Vec::new();
@@ -55,23 +61,41 @@ impl State {
                 "This host belongs to no cluster yet. Add it with z4t host add.".to_owned(),
             ));
         }
+        let mut warnings: BTreeSet<_> = self.reports.iter().flat_map(|report| &report.warnings).collect();
         for host in &self.hosts {
             let (id, (tone, word)) = (&host.id, state(host));
             problems.extend(match word {
                 "up" => None,
                 "drained" => Some((tone, format!("Host {id} is drained: it gets no data."))),
                 "learner" => Some((tone, format!("Host {id} is a learner: it has no vote yet."))),
-                _ => Some((tone, format!("Host {id} is {word}: it is down or cut off."))),
+                _ => {
+                    // The hosts' own warning also says when its replicas are replaced.
+                    let start = format!("host {id} is {word}");
+                    let warning = warnings.iter().copied().find(|warning| warning.starts_with(&start));
+                    warnings.retain(|warning| !warning.starts_with(&start));
+                    Some((tone, sentence(warning.unwrap_or(&format!("{start}: it is down or cut off")))))
+                }
             });
         }
-        let warnings: BTreeSet<_> = self.reports.iter().flat_map(|report| &report.warnings).collect();
         problems.extend(warnings.into_iter().map(|warning| (Tone::Warn, sentence(warning))));
         let mut alike = BTreeMap::<_, u64>::new();
         for shard in self.shards.iter().filter(|shard| shard.state != "ok") {
             *alike.entry((shard_tone(shard), shard.state.as_str())).or_default() += 1;
         }
         problems.extend(alike.into_iter().map(|((tone, state), shards)| {
-            (tone, format!("{} {} {state}.", things(shards, "shard"), if shards == 1 { "is" } else { "are" }))
+            let advice = match state {
+                "leaderless" => ", so nothing in there can be read or changed. Start the hosts that are down",
+                "degraded" => ": a replica is missing or has stopped",
+                _ => "",
+            };
+            (
+                tone,
+                format!(
+                    "{} {} {state}{advice}.",
+                    things(shards, "shard"),
+                    if shards == 1 { "is" } else { "are" }
+                ),
+            )
         }));
         problems
             .into_iter()
@@ -181,11 +205,8 @@ fn hosts(visit: &Visit, cluster: &State) -> Table {
             if host.draining { ("Undrain", "undrain-host") } else { ("Drain", "drain-host") };
         let tags: Vec<_> = host.tags.iter().map(|(key, value)| format!("{key}={value}")).collect();
         row![
-            [Span::from(host.id.as_str()).strong(), Span::code(&host.service_address).faint()],
-            host.tags
-                .get("zone")
-                .map_or_else(Span::nothing, |zone| zone.as_str().into())
-                .hint(tags.join(", ")),
+            [Span::from(host.id.as_str()).strong(), Span::code(&host.service_address).faint().clipped()],
+            host.tags.get("zone").map_or_else(Span::nothing, Span::whole).hint(tags.join(", ")),
             Span::badge(tone, word),
             Span::count(replicas as u64),
             Span::count(leads as u64),
@@ -210,7 +231,7 @@ fn hosts(visit: &Visit, cluster: &State) -> Table {
         .number("Leads")
         .spare();
     let table =
-        table.text("Disk").spare().number("Data").spare().text("Version").spare().number("Up for").spare();
+        table.text("Disk").spare().number("Data").rare().text("Version").spare().number("Up for").rare();
     table.number("Action").rows(cluster.hosts.iter().map(row))
 }
 

@@ -72,7 +72,7 @@ fn verdict(
     match overview {
         Some(Ok(overview)) => {
             problems.extend(of_queues(overview));
-            facts.push("No queue is late, paused or without a consumer, and no task is dead.".to_owned());
+            facts.push("No queue is late or paused, and no task is dead.".to_owned());
         }
         Some(Err(failure)) => problems.extend(unknown("the queues", failure)),
         None => {}
@@ -85,6 +85,9 @@ fn verdict(
         return Notice::new(Tone::Good, title).line(facts.join(" "));
     };
     let title = match problems.len() {
+        _ if matches!(cluster, Some(Ok(cluster)) if cluster.has_stopped()) => {
+            "The cluster has stopped: it accepts and delivers no tasks".to_owned()
+        }
         1 => "One thing needs attention".to_owned(),
         many => format!("{many} things need attention"),
     };
@@ -125,7 +128,14 @@ fn of_queues(overview: &GetOverviewResponse) -> Vec<(Tone, Line)> {
         (Tone::Warn, Line(line))
     };
     let missing = queues::missing(&overview.shards_without_leader).map(|text| (Tone::Bad, text.into()));
-    missing.into_iter().chain(overview.attention.iter().map(problem)).collect()
+    // A queue without a consumer is soon late too, but that is the same problem.
+    let both = overview
+        .queues
+        .iter()
+        .filter(|it| it.attention().take(2).eq([Attention::NoConsumer, Attention::Late]));
+    let both = both.count() as u64;
+    let kinds = overview.attention.iter().filter(|it| it.attention() != Attention::Late || it.queues > both);
+    missing.into_iter().chain(kinds.map(problem)).collect()
 }
 
 fn tiles(visit: &Visit, overview: &GetOverviewResponse) -> Tiles {
@@ -136,7 +146,7 @@ fn tiles(visit: &Visit, overview: &GetOverviewResponse) -> Tiles {
         Tile::new(
             "Done",
             format!("{}/s", about(total.acked_per_second)),
-            format!("{}/s fail", about(total.failed_per_second)),
+            format!("and {}/s failed", about(total.failed_per_second)),
         ),
         Tile::new("Running", count(total.leased), things(total.consumers, "consumer"))
             .link(Link::tasks("", "leased")),
@@ -145,7 +155,7 @@ fn tiles(visit: &Visit, overview: &GetOverviewResponse) -> Tiles {
             .tone_if(late > queues::LATE, Tone::Warn),
         Tile::new("Scheduled", count(scheduled), format!("{soon} in the next hour"))
             .link(Link::tasks("", "scheduled")),
-        Tile::new("Dead", count(total.dead), "out of attempts")
+        Tile::new("Dead", count(total.dead), "will not be tried again")
             .link(Link::tasks("", "dead"))
             .tone_if(total.dead > 0, Tone::Bad),
     ])

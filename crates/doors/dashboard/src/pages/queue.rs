@@ -9,7 +9,7 @@ use super::{future, past};
 use crate::clock::{Clock, millis};
 use crate::frame::Page;
 use crate::link::Link;
-use crate::parts::{Html, Notice, Span, Tabs, Tile, Tiles, Tone};
+use crate::parts::{Notice, Span, Tabs, Tile, Tiles, Tone};
 use crate::visit::{Called as _, Visit};
 use crate::words::{about, count, roughly, sentence, shortened, things};
 
@@ -46,6 +46,19 @@ impl Queue {
         })
     }
 
+    /// Returns how many tasks are in a state, by its word in a filter, if the queue counts them.
+    pub(super) fn count(&self, state: &str) -> Option<u64> {
+        let stats = &self.stats;
+        match state {
+            "leased" => Some(stats.leased),
+            "due" => Some(stats.due),
+            "scheduled" => Some(stats.waiting.saturating_sub(stats.due)),
+            "blocked" => Some(stats.blocked),
+            "dead" => Some(stats.dead),
+            _ => None,
+        }
+    }
+
     /// Returns a page with the queue's name, its buttons and its tabs.
     pub(super) fn page(&self, visit: &Visit) -> Page {
         let (name, is_paused) = (self.config.queue.as_str(), self.config.pause.is_some());
@@ -66,7 +79,7 @@ impl Queue {
                 button(Verb::Configure, "Pause", "pause-queue")
             })
             .button(button(Verb::Change, "Retry dead tasks", "retry-tasks").filter(|_| self.stats.dead > 0))
-            .button(button(Verb::Change, "Purge", "purge-queue"))
+            .button(button(Verb::Change, "Purge", "purge-queue").map(|it| it.tone(Tone::Bad)))
             .add(tabs)
     }
 }
@@ -80,18 +93,22 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
         past::charts(visit, name),
     );
     let (queue, explained) = (queue?, explained.answer()?);
-    let page = queue.page(visit).live().add(state(visit, &queue.stats, &explained));
+    let mut notice = state(visit, &queue.stats, &explained);
+    if queue.stats.dead > 0 {
+        let failures = Span::link("See what they died of.", &Link::to("failures").with("name", name));
+        notice = notice.line([format!("It has {}.", things(queue.stats.dead, "dead task")).into(), failures]);
+    }
+    let page = queue.page(visit).live().add(notice);
     Ok(page.add(tiles(visit, &queue, explained.consumers)).add(future).add(past))
 }
 
 /// Says what keeps the queue from delivering tasks. It is always there, so that the page does not jump.
-fn state(visit: &Visit, stats: &QueueStats, explained: &v1::ExplainQueueResponse) -> Html {
+fn state(visit: &Visit, stats: &QueueStats, explained: &v1::ExplainQueueResponse) -> Notice {
     let is_late = visit.clock.age(stats.oldest_due_at) > LATE;
     let Some(first) = explained.obstacles.first() else {
         let consumers = things(explained.consumers, "consumer");
         return Notice::new(Tone::Good, "Tasks are being delivered.")
-            .line(format!("The queue has {consumers}."))
-            .into();
+            .line(format!("The queue has {consumers}."));
     };
     let (tone, title) = match first.obstacle() {
         Obstacle::QueuePaused | Obstacle::QueueProbing => (Tone::Warn, None),
@@ -109,9 +126,9 @@ fn state(visit: &Visit, stats: &QueueStats, explained: &v1::ExplainQueueResponse
             let next = millis(first.until).map(|at| {
                 format!("The next task is due {}, {}.", visit.clock.distance(at), visit.clock.date(at))
             });
-            Notice::new(tone, title).line(next.unwrap_or_else(|| "No task is waiting.".to_owned())).into()
+            Notice::new(tone, title).line(next.unwrap_or_else(|| "No task is waiting.".to_owned()))
         }
-        None => explanation(&visit.clock, tone, first).into(),
+        None => explanation(&visit.clock, tone, first),
     }
 }
 
@@ -144,7 +161,7 @@ fn tiles(visit: &Visit, queue: &Queue, consumers: u64) -> Tiles {
     let oldest = if stats.oldest_due_at.is_some() {
         format!("the oldest for {}", roughly(late))
     } else {
-        "none has to wait".to_owned()
+        "nothing waits".to_owned()
     };
     Tiles(vec![
         Tile::new(
@@ -161,6 +178,7 @@ fn tiles(visit: &Visit, queue: &Queue, consumers: u64) -> Tiles {
             "scheduled",
         ),
         tasks("Blocked", stats.blocked, "wait for other tasks".to_owned(), "blocked"),
-        tasks("Dead", stats.dead, "out of attempts".to_owned(), "dead").tone_if(stats.dead > 0, Tone::Bad),
+        tasks("Dead", stats.dead, "will not be tried again".to_owned(), "dead")
+            .tone_if(stats.dead > 0, Tone::Bad),
     ])
 }

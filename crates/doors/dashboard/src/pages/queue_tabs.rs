@@ -97,7 +97,7 @@ pub(super) async fn groups(visit: &Visit) -> Result<Page, Failure> {
         "No groups",
         "Give tasks a group, such as their tenant. The groups take turns, so none can crowd out the others.",
     )
-    .command(&Command::z4t("task push").value(name).then("hello --group acme"));
+    .command(&Command::z4t("task push").value(name).value("hello").option("group", "acme"));
     Ok(queue
         .page(visit)
         .live()
@@ -131,8 +131,12 @@ pub(super) async fn consumers(visit: &Visit) -> Result<Page, Failure> {
             visit.clock.relative(consumer.connected_at),
         ]
     };
-    let table =
-        Table::new("Consumers").text("Consumer").number("Holds").number("Asks for").text("Machine").spare();
+    let table = Table::new("Consumers")
+        .text("Consumer")
+        .number("Holds")
+        .number("Has room for")
+        .text("Machine")
+        .spare();
     let table = table.text("Address").spare().text("User").spare().text("Connected");
     let table = table.rows(consumers.iter().skip(skip).take(ROWS as usize).map(row));
     let next = Some(skip + ROWS as usize).filter(|next| *next < consumers.len()).map(|next| next.to_string());

@@ -62,7 +62,8 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Failure> {
         .rows(listed.schedules.iter().map(row));
     let example = Command::z4t("schedule create")
         .value(if queue.is_empty() { "reports" } else { queue })
-        .then("daily --cron '0 8 * * MON-FRI'");
+        .value("daily")
+        .option("cron", "0 8 * * MON-FRI");
     let empty = Empty::new(
         "No schedules",
         "A schedule creates a task again and again, such as every weekday at eight.",

@@ -7,7 +7,7 @@ use z4_types::{Failure, TaskId};
 use super::{queues, tasks};
 use crate::frame::{Answer, Page};
 use crate::link::Link;
-use crate::parts::{Card, Empty, Notice, Span, Tone, paragraph};
+use crate::parts::{Card, Empty, Facts, Notice, Span, Tone, paragraph};
 use crate::visit::{Called as _, Visit};
 use crate::words::{sentence, shortened, things};
 
@@ -16,8 +16,10 @@ const QUEUES: u32 = 10;
 
 pub(super) async fn answer(visit: &Visit) -> Result<Answer, Failure> {
     let text = visit.get("q").trim();
-    if text.parse::<TaskId>().is_ok() {
-        return Ok(Answer::See(Link::task(text)));
+    // People copy ids out of JSON.
+    let bare = text.trim_matches(['"', '\'', ',']);
+    if bare.parse::<TaskId>().is_ok() {
+        return Ok(Answer::See(Link::task(bare)));
     }
     let Err(mistake) = Filter::parse(text, visit.clock.now) else {
         return Ok(Answer::See(Link::to("tasks").with("filter", text)));
@@ -27,6 +29,15 @@ pub(super) async fn answer(visit: &Visit) -> Result<Answer, Failure> {
     let (filter, mut insights) = (format!("key = {}", quote(text)), visit.insights());
     let (overview, found) = tokio::join!(insights.get_overview(request), tasks::find(visit, "", &filter, ""));
     let (overview, (tasks, next)) = (overview.answer()?, found?);
+    let (small, is_none) =
+        (text.to_lowercase(), overview.queues.is_empty() && tasks.is_empty() && next.is_empty());
+    if is_none && small != text {
+        let request =
+            v1::GetOverviewRequest { name_contains: small.clone(), page_size: 1, ..Default::default() };
+        if insights.get_overview(request).await.answer()?.selected > 0 {
+            return Ok(Answer::See(Link::to("search").with("q", small)));
+        }
+    }
     match (&overview.queues[..], &tasks[..]) {
         ([queue], []) if next.is_empty() => return Ok(Answer::See(Link::queue(&queue.queue))),
         ([], [task]) if next.is_empty() => return Ok(Answer::See(Link::task(&task.id))),
@@ -37,7 +48,7 @@ pub(super) async fn answer(visit: &Visit) -> Result<Answer, Failure> {
     }
     let mut page = Page::new(format!("Search for “{}”", shortened(text, 80)));
     if overview.queues.is_empty() && tasks.is_empty() {
-        let is_meant_as_filter = text.contains(['=', '<', '>']);
+        let is_meant_as_filter = text.contains(['=', '<', '>', ':']);
         let notice =
             Notice::new(Tone::Warn, "This is not a valid filter.").line(sentence(&mistake.to_string()));
         let empty = Empty::new(
@@ -45,7 +56,7 @@ pub(super) async fn answer(visit: &Visit) -> Result<Answer, Failure> {
             "No queue has this in its name, and no task has it as its id or key.",
         );
         let page = page.add(is_meant_as_filter.then_some(notice)).add(Card::plain().add(empty));
-        return Ok(page.add(tasks::examples("")).into());
+        return Ok(page.add(elsewhere(text)).add(tasks::examples("")).into());
     }
     if !tasks.is_empty() || !next.is_empty() {
         let all = paragraph(Span::link("Open as a filter", &Link::to("tasks").with("filter", filter)));
@@ -63,4 +74,26 @@ pub(super) async fn answer(visit: &Visit) -> Result<Answer, Failure> {
         );
     }
     Ok(page.into())
+}
+
+/// Returns links to the places where the box does not search.
+fn elsewhere(text: &str) -> Card {
+    let text_in_sql = text.replace('\\', r"\\").replace('\'', "''");
+    let sql = |statement: String| Link::to("sql").with("statement", statement);
+    let payloads = format!(
+        "SELECT id, queue, state, payload FROM all_tasks WHERE INSTR(payload, '{text_in_sql}') LIMIT 50"
+    );
+    let schedules =
+        format!("SELECT queue, name, cron FROM schedules WHERE INSTR(name, '{text_in_sql}') LIMIT 50");
+    let facts = Facts::default()
+        .add(
+            "Payloads",
+            [Span::link("Search with SQL", &sql(payloads)), Span::from("This reads all tasks.").faint()],
+        )
+        .add("Schedules", Span::link("Search their names with SQL", &sql(schedules)))
+        .add(
+            "Key-value store",
+            Span::link("Browse the keys that begin like this", &Link::to("keys").with("prefix", text)),
+        );
+    Card::new("Look elsewhere").add(facts)
 }

@@ -51,17 +51,18 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let left = [text("Progress", &task.progress), life.into(), after, error, labels(&task).into()];
     let right = [payload.into(), result.into(), details(&task).into()];
 
+    let mut why = explanation(&visit.clock, tone, &said);
+    if task.state() == TaskState::Dead && task.failures < task.max_attempts {
+        let text = "A task dies with attempts left if its consumer gives it up, or if its queue does not retry this error.";
+        why = why.line(Span::from(text).faint());
+    }
     let mut page = Page::new(&task.id).below("queues").crumb(&task.queue, &Link::queue(&task.queue));
     for (text, action) in
         offers(task.state()).iter().filter(|_| visit.may(Verb::Change, Resource::Queue(&task.queue)))
     {
         page = page.button(Span::button(text, &Link::to(action).with("id", &task.id)));
     }
-    Ok(page
-        .live()
-        .badge(badge(task.state()))
-        .add(explanation(&visit.clock, tone, &said))
-        .add(beside(stack(left), stack(right))))
+    Ok(page.live().badge(badge(task.state())).add(why).add(beside(stack(left), stack(right))))
 }
 
 async fn get(visit: &Visit, id: &str) -> Result<Task, Failure> {
@@ -72,7 +73,7 @@ async fn get(visit: &Visit, id: &str) -> Result<Task, Failure> {
 /// Returns the text and the action of each button for a task in this state.
 fn offers(state: TaskState) -> &'static [(&'static str, &'static str)] {
     const RESCHEDULE: (&str, &str) = ("Reschedule", "reschedule-task");
-    const CANCEL: (&str, &str) = ("Cancel", "cancel-task");
+    const CANCEL: (&str, &str) = ("Cancel task", "cancel-task");
     match state {
         TaskState::Scheduled => &[("Run now", "run-task"), RESCHEDULE, CANCEL],
         TaskState::Due => &[RESCHEDULE, CANCEL],

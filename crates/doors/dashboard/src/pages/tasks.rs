@@ -19,7 +19,7 @@ use crate::parts::{
 };
 use crate::payload::glimpse;
 use crate::visit::{Called as _, ROWS, Visit, queue_or_any};
-use crate::words::{shortened, things};
+use crate::words::{count, shortened, things};
 
 /// After this time, a request makes no further call.
 const SEARCH_MAX: Duration = Duration::from_secs(1);
@@ -47,11 +47,16 @@ const EXAMPLES: [(&str, &str); 5] = [
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let (queue, state, typed) = (visit.get("queue"), visit.get("state"), visit.get("filter").trim());
-    let page =
-        if queue.is_empty() { Page::new("Tasks") } else { Queue::read(visit, queue).await?.page(visit) };
+    let read = if queue.is_empty() { None } else { Some(Queue::read(visit, queue).await?) };
+    let page = read.as_ref().map_or_else(|| Page::new("Tasks"), |queue| queue.page(visit));
+    // Counting what matches a filter would take a scan.
+    let counted = |state| read.as_ref().filter(|_| typed.is_empty())?.count(state);
     let first = visit.here("page", "");
     let switch = STATES.into_iter().fold(Tabs::switch("State"), |tabs, (name, it)| {
-        tabs.add(name, first.clone().with("state", it), it == state)
+        let text = counted(it)
+            .filter(|all| *all > 0)
+            .map_or(name.to_owned(), |all| format!("{name} {}", count(all)));
+        tabs.add(text, first.clone().with("state", it), it == state)
     });
     let field = Field::text("filter", "Filter").example("metadata.customer = c7 AND failures > 0");
     let card = Card::plain().add(switch).add(Form::get(first, "Filter").inline().field(field));
@@ -87,7 +92,8 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
         let title = if visit.get("page").is_empty() { "No task matches" } else { "No further task matches" };
         return Ok(page.add(card.add(Empty::new(title, text))).add(more(&visit.link, "")));
     }
-    let card = card.add(actions(visit, &tasks, &filter, next.is_empty())).add(table(visit, &tasks));
+    let card =
+        card.add(actions(visit, &tasks, &filter, next.is_empty(), counted(state))).add(table(visit, &tasks));
     Ok(page.add(card).add(more(&visit.link, &next)))
 }
 
@@ -128,10 +134,14 @@ pub(super) async fn find(
 }
 
 /// Returns how many tasks are shown, and the buttons for all that match.
-fn actions(visit: &Visit, tasks: &[Task], filter: &str, is_last: bool) -> Html {
+fn actions(visit: &Visit, tasks: &[Task], filter: &str, is_last: bool, all: Option<u64>) -> Html {
     let (queue, shown) = (visit.get("queue"), things(tasks.len() as u64, "task"));
-    let mut line =
-        vec![Span::from(if is_last { shown } else { format!("{shown}, and there may be more") }).faint()];
+    let text = match all {
+        Some(all) if all > tasks.len() as u64 => format!("{} of {}", tasks.len(), things(all, "task")),
+        _ if is_last => shown,
+        _ => format!("{shown}, and there may be more"),
+    };
+    let mut line = vec![Span::from(text).faint()];
     let any = |states: &[TaskState]| tasks.iter().any(|task| states.contains(&task.state()));
     let open = [TaskState::Scheduled, TaskState::Due, TaskState::Blocked, TaskState::Leased, TaskState::Dead];
     // Without a filter, the queue's own buttons do this.
@@ -158,15 +168,24 @@ pub(super) fn table(visit: &Visit, tasks: &[Task]) -> Table {
             TaskState::Done | TaskState::Cancelled | TaskState::Expired => ("ended", task.ended_at),
             _ => ("due", task.next_try.or(task.deliver_at)),
         };
-        let key = (!task.key.is_empty()).then(|| Span::from(shortened(&task.key, 80)).faint().clipped());
+        // Ids look alike. This is what people know a task by.
+        let labels =
+            task.metadata.iter().take(3).map(|(name, value)| format!("{name}={}", shortened(value, 80)));
+        let marks: Vec<_> = [task.key.clone(), task.group.clone()]
+            .into_iter()
+            .chain(labels)
+            .filter(|it| !it.is_empty())
+            .collect();
+        let key =
+            (!marks.is_empty()).then(|| Span::from(shortened(&marks.join(" · "), 120)).faint().clipped());
         let payload = if task.payload_hidden { Span::from("hidden").faint() } else { glimpse(&task.payload) };
         let error = (!task.last_error.is_empty())
             .then(|| Span::code(shortened(&task.last_error, 120)).tone(Tone::Bad).clipped());
         let distance =
             millis(time).map(|time| format!("{when} {}", visit.clock.distance(time))).unwrap_or_default();
-        let short = Span::from(if has_queues { format!("{} · {distance}", task.queue) } else { distance })
-            .faint()
-            .instead();
+        let what = if task.last_error.is_empty() { distance } else { shortened(&task.last_error, 80) };
+        let short =
+            Span::from(if has_queues { format!("{} · {what}", task.queue) } else { what }).faint().instead();
         let mut row = Vec::from(row![
             [Span::task(&task.id)].into_iter().chain(key).chain([short]).collect::<Line>(),
             badge(task.state()),

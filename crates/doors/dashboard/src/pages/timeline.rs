@@ -144,7 +144,7 @@ fn to_come(clock: &Clock, task: &Task) -> Vec<Step> {
     };
     let end = task
         .expire_at
-        .map(|at| (if next.is_some() { "Expires" } else { "Is deleted" }, Some(at), Tone::Quiet));
+        .map(|at| (if next.is_some() { "Expires" } else { "Will be deleted" }, Some(at), Tone::Quiet));
     next.into_iter()
         .chain(end)
         .map(|(what, time, tone)| (what.to_owned(), String::new(), time, tone))

@@ -38,6 +38,14 @@ impl Table {
         self
     }
 
+    /// Shows the last column, which has numbers, only on a wide screen.
+    pub(crate) fn rare(mut self) -> Self {
+        if let Some((_, class)) = self.columns.last_mut() {
+            *class = "number rare";
+        }
+        self
+    }
+
     fn column(mut self, heading: &str, class: &'static str) -> Self {
         self.columns.push((heading.to_owned(), class));
         self

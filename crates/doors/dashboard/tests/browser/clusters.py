@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from servers import REPOSITORY, Server, until
-from z4 import Client
+from z4 import Client, Reject, Task
 from z4._requests import call, request_id
 from z4.v1 import tasks_pb2 as pb
 
@@ -59,7 +59,7 @@ class Cluster:
             self.wait_for_replicas(hosts)
             if secured:
                 target = self.z4t("user", "create", "tests", "--role", "admin", "--print-url")
-            self.client = Client(target, timeout=WITHIN)
+            self._target, self.client = target, Client(target, timeout=WITHIN)
         except BaseException:
             self._kill()
             raise
@@ -111,7 +111,13 @@ class Cluster:
     def dead(self, queue: str, error: str, count: int = 1) -> list[str]:
         """Makes dead tasks in a queue that has no due ones, and returns their ids."""
         ids = self.client.push_many(queue, ["doomed"] * count)
-        self.z4t("consume", queue, "--count", count, "--nack", error, "--dead")
+
+        def reject(_: Task) -> None:
+            raise Reject(error)
+
+        with Client(self._target, timeout=WITHIN) as client:
+            client.consumer(queue, total=count, concurrency=min(count, 64))(reject)
+            client.run()
         return ids
 
     def states(self, ids: Iterable[str]) -> set[str]:

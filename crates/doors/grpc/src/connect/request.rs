@@ -50,6 +50,12 @@ impl Sent {
         if let Some(version) = header(head, "connect-protocol-version").filter(|version| *version != "1") {
             return Err(malformed(format!("Connect-Protocol-Version must be 1, not {version:.20}")).into());
         }
+        // Whoever sends it believes that it is safe to try again.
+        if head.headers.contains_key("idempotency-key") {
+            let what =
+                "the header Idempotency-Key works only with /v1/push; here, put it into the field requestId";
+            return Err(malformed(what).into());
+        }
         let query = head.uri.query().unwrap_or_default();
         let only_reads = has_no_side_effects(method);
         if head.method == Method::GET && only_reads {
