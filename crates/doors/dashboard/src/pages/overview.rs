@@ -151,11 +151,10 @@ fn tiles(visit: &Visit, overview: &GetOverviewResponse) -> Tiles {
         Tile::new("Running", count(total.leased), things(total.consumers, "consumer"))
             .link(Link::tasks("", "leased")),
         Tile::new("Due", count(total.due), "wait to be delivered").link(Link::tasks("", "due")),
-        Tile::new("Lateness", roughly(late), "of the oldest due task")
-            .tone_if(late > queues::LATE, Tone::Warn),
+        Tile::new("Lateness", roughly(late), "oldest due task").tone_if(late > queues::LATE, Tone::Warn),
         Tile::new("Scheduled", count(scheduled), format!("{soon} in the next hour"))
             .link(Link::tasks("", "scheduled")),
-        Tile::new("Dead", count(total.dead), "will not be tried again")
+        Tile::new("Dead", count(total.dead), "are not tried again")
             .link(Link::tasks("", "dead"))
             .tone_if(total.dead > 0, Tone::Bad),
     ])

@@ -178,7 +178,7 @@ fn tiles(visit: &Visit, queue: &Queue, consumers: u64) -> Tiles {
             "scheduled",
         ),
         tasks("Blocked", stats.blocked, "wait for other tasks".to_owned(), "blocked"),
-        tasks("Dead", stats.dead, "will not be tried again".to_owned(), "dead")
+        tasks("Dead", stats.dead, "are not tried again".to_owned(), "dead")
             .tone_if(stats.dead > 0, Tone::Bad),
     ])
 }

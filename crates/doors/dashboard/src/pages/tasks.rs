@@ -21,8 +21,9 @@ use crate::payload::glimpse;
 use crate::visit::{Called as _, ROWS, Visit, queue_or_any};
 use crate::words::{count, shortened, things};
 
-/// After this time, a request makes no further call.
+/// After this time, or this many calls, a request makes no further one.
 const SEARCH_MAX: Duration = Duration::from_secs(1);
+const CALLS_MAX: usize = 50;
 /// A list is kept up to date only if it is found this quickly, so that open tabs do not keep a host searching.
 const LIVE_MAX: Duration = Duration::from_millis(50);
 
@@ -105,7 +106,7 @@ pub(super) async fn find(
     token: &str,
 ) -> Result<(Vec<Task>, String), Failure> {
     let (mut tasks, mut page_token, until) = (Vec::new(), token.to_owned(), Instant::now() + SEARCH_MAX);
-    loop {
+    for _ in 0..CALLS_MAX {
         let (page_size, filter) = (ROWS - tasks.len() as u32, filter.to_owned());
         let (found, next) = if queue.is_empty() {
             let page = visit
@@ -126,11 +127,12 @@ pub(super) async fn find(
             (page.tasks, page.next_page_token)
         };
         tasks.extend(found);
-        if next.is_empty() || tasks.len() >= ROWS as usize || Instant::now() >= until {
-            return Ok((tasks, next));
-        }
         page_token = next;
+        if page_token.is_empty() || tasks.len() >= ROWS as usize || Instant::now() >= until {
+            break;
+        }
     }
+    Ok((tasks, page_token))
 }
 
 /// Returns how many tasks are shown, and the buttons for all that match.

@@ -26,17 +26,23 @@ def needle(cluster: Cluster) -> str:
 
 
 def test_find_it_by_a_label_and_read_why_it_waits(page: Page, cluster: Cluster, needle: str) -> None:
-    urls = []
-    page.on("request", lambda request: urls.append(request.url))
     page.goto(cluster.url)
     search(page, "metadata.customer = ada")
     expect(rows(page, "Tasks")).to_have_count(1, timeout=180_000)
-    assert any("page=" in url for url in urls), "the search was meant to need several requests"
 
     offer(rows(page, "Tasks"), "task").click()
     expect(title(page)).to_have_text(needle)
     expect(main(page).locator(".notice").first).to_contain_text("not due")
     expect(page.get_by_role("group", name="Payload")).to_contain_text('"item": "lamp"')
+
+
+def test_a_long_search_goes_on_by_itself(page: Page, cluster: Cluster, needle: str) -> None:
+    """No index helps with a pattern, and one request looks at about half a million tasks of a queue at most."""
+    urls = []
+    page.on("request", lambda request: urls.append(request.url))
+    page.goto(cluster.url + link("tasks", queue=QUEUE, filter='metadata.customer = "ad*"'))
+    expect(rows(page, "Tasks")).to_contain_text(needle, timeout=180_000)
+    assert any("page=" in url for url in urls)
 
 
 def test_find_it_by_its_key_and_by_its_id(page: Page, cluster: Cluster, needle: str) -> None:
