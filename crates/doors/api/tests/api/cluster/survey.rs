@@ -32,6 +32,12 @@ fn names(overview: &Overview) -> Vec<&str> {
     overview.queues.iter().map(|queue| queue.queue.as_str()).collect()
 }
 
+/// Waits until the history has a step. If the first one is shorter than a second, it is left out, with all its pushes.
+async fn history_has_begun(client: &Client) {
+    let has_step = async || client.history(None, Span::Hour).await.is_ok_and(|all| !all.steps.is_empty());
+    until("the history has begun", has_step).await;
+}
+
 /// Waits until a history shows that tasks were created, and that so many wait now. Returns when it begins.
 async fn history_with(client: &Client, queue: Option<&str>, waiting: u64) -> i64 {
     let is_whole = |steps: &[HistoryStep]| {
@@ -72,8 +78,10 @@ async fn one_stuck_task_stands_out_among_larger_queues_and_nothing_is_counted_tw
     push(&client, "later/20", 1, NewTask::new("")).await;
     let leased = client.lease(Lease { wait: PATIENCE / 4, ..Lease::one("later/20") }).await.expect("leases");
     client.settle(&[leased[0].settle(Verdict::NackDead { reason: "no".into() })]).await.expect("settles");
-    let all = overview_when(&client, "the dead task is seen", |all| {
-        all.total.as_ref().is_some_and(|total| total.dead == 1)
+    let all = overview_when(&client, "the dead task and the pause are seen", |all| {
+        // Their shards may be surveyed at different times.
+        let is_paused = all.attention.iter().any(|kind| kind.attention() == Attention::Paused);
+        is_paused && all.total.as_ref().is_some_and(|total| total.dead == 1)
     })
     .await;
     assert_eq!(names(&all)[..3], ["stuck", "later/20", "later/00"]);
@@ -112,7 +120,7 @@ async fn one_stuck_task_stands_out_among_larger_queues_and_nothing_is_counted_tw
 async fn a_split_counts_each_queue_once_and_keeps_the_past_of_the_cluster() {
     let cluster = Cluster::start().await;
     let client = cluster.client(0);
-    overview_when(&client, "all shards are surveyed", |_| true).await;
+    history_has_begun(&client).await;
     for queue in moving_queues(6).iter().map(String::as_str).chain(["mail", "sms"]) {
         push(&client, queue, 3, NewTask::new("").delay(DAY)).await;
     }
@@ -158,6 +166,7 @@ async fn the_past_outlives_a_leader_and_a_rolling_restart_and_is_shown_without_a
     for at in 0..NAMES.len() {
         lead(&cluster, at).await;
     }
+    history_has_begun(&client).await;
     push(&client, "mail", 40, NewTask::new("").delay(DAY)).await;
     let began = history_with(&client, Some("mail"), 40).await;
 
