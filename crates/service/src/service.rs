@@ -85,7 +85,7 @@ impl Service {
         &self.0.tasks.metrics
     }
 
-    /// Drops the kept answers about a queue, so that somebody who has changed many of its tasks sees the effect at once.
+    /// Clears the cached answers about a queue, so that the effect of a purge or a bulk change shows at once.
     pub(crate) fn forget_answers(&self, queue: &z4_types::QueueName) {
         self.0.forecasts.forget(queue);
         self.0.failures.forget(queue);

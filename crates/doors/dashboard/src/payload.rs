@@ -52,7 +52,7 @@ pub(crate) fn glimpse(bytes: &[u8]) -> Span {
     }
 }
 
-/// Returns `bytes` as text, if they are text that can be read.
+/// Returns `bytes` as text, if they are UTF-8 and do not look like binary data.
 pub(crate) fn as_text(bytes: &[u8]) -> Option<&str> {
     let is_readable =
         |text: &&str| text.chars().take(SHOWN_MAX).all(|it| !it.is_control() || it.is_whitespace());

@@ -255,7 +255,7 @@ impl ShardHistory {
         steps.map(|(step, _)| step).filter(|step| step.at >= tracked.since).collect()
     }
 
-    /// Returns the known steps of all queues together.
+    /// Returns the sums of all queues, for each step that was recorded.
     pub(super) fn of_all(&self, span: Span) -> Contribution {
         let (seen, stretches) = self.seen(span);
         let steps =

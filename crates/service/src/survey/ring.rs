@@ -237,7 +237,7 @@ impl Ring {
         })
     }
 
-    /// Returns the counts of this step and all later ones together.
+    /// Returns the sum of the counts from this step on.
     pub(super) fn counts_from(&self, step: u32) -> Counts {
         let mut sums = [0; 3];
         if self.points.back().is_some_and(|point| point.step >= step) {

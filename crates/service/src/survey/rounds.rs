@@ -37,7 +37,7 @@ const SLICE: Duration = Duration::from_millis(1);
 const WATCHED_FOR: Duration = Duration::from_secs(15);
 /// However many calls wait, we rest this many times as long as a round takes.
 const REST_FACTOR: u32 = 4;
-/// The pause after a round that has not given a leader its survey, because it is not ready yet.
+/// How long to wait before the next round if a new leader was not ready to be surveyed.
 const UNREADY_REST: Duration = Duration::from_millis(20);
 /// A follower is behind if it applies entries that are this much older than the round before.
 const BEHIND: z4_types::Duration = z4_types::Duration::from_secs(2);

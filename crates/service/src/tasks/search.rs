@@ -41,7 +41,7 @@ pub struct SearchPage {
     pub next_page_token: String,
 }
 
-/// Where a search goes on within a bucket. The default is the beginning.
+/// Where a search continues within a bucket. The default is the beginning.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Place {
     /// The queues with smaller names are done.

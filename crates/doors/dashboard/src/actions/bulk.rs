@@ -79,7 +79,7 @@ impl Bulk {
         self == Self::Purge && !["", purged(visit).0].contains(&visit.get("shown"))
     }
 
-    /// Counts the tasks, and asks. After a piece `has_failed`, it asks whether to go on from there.
+    /// Counts the tasks, and asks. If the last piece `has_failed`, asks whether to try it again.
     pub(super) async fn question(self, visit: &Visit, has_failed: bool) -> Result<Question, Failure> {
         let ([verb, _, what], queue) = (self.words(), visit.get("queue"));
         visit.session.authorize(Verb::Change, queue_or_any(queue))?;

@@ -211,7 +211,7 @@ def measure_tabs(cluster: Cluster, pages: dict[str, str], options: argparse.Name
     for shown in ([], urls):
         with open_tabs(cluster, shown):
             used = cpu(cluster)
-            time.sleep(3 * REFRESH)
+            time.sleep(3 * REFRESH)  # This waits for nothing: it is the period over which CPU time is measured.
             idle.append((cpu(cluster) - used) / (3 * REFRESH) * 100)
     print(f"Without pushes, the server uses {idle[0]:.1f} % of a core, and {idle[1]:.1f} % with the tabs.", flush=True)
 
