@@ -20,6 +20,7 @@ use z4_net::ClientTls;
 use z4_proto::{CLUSTER, gather};
 
 use crate::tls::Dial;
+use crate::together::Together;
 
 /// The cluster that a client has met, if any. All its channels share this.
 pub(crate) type Cluster = Arc<OnceLock<HeaderValue>>;
@@ -38,16 +39,18 @@ pub(crate) struct Channel {
     inner: tonic::transport::Channel,
     cluster: Cluster,
     authorization: Option<HeaderValue>,
+    pub(crate) together: Together,
 }
 
 impl Channel {
     /// Returns a channel that connects when it is first used. This must be called inside a tokio runtime.
     pub(crate) fn new(endpoint: &Endpoint, cluster: Cluster, login: Option<&Login>) -> Self {
+        let together = Together::default();
         let Some(Login { tls, authorization }) = login else {
-            return Self { inner: gather::channel(endpoint), cluster, authorization: None };
+            return Self { inner: gather::channel(endpoint), cluster, authorization: None, together };
         };
         let inner = endpoint.connect_with_connector_lazy(Dial(tls.clone()));
-        Self { inner, cluster, authorization: authorization.clone() }
+        Self { inner, cluster, authorization: authorization.clone(), together }
     }
 }
 

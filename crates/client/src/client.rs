@@ -5,6 +5,7 @@
 //! - Calls about the hosts of a cluster: `members.rs`.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -24,7 +25,7 @@ use crate::task::pb_duration;
 use crate::trace::Sending;
 use crate::{
     ConsumerBuilder, Created, Error, Freshness, Info, NewTask, ProducerBuilder, Pull, PullStream, Queue,
-    Settlement, StoredTask, Task, TaskState, random,
+    Settlement, StoredTask, Task, TaskState, random, together,
 };
 
 /// The deadline when we ask for the hosts of the cluster. This happens in the background.
@@ -272,6 +273,9 @@ impl Client {
 
     /// Creates a task, and returns when a majority of the replicas has it on disk. Retries cannot create it twice.
     ///
+    /// Concurrent calls for one queue share requests, so share one client among your tokio tasks. A lone call is sent
+    /// at once. One that comes while another is under way waits for that, but only for 2 ms.
+    ///
     /// # Errors
     /// An error of any kind. After `OutcomeUnknown` the task may exist; the message names the request id with which
     /// you can safely try again.
@@ -295,7 +299,8 @@ impl Client {
         let request =
             v1::CreateTaskRequest { queue: queue.into(), task: Some(task), request_id: String::new() };
         let about = About::Queue(queue);
-        let send = |c, r| async move { tasks(c).create_task(r).await };
+        let (is_first, until) = (AtomicBool::new(true), Instant::now() + self.timeout());
+        let send = |c, r| together::create(c, r, is_first.swap(false, Relaxed).then_some(until));
         let reply = self.call(about, Again::SameId, request, send).await;
         let reply = reply.map_err(|error| error.of_create(&id)).inspect_err(|error| span.failed(error))?;
         self.endpoints().leads(about, &reply.forwarded_to);

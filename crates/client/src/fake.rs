@@ -50,6 +50,7 @@ impl<Req, Rep> Call<Req, Rep> {
 pub(crate) type Push = Session<v1::PushRequest, v1::PushReply>;
 pub(crate) type Pull = Session<v1::PullRequest, v1::PullReply>;
 pub(crate) type Create = Call<v1::CreateTaskRequest, v1::CreateTaskResponse>;
+pub(crate) type Batch = Call<v1::BatchCreateTasksRequest, v1::BatchCreateTasksResponse>;
 pub(crate) type Settle = Call<v1::SettleRequest, v1::SettleResponse>;
 
 /// A server whose streams and calls are answered by a test.
@@ -58,6 +59,7 @@ pub(crate) struct Fake {
     pub(crate) pushes: mpsc::UnboundedReceiver<Push>,
     pub(crate) pulls: mpsc::UnboundedReceiver<Pull>,
     pub(crate) creates: mpsc::UnboundedReceiver<Create>,
+    pub(crate) batches: mpsc::UnboundedReceiver<Batch>,
     pub(crate) settles: mpsc::UnboundedReceiver<Settle>,
 }
 
@@ -65,6 +67,7 @@ struct Service {
     pushes: mpsc::UnboundedSender<Push>,
     pulls: mpsc::UnboundedSender<Pull>,
     creates: mpsc::UnboundedSender<Create>,
+    batches: mpsc::UnboundedSender<Batch>,
     settles: mpsc::UnboundedSender<Settle>,
 }
 
@@ -75,14 +78,20 @@ impl Fake {
         let (pushes_in, pushes) = mpsc::unbounded_channel();
         let (pulls_in, pulls) = mpsc::unbounded_channel();
         let (creates_in, creates) = mpsc::unbounded_channel();
+        let (batches_in, batches) = mpsc::unbounded_channel();
         let (settles_in, settles) = mpsc::unbounded_channel();
-        let service =
-            Service { pushes: pushes_in, pulls: pulls_in, creates: creates_in, settles: settles_in };
+        let service = Service {
+            pushes: pushes_in,
+            pulls: pulls_in,
+            creates: creates_in,
+            batches: batches_in,
+            settles: settles_in,
+        };
         let server = tonic::transport::Server::builder()
             .add_service(TasksServer::new(service))
             .serve_with_incoming(TcpListenerStream::new(listener));
         tokio::spawn(server);
-        Self { address, pushes, pulls, creates, settles }
+        Self { address, pushes, pulls, creates, batches, settles }
     }
 
     pub(crate) async fn push(&mut self) -> Push {
@@ -154,10 +163,11 @@ impl Tasks for Service {
 
     async fn batch_create_tasks(
         &self,
-        _: Request<v1::BatchCreateTasksRequest>,
+        request: Request<v1::BatchCreateTasksRequest>,
     ) -> Result<Response<v1::BatchCreateTasksResponse>, Status> {
-        Err(Status::unimplemented("not faked"))
+        unary(&self.batches, request).await
     }
+
     async fn lease_tasks(
         &self,
         _: Request<v1::LeaseTasksRequest>,

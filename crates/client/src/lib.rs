@@ -1,8 +1,8 @@
 //! The client library of z4: finds a host, follows the leader, retries safely, and sends tasks in batches.
 //!
 //! A [`Client`] needs the address of one host and learns the others from it. It connects to a host when it first
-//! needs it. Calls go to the leader if it is known, and to another host if one fails. A [`Producer`] collects
-//! single pushes into batches. A [`Consumer`] runs a handler for each task and acknowledges in batches. A
+//! needs it. Calls go to the leader if it is known, and to another host if one fails. Concurrent calls of
+//! [`Client::create`] share requests. A [`Producer`] collects single pushes into batches on a stream. A [`Consumer`] runs a handler for each task and acknowledges in batches. A
 //! [`PullStream`] is the same without handlers, for those who want to see every batch. Every call ends within its
 //! deadline, and the [`kind`](Error::kind) of an [`Error`] says what to do next.
 //!
@@ -78,6 +78,7 @@ mod sql;
 mod stored;
 mod task;
 mod tls;
+mod together;
 mod trace;
 mod url;
 mod wait;

@@ -24,6 +24,7 @@ from z4 import _forking as forking
 from z4._channels import Channel, Channels
 from z4._endpoints import Endpoints
 from z4._target import Target
+from z4._together import AsyncTogether, Together, may_share
 from z4.errors import CheckFirst, Error, TryAgain, Untrusted, blames_host, unreachable
 from z4.v1 import admin_pb2
 
@@ -82,6 +83,8 @@ class Send:
     method: Method
     request: Any
     timeout: float
+    is_first: bool = False
+    """Whether this is the first attempt of a call. Those of pushes can share a request."""
 
 
 @dataclass(frozen=True)
@@ -130,13 +133,14 @@ class Distrust:
 def attempts(endpoints: Endpoints, call: Call[T], timeout: float) -> Steps[T]:
     """Makes a call until it is answered, or cannot be answered, or its time is up."""
     until = time.monotonic() + timeout
-    backoff, hops = Backoff(), 0
+    backoff, hops, is_first = Backoff(), 0, True
     doubt: Optional[CheckFirst] = None
     distrust = Distrust(endpoints)
     while True:
         address = endpoints.address(call.queue)
         left = max(until - time.monotonic(), ATTEMPT_MIN)
-        answer = yield Send(address, call.method, call.request, left)
+        answer = yield Send(address, call.method, call.request, left, is_first)
+        is_first = False
         if not isinstance(answer, Error):
             endpoints.leads(call.queue, getattr(answer, "forwarded_to", ""))
             if endpoints.look_around():
@@ -202,6 +206,8 @@ def look_around(endpoints: Endpoints, address: str) -> Steps[None]:
 class Hosts:
     """What `Cluster` and `AsyncCluster` have in common."""
 
+    _together: Union[Together, AsyncTogether]
+
     def __init__(self, target: Target, timeout: float, library: Any) -> None:
         self.endpoints = Endpoints(target.addresses)
         self.timeout = timeout
@@ -252,12 +258,16 @@ def _forked() -> None:
     for hosts in _all:
         hosts.endpoints.forked()
         hosts._channels.forked()
+        hosts._together.reset()
 
 
 class Cluster(Hosts):
     """Makes calls and waits for their answers. Several threads may use it."""
 
+    _together: Together
+
     def __init__(self, target: Target, timeout: float) -> None:
+        self._together = Together()
         super().__init__(target, timeout, grpc)
 
     def call(self, call: Call[T]) -> T:
@@ -275,6 +285,8 @@ class Cluster(Hosts):
             answer = None
             if isinstance(step, Pause):
                 time.sleep(step.seconds)
+            elif may_share(step):
+                answer = self._together.send(step, self.send)
             else:
                 answer = self.send(step)
 
@@ -289,7 +301,10 @@ class Cluster(Hosts):
 class AsyncCluster(Hosts):
     """The same for asyncio. All calls must come from one event loop."""
 
+    _together: AsyncTogether
+
     def __init__(self, target: Target, timeout: float) -> None:
+        self._together = AsyncTogether()
         super().__init__(target, timeout, grpc.aio)
 
     async def call(self, call: Call[T]) -> T:
@@ -307,6 +322,8 @@ class AsyncCluster(Hosts):
             answer = None
             if isinstance(step, Pause):
                 await asyncio.sleep(step.seconds)
+            elif may_share(step):
+                answer = await self._together.send(step, self.send)
             else:
                 answer = await self.send(step)
 

@@ -28,6 +28,8 @@ class TaskCalls(Calls):
 
         The payload can be bytes, text, or anything that JSON can express. `TaskOptions` lists the options, such as
         `delay=60`, `deliver_at=...`, `priority=1`, `key="order-7"`, `group="acme"` and `metadata={"user": "u1"}`.
+
+        Concurrent pushes to one queue share requests, so use one client for all of them. A lone push is sent at once.
         """
         return self._run(requests.push(self._cluster, queue, payload, options))
 
