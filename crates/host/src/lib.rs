@@ -64,6 +64,7 @@ pub use routing::{
     Answered, Attempt, Destination, Pauses, Repeat, Retries, Router, Waiting, WaitingRoom, Way,
 };
 pub use running::{Host, Network};
+pub use z4_multiraft::wake_afterwards;
 pub use z4_multiraft::{Answer, Fault, Fullness, MachineRows, Mode, News, ReplicaStatus};
 pub use z4_registry::{
     BucketProgress, Change, FOR_CLIENTS, Host as Member, HostStatus, Learners, Liveness, Placement, Refusal,

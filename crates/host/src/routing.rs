@@ -20,6 +20,7 @@ mod routes;
 mod waiting;
 
 use std::collections::BTreeMap;
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
@@ -184,7 +185,11 @@ impl Router {
                 Err(error) => break error,
             };
             if let Some((at, until)) = next {
-                let attempted = timeout_at(until, self.unless_replaced(way, &at, attempt(at.clone()))).await;
+                let attempted = {
+                    // Every future around the attempt would copy it, unless it is pinned.
+                    let attempt = pin!(attempt(at.clone()));
+                    timeout_at(until, self.unless_replaced(way, &at, attempt)).await
+                };
                 let error = match attempted {
                     Ok(Ok(answer)) => return Ok((answer, at)),
                     Ok(Err(error)) => error,
@@ -204,7 +209,7 @@ impl Router {
                 }
             }
             tried.clear();
-            match self.end_round(way, shard, &mut pauses).await {
+            match Box::pin(self.end_round(way, shard, &mut pauses)).await {
                 Ok(true) => {}
                 Ok(false) => break self.unanswered(way, shard, last),
                 Err(error) => break error,
@@ -265,12 +270,12 @@ impl Router {
         &self,
         way: Way<'_>,
         at: &Attempt,
-        attempt: impl Future<Output = Result<T, Error>>,
+        attempt: Pin<&mut impl Future<Output = Result<T, Error>>>,
     ) -> Result<T, Error> {
         let asked = at.host.as_ref().filter(|_| way.who == Who::Leader && way.repeat != Repeat::Unsafe);
         // `select!` may yield before it polls anything. Calls to this host rely on their first poll for their order.
         let Some(asked) = asked else { return attempt.await };
-        let replaced = async {
+        let replaced = Box::pin(async {
             let replica = self.local.registry().replica_on(at.shard, asked).map(|replica| replica.id);
             let expected = [None, self.local.elected(at.shard), replica];
             while expected.contains(&self.local.elected(at.shard)) {
@@ -279,11 +284,10 @@ impl Router {
             // A host that has just handed over still answers earlier calls.
             sleep(LEADER_CHECK).await;
             Error::Unanswered(asked.clone())
-        };
-        let mut attempt = std::pin::pin!(attempt);
+        });
         tokio::select! {
             biased;
-            answer = &mut attempt => answer,
+            answer = attempt => answer,
             error = replaced => Err(error),
         }
     }

@@ -5,6 +5,7 @@
 //!
 //! The inbox has no limit of its own. Callers reserve memory for every request before they send it (`z4-host`).
 
+use std::cell::RefCell;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::thread::Thread;
@@ -19,6 +20,27 @@ const AWAKE: u8 = 0;
 const LIGHT: u8 = 1;
 /// The reader sleeps, and only urgent messages wake it.
 const DEEP: u8 = 2;
+
+thread_local! {
+    /// Inside [`wake_afterwards`]: the readers that have to be woken at its end.
+    static TO_WAKE: RefCell<Option<Vec<Thread>>> = const { RefCell::new(None) };
+}
+
+/// Runs `send`, and only then wakes the drivers to which it has sent something. So a driver finds all requests at once,
+/// and does not take the core away from the sender after the first one. `send` must be quick, and must not block.
+pub fn wake_afterwards<T>(send: impl FnOnce() -> T) -> T {
+    /// Wakes the readers, also after a panic.
+    struct End(Option<Vec<Thread>>);
+
+    impl Drop for End {
+        fn drop(&mut self) {
+            TO_WAKE.replace(self.0.take()).iter().flatten().for_each(Thread::unpark);
+        }
+    }
+
+    let _end = End(TO_WAKE.replace(Some(Vec::new())));
+    send()
+}
 
 /// A queue of messages from many threads to a single reader, which sleeps while there are none.
 #[derive(Debug)]
@@ -69,7 +91,10 @@ impl<T> Inbox<T> {
     }
 
     fn wake(&self) {
-        if let Some(reader) = self.reader.get() {
+        let Some(reader) = self.reader.get() else { return };
+        let later = TO_WAKE
+            .try_with(|readers| readers.borrow_mut().as_mut().map(|readers| readers.push(reader.clone())));
+        if later != Ok(Some(())) {
             reader.unpark();
         }
     }
@@ -111,6 +136,19 @@ impl<T> Inbox<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn many_messages_wake_their_reader_once_and_afterwards() {
+        let inbox = Inbox::default();
+        inbox.attach();
+        inbox.sleep.store(LIGHT, Ordering::SeqCst);
+        wake_afterwards(|| {
+            (0..3).for_each(|letter| inbox.push(letter).expect("open"));
+            assert_eq!(TO_WAKE.with_borrow(|readers| readers.as_ref().map(Vec::len)), Some(1));
+        });
+        // This would never return if the thread had not been woken.
+        std::thread::park();
+    }
 
     #[test]
     fn a_reader_sleeps_through_writes_while_it_can_do_nothing_with_them() {

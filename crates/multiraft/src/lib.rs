@@ -42,6 +42,7 @@ mod worker;
 pub use clock::WallClock;
 pub use driver::{DigestWatch, Driver, Input, LogOrder, Settings};
 pub use inbox::Inbox;
+pub use inbox::wake_afterwards;
 pub use leaders::{Leader, Leaders};
 pub use machine::{Admission, Applied, Read, Refuse, Refused, StateMachine};
 pub use metrics::{Histogram, Metrics};

@@ -76,6 +76,13 @@ pub(crate) struct Served {
     pub(crate) service: usize,
 }
 
+impl Served {
+    /// Returns whether a call can stay open as long as its client likes.
+    fn lasts(&self) -> bool {
+        self.waits || self.method.client_streams || self.method.server_streams
+    }
+}
+
 /// Any gRPC service that tonic has generated.
 pub trait Serve: Send + Sync {
     /// Answers a request. An error is also returned as an answer.
@@ -100,13 +107,18 @@ where
 }
 
 impl Calls {
+    /// Returns whether `path` is a gRPC method with one request and one answer, which has a time limit.
+    pub(crate) fn is_short(&self, path: &str) -> bool {
+        self.methods.get(path).is_some_and(|served| !served.lasts())
+    }
+
     /// Answers a request. `link` is the connection that it came over.
     pub(crate) async fn answer(&self, link: Link, mut request: Request<Body>) -> Response<AnswerBody> {
         if !is_grpc(&request) {
             return match self.connect.as_ref().filter(|connect| connect.claims(request.uri().path())) {
-                // In a box, so that gRPC calls do not need its memory.
+                // In boxes, so that gRPC calls do not need their memory.
                 Some(connect) => Box::pin(connect.answer(self, link, request)).await,
-                None => self.plain.answer(self, link, request).await,
+                None => Box::pin(self.plain.answer(self, link, request)).await,
             };
         }
         let served = self.methods.get(request.uri().path());
@@ -146,9 +158,8 @@ impl Calls {
     ) -> Response<AnswerBody> {
         let (method, status) = (served.method, served.status);
         let mut end = End::new(&self.handle, Some(&served.path));
-        let waits = served.waits || method.client_streams || method.server_streams;
         let session = visitor.session();
-        let places = match self.places(&link, visitor, waits) {
+        let places = match self.places(&link, visitor, served.lasts()) {
             Ok(places) => places,
             Err(failure) => return refused(status(failure), link, end),
         };

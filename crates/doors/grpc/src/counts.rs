@@ -30,8 +30,8 @@ impl End {
     /// Looks for the status of a gRPC call in these headers. A server can send it before the messages (headers) or
     /// after them (trailers).
     pub(crate) fn see(&mut self, headers: &HeaderMap) {
-        if let Some(status) = Status::from_header_map(headers) {
-            self.count(status.code());
+        if let Some(code) = headers.get(Status::GRPC_STATUS) {
+            self.count(Code::from_bytes(code.as_bytes()));
         }
     }
 

@@ -1,4 +1,4 @@
-//! Serves one connection of HTTP/2: accepts its calls, runs each in a task, and sends the answers.
+//! Serves one connection of HTTP/2: accepts its calls, runs them, and sends the answers.
 //!
 //! ```text
 //!   socket ──► h2 ──► the connection's task ──► Inbound ──► the call's task ──answer──► h2 ──► socket
@@ -6,13 +6,17 @@
 //! ```
 //! hyper would do all this for us, except for what `inbound.rs` is about (ADR-0028).
 //!
+//! Only streams, calls that wait and large requests get a task of their own. The others run in the connection's task. So all
+//! calls that arrive together wake the driver once, and their answers wake one task and take one write (ADR-0035).
+//!
 //! # Invariants
 //! - Between two turns of the socket (`frames.rs`), every frame of a request is taken out of the library.
 
 use std::future::{Future, poll_fn};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,6 +25,7 @@ use futures_util::stream::FuturesUnordered;
 use h2::server::{Builder, SendResponse};
 use h2::{Ping, PingPong, Reason, SendStream};
 use http_body::Body as _;
+use tokio::task::coop::unconstrained;
 use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
@@ -30,6 +35,7 @@ use crate::budget::CALLS_MAX;
 use crate::calls::Calls;
 use crate::connections::Link;
 use crate::inbound::Inbound;
+use crate::rounds::Rounds;
 use crate::socket::Socket;
 
 /// How many bytes a client can send ahead on one stream. That is half of what it can send on a connection, so a
@@ -71,27 +77,46 @@ pub(crate) async fn serve(
     };
     let mut silence = pin!(silence(connection.ping_pong().expect("it is taken only here")));
     let (mut requests, mut is_stopping) = (FuturesUnordered::new(), false);
-    poll_fn(|cx| {
+    let (mut short, rounds) = (FuturesUnordered::new(), Rounds::new());
+    let mut round = |cx: &mut Context<'_>, has_calls: &mut bool| {
         if !is_stopping && stop.as_mut().poll(cx).is_ready() {
             is_stopping = true;
             connection.graceful_shutdown();
         }
+        *has_calls |= run(&mut short, cx);
         while let Poll::Ready(accepted) = connection.poll_accept(cx)? {
             let Some((request, respond)) = accepted else { return Poll::Ready(Ok(())) };
-            let request = request.map(|frames| {
-                let (body, filling) = Inbound::new(frames);
-                requests.extend(filling);
-                Body::new(body)
-            });
-            tokio::spawn(call(Arc::clone(calls), link.clone(), request, respond));
+            let (head, frames) = request.into_parts();
+            let (body, filling) = Inbound::new(frames);
+            let is_short = filling.is_none() && calls.is_short(head.uri.path());
+            requests.extend(filling);
+            let request = Request::from_parts(head, Body::new(body));
+            if is_short {
+                // It begins in the next round. tokio's budget is for one call, and would stop most of many.
+                short.push(unconstrained(call(calls, link.clone(), request, respond)));
+                *has_calls = true;
+                cx.waker().wake_by_ref();
+            } else {
+                let (calls, link) = (Arc::clone(calls), link.clone());
+                tokio::spawn(async move { call(&calls, link, request, respond).await });
+            }
         }
         while requests.poll_next_unpin(cx) == Poll::Ready(Some(())) {}
         if turn.begin_next() {
             cx.waker().wake_by_ref();
         }
         silence.as_mut().poll(cx).map(Ok)
-    })
-    .await
+    };
+    poll_fn(|cx| z4_host::wake_afterwards(|| rounds.poll(cx, &mut round))).await
+}
+
+/// Lets the calls go on that can. Returns whether one has ended. A call that panics is dropped, which resets its stream.
+fn run(calls: &mut FuturesUnordered<impl Future<Output = ()>>, cx: &mut Context<'_>) -> bool {
+    let before = calls.len();
+    while let Ok(Poll::Ready(Some(()))) | Err(_) =
+        catch_unwind(AssertUnwindSafe(|| calls.poll_next_unpin(cx)))
+    {}
+    calls.len() < before
 }
 
 /// Returns when the client has not answered a ping in time.
@@ -105,12 +130,16 @@ async fn silence(mut pings: PingPong) {
 }
 
 /// Answers one call. It is dropped as soon as its client cancels it.
-async fn call(calls: Arc<Calls>, link: Link, request: Request<Body>, mut respond: SendResponse<Bytes>) {
-    let (head, mut body) = tokio::select! {
-        biased;
-        answer = calls.answer(link, request) => answer.into_parts(),
-        _ = poll_fn(|cx| respond.poll_reset(cx)) => return,
+async fn call(calls: &Calls, link: Link, request: Request<Body>, mut respond: SendResponse<Bytes>) {
+    let answer = {
+        let mut answering = pin!(calls.answer(link, request));
+        poll_fn(|cx| match answering.as_mut().poll(cx) {
+            Poll::Ready(answer) => Poll::Ready(Some(answer)),
+            Poll::Pending => respond.poll_reset(cx).map(|_| None),
+        })
+        .await
     };
+    let Some((head, mut body)) = answer.map(Response::into_parts) else { return };
     let is_empty = body.is_end_stream();
     let sent = match respond.send_response(Response::from_parts(head, ()), is_empty) {
         Ok(mut stream) if !is_empty => send(&mut body, &mut stream).await,

@@ -90,6 +90,7 @@ mod openapi;
 mod origin;
 mod plain;
 mod port;
+mod rounds;
 mod schema;
 mod socket;
 

@@ -68,7 +68,7 @@ impl Logins {
         };
         if is_exempt {
             let places = Places::Stranger { _place: link.stranger()? };
-            let body = timeout(PIECE_MAX, read_short(std::mem::take(request.body_mut())))
+            let body = Box::pin(timeout(PIECE_MAX, read_short(std::mem::take(request.body_mut()))))
                 .await
                 .map_err(|_| too_slow())??;
             // The length in front of a gRPC message would reserve memory.
@@ -100,7 +100,8 @@ pub(crate) async fn while_allowed<T>(
     answer: impl Future<Output = T>,
 ) -> Result<T, Failure> {
     let Some(session) = session else { return Ok(answer.await) };
-    let revoked = async {
+    // In a box, so that calls without a login do not need its memory.
+    let revoked = Box::pin(async {
         let failure = session.revoked().await;
         sleep(GRACE).await;
         // `Unavailable` would promise that nothing was done.
@@ -108,7 +109,7 @@ pub(crate) async fn while_allowed<T>(
             kind: if failure.kind == Kind::Unavailable { Kind::OutcomeUnknown } else { failure.kind },
             ..failure
         }
-    };
+    });
     tokio::select! {
         biased;
         answer = answer => Ok(answer),

@@ -142,7 +142,7 @@ impl Router {
         let attempt = |Attempt { shard, host }| async move {
             let Some(host) = host else { return self.local.serve(shard, wanted.clone(), held.clone()).await };
             let question = Question::Machine(MachineCall { shard: shard.0, wanted: Some(wanted.clone()) });
-            let PeerAnswer::Machine(answer) = self.ask(&host, shard, question).await? else {
+            let PeerAnswer::Machine(answer) = Box::pin(self.ask(&host, shard, question)).await? else {
                 return Err(Error::unreadable());
             };
             Ok(answer)
