@@ -31,7 +31,7 @@ const FILTER: &str = "failures = 0";
 pub(crate) async fn run(plan: &Plan, target: &mut Target) -> Result<Vec<Sample>> {
     let queue = target.queue("bulk").await?;
     let total = plan.tasks.unwrap_or(TASKS_DEFAULT);
-    sustained::create(plan, target, &queue, total).await?;
+    sustained::create(plan, target, &queue, total, None).await?;
     let client = target.client()?;
     let other = beside(target, &client, &queue).await?;
     target.until_quiet().await;

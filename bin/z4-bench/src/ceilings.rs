@@ -16,9 +16,9 @@ use anyhow::{Context, Result};
 use crate::Plan;
 use crate::echo::Echo;
 use crate::link::{Batch, Consumer, Goal, Producer, body, connect};
-use crate::login::Login;
 use crate::report::{Sample, micros, record};
-use crate::{sync, throughput};
+use crate::sync::Load;
+use crate::throughput;
 
 /// Name of the echo server's result with which z4's push throughput is compared.
 pub(crate) const PUSH_ECHO: &str = "stream echo, push";
@@ -47,11 +47,7 @@ pub(crate) async fn run(plan: &Plan, dir: &Path) -> Result<Vec<Sample>> {
     samples.push(push(plan, &echo).await.context("push echo")?);
     samples.push(pull(plan, &echo).await.context("pull echo")?);
     for (callers, name) in [(1, UNARY_ECHO_1), (plan.callers, UNARY_ECHO_MANY)] {
-        let (rate, latency) =
-            sync::load(&echo.address(), &Login::default(), "echo", callers, plan.payload, ECHO_TIME)
-                .await
-                .context(name)?;
-        samples.push(Sample::new(name, rate, "calls/s").latency("call to answer", &latency));
+        samples.push(Load { callers, payload: plan.payload, time: ECHO_TIME }.on_echo(name, &echo).await?);
     }
     Ok(samples)
 }

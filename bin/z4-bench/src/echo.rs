@@ -15,7 +15,8 @@ use bytes::Bytes;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
-use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status, Streaming};
 use z4_proto::v1;
 use z4_proto::v1::pull_reply::{Message as Said, Opened, Settled, Tasks as Batch};
@@ -24,6 +25,8 @@ use z4_proto::v1::tasks_server::{Tasks, TasksServer};
 
 /// The task id in all answers of the echo server, which creates no tasks.
 const ID: &str = "01arz3ndektsv4rrffq69g5fav";
+/// The name of the server's threads.
+const THREADS: &str = "z4-echo";
 /// Tasks per batch on the pull stream, as many as z4 sends.
 const PULL_BATCH: u32 = 1_000;
 /// How many replies may wait until the connection can send them.
@@ -42,7 +45,8 @@ impl Echo {
     /// # Errors
     /// If no port or thread is available.
     pub(crate) fn start(payload: usize) -> Result<Self> {
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+        let runtime =
+            tokio::runtime::Builder::new_multi_thread().thread_name(THREADS).enable_all().build()?;
         let listener =
             runtime.block_on_here(TcpListener::bind("127.0.0.1:0")).context("no port for the echo server")?;
         let address = listener.local_addr()?;
@@ -51,15 +55,20 @@ impl Echo {
         let server = tonic::transport::Server::builder()
             .initial_stream_window_size(8 << 20)
             .initial_connection_window_size(32 << 20)
-            .tcp_nodelay(true)
             .add_service(service);
-        runtime.spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
+        // As in a tonic server that opens its port itself. The builder's setting does not apply to other listeners.
+        runtime.spawn(server.serve_with_incoming(TcpIncoming::from(listener).with_nodelay(Some(true))));
         Ok(Self { runtime: Some(runtime), address })
     }
 
     /// Returns the address of the echo server, `host:port`.
     pub(crate) fn address(&self) -> String {
         self.address.to_string()
+    }
+
+    /// Returns how much CPU time the threads of the echo server have used, seconds.
+    pub(crate) fn cpu_seconds() -> f64 {
+        crate::usage::own_threads_cpu_seconds(THREADS)
     }
 }
 

@@ -86,8 +86,9 @@ async fn measure(what: What, plan: &Plan, mut store: Store) -> Result<Vec<Sample
 /// Returns each of our samples with its ratio to etcd, followed by the sample of etcd.
 fn compared(ours: Vec<Sample>, theirs: Vec<Sample>) -> Vec<Sample> {
     let both = |(ours, theirs): (Sample, Sample)| {
-        let ratio = ours.value / theirs.value;
-        [ours.detail("times_etcd", ratio), Sample { name: format!("etcd: {}", theirs.name), ..theirs }]
+        let (ratio, cpu) = (ours.value / theirs.value, ours.cpu_ratio(&theirs));
+        let ours = ours.detail("times_etcd", ratio).detail("server_cpu_times_etcd", cpu);
+        [ours, Sample { name: format!("etcd: {}", theirs.name), ..theirs }]
     };
     ours.into_iter().zip(theirs).flat_map(both).collect()
 }

@@ -35,7 +35,7 @@ const PEACE: Duration = Duration::from_secs(10);
 pub(crate) async fn run(plan: &Plan, target: &mut Target) -> Result<Vec<Sample>> {
     let queue = target.queue("large").await?;
     let total = plan.tasks.unwrap_or(TASKS_DEFAULT);
-    let (mut samples, pushed) = sustained::create(plan, target, &queue, total).await?;
+    let (mut samples, pushed) = sustained::create(plan, target, &queue, total, None).await?;
     let client = target.client()?;
     let ids = pushed.samples.iter().map(sustained::parse).collect::<Result<Vec<_>>>()?;
     ensure!(!ids.is_empty(), "no task was pushed");
@@ -50,7 +50,7 @@ pub(crate) async fn run(plan: &Plan, target: &mut Target) -> Result<Vec<Sample>>
         .await?,
     );
     let purged = target.queue("purged").await?;
-    sustained::create(plan, target, &purged, (total / PURGED_PART).max(1)).await?;
+    sustained::create(plan, target, &purged, (total / PURGED_PART).max(1), None).await?;
     samples.extend(purge(target, &client, &purged).await?);
     Ok(samples)
 }

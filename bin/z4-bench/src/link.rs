@@ -89,6 +89,19 @@ pub(crate) async fn connect_as(address: &str, login: &Login) -> Result<Channel> 
     Ok(Channel::new(channel, login.bearer()))
 }
 
+/// Connects with tonic's own settings, like a program that has only generated code. Unlike [`connect_as`], it does not
+/// join small writes, except with TLS.
+///
+/// # Errors
+/// As [`connect`].
+pub(crate) async fn connect_plainly(address: &str, login: &Login) -> Result<Channel> {
+    if login.tls.is_some() {
+        return connect_as(address, login).await;
+    }
+    let channel = Endpoint::from_shared(format!("http://{address}"))?.connect().await;
+    Ok(Channel::new(channel.with_context(|| format!("cannot reach {address}"))?, login.bearer()))
+}
+
 type Opening<R> = Pin<Box<dyn Future<Output = Result<Response<Streaming<R>>, Status>> + Send>>;
 
 /// A gRPC stream on which the benchmark sends requests and receives replies.

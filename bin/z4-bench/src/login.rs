@@ -44,6 +44,18 @@ impl Login {
         Ok(Self { tls: Some(tls), authorization: Some(authorization) })
     }
 
+    /// Returns our client library with this login.
+    ///
+    /// # Errors
+    /// If the address is not valid.
+    pub(crate) fn client(&self, address: &str) -> Result<Client> {
+        let mut builder = Client::builder([address]);
+        if let Some((tls, authorization)) = self.tls.clone().zip(self.authorization.as_ref()) {
+            builder = builder.tls(tls).token(authorization.to_str()?.trim_start_matches("Bearer "));
+        }
+        Ok(builder.build()?)
+    }
+
     /// Returns what adds the token to each call.
     pub(crate) fn bearer(&self) -> Bearer {
         Bearer(self.authorization.clone())

@@ -6,7 +6,7 @@
 //!
 //! The load generator shares the machine with the server and must use little CPU. So it encodes frames once ([`wire`])
 //! and does not fully decode answers. It is therefore faster than a client library, but that does not make the server
-//! faster.
+//! faster. The output names the benchmarks that use it.
 //!
 //! # Caveats
 //! - On a shared machine, absolute figures vary by a fifth from one minute to the next. Compare ratios within a run.
@@ -90,6 +90,7 @@ pub(crate) enum Output {
   z4-bench sustained --tasks 1000000         one million tasks instead of five
   z4-bench groups neighbour                  what groups cost, and what they gain
   z4-bench kv --hosts 3 --etcd /usr/bin/etcd the key-value store, and etcd with the same load
+  z4-bench sync --redis redis-server         single calls, and Redis with an fsync for each write
   z4-bench sql --mariadb /usr/sbin/mariadbd  SQL, and MariaDB with the same tasks
   z4-bench machine --batch 100               a state machine of the library, on three hosts
   z4-bench overload --memory 512M            limit the server's memory (needs root)
@@ -133,8 +134,9 @@ struct Arguments {
     /// --runs 1
     #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=100))]
     runs: u64,
-    /// Duration of each benchmark in seconds. Default: cycle, groups and e2e 10, sync 5, delayed 20, overload 60, kv and
-    /// kv-pages 3, kv-watchers and machine 5, shards 20. The others have no fixed duration. Example: --seconds 30
+    /// Duration of each benchmark in seconds. Default: cycle, groups and e2e 10, sync 3, delayed 20, overload 60, kv and
+    /// kv-pages 3, kv-watchers and machine 5, shards 20. For sustained: after how long 20,000 of its tasks
+    /// a second come due; default: never. The others have no fixed duration. Example: --seconds 30
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: Option<u64>,
     /// Number of tasks. Default: push, consume, neighbour, split and sql 1,000,000, delayed 100,000, sustained 5,000,000, large
@@ -149,6 +151,9 @@ struct Arguments {
     /// /usr/bin/etcd
     #[arg(long, value_name = "PROGRAM", conflicts_with_all = ["target", "memory"])]
     etcd: Option<PathBuf>,
+    /// For sync: also measure this Redis server, with `appendfsync always`. Example: --redis /usr/bin/redis-server
+    #[arg(long, value_name = "PROGRAM", conflicts_with = "target")]
+    redis: Option<PathBuf>,
     /// For sql: also measure this MariaDB server, with the same tasks. Example: --mariadb /usr/sbin/mariadbd
     #[arg(long, value_name = "PROGRAM", conflicts_with = "target")]
     mariadb: Option<PathBuf>,
@@ -225,6 +230,7 @@ pub(crate) struct Plan {
     tasks: Option<u64>,
     keys: Option<u64>,
     etcd: Option<PathBuf>,
+    redis: Option<PathBuf>,
     follower: bool,
     mariadb: Option<PathBuf>,
     shards: u32,
@@ -248,6 +254,7 @@ impl Plan {
             keys: arguments.keys,
             follower: arguments.follower,
             etcd: arguments.etcd.clone(),
+            redis: arguments.redis.clone(),
             mariadb: arguments.mariadb.clone(),
             shards: arguments.shards,
             rate: arguments.rate,
@@ -357,6 +364,7 @@ async fn measure(arguments: &Arguments) -> Result<Document> {
         results: figures(&rounds[0].concat(), &ceilings),
         comparisons: comparisons.collect(),
         ceilings,
+        notes: what::notes(&wanted, plan.redis.is_some()),
         warnings,
         failures,
     })

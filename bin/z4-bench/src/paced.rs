@@ -33,7 +33,7 @@ const DELAYED_SECONDS_DEFAULT: u64 = 20;
 /// Time from the start of the benchmark until the first delayed task is due. All tasks must be pushed by then.
 const LEAD: Duration = Duration::from_secs(3);
 
-fn wall_ns() -> u64 {
+pub(super) fn wall_ns() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_nanos()).expect("until the year 2554")
 }
@@ -60,7 +60,7 @@ async fn consumers(
     Ok(running)
 }
 
-async fn join(consumers: Vec<JoinHandle<Result<Micros>>>, within: Duration) -> Result<Micros> {
+pub(super) async fn join(consumers: Vec<JoinHandle<Result<Micros>>>, within: Duration) -> Result<Micros> {
     let mut sum = micros();
     let until = tokio::time::Instant::now() + within;
     for consumer in consumers {
@@ -131,18 +131,16 @@ pub(crate) async fn e2e(plan: &Plan, target: &Target) -> Result<Vec<Sample>> {
     Ok(vec![sample])
 }
 
-/// Measures how late delayed tasks are, and counts those that are early, which must not happen.
-///
-/// # Errors
-/// If a call is refused, a stream breaks, or tasks are missing.
-pub(crate) async fn delayed(plan: &Plan, target: &Target) -> Result<Vec<Sample>> {
-    let queue = target.queue("delayed").await?;
-    let total = plan.tasks.unwrap_or(DELAYED_TASKS_DEFAULT);
-    let span_ms = plan.seconds.unwrap_or(DELAYED_SECONDS_DEFAULT) * 1_000;
-    let first_ms = wall_ns() / 1_000_000 + u64::try_from(LEAD.as_millis()).expect("seconds");
+/// Starts consumers that measure how late `total` tasks are. Also returns the counter of early ones.
+pub(super) async fn timed_consumers(
+    plan: &Plan,
+    target: &Target,
+    queue: &str,
+    total: u64,
+) -> Result<(Vec<JoinHandle<Result<Micros>>>, Arc<AtomicU64>)> {
     let (goal, early) = (Goal::new(total), Arc::new(AtomicU64::new(0)));
     let counted = Arc::clone(&early);
-    let running = consumers(plan, target, &queue, &goal, move |leases, times| {
+    let running = consumers(plan, target, queue, &goal, move |leases, times| {
         let now = wall_ns();
         for task in leases.iter() {
             match now.checked_sub(task?.due_ns) {
@@ -155,6 +153,20 @@ pub(crate) async fn delayed(plan: &Plan, target: &Target) -> Result<Vec<Sample>>
         Ok(())
     })
     .await?;
+    Ok((running, early))
+}
+
+/// Measures how late delayed tasks are, and counts those that are early, which must not happen.
+///
+/// # Errors
+/// If a call is refused, a stream breaks, or tasks are missing.
+pub(crate) async fn delayed(plan: &Plan, target: &Target) -> Result<Vec<Sample>> {
+    let queue = target.queue("delayed").await?;
+    let total = plan.tasks.unwrap_or(DELAYED_TASKS_DEFAULT);
+    let span_ms = plan.seconds.unwrap_or(DELAYED_SECONDS_DEFAULT) * 1_000;
+    let first_ms = wall_ns() / 1_000_000 + u64::try_from(LEAD.as_millis()).expect("seconds");
+    let (running, early) = timed_consumers(plan, target, &queue, total).await?;
+
     let (begin, cpu) = (Instant::now(), target.cpu_seconds());
     let next = Arc::new(AtomicU64::new(0));
     let mut producers = Vec::new();

@@ -114,6 +114,14 @@ impl Sample {
         self
     }
 
+    /// Returns the CPU time of our servers for each operation, divided by that of `other`. NaN if one is unknown.
+    pub(crate) fn cpu_ratio(&self, other: &Self) -> f64 {
+        self.details
+            .get(SERVER_CPU)
+            .zip(other.details.get(SERVER_CPU))
+            .map_or(f64::NAN, |(ours, theirs)| ours / theirs)
+    }
+
     /// Adds another value to the sample, unless the value is unknown (NaN).
     pub(crate) fn detail(mut self, name: &'static str, value: f64) -> Self {
         if value.is_finite() {
@@ -224,6 +232,8 @@ pub(crate) struct Document {
     pub(crate) results: Vec<Figure>,
     /// The results compared with those of other builds.
     pub(crate) comparisons: Vec<Comparison>,
+    /// Which clients have made the load, where these are not the ones that users use.
+    pub(crate) notes: Vec<String>,
     /// Reasons why the results may be wrong.
     pub(crate) warnings: Vec<String>,
     /// The promises of z4 that were broken, such as a task that was delivered early.
@@ -261,6 +271,7 @@ impl Document {
             build.iter().for_each(|comparison| line(format!("  {comparison}")));
         }
         line(String::new());
+        self.notes.iter().for_each(|note| line(format!("  note: {note}")));
         self.warnings.iter().for_each(|warning| line(format!("  warning: {warning}")));
         self.failures.iter().for_each(|failure| line(format!("  FAILED: {failure}")));
         out
@@ -368,6 +379,7 @@ mod tests {
             ceilings: Vec::new(),
             results: figures(&[sample], &[]),
             comparisons: Vec::new(),
+            notes: Vec::new(),
             warnings: Vec::new(),
             failures: vec!["x".to_owned()],
         };

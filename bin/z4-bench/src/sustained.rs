@@ -5,10 +5,13 @@
 //! seconds is reported separately: at first, tasks go only to memory and the log, but in the long run the base has to
 //! keep up.
 //!
+//! With `--seconds`, some tasks from all over the backlog come due that long after the start (`sustained/due.rs`).
+//!
 //! # Not here
 //! - Restarting a host that was already running: only our own server is killed.
 
-use std::path::Path;
+mod due;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -23,10 +26,14 @@ use crate::target::Target;
 use crate::usage::{disk_bytes, memory};
 use crate::wire::{self, ID_BYTES};
 use crate::{Plan, throughput};
+use due::Due;
 
 const TASKS_DEFAULT: u64 = 5_000_000;
 /// Length of the first phase, whose rate is reported separately.
 const BURST: Duration = Duration::from_secs(5);
+const LOOKS_PER_SECOND: u32 = 20;
+/// How often the progress is shown.
+const PROGRESS_SECONDS: u32 = 10;
 const DAY_MS: u64 = 24 * 3_600 * 1_000;
 /// The first task is due in 30 days, the last one in 60.
 const DUE_FROM_MS: u64 = 30 * DAY_MS;
@@ -45,7 +52,8 @@ const MIB: f64 = 1_048_576.0;
 pub(crate) async fn run(plan: &Plan, target: &mut Target) -> Result<Vec<Sample>> {
     let queue = target.queue("sustained").await?;
     let total = plan.tasks.unwrap_or(TASKS_DEFAULT);
-    let (mut samples, pushed) = create(plan, target, &queue, total).await?;
+    let due = plan.seconds.map(|seconds| Arc::new(Due::new(total, seconds)));
+    let (mut samples, pushed) = create(plan, target, &queue, total, due.as_ref()).await?;
     let mut ids = pushed.samples;
     let mut rng = SeededRng::new(SEED);
     for last in (1..ids.len()).rev() {
@@ -61,6 +69,9 @@ pub(crate) async fn run(plan: &Plan, target: &mut Target) -> Result<Vec<Sample>>
     let (gets, cancels) = ids.split_at(ids.len() / 2);
     samples.push(look(&client, &gets[..gets.len().min(LOOKUPS)]).await?);
     samples.push(cancel(&client, &cancels[..cancels.len().min(LOOKUPS)]).await?);
+    if let Some(due) = due {
+        samples.extend(due.measure(plan, target, &queue).await?);
+    }
     Ok(samples)
 }
 
@@ -78,6 +89,7 @@ pub(super) async fn create(
     target: &mut Target,
     queue: &str,
     total: u64,
+    due: Option<&Arc<Due>>,
 ) -> Result<(Vec<Sample>, Pushed)> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     let first_ms = u64::try_from(now).context("a clock past all time")? + DUE_FROM_MS;
@@ -89,13 +101,19 @@ pub(super) async fn create(
         let (left, body, payload, batch) =
             (Arc::clone(&left), wire::push_body(queue, &[]), vec![b'x'; plan.payload], u64::from(plan.batch));
         let mut rng = SeededRng::new(SEED).fork(name as u64 + 1);
+        let due = due.cloned();
         let frame = move || {
             let take = |left: u64| (left > 0).then(|| left - left.min(batch));
-            let count = left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).ok()?.min(batch);
+            let before = left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).ok()?;
+            let count = before.min(batch);
             let (mut fresh, mut scratch) =
                 (Vec::with_capacity(count as usize * (payload.len() + 24)), Vec::new());
-            for _ in 0..count {
-                wire::put_task(&mut fresh, &mut scratch, &payload, Some(first_ms + rng.below(DUE_OVER_MS)));
+            for nth in 0..count {
+                // The first or last task of a batch may be cancelled later.
+                let soon = due.as_ref().filter(|_| nth > 0 && nth + 1 < count);
+                let at = soon.and_then(|due| due.time_of(before - nth, &mut rng));
+                let at = at.unwrap_or_else(|| first_ms + rng.below(DUE_OVER_MS));
+                wire::put_task(&mut fresh, &mut scratch, &payload, Some(at));
             }
             Some(Batch { count: u32::try_from(count).expect("a batch"), fresh, body: body.clone() })
         };
@@ -104,7 +122,7 @@ pub(super) async fn create(
         producers.push(tokio::spawn(producer.run(plan.batch, frame)));
     }
     let over = Arc::new(AtomicBool::new(false));
-    let watcher = tokio::spawn(watch_rate(begin, Arc::clone(&progress), Arc::clone(&over)));
+    let watcher = tokio::spawn(watch_rate(begin, total, Arc::clone(&progress), Arc::clone(&over)));
     let pushed = throughput::join(producers).await;
     let elapsed = begin.elapsed().as_secs_f64();
     over.store(true, Ordering::Relaxed);
@@ -114,22 +132,21 @@ pub(super) async fn create(
         .detail("tasks", pushed.tasks as f64)
         .detail("burst_tasks_per_s", watched.burst.unwrap_or(pushed.tasks as f64 / elapsed))
         .detail("slowest_second_tasks", watched.slowest.unwrap_or(pushed.tasks) as f64)
+        .detail("last_tenth_times_first", watched.last_tenth_times_first(elapsed))
         .detail("refused_frames", pushed.refusals as f64)
         .detail("server_cpu_s_per_million", (target.cpu_seconds() - cpu) * 1e6 / pushed.tasks as f64);
     if let Some(child) = target.child() {
-        let memory = memory(child.pid().context("the server is running")?);
+        let pid = child.pid().context("the server is running")?;
+        let memory = memory(pid);
         sample = sample
+            .detail("written_bytes_per_task", written_bytes(pid) as f64 / pushed.tasks as f64)
             .detail("rss_mib", memory.now as f64 / MIB)
             .detail("rss_peak_mib", memory.peak as f64 / MIB);
     }
     if let Some(folder) = target.folder() {
-        sample = sample.detail("disk_bytes_per_task", disk(folder) / pushed.tasks as f64);
+        sample = sample.detail("disk_bytes_per_task", disk_bytes(folder) as f64 / pushed.tasks as f64);
     }
     Ok((vec![sample], pushed))
-}
-
-fn disk(folder: &Path) -> f64 {
-    (disk_bytes(&folder.join("db")) + disk_bytes(&folder.join("peer"))) as f64
 }
 
 /// How the rate of new tasks changed during the benchmark.
@@ -139,24 +156,49 @@ struct Watched {
     burst: Option<f64>,
     /// Number of tasks in the slowest second.
     slowest: Option<u64>,
+    /// After how many seconds each tenth of the tasks was there. The last one may be missing.
+    tenths: Vec<f64>,
 }
 
-async fn watch_rate(begin: Instant, progress: Arc<AtomicU64>, over: Arc<AtomicBool>) -> Watched {
+impl Watched {
+    /// Returns the rate of the last tenth of the tasks, divided by that of the first.
+    fn last_tenth_times_first(&self, elapsed: f64) -> f64 {
+        self.tenths.get(8).map_or(1.0, |ninth| self.tenths[0] / (elapsed - ninth))
+    }
+}
+
+/// Follows the number of tasks, and shows the progress.
+async fn watch_rate(begin: Instant, total: u64, progress: Arc<AtomicU64>, over: Arc<AtomicBool>) -> Watched {
     let (mut watched, mut last) = (Watched::default(), 0);
-    let mut seconds = tokio::time::interval(Duration::from_secs(1));
-    seconds.tick().await;
-    loop {
-        seconds.tick().await;
+    let mut ticks = tokio::time::interval(Duration::from_secs(1) / LOOKS_PER_SECOND);
+    for tick in 0u32.. {
+        ticks.tick().await;
         if over.load(Ordering::Relaxed) {
-            return watched;
+            break;
         }
-        let done = progress.load(Ordering::Relaxed);
+        let (done, elapsed) = (progress.load(Ordering::Relaxed), begin.elapsed());
+        while (watched.tenths.len() as u64) < done * 10 / total.max(1) {
+            watched.tenths.push(elapsed.as_secs_f64());
+        }
+        if tick == 0 || !tick.is_multiple_of(LOOKS_PER_SECOND) {
+            continue;
+        }
+        if tick.is_multiple_of(PROGRESS_SECONDS * LOOKS_PER_SECOND) {
+            eprintln!("sustained: {done} of {total} tasks, {} in the last second", done - last);
+        }
         watched.slowest = Some(watched.slowest.unwrap_or(u64::MAX).min(done - last));
         last = done;
-        if watched.burst.is_none() && begin.elapsed() >= BURST {
-            watched.burst = Some(done as f64 / begin.elapsed().as_secs_f64());
+        if watched.burst.is_none() && elapsed >= BURST {
+            watched.burst = Some(done as f64 / elapsed.as_secs_f64());
         }
     }
+    watched
+}
+
+/// Returns how many bytes a process has sent to the disk, or 0 if the system does not tell.
+fn written_bytes(pid: u32) -> u64 {
+    let counters = std::fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default();
+    counters.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok()).unwrap_or(0)
 }
 
 async fn restart(target: &mut Target, known: TaskId) -> Result<Sample> {

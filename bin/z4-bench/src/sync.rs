@@ -1,87 +1,156 @@
 //! One task per call, one call at a time, like a web handler that enqueues a single job and waits for the OK.
 //!
-//! The callers share four connections, as the processes of one machine would.
+//! | result | who calls | who answers |
+//! |---|---|---|
+//! | `create` | our client library, one for all callers | z4 |
+//! | `sync` | the client that tonic generates, as it comes, with four connections | z4 |
+//! | `empty service` | the same | [`Echo`], which does nothing |
+//! | `redis` | a lean client, with a connection for each caller | Redis, with `--redis` |
+//!
+//! All of them take turns within one run, so their ratios can be trusted more than their figures.
+
+mod redis;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use bytes::Bytes;
+use tokio::task::JoinSet;
+use z4_client::{Client, NewTask};
 use z4_proto::v1;
 use z4_proto::v1::tasks_client::TasksClient;
 
 use crate::Plan;
 use crate::ceilings::{UNARY_ECHO_1, UNARY_ECHO_MANY};
-use crate::link::connect_as;
+use crate::echo::Echo;
+use crate::link::{Channel, connect_plainly};
 use crate::login::Login;
 use crate::report::{Micros, SERVER_CPU, Sample, micros, record};
 use crate::target::Target;
+use redis::Redis;
 
-const SECONDS_DEFAULT: u64 = 5;
+const SECONDS_DEFAULT: u64 = 3;
+/// The generated clients share this many connections, as the processes of one machine would.
 const CONNECTIONS: usize = 4;
 
-/// Lets `callers` create one task per call in `queue` for `time`. Returns the calls per second, and how long they took.
+/// Somebody who creates one task at a time.
+trait Caller: Send + 'static {
+    fn push(&mut self, queue: &str, payload: &Bytes) -> impl Future<Output = Result<()>> + Send;
+}
+
+impl Caller for Client {
+    async fn push(&mut self, queue: &str, payload: &Bytes) -> Result<()> {
+        self.create(queue, NewTask::new(payload.clone())).await.map(drop).context("create task")
+    }
+}
+
+impl Caller for TasksClient<Channel> {
+    async fn push(&mut self, queue: &str, payload: &Bytes) -> Result<()> {
+        let task = Some(v1::NewTask { payload: payload.clone(), ..v1::NewTask::default() });
+        let request =
+            v1::CreateTaskRequest { queue: queue.into(), task, request_id: z4_client::request_id() };
+        self.create_task(request).await.map(drop).context("create task")
+    }
+}
+
+/// How much is asked of a server.
+#[derive(Clone, Copy)]
+pub(crate) struct Load {
+    pub(crate) callers: usize,
+    pub(crate) payload: usize,
+    pub(crate) time: Duration,
+}
+
+impl Load {
+    /// Measures the service that does nothing.
+    ///
+    /// # Errors
+    /// If a call fails.
+    pub(crate) async fn on_echo(self, name: &str, echo: &Echo) -> Result<Sample> {
+        let callers = self.generated(&echo.address(), &Login::default()).await?;
+        self.measure(name, callers, "echo", Echo::cpu_seconds).await
+    }
+
+    /// Returns callers with generated clients.
+    async fn generated(self, address: &str, login: &Login) -> Result<Vec<TasksClient<Channel>>> {
+        let mut clients = Vec::new();
+        for _ in 0..CONNECTIONS.min(self.callers) {
+            clients.push(TasksClient::new(connect_plainly(address, login).await?));
+        }
+        Ok(clients.into_iter().cycle().take(self.callers).collect())
+    }
+
+    /// Lets `callers` create tasks in `queue`. `cpu_seconds` returns the CPU time of their server.
+    async fn measure(
+        self,
+        name: &str,
+        callers: Vec<impl Caller>,
+        queue: &str,
+        cpu_seconds: impl Fn() -> f64,
+    ) -> Result<Sample> {
+        let (queue, payload) = (Arc::<str>::from(queue), Bytes::from(vec![b'x'; self.payload]));
+        let (mut running, cpu, begin) = (JoinSet::new(), cpu_seconds(), Instant::now());
+        for mut caller in callers {
+            let (queue, payload) = (Arc::clone(&queue), payload.clone());
+            running.spawn(async move {
+                let mut times = micros();
+                while begin.elapsed() < self.time {
+                    let since = Instant::now();
+                    caller.push(&queue, &payload).await?;
+                    record(&mut times, since.elapsed());
+                }
+                Ok(times)
+            });
+        }
+        let times = all_times(running).await.with_context(|| name.to_owned())?;
+        let calls = times.len() as f64;
+        let sample = Sample::new(name, calls / begin.elapsed().as_secs_f64(), "calls/s");
+        Ok(sample.detail(SERVER_CPU, (cpu_seconds() - cpu) * 1e6 / calls).latency("call to OK", &times))
+    }
+}
+
+/// Waits for all tasks, and adds up the times that they have measured.
 ///
 /// # Errors
-/// If nobody is listening, or a call fails.
-pub(crate) async fn load(
-    address: &str,
-    login: &Login,
-    queue: &str,
-    callers: usize,
-    payload: usize,
-    time: Duration,
-) -> Result<(f64, Micros)> {
-    let mut channels = Vec::new();
-    for _ in 0..CONNECTIONS.min(callers) {
-        channels.push(connect_as(address, login).await?);
-    }
-    let over = Arc::new(AtomicBool::new(false));
-    let begin = Instant::now();
-    let mut running = Vec::new();
-    for caller in 0..callers {
-        let mut client = TasksClient::new(channels[caller % channels.len()].clone());
-        let (over, queue) = (Arc::clone(&over), queue.to_owned());
-        let task = v1::NewTask { payload: vec![b'x'; payload].into(), ..v1::NewTask::default() };
-        running.push(tokio::spawn(async move {
-            let mut times = micros();
-            while !over.load(Ordering::Relaxed) {
-                let request = v1::CreateTaskRequest {
-                    queue: queue.clone(),
-                    task: Some(task.clone()),
-                    request_id: z4_client::request_id(),
-                };
-                let since = Instant::now();
-                client.create_task(request).await.context("create task")?;
-                record(&mut times, since.elapsed());
-            }
-            anyhow::Ok(times)
-        }));
-    }
-    tokio::time::sleep(time).await;
-    over.store(true, Ordering::Relaxed);
+/// If one of them fails.
+pub(crate) async fn all_times(mut running: JoinSet<Result<Micros>>) -> Result<Micros> {
     let mut times = micros();
-    for caller in running {
-        times.add(caller.await.context("a caller panicked")??)?;
+    while let Some(ended) = running.join_next().await {
+        times.add(ended??)?;
     }
-    Ok((times.len() as f64 / begin.elapsed().as_secs_f64(), times))
+    Ok(times)
 }
 
 /// Measures calls that create one task each: first with many callers at the same time, then with a single one.
 ///
 /// # Errors
-/// If a call fails.
+/// If a call fails, or Redis does not start.
 pub(crate) async fn run(plan: &Plan, target: &Target) -> Result<Vec<Sample>> {
     let time = Duration::from_secs(plan.seconds.unwrap_or(SECONDS_DEFAULT));
-    let mut samples = Vec::new();
+    let (echo, client) = (Echo::start(plan.payload)?, target.login().client(target.address())?);
+    let redis = plan.redis.as_deref().zip(target.folder());
+    let redis = redis.map(|(program, folder)| Redis::start(program, folder)).transpose()?;
+    let (mut samples, cpu) = (Vec::new(), || target.cpu_seconds());
     for (callers, ceiling) in [(plan.callers, UNARY_ECHO_MANY), (1, UNARY_ECHO_1)] {
-        let queue = target.queue("sync").await?;
-        let cpu = target.cpu_seconds();
-        let (rate, times) =
-            load(target.address(), target.login(), &queue, callers, plan.payload, time).await?;
-        let sample = Sample::new(format!("sync x{callers}"), rate, "calls/s")
-            .detail(SERVER_CPU, (target.cpu_seconds() - cpu) * 1e6 / times.len() as f64);
-        samples.push(sample.latency("call to OK", &times).ceiling(ceiling));
+        let (load, name) =
+            (Load { callers, payload: plan.payload, time }, |what| format!("{what} x{callers}"));
+        let generated = load.generated(target.address(), target.login()).await?;
+        let plain = load.measure(&name("sync"), generated, &target.queue("sync").await?, cpu).await?;
+        let empty = load.on_echo(&name("empty service"), &echo).await?;
+        let ratio = plain.cpu_ratio(&empty);
+        samples.extend([plain.detail("server_cpu_times_empty", ratio).ceiling(ceiling), empty]);
+
+        let clients = vec![client.clone(); callers];
+        let ours = load.measure(&name("create"), clients, &target.queue("sync").await?, cpu).await?;
+        let Some(redis) = &redis else {
+            samples.push(ours);
+            continue;
+        };
+        let connections = redis.connect(callers).await?;
+        let theirs = load.measure(&name("redis: LPUSH"), connections, "sync", || redis.cpu_seconds()).await?;
+        let ratio = ours.value / theirs.value;
+        samples.extend([ours.detail("times_redis", ratio), theirs]);
     }
     Ok(samples)
 }

@@ -27,6 +27,14 @@ pub(crate) fn cpu_seconds(pid: u32) -> f64 {
     stat_cpu_seconds(&text).unwrap_or_default()
 }
 
+/// Returns how much CPU time the threads of this process that have this `name` have used, seconds.
+pub(crate) fn own_threads_cpu_seconds(name: &str) -> f64 {
+    let (threads, name) =
+        (fs::read_dir("/proc/self/task").into_iter().flatten().flatten(), format!("({name})"));
+    let stats = threads.filter_map(|thread| fs::read_to_string(thread.path().join("stat")).ok());
+    stats.filter(|stat| stat.contains(&name)).filter_map(|stat| stat_cpu_seconds(&stat)).sum()
+}
+
 /// Returns how much disk space the files in `dir` take, bytes. Holes in files do not count.
 pub(crate) fn disk_bytes(dir: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt as _;

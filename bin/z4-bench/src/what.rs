@@ -20,7 +20,8 @@ pub(crate) enum What {
     E2e,
     /// How late delayed tasks are delivered; none may be early
     Delayed,
-    /// Calls per second that create one task each, with many callers and with a single one
+    /// Calls per second that create one task each, with many callers and with a single one. They use our client
+    /// library (create), and a generated client (sync)
     Sync,
     /// The same as `cycle`, once without groups, and once with a hundred groups and all limits
     Groups,
@@ -42,7 +43,7 @@ pub(crate) enum What {
     /// How long it takes to create a thousand shards on three hosts, how much CPU they use when idle, and how they
     /// recover from kill -9
     Shards,
-    /// Puts, gets and ranges per second in the key-value store
+    /// Puts, gets, stale gets and ranges per second in the key-value store
     Kv,
     /// How long a page of 500 keys takes, in a list of a thousand keys and in one of a million
     KvPages,
@@ -76,6 +77,20 @@ impl What {
         Self::STANDARD.contains(&self) || matches!(self, Self::Groups | Self::Neighbour)
     }
 
+    /// Returns whether some of the load comes from the lean clients of this program, and not from one that users use.
+    fn is_lean(self) -> bool {
+        !matches!(
+            self,
+            Self::All
+                | Self::Ceilings
+                | Self::Sync
+                | Self::Machine
+                | Self::Shards
+                | Self::Zones
+                | Self::Split
+        )
+    }
+
     /// Returns whether the benchmark takes so long that it is run only once, even if `--runs` asks for more.
     pub(crate) fn is_long(self) -> bool {
         matches!(
@@ -83,6 +98,18 @@ impl What {
             Self::Large | Self::Sustained | Self::Overload | Self::KvLarge | Self::Split | Self::Sql
         )
     }
+}
+
+/// Returns what the output says about the clients of these benchmarks.
+pub(crate) fn notes(wanted: &[What], has_redis: bool) -> Vec<String> {
+    let lean = wanted.iter().filter(|what| what.is_lean()).filter_map(ValueEnum::to_possible_value);
+    let mut lean: Vec<String> = lean.map(|value| value.get_name().to_owned()).collect();
+    lean.extend((has_redis && wanted.contains(&What::Sync)).then(|| "redis".to_owned()));
+    let note = format!(
+        "the load for {} comes from a lean client that writes its requests by hand; a client library needs more CPU time",
+        lean.join(", ")
+    );
+    if lean.is_empty() { Vec::new() } else { vec![note] }
 }
 
 /// Returns the benchmarks to run, without duplicates. `consume` is a part of `push`, because it consumes the tasks
@@ -113,6 +140,15 @@ pub(crate) fn wanted(named: &[What]) -> Vec<What> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_output_names_the_benchmarks_that_use_a_lean_client() {
+        assert!(notes(&[What::Sync], false).is_empty());
+        assert!(
+            notes(&[What::Push, What::Sync, What::KvPages], true)[0]
+                .contains(" for push, kv-pages, redis comes ")
+        );
+    }
 
     #[test]
     fn what_is_named_is_measured_once_and_push_brings_consume() {

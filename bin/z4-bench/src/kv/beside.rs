@@ -14,10 +14,11 @@ use tokio::time::{sleep, sleep_until};
 
 use super::Store;
 use super::calls::{Caller, EncodedAnswer, watch};
-use super::speed::{all_times, fill, load, scattered};
+use super::speed::{fill, load, scattered};
 use crate::Plan;
 use crate::link::Link;
 use crate::report::{Micros, Sample, micros, record};
+use crate::sync::all_times;
 
 const SECONDS_DEFAULT: u64 = 5;
 const PUT_EVERY: Duration = Duration::from_millis(1);

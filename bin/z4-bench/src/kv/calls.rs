@@ -151,6 +151,15 @@ impl Caller {
         Ok(())
     }
 
+    /// Reads a key from the replica of the server that is asked, and checks that it is there.
+    pub(super) async fn get_stale(&mut self, key: u64) -> Result<()> {
+        let mut request = key_range(key..key + 1);
+        varint_field(&mut request, 7, 1);
+        let (pairs, _) = self.call("/etcdserverpb.KV/Range", request).await?.page();
+        ensure!(pairs == 1, "a stale read of one key has {pairs} pairs");
+        Ok(())
+    }
+
     /// Creates a lease with this id.
     pub(super) async fn grant(&mut self, id: u64, seconds: u64) -> Result<()> {
         let mut request = Vec::new();

@@ -1,8 +1,9 @@
 //! Puts, gets and ranges, as fast as the store answers.
 //!
 //! The store is filled first, so every put replaces a value and leaves an old version behind. Each caller makes one
-//! call at a time, for keys from all over the store. All reads are linearizable. The calls go to the leader, except
-//! in the measurements named "any host": they use all hosts evenly, as a client with several addresses does.
+//! call at a time, for keys from all over the store. Reads are linearizable unless they are called stale. The calls go to
+//! the leader, except in the measurements named "any host": they use all hosts evenly, as a client with
+//! several addresses does.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -16,6 +17,7 @@ use super::Store;
 use super::calls::Caller;
 use crate::Plan;
 use crate::report::{Micros, SERVER_CPU, Sample, micros, record};
+use crate::sync::all_times;
 
 const KEYS_DEFAULT: u64 = 100_000;
 const SECONDS_DEFAULT: u64 = 3;
@@ -31,6 +33,8 @@ const BATCH_CALLERS: usize = 16;
 enum Work {
     Put,
     Get,
+    /// Reads a key from the host that is asked, which needs no majority.
+    StaleGet,
     Range,
     /// Sets keys that are next to each other.
     PutAdjacent,
@@ -45,6 +49,7 @@ impl Work {
         match self {
             Self::Put => caller.put(key, &value, 0).await.map(drop),
             Self::Get => caller.page(key..key + 1, 1, 0).await,
+            Self::StaleGet => caller.get_stale(key).await,
             Self::Range => caller.page(key..key + BATCH, BATCH, 0).await,
             Self::PutAdjacent => caller.put_all(key..key + BATCH, &value).await,
             Self::PutScattered => {
@@ -68,6 +73,8 @@ pub(super) async fn run(plan: &Plan, store: &mut Store) -> Result<Vec<Sample>> {
     for (name, work, callers, any_host) in [
         ("get x64", Work::Get, 64, false),
         ("get x64, any host", Work::Get, 64, true),
+        ("stale get x64", Work::StaleGet, 64, false),
+        ("stale get x64, any host", Work::StaleGet, 64, true),
         ("range of 100 x16", Work::Range, BATCH_CALLERS, false),
         ("put x256", Work::Put, 256, false),
         ("put x256, any host", Work::Put, 256, true),
@@ -85,7 +92,7 @@ pub(super) async fn run(plan: &Plan, store: &mut Store) -> Result<Vec<Sample>> {
         let times = load(&addresses, callers, next).await.context(name)?;
         let (done, unit) = match work {
             Work::PutAdjacent | Work::PutScattered => ((times.len() * BATCH) as f64, "keys/s"),
-            Work::Put | Work::Get | Work::Range => (times.len() as f64, "calls/s"),
+            Work::Put | Work::Get | Work::StaleGet | Work::Range => (times.len() as f64, "calls/s"),
         };
         let sample = Sample::new(name, done / begin.elapsed().as_secs_f64(), unit);
         let sample = sample.detail(SERVER_CPU, (store.cpu_seconds() - cpu) * 1e6 / done);
@@ -129,13 +136,4 @@ pub(super) async fn load<Call: Future<Output = Result<()>> + Send>(
         });
     }
     all_times(running).await
-}
-
-/// Waits for all tasks, and adds up the times that they have measured.
-pub(super) async fn all_times(mut running: JoinSet<Result<Micros>>) -> Result<Micros> {
-    let mut times = micros();
-    while let Some(ended) = running.join_next().await {
-        times.add(ended??)?;
-    }
-    Ok(times)
 }
