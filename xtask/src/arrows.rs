@@ -7,7 +7,7 @@
 //! # Not here
 //! - Which functions a crate may call (clocks, random numbers, hash maps): clippy checks that, with the lists in
 //!   clippy.toml.
-//! - Dependencies of tests. Tests may use any crate except `raft` and `redb`, which belong to one crate each.
+//! - Dependencies of tests. Tests may use any crate except `raft`, which belongs to one crate.
 
 use anyhow::{Result, bail};
 
@@ -144,7 +144,7 @@ const ARROWS: &[(&str, Allowed)] = &[
 
 /// External crates that only one crate of the workspace may depend on. For each: its name, and the one crate that
 /// may use it. No other crate may use it, not even in tests.
-const SINGLE_USER: &[(&str, &str)] = &[("raft", "z4-consensus"), ("redb", "z4-store")];
+const SINGLE_USER: &[(&str, &str)] = &[("raft", "z4-consensus")];
 
 /// Crates that must not use async code, so that the simulator can run them in a single thread.
 const WITHOUT_TOKIO: &[&str] = &[
@@ -256,10 +256,9 @@ mod tests {
     }
 
     #[test]
-    fn raft_and_redb_have_one_user_each_and_pure_crates_do_not_use_tokio() {
-        assert!(complaint(with("z4-host", &[("redb", Use::Test)])).contains("only z4-store may use redb"));
+    fn raft_has_one_user_and_pure_crates_do_not_use_tokio() {
         assert!(
-            complaint(with("z4-host", &[("raft", Use::Normal)])).contains("only z4-consensus may use raft")
+            complaint(with("z4-host", &[("raft", Use::Test)])).contains("only z4-consensus may use raft")
         );
         assert!(complaint(with("z4-tasks", &[("tokio", Use::Normal)])).contains("must not use async code"));
         assert_eq!(complaint(with("z4-tasks", &[("z4-env", Use::Test), ("tokio", Use::Test)])), "");

@@ -18,14 +18,9 @@ use z4_types::Kind;
 
 use crate::Error;
 use crate::backoff::Backoff;
-use crate::channel::Channel;
+use crate::channel::{Channel, TIMER_GRACE};
 use crate::endpoints::{About, Endpoints};
 use crate::tls::{Round, TLS_FAILED};
-
-/// The server is told a deadline that is this much later than ours. Otherwise the timer of the gRPC library would end
-/// the call first, and its message does not name the host. A server answers up to 100 ms before the deadline it was
-/// told, and so in time for ours.
-pub(crate) const TIMER_GRACE: Duration = Duration::from_millis(10);
 
 /// If less time than this is left, the call is not repeated. The answer would come after the deadline, and turn a
 /// clear "nothing was done" into "it may have been done".

@@ -9,6 +9,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -17,10 +18,16 @@ use tonic::codegen::http::{HeaderValue, Request, Response};
 use tonic::transport::Endpoint;
 use tonic::transport::channel::ResponseFuture;
 use z4_net::ClientTls;
-use z4_proto::{CLUSTER, gather};
+use z4_proto::v1::tasks_client::TasksClient;
+use z4_proto::{CLUSTER, MESSAGE_BYTES_MAX, gather};
 
+use crate::batches::Together;
 use crate::tls::Dial;
-use crate::together::Together;
+
+/// The server is told a deadline that is this much later than ours. Otherwise the timer of the gRPC library would end
+/// the call first, and its message does not name the host. A server answers up to 100 ms before the deadline it was
+/// told, and so in time for ours.
+pub(crate) const TIMER_GRACE: Duration = Duration::from_millis(10);
 
 /// The cluster that a client has met, if any. All its channels share this.
 pub(crate) type Cluster = Arc<OnceLock<HeaderValue>>;
@@ -40,6 +47,12 @@ pub(crate) struct Channel {
     cluster: Cluster,
     authorization: Option<HeaderValue>,
     pub(crate) together: Together,
+}
+
+pub(crate) fn tasks(channel: Channel) -> TasksClient<Channel> {
+    TasksClient::new(channel)
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 impl Channel {

@@ -14,12 +14,12 @@ use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus}
 use z4_proto::MESSAGE_BYTES_MAX;
 use z4_proto::convert::{self, timestamp};
 use z4_proto::v1::admin_client::AdminClient;
-use z4_proto::v1::tasks_client::TasksClient;
 use z4_proto::{reason, v1};
 use z4_types::{Kind, Millis, TaskId};
 
 use crate::call::{Again, Rules, SPAN_MAX, call};
 use crate::channel::Channel;
+pub(crate) use crate::channel::tasks;
 use crate::endpoints::{About, Endpoints};
 use crate::task::pb_duration;
 use crate::trace::Sending;
@@ -133,12 +133,6 @@ pub enum Health {
     NotServing,
     /// The host does not say whether it serves calls, or it does not know the service that was asked about.
     Unknown,
-}
-
-pub(crate) fn tasks(channel: Channel) -> TasksClient<Channel> {
-    TasksClient::new(channel)
-        .max_decoding_message_size(MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 pub(crate) fn admin(channel: Channel) -> AdminClient<Channel> {

@@ -47,6 +47,7 @@
 
 mod access;
 mod backoff;
+mod batches;
 mod builder;
 mod call;
 mod changes;

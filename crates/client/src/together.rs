@@ -17,8 +17,7 @@
 //!
 //! Sources: ADR-0035.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -29,9 +28,8 @@ use z4_proto::status::FailureExt as _;
 use z4_proto::{reason, v1};
 use z4_types::{Failure, Kind};
 
-use crate::call::TIMER_GRACE;
-use crate::channel::Channel;
-use crate::client::tasks;
+use crate::batches::{Answer, Batch, Lane, Member, Together, lock};
+use crate::channel::{Channel, TIMER_GRACE, tasks};
 
 /// How long a task waits at most for the request before it. So a host that is far away or slow does not double the
 /// time of a call.
@@ -40,37 +38,6 @@ const WAIT_MAX: Duration = Duration::from_millis(2);
 const TASKS_MAX: usize = 256;
 /// Larger tasks are sent alone. They gain little, and would hold up the others.
 const TASK_BYTES_MAX: usize = 16 << 10;
-
-/// The answer for one task of a batch. None if the task was not created, and has to be sent alone.
-type Answer = Option<Result<v1::CreateTaskResponse, Status>>;
-
-/// The creates on one connection. Its clones share them.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Together {
-    /// Invariant: has only queues with a request under way.
-    lanes: Arc<Mutex<HashMap<String, Lane>>>,
-}
-
-/// The creates for one queue.
-#[derive(Debug, Default)]
-struct Lane {
-    /// How many requests are under way, counting the batches that are not sent yet.
-    turns: usize,
-    /// The batch that takes more tasks.
-    open: Option<Batch>,
-    /// Dropping this sends the newest batch.
-    hold: Option<oneshot::Sender<()>>,
-}
-
-type Batch = Arc<Mutex<Vec<Member>>>;
-
-/// A task in a batch, and its caller.
-#[derive(Debug)]
-struct Member {
-    task: v1::NewTask,
-    until: Instant,
-    caller: oneshot::Sender<Answer>,
-}
 
 /// Counts a request in its lane. Dropping it lets the next batch leave.
 struct Turn {
@@ -208,10 +175,6 @@ fn answers(count: usize, reply: Result<v1::BatchCreateTasksResponse, Status>) ->
 /// some of the tasks, and a mistake is described by its place in the request.
 fn differs_alone(failure: &Failure) -> bool {
     matches!(failure.kind, Kind::Invalid | Kind::Unsupported) || failure.reason == reason::QUOTA_EXCEEDED
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -67,19 +67,13 @@ pub trait File: Send + Sync {
     fn give_way(&self) -> io::Result<()> {
         Ok(())
     }
+    /// Asks the system to load `length` bytes at `offset` into its cache, and does not wait for them. It is only a hint.
+    fn read_ahead(&self, _offset: u64, _length: u64) {}
     /// Returns the length of the file, bytes.
     ///
     /// # Errors
     /// Any error of the system.
     fn len(&self) -> io::Result<u64>;
-    /// Returns how much disk space the file takes, bytes. This is less than its length if parts of it were never
-    /// written.
-    ///
-    /// # Errors
-    /// Any error of the system.
-    fn allocated_bytes(&self) -> io::Result<u64> {
-        self.len()
-    }
     /// Shortens the file to `len` bytes, or extends it with zeros.
     ///
     /// # Errors

@@ -30,8 +30,8 @@ use crate::open::Opener;
 use crate::records::{self, LOCAL, Origin, ReplicaRecords};
 use crate::registry_shard::Published;
 
-/// The file name of the database (the base) in the data directory.
-const BASE: &str = "base.redb";
+/// The file in which earlier development builds had the base.
+const OLD_BASE: &str = "base.redb";
 
 /// A host whose data is open, but which has no threads yet.
 pub struct Boot {
@@ -349,7 +349,14 @@ fn require_files(config: &Config, disk: &dyn Disk) -> Result<(), BootError> {
             "{what} is missing, and this host has promised to keep its data; restore the directory from a backup"
         ))
     };
-    let base = config.data_dir.join(BASE);
+    let (base, old) = (config.store().manifest_path(), config.data_dir.join(OLD_BASE));
+    if disk.exists(&old).unwrap_or(false) {
+        return Err(BootError::Corrupt(format!(
+            "{} was written by an earlier development build, whose format is no longer read; use that build, or start \
+             with empty directories",
+            old.display()
+        )));
+    }
     if !disk.exists(&base).map_err(|error| BootError::Io { path: base.clone(), error })? {
         return Err(missing(&base));
     }
@@ -363,9 +370,7 @@ fn require_files(config: &Config, disk: &dyn Disk) -> Result<(), BootError> {
 }
 
 fn open_store(config: &Config, disk: &Arc<dyn Disk>) -> Result<Store, BootError> {
-    let mut settings = z4_store::Config::new(&config.data_dir);
-    settings.cache_bytes = config.sizes.cache_bytes;
-    Ok(Store::open(Arc::clone(disk), settings)?)
+    Ok(Store::open(Arc::clone(disk), config.store())?)
 }
 
 fn wal_config(config: &Config) -> z4_wal::Config {

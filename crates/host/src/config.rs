@@ -68,8 +68,10 @@ pub struct Sizes {
     pub spare_segments: usize,
     /// If the log has more files than this, a checkpoint starts, so that some can be reused.
     pub log_segments_max: u64,
-    /// The page cache of the database, bytes.
+    /// The cache for blocks of the base, bytes.
     pub cache_bytes: usize,
+    /// The usual size of a section of the base, bytes. Merges work on one or two at a time.
+    pub section_bytes: u64,
     /// The memory for requests that are not answered yet, bytes.
     pub inbox_bytes: usize,
     /// The memory for tasks that are being delivered to consumers, bytes.
@@ -97,10 +99,11 @@ const HALVINGS_MAX: u32 = 3;
 impl Default for Sizes {
     fn default() -> Self {
         Self {
-            segment_bytes: 64 << 20,
+            segment_bytes: 32 << 20,
             spare_segments: 2,
-            log_segments_max: 4,
+            log_segments_max: 8,
             cache_bytes: 48 << 20,
+            section_bytes: 16 << 20,
             inbox_bytes: INBOX_BYTES_MAX,
             outbox_bytes: OUTBOX_BYTES_MAX,
             driver: Settings::default(),
@@ -111,12 +114,13 @@ impl Default for Sizes {
 
 impl Sizes {
     /// Adapts the sizes to a disk with this many `bytes`: halves what is created in advance and what is reserved, as
-    /// often as needed. The default sizes need about 700 MiB, which would leave nothing of a small disk. Checkpoints
+    /// often as needed. The default sizes need about 650 MiB, which would leave nothing of a small disk. Checkpoints
     /// become smaller and more frequent.
     pub(crate) fn fit(&mut self, bytes: u64) {
         let halvings = (0..HALVINGS_MAX).take_while(|times| bytes < DISK_USUAL_BYTES >> times).count();
         for _ in 0..halvings {
             self.segment_bytes /= 2;
+            self.section_bytes /= 2;
             self.driver.checkpoint_bytes /= 2;
             self.driver.stall_bytes /= 2;
             self.driver.reserve_bytes /= 2;
@@ -127,6 +131,13 @@ impl Sizes {
 }
 
 impl Config {
+    /// Returns the settings of the host's store.
+    #[must_use]
+    pub fn store(&self) -> z4_store::Config {
+        let Sizes { cache_bytes, section_bytes, .. } = self.sizes;
+        z4_store::Config { dir: self.data_dir.clone(), cache_bytes, section_bytes }
+    }
+
     /// Returns the configuration of a host that forms a cluster alone, and keeps all its data below `dir`.
     #[must_use]
     pub fn single(host: &str, dir: &std::path::Path) -> Self {
@@ -191,6 +202,6 @@ mod tests {
             let segments = sizes.log_segments_max + sizes.spare_segments as u64;
             (segments * sizes.segment_bytes + sizes.reserve.base + sizes.reserve.log) >> 20
         };
-        assert_eq!([300 << 20, 1 << 30, 2 << 30, 4 << 30, 1 << 40].map(kept), [88, 176, 352, 704, 704]);
+        assert_eq!([300 << 20, 1 << 30, 2 << 30, 4 << 30, 1 << 40].map(kept), [80, 160, 320, 640, 640]);
     }
 }

@@ -193,7 +193,7 @@ fn main() -> Result {
         cost.apply(&Command::Delete(places.clone()).encode())
     })?;
     let status = cost.machine.query(&cost.rows, Time::default(), &Question::Status.encode())?;
-    println!("{:?}; on disk {:?}", decode_answer(&status)??.body, cost.store.base_bytes()?);
+    println!("{:?}; on disk {:?}", decode_answer(&status)??.body, cost.store.base_bytes());
     drop(cost);
     std::fs::remove_dir_all(dir)?;
     Ok(())

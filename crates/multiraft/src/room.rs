@@ -9,7 +9,7 @@
 //! |<--- written --->|<- in memory, to be written ->|<---- free space ---->|<----- reserve ----->|
 //!                                                         nearly full ^  full ^     spent ^
 //! ```
-//! Unused pages of the base count as free space, because the next checkpoint fills them first. If the log and the
+//! Deleted rows count as written until a merge has removed them, which takes seconds. If the log and the
 //! base are on the same file system, the space that the log still needs does not count for the base.
 //!
 //! # Invariants
@@ -25,8 +25,6 @@ use z4_env::Space;
 
 use crate::machine::Admission;
 
-/// The database on disk normally takes this many times the size of its rows. Everything beyond that is unused pages.
-const BASE_BYTES_PER_LIVE_BYTE: u64 = 2;
 /// There is a warning if the free part of a disk is smaller than the disk divided by this number.
 const NEARLY_PART: u64 = 20;
 /// Before a disk counts as less full again, it needs this much more free space than when it became fuller, in
@@ -72,10 +70,6 @@ pub struct Disks {
 pub struct Holding {
     /// How many bytes the log can still write into files that exist already.
     pub log_room: u64,
-    /// The size of the database on disk.
-    pub base_taken: u64,
-    /// The size of the rows in the database.
-    pub base_live: u64,
     /// Changes that are only in memory so far.
     pub in_memory: u64,
 }
@@ -163,9 +157,7 @@ impl Room {
         let log_left = disks.log.free.saturating_add(holding.log_room);
         let shared = disks.log.filesystem == disks.base.filesystem;
         let for_log = if shared { log.saturating_sub(holding.log_room) } else { 0 };
-        let pages = holding.base_taken.saturating_sub(BASE_BYTES_PER_LIVE_BYTE * holding.base_live);
-        let base_left =
-            disks.base.free.saturating_add(pages).saturating_sub(for_log).saturating_sub(holding.in_memory);
+        let base_left = disks.base.free.saturating_sub(for_log).saturating_sub(holding.in_memory);
         let percent = |left: u64, reserve: u64| u128::from(left) * 100 / u128::from(reserve.max(1));
         let there = percent(log_left, log).min(percent(base_left, base));
         // There is no such warning for the disk of the log, because the log never takes more than a few files.
@@ -240,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_in_memory_counts_as_written_and_free_pages_do_not() {
+    fn what_waits_in_memory_counts_as_written() {
         let holding = Holding { log_room: 64, ..Holding::default() };
         let judged = |holding: Holding, log: u64| {
             let mut room = Room::new(RESERVE);
@@ -249,8 +241,6 @@ mod tests {
         };
         assert_eq!(judged(holding, 7), (Fullness::Ample, 344));
         assert_eq!(judged(Holding { in_memory: 400, ..holding }, 7), (Fullness::Full, 0));
-        let pages = Holding { in_memory: 400, base_taken: 500, base_live: 100, ..holding };
-        assert_eq!(judged(pages, 7), (Fullness::NearlyFull, 244));
         let log_wants = Holding { log_room: 4, ..holding };
         assert_eq!(judged(log_wants, 7), (Fullness::Ample, 284), "they share the disk");
         assert_eq!(judged(log_wants, 8), (Fullness::Ample, 344));

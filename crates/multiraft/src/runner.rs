@@ -165,6 +165,7 @@ impl<M: StateMachine + 'static> Runner<M> {
                 config,
                 housekept_ns: 0,
                 disks_due_ns: 0,
+                log_shrunk_ns: 0,
                 written_ns: None,
                 stalled_since_ns: None,
                 log_is_full: false,
@@ -286,6 +287,8 @@ struct Shell<'a, M: StateMachine> {
     housekept_ns: u64,
     /// When the disks are checked next.
     disks_due_ns: u64,
+    /// When the log last gave back the files that it does not need.
+    log_shrunk_ns: u64,
     /// When the last batch was written. None if it is marked as complete.
     written_ns: Option<u64>,
     stalled_since_ns: Option<u64>,
@@ -327,6 +330,7 @@ impl<M: StateMachine> Shell<'_, M> {
                 let _ = self.checkpoints.send(CheckpointJob::Run(frozen));
             }
             self.housekeep();
+            self.shrink_log()?;
             if self.stopping && !self.checkpointing && (idle || self.out_of_space) && !self.awaits_machines()
             {
                 return self.seal();
@@ -464,7 +468,7 @@ impl<M: StateMachine> Shell<'_, M> {
         let urgency = if awaited { Urgency::Usual } else { Urgency::Last };
         if urgency != self.checkpoint_urgency {
             self.checkpoint_urgency = urgency;
-            // While a snapshot is being installed, the checkpoint has to wait for it.
+            // A snapshot that is being installed competes with the checkpoint, and holds up the log.
             self.turns.iter().for_each(|turn| turn.ask(urgency));
         }
     }

@@ -1,5 +1,5 @@
-//! The threads that wait for the disk, so that the driver does not have to: for the log, checkpoints, snapshots and
-//! new log files.
+//! The threads that wait for the disk, so that the driver does not have to: for the log, checkpoints and merges,
+//! snapshots, and new log files.
 //!
 //! Each thread ends when its queue is closed. If one fails or panics, it tells the driver, so that no host continues
 //! without one of its threads.
@@ -26,6 +26,11 @@ use crate::snapshot::SnapshotWork;
 /// The pause before a batch that found the disk full is tried again.
 pub(crate) const FULL_RETRY: Duration = Duration::from_millis(100);
 
+/// How often the checkpoint thread looks for something to merge while it has nothing else to do.
+const MAINTAIN_EVERY: Duration = Duration::from_secs(1);
+/// The pause between two merges, in which other threads can get their turn to write the base.
+const MAINTAIN_PAUSE: Duration = Duration::from_millis(1);
+
 /// After each step, the snapshot thread pauses for this many times as long as the step took. Reading and packing rows
 /// takes a whole core that writes need, and nobody waits for a snapshot.
 const SNAPSHOT_REST: u32 = 2;
@@ -43,6 +48,8 @@ pub(crate) enum LogJob {
     Release(Vec<(ShardId, Index)>),
     /// Mark the last batch as complete, because nothing was written for a while.
     Seal,
+    /// Remove the log files that were not needed lately.
+    Shrink,
 }
 
 /// A job for the checkpoint thread.
@@ -168,6 +175,16 @@ pub(crate) fn release_and_recycle(
     Ok(())
 }
 
+/// Removes the log files that were not needed lately. If the disk is too full for that, the next call does it.
+pub(crate) fn shrink(wal: &mut Wal, metrics: &Metrics) -> Result<(), Fault> {
+    let result = wal.shrink();
+    measure_log(wal, metrics);
+    match result {
+        Err(error) if error.kind() != Kind::Overloaded => Err(log_fault(&error)),
+        _ => Ok(()),
+    }
+}
+
 /// Marks the last batch as complete. If the disk is too full for that, the next batch does it.
 pub(crate) fn seal(wal: &mut Wal) -> Result<(), Fault> {
     match wal.seal() {
@@ -200,6 +217,7 @@ pub(crate) fn start_log<M: StateMachine + 'static>(
                 LogJob::Orders(orders) => orders.into_iter().for_each(|order| obey(&mut wal, order)),
                 LogJob::Release(release) => release_and_recycle(&mut wal, &release, &shared.metrics)?,
                 LogJob::Seal => seal(&mut wal)?,
+                LogJob::Shrink => shrink(&mut wal, &shared.metrics)?,
             }
         }
         Ok(())
@@ -230,10 +248,20 @@ pub(crate) fn start_checkpoints<M: StateMachine + 'static>(
     measure_base(&store, &shared.metrics);
     let thread = shared.spawn("z4-checkpoint", move |shared| {
         turn_here.begin(Urgency::Last);
-        for job in queue {
+        let mut pause = MAINTAIN_EVERY;
+        loop {
+            let job = queue.recv_timeout(pause);
+            pause = MAINTAIN_PAUSE;
             match job {
-                CheckpointJob::Free(frozen, done) => drop((frozen, done)),
-                CheckpointJob::Run(frozen) => {
+                Err(RecvTimeoutError::Disconnected) => return Ok(()),
+                Err(RecvTimeoutError::Timeout) => {
+                    if !store.maintain()? {
+                        pause = MAINTAIN_EVERY;
+                    }
+                    measure_base(&store, &shared.metrics);
+                }
+                Ok(CheckpointJob::Free(frozen, done)) => drop((frozen, done)),
+                Ok(CheckpointJob::Run(frozen)) => {
                     let started = shared.clock.monotonic_ns();
                     let result = store.checkpoint(&frozen);
                     shared.metrics.checkpoint.record_ns(shared.clock.monotonic_ns() - started);
@@ -242,7 +270,6 @@ pub(crate) fn start_checkpoints<M: StateMachine + 'static>(
                 }
             }
         }
-        Ok(())
     })?;
     Ok((jobs, turn, thread))
 }
@@ -272,13 +299,10 @@ pub(crate) fn start_snapshots<M: StateMachine + 'static>(
     Ok((jobs, turn, thread))
 }
 
-/// Measures the size of the database on disk. This waits while a checkpoint is written, so only the checkpoint
-/// thread does it.
 fn measure_base(store: &Store, metrics: &Metrics) {
-    if let Ok(size) = store.base_bytes() {
-        metrics.base_bytes.store(size.allocated, Relaxed);
-        metrics.base_live_bytes.store(size.live, Relaxed);
-    }
+    let size = store.base_bytes();
+    metrics.base_bytes.store(size.allocated, Relaxed);
+    metrics.base_live_bytes.store(size.live, Relaxed);
 }
 
 pub(crate) fn start_spares<M: StateMachine + 'static>(

@@ -1,8 +1,10 @@
 //! What the leader of a task shard does in the background: it copies policies to its shard, sends notices to other
-//! shards (`links.rs`), and moves buckets away (`moves.rs`). None of these jobs keeps anything that the next leader needs.
+//! shards (`links.rs`), moves buckets away (`moves.rs`), and loads tasks before they come due (`read_ahead.rs`).
+//! None of these jobs keeps anything that the next leader needs.
 
 mod links;
 mod moves;
+mod read_ahead;
 
 use z4_host::{Error, Leadership, applied, reply};
 use z4_task_shard::{TaskProposal, TaskShard, Write, policies};
@@ -23,6 +25,7 @@ pub(crate) fn start(service: &Service) {
     lead(service, keep_policies);
     lead(service, links::courier);
     lead(service, moves::run);
+    tokio::spawn(read_ahead::run(service.clone()));
 }
 
 async fn keep_policies(session: Session, mut leadership: Leadership) {

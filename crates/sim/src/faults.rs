@@ -115,7 +115,7 @@ impl Stopped<'_> {
         let spared = if self.sealed { None } else { newest };
         let kind = rng.below(10);
         let struck = copy.rot_random(|path| match kind {
-            0..4 => path.ends_with("base.redb"),
+            0..4 => path.parent().is_some_and(|dir| dir.ends_with("base")),
             4..9 => is_segment(path) && Some(path) != spared.as_deref(),
             _ => path.ends_with("HOST"),
         });
@@ -169,7 +169,7 @@ impl Stopped<'_> {
             );
         }
         if let Err(what) = check_machines(&mut shell.driver) {
-            ensure!(what.contains("base.redb"), "P8", "damage is not noticed: {what}");
+            ensure!(what.contains(".runs"), "P8", "damage is not noticed: {what}");
             return Ok(Some(what));
         }
         let mut wrong = None;

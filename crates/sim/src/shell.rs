@@ -431,7 +431,8 @@ impl Shell {
     /// A fault that ends the host.
     pub fn checkpoint_step(&mut self) -> Result<Step, Fault> {
         match std::mem::replace(&mut self.checkpoint, Checkpoint::Nothing) {
-            Checkpoint::Nothing => Ok(Step::Nothing),
+            // Nobody waits for merges, so they do not count as a step.
+            Checkpoint::Nothing => Ok(self.driver.store().maintain().map(|_| Step::Nothing)?),
             Checkpoint::Frozen(frozen) => match self.driver.store().clone().checkpoint(&frozen) {
                 Ok(done) => {
                     self.checkpoint = Checkpoint::Done(frozen, done);
@@ -453,6 +454,7 @@ impl Shell {
                 if self.stage != Stage::Written {
                     self.release()?;
                 }
+                self.driver.store().maintain()?;
                 Ok(Step::Done)
             }
         }

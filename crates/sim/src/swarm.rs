@@ -39,8 +39,10 @@ pub struct HostSizes {
     pub segment_bytes: u64,
     /// Number of spare log segments.
     pub spares: usize,
-    /// Size of the page cache of the database on disk, bytes.
+    /// Size of the cache for blocks of the base, bytes.
     pub cache_bytes: usize,
+    /// The usual size of a section of the base, bytes.
+    pub section_bytes: u64,
     /// Memory for requests, bytes.
     pub inbox_bytes: usize,
     /// Memory for deliveries on their way to consumers, bytes.
@@ -159,6 +161,7 @@ impl HostSizes {
         config.sizes.spare_segments = self.spares;
         config.sizes.log_segments_max = self.segments_max as u64;
         config.sizes.cache_bytes = self.cache_bytes;
+        config.sizes.section_bytes = self.section_bytes;
         config.sizes.inbox_bytes = self.inbox_bytes;
         config.sizes.outbox_bytes = self.outbox_bytes;
         config.sizes.driver = Settings {
@@ -178,7 +181,8 @@ impl HostSizes {
             log_thread: rng.chance(2, 3),
             segment_bytes: spread(rng, 5 << 10, 64 << 10) & !511,
             spares: rng.below(3) as usize,
-            cache_bytes: spread(rng, 64 << 10, 1 << 20) as usize,
+            cache_bytes: spread(rng, 4 << 10, 1 << 20) as usize,
+            section_bytes: checkpoint_bytes as u64 / 2,
             inbox_bytes: spread(rng, 4 << 10, 256 << 10) as usize,
             outbox_bytes: spread(rng, 512, 64 << 10) as usize,
             checkpoint_bytes,

@@ -84,10 +84,11 @@ fn run(dir: &std::path::Path, tasks: u64, per_checkpoint: u64) -> Result<(), Box
         shard.installed(&done);
         rows += done.rows();
         drop(done);
+        while store.maintain()? {}
         last = seconds(since);
         writing += last;
     }
-    let size = store.base_bytes()?;
+    let size = store.base_bytes();
     println!(
         "checkpoints of {per_checkpoint}: {:.0} tasks/s written ({:.0} rows/s; the last one {:.0} tasks/s), {:.2} µs a \
          task to apply, delta {:.0} B a task accounted, {:.0} measured",
@@ -114,7 +115,7 @@ fn run(dir: &std::path::Path, tasks: u64, per_checkpoint: u64) -> Result<(), Box
     println!(
         "  close {:.0} ms, file {} MiB after it, open {:.1} ms",
         closed * 1e3,
-        store.base_bytes()?.allocated >> 20,
+        store.base_bytes().allocated >> 20,
         seconds(since) * 1e3
     );
     Ok(())

@@ -81,7 +81,7 @@ fn run(dir: &Path, tasks: u64) -> Outcome<()> {
         );
     }
     println!("  RSS {before} MiB before, at most {} MiB on the way", status_mib("VmHWM"));
-    let (had, has) = (leader.base_bytes()?, follower.base_bytes()?);
+    let (had, has) = (leader.base_bytes(), follower.base_bytes());
     println!("  base of the leader {} MiB, of the follower {} MiB", had.allocated >> 20, has.allocated >> 20);
     Ok(())
 }

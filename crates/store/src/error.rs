@@ -1,6 +1,7 @@
 //! The errors of the store, and what to do about them.
 
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 
 use z4_types::{Fault, Kind};
 
@@ -8,7 +9,7 @@ use z4_types::{Fault, Kind};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// Data does not match its checksum, or the file was cut short. Nothing is read from the file any more.
+    /// Data does not match its checksum, or a file is missing or was cut short.
     #[error(
         "{}: damaged ({detail}); stop this host, check its disk, then restore the file from a backup, or remove the data \
          directory and let the host rejoin as a new replica", file.display()
@@ -19,7 +20,7 @@ pub enum Error {
         /// What did not match.
         detail: String,
     },
-    /// The database file, or a chunk of a snapshot, was written by a newer version of z4.
+    /// The base, or a chunk of a snapshot, was written by a newer version of z4.
     #[error(
         "{}: format version {found}, this program reads up to {supported}; use the program version that wrote it, or a \
          newer one", file.display()
@@ -58,29 +59,14 @@ pub enum Error {
         /// What the operating system reported.
         detail: String,
     },
-    /// The rows of this view cannot be read any more, because the database file was opened again after the disk was
-    /// full. Take a new view.
-    #[error("{}: the base was reopened; take a new view", file.display())]
-    ViewLost {
-        /// The database file.
-        file: PathBuf,
-    },
     /// A snapshot chunk is damaged, out of order, belongs to another snapshot or does not exist. Nothing changed.
     #[error("{}: refused chunk {chunk} of a snapshot ({detail}); the sender has to send it again", file.display())]
     ChunkRefused {
-        /// The file with the received chunks, or the database file from which the chunk should have been read.
+        /// The file with the received chunks, or the directory from which the chunk should have been read.
         file: PathBuf,
         /// Number of the chunk that was expected.
         chunk: u32,
         /// What is wrong with the chunk that arrived.
-        detail: String,
-    },
-    /// A bug in z4 or in redb.
-    #[error("{}: internal error: {detail}", file.display())]
-    Internal {
-        /// The file that the error is about.
-        file: PathBuf,
-        /// A description of what happened.
         detail: String,
     },
 }
@@ -94,9 +80,28 @@ impl Error {
             Self::ChunkRefused { .. } => Kind::Invalid,
             Self::NewerFormat { .. } => Kind::Unsupported,
             Self::Full { .. } => Kind::Overloaded,
-            Self::ViewLost { .. } => Kind::Unavailable,
-            Self::SyncFailed { .. } | Self::Io { .. } | Self::Internal { .. } => Kind::Internal,
+
+            Self::SyncFailed { .. } | Self::Io { .. } => Kind::Internal,
         }
+    }
+
+    /// Converts an error of any call to the disk but a sync.
+    pub(crate) fn io(file: &Path, error: &io::Error) -> Self {
+        let (file, detail) = (file.to_owned(), error.to_string());
+        match error.kind() {
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::Full { file, detail },
+            // We only read below the length we know, so an end of file there means that the file was cut short.
+            io::ErrorKind::UnexpectedEof => Self::corrupt(&file, "the file ends too early"),
+            _ => Self::Io { file, detail },
+        }
+    }
+
+    pub(crate) fn sync(file: &Path, error: &io::Error) -> Self {
+        Self::SyncFailed { file: file.to_owned(), detail: error.to_string() }
+    }
+
+    pub(crate) fn corrupt(file: &Path, detail: impl Into<String>) -> Self {
+        Self::Corrupt { file: file.to_owned(), detail: detail.into() }
     }
 }
 

@@ -5,20 +5,20 @@ use std::sync::Arc;
 use z4_types::ShardId;
 
 use crate::Meta;
-use crate::delta::LayerRef;
+use crate::delta::Layer;
 
-/// The changes of one shard up to one moment, read-only, and ready to be written to the database file by a
+/// The changes of one shard up to one moment, read-only, and ready to be written to the base by a
 /// checkpoint. Cheap to clone.
 #[derive(Clone)]
 pub struct Frozen {
     pub(crate) shard: ShardId,
-    /// How often the shard's rows had been replaced when these changes were made. If they are replaced again, the
+    /// The generation of the shard's rows that these changes belong to. If the rows are replaced, the
     /// changes are outdated, and no checkpoint writes them.
     pub(crate) generation: u64,
     /// A number that no other set of frozen changes in this process has.
     pub(crate) id: u64,
     /// The layers of changes, oldest first.
-    pub(crate) layers: Arc<[LayerRef]>,
+    pub(crate) layers: Arc<[Arc<Layer>]>,
     pub(crate) meta: Meta,
 }
 
@@ -29,7 +29,7 @@ impl Frozen {
         self.shard
     }
 
-    /// Returns the shard's metadata at the moment of freezing. The database file has the same metadata after the
+    /// Returns the shard's metadata at the moment of freezing. The base has the same metadata after the
     /// checkpoint.
     #[must_use]
     pub fn meta(&self) -> &Meta {
@@ -39,7 +39,7 @@ impl Frozen {
     /// Returns how much memory the changes take, bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.layers.iter().map(|at| at.layer.bytes()).sum()
+        self.layers.iter().map(|at| at.bytes()).sum()
     }
 }
 
@@ -62,7 +62,7 @@ pub struct Done {
 }
 
 impl Done {
-    /// Returns how many rows the checkpoint has inserted, replaced or removed in the database file.
+    /// Returns how many rows the checkpoint has written, including tombstones.
     #[must_use]
     pub fn rows(&self) -> u64 {
         self.rows

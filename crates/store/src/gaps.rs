@@ -2,8 +2,8 @@
 //! that were there before.
 //!
 //! There are two uses. For merged rows, a gap says that a reader sees no row in the range; it holds until somebody
-//! writes a row there, whatever happens to layers and checkpoints. For a snapshot of the base, a gap says that redb has
-//! no row in the range, so we need not ask it; it holds as long as the snapshot exists.
+//! writes a row there, whatever happens to layers and checkpoints. For the base, a gap says that it has no row in the
+//! range, so we need not ask it; it holds until the next checkpoint of the shard.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};

@@ -1,4 +1,4 @@
-//! The state of every shard on a host: recent changes in memory, over a database file on disk.
+//! The state of every shard on a host: recent changes in memory, over sorted files on disk.
 //!
 //! # The problem
 //! A task lives a short life. It is pushed, leased and acked, often within a second, and then nothing of it is left.
@@ -37,14 +37,14 @@
 //! the last log entry whose changes it contains, so a restart knows where to go on.
 //!
 //! ```text
-//!  apply ──> active ──freeze──> frozen ──checkpoint──> base (redb, in a file with checksums)
+//!  apply ──> active ──freeze──> frozen ──checkpoint──> base (sorted runs; see `base/mod.rs`)
 //!              │                   │                    │
 //!  a reader    looks here first,   then here,           and here last
 //! ```
 //!
 //! # Views and snapshots
 //! A listing or a backup needs rows that hold still while writes go on. [`ShardStore::view`] sets the active layer
-//! aside, where nobody changes it any more, and starts a new one. That layer, the older ones and a read transaction of
+//! aside, where nobody changes it any more, and starts a new one. That layer, the older ones and the runs of
 //! the base are one consistent point in time. A replica that is too far behind the log is sent the rows of such a view:
 //! see [`SnapshotReader`], [`Staging`] and [`Store::install`].
 //!
@@ -56,13 +56,13 @@
 //! - For each shard, the base holds exactly the rows that come from applying its log entries up to `Meta::applied`.
 //! - The digest depends only on the changes and their order, not on layers or checkpoints.
 //! # Not here
-//! - Threads. Freezing, writing and installing are plain calls; the caller decides which thread makes them.
+//! - Threads. Freezing, writing, merging and installing are plain calls; the caller decides which thread makes them.
 //! - The log and its replay after a restart (`z4-wal`, `z4-multiraft`), and what the rows mean (`z4-tasks`).
 //! # Caveats
-//! - A host has one base file, and one thread writes it at a time.
+//! - A host has one base, and one thread writes it at a time.
 //! - Views now and then merge layers, on the thread that asks for the view.
 //!
-//! Sources: `docs/FORMATS.md`, "Base"; ADR-0004.
+//! Sources: `docs/FORMATS.md`, "Base"; ADR-0034.
 
 mod background;
 mod base;

@@ -1,9 +1,6 @@
-//! What the base stores about a shard besides its rows. `docs/FORMATS.md`, "Base", "Tables", draws the bytes.
+//! What the base stores about a shard besides its rows. `docs/FORMATS.md`, "Manifest", draws the bytes.
 
-use z4_types::{Index, Reader, Term, put_long_bytes, put_u64};
-
-/// The newest version of the metadata record that the database file has for each shard.
-pub(crate) const RECORD_VERSION: u8 = 1;
+use z4_types::{Index, Malformed, Reader, Term, put_long_bytes, put_u64};
 
 /// Metadata of a shard: up to which log entry its rows contain all changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -18,50 +15,18 @@ pub struct Meta {
     pub conf: Vec<u8>,
 }
 
-/// How many rows and bytes a shard has in the database file. Used for estimates.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Size {
-    pub(crate) rows: u64,
-    pub(crate) bytes: u64,
-}
-
-/// Why a record cannot be decoded.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Undecodable {
-    Newer(u8),
-    Malformed,
-}
-
-impl From<z4_types::Malformed> for Undecodable {
-    fn from(_: z4_types::Malformed) -> Self {
-        Self::Malformed
+impl Meta {
+    /// Appends the bytes that the manifest and snapshots have.
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
+        for field in [self.applied.0, self.term.0, self.digest] {
+            put_u64(out, field);
+        }
+        put_long_bytes(out, &self.conf);
     }
-}
 
-pub(crate) fn encode_meta(meta: &Meta, size: Size) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(45 + meta.conf.len());
-    bytes.push(RECORD_VERSION);
-    for field in [meta.applied.0, meta.term.0, meta.digest, size.rows, size.bytes] {
-        put_u64(&mut bytes, field);
-    }
-    put_long_bytes(&mut bytes, &meta.conf);
-    bytes
-}
-
-pub(crate) fn decode_meta(bytes: &[u8]) -> Result<(Meta, Size), Undecodable> {
-    let mut reader = Reader::new(body(bytes)?);
-    let mut field = || reader.u64("meta");
-    let (applied, term, digest, rows, bytes) = (field()?, field()?, field()?, field()?, field()?);
-    let conf = reader.long_bytes("membership")?.to_vec();
-    reader.end("meta")?;
-    Ok((Meta { applied: Index(applied), term: Term(term), digest, conf }, Size { rows, bytes }))
-}
-
-fn body(bytes: &[u8]) -> Result<&[u8], Undecodable> {
-    match bytes.split_first() {
-        Some((&RECORD_VERSION, rest)) => Ok(rest),
-        Some((&version, _)) if version > RECORD_VERSION => Err(Undecodable::Newer(version)),
-        _ => Err(Undecodable::Malformed),
+    pub(crate) fn take(read: &mut Reader<'_>) -> Result<Self, Malformed> {
+        let (applied, term) = (Index(read.u64("index")?), Term(read.u64("term")?));
+        Ok(Self { applied, term, digest: read.u64("digest")?, conf: read.long_bytes("membership")?.to_vec() })
     }
 }
 
@@ -88,36 +53,6 @@ pub(crate) mod digest {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_meta_record_has_its_golden_bytes_and_reads_back() {
-        let meta =
-            Meta { applied: Index(0x0102), term: Term(3), digest: 0xA1B2_C3D4_E5F6_0718, conf: vec![7, 8] };
-        let size = Size { rows: 5, bytes: 600 };
-        let bytes = encode_meta(&meta, size);
-        #[rustfmt::skip]
-        let golden = [
-            1,
-            2, 1, 0, 0, 0, 0, 0, 0,
-            3, 0, 0, 0, 0, 0, 0, 0,
-            0x18, 0x07, 0xF6, 0xE5, 0xD4, 0xC3, 0xB2, 0xA1,
-            5, 0, 0, 0, 0, 0, 0, 0,
-            88, 2, 0, 0, 0, 0, 0, 0,
-            2, 0, 0, 0, 7, 8,
-        ];
-        assert_eq!(bytes, golden);
-        assert_eq!(decode_meta(&bytes), Ok((meta, size)));
-    }
-
-    #[test]
-    fn a_newer_or_malformed_record_is_told_apart() {
-        assert_eq!(decode_meta(&[2, 0]), Err(Undecodable::Newer(2)));
-        assert_eq!(decode_meta(&[1, 0]), Err(Undecodable::Malformed));
-        assert_eq!(decode_meta(&[]), Err(Undecodable::Malformed));
-        let mut long = encode_meta(&Meta::default(), Size::default());
-        long.push(0);
-        assert_eq!(decode_meta(&long), Err(Undecodable::Malformed));
-    }
 
     #[test]
     fn the_digest_has_its_golden_value_and_tells_order_and_kind() {

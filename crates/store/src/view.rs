@@ -1,14 +1,14 @@
 //! Views: a consistent state of one shard, which later changes and checkpoints do not affect.
 //!
 //! # Caveats
-//! - A view keeps pages of the base and layers in memory alive. Hold it for seconds, not for hours.
+//! - A view keeps layers in memory, and files of the base that were removed. Their space is not free until it ends. Hold it for seconds, not for hours.
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
 use z4_types::ShardId;
 
-use crate::base::{Cursor, Snapshot};
+use crate::base::{Cursor, Stored};
 use crate::delta::Layer;
 use crate::stack::{self, BaseAccess};
 use crate::{Error, Meta, Visit};
@@ -17,14 +17,14 @@ use crate::{Error, Meta, Visit};
 pub struct View {
     shard: ShardId,
     meta: Meta,
-    /// The layers of changes that lie over the database file, newest first.
+    /// The layers of changes that lie over the base, newest first.
     layers: Vec<Arc<Layer>>,
-    snapshot: Arc<Snapshot>,
+    stored: Arc<Stored>,
 }
 
 impl View {
-    pub(crate) fn new(shard: ShardId, meta: Meta, layers: Vec<Arc<Layer>>, snapshot: Arc<Snapshot>) -> Self {
-        Self { shard, meta, layers, snapshot }
+    pub(crate) fn new(shard: ShardId, meta: Meta, layers: Vec<Arc<Layer>>, stored: Arc<Stored>) -> Self {
+        Self { shard, meta, layers, stored }
     }
 
     /// Returns the shard's metadata at the moment of this view.
@@ -36,8 +36,7 @@ impl View {
     /// Returns the value of `key`.
     ///
     /// # Errors
-    /// `Unavailable` if the database file was opened again since the view was taken; `Corrupt` or `Internal` if it
-    /// cannot be read.
+    /// `Corrupt` or `Internal` if the base cannot be read.
     pub fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Error> {
         stack::get(self.layers(), self, key)
     }
@@ -62,16 +61,10 @@ impl View {
         self.shard
     }
 
-    /// Returns the path of the database file, for error messages.
-    pub(crate) fn file(&self) -> &std::path::Path {
-        self.snapshot.health().file()
-    }
-
     /// Estimates the length of all keys and values, bytes. The result tends to be too high: a row counts once for
     /// each layer that has it.
     pub(crate) fn bytes_about(&self) -> u64 {
-        self.snapshot.size_of(self.shard).bytes
-            + self.layers.iter().map(|layer| layer.bytes() as u64).sum::<u64>()
+        self.stored.bytes_about() + self.layers.iter().map(|layer| layer.bytes() as u64).sum::<u64>()
     }
 
     /// Calls `found(position, value)` for each of the `keys` that exists, where `position` is the index in `keys`.
@@ -88,38 +81,31 @@ impl View {
         stack::get_many(|| layers.iter().copied(), self, keys, found)
     }
 
-    fn layers(&self) -> impl Iterator<Item = &Layer> {
-        self.layers.iter().map(|layer| &**layer)
+    /// Asks the operating system to load the row with `key` from the disk, because it will be read soon. This does not
+    /// wait for the row, so the disk can work on many at once.
+    ///
+    /// # Errors
+    /// As [`View::get`].
+    pub fn read_ahead(&self, key: &[u8]) -> Result<(), Error> {
+        self.stored.read_ahead(key)
     }
 
-    /// Converts an error. If the database file was opened again because the disk was full, the error says that this
-    /// view is lost, because the file may now have newer rows.
-    fn lost(&self, error: Error) -> Error {
-        match error {
-            Error::Full { file, .. } => Error::ViewLost { file },
-            error => error,
-        }
+    fn layers(&self) -> impl Iterator<Item = &Layer> {
+        self.layers.iter().map(|layer| &**layer)
     }
 }
 
 impl BaseAccess for View {
+    fn stored(&self) -> Arc<Stored> {
+        Arc::clone(&self.stored)
+    }
+
     fn known_absent(&self, _key: &[u8]) -> bool {
-        self.snapshot.rows_of(self.shard) == 0
+        self.stored.is_empty()
     }
 
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-        self.snapshot.get(self.shard, key).map_err(|error| self.lost(error))
-    }
-
-    fn cursor(&self, from: &[u8], _to: Option<&[u8]>) -> Result<Option<Cursor>, Error> {
-        if self.known_absent(from) {
-            return Ok(None);
-        }
-        self.snapshot.cursor(self.shard, from).map(Some).map_err(|error| self.lost(error))
-    }
-
-    fn resume(&self, error: Error, _key: &[u8]) -> Result<Cursor, Error> {
-        Err(self.lost(error))
+    fn cursor(&self, from: &[u8], to: Option<&[u8]>) -> Result<Option<Cursor>, Error> {
+        Cursor::seek(self.stored(), from, to).map(Some)
     }
 
     fn note_hidden(&self, _from: &[u8], _to: Option<&[u8]>) {}

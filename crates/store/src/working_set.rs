@@ -5,13 +5,13 @@
 //! collect on top.
 //!
 //! ```text
-//! active | rotated … | frozen … | base snapshot        from newest to oldest; at most one checkpoint is frozen
+//! active | rotated … | frozen … | base        from newest to oldest; at most one checkpoint is frozen
 //! ```
 //!
 //! # Invariants
 //! - Freezing, taking a view, and the end of a checkpoint, good or bad, do not change what a reader sees.
-//! - The base snapshot holds the rows of the last installed checkpoint, or of a later one whose rows are still frozen
-//!   here.
+//! - The base is read as of its last commit. That may be a checkpoint whose rows are still frozen here, which gives the
+//!   same rows.
 //! - The layers belong to one generation of the shard's rows. [`Store::install`] and [`Store::delete_shard`] replace
 //!   the rows and so begin a new generation. From then on the layers are outdated: they are never written to the base,
 //!   and [`ShardStore::reset_to_base`] drops them.
@@ -26,8 +26,8 @@ use std::sync::Arc;
 
 use z4_types::{Index, ShardId, Term};
 
-use crate::base::{Cursor, Snapshot};
-use crate::delta::{Key, Layer, LayerRef, rotated};
+use crate::base::{Cursor, Generation, Stored};
+use crate::delta::{Key, Layer, rotated};
 use crate::gaps::Gaps;
 use crate::meta::digest;
 use crate::stack::{self, BaseAccess};
@@ -36,59 +36,45 @@ use crate::{Done, Error, Frozen, Meta, Store, View, Visit};
 pub use draft::Draft;
 
 /// The rows of one shard, to read and change them. Changes stay in memory until a checkpoint writes them to the
-/// database file. Only one `ShardStore` may exist for each shard at a time. It is `Send`.
+/// base. Only one `ShardStore` may exist for each shard at a time. It is `Send`.
 pub struct ShardStore {
     store: Store,
     shard: ShardId,
-    /// How often the shard's rows had been replaced or deleted when they were opened. If they are replaced again,
-    /// this store is outdated.
-    generation: u64,
+    /// The rows in the base. If they are replaced or deleted, these stay as they were, and this store is outdated.
+    generation: Arc<Generation>,
     meta: Meta,
     active: Layer,
     /// Layers of changes that views use, and that are therefore read-only, oldest first. Those of a failed
     /// checkpoint come before all others.
-    rotated: Vec<LayerRef>,
+    rotated: Vec<Arc<Layer>>,
     frozen: Option<Frozen>,
     /// Whether rows or metadata have changed since the last time that changes were frozen for a checkpoint.
     changed: bool,
-    base: RefCell<BaseView>,
+    /// Whether this is the copy inside a [`Draft`].
+    is_draft: bool,
+    /// Key ranges in which the base has no rows, apart from those that are still frozen here.
+    empty: RefCell<Gaps>,
     /// Key ranges that are known to have no rows, so that scans can skip them.
     hidden: RefCell<Gaps>,
 }
 
-/// The database file as of one commit, and which of its key ranges are known to be empty.
-struct BaseView {
-    /// None in a draft, which always reads the last commit.
-    snapshot: Option<Arc<Snapshot>>,
-    /// Key ranges in which the database file has no row of this shard.
-    empty: Gaps,
-}
-
-impl BaseView {
-    fn new(snapshot: Arc<Snapshot>, shard: ShardId) -> Self {
-        let mut empty = Gaps::default();
-        if snapshot.rows_of(shard) == 0 {
-            empty.add(&[], None);
-        }
-        Self { snapshot: Some(snapshot), empty }
-    }
-}
-
 impl ShardStore {
-    pub(crate) fn open(store: Store, shard: ShardId, generation: u64, snapshot: Arc<Snapshot>) -> Self {
-        let meta = snapshot.shards().get(&shard).map(|(meta, _)| meta.clone()).unwrap_or_default();
-        Self {
+    pub(crate) fn open(store: Store, shard: ShardId, generation: Arc<Generation>) -> Self {
+        let mut this = Self {
             store,
             shard,
+            meta: generation.stored().meta.clone(),
             generation,
-            meta,
             active: Layer::default(),
             rotated: Vec::new(),
             frozen: None,
             changed: false,
-            base: RefCell::new(BaseView::new(snapshot, shard)),
+            is_draft: false,
+            empty: RefCell::default(),
             hidden: RefCell::default(),
-        }
+        };
+        this.forget_empty_ranges();
+        this
     }
 
     /// Returns the shard's id.
@@ -136,7 +122,7 @@ impl ShardStore {
     /// Returns the value of `key`.
     ///
     /// # Errors
-    /// `Corrupt` or `Internal` if the database file cannot be read.
+    /// `Corrupt` or `Internal` if the base cannot be read.
     pub fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Error> {
         stack::get(self.layers(), self, key)
     }
@@ -179,9 +165,9 @@ impl ShardStore {
     /// Removes a row, if it exists.
     pub fn delete(&mut self, key: &[u8]) {
         self.mutated(digest::DELETE, key, None);
-        let (rotated, frozen, base) = (&self.rotated, &self.frozen, self.base.get_mut());
+        let (rotated, frozen, empty) = (&self.rotated, &self.frozen, self.empty.get_mut());
         self.active.delete(key, || {
-            stack::find(older_layers(rotated, frozen), key).is_none() && base.empty.end(key).is_some()
+            stack::find(older_layers(rotated, frozen), key).is_none() && empty.end(key).is_some()
         });
     }
 
@@ -189,7 +175,7 @@ impl ShardStore {
         self.meta.digest = digest::mutation(self.meta.digest, kind, key, value);
         self.changed = true;
         // A draft must keep its own layer apart. Its share of merging is done when it is accepted.
-        if self.base.get_mut().snapshot.is_some() {
+        if !self.is_draft {
             rotated::merge_a_little(&mut self.rotated);
         }
         if value.is_some() {
@@ -200,7 +186,7 @@ impl ShardStore {
     /// Returns how much memory the changes take that were not frozen for a checkpoint yet, bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.active.bytes() + self.rotated.iter().map(|at| at.layer.bytes()).sum::<usize>()
+        self.active.bytes() + self.rotated.iter().map(|at| at.bytes()).sum::<usize>()
     }
 
     /// Returns how much memory the changes take that a checkpoint is writing now, bytes.
@@ -209,7 +195,7 @@ impl ShardStore {
         self.frozen.as_ref().map_or(0, Frozen::bytes)
     }
 
-    /// Returns all changes since the last call, for a checkpoint that writes them to the database file. This takes
+    /// Returns all changes since the last call, for a checkpoint that writes them to the base. This takes
     /// constant time. Returns `None` if nothing has changed, or if the rows were replaced and this store waits for
     /// [`ShardStore::reset_to_base`].
     ///
@@ -227,7 +213,7 @@ impl ShardStore {
         let layers = std::mem::take(&mut self.rotated).into();
         let frozen = Frozen {
             shard: self.shard,
-            generation: self.generation,
+            generation: self.generation.number,
             id: self.store.next_id(),
             layers,
             meta: self.meta.clone(),
@@ -237,15 +223,20 @@ impl ShardStore {
         Some(frozen)
     }
 
-    /// Notes that a checkpoint has ended: reads the new state of the database file from now on, and drops the
-    /// changes that `done` contains from memory. Call it on every shard of the host after every checkpoint: while a
-    /// shard still reads an old state of the file, the file keeps growing.
+    /// Notes that a checkpoint has ended, and drops the changes that `done` contains from memory. Does nothing if it has
+    /// none of this store.
     pub fn installed(&mut self, done: &Done) {
-        let mine = self.frozen.as_ref().map(|frozen| frozen.id);
-        if done.frozen.iter().any(|frozen| frozen.shard == self.shard && Some(frozen.id) == mine) {
-            self.frozen = None;
+        if self.frozen.take_if(|mine| done.frozen.iter().any(|frozen| frozen.id == mine.id)).is_some() {
+            self.forget_empty_ranges();
         }
-        self.base = RefCell::new(BaseView::new(self.store.current(), self.shard));
+    }
+
+    fn forget_empty_ranges(&mut self) {
+        let empty = self.empty.get_mut();
+        *empty = Gaps::default();
+        if self.generation.stored().is_empty() {
+            empty.add(&[], None);
+        }
     }
 
     /// Takes back the changes of a failed checkpoint. They can still be read, and the next checkpoint writes them.
@@ -255,24 +246,20 @@ impl ShardStore {
     /// Panics if `frozen` is not what the last [`ShardStore::freeze`] of this store returned.
     #[expect(clippy::needless_pass_by_value, reason = "the caller hands the frozen set back")]
     pub fn abandoned(&mut self, frozen: Frozen) {
-        if frozen.generation != self.generation {
-            self.base = RefCell::new(BaseView::new(self.store.current(), self.shard));
+        if frozen.generation != self.generation.number {
             return;
         }
         let mine = self.frozen.take().expect("abandoned() follows a freeze()");
         assert!(mine.id == frozen.id, "shard {}: this is not the frozen set of this store", self.shard);
-        // The failed commit may have reached the disk all the same, so its rows no longer count as fresh.
-        let mut layers: Vec<LayerRef> =
-            mine.layers.iter().map(|at| LayerRef { maybe_in_base: true, ..at.clone() }).collect();
+        let mut layers = mine.layers.to_vec();
         layers.append(&mut self.rotated);
         self.rotated = layers;
         // Otherwise layers would pile up while the disk stays full.
         rotated::tidy(&mut self.rotated);
         self.changed = true;
-        self.base = RefCell::new(BaseView::new(self.store.current(), self.shard));
     }
 
-    /// Reads the shard again from the database file, after [`Store::install`] or [`Store::delete_shard`] has
+    /// Reads the shard again from the base, after [`Store::install`] or [`Store::delete_shard`] has
     /// replaced or deleted its rows. Drops all changes in memory. The applied index may jump forward, or back to 0.
     /// Existing views stay valid.
     ///
@@ -296,25 +283,24 @@ impl ShardStore {
 
     /// Returns whether the shard's rows were replaced or deleted since this store was opened.
     fn is_outdated(&self) -> bool {
-        self.store.generation(self.shard) != self.generation
+        self.store.base().generation(self.shard).number != self.generation.number
     }
 
     /// Returns a view of the rows at this moment. Later changes do not affect it.
     ///
     /// # Errors
-    /// None today. Reserved for a database file that cannot be read.
+    /// None today. Reserved for a base that cannot be read.
     pub fn view(&mut self) -> Result<View, Error> {
         self.push_active();
         rotated::tidy(&mut self.rotated);
         let frozen = self.frozen.iter().flat_map(|frozen| frozen.layers.iter());
-        let layers = frozen.chain(&self.rotated).map(|at| Arc::clone(&at.layer)).rev().collect();
-        let snapshot = self.snapshot()?;
-        Ok(View::new(self.shard, self.meta.clone(), layers, snapshot))
+        let layers = frozen.chain(&self.rotated).cloned().rev().collect();
+        Ok(View::new(self.shard, self.meta.clone(), layers, self.stored()))
     }
 
     fn push_active(&mut self) {
         if self.active.len() > 0 {
-            self.rotated.push(LayerRef::new(std::mem::take(&mut self.active)));
+            self.rotated.push(Arc::new(std::mem::take(&mut self.active)));
         }
     }
 
@@ -322,75 +308,37 @@ impl ShardStore {
     fn layers(&self) -> impl Iterator<Item = &Layer> {
         std::iter::once(&self.active).chain(older_layers(&self.rotated, &self.frozen))
     }
-
-    /// Returns the state of the database file that lies below the layers.
-    fn snapshot(&self) -> Result<Arc<Snapshot>, Error> {
-        if let Some(snapshot) = &self.base.borrow().snapshot {
-            return Ok(Arc::clone(snapshot));
-        }
-        // In this order, because a generation ends before the rows that replace it can be read.
-        let current = self.store.current();
-        if self.is_outdated() {
-            return Err(Error::ViewLost { file: current.health().file().into() });
-        }
-        Ok(current)
-    }
-
-    /// Reads from the database file. If this fails because the file was opened again meanwhile, tries once more.
-    fn with_base<T>(&self, read: impl Fn(&Snapshot) -> Result<T, Error>) -> Result<T, Error> {
-        let snapshot = self.snapshot()?;
-        match read(&snapshot) {
-            Err(error) => read(&*self.reopened_base(&snapshot, error)?),
-            good => good,
-        }
-    }
-
-    /// Returns the rows of the database file after it was opened again, or `error` if it was not. They fit below the
-    /// changes in memory: they are those of the last successful checkpoint, or of the one whose changes are still
-    /// frozen here.
-    fn reopened_base(&self, old: &Snapshot, error: Error) -> Result<Arc<Snapshot>, Error> {
-        let fresh = self.store.reopened_after(old);
-        if self.base.borrow().snapshot.is_none() {
-            // For a draft, `old` may already be the file as it was opened again.
-            let is_reopened = fresh.is_some() || matches!(error, Error::Full { .. });
-            return if is_reopened { self.snapshot() } else { Err(error) };
-        }
-        let (fresh, mut base) = (fresh.ok_or(error)?, self.base.borrow_mut());
-        *base = BaseView::new(Arc::clone(&fresh), self.shard);
-        Ok(fresh)
-    }
 }
 
 /// Returns all layers of changes except the newest one, newest first.
-fn older_layers<'l>(rotated: &'l [LayerRef], frozen: &'l Option<Frozen>) -> impl Iterator<Item = &'l Layer> {
+fn older_layers<'l>(
+    rotated: &'l [Arc<Layer>],
+    frozen: &'l Option<Frozen>,
+) -> impl Iterator<Item = &'l Layer> {
     let frozen = frozen.iter().flat_map(|frozen| frozen.layers.iter().rev());
-    rotated.iter().rev().chain(frozen).map(|at| &*at.layer)
+    rotated.iter().rev().chain(frozen).map(|layer| &**layer)
 }
 
 impl BaseAccess for ShardStore {
-    fn known_absent(&self, key: &[u8]) -> bool {
-        self.base.borrow().empty.end(key).is_some()
+    fn stored(&self) -> Arc<Stored> {
+        self.generation.stored()
     }
 
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
-        self.with_base(|snapshot| snapshot.get(self.shard, key))
+    fn known_absent(&self, key: &[u8]) -> bool {
+        self.empty.borrow().end(key).is_some()
     }
 
     fn cursor(&self, from: &[u8], to: Option<&[u8]>) -> Result<Option<Cursor>, Error> {
-        let start = match self.base.borrow().empty.end(from) {
+        let start = match self.empty.borrow().end(from) {
             Some(None) => return Ok(None),
             Some(Some(end)) if to.is_some_and(|to| end >= to) => return Ok(None),
             Some(Some(end)) => Some(Key::new(end)),
             None => None,
         };
         let start = start.as_ref().map_or(from, Key::as_slice);
-        let cursor = self.with_base(|snapshot| snapshot.cursor(self.shard, start))?;
-        self.base.borrow_mut().empty.add(start, cursor.key());
+        let cursor = Cursor::seek(self.stored(), start, to)?;
+        self.empty.borrow_mut().add(start, cursor.empty_until());
         Ok(Some(cursor))
-    }
-
-    fn resume(&self, error: Error, key: &[u8]) -> Result<Cursor, Error> {
-        self.reopened_base(&*self.snapshot()?, error)?.cursor(self.shard, &[key, &[0]].concat())
     }
 
     fn note_hidden(&self, from: &[u8], to: Option<&[u8]>) {

@@ -162,9 +162,9 @@ pub use reads::{
     AHEAD_MAX, Body, Care, ComingDue, Details, EventFilter, EventPage, Events, FailureCount, Failures,
     GROUPS_COUNTED_MAX, GroupCursor, GroupInfo, GroupPage, HeldGroups, Hold, Lease, LeaseInfo, ListFilter,
     Page, PageToken, Periods, Position, QueueInfo, QueueReading, ResumeToken, Scan, ScanPosition,
-    ScannedTask, Start, TaskInfo, Why, by_key, coming_due, events, explain, explain_queue, failures, get,
-    hydrate, leases, leases_in, list, open_with_key, queue, queues, queues_from, queues_in, result, schedule,
-    schedule_history, schedules, schedules_in,
+    ScannedTask, Start, TaskInfo, Why, bodies_coming_due, by_key, coming_due, events, explain, explain_queue,
+    failures, get, hydrate, leases, leases_in, list, open_with_key, queue, queues, queues_from, queues_in,
+    result, schedule, schedule_history, schedules, schedules_in,
 };
 pub use schedule::{
     DueSlot, LastRun, Overlap, Schedule, ScheduleCounts, ScheduleInfo, SchedulePatch, SlotFate, SlotRecord,

@@ -7,6 +7,7 @@
 //! - These functions do not look at a clock. The caller has to decide whether a waiting task is due, or whether a
 //!   lease has ended.
 
+mod ahead;
 mod events;
 mod explain;
 mod explain_queue;
@@ -20,6 +21,7 @@ mod scan;
 mod schedules;
 mod survey;
 
+pub use ahead::bodies_coming_due;
 pub use events::{EventFilter, EventPage, Events, Position, ResumeToken, Start, events};
 pub use explain::{AHEAD_MAX, Why, explain};
 pub use explain_queue::{GROUPS_COUNTED_MAX, HeldGroups, Hold, explain_queue};

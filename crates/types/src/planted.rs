@@ -42,6 +42,12 @@ planted_bugs! {
     OkBeforeFsync = "bug-ok-before-fsync",
     /// A checkpoint records one more applied entry than its rows contain, so a restart skips this entry.
     AppliedNotInCheckpoint = "bug-applied-not-in-checkpoint",
+    /// The manifest of the base lists runs that were never synced.
+    RunsNotSynced = "bug-runs-not-synced",
+    /// A commit of the base removes old files and returns, although the name of its new manifest is not durable.
+    ManifestNotSynced = "bug-manifest-not-synced",
+    /// A merge drops tombstones although older runs have their keys, so deleted rows come back.
+    MergeDropsTombstones = "bug-merge-drops-tombstones",
     /// After a crash, the last records of the log are accepted without verifying their checksums.
     TornTailAccepted = "bug-torn-tail-accepted",
     /// A log file is used again although some of its entries are still needed.

@@ -7,7 +7,7 @@
 //! persist into a [`Batch`]. [`Wal::append`] writes it with one call, and [`Wal::sync`] makes it durable with one
 //! fdatasync.
 //!
-//! The log is cut into files of 64 MiB, the *segments*. They are filled with zeros in advance and reused by renaming. A
+//! The log is cut into files of 32 MiB, the *segments*. They are filled with zeros in advance and reused by renaming. A
 //! sync then writes only data, not the length or the blocks of a growing file: this gave 2.5 times as many syncs per
 //! second, at 256 entries each.
 //!

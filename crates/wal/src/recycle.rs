@@ -28,8 +28,8 @@ use crate::wal::{Record, Wal};
 
 /// A log file can only be reused when no shard needs it any more. So a shard that writes nothing would keep an old
 /// file in use forever. If that file is more than this many files behind the newest one, the shard's data is
-/// written again at the end of the log. So idle shards keep at most four files. A host that has more asks for
-/// one checkpoint after another, which would not help.
+/// written again at the end of the log. So idle shards keep at most four files. A host that has too many asks
+/// for one checkpoint after another, which would not help.
 const COPY_AFTER_SEGMENTS: u64 = 3;
 /// To free an old log file, the log entries of an idle shard are written again at the end of the log, unless they
 /// have more bytes than this together. If log files are tiny, the limit is a quarter of a file.
@@ -77,6 +77,34 @@ impl Wal {
     /// # Errors
     /// `Internal` for any error of the system: end the process. `Corrupt` if an entry that should be copied is damaged.
     pub fn recycle(&mut self) -> Result<usize, Error> {
+        self.recycle_copying_after(COPY_AFTER_SEGMENTS)
+    }
+
+    /// Gives disk space back: frees the files that only idle shards still use, and removes the spare files beyond
+    /// [`Config::spares`](crate::Config::spares) that were not needed since the last call. Call it every few seconds. It may
+    /// write and sync a batch of its own. Does nothing if a batch is not synced yet.
+    ///
+    /// # Errors
+    /// As [`Wal::recycle`] and [`Wal::seal`].
+    pub fn shrink(&mut self) -> Result<(), Error> {
+        self.usable()?;
+        if self.pending {
+            return Ok(());
+        }
+        for name in self.spares.take_unneeded() {
+            let path = self.spares.path(name);
+            let removed = self.disk.remove(&path);
+            self.or_poison("remove", path, removed)?;
+        }
+        self.recycle_copying_after(1)?;
+        if !self.to_copy.is_empty() {
+            self.seal()?;
+            self.recycle()?;
+        }
+        Ok(())
+    }
+
+    fn recycle_copying_after(&mut self, segments: u64) -> Result<usize, Error> {
         self.usable()?;
         if self.pending {
             return Ok(0);
@@ -92,7 +120,7 @@ impl Wal {
             given_back += 1;
         }
         self.counters.recycled += given_back as u64;
-        self.pick_records_to_copy()?;
+        self.pick_records_to_copy(segments)?;
         Ok(given_back)
     }
 
@@ -107,7 +135,7 @@ impl Wal {
         let segment = self.read().segments[&sequence].clone();
         // A segment that grew as it was written never reached its full length. Reused, it would make each sync slow
         // again.
-        let spare = (segment.bytes >= self.config.segment_bytes && self.spares.wanted())
+        let spare = (segment.bytes >= self.config.segment_bytes && self.spares.has_room())
             .then(|| self.spares.new_name());
         let done = match spare {
             Some(name) => self.disk.rename(&path, &self.spares.path(name)),
@@ -136,9 +164,9 @@ impl Wal {
         self.read().shards.values().filter_map(needed).sum::<u64>() <= small
     }
 
-    fn pick_records_to_copy(&mut self) -> Result<(), Error> {
+    fn pick_records_to_copy(&mut self, after_segments: u64) -> Result<(), Error> {
         self.to_copy.clear();
-        let Some(behind) = self.active.sequence.checked_sub(COPY_AFTER_SEGMENTS) else { return Ok(()) };
+        let Some(behind) = self.active.sequence.checked_sub(after_segments) else { return Ok(()) };
         let tail_max = COPY_TAIL_BYTES_MAX.min(self.config.segment_bytes / 4);
         let oldest = self.oldest_pin();
         let is_mostly_garbage = oldest < behind && self.is_mostly_garbage(oldest);

@@ -18,6 +18,8 @@ use z4_env::{Disk, OpenMode};
 /// How many bytes of zeros are written at once when a spare file is created. After each such write there is a
 /// pause, so that others can use the disk.
 const CHUNK: usize = 256 << 10;
+/// Old segments are kept as spares up to this many times the number that is created in advance.
+const KEPT_PER_TARGET: usize = 4;
 
 /// The spare files of a log: files that are already filled with zeros and will become parts of the log.
 pub(crate) struct Spares {
@@ -30,6 +32,8 @@ pub(crate) struct Spares {
 #[derive(Default)]
 struct Pool {
     ready: VecDeque<u64>,
+    /// The least number of files that were ready at any time since [`Spares::take_unneeded`].
+    unused: usize,
     /// The name of the next spare file. Each name is used once per process. The number in this name has no meaning:
     /// the file gets its real number when it becomes part of the log.
     next: u64,
@@ -38,7 +42,7 @@ struct Pool {
 impl Spares {
     pub(crate) fn new(dir: &Path, segment_bytes: u64, target: usize, found: Vec<u64>) -> Self {
         let next = found.iter().max().map_or(1, |n| n + 1);
-        let pool = Mutex::new(Pool { ready: found.into(), next });
+        let pool = Mutex::new(Pool { ready: found.into(), unused: 0, next });
         Self { dir: dir.to_owned(), segment_bytes, target, pool }
     }
 
@@ -48,7 +52,19 @@ impl Spares {
     }
 
     pub(crate) fn take(&self) -> Option<u64> {
-        self.lock().ready.pop_front()
+        let mut pool = self.lock();
+        let name = pool.ready.pop_front();
+        pool.unused = pool.unused.min(pool.ready.len());
+        name
+    }
+
+    /// Takes the files beyond the target that nobody has needed since the last call.
+    pub(crate) fn take_unneeded(&self) -> Vec<u64> {
+        let mut pool = self.lock();
+        let count = pool.unused.saturating_sub(self.target);
+        let names = pool.ready.drain(..count).collect();
+        pool.unused = pool.ready.len();
+        names
     }
 
     pub(crate) fn put(&self, name: u64) {
@@ -67,6 +83,12 @@ impl Spares {
 
     pub(crate) fn wanted(&self) -> bool {
         self.ready() < self.target
+    }
+
+    /// Returns whether an old segment should become a spare. A checkpoint frees many at once, and a busy log will
+    /// need them again soon.
+    pub(crate) fn has_room(&self) -> bool {
+        self.ready() < self.target * KEPT_PER_TARGET
     }
 
     fn lock(&self) -> MutexGuard<'_, Pool> {

@@ -2,7 +2,7 @@
 //!
 //! A batch goes to the end of the newest segment, or into a new one if it does not fit. The new segment is a spare if
 //! there is one. Otherwise it is an empty file that grows with each batch: this is slower, but nobody has to wait until
-//! 64 MiB of zeros are written. As soon as a spare is ready, the log leaves the growing segment for it. A batch that is
+//! 32 MiB of zeros are written. As soon as a spare is ready, the log leaves the growing segment for it. A batch that is
 //! longer than a segment gets a segment of its own, which grows as needed.
 //!
 //! On a full disk, only a batch that needs new space is refused. The part that needs new space is written first, and is
@@ -47,10 +47,10 @@ pub struct Config {
 }
 
 impl Config {
-    /// Returns the settings for a real host: files of 64 MiB, and two spare files.
+    /// Returns the settings for a real host: files of 32 MiB, and two spare files.
     #[must_use]
     pub fn new(dir: impl Into<PathBuf>) -> Self {
-        Self { dir: dir.into(), segment_bytes: 64 << 20, spares: 2 }
+        Self { dir: dir.into(), segment_bytes: 32 << 20, spares: 2 }
     }
 }
 

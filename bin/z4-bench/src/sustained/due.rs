@@ -20,8 +20,8 @@ use crate::target::Target;
 const PHASES: [&str; 2] = ["due out of the backlog", "due, cold page cache"];
 const PHASE_TASKS: u64 = 200_000;
 const PHASE_MS: u64 = 10_000;
-/// The time before each phase. It is longer than the server reads ahead, so that does not undo the cold start.
-const PAUSE_MS: u64 = 8_000;
+/// The time between two phases. Emptying the page cache takes seconds, and must end before the server reads ahead.
+const PAUSE_MS: u64 = 40_000;
 
 /// Which tasks of the backlog come due during the benchmark.
 pub(crate) struct Due {
@@ -64,7 +64,7 @@ impl Due {
                 drop_from_page_cache(folder).context("cannot empty the page cache")?;
             }
             let wait_ms = self.start_of(phase).saturating_sub(wall_ns() / 1_000_000);
-            ensure!(wait_ms > 0, "tasks came due before the backlog was complete; give it more --seconds");
+            ensure!(wait_ms > 0, "{name}: its tasks are due already; give the backlog more --seconds");
             eprintln!("sustained: {name}, in {} s", wait_ms / 1_000);
             let total = self.chosen[phase].load(Relaxed);
             let (running, early) = timed_consumers(plan, target, queue, total).await?;

@@ -6,7 +6,7 @@ use std::io::stderr;
 use tracing_subscriber::EnvFilter;
 
 /// Limits libraries that log too much at debug level.
-const DEBUG_FILTER: &str = "debug,h2=info,hyper=info,hyper_util=info,tower=info,tonic=info,redb=info";
+const DEBUG_FILTER: &str = "debug,h2=info,hyper=info,hyper_util=info,tower=info,tonic=info";
 
 /// Starts logging for the whole process.
 pub(crate) fn start(debug: bool) {

@@ -1,5 +1,5 @@
 //! The files of the operating system.
-#![allow(unsafe_code, reason = "flock, statvfs and sync_file_range have no safe form in std")]
+#![allow(unsafe_code, reason = "flock, statvfs, posix_fadvise and sync_file_range have no safe form in std")]
 
 use std::ffi::CString;
 use std::fs::{self, OpenOptions};
@@ -68,9 +68,11 @@ impl File for RealFile {
         Ok(self.0.metadata()?.len())
     }
 
-    fn allocated_bytes(&self) -> io::Result<u64> {
-        // The unit is always 512 bytes, whatever block size the filesystem has.
-        Ok(self.0.metadata()?.blocks() * 512)
+    #[cfg(target_os = "linux")]
+    fn read_ahead(&self, offset: u64, length: u64) {
+        let (Ok(offset), Ok(length)) = (offset.try_into(), length.try_into()) else { return };
+        // SAFETY: the descriptor stays open during the call, which only takes integers.
+        unsafe { libc::posix_fadvise(self.0.as_raw_fd(), offset, length, libc::POSIX_FADV_WILLNEED) };
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

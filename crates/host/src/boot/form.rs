@@ -13,7 +13,7 @@ use z4_registry::Registry;
 use z4_types::{ClusterId, Kind};
 use z4_wal::Wal;
 
-use super::{BASE, open_store, wal_config, write_identity};
+use super::{open_store, wal_config, write_identity};
 use crate::config::Config;
 use crate::error::BootError;
 use crate::identity::Identity;
@@ -71,29 +71,27 @@ fn refuse_promised_data(config: &Config, disk: &Arc<dyn Disk>) -> Result<(), Boo
     }
 }
 
-/// Deletes what an interrupted start has left, but only files with our own names. The `HOST` file in the data
+/// Deletes what an interrupted start has left, but only under our own names. The `HOST` file in the data
 /// directory stays if there is one, because it has the instance id. It will be replaced later.
 fn discard_unfinished(config: &Config, disk: &dyn Disk) -> Result<(), BootError> {
-    let wal_dir = config.peer_dir.join("wal");
     let io = |path: &Path| {
         let path = path.to_owned();
         move |error| BootError::Io { path, error }
     };
-    for (dir, names) in [(&config.data_dir, &[BASE][..]), (&config.peer_dir, &["HOST.new"][..])] {
-        for name in names {
-            let path = dir.join(name);
-            if disk.exists(&path).map_err(io(&path))? {
+    let unfinished = config.peer_dir.join("HOST.new");
+    if disk.exists(&unfinished).map_err(io(&unfinished))? {
+        disk.remove(&unfinished).map_err(io(&unfinished))?;
+    }
+    disk.sync_dir(&config.peer_dir).map_err(io(&config.peer_dir))?;
+    let manifest = config.store().manifest_path();
+    for dir in manifest.parent().into_iter().chain([&*wal_config(config).dir]) {
+        if disk.exists(dir).map_err(io(dir))? {
+            for name in disk.list(dir).map_err(io(dir))? {
+                let path = dir.join(name);
                 disk.remove(&path).map_err(io(&path))?;
             }
+            disk.sync_dir(dir).map_err(io(dir))?;
         }
-        disk.sync_dir(dir).map_err(io(dir))?;
-    }
-    if disk.exists(&wal_dir).map_err(io(&wal_dir))? {
-        for name in disk.list(&wal_dir).map_err(io(&wal_dir))? {
-            let path = wal_dir.join(name);
-            disk.remove(&path).map_err(io(&path))?;
-        }
-        disk.sync_dir(&wal_dir).map_err(io(&wal_dir))?;
     }
     Ok(())
 }

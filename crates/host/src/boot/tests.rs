@@ -107,7 +107,7 @@ fn data_directories_that_do_not_belong_together_are_refused() {
     let cluster = text.lines().nth(2).expect("a cluster").to_owned();
     let refused = other(&cluster, "cluster = 00000000000000000000000000000000");
     assert!(refused.contains("Put it back if you can"), "{refused}");
-    assert!(config.data_dir.join(BASE).exists());
+    assert!(config.store().manifest_path().exists());
 }
 
 /// In this test, the first files of the log have been reused. Without its database, such a log looks damaged,

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use z4_multiraft::{Applied, Driver, StateMachine as _};
 use z4_store::View;
-use z4_types::{Index, Kind, Millis, ShardId};
+use z4_types::{Index, Millis, ShardId};
 
 use super::LocalReplicas;
 use crate::error::Error;
@@ -52,8 +52,7 @@ impl LocalReplicas {
         self.look(move |driver| Ok(take(applied(driver, shard, at_least)?.1)?)).await?
     }
 
-    /// Takes a [`LocalReplicas::view`], and gives it to `read` on another thread. If the database has dropped the view in
-    /// the meantime, takes a new one, once.
+    /// Takes a [`LocalReplicas::view`], and gives it to `read` on another thread.
     ///
     /// # Errors
     /// Those of the view, and of `read`.
@@ -61,21 +60,17 @@ impl LocalReplicas {
         &self,
         shard: ShardId,
         stale: Option<Index>,
-        read: impl Fn(Freshness, &View) -> Result<T, Error> + Send + Sync + 'static,
+        read: impl FnOnce(Freshness, &View) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let permit = self.reserve(0, false)?;
         let turn = Arc::clone(&self.views).acquire_owned().await.map_err(|_| Error::Stopping)?;
-        // The thread keeps these until the view is gone, even if the caller has stopped waiting.
-        let shared = Arc::new((read, permit, turn));
-        let once = async || {
-            let ((freshness, view), shared) = (self.view(shard, stale).await?, Arc::clone(&shared));
-            let reading = tokio::task::spawn_blocking(move || (shared.0)(freshness, &view));
-            reading.await.unwrap_or(Err(Error::Stopping))
-        };
-        match once().await {
-            Err(Error::Storage(Kind::Unavailable, _)) => once().await,
-            result => result,
-        }
+        let (freshness, view) = self.view(shard, stale).await?;
+        let reading = tokio::task::spawn_blocking(move || {
+            // The thread keeps these while it reads, even if the caller has stopped waiting.
+            let _held = (permit, turn);
+            read(freshness, &view)
+        });
+        reading.await.unwrap_or(Err(Error::Stopping))
     }
 }
 

@@ -94,7 +94,7 @@ async fn a_stopped_host_is_reported_as_silent_before_its_last_answer_has_expired
 async fn a_handle_that_outlives_its_host_does_not_write_to_the_unlocked_directory() {
     let mut machines = super::formed().await;
     for machine in machines.all.iter_mut() {
-        let (handle, file) = (machine.handle(), machine.config.data_dir.join("base.redb"));
+        let (handle, file) = (machine.handle(), machine.config.store().manifest_path());
         machine.stop();
         let before = std::fs::read(&file).expect("the database");
         drop(handle);

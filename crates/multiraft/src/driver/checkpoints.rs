@@ -92,7 +92,6 @@ impl<M: StateMachine> Driver<M> {
             return Ok(Vec::new());
         };
         self.pace.end(ended);
-        // This includes shards without changes. If one kept reading the old state of the base, the file would grow.
         for local in self.replicas.values_mut() {
             local.store.installed(done);
             self.memory.count(&local.store);

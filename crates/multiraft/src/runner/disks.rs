@@ -1,15 +1,22 @@
-//! Watches the free space of the disks, and warns when it runs out. `room.rs` decides how full a disk is.
+//! Watches the free space of the disks, warns when it runs out, and lets the log give space back.
+//! `room.rs` decides how full a disk is.
 
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::Shell;
+use z4_types::Fault;
+
+use super::{Log, Shell};
 use crate::machine::StateMachine;
 use crate::room::{Fullness, Holding};
+use crate::threads::{self, LogJob};
 
 /// How often the disks are checked while the driver has work. The reserve of a small disk can be written in a tenth
 /// of a second.
 const LOOK_NS: u64 = 20_000_000;
+/// How often the log gives back files: usually, and while the disk is nearly full.
+const SHRINK_NS: u64 = 15_000_000_000;
+const SHRINK_FULL_NS: u64 = 500_000_000;
 /// How often the warning about a full disk is repeated.
 const SAY_AGAIN_NS: u64 = 60_000_000_000;
 
@@ -26,8 +33,6 @@ impl<M: StateMachine> Shell<'_, M> {
             &disks,
             &Holding {
                 log_room: metrics.log_room_bytes.load(Relaxed),
-                base_taken: metrics.base_bytes.load(Relaxed),
-                base_live: metrics.base_live_bytes.load(Relaxed),
                 in_memory: self.driver.unwritten_bytes() as u64,
             },
         );
@@ -36,6 +41,21 @@ impl<M: StateMachine> Shell<'_, M> {
         *metrics.fuller_disk.lock().unwrap_or_else(PoisonError::into_inner) = Some(disks.fuller());
         self.driver.admit(self.room.fullness().admission());
         self.driver.admit_snapshots(self.room.snapshot_bytes_max());
+    }
+
+    /// Lets the log remove the files that it has not needed since the last time, unless that was just done.
+    pub(super) fn shrink_log(&mut self) -> Result<(), Fault> {
+        let now = self.shared.clock.monotonic_ns();
+        let every = if self.room.fullness() == Fullness::Ample { SHRINK_NS } else { SHRINK_FULL_NS };
+        if now < self.log_shrunk_ns + every {
+            return Ok(());
+        }
+        self.log_shrunk_ns = now;
+        match &mut self.log {
+            Log::Inline(wal) => threads::shrink(wal, &self.shared.metrics)?,
+            Log::Thread(jobs) => drop(jobs.send(LogJob::Shrink)),
+        }
+        Ok(())
     }
 
     /// Logs a warning when the disks fill up, and a message when there is space again. At the limit, every checkpoint

@@ -281,9 +281,7 @@ fn write_directories(
     for dir in [&config.data_dir, &config.peer_dir] {
         disk.create_dir_all(dir).map_err(said)?;
     }
-    let mut settings = z4_store::Config::new(&config.data_dir);
-    settings.cache_bytes = config.sizes.cache_bytes;
-    let store = Store::open(Arc::clone(disk), settings).map_err(|error| error.to_string())?;
+    let store = Store::open(Arc::clone(disk), config.store()).map_err(|error| error.to_string())?;
     write_record(&store, registry, replica).map_err(|error| error.to_string())?;
     drop(store);
     let log = z4_wal::Config {

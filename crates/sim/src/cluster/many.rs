@@ -58,7 +58,7 @@ fn settings(seed: u64) -> Swarm {
     (swarm.has_counter, swarm.has_kv) = (false, false);
     let sizes = &mut swarm.sizes;
     (sizes.task_shards, sizes.tick_ms, sizes.checkpoint_age_ms) = (1, 100, 60_000);
-    (sizes.segment_bytes, sizes.cache_bytes) = (4 << 20, 48 << 20);
+    (sizes.segment_bytes, sizes.cache_bytes, sizes.section_bytes) = (4 << 20, 48 << 20, 16 << 20);
     (sizes.checkpoint_bytes, sizes.stall_bytes) = (96 << 20, 112 << 20);
     swarm
 }

@@ -1,135 +1,372 @@
-//! The base: one redb database in a file with checksums. Only this module uses redb.
+//! The base: the rows of all shards on disk, in sorted runs that are merged lazily.
 //!
-//! A new base is created under a temporary name and renamed once it is complete, so a crash leaves a whole base or
-//! none. redb refuses all further work after a failed write; after a full disk we therefore reopen the [`Base`], which
-//! returns it to its last commit.
+//! # The problem
+//! Timers are due at any time, so their keys come in random order. In a tree that is updated in place, each of them lands
+//! in another leaf. Once the tree is larger than a checkpoint, thirty new bytes cost a page of four thousand.
+//!
+//! # Sections and runs
+//! So nothing is updated in place. The keys of a shard are divided into *sections* of about 16 MiB. A checkpoint writes
+//! the changes of a section as a sorted *run*, which lies on top of its older runs. A deleted row becomes a *tombstone*.
+//! Readers look at the newest run first. In the background, runs of similar size are merged, so there are only a few.
+//!
+//! ```text
+//!             bodies, in the order of their keys      |  the schedule, in random order
+//!                                                     |  ▪        ▪        ▪▪          newest
+//!                                                     |  ▪▪▪▪     ▪▪▪▪     ▪▪▪▪
+//!  ▪▪▪▪▪▪▪▪   ▪▪▪▪▪▪▪▪   ▪▪▪▪▪▪▪▪   ▪▪▪▪              |  ▪▪▪▪▪▪▪▪ ▪▪▪▪▪▪▪▪ ▪▪▪▪▪▪▪▪    oldest
+//!  section    section    section    section              section  section  section
+//! ```
+//!
+//! Each section is merged by itself. So no merge takes long or needs much free space, rows that do not change are not
+//! written again, and the tombstones at the head of a queue go as soon as they are a fifth of their section.
+//!
+//! # Commits
+//! Runs are written to new files and synced. Then a new *manifest*, which lists all runs, replaces the old one by a rename.
+//! Files that it does not need are removed, and that is how space returns to the file system.
+//!
+//! # Invariants
+//! - The manifest is renamed only when the contents and the names of its files are durable. A file is removed only when a
+//!   manifest without it is durable.
+//! - A commit that finds the disk full changes nothing. After any other failure of a commit, there are no more commits.
+//! - A merge does not change what a reader sees.
 //!
 //! # Not here
-//! - What a commit contains: `write` and `replace`. Reading: `snapshot`. Checksums: `container`.
+//! - What to merge: `plan`. Writing: `write`. Reading: `section` and `cursor`. Bytes: `block`, `run` and `manifest`.
 //!
-//! Sources: redb 4.4, `docs/design.md` and `src/tree_store/page_store/{header,page_manager}.rs`.
+//! Sources: O'Neil et al., "The Log-Structured Merge-Tree" (1996); ADR-0034.
 
-mod container;
-mod health;
-mod replace;
-mod snapshot;
+mod block;
+mod cursor;
+mod files;
+mod filter;
+mod manifest;
+mod plan;
+mod run;
+mod section;
 mod write;
 
-use std::cell::Cell;
-use std::panic::AssertUnwindSafe;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use redb::{Database, ReadableDatabase, TableDefinition};
-use z4_env::{Disk, OpenMode};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
-use crate::Error;
-use container::Container;
-pub(crate) use health::Health;
-pub(crate) use snapshot::{Cursor, Snapshot};
-pub(crate) use write::{ShardRows, live_bytes};
+use z4_env::Disk;
+use z4_types::{Kind, PlantedBug, ShardId};
 
-/// Name of the database file in the data directory.
-const FILE: &str = "base.redb";
-/// Name of a new database file until it is complete.
-const FILE_NEW: &str = "base.redb.new";
+use crate::background::sharing_cpu;
+use crate::merge::merged_changes;
+use crate::{BaseBytes, Config, Error, Frozen, Meta};
+pub(crate) use cursor::Cursor;
+use files::{Directory, RunFile};
+use manifest::Manifest;
+use plan::{Job, Merge, Planner};
+use section::Section;
+pub(crate) use section::{Lookup, Stored};
+use write::{Cutter, Writer, without_first_start};
 
-type Bytes = &'static [u8];
-const ROWS: TableDefinition<'static, Bytes, Bytes> = TableDefinition::new("rows");
-const SHARDS: TableDefinition<'static, u32, Bytes> = TableDefinition::new("groups");
+/// Name of the base's directory in the data directory.
+const DIR: &str = "base";
 
-/// An open database file, which has the rows of all shards as of the last checkpoint. Dropping it closes the file
-/// cleanly, unless something failed.
+/// New states of shards; `None` for one that is deleted.
+type Changes = BTreeMap<ShardId, Option<Arc<Stored>>>;
+
+/// An open base.
 pub(crate) struct Base {
-    db: Database,
-    container: Container,
-    health: Arc<Health>,
-    /// Bytes of the rows that the last checkpoint has removed. We do not know that after opening, and assume the whole file.
-    removed_bytes: Cell<u64>,
+    directory: Directory,
+    /// Locked during a commit, and while a checkpoint or a merge prepares one.
+    writing: Mutex<Writing>,
+    /// Locked only briefly, so that readers never wait for the disk.
+    published: Mutex<Published>,
+}
+
+#[derive(Default)]
+struct Writing {
+    /// Why there can be no more commits.
+    ended: Option<Error>,
+    /// Files that were removed, but may still have readers. The last close of a file frees its space, which takes
+    /// milliseconds, so it is not left to them.
+    removed: Vec<Arc<RunFile>>,
+    /// Set if there was nothing to merge or move since the last commit, while the disk had plenty of room.
+    is_tidy: bool,
+}
+
+struct Published {
+    manifest: Arc<Manifest>,
+    generations: BTreeMap<ShardId, Arc<Generation>>,
+    next_generation: u64,
+}
+
+/// The rows of a shard, from one replacement or deletion to the next. Afterwards they stay as they were.
+pub(crate) struct Generation {
+    /// No other generation of any shard in this base has this number.
+    pub(crate) number: u64,
+    stored: RwLock<Arc<Stored>>,
+}
+
+impl Generation {
+    /// Returns the shard as of the last commit.
+    pub(crate) fn stored(&self) -> Arc<Stored> {
+        Arc::clone(&self.stored.read().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+/// Returns the path of the manifest below a data directory.
+pub(crate) fn manifest_path(data_dir: &Path) -> PathBuf {
+    data_dir.join(DIR).join(manifest::NAME)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Base {
-    /// Opens the database file in the existing directory `dir`, or creates an empty one.
-    ///
-    /// # Errors
-    /// `Corrupt`, `NewerFormat`, or any error of the disk.
-    pub(crate) fn open(disk: &dyn Disk, dir: &Path, cache_bytes: usize) -> Result<Self, Error> {
-        let path = dir.join(FILE);
-        let io = |error: std::io::Error| Health::new(path.clone()).io(&error);
-        if !disk.exists(&path).map_err(io)? {
-            Self::create(disk, dir, &path, cache_bytes)?;
+    /// Opens the base, or creates an empty one. Removes what an interrupted commit has left.
+    pub(crate) fn open(disk: Arc<dyn Disk>, config: &Config) -> Result<Self, Error> {
+        let directory = Directory::new(disk, config.dir.join(DIR), config.section_bytes, config.cache_bytes);
+        directory.disk.create_dir_all(&directory.path).map_err(|error| Error::io(&directory.path, &error))?;
+        // If the process was killed after a rename, the manifest that we are about to trust is not durable yet.
+        directory.sync()?;
+        let (found, mut files) = (Manifest::read(&directory)?, directory.list()?);
+        if found.is_none() && !files.is_empty() {
+            return Err(Error::corrupt(&manifest_path(&config.dir), "the file is missing"));
         }
-        let file = disk.open(&path, OpenMode::Write).map_err(io)?;
-        let health = Arc::new(Health::new(path));
-        let container = Container::open(file, Arc::clone(&health))?;
-        let db = Self::database(&container, &health, cache_bytes)?;
-        let removed_bytes = Cell::new(container.allocated_bytes()?);
-        Ok(Self { db, container, health, removed_bytes })
+        let (is_new, manifest) = (found.is_none(), Arc::new(found.unwrap_or_default()));
+        files.retain(|(number, _)| !manifest.files.contains_key(number));
+        directory.remove(files.iter().map(|(_, path)| path))?;
+        let published = Mutex::new(Published { manifest, generations: BTreeMap::new(), next_generation: 0 });
+        let base = Self { directory, writing: Mutex::default(), published };
+        if is_new {
+            base.commit(&mut lock(&base.writing), Writer::new(&base.directory), Changes::new(), false)?;
+        }
+        Ok(base)
     }
 
-    fn create(disk: &dyn Disk, dir: &Path, path: &Path, cache_bytes: usize) -> Result<(), Error> {
-        let making = dir.join(FILE_NEW);
-        let health = Arc::new(Health::new(making.clone()));
-        let io = |error: std::io::Error| health.io(&error);
-        let file = disk.open(&making, OpenMode::CreateOrOpen).map_err(io)?;
-        let container = Container::create(Arc::clone(&file), Arc::clone(&health))?;
-        let db = Self::database(&container, &health, cache_bytes)?;
-        write::create_tables(&db, &health)?;
-        drop(db);
-        file.sync_data().map_err(|error| health.sync(&error))?;
-        disk.rename(&making, path).map_err(io)?;
-        disk.sync_dir(dir).map_err(|error| health.sync(&error))
+    /// Waits for the current commit, and refuses all later ones.
+    pub(crate) fn close(&self) {
+        let closed = Error::io(&self.directory.path, &std::io::Error::other("the store is closed"));
+        lock(&self.writing).ended.get_or_insert(closed);
     }
 
-    /// Opens the redb database in the container. redb may panic on a damaged file, although we verify each page before
-    /// it parses it. We turn such a panic into an error, because an operator needs a clear message, not a backtrace.
-    fn database(container: &Container, health: &Health, cache_bytes: usize) -> Result<Database, Error> {
-        let container = container.clone();
-        let open = move || {
-            Database::builder()
-                .set_cache_size(cache_bytes)
-                .set_repair_callback(|session| {
-                    tracing::warn!(
-                        progress = session.progress(),
-                        "rebuilding the allocator state of the base"
-                    );
-                })
-                .create_with_backend(container)
+    pub(crate) fn disk(&self) -> &Arc<dyn Disk> {
+        &self.directory.disk
+    }
+
+    pub(crate) fn metas(&self) -> BTreeMap<ShardId, Meta> {
+        self.manifest().shards.iter().map(|(shard, stored)| (*shard, stored.meta.clone())).collect()
+    }
+
+    pub(crate) fn bytes(&self) -> BaseBytes {
+        let manifest = self.manifest();
+        BaseBytes { allocated: manifest.file_bytes(), live: manifest.live_bytes() }
+    }
+
+    /// Returns the present generation of a shard, which has no rows if the shard does not exist.
+    pub(crate) fn generation(&self, shard: ShardId) -> Arc<Generation> {
+        let Published { manifest, generations, next_generation } = &mut *lock(&self.published);
+        Arc::clone(generations.entry(shard).or_insert_with(|| {
+            *next_generation += 1;
+            let stored = manifest.shards.get(&shard).cloned().unwrap_or_default();
+            Arc::new(Generation { number: *next_generation, stored: RwLock::new(stored) })
+        }))
+    }
+
+    /// Commits those of `frozen` whose generation has not ended. Returns them, and how many rows were written.
+    pub(crate) fn checkpoint(&self, frozen: &[Frozen]) -> Result<(Vec<Frozen>, u64), Error> {
+        let mut writing = self.writing()?;
+        // This slows down a flood of changes to the speed of merging.
+        while self.planner()?.is_behind(&self.manifest()) && self.maintain_with(&mut writing)? {}
+        let (mut writer, mut changes, mut written) =
+            (Writer::new(&self.directory), Changes::new(), Vec::new());
+        for set in frozen {
+            let generation = self.generation(set.shard);
+            if generation.number != set.generation {
+                continue;
+            }
+            let sections = writer.add(&generation.stored(), merged_changes(&set.layers))?;
+            let mut meta = set.meta.clone();
+            if PlantedBug::AppliedNotInCheckpoint.is_on() {
+                meta.applied = meta.applied.next();
+            }
+            let earlier = changes.insert(set.shard, Some(Arc::new(Stored { meta, sections })));
+            assert!(earlier.is_none(), "a checkpoint has at most one frozen set per shard");
+            written.push(set.clone());
+        }
+        let rows = writer.rows;
+        self.commit(&mut writing, writer, changes, false)?;
+        Ok((written, rows))
+    }
+
+    /// Replaces the metadata and all rows of a shard. `fill` passes the new rows to its argument, in key order.
+    /// Checkpoints go on meanwhile.
+    pub(crate) fn replace(
+        &self,
+        shard: ShardId,
+        meta: Meta,
+        fill: impl FnOnce(&mut dyn FnMut(&[u8], &[u8]) -> Result<(), Error>) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        drop(self.writing()?);
+        let (mut writer, mut cutter) = (Writer::new(&self.directory), Cutter::default());
+        fill(&mut |key, value| cutter.push(&mut writer, key, value))?;
+        let mut sections = without_first_start(cutter.finish(&mut writer)?);
+        if PlantedBug::SnapshotKeepsOldRows.is_on() {
+            let old = self.generation(shard).stored();
+            let runs = old.runs().chain(sections.iter().flat_map(|section| &section.runs)).cloned().collect();
+            sections = vec![Section { start: Vec::new(), runs }];
+            sections.retain(|section| !section.runs.is_empty());
+        }
+        let changes = Changes::from([(shard, Some(Arc::new(Stored { meta, sections })))]);
+        self.commit(&mut *self.writing()?, writer, changes, true)
+    }
+
+    pub(crate) fn delete(&self, shard: ShardId) -> Result<(), Error> {
+        self.commit(&mut *self.writing()?, Writer::new(&self.directory), Changes::from([(shard, None)]), true)
+    }
+
+    /// Does the most urgent merges or moves in one commit. Returns false if there is nothing to do.
+    pub(crate) fn maintain(&self) -> Result<bool, Error> {
+        self.maintain_with(&mut *self.writing()?)
+    }
+
+    fn maintain_with(&self, writing: &mut Writing) -> Result<bool, Error> {
+        let (planner, manifest) = (self.planner()?, self.manifest());
+        if writing.is_tidy && !planner.is_tight() {
+            return Ok(false);
+        }
+        let mut writer = Writer::new(&self.directory);
+        let changes = match planner.next(&manifest) {
+            Some(Job::Merge(merges)) => merge(&mut writer, &manifest, &merges),
+            Some(Job::Move(files)) => relocate(&mut writer, &manifest, &files),
+            None => {
+                writing.is_tidy = !planner.is_tight();
+                return Ok(false);
+            }
         };
-        match std::panic::catch_unwind(AssertUnwindSafe(open)) {
-            Ok(opened) => opened.map_err(|error| health.database(error)),
-            Err(_) => Err(health.corrupt("redb cannot parse the database".into())),
+        match changes.and_then(|changes| self.commit(writing, writer, changes, false)) {
+            // Somebody else has taken the space. Nothing has changed, and the next call plans anew.
+            Err(error) if error.kind() == Kind::Overloaded => Ok(false),
+            result => result.map(|()| true),
         }
     }
 
-    /// Returns a reader of the rows as of the last commit.
-    pub(crate) fn snapshot(&self) -> Result<Snapshot, Error> {
-        let transaction = self.db.begin_read().map_err(|error| self.health.database(error))?;
-        Snapshot::new(&transaction, Arc::clone(&self.health))
+    fn planner(&self) -> Result<Planner, Error> {
+        let Directory { disk, path, section_bytes, .. } = &self.directory;
+        let free_bytes = disk.space(path).map_err(|error| Error::io(path, &error))?.free;
+        Ok(Planner { section_bytes: *section_bytes, free_bytes })
     }
 
-    pub(crate) fn health(&self) -> &Arc<Health> {
-        &self.health
+    fn manifest(&self) -> Arc<Manifest> {
+        Arc::clone(&lock(&self.published).manifest)
     }
 
-    /// Returns the disk space that the file takes, bytes.
-    pub(crate) fn allocated_bytes(&self) -> Result<u64, Error> {
-        self.container.allocated_bytes()
+    fn writing(&self) -> Result<MutexGuard<'_, Writing>, Error> {
+        let mut writing = lock(&self.writing);
+        sharing_cpu(writing.removed.extract_if(.., |file| Arc::strong_count(file) == 1)).for_each(drop);
+        writing.ended.clone().map_or(Ok(writing), Err)
+    }
+
+    /// Makes `changes` durable, and then visible. If `is_replacement` is set, their shards begin a new generation.
+    fn commit(
+        &self,
+        writing: &mut Writing,
+        writer: Writer<'_>,
+        changes: Changes,
+        is_replacement: bool,
+    ) -> Result<(), Error> {
+        let old = self.manifest();
+        let mut shards = old.shards.clone();
+        for (shard, stored) in &changes {
+            match stored {
+                Some(stored) => shards.insert(*shard, Arc::clone(stored)),
+                None => shards.remove(shard),
+            };
+        }
+        let new = Arc::new(Manifest::new(shards));
+        if let Err(error) = self.persist(writer, &new) {
+            writing.ended = (error.kind() != Kind::Overloaded).then(|| error.clone());
+            return Err(error);
+        }
+        let mut published = lock(&self.published);
+        for (shard, stored) in changes {
+            if is_replacement {
+                published.generations.remove(&shard);
+            } else if let (Some(generation), Some(stored)) = (published.generations.get(&shard), stored) {
+                *generation.stored.write().unwrap_or_else(PoisonError::into_inner) = stored;
+            }
+        }
+        published.manifest = Arc::clone(&new);
+        drop(published);
+        let unused = old.files.values().filter(|file| !new.files.contains_key(&file.number));
+        writing.removed.extend(unused.clone().cloned());
+        // This commit is durable in any case, so an error is left for the next one.
+        writing.ended = self
+            .directory
+            .remove(unused.map(|file| &file.path))
+            .err()
+            .filter(|error| error.kind() != Kind::Overloaded);
+        writing.is_tidy = false;
+        Ok(())
+    }
+
+    fn persist(&self, mut writer: Writer<'_>, manifest: &Manifest) -> Result<(), Error> {
+        let directory = &self.directory;
+        writer.lasting.sync()?;
+        writer.passing.sync()?;
+        let written = manifest.write(directory)?;
+        if !writer.lasting.is_empty() || !writer.passing.is_empty() {
+            directory.sync()?;
+        }
+        let renamed = directory.disk.rename(&written, &directory.path.join(manifest::NAME));
+        let renamed = renamed.map_err(|error| Error::io(&written, &error));
+        // After any other error, the rename may have happened all the same.
+        if !matches!(renamed, Err(Error::Full { .. })) {
+            writer.lasting.keep();
+            writer.passing.keep();
+        }
+        renamed?;
+        if PlantedBug::ManifestNotSynced.is_on() { Ok(()) } else { directory.sync() }
     }
 }
 
-/// Returns the path of the database file in `dir`.
-pub(crate) fn path(dir: &Path) -> PathBuf {
-    dir.join(FILE)
+/// Carries out `merges`, which are sorted by shard and section.
+fn merge(writer: &mut Writer<'_>, manifest: &Manifest, merges: &[Merge]) -> Result<Changes, Error> {
+    let mut changes = Changes::new();
+    for merges in merges.chunk_by(|one, other| one.shard == other.shard) {
+        let old = &manifest.shards[&merges[0].shard];
+        let (mut sections, mut at) = (Vec::new(), 0);
+        for merge in merges {
+            sections.extend_from_slice(&old.sections[at..merge.sections.start]);
+            at = merge.sections.end;
+            let merged = &old.sections[merge.sections.clone()];
+            if merge.first_run > 0 {
+                sections.push(writer.merge_newest(&merged[0], merge.first_run)?);
+                continue;
+            }
+            let mut new = writer.merge_all(merged)?;
+            if let Some(first) = new.first_mut() {
+                first.start.clone_from(&merged[0].start);
+            }
+            sections.append(&mut new);
+        }
+        sections.extend_from_slice(&old.sections[at..]);
+        let stored = Stored { meta: old.meta.clone(), sections: without_first_start(sections) };
+        changes.insert(merges[0].shard, Some(Arc::new(stored)));
+    }
+    Ok(changes)
 }
 
-/// Returns the key under which the database file stores a shard's row: the number of the shard, and then `key`.
-pub(crate) fn row_key(shard: u32, key: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(SHARD_BYTES + key.len());
-    bytes.extend_from_slice(&shard.to_be_bytes());
-    bytes.extend_from_slice(key);
-    bytes
+/// Copies all runs out of `files`.
+fn relocate(writer: &mut Writer<'_>, manifest: &Manifest, files: &BTreeSet<u64>) -> Result<Changes, Error> {
+    let mut changes = Changes::new();
+    for (shard, old) in &manifest.shards {
+        if old.runs().any(|run| files.contains(&run.file.number)) {
+            let mut sections = old.sections.clone();
+            for run in sections.iter_mut().flat_map(|section| &mut section.runs) {
+                if files.contains(&run.file.number) {
+                    *run = run.copy_to(&mut writer.lasting)?;
+                }
+            }
+            changes.insert(*shard, Some(Arc::new(Stored { meta: old.meta.clone(), sections })));
+        }
+    }
+    Ok(changes)
 }
-
-/// Length of the shard number that begins each key, bytes.
-pub(crate) const SHARD_BYTES: usize = 4;

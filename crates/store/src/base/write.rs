@@ -1,247 +1,203 @@
-//! Checkpoints: writes the changes of several shards in one durable commit.
+//! Turns sorted rows into runs and sections: for checkpoints, merges and snapshots.
 //!
-//! Every commit is two-phase and records redb's allocator state. So opening the base after a crash reads a few pages
-//! and never has to walk the whole tree. Rows arrive sorted. Where many new rows follow each other between two old ones
-//! (new task bodies at the end of the tree), a cursor builds whole leaves from them. Neighbours that are removed go as one
-//! range. Scattered changes (schedule rows) are made one by one.
+//! A checkpoint adds one run to each section in which something has changed, and reads none of the old ones, except for
+//! a few samples. Rows behind the last key of a section become sections of their own if there are enough of them. So
+//! rows that arrive in the order of their keys, such as the bodies of tasks, are written once and never merged.
 
-use std::collections::BTreeMap;
 use std::iter::Peekable;
-use std::ops::Bound;
+use std::sync::Arc;
 
-use redb::{CursorError, Database, Durability, ReadableTable as _, Table, WriteTransaction};
-use z4_types::{PlantedBug, ShardId};
+use z4_types::PlantedBug;
 
-use super::{Base, Bytes, Health, ROWS, SHARD_BYTES, SHARDS};
+use super::block::shared_bytes;
+use super::cursor::Merged;
+use super::files::{Directory, Output};
+use super::filter;
+use super::run::{Run, RunWriter, size};
+use super::section::{Lookup, Section, Stored};
 use crate::Error;
-use crate::background::sharing_cpu;
-use crate::delta::LayerRef;
-use crate::merge::{BaseChange, merged_changes};
-use crate::meta::{Meta, Size, encode_meta};
+use crate::merge::BaseChange;
 
-/// A run is a series of neighbours that are all new or all removed. Below this length it is cheaper to change them one
-/// by one.
-const RUN_MIN: usize = 8;
-/// After a short run, the next rows are changed one by one: at most this many, before a run is tried again.
-const PLAIN_MAX: usize = 4096;
-/// The most rows that are removed as one range. Their pages are read twice, and should still be in the cache.
-const REMOVED_RUN_MAX: usize = 512;
-/// If a checkpoint has removed this many bytes, their pages are worth an additional commit that releases them.
-const RELEASE_BYTES_MIN: u64 = 8 << 20;
+/// A section is small if it has less than the usual size divided by this number.
+pub(super) const SMALL_PART: u64 = 8;
+/// At least one in this many changes is looked up, to learn how much it hides.
+const SAMPLE_EVERY_MAX: u64 = 32;
+/// More are looked up if one sample could stand for more than the section's size divided by this number.
+const SAMPLE_PART: u64 = 64;
+/// Two neighbours whose keys share this many bytes less than those before them belong to different kinds of rows.
+const SEAM_BYTES: usize = 2;
 
-/// The rows and metadata that a checkpoint writes for one shard.
-pub(crate) struct ShardRows<'f> {
-    pub(crate) shard: ShardId,
-    pub(crate) layers: &'f [LayerRef],
-    pub(crate) meta: &'f Meta,
+/// The files of the next commit.
+pub(crate) struct Writer<'d> {
+    /// For the oldest run of a section, which tends to stay. Files are deleted soonest if their runs end together.
+    pub(super) lasting: Output<'d>,
+    /// For the runs on top of it, which are soon merged.
+    pub(super) passing: Output<'d>,
+    /// How many rows and tombstones checkpoints have written.
+    pub(super) rows: u64,
 }
 
-/// The result of a checkpoint.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct WriteOutcome {
-    /// How many rows were inserted, replaced or removed.
-    pub(crate) rows: u64,
-}
+impl<'d> Writer<'d> {
+    pub(super) fn new(directory: &'d Directory) -> Self {
+        Self { lasting: Output::new(directory), passing: Output::new(directory), rows: 0 }
+    }
 
-/// Creates the tables of an empty database file.
-pub(super) fn create_tables(db: &Database, health: &Health) -> Result<(), Error> {
-    let transaction = begin(db, health)?;
-    transaction.open_table(ROWS).map_err(|error| health.database(error))?;
-    transaction.open_table(SHARDS).map_err(|error| health.database(error))?;
-    transaction.commit().map_err(|error| health.database(error))
-}
-
-pub(super) fn begin(db: &Database, health: &Health) -> Result<WriteTransaction, Error> {
-    let mut transaction = db.begin_write().map_err(|error| health.database(error))?;
-    transaction.set_durability(Durability::Immediate).map_err(|error| health.database(error))?;
-    transaction.set_quick_repair(true);
-    Ok(transaction)
-}
-
-impl Base {
-    /// Writes the changed rows and the metadata of `shards` in one durable commit.
-    pub(crate) fn write(
-        &self,
-        shards: &[ShardRows<'_>],
-        sizes: impl Fn(ShardId) -> Size,
-    ) -> Result<WriteOutcome, Error> {
-        let health = self.health();
-        if self.removed_bytes.take() >= RELEASE_BYTES_MIN {
-            // redb releases the pages of removed rows only at the end of the following commit. Without this empty one,
-            // the checkpoint would need new pages, and on a full disk it would fail again and again.
-            begin(&self.db, health)?.commit().map_err(|error| health.database(error))?;
-        }
-        let transaction = begin(&self.db, health)?;
-        let mut outcome = WriteOutcome::default();
-        {
-            let mut table = transaction.open_table(ROWS).map_err(|error| health.database(error))?;
-            let mut metas = transaction.open_table(SHARDS).map_err(|error| health.database(error))?;
-            let mut sorted: Vec<_> = shards.iter().collect();
-            sorted.sort_by_key(|rows| rows.shard);
-            assert!(
-                sorted.windows(2).all(|two| two[0].shard != two[1].shard),
-                "a checkpoint has at most one frozen set per shard"
-            );
-            for rows in sorted {
-                let mut writer = RowWriter::new(rows.shard, sizes(rows.shard));
-                writer
-                    .write_all(&mut table, merged_changes(rows.layers))
-                    .map_err(|error| health.database(error))?;
-                outcome.rows += writer.changed;
-                self.removed_bytes.update(|bytes| bytes + writer.removed_bytes);
-                let mut meta = rows.meta.clone();
-                if PlantedBug::AppliedNotInCheckpoint.is_on() {
-                    meta.applied = meta.applied.next();
+    /// Writes `changes`, whose keys ascend. Returns the sections of `old` with them.
+    pub(super) fn add<'c>(
+        &mut self,
+        old: &Stored,
+        changes: impl Iterator<Item = BaseChange<'c>>,
+    ) -> Result<Vec<Section>, Error> {
+        let (mut changes, mut sections) = (changes.peekable(), Vec::new());
+        let small = self.lasting.directory.section_bytes / SMALL_PART;
+        for at in 0..old.sections.len().max(1) {
+            let mut section = old.sections.get(at).cloned().unwrap_or_default();
+            let is_inside = |key: &[u8]| old.sections.get(at + 1).is_none_or(|next| key < &next.start[..]);
+            let on_top = self.add_on_top(old, &section, &mut changes, is_inside)?;
+            section.runs.extend(on_top);
+            let mut behind = Cutter::default();
+            while let Some(change) = changes.next_if(|change| is_inside(change.key)) {
+                if let Some(value) = change.value {
+                    behind.push(self, change.key, value)?;
+                    self.rows += 1;
                 }
-                let meta = encode_meta(&meta, writer.size);
-                metas.insert(rows.shard.0, meta.as_slice()).map_err(|error| health.database(error))?;
             }
+            let mut behind = behind.finish(self)?;
+            if matches!(&behind[..], [only] if only.size() < small) {
+                section.runs.append(&mut behind.remove(0).runs);
+            }
+            if !section.runs.is_empty() {
+                sections.push(section);
+            }
+            sections.append(&mut behind);
         }
-        transaction.commit().map_err(|error| health.database(error))?;
-        Ok(outcome)
-    }
-}
-
-/// Writes changed rows of one shard, and keeps track of the shard's size.
-pub(super) struct RowWriter {
-    key: Vec<u8>,
-    /// Size of the shard's rows, including the changes so far.
-    pub(super) size: Size,
-    changed: u64,
-    removed_bytes: u64,
-    /// How many rows to change one by one before the next attempt at a run, and how many there were the last
-    /// time.
-    plain_left: usize,
-    backoff: usize,
-}
-
-pub(super) type Rows<'t> = Table<'t, Bytes, Bytes>;
-
-impl RowWriter {
-    pub(super) fn new(shard: ShardId, size: Size) -> Self {
-        Self {
-            key: shard.0.to_be_bytes().to_vec(),
-            size,
-            changed: 0,
-            removed_bytes: 0,
-            plain_left: 0,
-            backoff: 0,
-        }
+        Ok(without_first_start(sections))
     }
 
-    fn set_key(&mut self, key: &[u8]) {
-        self.key.truncate(SHARD_BYTES);
-        self.key.extend_from_slice(key);
-    }
-
-    /// Writes `changes`, whose keys must be in ascending order.
-    pub(super) fn write_all<'l>(
+    /// Writes the changes up to the last key of `section` as one run.
+    fn add_on_top<'c>(
         &mut self,
-        table: &mut Rows<'_>,
-        changes: impl Iterator<Item = (&'l [u8], BaseChange<'l>)>,
-    ) -> Result<(), redb::Error> {
-        let mut changes = sharing_cpu(changes).peekable();
-        while let Some((key, change)) = changes.peek() {
-            self.set_key(key);
-            if self.plain_left == 0 {
-                let run = match change {
-                    BaseChange::Remove => self.remove_run(table, &mut changes)?,
-                    BaseChange::Put(_) => self.insert_run(table, &mut changes)?,
-                };
-                self.backoff =
-                    if run < RUN_MIN { (2 * self.backoff).clamp(2 * RUN_MIN, PLAIN_MAX) } else { 0 };
-                self.plain_left = self.backoff;
-                continue;
+        old: &Stored,
+        section: &Section,
+        changes: &mut Peekable<impl Iterator<Item = BaseChange<'c>>>,
+        is_inside: impl Fn(&[u8]) -> bool,
+    ) -> Result<Option<Arc<Run>>, Error> {
+        let largest = section.runs.iter().map(|run| run.summary.largest).max().unwrap_or(1);
+        let every = (section.size() / SAMPLE_PART / largest).clamp(1, SAMPLE_EVERY_MAX);
+        let (mut run, mut lookup, mut garbage) = (RunWriter::default(), Lookup::new(old), 0);
+        while let Some(BaseChange { key, value, is_fresh }) =
+            changes.next_if(|change| is_inside(change.key) && !section.is_before(change.key))
+        {
+            run.push(&mut self.passing, key, value)?;
+            self.rows += 1;
+            if value.is_none() {
+                garbage += size(key, None);
             }
-            self.plain_left -= 1;
-            match change {
-                BaseChange::Put(value) => self.put(table, value)?,
-                BaseChange::Remove => self.remove(table)?,
+            if !is_fresh && filter::hash(key).is_multiple_of(every) {
+                garbage += lookup.get(key)?.map_or(0, |hidden| every * size(key, Some(hidden)));
             }
-            changes.next();
+        }
+        run.finish(&mut self.passing, garbage)
+    }
+
+    /// Merges the runs of `section` from the position `first` on, which is not the oldest, into one.
+    pub(super) fn merge_newest(&mut self, section: &Section, first: usize) -> Result<Section, Error> {
+        let (kept, runs) = section.runs.split_at(first);
+        let (mut merged, mut run) = (Merged::seek(runs.iter(), &[], 0)?, RunWriter::default());
+        while let Some((key, value)) = merged.entry() {
+            // Tombstones stay, because older runs may have their keys.
+            if value.is_some() || !PlantedBug::MergeDropsTombstones.is_on() {
+                run.push(&mut self.passing, key, value)?;
+            }
+            merged.advance()?;
+        }
+        let dropped = runs.iter().map(|run| run.summary.size).sum::<u64>() - run.size();
+        let garbage = runs.iter().map(|run| run.summary.garbage).sum::<u64>().saturating_sub(dropped);
+        let runs = kept.iter().cloned().chain(run.finish(&mut self.passing, garbage)?).collect();
+        Ok(Section { start: section.start.clone(), runs })
+    }
+
+    /// Writes the rows of neighbouring sections again, as sections with one run and no garbage.
+    pub(super) fn merge_all(&mut self, sections: &[Section]) -> Result<Vec<Section>, Error> {
+        let mut cutter = Cutter::default();
+        for section in sections {
+            let (mut merged, mut passed) = (Merged::seek(section.runs.iter(), &[], 0)?, 0u8);
+            while let Some((key, value)) = merged.entry() {
+                match value {
+                    Some(value) => cutter.push(self, key, value)?,
+                    // A writer offers its core after each block, but tombstones fill none.
+                    None if passed.is_multiple_of(64) => z4_env::share_cpu(),
+                    None => {}
+                }
+                passed = passed.wrapping_add(1);
+                merged.advance()?;
+            }
+        }
+        cutter.finish(self)
+    }
+}
+
+/// Lets the first section start at the least key. Otherwise it could get keys below its start, and be cut there.
+pub(super) fn without_first_start(mut sections: Vec<Section>) -> Vec<Section> {
+    if let Some(first) = sections.first_mut() {
+        first.start.clear();
+    }
+    sections
+}
+
+/// Cuts sorted rows into sections with one run each.
+///
+/// A section ends when it is full, or at a *seam*: where a long series of similar keys ends, such as the bodies of one
+/// queue. More such keys will probably follow there, and then they are behind the last key of their section.
+#[derive(Default)]
+pub(crate) struct Cutter {
+    sections: Vec<Section>,
+    run: RunWriter,
+    start: Vec<u8>,
+    /// A key that is at least a small section back, but not behind a seam.
+    far: Option<Vec<u8>>,
+    /// The key that will be `far` next, and the size of the rows since.
+    near: Option<(Vec<u8>, u64)>,
+}
+
+impl Cutter {
+    /// Adds a row. Keys must ascend.
+    pub(crate) fn push(&mut self, writer: &mut Writer<'_>, key: &[u8], value: &[u8]) -> Result<(), Error> {
+        let section_bytes = writer.lasting.directory.section_bytes;
+        let is_seam = self.is_seam(key);
+        if is_seam {
+            (self.far, self.near) = (None, None);
+        }
+        if is_seam || self.run.size() >= section_bytes {
+            self.end_section(writer)?;
+        }
+        if self.run.last_key().is_none() {
+            self.start = key.to_vec();
+        }
+        let (_, since) = self.near.get_or_insert_with(|| (key.to_vec(), 0));
+        *since += size(key, Some(value));
+        if *since >= section_bytes / SMALL_PART {
+            self.far = self.near.take().map(|(key, _)| key);
+        }
+        self.run.push(&mut writer.lasting, key, Some(value))
+    }
+
+    fn is_seam(&self, key: &[u8]) -> bool {
+        let (Some(far), Some(last)) = (&self.far, self.run.last_key()) else { return false };
+        let shared = shared_bytes(last, key);
+        // A single large row is no series.
+        far != last && (shared == 0 || shared + SEAM_BYTES <= shared_bytes(far, last))
+    }
+
+    fn end_section(&mut self, writer: &mut Writer<'_>) -> Result<(), Error> {
+        if let Some(run) = self.run.finish(&mut writer.lasting, 0)? {
+            self.sections.push(Section { start: std::mem::take(&mut self.start), runs: vec![run] });
         }
         Ok(())
     }
 
-    fn put(&mut self, table: &mut Rows<'_>, value: &[u8]) -> Result<(), redb::Error> {
-        let old = table.insert(self.key.as_slice(), value)?.map(|old| old.value().len() as u64);
-        self.added(value.len());
-        if let Some(old) = old {
-            self.size.rows -= 1;
-            self.size.bytes -= self.key.len() as u64 + old;
-        }
-        Ok(())
+    pub(super) fn finish(mut self, writer: &mut Writer<'_>) -> Result<Vec<Section>, Error> {
+        self.end_section(writer)?;
+        Ok(self.sections)
     }
-
-    fn added(&mut self, value_bytes: usize) {
-        self.changed += 1;
-        self.size.rows += 1;
-        self.size.bytes += (self.key.len() + value_bytes) as u64;
-    }
-
-    fn remove(&mut self, table: &mut Rows<'_>) -> Result<(), redb::Error> {
-        if let Some(old) = table.remove(self.key.as_slice())? {
-            self.removed(old.value().len());
-        }
-        Ok(())
-    }
-
-    fn removed(&mut self, value_bytes: usize) {
-        let bytes = (self.key.len() + value_bytes) as u64;
-        self.changed += 1;
-        self.removed_bytes += bytes;
-        self.size.rows -= 1;
-        self.size.bytes -= bytes;
-    }
-
-    /// Removes rows from the current key on, as long as no other row lies between them. Returns how many.
-    fn remove_run<'l>(
-        &mut self,
-        table: &mut Rows<'_>,
-        changes: &mut Peekable<impl Iterator<Item = (&'l [u8], BaseChange<'l>)>>,
-    ) -> Result<usize, redb::Error> {
-        let (first, mut removed) = (self.key.clone(), 0);
-        for row in table.range(first.as_slice()..)?.take(REMOVED_RUN_MAX) {
-            let (stored, value) = row?;
-            let stored = stored.value().strip_prefix(&first[..SHARD_BYTES]);
-            let next =
-                changes.next_if(|(key, change)| matches!(change, BaseChange::Remove) && stored == Some(key));
-            let Some((key, _)) = next else { break };
-            self.set_key(key);
-            self.removed(value.value().len());
-            removed += 1;
-        }
-        if removed > 0 {
-            table.retain_in(first.as_slice()..=self.key.as_slice(), |_, _| false)?;
-        }
-        Ok(removed)
-    }
-
-    /// Inserts rows from the current key on, as long as they are new and no other row lies between them. Returns how many.
-    fn insert_run<'l>(
-        &mut self,
-        table: &mut Rows<'_>,
-        changes: &mut Peekable<impl Iterator<Item = (&'l [u8], BaseChange<'l>)>>,
-    ) -> Result<usize, redb::Error> {
-        let (mut cursor, mut inserted) = (table.lower_bound_mut(Bound::Included(self.key.as_slice()))?, 0);
-        while let Some((key, BaseChange::Put(value))) = changes.peek() {
-            self.set_key(key);
-            match cursor.insert_before(self.key.as_slice(), *value) {
-                Ok(()) => self.added(value.len()),
-                // This includes a key that exists.
-                Err(CursorError::UnorderedKey) => break,
-                Err(CursorError::Storage(error)) => return Err(error.into()),
-                Err(error) => return Err(redb::Error::Corrupted(error.to_string())),
-            }
-            changes.next();
-            inserted += 1;
-        }
-        cursor.close()?;
-        Ok(inserted)
-    }
-}
-
-/// Returns the length of all keys and values in the database file, bytes.
-pub(crate) fn live_bytes(shards: &BTreeMap<ShardId, (Meta, Size)>) -> u64 {
-    shards.values().map(|(_, size)| size.bytes).sum()
 }

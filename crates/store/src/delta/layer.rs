@@ -22,15 +22,6 @@ pub(crate) struct Layer {
     bytes: usize,
 }
 
-/// A layer that takes no new changes.
-#[derive(Clone)]
-pub(crate) struct LayerRef {
-    pub(crate) layer: Arc<Layer>,
-    /// Set when a checkpoint of this layer failed. Its rows may be in the database file all the same, so a row that
-    /// is deleted now needs a tombstone.
-    pub(crate) maybe_in_base: bool,
-}
-
 fn cost(key: &Key, slot: &Slot) -> usize {
     ROW_OVERHEAD + Key::heap_bytes(key.as_slice().len()) + slot.heap_bytes()
 }
@@ -72,7 +63,7 @@ impl Layer {
         self.rows.range((Bound::Included(Key::new(from)), to))
     }
 
-    /// Adds a row whose key exists neither in any layer nor in the database file.
+    /// Adds a row whose key exists neither in any layer nor in the base.
     pub(crate) fn insert(&mut self, key: &[u8], value: &[u8]) {
         match self.rows.entry(Key::new(key)) {
             Entry::Vacant(place) => {
@@ -109,7 +100,7 @@ impl Layer {
         }
     }
 
-    /// Removes a row. `absent_below` must return true if neither an older layer nor the database file has the key.
+    /// Removes a row. `absent_below` must return true if neither an older layer nor the base has the key.
     /// Then no tombstone is needed.
     pub(crate) fn delete(&mut self, key: &[u8], absent_below: impl FnOnce() -> bool) {
         match self.rows.entry(Key::new(key)) {
@@ -131,14 +122,14 @@ impl Layer {
     }
 
     /// Adds a change from the next newer layer.
-    fn add_newer(&mut self, key: Key, slot: Slot, maybe_in_base: bool) {
+    fn add_newer(&mut self, key: Key, slot: Slot) {
         match self.rows.entry(key) {
             Entry::Vacant(place) => {
                 self.bytes += cost(place.key(), &slot);
                 place.insert(slot);
             }
             Entry::Occupied(mut place) => {
-                let fresh = place.get().is_fresh() && !maybe_in_base;
+                let fresh = place.get().is_fresh();
                 self.bytes -= cost(place.key(), place.get());
                 match combine(fresh, slot) {
                     Some(slot) => {
@@ -161,37 +152,28 @@ impl Drop for Layer {
     }
 }
 
-impl LayerRef {
-    pub(crate) fn new(layer: Layer) -> Self {
-        Self { layer: Arc::new(layer), maybe_in_base: false }
-    }
-
-    /// Moves up to `rows` rows of the next newer layer into this one, unless somebody else uses either.
-    pub(super) fn take_from(&mut self, newer: &mut Self, rows: usize) {
-        let Some(older) = Arc::get_mut(&mut self.layer) else { return };
-        let Some(newer) = Arc::get_mut(&mut newer.layer) else { return };
+impl Layer {
+    /// Moves up to `rows` rows of a layer into the next older one, unless somebody else uses either.
+    pub(super) fn move_rows(older: &mut Arc<Self>, newer: &mut Arc<Self>, rows: usize) {
+        let Some(older) = Arc::get_mut(older) else { return };
+        let Some(newer) = Arc::get_mut(newer) else { return };
         for (key, slot) in std::iter::from_fn(|| newer.rows.pop_first()).take(rows) {
             newer.bytes -= cost(&key, &slot);
-            older.add_newer(key, slot, self.maybe_in_base);
+            older.add_newer(key, slot);
         }
     }
 
     /// Merges a newer layer into this one. Takes O(newer × log older) if nobody else uses this one. Otherwise it is
     /// copied first.
-    pub(crate) fn merge_newer(self, newer: Self) -> Self {
-        assert!(
-            self.maybe_in_base || !newer.maybe_in_base,
-            "only the oldest layers may have reached the base"
-        );
-        let maybe_in_base = self.maybe_in_base;
-        let mut merged = Arc::try_unwrap(self.layer)
+    pub(crate) fn merge_newer(self: Arc<Self>, newer: Arc<Self>) -> Arc<Self> {
+        let mut merged = Arc::try_unwrap(self)
             .unwrap_or_else(|shared| Layer { rows: shared.rows.clone(), bytes: shared.bytes });
-        let mut add = |key, slot| merged.add_newer(key, slot, maybe_in_base);
-        match Arc::try_unwrap(newer.layer) {
+        let mut add = |key, slot| merged.add_newer(key, slot);
+        match Arc::try_unwrap(newer) {
             Ok(mut owned) => take(&mut owned.rows).into_iter().for_each(|(key, slot)| add(key, slot)),
             Err(shared) => shared.rows.iter().for_each(|(key, slot)| add(key.clone(), slot.clone())),
         }
-        Self { layer: Arc::new(merged), maybe_in_base }
+        Arc::new(merged)
     }
 }
 
@@ -239,19 +221,13 @@ mod tests {
         newer.delete(b"old, deleted", || false);
         newer.insert(b"gone, back", b"2");
         newer.insert(b"new", b"2");
-        let older = LayerRef::new(older);
-        let maybe_in_base = LayerRef { maybe_in_base: true, ..older.clone() };
-        let newer = LayerRef::new(newer);
-        let merged = older.merge_newer(newer.clone());
-        assert_eq!(slot(&merged.layer, b"fresh, deleted"), None);
-        assert_eq!(slot(&merged.layer, b"fresh, changed"), Some((Some(b"2".to_vec()), true)));
-        assert_eq!(slot(&merged.layer, b"old, deleted"), Some((None, false)));
-        assert_eq!(slot(&merged.layer, b"gone, back"), Some((Some(b"2".to_vec()), false)));
-        assert_eq!(slot(&merged.layer, b"new"), Some((Some(b"2".to_vec()), true)));
-        let merged = maybe_in_base.merge_newer(newer);
-        assert_eq!(slot(&merged.layer, b"fresh, deleted"), Some((None, false)));
-        assert_eq!(slot(&merged.layer, b"fresh, changed"), Some((Some(b"2".to_vec()), false)));
-        let summed: usize = merged.layer.rows().map(|(key, slot)| cost(key, slot)).sum();
-        assert_eq!(merged.layer.bytes(), summed);
+        let merged = Arc::new(older).merge_newer(Arc::new(newer));
+        assert_eq!(slot(&merged, b"fresh, deleted"), None);
+        assert_eq!(slot(&merged, b"fresh, changed"), Some((Some(b"2".to_vec()), true)));
+        assert_eq!(slot(&merged, b"old, deleted"), Some((None, false)));
+        assert_eq!(slot(&merged, b"gone, back"), Some((Some(b"2".to_vec()), false)));
+        assert_eq!(slot(&merged, b"new"), Some((Some(b"2".to_vec()), true)));
+        let summed: usize = merged.rows().map(|(key, slot)| cost(key, slot)).sum();
+        assert_eq!(merged.bytes(), summed);
     }
 }

@@ -6,5 +6,5 @@ pub(crate) mod rotated;
 mod slot;
 
 pub(crate) use key::Key;
-pub(crate) use layer::{Layer, LayerRef};
+pub(crate) use layer::Layer;
 pub(crate) use slot::Slot;

@@ -9,7 +9,9 @@
 //! # Caveats
 //! - If views overlap without a break and no checkpoint comes, large layers are merged at once after all.
 
-use super::LayerRef;
+use std::sync::Arc;
+
+use super::Layer;
 
 /// Layers with up to this many rows are small. Merging two takes about a fifth of a millisecond.
 const SMALL_ROWS_MAX: usize = 1_024;
@@ -21,33 +23,33 @@ const LAYERS_MAX: usize = 16;
 const ROWS_MOVED_PER_CHANGE: usize = 2;
 
 /// Merges what is cheap or necessary after layers were added. `layers` are sorted oldest first.
-pub(crate) fn tidy(layers: &mut Vec<LayerRef>) {
-    let is_large = |at: &LayerRef| at.layer.len() > SMALL_ROWS_MAX;
+pub(crate) fn tidy(layers: &mut Vec<Arc<Layer>>) {
+    let is_large = |at: &Arc<Layer>| at.len() > SMALL_ROWS_MAX;
     while let [.., older, newer] = &layers[..]
         && !is_large(older)
         && !is_large(newer)
-        && newer.layer.len() * RATIO > older.layer.len()
+        && newer.len() * RATIO > older.len()
     {
         merge_with_next(layers, layers.len() - 2);
     }
     while let Some(last) = layers.iter().rposition(is_large).filter(|last| *last >= LAYERS_MAX) {
-        let smallest = (0..last).min_by_key(|at| layers[*at].layer.len() + layers[at + 1].layer.len());
+        let smallest = (0..last).min_by_key(|at| layers[*at].len() + layers[at + 1].len());
         merge_with_next(layers, smallest.expect("there are many layers"));
     }
 }
 
 /// Does the share of merging that is due for one change.
 #[inline]
-pub(crate) fn merge_a_little(layers: &mut Vec<LayerRef>) {
+pub(crate) fn merge_a_little(layers: &mut Vec<Arc<Layer>>) {
     if let [oldest, next, ..] = &mut layers[..] {
-        oldest.take_from(next, ROWS_MOVED_PER_CHANGE);
-        if next.layer.len() == 0 {
+        Layer::move_rows(oldest, next, ROWS_MOVED_PER_CHANGE);
+        if next.len() == 0 {
             layers.remove(1);
         }
     }
 }
 
-fn merge_with_next(layers: &mut Vec<LayerRef>, at: usize) {
+fn merge_with_next(layers: &mut Vec<Arc<Layer>>, at: usize) {
     let (older, newer) = (layers.remove(at), layers.remove(at));
     layers.insert(at, older.merge_newer(newer));
 }
@@ -57,12 +59,11 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::delta::Layer;
 
     const LARGE: usize = SMALL_ROWS_MAX + 1;
 
     /// Returns a layer that overwrites and deletes some rows of the one before it.
-    fn layer(number: usize, rows: usize) -> LayerRef {
+    fn layer(number: usize, rows: usize) -> Arc<Layer> {
         let mut layer = Layer::default();
         for key in (number * 100..).take(rows) {
             match (key + number) % 5 {
@@ -70,12 +71,12 @@ mod tests {
                 _ => layer.put(&key.to_be_bytes(), &number.to_be_bytes()),
             }
         }
-        LayerRef::new(layer)
+        Arc::new(layer)
     }
 
-    fn seen(layers: &[LayerRef]) -> BTreeMap<Vec<u8>, Option<Vec<u8>>> {
+    fn seen(layers: &[Arc<Layer>]) -> BTreeMap<Vec<u8>, Option<Vec<u8>>> {
         let mut rows = BTreeMap::new();
-        for (key, slot) in layers.iter().flat_map(|at| at.layer.rows()) {
+        for (key, slot) in layers.iter().flat_map(|at| at.rows()) {
             rows.insert(key.as_slice().to_vec(), slot.value().map(<[u8]>::to_vec));
         }
         rows
@@ -87,7 +88,7 @@ mod tests {
         let view = layers.clone();
         tidy(&mut layers);
         merge_a_little(&mut layers);
-        assert!(layers.iter().map(|at| at.layer.len()).eq([LARGE; 3]));
+        assert!(layers.iter().map(|at| at.len()).eq([LARGE; 3]));
         let expected = seen(&view);
         drop(view);
         for count in [3, 2, 1] {

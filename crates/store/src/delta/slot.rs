@@ -5,7 +5,7 @@
 const INLINE_MAX: usize = 22;
 
 /// The change of one key: its new value, or that the row was deleted. Fresh means that the key exists neither in an
-/// older layer nor in the database file.
+/// older layer nor in the base.
 #[derive(Debug, Clone)]
 pub(crate) enum Slot {
     FreshInline(u8, [u8; INLINE_MAX]),

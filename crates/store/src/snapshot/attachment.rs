@@ -17,7 +17,7 @@ use z4_env::{File, OpenMode};
 use z4_types::{Index, ShardId};
 
 use super::Staged;
-use crate::base::Health;
+
 use crate::{Error, Store, Visit};
 
 /// The first byte of the key of a piece. The offset of the piece follows.
@@ -113,18 +113,18 @@ impl Store {
     /// Writes the attachment of a received snapshot to a file of its own.
     pub(super) fn extract_attachment(&self, staged: &Staged) -> Result<(), Error> {
         let path = self.attachment_path(staged.shard(), staged.meta().applied);
-        let (partial, health) = (path.with_extension("part"), Health::new(path.clone()));
-        let io = |error: io::Error| health.io(&error);
+        let partial = path.with_extension("part");
+        let io = |error: io::Error| Error::io(&path, &error);
         let file = self.disk().open(&partial, OpenMode::CreateOrOpen).map_err(io)?;
         file.set_len(0).map_err(io)?;
         staged.each_chunk(|chunk| {
             let mut pieces = chunk.rows().filter_map(|(key, piece)| Some((offset_of(key)?, piece)));
             pieces.try_for_each(|(at, piece)| file.write_all_at(piece, at)).map_err(io)?;
-            file.give_way().map_err(|error| health.sync(&error))
+            file.give_way().map_err(|error| Error::sync(&path, &error))
         })?;
-        file.sync_data().map_err(|error| health.sync(&error))?;
+        file.sync_data().map_err(|error| Error::sync(&path, &error))?;
         self.disk().rename(&partial, &path).map_err(io)?;
-        self.disk().sync_dir(&self.snapshots()).map_err(|error| health.sync(&error))
+        self.disk().sync_dir(&self.snapshots()).map_err(|error| Error::sync(&path, &error))
     }
 
     fn attachment_path(&self, shard: ShardId, index: Index) -> PathBuf {

@@ -5,7 +5,7 @@
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use z4_types::limits::FRAME_BYTES_MAX;
-use z4_types::{Index, Malformed, Reader, ShardId, Term, put_len, put_long_bytes, put_u32, put_u64};
+use z4_types::{Malformed, Reader, ShardId, put_len, put_u32, put_u64};
 
 use super::stream::Progress;
 use crate::Meta;
@@ -164,7 +164,7 @@ impl Builder {
         put_u64(&mut bytes, before.hash);
         debug_assert_eq!(bytes.len(), HEAD);
         if let Some(first) = first {
-            put_meta(&mut bytes, &first.meta);
+            first.meta.put(&mut bytes);
             put_u64(&mut bytes, first.bytes_about);
         }
         let rows_at = bytes.len();
@@ -226,19 +226,12 @@ pub(super) fn stream_of(shard: ShardId, meta: &Meta) -> u64 {
     let mut bytes = vec![VERSION];
     put_len(&mut bytes, ROWS_BYTES);
     put_u32(&mut bytes, shard.0);
-    put_meta(&mut bytes, meta);
+    meta.put(&mut bytes);
     xxh3_64(&bytes)
 }
 
 fn checksum(chunk: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&chunk[..4]), &chunk[PREFIX..])
-}
-
-fn put_meta(to: &mut Vec<u8>, meta: &Meta) {
-    for field in [meta.applied.0, meta.term.0, meta.digest] {
-        put_u64(to, field);
-    }
-    put_long_bytes(to, &meta.conf);
 }
 
 fn take_head(read: &mut Reader<'_>) -> Result<(u8, ChunkHead), Malformed> {
@@ -248,9 +241,7 @@ fn take_head(read: &mut Reader<'_>) -> Result<(u8, ChunkHead), Malformed> {
 }
 
 fn take_first(read: &mut Reader<'_>) -> Result<StreamInfo, Malformed> {
-    let (applied, term, digest) = (Index(read.u64("index")?), Term(read.u64("term")?), read.u64("digest")?);
-    let meta = Meta { applied, term, digest, conf: read.long_bytes("membership")?.to_vec() };
-    Ok(StreamInfo { meta, bytes_about: read.u64("size")? })
+    Ok(StreamInfo { meta: Meta::take(read)?, bytes_about: read.u64("size")? })
 }
 
 fn take_row<'b>(read: &mut Reader<'b>) -> Result<(&'b [u8], &'b [u8]), Malformed> {

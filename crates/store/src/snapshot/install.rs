@@ -7,11 +7,11 @@ use z4_types::ShardId;
 
 use super::attachment::offset_of;
 use super::{Staged, Staging};
-use crate::base::Health;
+
 use crate::{Error, Meta, Store};
 
 /// Name of the directory for snapshots that are being received, inside the data directory.
-const DIR: &str = "snapshots";
+pub(super) const DIR: &str = "snapshots";
 const SUFFIX: &str = ".part";
 
 impl Store {
@@ -22,7 +22,7 @@ impl Store {
     /// `Internal` if the directory or the file cannot be read, created or removed; `Overloaded` if the disk is full.
     pub fn stage(&self, shard: ShardId, stream: u64) -> Result<Staging, Error> {
         let (dir, mine) = (self.snapshots(), format!("{:08x}-{stream:016x}{SUFFIX}", shard.0));
-        let io = |error: std::io::Error| Health::new(dir.clone()).io(&error);
+        let io = |error: std::io::Error| Error::io(&dir, &error);
         self.disk().create_dir_all(&dir).map_err(io)?;
         let of_shard = format!("{:08x}-", shard.0);
         for name in self.disk().list(&dir).map_err(io)? {
@@ -40,7 +40,7 @@ impl Store {
     /// `Internal` if they cannot be listed or removed.
     pub fn discard_staging(&self) -> Result<usize, Error> {
         let dir = self.snapshots();
-        let io = |error: std::io::Error| Health::new(dir.clone()).io(&error);
+        let io = |error: std::io::Error| Error::io(&dir, &error);
         let mut names = match self.disk().list(&dir) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(0),
             names => names.map_err(io)?,
@@ -54,8 +54,8 @@ impl Store {
     }
 
     /// Replaces all rows and the metadata of a shard by those of a received snapshot, in one durable transaction,
-    /// and then removes the file with the snapshot. This takes long, and checkpoints have to wait meanwhile. It
-    /// needs no more memory than redb's cache and one chunk.
+    /// and then removes the file with the snapshot. This takes long, but checkpoints go on meanwhile. It needs
+    /// little memory.
     ///
     /// If the shard has an open [`ShardStore`](crate::ShardStore), that one is outdated afterwards. Call
     /// [`reset_to_base`](crate::ShardStore::reset_to_base) before you read or change anything through it. Changes of
@@ -64,8 +64,7 @@ impl Store {
     /// # Errors
     /// - `Invalid` if the file with the snapshot is damaged. Nothing changed and the shard works as before, but it
     ///   needs the snapshot again.
-    /// - `Overloaded` if the disk is full. The rows may or may not be replaced, and the shard's store is outdated.
-    ///   Free some space and call this again with the same `staged` before you do anything else with the shard.
+    /// - `Overloaded` if the disk is full. Nothing changed. Free some space and call this again.
     /// - `Corrupt` or `Internal` otherwise: the process should end.
     pub fn install(&self, staged: &Staged) -> Result<Meta, Error> {
         let shard = staged.shard();
@@ -73,16 +72,10 @@ impl Store {
             self.extract_attachment(staged)?;
         }
         let is_row = |key: &[u8]| !staged.has_attachment || offset_of(key).is_none();
-        self.write(|base| {
-            let old = self.current().size_of(shard);
-            let replaced = base.replace(shard, staged.meta(), old, |sink| {
-                staged.each_chunk(|chunk| sink.insert(chunk.rows().filter(|(key, _)| is_row(key))))
-            });
-            // Only after this error is it certain that nothing was committed.
-            if !matches!(replaced, Err(Error::ChunkRefused { .. })) {
-                self.end_generation(shard);
-            }
-            replaced
+        self.base().replace(shard, staged.meta().clone(), |insert| {
+            staged.each_chunk(|chunk| {
+                chunk.rows().filter(|(key, _)| is_row(key)).try_for_each(|(key, value)| insert(key, value))
+            })
         })?;
         staged.remove();
         Ok(staged.meta().clone())

@@ -15,7 +15,7 @@
 //! # Not here
 //! - When chunks are sent, and how fast: the driver and the transport decide.
 //! # Caveats
-//! - The sender holds its view during the whole transfer, so its base file grows meanwhile.
+//! - The sender holds its view during the whole transfer, so the space of deleted rows does not return meanwhile.
 //!
 //! Sources: ADR-0010, "Snapshots"; `docs/FORMATS.md`, "Snapshot stream".
 

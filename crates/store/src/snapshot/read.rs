@@ -2,12 +2,13 @@
 
 use super::attachment::Attachment;
 use super::chunk::{Builder, StreamInfo, stream_of};
+use super::install::DIR;
 use super::stream::Progress;
-use crate::base::Health;
+
 use crate::{Error, Meta, View};
 
 /// Reads a view of a shard as a snapshot, which is a stream of chunks. It is `Send`, so it can be used on a
-/// background thread. As long as it exists, the database file cannot reuse the space of old rows.
+/// background thread. As long as it exists, the space of old rows does not return.
 pub struct SnapshotReader {
     view: View,
     attachment: Option<Attachment>,
@@ -77,8 +78,7 @@ impl SnapshotReader {
     /// Returns the next chunk of about 256 KiB, or `None` after the last one. A shard without rows has one chunk.
     ///
     /// # Errors
-    /// `Unavailable` if the database file was opened again since the view was taken: start again with a new view.
-    /// `Corrupt` or `Internal` if it cannot be read.
+    /// `Corrupt` or `Internal` if the base cannot be read.
     pub fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, Error> {
         if self.at_end() {
             return Ok(None);
@@ -95,9 +95,7 @@ impl SnapshotReader {
         };
         self.view.scan_to_end(&start.from, &mut add)?;
         if let Some(attachment) = &self.attachment {
-            attachment
-                .scan(&start.from, &mut add)
-                .map_err(|error| Health::new(self.view.file().into()).io(&error))?;
+            attachment.scan(&start.from, &mut add).map_err(|error| Error::io(DIR.as_ref(), &error))?;
         }
         let (chunk, before) = builder.finish(following.is_none());
         self.next += 1;
@@ -125,7 +123,7 @@ impl SnapshotReader {
             self.next = stood;
             read?;
             return Err(Error::ChunkRefused {
-                file: self.view.file().to_owned(),
+                file: DIR.into(),
                 chunk: number,
                 detail: format!("the stream has only {} chunks", self.chunks.unwrap_or_default()),
             });

@@ -11,7 +11,7 @@ use z4_types::ShardId;
 
 use super::chunk::{CHUNK_BYTES_MAX, Chunk, PREFIX, Refusal, VERSION, prefix};
 use super::stream::Stream;
-use crate::base::Health;
+
 use crate::{Error, Meta};
 
 /// A snapshot that is being received, and whose chunks are collected in a file. Dropping this value keeps the file;
@@ -40,12 +40,19 @@ struct Location {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     path: PathBuf,
-    health: Health,
 }
 
 impl Location {
+    fn io(&self, error: &std::io::Error) -> Error {
+        Error::io(&self.path, error)
+    }
+
+    fn sync(&self, error: &std::io::Error) -> Error {
+        Error::sync(&self.path, error)
+    }
+
     fn remove(&self) -> Result<(), Error> {
-        self.disk.remove(&self.path).map_err(|error| self.health.io(&error))
+        self.disk.remove(&self.path).map_err(|error| self.io(&error))
     }
 
     fn refused(&self, stream: &Stream, detail: impl Into<String>) -> Error {
@@ -63,18 +70,16 @@ impl Staging {
         shard: ShardId,
         stream: u64,
     ) -> Result<Self, Error> {
-        let health = Health::new(path.clone());
-        let location = Location { disk: Arc::clone(disk), dir: dir.to_owned(), path, health };
+        let location = Location { disk: Arc::clone(disk), dir: dir.to_owned(), path };
         let mut this = Self { location, file: None, end: 0, stream: Stream::new(shard, stream) };
-        if disk.exists(&this.location.path).map_err(|error| this.location.health.io(&error))? {
+        if disk.exists(&this.location.path).map_err(|error| this.location.io(&error))? {
             this.resume()?;
         }
         Ok(this)
     }
 
     fn resume(&mut self) -> Result<(), Error> {
-        let health = &self.location.health;
-        let io = |error: std::io::Error| health.io(&error);
+        let io = |error: std::io::Error| self.location.io(&error);
         let file = self.location.disk.open(&self.location.path, OpenMode::Write).map_err(io)?;
         let length = file.len().map_err(io)?;
         let stream = Stream::new(self.stream.shard, self.stream.number);
@@ -145,7 +150,7 @@ impl Staging {
         }
         let stream = self.stream.accept(&chunk).map_err(|why| location.refused(&self.stream, why))?;
         if let Err(error) = self.check_room(&stream).and_then(|()| self.write(bytes)) {
-            let error = self.location.health.io(&error);
+            let error = self.location.io(&error);
             if let Error::Full { .. } = error {
                 self.restart()?;
             }
@@ -154,7 +159,7 @@ impl Staging {
         if let Some(file) = &self.file {
             // Otherwise the sync at the end would write everything at once, and the logs on the same disk would have to
             // wait.
-            file.give_way().map_err(|error| self.location.health.sync(&error))?;
+            file.give_way().map_err(|error| self.location.sync(&error))?;
         }
         self.end += bytes.len() as u64;
         self.stream = stream;
@@ -198,8 +203,8 @@ impl Staging {
         let (Some(file), Some(first), true) = (file, &stream.first, stream.complete) else {
             return Err(location.refused(&stream, "chunks are missing"));
         };
-        file.sync_data().map_err(|error| location.health.sync(&error))?;
-        location.disk.sync_dir(&location.dir).map_err(|error| location.health.sync(&error))?;
+        file.sync_data().map_err(|error| location.sync(&error))?;
+        location.disk.sync_dir(&location.dir).map_err(|error| location.sync(&error))?;
         let meta = first.meta.clone();
         Ok(Staged { location, file, end, stream, meta, has_attachment: false })
     }
@@ -263,7 +268,7 @@ impl Staged {
     /// Removes the file with the chunks. If this fails, the next start of the host removes it.
     pub(super) fn remove(&self) {
         let removed = self.location.remove().and_then(|()| {
-            self.location.disk.sync_dir(&self.location.dir).map_err(|error| self.location.health.io(&error))
+            self.location.disk.sync_dir(&self.location.dir).map_err(|error| self.location.io(&error))
         });
         if let Err(error) = removed {
             tracing::warn!(%error, "cannot remove the file of an installed snapshot; the next start will remove it");
@@ -313,13 +318,13 @@ impl<'f> Chunks<'f> {
         if left < PREFIX as u64 {
             return Err(refused(&self.stream, "the file ends inside it"));
         }
-        self.file.read_exact_at(&mut start, self.at).map_err(|error| location.health.io(&error))?;
+        self.file.read_exact_at(&mut start, self.at).map_err(|error| location.io(&error))?;
         let (length, _) = prefix(&start).expect("as many bytes as that takes");
         if length > CHUNK_BYTES_MAX || length as u64 > left {
             return Err(refused(&self.stream, "the file ends inside it"));
         }
         self.buffer.resize(length, 0);
-        self.file.read_exact_at(&mut self.buffer, self.at).map_err(|error| location.health.io(&error))?;
+        self.file.read_exact_at(&mut self.buffer, self.at).map_err(|error| location.io(&error))?;
         let chunk = Chunk::decode(&self.buffer).map_err(|why| unreadable(location, &self.stream, why))?;
         self.stream = self.stream.accept(&chunk).map_err(|why| refused(&self.stream, why))?;
         self.at += length as u64;

@@ -3,18 +3,18 @@
 //! A user's state machine may hang or panic in the middle of an entry. So it cannot have the working set itself, which
 //! checkpoints need. It gets a draft, which shares the read-only layers and collects new changes in a layer of its own.
 //!
-//! A view would keep the base as it was, and the file would grow for as long as the machine hangs. A draft reads the
+//! A view would keep the base as it was, and the space of its files would not return for as long as the machine hangs. A draft reads the
 //! newest base instead. That gives the same rows: the working set does not change while its draft exists, so a
 //! checkpoint can only write rows that the draft has in its layers anyway.
 //!
 //! # Invariants
 //! - A shard has at most one draft, and its working set is not changed until the draft is accepted or dropped.
 
-use std::cell::RefCell;
+use std::sync::Arc;
 
-use super::{BaseView, ShardStore};
+use super::ShardStore;
 use crate::Meta;
-use crate::delta::{Layer, LayerRef, rotated};
+use crate::delta::{Layer, rotated};
 use crate::gaps::Gaps;
 
 /// A private copy of the rows of a shard. Creating it copies no rows. See [`ShardStore::draft`].
@@ -38,13 +38,14 @@ impl ShardStore {
         let rows = Self {
             store: self.store.clone(),
             shard: self.shard,
-            generation: self.generation,
+            generation: Arc::clone(&self.generation),
             meta: self.meta.clone(),
             active: Layer::default(),
-            rotated: shared.chain([LayerRef::new(Layer::default())]).collect(),
+            rotated: shared.chain([Arc::new(Layer::default())]).collect(),
             frozen: None,
             changed: false,
-            base: RefCell::new(BaseView { snapshot: None, empty: self.base.get_mut().empty.clone() }),
+            is_draft: true,
+            empty: self.empty.clone(),
             hidden: std::mem::take(&mut self.hidden),
         };
         Draft { rows, origin: self.meta.digest, kept: self.meta.clone() }
@@ -59,8 +60,8 @@ impl ShardStore {
         assert_eq!(origin, self.meta.digest, "shard {}: the rows have changed under a draft", self.shard);
         // A range may have been empty only because of changes that are dropped now.
         *self.hidden.get_mut() = if rows.meta == kept { rows.hidden.take() } else { Gaps::default() };
-        if let Some(changes) = rows.rotated.pop().filter(|changes| changes.layer.len() > 0) {
-            let count = changes.layer.len();
+        if let Some(changes) = rows.rotated.pop().filter(|changes| changes.len() > 0) {
+            let count = changes.len();
             self.rotated.push(changes);
             // Layers cannot be merged while the draft shares them.
             drop(rows);
@@ -86,9 +87,9 @@ impl Draft {
     /// Marks all changes so far as complete. Returns how much memory they take, bytes.
     pub fn keep(&mut self) -> usize {
         let older = self.rows.rotated.pop().expect("a draft has a layer of its own");
-        let newer = LayerRef::new(std::mem::take(&mut self.rows.active));
-        let kept = if older.layer.len() == 0 { newer } else { older.merge_newer(newer) };
-        let bytes = kept.layer.bytes();
+        let newer = Arc::new(std::mem::take(&mut self.rows.active));
+        let kept = if older.len() == 0 { newer } else { older.merge_newer(newer) };
+        let bytes = kept.bytes();
         self.rows.rotated.push(kept);
         self.kept.clone_from(&self.rows.meta);
         bytes
@@ -127,10 +128,11 @@ mod tests {
         (0..6).for_each(|key| rows.insert(&[key], b""));
         checkpoint(&store, &mut rows);
         rows.insert(&[6], b"");
-        let (mut draft, old_base) = (rows.draft(), Arc::downgrade(&store.current()));
+        let (mut draft, old_base) =
+            (rows.draft(), Arc::downgrade(&store.base().generation(ShardId(1)).stored()));
         assert_eq!(keys(draft.rows()).len(), 7);
         checkpoint(&store, &mut rows);
-        assert!(old_base.upgrade().is_none(), "the file can reuse its pages");
+        assert!(old_base.upgrade().is_none(), "its files can be closed");
         draft.rows().delete(&[6]);
         draft.rows().insert(&[7], b"");
         draft.keep();

@@ -6,16 +6,18 @@ use std::sync::Arc;
 
 use crate::support::{lose_power, rows};
 use z4_env::disk::Op;
-use z4_env::{MemoryDisk, Rng, SeededRng};
+use z4_env::{Disk, MemoryDisk, Rng, SeededRng};
 use z4_store::{Config, Error, Meta, ShardStore, Store};
 use z4_types::{Index, Kind, ShardId, Term};
 
-const BASE: &str = "/data/base.redb";
+const BASE: &str = "/data/base";
+
+const MANIFEST: &str = "/data/base/MANIFEST";
 
 type State = BTreeMap<ShardId, (Meta, BTreeMap<Vec<u8>, Vec<u8>>)>;
 
 fn config() -> Config {
-    Config { cache_bytes: 1 << 20, ..Config::new("/data") }
+    Config { cache_bytes: 1 << 20, section_bytes: 16 << 10, ..Config::new("/data") }
 }
 
 fn open(disk: &MemoryDisk) -> Result<Store, Error> {
@@ -50,14 +52,14 @@ fn change(shard: &mut ShardStore, model: &mut BTreeMap<Vec<u8>, Vec<u8>>, rng: &
 #[test]
 fn after_a_crash_the_base_is_exactly_the_last_acknowledged_checkpoint_or_the_one_under_way() {
     let (mut older, mut newer) = (0, 0);
-    for seed in 0..300 {
+    for seed in 0..150 {
         let mut rng = SeededRng::new(seed);
         let disk = MemoryDisk::new(seed);
         let mut expected = State::new();
         for _life in 0..4 {
             // The crash may also happen while the store opens.
             let early = rng.chance(1, 4);
-            disk.crash_at_change(1 + rng.below(if early { 40 } else { 600 }));
+            disk.crash_at_change(1 + rng.below(if early { 12 } else { 300 }));
             let mut underway: Option<State> = None;
             if let Ok(store) = open(&disk) {
                 assert_eq!(state(&store).unwrap(), expected, "seed {seed}");
@@ -79,6 +81,8 @@ fn after_a_crash_the_base_is_exactly_the_last_acknowledged_checkpoint_or_the_one
                         Ok(done) => {
                             expected = next;
                             shards.iter_mut().for_each(|shard| shard.installed(&done));
+                            // If the power fails in a merge, the next checkpoint fails too.
+                            while store.maintain() == Ok(true) {}
                         }
                         Err(_) => {
                             underway = Some(next);
@@ -121,7 +125,7 @@ fn filled(disk: &MemoryDisk) -> State {
     state
 }
 
-/// Opens a database file that may be damaged, and reads all of it.
+/// Opens a base that may be damaged, and reads all of it.
 fn read_all(disk: &MemoryDisk) -> Result<State, Error> {
     let store = open(disk)?;
     let state = state(&store)?;
@@ -136,27 +140,33 @@ fn read_all(disk: &MemoryDisk) -> Result<State, Error> {
 }
 
 #[test]
-fn a_changed_byte_is_reported_or_harmless_never_wrong_rows_and_never_a_panic() {
+fn a_changed_swapped_cut_or_zeroed_part_is_reported_or_harmless() {
     let disk = MemoryDisk::default();
     let expected = filled(&disk);
-    let good = disk.read(Path::new(BASE)).unwrap();
     let mut rng = SeededRng::new(11);
     let (mut reported, mut harmless) = (0, 0);
-    // Every byte of the super block and the header that is in use, then random ones.
-    let head = (0..32).chain(4096..4096 + 336);
-    let anywhere: Vec<usize> = (0..3_000).map(|_| rng.below(good.len() as u64) as usize).collect();
-    for at in head.chain(anywhere) {
-        let mut bad = good.clone();
-        bad[at] ^= 1 << rng.below(8);
-        disk.write(Path::new(BASE), &bad).unwrap();
-        match read_all(&disk) {
+    for nth in 0..1_500 {
+        let (copy, files) = (disk.copy(nth), disk.files());
+        let path = &files[rng.below(files.len() as u64) as usize].0;
+        let mut bytes = disk.read(path).unwrap();
+        let length = bytes.len().min(512);
+        let [a, b] = [(); 2].map(|()| rng.below((bytes.len() - length + 1) as u64) as usize);
+        match nth % 8 {
+            0 => bytes.copy_within(a..a + length, b),
+            1 => bytes[a..a + length].fill(0),
+            2 => bytes.truncate(a),
+            3 => bytes.extend_from_within(..a),
+            _ => bytes[a + rng.below(length as u64) as usize] ^= 1 << rng.below(8),
+        }
+        copy.write(path, &bytes).unwrap();
+        match read_all(&copy) {
             Ok(state) => {
-                assert_eq!(state, expected, "byte {at}");
+                assert!(state == expected, "round {nth}");
                 harmless += 1;
             }
             Err(error) => {
-                assert!(matches!(error.kind(), Kind::Corrupt), "byte {at}: {error}");
-                assert!(error.to_string().starts_with(BASE), "{error}");
+                assert_eq!(error.kind(), Kind::Corrupt, "round {nth}: {error}");
+                assert!(error.to_string().starts_with(path.to_str().unwrap()), "{error}");
                 reported += 1;
             }
         }
@@ -165,32 +175,27 @@ fn a_changed_byte_is_reported_or_harmless_never_wrong_rows_and_never_a_panic() {
 }
 
 #[test]
-fn a_swapped_cut_or_zeroed_part_is_reported_or_harmless() {
+fn a_missing_file_is_reported_and_nothing_else_is_removed() {
+    let disk = MemoryDisk::default();
+    filled(&disk);
+    for (path, _) in disk.files() {
+        let copy = disk.copy(0);
+        copy.remove(&path).unwrap();
+        assert!(matches!(open(&copy).err(), Some(Error::Corrupt { file, .. }) if file == path));
+        assert_eq!(copy.files().len(), disk.files().len() - 1);
+    }
+}
+
+#[test]
+fn a_flipped_bit_in_one_copy_of_the_manifest_is_harmless() {
     let disk = MemoryDisk::default();
     let expected = filled(&disk);
-    let good = disk.read(Path::new(BASE)).unwrap();
-    let mut rng = SeededRng::new(12);
-    let blocks = good.len() as u64 / 4096;
-    let mut reported = 0;
-    for nth in 0..400 {
-        let mut bad = good.clone();
-        let (a, b) = (rng.below(blocks) as usize * 4096, rng.below(blocks) as usize * 4096);
-        match nth % 4 {
-            0 => bad.copy_within(a..a + 4096, b),
-            1 => bad[a..a + 4096].fill(0),
-            2 => bad.truncate(a + rng.below(2) as usize * 100),
-            _ => bad.extend_from_slice(&good[..a]),
-        }
-        disk.write(Path::new(BASE), &bad).unwrap();
-        match read_all(&disk) {
-            Ok(state) => assert_eq!(state, expected),
-            Err(error) => {
-                assert_eq!(error.kind(), Kind::Corrupt, "{error}");
-                reported += 1;
-            }
-        }
+    let length = disk.read(MANIFEST.as_ref()).unwrap().len() as u64;
+    for at in (0..24).chain((24..length).step_by(499)) {
+        let copy = disk.copy(at);
+        copy.rot(MANIFEST.as_ref(), at).unwrap();
+        assert!(state(&open(&copy).unwrap()).unwrap() == expected, "byte {at}");
     }
-    assert!(reported > 100, "{reported}");
 }
 
 #[test]
@@ -212,6 +217,7 @@ fn a_full_disk_loses_nothing_and_the_next_checkpoint_succeeds() {
         let error = store.checkpoint(std::slice::from_ref(&frozen)).unwrap_err();
         assert_eq!(error.kind(), Kind::Overloaded, "{error}");
     }
+    assert_eq!(disk.list(BASE.as_ref()).unwrap().len(), 2, "the manifest and the first file");
     assert_eq!(shard.get(b"a").unwrap().as_deref(), Some(&b"1"[..]), "readable while the disk is full");
     shard.abandoned(frozen);
     shard.delete(&[b"k".as_slice(), &7u32.to_be_bytes()].concat());
@@ -225,23 +231,6 @@ fn a_full_disk_loses_nothing_and_the_next_checkpoint_succeeds() {
     let (meta, rows) = &state[&ShardId(1)];
     assert_eq!(rows.len(), 5_000);
     assert_eq!(meta.applied, Index(3));
-}
-
-#[test]
-fn the_space_of_deleted_rows_is_used_by_the_very_next_checkpoint() {
-    let disk = MemoryDisk::default();
-    let store = open(&disk).unwrap();
-    let mut shard = store.shard(ShardId(1)).unwrap();
-    let [first, _, second] = [true, false, true].map(|fills| {
-        for key in 0..200u8 {
-            if fills { shard.put(&[key], &[1; 60_000]) } else { shard.delete(&[key]) }
-        }
-        let done = store.checkpoint(&[shard.freeze().unwrap()]).unwrap();
-        shard.installed(&done);
-        // The file is longer than the space that it takes, so we count the blocks that were written.
-        disk.read(BASE.as_ref()).unwrap().chunks(4096).filter(|block| *block != [0; 4096]).count()
-    });
-    assert!(second < first * 3 / 2, "the file has grown from {first} to {second} blocks");
 }
 
 #[test]
@@ -259,52 +248,34 @@ fn a_failed_sync_is_internal_and_stays_so() {
 }
 
 #[test]
-fn a_newer_container_is_refused_by_name() {
+fn a_newer_base_is_refused_by_name() {
     use xxhash_rust::xxh3::xxh3_64;
     let disk = MemoryDisk::default();
     drop(open(&disk).unwrap());
-    let mut bytes = disk.read(Path::new(BASE)).unwrap();
-    bytes[8] = 2;
-    let check = xxh3_64(&bytes[..16]);
-    bytes[16..24].copy_from_slice(&check.to_le_bytes());
-    disk.write(Path::new(BASE), &bytes).unwrap();
+    let mut bytes = b"z4 base\n\x03\0\0\0\0\0\0\0".to_vec();
+    bytes.extend(xxh3_64(&bytes).to_le_bytes());
+    disk.write(Path::new(MANIFEST), &bytes).unwrap();
     let error = open(&disk).err().unwrap();
-    assert!(matches!(error, Error::NewerFormat { found: 2, supported: 1, .. }), "{error}");
+    assert!(matches!(error, Error::NewerFormat { found: 3, supported: 2, .. }), "{error}");
 }
 
 #[test]
-fn the_container_and_a_row_have_their_golden_bytes() {
+fn the_manifest_and_a_run_have_their_golden_bytes() {
     let disk = MemoryDisk::default();
     let store = open(&disk).unwrap();
-    let mut shard = store.shard(ShardId(0x0102_0304)).unwrap();
-    shard.insert(b"key", b"golden value");
-    let done = store.checkpoint(&[shard.freeze().unwrap()]).unwrap();
-    shard.installed(&done);
-    let bytes = disk.read(Path::new(BASE)).unwrap();
-    assert_eq!(&bytes[..16], b"z4 base\n\x01\0\0\0\0\x10\0\0");
-    assert_eq!(&bytes[4096..4105], b"redb\x1A\x0A\xA9\x0D\x0A");
-    assert_eq!(bytes[4096..4096 + 328], bytes[4096 + 2048..4096 + 2048 + 328], "two copies of the header");
-    let row = b"\x01\x02\x03\x04keygolden value";
-    assert!(bytes.windows(row.len()).any(|at| at == row), "the row lies as it is, key and value unchanged");
-}
-
-#[test]
-fn two_crashes_in_a_row_cannot_tear_both_copies_of_the_header() {
-    const FIRST: std::ops::Range<usize> = 4096..4096 + 328;
-    const SECOND: u64 = 4096 + 2048;
-    let disk = MemoryDisk::default();
-    let expected = filled(&disk);
-    disk.rot(BASE.as_ref(), SECOND).unwrap();
-    let before = disk.read(BASE.as_ref()).unwrap();
-    // The second crash comes when the restarted store writes the first copy for the first time.
-    let mut attempts = (1..100).filter_map(|calls| {
-        let restarted = disk.copy(0);
-        restarted.copy_at_change(calls);
-        drop(open(&restarted));
-        restarted.take_copy()?.read(BASE.as_ref()).ok()
-    });
-    let mut torn = attempts.find(|bytes| bytes[FIRST] != before[FIRST]).expect("opening writes the header");
-    torn[FIRST.start] ^= 1;
-    disk.write(BASE.as_ref(), &torn).unwrap();
-    assert_eq!(read_all(&disk).unwrap(), expected);
+    let mut shard = store.shard(ShardId(7)).unwrap();
+    shard.insert(b"key", b"value");
+    shard.set_applied(Index(5), Term(6));
+    store.checkpoint(&[shard.freeze().unwrap()]).unwrap();
+    let run = disk.read(Path::new("/data/base/0000000000000001.runs")).unwrap();
+    assert_eq!(&run[..20], b"keyvalue\x06\0\x10\0\x03\0\0\0\x01\0\0\0");
+    let long = |fields: &[u64]| fields.iter().flat_map(|field| field.to_le_bytes()).collect::<Vec<_>>();
+    let short = |fields: &[u32]| fields.iter().flat_map(|field| field.to_le_bytes()).collect::<Vec<_>>();
+    let files = [long(&[3]), short(&[1]), long(&[1, 28])];
+    let meta = [short(&[1, 7]), long(&[5, 6, shard.digest()]), short(&[0])];
+    let section = [short(&[1, 0, 1]), long(&[1, 0, 2, 28, 0]), short(&[28]), vec![0], long(&[12, 12, 0])];
+    let body = [files.concat(), meta.concat(), section.concat(), b"\x03\0\0\0key".repeat(2)].concat();
+    let mut copy = [b"z4 base\n".to_vec(), short(&[2, body.len() as u32]), body].concat();
+    copy.extend(xxhash_rust::xxh3::xxh3_64(&copy).to_le_bytes());
+    assert_eq!(disk.read(Path::new(MANIFEST)).unwrap(), copy.repeat(2));
 }

@@ -123,16 +123,11 @@ impl Replica {
 
     fn check_view(&mut self, nth: usize) {
         let (view, model, applied) = self.views.swap_remove(nth);
-        match rows(|from, to, visit| view.scan(from, to, visit)) {
-            Ok(rows) => {
-                assert_eq!(rows, model);
-                assert_eq!(view.meta().applied, applied);
-                for (key, value) in &model {
-                    assert_eq!(view.get(key).unwrap().as_deref(), Some(value.as_slice()));
-                }
-            }
-            // This happens only after a full disk.
-            Err(error) => assert_eq!(error.kind(), Kind::Unavailable, "{error}"),
+        assert_eq!(rows(|from, to, visit| view.scan(from, to, visit)).unwrap(), model);
+        assert_eq!(view.meta().applied, applied);
+        for (key, value) in &model {
+            view.read_ahead(key).unwrap();
+            assert_eq!(view.get(key).unwrap().as_deref(), Some(value.as_slice()));
         }
     }
 }
@@ -151,6 +146,7 @@ fn checkpoint(store: &Store, disk: &MemoryDisk, shards: &mut [Replica], rng: &mu
     let frozen: Vec<Frozen> = shards.iter().filter_map(|shard| shard.frozen.clone()).collect();
     disk.set_full(rng.chance(1, 4));
     let result = store.checkpoint(&frozen);
+    while rng.chance(2, 3) && store.maintain().unwrap() {}
     disk.set_full(false);
     for _ in 0..rng.below(30) {
         let shard = rng.below(shards.len() as u64) as usize;
@@ -180,7 +176,9 @@ fn history(seed: u64) -> Vec<u64> {
     let mut rng = SeededRng::new(seed);
     let disk = MemoryDisk::default();
     let open = || {
-        Store::open(Arc::new(disk.clone()), Config { cache_bytes: 1 << 20, ..Config::new("/data") }).unwrap()
+        let config =
+            Config { cache_bytes: 16 << 10, section_bytes: 128 << (seed % 10), ..Config::new("/data") };
+        Store::open(Arc::new(disk.clone()), config).unwrap()
     };
     let mut store = open();
     let shadows = Store::open(Arc::new(MemoryDisk::default()), Config::new("/shadow")).unwrap();
@@ -264,10 +262,10 @@ fn deleting_a_shard_removes_its_rows_and_nothing_else() {
         frozen.extend(shard.freeze());
     }
     assert_eq!(store.checkpoint(&frozen).unwrap().rows(), 1_500);
-    let before = store.base_bytes().unwrap().live;
+    let before = store.base_bytes().live;
     store.delete_shard(ShardId(2)).unwrap();
     assert_eq!(store.shards().unwrap().keys().copied().collect::<Vec<_>>(), [ShardId(1), ShardId(u32::MAX)]);
-    assert_eq!(store.base_bytes().unwrap().live, before / 3 * 2);
+    assert_eq!(store.base_bytes().live, before / 3 * 2);
     for (id, expected) in [(1, 500), (2, 0), (u32::MAX, 500)] {
         let shard = store.shard(ShardId(id)).unwrap();
         assert_eq!(rows(|from, to, visit| shard.scan(from, to, visit)).unwrap().len(), expected);

@@ -116,7 +116,7 @@ fn journey(seed: u64) -> (u64, u64) {
     let store = open(&disk);
     assert!(state(&store) == expected, "seed {seed}");
     let live: usize = expected.values().flat_map(|(_, rows)| rows).map(|(k, v)| 4 + k.len() + v.len()).sum();
-    assert_eq!(store.base_bytes().unwrap().live, live as u64, "the sizes are those of the new rows");
+    assert_eq!(store.base_bytes().live, live as u64, "the sizes are those of the new rows");
     // The shard works on over the new rows.
     let mut follower = Replica::new(&store, SHARD);
     follower.change(&mut rng, 50);

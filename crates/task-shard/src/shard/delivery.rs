@@ -119,6 +119,11 @@ pub(crate) struct Consumers {
 }
 
 impl Consumers {
+    /// Returns the queues that have a consumer.
+    pub(crate) fn queues(&self) -> impl Iterator<Item = &QueueName> {
+        self.names.keys()
+    }
+
     pub(crate) fn new(outbox: Arc<Budget>) -> Self {
         Self {
             by_id: BTreeMap::new(),

@@ -65,6 +65,14 @@ impl TaskShard {
         self.consumers.waiting(queue).consumers
     }
 
+    /// Returns the queues that have a consumer, and at least `waiting_min` waiting tasks.
+    #[must_use]
+    pub fn consumed_queues(&self, waiting_min: u64) -> Vec<QueueName> {
+        let is_large =
+            |queue: &&QueueName| self.machine.stats(queue).is_some_and(|stats| stats.waiting >= waiting_min);
+        self.consumers.queues().filter(is_large).cloned().collect()
+    }
+
     /// Returns the counters of a queue, or None if there is no such queue.
     pub fn counts(
         &mut self,

@@ -149,3 +149,24 @@ fn a_batch_costs_one_sync_and_an_empty_one_none() {
     assert_eq!(disk.counters().op(Op::Sync), syncs + 10);
     assert_eq!(wal.stats().syncs, 11);
 }
+
+#[test]
+fn a_log_that_was_busy_keeps_its_files_for_a_while_and_then_gives_them_back() {
+    let disk = MemoryDisk::default();
+    let (mut wal, _) = open(&disk, 8192).expect("a new log");
+    let maker = wal.spare_maker();
+    for at in 1..=8 {
+        maker.make().expect("the disk is healthy");
+        commit(&mut wal, &entries(1, at, at + 1, 3000));
+        if at == 6 {
+            commit(&mut wal, &entries(7, 1, 2, 10));
+        }
+    }
+    wal.release(ShardId(1), Index(8));
+    wal.recycle().expect("the disk is healthy");
+    assert!(wal.stats().spares > 2 && wal.stats().segments > 2, "{:?}", wal.stats());
+    (0..3).for_each(|_| wal.shrink().expect("the disk is healthy"));
+    assert_eq!((wal.stats().segments, wal.stats().spares, disk.files().len()), (1, 2, 3));
+    let (_, recovered) = open_above(&disk, 8192, &BTreeMap::from([(ShardId(1), Index(8))])).expect("whole");
+    assert_eq!(indexes(&recovered, 7), [1], "the entry of the idle shard was copied");
+}

@@ -1,5 +1,7 @@
 //! Tests of the chunk format: its bytes, and that any changed bit is detected.
 
+use z4_types::{Index, Term};
+
 use super::*;
 use crate::snapshot::stream::Stream;
 

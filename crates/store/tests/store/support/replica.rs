@@ -17,7 +17,11 @@ pub(crate) const SHARD: ShardId = ShardId(2);
 pub(crate) const LONG: usize = 100_000;
 
 pub(crate) fn open(disk: &MemoryDisk) -> Store {
-    Store::open(Arc::new(disk.clone()), Config { cache_bytes: 1 << 20, ..Config::new("/data") }).unwrap()
+    Store::open(
+        Arc::new(disk.clone()),
+        Config { cache_bytes: 1 << 20, section_bytes: 64 << 10, ..Config::new("/data") },
+    )
+    .unwrap()
 }
 
 pub(crate) fn content(shard: &ShardStore) -> Map {
@@ -71,7 +75,7 @@ impl Replica {
     }
 }
 
-/// Creates a disk with a database file that has rows in three shards.
+/// Creates a disk with a base that has rows in three shards.
 pub(crate) fn filled(seed: u64, longest: usize) -> (MemoryDisk, State) {
     let (disk, mut rng) = (MemoryDisk::new(seed), SeededRng::new(seed));
     let store = open(&disk);

@@ -1,0 +1,227 @@
+//! The files that hold runs, and the cache of their blocks.
+//!
+//! A file holds many runs, so that a checkpoint of a thousand shards needs no thousand syncs. It is written once and
+//! never changed. It stays open as long as anybody has one of its runs, so a view can go on reading a file that was
+//! removed.
+
+use std::hash::{BuildHasher, Hasher};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use quick_cache::sync::{Cache, DefaultLifecycle};
+use quick_cache::{OptionsBuilder, Weighter};
+use z4_env::{Disk, File, OpenMode};
+use z4_types::PlantedBug;
+
+use super::block::Block;
+use crate::Error;
+
+const SUFFIX: &str = ".runs";
+/// After this many bytes, a writer lets others use the disk. If it handed over many megabytes at once, the syncs of the
+/// log would wait behind them.
+const WRITE_BYTES: usize = 256 << 10;
+/// The memory that the cache needs for a block besides its bytes.
+const CACHED_OVERHEAD_BYTES: u64 = 160;
+/// The cache has this many locks. It is not taken from the number of cores, so that simulations repeat everywhere.
+const CACHE_LOCKS: usize = 8;
+
+/// Blocks by the number of their run and their offset in it.
+pub(super) type Blocks = Cache<(u64, u64), Arc<Block>, BlockBytes, Mixer>;
+
+/// The directory of the base, and what all its files share.
+pub(super) struct Directory {
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) path: PathBuf,
+    /// The size at which sections are cut, bytes. All other sizes follow from it.
+    pub(super) section_bytes: u64,
+    /// The next number for a file or a run.
+    pub(super) next: AtomicU64,
+    cache: Arc<Blocks>,
+}
+
+/// An open file with runs.
+pub(super) struct RunFile {
+    pub(super) number: u64,
+    pub(super) path: PathBuf,
+    pub(super) file: Arc<dyn File>,
+    /// The length of the file. It grows until the file is committed.
+    bytes: AtomicU64,
+    pub(super) cache: Arc<Blocks>,
+}
+
+impl Directory {
+    pub(super) fn new(disk: Arc<dyn Disk>, path: PathBuf, section_bytes: u64, cache_bytes: usize) -> Self {
+        let options = OptionsBuilder::new()
+            .shards(CACHE_LOCKS)
+            .estimated_items_capacity(cache_bytes / 2048 + 1)
+            .weight_capacity(cache_bytes as u64)
+            .build()
+            .expect("both capacities are set");
+        let cache = Cache::with_options(options, BlockBytes, Mixer(0), DefaultLifecycle::default());
+        Self { disk, path, section_bytes, next: AtomicU64::new(1), cache: Arc::new(cache) }
+    }
+
+    pub(super) fn next_number(&self) -> u64 {
+        self.next.fetch_add(1, Relaxed)
+    }
+
+    /// Opens a file that the manifest lists with this length.
+    pub(super) fn open(&self, number: u64, bytes: u64) -> Result<Arc<RunFile>, Error> {
+        let file = self.open_as(number, bytes, OpenMode::Read)?;
+        let found = file.file.len().map_err(|error| Error::io(&file.path, &error))?;
+        if found < bytes {
+            return Err(Error::corrupt(&file.path, format!("it has {found} bytes instead of {bytes}")));
+        }
+        Ok(file)
+    }
+
+    fn open_as(&self, number: u64, bytes: u64, mode: OpenMode) -> Result<Arc<RunFile>, Error> {
+        let path = self.path.join(format!("{number:016x}{SUFFIX}"));
+        let file = self.disk.open(&path, mode).map_err(|error| match error.kind() {
+            std::io::ErrorKind::NotFound => Error::corrupt(&path, "the file is missing"),
+            _ => Error::io(&path, &error),
+        })?;
+        Ok(Arc::new(RunFile { number, path, file, bytes: bytes.into(), cache: Arc::clone(&self.cache) }))
+    }
+
+    /// Returns the numbers and paths of all files with runs, whether the manifest lists them or not.
+    pub(super) fn list(&self) -> Result<Vec<(u64, PathBuf)>, Error> {
+        let names = self.disk.list(&self.path).map_err(|error| Error::io(&self.path, &error))?;
+        let parse = |name: &String| {
+            Some((u64::from_str_radix(name.strip_suffix(SUFFIX)?, 16).ok()?, self.path.join(name)))
+        };
+        Ok(names.iter().filter_map(parse).collect())
+    }
+
+    pub(super) fn sync(&self) -> Result<(), Error> {
+        self.disk.sync_dir(&self.path).map_err(|error| Error::sync(&self.path, &error))
+    }
+
+    /// Removes files that the durable manifest does not list.
+    pub(super) fn remove<'p>(&self, paths: impl Iterator<Item = &'p PathBuf>) -> Result<(), Error> {
+        let mut removed = false;
+        for path in paths {
+            self.disk.remove(path).map_err(|error| Error::io(path, &error))?;
+            removed = true;
+        }
+        // Some file systems give the space to others only when the removal is durable.
+        if removed { self.sync() } else { Ok(()) }
+    }
+}
+
+impl RunFile {
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes.load(Relaxed)
+    }
+
+    pub(super) fn read(&self, offset: u64, length: usize) -> Result<Vec<u8>, Error> {
+        let mut bytes = vec![0; length];
+        self.file.read_exact_at(&mut bytes, offset).map_err(|error| Error::io(&self.path, &error))?;
+        Ok(bytes)
+    }
+}
+
+/// Writes runs to new files. Dropping it removes the files, unless [`Output::keep`] was called.
+pub(super) struct Output<'d> {
+    pub(super) directory: &'d Directory,
+    /// The last one is being written. All others are synced.
+    files: Vec<Arc<RunFile>>,
+    /// What is not written yet to the end of the last file.
+    pub(super) buffer: Vec<u8>,
+}
+
+impl<'d> Output<'d> {
+    pub(super) fn new(directory: &'d Directory) -> Self {
+        Self { directory, files: Vec::new(), buffer: Vec::new() }
+    }
+
+    /// Returns the file and the offset at which a new run begins.
+    pub(super) fn begin_run(&mut self) -> Result<(Arc<RunFile>, u64), Error> {
+        if self.files.is_empty() || self.offset() >= 2 * self.directory.section_bytes {
+            self.sync()?;
+            self.files.push(self.directory.open_as(self.directory.next_number(), 0, OpenMode::CreateNew)?);
+        }
+        Ok((Arc::clone(self.files.last().expect("one was just added")), self.offset()))
+    }
+
+    /// Returns where in its file the end of the buffer belongs.
+    pub(super) fn offset(&self) -> u64 {
+        self.files.last().map_or(0, |file| file.bytes()) + self.buffer.len() as u64
+    }
+
+    /// Writes the buffer if it is full.
+    pub(super) fn spill(&mut self) -> Result<(), Error> {
+        if self.buffer.len() < WRITE_BYTES {
+            return Ok(());
+        }
+        self.write()?;
+        let last = self.files.last().expect("a run has begun");
+        last.file.give_way().map_err(|error| Error::sync(&last.path, &error))
+    }
+
+    fn write(&mut self) -> Result<(), Error> {
+        let Some(last) = self.files.last().filter(|_| !self.buffer.is_empty()) else { return Ok(()) };
+        last.file.write_all_at(&self.buffer, last.bytes()).map_err(|error| Error::io(&last.path, &error))?;
+        last.bytes.fetch_add(self.buffer.len() as u64, Relaxed);
+        self.buffer.clear();
+        Ok(())
+    }
+
+    /// Makes the contents of all files durable. Their names are not yet.
+    pub(super) fn sync(&mut self) -> Result<(), Error> {
+        self.write()?;
+        let Some(last) = self.files.last().filter(|_| !PlantedBug::RunsNotSynced.is_on()) else {
+            return Ok(());
+        };
+        last.file.sync_data().map_err(|error| Error::sync(&last.path, &error))
+    }
+
+    /// Leaves the files on the disk, because a manifest may list them.
+    pub(super) fn keep(&mut self) {
+        self.files.clear();
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.files.is_empty()
+    }
+}
+
+impl Drop for Output<'_> {
+    fn drop(&mut self) {
+        // The error that has ended the writing matters more. If files stay, the next start removes them.
+        drop(self.directory.remove(self.files.iter().map(|file| &file.path)));
+    }
+}
+
+/// Tells the cache how much memory a block takes.
+#[derive(Clone)]
+pub(super) struct BlockBytes;
+
+impl Weighter<(u64, u64), Arc<Block>> for BlockBytes {
+    fn weight(&self, _: &(u64, u64), block: &Arc<Block>) -> u64 {
+        block.bytes() as u64 + CACHED_OVERHEAD_BYTES
+    }
+}
+
+/// Hashes the keys of the cache, alike in every process. Nobody outside chooses them.
+#[derive(Clone)]
+pub(super) struct Mixer(u64);
+
+impl BuildHasher for Mixer {
+    type Hasher = Self;
+
+    fn build_hasher(&self) -> Self {
+        self.clone()
+    }
+}
+
+impl Hasher for Mixer {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = xxhash_rust::xxh3::xxh3_64_with_seed(bytes, self.0);
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}

@@ -1,0 +1,188 @@
+//! The manifest: the file that lists all shards, sections and runs. Replacing it is what commits a change.
+//!
+//! Without it no row can be read, so the file holds it twice. `docs/FORMATS.md`, "Manifest", draws the bytes.
+//!
+//! # Caveats
+//! - Each commit writes the whole manifest: about 15 kB for each GB of rows, and 500 bytes for each shard.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use xxhash_rust::xxh3::xxh3_64;
+use z4_env::OpenMode;
+use z4_types::{Malformed, Reader, ShardId, put_len, put_long_bytes, put_u32, put_u64};
+
+use super::files::{Directory, RunFile};
+use super::run::{Place, Run, Summary};
+use super::section::{Section, Stored};
+use crate::{Error, Meta};
+
+pub(super) const NAME: &str = "MANIFEST";
+const NAME_NEW: &str = "MANIFEST.new";
+const MAGIC: &[u8; 8] = b"z4 base\n";
+/// The newest version that this program can read. It is also that of runs and blocks.
+const VERSION: u32 = 2;
+
+/// The base as of one commit.
+#[derive(Default)]
+pub(super) struct Manifest {
+    pub(super) shards: BTreeMap<ShardId, Arc<Stored>>,
+    /// Invariant: exactly the files of the runs of `shards`, by number.
+    pub(super) files: BTreeMap<u64, Arc<RunFile>>,
+}
+
+impl Manifest {
+    pub(super) fn new(shards: BTreeMap<ShardId, Arc<Stored>>) -> Self {
+        let runs = shards.values().flat_map(|stored| stored.runs());
+        Self { files: runs.map(|run| (run.file.number, Arc::clone(&run.file))).collect(), shards }
+    }
+
+    pub(super) fn runs(&self) -> impl Iterator<Item = &Arc<Run>> {
+        self.shards.values().flat_map(|stored| stored.runs())
+    }
+
+    /// Returns the length of all files.
+    pub(super) fn file_bytes(&self) -> u64 {
+        self.files.values().map(|file| file.bytes()).sum()
+    }
+
+    /// Returns how much of the files belongs to runs.
+    pub(super) fn used_bytes(&self) -> u64 {
+        self.runs().map(|run| run.summary.bytes).sum()
+    }
+
+    /// Estimates the length of all keys and values.
+    pub(super) fn live_bytes(&self) -> u64 {
+        self.shards.values().map(|stored| stored.bytes_about()).sum()
+    }
+
+    /// Reads the manifest and opens its files. Returns `None` if there is no manifest.
+    pub(super) fn read(directory: &Directory) -> Result<Option<Self>, Error> {
+        let path = directory.path.join(NAME);
+        let io = |error: std::io::Error| Error::io(&path, &error);
+        if !directory.disk.exists(&path).map_err(io)? {
+            return Ok(None);
+        }
+        let file = directory.disk.open(&path, OpenMode::Read).map_err(io)?;
+        let mut bytes = vec![0; file.len().map_err(io)? as usize];
+        file.read_exact_at(&mut bytes, 0).map_err(io)?;
+        let copy = [0, bytes.len() / 2].into_iter().find_map(|at| checked(&bytes[at..]));
+        let (version, body) =
+            copy.ok_or_else(|| Error::corrupt(&path, "neither copy matches its checksum"))?;
+        if version > VERSION {
+            return Err(Error::NewerFormat { file: path, found: version, supported: VERSION });
+        }
+        Self::decode(directory, &path, body).map(Some)
+    }
+
+    /// Writes the manifest durably under a temporary name, and returns that. The caller renames it.
+    pub(super) fn write(&self, directory: &Directory) -> Result<PathBuf, Error> {
+        let mut copy = MAGIC.to_vec();
+        put_u32(&mut copy, VERSION);
+        put_long_bytes(&mut copy, &self.encode(directory.next.load(Relaxed)));
+        let check = xxh3_64(&copy);
+        put_u64(&mut copy, check);
+        let path = directory.path.join(NAME_NEW);
+        let io = |error: std::io::Error| Error::io(&path, &error);
+        if directory.disk.exists(&path).map_err(io)? {
+            directory.disk.remove(&path).map_err(io)?;
+        }
+        let file = directory.disk.open(&path, OpenMode::CreateNew).map_err(io)?;
+        file.write_all_at(&copy.repeat(2), 0).map_err(io)?;
+        file.sync_data().map_err(|error| Error::sync(&path, &error))?;
+        Ok(path)
+    }
+
+    fn encode(&self, next: u64) -> Vec<u8> {
+        let mut out = Vec::new();
+        put_u64(&mut out, next);
+        put_len(&mut out, self.files.len());
+        for (number, file) in &self.files {
+            put_u64(&mut out, *number);
+            put_u64(&mut out, file.bytes());
+        }
+        put_len(&mut out, self.shards.len());
+        for (shard, stored) in &self.shards {
+            put_u32(&mut out, shard.0);
+            stored.meta.put(&mut out);
+            put_len(&mut out, stored.sections.len());
+            for section in &stored.sections {
+                put_long_bytes(&mut out, &section.start);
+                put_len(&mut out, section.runs.len());
+                section.runs.iter().for_each(|run| put_run(&mut out, run));
+            }
+        }
+        out
+    }
+
+    fn decode(directory: &Directory, path: &Path, body: &[u8]) -> Result<Self, Error> {
+        let malformed = |Malformed(what)| Error::corrupt(path, format!("the field `{what}` is malformed"));
+        let mut read = Reader::new(body);
+        directory.next.store(read.u64("next number").map_err(malformed)?, Relaxed);
+        let mut files = BTreeMap::new();
+        for (number, bytes) in
+            list(&mut read, |read| Ok((read.u64("file")?, read.u64("length")?))).map_err(malformed)?
+        {
+            files.insert(number, directory.open(number, bytes)?);
+        }
+        let section = |read: &mut Reader<'_>| {
+            let start = read.long_bytes("start")?.to_vec();
+            Ok(Section { start, runs: list(read, |read| take_run(read, &files))? })
+        };
+        let shard = |read: &mut Reader<'_>| {
+            let (id, meta) = (ShardId(read.u32("shard")?), Meta::take(read)?);
+            Ok((id, Arc::new(Stored { meta, sections: list(read, section)? })))
+        };
+        let shards = list(&mut read, shard).map_err(malformed)?;
+        read.end("manifest").map_err(malformed)?;
+        Ok(Self::new(shards.into_iter().collect()))
+    }
+}
+
+/// Returns the version and the body of the copy at the beginning of `bytes`, unless it is damaged.
+fn checked(bytes: &[u8]) -> Option<(u32, &[u8])> {
+    let mut read = Reader::new(bytes.strip_prefix(MAGIC)?);
+    let (version, body) = (read.u32("version").ok()?, read.long_bytes("body").ok()?);
+    let expected = xxh3_64(&bytes[..bytes.len() - read.rest().len()]);
+    (read.u64("checksum").ok()? == expected).then_some((version, body))
+}
+
+fn list<T>(
+    read: &mut Reader<'_>,
+    item: impl Fn(&mut Reader<'_>) -> Result<T, Malformed>,
+) -> Result<Vec<T>, Malformed> {
+    (0..read.u32("count")?).map(|_| item(read)).collect()
+}
+
+fn put_run(out: &mut Vec<u8>, run: &Run) {
+    let Summary { number, bytes, root, height, size, largest, garbage, first, last } = &run.summary;
+    for field in [run.file.number, run.offset, *number, *bytes, root.offset] {
+        put_u64(out, field);
+    }
+    put_u32(out, root.length);
+    out.push(*height);
+    for field in [*size, *largest, *garbage] {
+        put_u64(out, field);
+    }
+    put_long_bytes(out, first);
+    put_long_bytes(out, last);
+}
+
+fn take_run(read: &mut Reader<'_>, files: &BTreeMap<u64, Arc<RunFile>>) -> Result<Arc<Run>, Malformed> {
+    let file = files.get(&read.u64("file")?).ok_or(Malformed("file"))?;
+    let offset = read.u64("offset")?;
+    let summary = Summary {
+        number: read.u64("run")?,
+        bytes: read.u64("length")?,
+        root: Place { offset: read.u64("root")?, length: read.u32("root")? },
+        height: read.u8("height")?,
+        size: read.u64("size")?,
+        largest: read.u64("largest row")?,
+        garbage: read.u64("garbage")?,
+        first: read.long_bytes("first key")?.to_vec(),
+        last: read.long_bytes("last key")?.to_vec(),
+    };
+    Ok(Run::new(summary, Arc::clone(file), offset))
+}

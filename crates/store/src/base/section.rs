@@ -1,0 +1,124 @@
+//! The rows of a shard on disk: sections side by side, each a stack of runs. And how one key is found there.
+
+use std::sync::Arc;
+
+use super::block::{Block, Value};
+use super::filter;
+use super::run::{Run, bound};
+use crate::{Error, Meta};
+
+/// A shard as of one commit.
+#[derive(Default)]
+pub(crate) struct Stored {
+    pub(crate) meta: Meta,
+    /// Invariant: their starts ascend. Keys below the first start belong to the first section.
+    pub(super) sections: Vec<Section>,
+}
+
+/// The rows from one key up to the start of the next section.
+#[derive(Clone, Default)]
+pub(super) struct Section {
+    pub(super) start: Vec<u8>,
+    /// Oldest first. Invariant: there is at least one, and the oldest has no tombstones.
+    pub(super) runs: Vec<Arc<Run>>,
+}
+
+impl Stored {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.sections.is_empty()
+    }
+
+    /// Estimates the length of all keys and values, bytes.
+    pub(crate) fn bytes_about(&self) -> u64 {
+        self.sections.iter().map(|section| section.size() - section.garbage()).sum()
+    }
+
+    pub(super) fn runs(&self) -> impl Iterator<Item = &Arc<Run>> {
+        self.sections.iter().flat_map(|section| &section.runs)
+    }
+
+    /// Returns the position of the section for `key`; 0 if there is none.
+    pub(super) fn position(&self, key: &[u8]) -> usize {
+        self.sections.partition_point(|section| &section.start[..] <= key).saturating_sub(1)
+    }
+
+    fn runs_for(&self, key: &[u8]) -> &[Arc<Run>] {
+        self.sections.get(self.position(key)).map_or(&[], |section| &section.runs)
+    }
+
+    /// Asks the operating system to read the leaf with `key` soon. Waits only for filters and index blocks.
+    pub(crate) fn read_ahead(&self, key: &[u8]) -> Result<(), Error> {
+        for (age, run) in self.runs_for(key).iter().enumerate().filter(|(_, run)| run.covers(key)) {
+            if (age == 0 || run.may_have(filter::hash(key))?)
+                && let Some(place) = run.leaf_for(key)?
+            {
+                run.read_ahead(place);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Section {
+    /// Returns the size of all rows and tombstones.
+    pub(super) fn size(&self) -> u64 {
+        self.runs.iter().map(|run| run.summary.size).sum()
+    }
+
+    /// Estimates how much smaller the section gets if all its runs are merged.
+    pub(super) fn garbage(&self) -> u64 {
+        self.runs.iter().map(|run| run.summary.garbage).sum::<u64>().min(self.size())
+    }
+
+    /// Returns whether `key` is certainly greater than all keys of the section.
+    pub(super) fn is_before(&self, key: &[u8]) -> bool {
+        self.runs.iter().rev().all(|run| &run.summary.last[..] < bound(key))
+    }
+}
+
+/// Finds single keys. It remembers the leaf of the last one, so neighbours cost little.
+pub(crate) struct Lookup<'s> {
+    stored: &'s Stored,
+    /// The number of a run, and one of its leaves.
+    leaf: Option<(u64, Arc<Block>)>,
+}
+
+impl<'s> Lookup<'s> {
+    pub(crate) fn new(stored: &'s Stored) -> Self {
+        Self { stored, leaf: None }
+    }
+
+    /// Returns the value of `key`, or `None` if it does not exist.
+    pub(crate) fn get(&mut self, key: &[u8]) -> Result<Value<'_>, Error> {
+        let hash = filter::hash(key);
+        for (age, run) in self.stored.runs_for(key).iter().enumerate().rev() {
+            if run.covers(key)
+                && let Some(row) = self.find(run, key, (age > 0 || run.is_mostly_missed()).then_some(hash))?
+            {
+                return Ok(self.leaf.as_ref().and_then(|(_, leaf)| leaf.value(row)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the row of `key` in `self.leaf`, if the run has it. With a `hash`, asks the filter first.
+    fn find(&mut self, run: &Run, key: &[u8], hash: Option<u64>) -> Result<Option<usize>, Error> {
+        if let Some((_, leaf)) = self.leaf.as_ref().filter(|(number, _)| *number == run.summary.number) {
+            match leaf.search(key) {
+                Ok(row) => return Ok(Some(row)),
+                Err(row) if row > 0 && row < leaf.rows() => return Ok(None),
+                Err(_) => {}
+            }
+        }
+        let mut found = None;
+        if hash.map_or(Ok(true), |hash| run.may_have(hash))?
+            && let Some(place) = run.leaf_for(key)?
+        {
+            let leaf = run.block(place, true)?;
+            found = leaf.search(key).ok();
+            self.leaf = Some((run.summary.number, leaf));
+        }
+        run.note_lookup(found.is_some());
+        Ok(found)
+    }
+}
