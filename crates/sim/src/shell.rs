@@ -493,7 +493,7 @@ impl Shell {
         }
         if let Ok(space) = self.disk.space(&self.data_dir) {
             let in_memory = self.driver.unwritten_bytes() as u64;
-            let holding = Holding { log_room: self.wal.room(), in_memory, ..Holding::default() };
+            let holding = Holding { log_room: self.wal.room(), in_memory };
             self.room.look(&Disks { log: space, base: space }, &holding);
             // If there was room in between, schedules could create tasks, and these may be in the next batch.
             self.wrote_full &= self.is_nearly_full();
