@@ -41,9 +41,7 @@ const REST_MAX: Duration = Duration::from_millis(20);
 /// If the quickest step takes n times this long, each step gets n times the rows, up to [`SCALE_MAX`]. Where commits
 /// are slow, small steps would take hours, and callers do not notice larger ones.
 const STEP_TIME: Duration = Duration::from_millis(6);
-const SCALE_MAX: u32 = 4;
-/// A step deletes this many times the rows that it would copy, because they do not pass through the log.
-const DELETE_FACTOR: u32 = 2;
+const SCALE_MAX: u32 = 16;
 /// How long to wait for an answer. Every action can be repeated.
 const PATIENCE: Duration = Duration::from_secs(2);
 /// How long clients may have to wait for the target before the buckets are thawed. Each further round adds as much
@@ -121,7 +119,7 @@ enum Stage {
 #[derive(Debug)]
 pub struct Mover {
     order: Move,
-    /// How many rows one step copies, if steps are quick.
+    /// How many rows one step copies or deletes, if steps are quick.
     limit: u32,
     /// The shortest time that a step has taken. Other steps would mislead: they are slow because they are large or
     /// because hosts are busy, and neither is a reason to make them larger.
@@ -162,7 +160,7 @@ impl Mover {
         write(TaskProposal::new(&Command::Move(Box::new(step)), reply, None)).into()
     }
 
-    /// Creates a mover for a move that the registry has begun. A quick step copies `limit` rows.
+    /// Creates a mover for a move that the registry has begun. A quick step copies or deletes `limit` rows.
     #[must_use]
     pub fn new(order: Move, limit: u32) -> Self {
         let attempt = Attempt { number: order.number, count: 0 };
@@ -196,7 +194,7 @@ impl Mover {
             Stage::Release => source(Step::Release(round)),
             Stage::Switch(_) => MoveAction::Registry(BucketCommand::Switch(number)),
             Stage::Adopt(frozen) => target(Step::Adopt(frozen.clone())),
-            Stage::Delete => source(Step::Delete(limit.saturating_mul(DELETE_FACTOR))),
+            Stage::Delete => source(Step::Delete(limit)),
             Stage::Finish => MoveAction::Registry(BucketCommand::Finish(number)),
             Stage::Over => return None,
         })
