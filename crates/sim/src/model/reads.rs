@@ -135,7 +135,8 @@ impl Model {
         let maybe = u32::from(leased);
         task.deliveries = task.deliveries.max(info.deliveries - maybe);
         task.failures = info.failures;
-        task.maybe_acked &= self.patient && leased;
+        // An ack that is still on its way can count even after the lease has ended.
+        task.maybe_acked &= self.patient;
         task.maybe_cancelled &= self.patient;
         task.dead = is_dead;
         task.expires_at = info.expires_at;
