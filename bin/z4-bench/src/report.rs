@@ -232,7 +232,7 @@ pub(crate) struct Document {
     pub(crate) results: Vec<Figure>,
     /// The results compared with those of other builds.
     pub(crate) comparisons: Vec<Comparison>,
-    /// Which clients have made the load, where these are not the ones that users use.
+    /// Notes on the benchmarks that do not use the same client as users do.
     pub(crate) notes: Vec<String>,
     /// Reasons why the results may be wrong.
     pub(crate) warnings: Vec<String>,

@@ -102,7 +102,7 @@ def test_a_cancelled_push_is_not_sent_and_does_not_harm_the_others() -> None:
             return answer
 
         a, b, c, d = [asyncio.ensure_future(together.send(push(name), send)) for name in "abcd"]
-        await asyncio.sleep(0)
+        await asyncio.sleep(0)  # This does not wait: it lets the other tasks run.
         b.cancel()
         a.cancel()
         await arrived.wait()

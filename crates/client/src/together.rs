@@ -9,7 +9,7 @@
 //!      b, c, d collect              ──── BatchCreateTasks ────► three answers
 //!                                      a, e collect             ──── BatchCreateTasks ────►
 //! ```
-//! Only the first attempt of a call is shared. Each call keeps its request id, its deadline and its retries (`call.rs`).
+//! Only the first attempt of a call joins a batch. Each call keeps its request id, its deadline and its retries (`call.rs`).
 //!
 //! # Invariants
 //! - A task whose caller has left before the batch is sent is not sent.

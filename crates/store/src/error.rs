@@ -85,7 +85,7 @@ impl Error {
         }
     }
 
-    /// Converts an error of any call to the disk but a sync.
+    /// Converts an I/O error. For a failed sync, use [`Error::sync`].
     pub(crate) fn io(file: &Path, error: &io::Error) -> Self {
         let (file, detail) = (file.to_owned(), error.to_string());
         match error.kind() {

@@ -1,4 +1,4 @@
-//! Lets a task go on at once if it wakes itself, and not by way of the scheduler.
+//! Polls a task again at once when it wakes itself, without going through the scheduler.
 //!
 //! A connection that runs calls wakes itself all the time: a call gives an answer to HTTP/2, which wakes the connection to
 //! send it. tokio takes that for a sign that there is more work than this thread can do, and wakes another thread. That

@@ -1,7 +1,7 @@
 //! The base: the rows of all shards on disk, in sorted runs that are merged lazily.
 //!
 //! # The problem
-//! Timers are due at any time, so their keys come in random order. In a tree that is updated in place, each of them lands
+//! A timer can be set for any time, so keys arrive in random order. In a tree that is updated in place, each of them lands
 //! in another leaf. Once the tree is larger than a checkpoint, thirty new bytes cost a page of four thousand.
 //!
 //! # Sections and runs
@@ -22,7 +22,7 @@
 //!
 //! # Commits
 //! Runs are written to new files and synced. Then a new *manifest*, which lists all runs, replaces the old one by a rename.
-//! Files that it does not need are removed, and that is how space returns to the file system.
+//! Files that the new manifest does not list are removed, which gives their space back to the file system.
 //!
 //! # Invariants
 //! - The manifest is renamed only when the contents and the names of its files are durable. A file is removed only when a
