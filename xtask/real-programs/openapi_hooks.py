@@ -30,6 +30,7 @@ NAMES = {
     "resumeToken": [""],
     "updateMask": [""],
 }
+HOST = re.compile(r"peer\d+")
 TASK_ID = re.compile(r'"(01[0-9a-z]{24})"')
 
 task_ids = collections.deque(maxlen=50)
@@ -51,6 +52,9 @@ def known(name, value, has_tasks, dice):
     # With a port, AddPeer would try to reach this machine, and 503 would be the right answer.
     if name == "address":
         return value.replace(":", "")
+    # schemathesis reuses names from earlier answers. Once our host is removed, 503 is the right answer.
+    if name in ("id", "host") and HOST.fullmatch(value):
+        return f"no-{value}"
     choices = task_ids if has_tasks and name in ("id", "ids", "after", "taskId") else NAMES.get(name)
     return dice.choice(choices) if choices and dice.random() < 0.85 else value
 
