@@ -4,14 +4,12 @@
 //! made due; then cancelled. During each step, single tasks are pushed at a low, fixed rate into another queue of the
 //! same shard. The same pushes are also measured without any of this, for comparison.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use z4_client::{Error, Matched, Selection, TaskPatch};
 
-use crate::large::{beside, pushes};
+use crate::large::{beside, with_pushes};
 use crate::report::{Micros, Sample};
 use crate::target::Target;
 use crate::{Plan, sustained};
@@ -86,12 +84,7 @@ async fn disturbed(
     other: &str,
     work: impl Future<Output = Result<u64>>,
 ) -> Result<(Duration, Micros)> {
-    let over = Arc::new(AtomicBool::new(false));
-    let pushing = tokio::spawn(pushes(target.client()?, other.to_owned(), Arc::clone(&over)));
     let begin = Instant::now();
-    let done = work.await;
-    let time = begin.elapsed();
-    over.store(true, Ordering::Relaxed);
-    let times = pushing.await.context("the pusher panicked")??;
-    done.map(|_| (time, times))
+    let (time, times) = with_pushes(target, other, async { work.await.map(|_| begin.elapsed()) }).await?;
+    Ok((time?, times))
 }

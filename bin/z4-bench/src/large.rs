@@ -26,7 +26,7 @@ const CALLS: usize = 1_000;
 /// Time between two of the pushes whose latency is measured.
 const PUSH_EVERY: Duration = Duration::from_millis(5);
 /// How long single tasks are pushed without other load, to compare the latency with that during the purge.
-const PEACE: Duration = Duration::from_secs(10);
+pub(super) const PEACE: Duration = Duration::from_secs(10);
 
 /// Fills a large queue and measures calls such as stats and explain for it. Then fills another queue and purges it.
 ///
@@ -79,18 +79,12 @@ async fn asked<T>(
 async fn purge(target: &Target, client: &Client, queue: &str) -> Result<Vec<Sample>> {
     let other = beside(target, client, queue).await?;
     target.until_quiet().await;
-    let over = Arc::new(AtomicBool::new(false));
-    let peaceful = tokio::spawn(pushes(target.client()?, other.clone(), Arc::clone(&over)));
-    tokio::time::sleep(PEACE).await;
-    over.store(true, Ordering::Relaxed);
-    let peaceful = peaceful.await.context("the pusher panicked")??;
-    over.store(false, Ordering::Relaxed);
-    let disturbed = tokio::spawn(pushes(target.client()?, other, Arc::clone(&over)));
+    let ((), peaceful) = with_pushes(target, &other, tokio::time::sleep(PEACE)).await?;
     let begin = Instant::now();
-    let purged = client.purge_queue(queue, &[PurgeState::Waiting]).await.context("purge")?;
+    let (purged, disturbed) =
+        with_pushes(target, &other, client.purge_queue(queue, &[PurgeState::Waiting])).await?;
+    let purged = purged.context("purge")?;
     let rate = purged as f64 / begin.elapsed().as_secs_f64();
-    over.store(true, Ordering::Relaxed);
-    let disturbed = disturbed.await.context("the pusher panicked")??;
     throughput::must_be_empty(target, queue).await?;
     let p99 = |times: &Micros| times.value_at_quantile(0.99) as f64;
     let in_peace = Sample::new("single pushes in peace", per_second(&peaceful, PEACE), "calls/s");
@@ -117,9 +111,22 @@ pub(super) async fn beside(target: &Target, client: &Client, queue: &str) -> Res
     }
 }
 
+/// Pushes single tasks into `queue` while `work` runs. Returns its result, and the latencies of the pushes.
+pub(super) async fn with_pushes<T>(
+    target: &Target,
+    queue: &str,
+    work: impl Future<Output = T>,
+) -> Result<(T, Micros)> {
+    let over = Arc::new(AtomicBool::new(false));
+    let pusher = tokio::spawn(pushes(target.client()?, queue.to_owned(), Arc::clone(&over)));
+    let result = work.await;
+    over.store(true, Ordering::Relaxed);
+    Ok((result, pusher.await.context("the pusher panicked")??))
+}
+
 /// Pushes one task at a time, at fixed times, until `over` is true. Returns the latencies, counted from the time
 /// at which each push should have been sent.
-pub(super) async fn pushes(client: Client, queue: String, over: Arc<AtomicBool>) -> Result<Micros> {
+async fn pushes(client: Client, queue: String, over: Arc<AtomicBool>) -> Result<Micros> {
     let mut times = micros();
     let mut ticks = interval(PUSH_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);

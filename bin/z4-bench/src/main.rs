@@ -27,6 +27,7 @@ mod overload;
 mod paced;
 mod report;
 mod schedule;
+mod space;
 mod split;
 mod sql;
 mod sustained;
@@ -140,7 +141,7 @@ struct Arguments {
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: Option<u64>,
     /// Number of tasks. Default: push, consume, neighbour, split and sql 1,000,000, delayed 100,000, sustained 5,000,000, large
-    /// 10,000,000, bulk 50,000. Example: --tasks 200000
+    /// 10,000,000, bulk 50,000, space 2,000,000. Example: --tasks 200000
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1_000..=1_000_000_000))]
     tasks: Option<u64>,
     /// Number of keys, watchers or leases. Default: kv and kv-compaction 100,000, kv-pages 1,000,000, kv-large
@@ -157,6 +158,9 @@ struct Arguments {
     /// For sql: also measure this MariaDB server, with the same tasks. Example: --mariadb /usr/sbin/mariadbd
     #[arg(long, value_name = "PROGRAM", conflicts_with = "target")]
     mariadb: Option<PathBuf>,
+    /// For sustained, large and space: give each task a random unique key
+    #[arg(long)]
+    unique: bool,
     /// For shards: how many to create. Example: --shards 5000
     #[arg(long, value_name = "COUNT", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=16_000))]
     shards: u32,
@@ -233,6 +237,7 @@ pub(crate) struct Plan {
     redis: Option<PathBuf>,
     follower: bool,
     mariadb: Option<PathBuf>,
+    unique: bool,
     shards: u32,
     rate: u64,
     payload: usize,
@@ -256,6 +261,7 @@ impl Plan {
             etcd: arguments.etcd.clone(),
             redis: arguments.redis.clone(),
             mariadb: arguments.mariadb.clone(),
+            unique: arguments.unique,
             shards: arguments.shards,
             rate: arguments.rate,
             payload: count(arguments.payload),
@@ -346,7 +352,8 @@ async fn measure(arguments: &Arguments) -> Result<Document> {
     if arguments.what.is_empty()
         || !arguments.what.iter().all(|what| {
             What::KV.contains(what)
-                || [What::Sql, What::Machine, What::Shards, What::Split, What::Zones].contains(what)
+                || [What::Sql, What::Machine, What::Shards, What::Space, What::Split, What::Zones]
+                    .contains(what)
         })
     {
         eprintln!("ceilings …");
@@ -429,6 +436,7 @@ async fn one(
         What::Kv | What::KvPages | What::KvLarge | What::KvCompaction | What::KvWatchers | What::KvLeases => {
             kv::run(what, plan, source, memory, program).await
         }
+        What::Space => space::run(plan, &mut target.await?).await,
         What::Sql => sql::run(plan, &mut target.await?).await,
         What::Split => split::run(plan, source, program).await,
         What::Zones => zones::run(plan, source, program).await,

@@ -101,7 +101,7 @@ pub(super) async fn create(
         let (left, body, payload, batch) =
             (Arc::clone(&left), wire::push_body(queue, &[]), vec![b'x'; plan.payload], u64::from(plan.batch));
         let mut rng = SeededRng::new(SEED).fork(name as u64 + 1);
-        let due = due.cloned();
+        let (due, unique) = (due.cloned(), plan.unique);
         let frame = move || {
             let take = |left: u64| (left > 0).then(|| left - left.min(batch));
             let before = left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).ok()?;
@@ -113,7 +113,13 @@ pub(super) async fn create(
                 let soon = due.as_ref().filter(|_| nth > 0 && nth + 1 < count);
                 let at = soon.and_then(|due| due.time_of(before - nth, &mut rng));
                 let at = at.unwrap_or_else(|| first_ms + rng.below(DUE_OVER_MS));
-                wire::put_task(&mut fresh, &mut scratch, &payload, Some(at));
+                wire::put_keyed(
+                    &mut fresh,
+                    &mut scratch,
+                    &payload,
+                    Some(at),
+                    unique.then(|| rng.below(u64::MAX)),
+                );
             }
             Some(Batch { count: u32::try_from(count).expect("a batch"), fresh, body: body.clone() })
         };

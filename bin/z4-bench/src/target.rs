@@ -220,7 +220,7 @@ pub(crate) fn command(program: &Path, cgroup: Option<&Cgroup>) -> Command {
 
 /// Waits until `cpu_seconds` hardly grows any more. See [`Target::until_quiet`].
 pub(super) async fn until_quiet(cpu_seconds: impl Fn() -> f64) {
-    const IDLE: f64 = 0.05;
+    const IDLE: f64 = 0.15;
     const SECOND: Duration = Duration::from_secs(1);
     let (mut idle, mut before) = (0, cpu_seconds());
     for second in 0..60 {

@@ -35,6 +35,8 @@ pub(crate) enum What {
     /// Create millions of tasks for next month, restart the server after kill -9, then look up and cancel some of
     /// them
     Sustained,
+    /// How soon disk space comes back after a purge and after the deletion of a shard, and how long pushes take meanwhile
+    Space,
     /// How the server survives a minute with producers that ignore all its requests to slow down
     Overload,
     /// Proposals and queries per second of a state machine on three hosts, called inside their processes. Each host has
@@ -95,7 +97,13 @@ impl What {
     pub(crate) fn is_long(self) -> bool {
         matches!(
             self,
-            Self::Large | Self::Sustained | Self::Overload | Self::KvLarge | Self::Split | Self::Sql
+            Self::Large
+                | Self::Sustained
+                | Self::Space
+                | Self::Overload
+                | Self::KvLarge
+                | Self::Split
+                | Self::Sql
         )
     }
 }
@@ -115,7 +123,15 @@ pub(crate) fn notes(wanted: &[What], has_redis: bool) -> Vec<String> {
 /// Returns the benchmarks to run, without duplicates. `consume` is a part of `push`, because it consumes the tasks
 /// that `push` has created.
 pub(crate) fn wanted(named: &[What]) -> Vec<What> {
-    let long = [What::Groups, What::Neighbour, What::Large, What::Bulk, What::Sustained, What::Overload];
+    let long = [
+        What::Groups,
+        What::Neighbour,
+        What::Large,
+        What::Bulk,
+        What::Sustained,
+        What::Space,
+        What::Overload,
+    ];
     let all = [
         &What::STANDARD[..],
         &long,

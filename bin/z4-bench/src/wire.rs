@@ -173,7 +173,21 @@ impl<'a> Iterator for Fields<'a> {
 
 /// Appends a task with its payload. It is due at `deliver_at_ms`, in milliseconds since 1970, or now.
 pub(crate) fn put_task(out: &mut Vec<u8>, scratch: &mut Vec<u8>, payload: &[u8], deliver_at_ms: Option<u64>) {
+    put_keyed(out, scratch, payload, deliver_at_ms, None);
+}
+
+/// Appends a task as [`put_task`] does. Its unique key is the number `key`, in 16 hexadecimal digits.
+pub(crate) fn put_keyed(
+    out: &mut Vec<u8>,
+    scratch: &mut Vec<u8>,
+    payload: &[u8],
+    deliver_at_ms: Option<u64>,
+    key: Option<u64>,
+) {
     scratch.clear();
+    if let Some(key) = key {
+        bytes_field(scratch, 10, format!("{key:016x}").as_bytes());
+    }
     bytes_field(scratch, 1, payload);
     if let Some(ms) = deliver_at_ms {
         let mut time = Vec::with_capacity(16);

@@ -21,7 +21,7 @@ const PHASES: [&str; 2] = ["due out of the backlog", "due, cold page cache"];
 const PHASE_TASKS: u64 = 200_000;
 const PHASE_MS: u64 = 10_000;
 /// The time between two phases. Emptying the page cache takes seconds, and must end before the server reads ahead.
-const PAUSE_MS: u64 = 40_000;
+const PAUSE_MS: u64 = 65_000;
 
 /// Which tasks of the backlog come due during the benchmark.
 pub(crate) struct Due {
@@ -68,8 +68,9 @@ impl Due {
             eprintln!("sustained: {name}, in {} s", wait_ms / 1_000);
             let total = self.chosen[phase].load(Relaxed);
             let (running, early) = timed_consumers(plan, target, queue, total).await?;
-            let times = join(running, Duration::from_millis(wait_ms + PHASE_MS) + PATIENCE).await?;
+            let times = join(running, Duration::from_millis(wait_ms + PHASE_MS) + 4 * PATIENCE).await?;
             let sample = Sample::new(name, total as f64 * 1_000.0 / PHASE_MS as f64, "tasks/s");
+            eprintln!("sustained: {name}: p99 {} µs", times.value_at_quantile(0.99));
             samples.push(
                 sample.latency("deliver_at to delivery", &times).detail("early", early.load(Relaxed) as f64),
             );
