@@ -52,7 +52,7 @@ const MIB: f64 = 1_048_576.0;
 pub(crate) async fn run(plan: &Plan, target: &mut Target) -> Result<Vec<Sample>> {
     let queue = target.queue("sustained").await?;
     let total = plan.tasks.unwrap_or(TASKS_DEFAULT);
-    let due = plan.seconds.map(|seconds| Arc::new(Due::new(total, seconds)));
+    let due = plan.seconds.map(|seconds| Arc::new(Due::new(total / 2, seconds)));
     let (mut samples, pushed) = create(plan, target, &queue, total, due.as_ref()).await?;
     let mut ids = pushed.samples;
     let mut rng = SeededRng::new(SEED);
@@ -109,9 +109,9 @@ pub(super) async fn create(
             let (mut fresh, mut scratch) =
                 (Vec::with_capacity(count as usize * (payload.len() + 24)), Vec::new());
             for nth in 0..count {
-                // The first or last task of a batch may be cancelled later.
-                let soon = due.as_ref().filter(|_| nth > 0 && nth + 1 < count);
-                let at = soon.and_then(|due| due.time_of(before - nth, &mut rng));
+                // Tasks at even positions may be cancelled later.
+                let soon = due.as_ref().filter(|_| nth % 2 == 1);
+                let at = soon.and_then(|due| due.time_of((before - nth) / 2, &mut rng));
                 let at = at.unwrap_or_else(|| first_ms + rng.below(DUE_OVER_MS));
                 wire::put_keyed(
                     &mut fresh,

@@ -237,7 +237,7 @@ pub(crate) struct PushAnswer {
     /// Number of tasks that were created.
     pub(crate) created: u32,
     /// The id of one of the created tasks. It is chosen irregularly, so that looking these tasks up later is not
-    /// unusually easy for the server.
+    /// unusually easy for the server. Its position in the batch is even.
     pub(crate) sample: Option<[u8; ID_BYTES]>,
     /// The errors of the tasks that were refused.
     pub(crate) refused: Vec<v1::Failure>,
@@ -254,7 +254,7 @@ impl Reply for PushAnswer {
                 (1, Value::Number(seq)) => answer.seq = seq,
                 (2, Value::Bytes(id)) if !id.is_empty() => {
                     // `seq` usually comes first in the message. If not, we take the first id.
-                    let wanted = answer.seq.wrapping_mul(7_919) % 1_000;
+                    let wanted = answer.seq.wrapping_mul(7_919) % 500 * 2;
                     if answer.created == 0 || u64::from(answer.created) == wanted {
                         answer.sample = id.try_into().ok();
                     }

@@ -33,9 +33,9 @@ pub(crate) struct Due {
 }
 
 impl Due {
-    /// Plans that the first of `total` tasks come due in `seconds`.
+    /// Plans that some of `total` tasks come due, the first ones in `seconds`.
     pub(super) fn new(total: u64, seconds: u64) -> Self {
-        let every = (total / PHASE_TASKS / PHASES.len() as u64).max(2);
+        let every = (total / PHASE_TASKS / PHASES.len() as u64).max(1);
         Self { first_ms: wall_ns() / 1_000_000 + seconds * 1_000, every, chosen: Default::default() }
     }
 
