@@ -287,7 +287,7 @@ impl Client {
         let span = Sending::begin(queue, std::slice::from_mut(&mut task));
         let mut task = task.0;
         if task.request_id.is_empty() {
-            task.request_id = random::request_id();
+            task.request_id = random::next_request_id();
         }
         let id = task.request_id.clone();
         let request =

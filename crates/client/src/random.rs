@@ -23,6 +23,14 @@ pub fn request_id() -> String {
     format!("{high:016x}{low:016x}")
 }
 
+/// Returns a new request id that follows the last one from this function. Hosts store such ids next to each other, which
+/// costs them less than random ones.
+pub(crate) fn next_request_id() -> String {
+    static FIRST: OnceLock<(u64, u64)> = OnceLock::new();
+    let (high, low) = FIRST.get_or_init(draw);
+    format!("{high:016x}{:016x}", low.wrapping_add(COUNTER.fetch_add(1, Ordering::Relaxed)))
+}
+
 /// Returns a random number below `bound`. If `bound` is 0, returns 0.
 pub(crate) fn below(bound: u64) -> u64 {
     ((u128::from(draw().0) * u128::from(bound)) >> 64) as u64
@@ -34,7 +42,8 @@ mod tests {
 
     #[test]
     fn request_ids_are_32_hex_digits_and_differ() {
-        let ids: std::collections::BTreeSet<String> = (0..1_000).map(|_| request_id()).collect();
+        let ids: std::collections::BTreeSet<String> =
+            (0..500).flat_map(|_| [request_id(), next_request_id()]).collect();
         assert_eq!(ids.len(), 1_000);
         assert!(ids.iter().all(|id| id.len() == 32 && id.bytes().all(|b| b.is_ascii_hexdigit())));
     }

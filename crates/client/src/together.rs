@@ -1,8 +1,8 @@
 //! Sends the tasks of concurrent creates in one request.
 //!
 //! A request costs both sides far more than a task in it. So while a create for a queue is under way, the next ones
-//! collect in a batch. That leaves when the request before it is answered, or after [`WAIT_MAX`]. A create that finds
-//! nothing under way is sent at once, as it is.
+//! collect in a batch. That leaves when the request before it is answered, after [`WAIT_MAX`], or with [`TASKS_ENOUGH`].
+//! A create that finds nothing under way is sent at once, as it is.
 //!
 //! ```text
 //!   a ──────── CreateTask ────────► answer
@@ -34,6 +34,8 @@ use crate::channel::{Channel, TIMER_GRACE, tasks};
 /// How long a task waits at most for the request before it. So a host that is far away or slow does not double the
 /// time of a call.
 const WAIT_MAX: Duration = Duration::from_millis(2);
+/// With this many tasks, a batch does not wait for a single request before it. Then the client and the host work at the same time.
+const TASKS_ENOUGH: usize = 8;
 /// How many tasks a batch has at most. With [`TASK_BYTES_MAX`], that is 4 MiB.
 const TASKS_MAX: usize = 256;
 /// Larger tasks are sent alone. They gain little, and would hold up the others.
@@ -89,6 +91,9 @@ impl Together {
         if let Some(mut members) = lane.open.as_deref().map(lock).filter(|members| members.len() < TASKS_MAX)
         {
             members.push(member);
+            if lane.turns <= 2 && members.len() >= TASKS_ENOUGH {
+                lane.hold = None;
+            }
             return Way::InBatch(answer);
         }
         let (batch, (hold, released)) = (Arc::new(Mutex::new(vec![member])), oneshot::channel());

@@ -268,7 +268,7 @@ impl Driver {
     ) -> Frame {
         let seq = self.next_seq;
         self.next_seq += 1;
-        let request_id = random::request_id();
+        let request_id = random::next_request_id();
         Frame { seq, request_id, tasks, waiters, _permit: permit, deadline, in_doubt: false, last: None }
     }
 
