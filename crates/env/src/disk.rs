@@ -60,7 +60,7 @@ pub trait File: Send + Sync {
     fn sync_data(&self) -> io::Result<()>;
     /// Keeps a large write from slowing down others. If the calling thread has the lowest disk priority
     /// ([`Urgency::Last`]), this waits until everything written so far is on the disk, and then pauses for twice that
-    /// time. For other threads it does nothing. It does not replace a sync.
+    /// time. Other threads only wait for what they had written before their last call. It does not replace a sync.
     ///
     /// # Errors
     /// As [`File::sync_data`], and just as final: the next sync may not report this error again.

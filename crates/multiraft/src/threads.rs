@@ -31,13 +31,6 @@ const MAINTAIN_EVERY: Duration = Duration::from_secs(1);
 /// The pause between two merges, in which other threads can get their turn to write the base.
 const MAINTAIN_PAUSE: Duration = Duration::from_millis(1);
 
-/// After each step, the snapshot thread pauses for this many times as long as the step took. Reading and packing rows
-/// takes a whole core that writes need, and nobody waits for a snapshot.
-const SNAPSHOT_REST: u32 = 2;
-/// The longest pause of the snapshot thread between two steps. Most steps are two megabytes, but installing a
-/// snapshot is a single step.
-const SNAPSHOT_REST_MAX: Duration = Duration::from_millis(50);
-
 /// A job for the log thread.
 pub(crate) enum LogJob {
     /// Write a batch to disk. The answer is `Persisted`, or `LogFull` as long as there is no space.
@@ -284,15 +277,10 @@ pub(crate) fn start_snapshots<M: StateMachine + 'static>(
     let thread = shared.spawn("z4-snapshot", move |shared| {
         turn_here.begin(Urgency::Last);
         for work in queue {
-            let started = shared.clock.monotonic_ns();
             work.count(&shared.metrics);
             let done = work.run(&store);
             done.count(&shared.metrics);
             shared.tell(Letter::Snapshot(Box::new(done)));
-            if DiskTurn::of_this_thread().is_last() {
-                let took = Duration::from_nanos(shared.clock.monotonic_ns().saturating_sub(started));
-                std::thread::park_timeout((took * SNAPSHOT_REST).min(SNAPSHOT_REST_MAX));
-            }
         }
         Ok(())
     })?;

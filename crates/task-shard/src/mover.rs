@@ -36,12 +36,10 @@ use crate::shard::{TaskProposal, TaskShard, Write};
 const EMPTY_BUCKETS_MAX: usize = 128;
 /// How long to wait before an action that has failed is repeated. This is short compared with an election.
 const RETRY: Duration = Duration::from_millis(50);
-/// The longest rest between two chunks. A step that takes longer is waiting for a disk or the network, not working.
-const REST_MAX: Duration = Duration::from_millis(20);
 /// If the quickest step takes n times this long, each step gets n times the rows, up to [`SCALE_MAX`]. Where commits
 /// are slow, small steps would take hours, and callers do not notice larger ones.
 const STEP_TIME: Duration = Duration::from_millis(6);
-const SCALE_MAX: u32 = 16;
+const SCALE_MAX: u32 = 4;
 /// How long to wait for an answer. Every action can be repeated.
 const PATIENCE: Duration = Duration::from_secs(2);
 /// How long clients may have to wait for the target before the buckets are thawed. Each further round adds as much
@@ -216,12 +214,11 @@ impl Mover {
             self.scale =
                 (self.quickest.div_duration_f32(STEP_TIME) as u32).clamp(1, SCALE_MAX.min(self.scale + 1));
         }
-        // Resting as long as we have worked leaves a busy shard at least half of its time.
+        // Copying needs no rest, because other calls have their turn while a step is being committed.
         let rest = match (&self.stage, &result) {
             (Stage::Rows(_), _) if self.is_frozen => Duration::ZERO,
             (_, MoveResult::Failed) => RETRY,
-            (Stage::Rows(chunk), _) if chunk.is_behind || chunk.is_complete => Duration::ZERO,
-            (Stage::Start | Stage::Prepare | Stage::Rows(_) | Stage::Delete, _) => took.min(REST_MAX),
+            (Stage::Start, _) => took.min(RETRY),
             _ => Duration::ZERO,
         };
         self.stage = match (std::mem::replace(&mut self.stage, Stage::Over), result) {

@@ -34,8 +34,6 @@ pub struct Chunk {
     pub rows: Vec<CopiedRow>,
     /// Whether this chunk and those before it add up to the present rows of the buckets.
     pub is_complete: bool,
-    /// Whether so many rows are changing that the copy must not rest.
-    pub is_behind: bool,
 }
 
 /// A running copy. See the documentation of the module.
@@ -68,7 +66,6 @@ impl Copier {
     /// Returns the changed rows, and rows from the cursor: `limit` more than may have been added ahead of it. Otherwise
     /// the cursor could chase the end of a growing queue for ever.
     pub(crate) fn next(&mut self, store: &dyn Read, limit: u32) -> Result<Chunk, Fault> {
-        let is_behind = self.changed.len() > limit as usize;
         let limit = limit.saturating_add(std::mem::take(&mut self.written_ahead));
         let (mut rows, mut bytes) = (Vec::new(), 0);
         while bytes < ENTRY_BYTES_TARGET
@@ -85,7 +82,7 @@ impl Copier {
         }
         self.chunks += 1;
         let is_complete = self.cursor.is_none() && self.changed.is_empty();
-        Ok(Chunk { rows, is_complete, is_behind: is_behind || !self.changed.is_empty() })
+        Ok(Chunk { rows, is_complete })
     }
 
     pub(crate) fn is_overrun(&self) -> bool {

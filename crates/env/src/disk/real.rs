@@ -48,19 +48,20 @@ impl File for RealFile {
         reason = "a rest as long as the disk needs: nothing is decided by it"
     )]
     fn give_way(&self) -> io::Result<()> {
-        if !DiskTurn::of_this_thread().is_last() {
-            return Ok(());
-        }
+        // In a hurry, we compute the next piece while the disk writes this one. It still has only one at a time.
+        let has_time = DiskTurn::of_this_thread().is_last();
         let how = libc::SYNC_FILE_RANGE_WAIT_BEFORE
             | libc::SYNC_FILE_RANGE_WRITE
-            | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+            | if has_time { libc::SYNC_FILE_RANGE_WAIT_AFTER } else { 0 };
         let began = Instant::now();
         // SAFETY: the descriptor stays open during the call, which only takes integers. 0 and 0 stand for the whole
         // file.
         if unsafe { libc::sync_file_range(self.0.as_raw_fd(), 0, 0, how) } != 0 {
             return Err(io::Error::last_os_error());
         }
-        std::thread::sleep((began.elapsed() * 2).min(REST_MAX));
+        if has_time {
+            std::thread::sleep((began.elapsed() * 2).min(REST_MAX));
+        }
         Ok(())
     }
 

@@ -137,6 +137,7 @@ fn read(shard: ShardId, to: u64, mut reader: SnapshotReader, seek: Option<u32>, 
             reader.seek(number)?;
         }
         for _ in 0..count {
+            z4_env::share_cpu();
             match reader.next_chunk()? {
                 Some(chunk) => chunks.push(chunk),
                 None => {
