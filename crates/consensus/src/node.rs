@@ -75,6 +75,8 @@ pub struct Node {
     confirms_after: u64,
     /// Term and vote in the last hard state that the driver was told to write.
     promised: (u64, u64),
+    /// The highest commit index that this replica has sent to all followers. See [`Node::announce_commit`].
+    announced: Index,
     outbox: Outbox,
     /// Snapshots that are being installed: the number of the [`Ready`] that contained each, and its index.
     pub(crate) installing: VecDeque<(u64, u64)>,
@@ -130,6 +132,7 @@ impl Node {
             unwritten: None,
             confirms_after: 0,
             promised,
+            announced: Index(0),
             outbox: Outbox::default(),
             installing: VecDeque::new(),
             applied,
@@ -261,7 +264,27 @@ impl Node {
         message.set_entries(vec![entry].into());
         // Calls `step` rather than `propose`, which would copy the bytes.
         self.engine.raft.step(message).map_err(|e| Error::Engine(self.id, e.to_string()))?;
+        self.announced = self.commit();
         Ok((self.last(), self.term()))
+    }
+
+    /// Makes a leader send no message just because its commit index has grown. Followers then learn the index from the
+    /// next entry or heartbeat, or from [`Node::announce_commit`].
+    #[must_use]
+    pub fn with_quiet_commits(mut self) -> Self {
+        self.engine.skip_bcast_commit(true);
+        self
+    }
+
+    /// Sends the commit index to the followers, unless an entry has carried it already. Returns whether there may be new
+    /// messages.
+    pub fn announce_commit(&mut self) -> bool {
+        let is_new = self.is_leader() && self.announced < self.commit();
+        if is_new {
+            self.announced = self.commit();
+            self.engine.raft.bcast_append();
+        }
+        is_new
     }
 
     /// Proposes an empty entry, so that there is one after the last membership change: see [`Node::is_confirmed`].

@@ -60,7 +60,7 @@ use std::sync::Arc;
 use z4_consensus::Message;
 use z4_env::Clock;
 use z4_store::Store;
-use z4_types::{Entry, Fault, Millis, ShardId};
+use z4_types::{Duration, Entry, Fault, Millis, ShardId};
 use z4_wal::Batch;
 
 use crate::clock::WallClock;
@@ -89,6 +89,8 @@ pub use peers::LogOrder;
 
 /// How often to check for free memory while changes wait for it, nanoseconds.
 const ROOM_NS: u64 = 5_000_000;
+/// If a state machine expects its next entry within this time, that entry tells the followers what is committed (ADR-0036).
+const ANNOUNCE_WAIT: Duration = Duration(2);
 
 /// When the driver ticks and starts checkpoints. All sizes count changes that are only in memory, for all shards
 /// together.
@@ -449,6 +451,12 @@ impl<M: StateMachine> Driver<M> {
             let deadline =
                 local.machine.deadline(&local.store, shard_now)?.filter(|_| local.has_taken_over());
             self.stalls.expect(shard, deadline, shard_now.wall, self.unmoved_ns);
+            if deadline.is_none_or(|at| at > shard_now.wall + ANNOUNCE_WAIT)
+                && local.consensus.announce_commit()
+            {
+                progress = true;
+                still_dirty.insert(shard);
+            }
             match deadline {
                 Some(at) => {
                     if at <= shard_now.wall {

@@ -201,7 +201,7 @@ impl<M: StateMachine> Replica<M> {
             Config { shard: config.shard, replica: config.replica, election_seed: config.election_seed };
         Ok(Self {
             shard: config.shard,
-            consensus: Node::open(&raft_config, recovered)?,
+            consensus: Node::open(&raft_config, recovered)?.with_quiet_commits(),
             store,
             machine,
             threaded: None,

@@ -64,6 +64,7 @@
 //!
 //! Sources: ADR-0005, ADR-0013, ADR-0032.
 
+mod acks;
 mod agenda;
 mod answers;
 mod delivery;
@@ -147,6 +148,8 @@ pub struct TaskShard {
     shard: ShardId,
     machine: Machine,
     pending: VecDeque<Pending>,
+    /// The elapsed time until which the acks in `pending` wait for other commands (`acks.rs`).
+    acks_held_until: Option<Millis>,
     /// Who waits for the results of the log entry that was built last. Its index is not known yet.
     packed: Vec<Waiter>,
     inflight: VecDeque<(Index, Term, Vec<Waiter>)>,
@@ -198,6 +201,7 @@ impl TaskShard {
             shard,
             machine: Machine::open(&RowsRef(store))?,
             pending: VecDeque::new(),
+            acks_held_until: None,
             packed: Vec::new(),
             inflight: VecDeque::new(),
             freezes: VecDeque::new(),
@@ -285,30 +289,17 @@ impl TaskShard {
         Ok(())
     }
 
-    /// Adds commands that lease tasks to waiting consumers: tasks that are due already, and those that this log
+    /// Returns commands that lease tasks to waiting consumers: tasks that are due already, and those that this log
     /// entry makes due.
-    fn ask_for_consumers(
-        &mut self,
-        rows: &RowsRef<'_>,
-        now: Time,
-        entry: &mut EntryBuilder,
-    ) -> Result<(), Fault> {
+    fn ask_for_consumers(&mut self, rows: &RowsRef<'_>, now: Time) -> Result<Vec<(Command, Asked)>, Fault> {
         let machine = &self.machine;
-        let leases = self.consumers.ask_all(now.elapsed, |queue, is_shared| {
+        self.consumers.ask_all(now.elapsed, |queue, is_shared| {
             let next_due = machine.next_due(rows, queue)?.map(|at| now.elapsed_at(at));
             let waiting = machine.stats(queue).map_or(0, |stats| stats.waiting);
             let is_counted = is_shared && next_due.is_some_and(|at| at <= now.elapsed);
             let due = if is_counted { machine.due_at_most(rows, queue, now.wall)? } else { waiting };
-            Ok::<_, Fault>(Backlog { next_due, waiting, due })
-        });
-        for (command, asked) in leases? {
-            if let Command::Lease { queue, .. } = &command {
-                self.activity.watch(queue, &self.machine);
-            }
-            entry.push(&command);
-            self.packed.push(Waiter::Lease(asked));
-        }
-        Ok(())
+            Ok(Backlog { next_due, waiting, due, has_rate: machine.has_rate(queue) })
+        })
     }
 }
 
@@ -372,6 +363,14 @@ impl StateMachine for TaskShard {
         self.advance(&rows, now, &mut entry)?;
         self.fire_slots(&rows, now.wall, &mut entry)?;
         self.end_leases_of_the_gone(&rows, now.elapsed)?;
+        let mut leases = Vec::new();
+        if entry.commands() == 0 && self.has_only_acks() {
+            leases = self.ask_for_consumers(&rows, now)?;
+            if leases.is_empty() && self.hold_acks(now.elapsed) {
+                return Ok(None);
+            }
+        }
+        self.acks_held_until = None;
         while let Some(next) = self.pending.front() {
             if entry.commands() > 0 && entry.bytes() + next.encoded.len() > ENTRY_BYTES_TARGET {
                 break;
@@ -384,7 +383,16 @@ impl StateMachine for TaskShard {
             }
             self.packed.push(next.waiter);
         }
-        self.ask_for_consumers(&rows, now, &mut entry)?;
+        if leases.is_empty() {
+            leases = self.ask_for_consumers(&rows, now)?;
+        }
+        for (command, asked) in leases {
+            if let Command::Lease { queue, .. } = &command {
+                self.activity.watch(queue, &self.machine);
+            }
+            entry.push(&command);
+            self.packed.push(Waiter::Lease(asked));
+        }
         Ok((entry.commands() > 0).then(|| entry.finish()))
     }
 
@@ -480,7 +488,8 @@ impl StateMachine for TaskShard {
     }
 
     fn deadline(&mut self, store: &ShardStore, now: Time) -> Result<Option<Millis>, Fault> {
-        if !self.pending.is_empty()
+        let held = self.acks_held_until.filter(|_| self.has_only_acks());
+        if (!self.pending.is_empty() && held.is_none())
             || self.courier.must_look()
             || self.outages.must_note(self.first_inflight())
         {
@@ -489,8 +498,10 @@ impl StateMachine for TaskShard {
         let rows = RowsRef(store);
         let at = self.next_advance(&rows, now)?;
         let slot = if self.may_fire() { self.machine.next_slot(&rows)? } else { None };
-        let looks =
-            self.consumers.next_look().into_iter().chain(self.owners.next_look()).map(|at| now.wall_at(at));
+        let looks = [self.consumers.next_look(), self.owners.next_look(), held]
+            .into_iter()
+            .flatten()
+            .map(|at| now.wall_at(at));
         Ok(at.into_iter().chain(slot).chain(looks).min())
     }
 

@@ -53,6 +53,13 @@ pub fn encode(command: &Command) -> Bytes {
     out.into()
 }
 
+/// Returns whether these bytes of [`encode`] are a [`Command::Settle`].
+#[must_use]
+pub fn is_settle(encoded: &[u8]) -> bool {
+    // A command begins with its length.
+    encoded.get(size_of::<u32>()) == Some(&raw::SETTLE)
+}
+
 /// Encodes a `Create` command directly from its parts, so that the tasks need not be copied into a [`Command`]
 /// first.
 ///

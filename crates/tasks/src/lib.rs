@@ -147,7 +147,7 @@ mod tests;
 mod transfer;
 
 pub use after::BLOCKERS_SHOWN_MAX;
-pub use codec::{EntryBuilder, decode_entry, encode, encode_create, entry_time, with_standings};
+pub use codec::{EntryBuilder, decode_entry, encode, encode_create, entry_time, is_settle, with_standings};
 pub use command::Invalid;
 pub use config::QueueConfig;
 pub use copy::Chunk;

@@ -319,6 +319,13 @@ impl Machine {
         self.of(queue).map_or(Ok(0), |bucket| bucket.due_at_most(store, queue, now))
     }
 
+    /// Returns whether `queue` has a rate limit, for itself or for each group.
+    #[must_use]
+    pub fn has_rate(&self, queue: &QueueName) -> bool {
+        let found = self.of(queue).and_then(|bucket| bucket.named(queue.as_str()));
+        found.is_some_and(|(_, queue)| queue.effective.rate.is_some() || queue.effective.group_rate.is_some())
+    }
+
     /// Returns the wall clock time at which the next `Lease` command for `queue` would find a task. A time in the
     /// past means that it would find one now. Returns `None` if no task is waiting, or if time alone does not help
     /// because the queue is paused or at a limit. When this result is no longer valid, [`Machine::take_touched`]

@@ -12,11 +12,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use z4_env::SeededRng;
+use z4_net::Writer;
 use z4_types::HostId;
 
 use crate::backoff::Backoff;
@@ -26,7 +25,7 @@ use crate::error::Error;
 use crate::frame::{BadFrame, Kind};
 use crate::greet;
 use crate::hello::{Identity, Lane, Purpose, Reason, Refusal};
-use crate::queue::Queue;
+use crate::queue::{Queue, Wire};
 use crate::reader::FrameReader;
 use crate::status::{Contact, Link};
 use crate::stream::Stream;
@@ -185,7 +184,7 @@ async fn transfer(config: &Config, outgoing: &Outgoing, mut stream: Stream) -> R
     let mut frames =
         FrameReader::new(&mut *stream.reader, config.timing.silence, Some(Arc::clone(&outgoing.contact)));
     let ended = tokio::select! {
-        written = write(&mut *stream.writer, &outgoing.queue, config.timing.beat) => written,
+        written = write(stream.writer, &outgoing.queue, config.timing.beat) => written,
         heard = read_beats(&mut frames) => return Err(heard),
     };
     match ended {
@@ -203,31 +202,24 @@ fn gives_reason(error: &Error) -> bool {
     matches!(error, Error::Ended(_))
 }
 
-async fn write(
-    mut writer: &mut (dyn AsyncWrite + Send + Unpin),
-    queue: &Queue,
-    beat: Duration,
-) -> Result<(), Error> {
-    let mut batch = Batch::default();
+async fn write(writer: Writer, queue: &Queue, beat: Duration) -> Result<(), Error> {
+    let mut wire = Wire { writer, batch: Batch::default() };
     loop {
         // Check this before emptying the queue, so that frames queued before the closing are still sent.
         let closed = queue.is_closed();
-        let taken = queue.take(&mut batch);
+        let taken = queue.take(&mut wire.batch);
         if taken.frames == 0 {
             if closed {
                 let why = Refusal::new(Reason::Closing, "the other host has closed this lane");
-                greet::bye(writer, &why).await;
+                greet::bye(&mut *wire.writer, &why).await;
                 return Ok(());
             }
-            if timeout(beat, queue.wait()).await.is_ok() {
-                continue;
-            }
-            batch.push(Kind::Ping, Bytes::new());
+            wire = queue.wait(wire, beat).await;
+            wire.write().await?;
+            continue;
         }
-        batch.seal();
         let counted = InWrite { queue, frames: taken, written: false };
-        AsyncWriteExt::write_all_buf(&mut writer, &mut batch).await?;
-        writer.flush().await?;
+        wire.write().await?;
         counted.written();
         // If the socket accepts everything at once, other lanes on this thread need a chance as well.
         tokio::task::yield_now().await;

@@ -1,16 +1,25 @@
 //! The queue of an outgoing lane. Any thread adds frames, and the lane's task sends them. Frames and bytes are limited.
 //!
-//! Adding a frame never blocks: it holds a lock for a few instructions only. Only a frame that is added to an empty
-//! queue wakes the sender. The sender checks the queue again before it sleeps, so it misses none.
+//! Adding a frame never blocks. Only a frame that is added to an empty queue wakes the sender. The sender checks the queue
+//! again before it sleeps, so it misses none.
+//!
+//! Waking the sender costs more than writing a small frame. So while it sleeps, it leaves its connection here, and whoever
+//! adds a small frame writes it. The sender is woken only for what the socket does not take at once (ADR-0036).
 //!
 //! While a host cannot be reached, its queue keeps only the frames since the last attempt but one ([`Queue::age`]). So
 //! a vote survives a short interruption, but a host that returns after an hour does not get the heartbeats of an hour.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::io::AsyncWriteExt as _;
 use tokio::sync::Notify;
+use tokio::time::timeout;
+use z4_net::Writer;
 
 use crate::batch::Batch;
 use crate::frame::Kind;
@@ -19,6 +28,23 @@ use crate::status::Count;
 /// Frames are sent in batches. Once a batch has this many bytes, no more frames are added. If a connection breaks,
 /// at most one batch is lost.
 const BATCH_BYTES: usize = 1 << 20;
+/// Larger frames are left to the sender, because their checksum and their encryption would hold up the caller.
+const DIRECT_BYTES_MAX: usize = 16 << 10;
+
+/// The writing half of a connection, and what has still to be written to it.
+pub(crate) struct Wire {
+    pub writer: Writer,
+    pub batch: Batch,
+}
+
+impl Wire {
+    /// Writes the batch. If the future is dropped, the next call goes on where this one has stopped.
+    pub(crate) async fn write(&mut self) -> std::io::Result<()> {
+        self.batch.seal();
+        self.writer.write_all_buf(&mut self.batch).await?;
+        self.writer.flush().await
+    }
+}
 
 /// The frames that wait to be sent on one connection to another host.
 pub(crate) struct Queue {
@@ -38,6 +64,10 @@ struct State {
     /// How many of the waiting frames were already there when the last attempt to connect failed.
     aged: usize,
     closed: bool,
+    /// The connection, while the sender sleeps.
+    wire: Option<Wire>,
+    /// Whether a frame could not be written to `wire` completely. The sender writes the rest, or meets the same error.
+    is_stuck: bool,
     sent: Count,
     dropped: Count,
 }
@@ -73,6 +103,19 @@ impl Queue {
             return false;
         }
         let first = state.frames.is_empty();
+        if let State { wire: Some(wire), is_stuck: is_stuck @ false, sent, .. } = &mut *state
+            && first
+            && body.len() <= DIRECT_BYTES_MAX
+        {
+            sent.add(1, body.len());
+            wire.batch.push(Kind::Data, body);
+            let written = pin!(wire.write()).poll(&mut Context::from_waker(Waker::noop()));
+            if !matches!(written, Poll::Ready(Ok(()))) {
+                *is_stuck = true;
+                self.wake.notify_one();
+            }
+            return true;
+        }
         state.bytes += body.len();
         state.frames.push_back(body);
         drop(state);
@@ -132,9 +175,27 @@ impl Queue {
         state.aged = state.frames.len();
     }
 
-    /// Waits until there may be a new frame, or the queue was closed.
-    pub(crate) async fn wait(&self) {
-        self.wake.notified().await;
+    /// Waits until there may be a new frame, or the queue was closed. Meanwhile others can write to `wire`. Returns it with
+    /// what they have left, and with a ping if the time `beat` has passed.
+    pub(crate) async fn wait(&self, wire: Wire, beat: Duration) -> Wire {
+        /// Closes the connection if the wait is cancelled.
+        struct Lent<'q>(&'q Queue);
+
+        impl Drop for Lent<'_> {
+            fn drop(&mut self) {
+                let mut state = self.0.state();
+                (state.wire, state.is_stuck) = (None, false);
+            }
+        }
+
+        let _lent = Lent(self);
+        self.state().wire = Some(wire);
+        let woken = timeout(beat, self.wake.notified()).await;
+        let mut wire = self.state().wire.take().expect("a queue has one sender");
+        if woken.is_err() {
+            wire.batch.push(Kind::Ping, Bytes::new());
+        }
+        wire
     }
 
     /// Refuses new frames from now on. Those in the queue can still be sent.
@@ -179,6 +240,27 @@ mod tests {
         let seen = queue.counters();
         assert_eq!(seen.dropped, Count { frames: 3, bytes: 1_003 });
         assert_eq!(seen.waiting, Count { frames: 3, bytes: 3 });
+    }
+
+    #[tokio::test]
+    async fn frames_stay_whole_and_in_order_if_the_socket_takes_only_a_part_of_one() {
+        use tokio::io::AsyncReadExt as _;
+
+        let (queue, (writer, mut reader)) = (Queue::new(100, 1_000, 100), tokio::io::duplex(64));
+        let wire = Wire { writer: Box::new(writer), batch: Batch::default() };
+        let mut waiting = pin!(queue.wait(wire, Duration::from_secs(3_600)));
+        let mut context = Context::from_waker(Waker::noop());
+        assert!(waiting.as_mut().poll(&mut context).is_pending());
+        assert!(queue.push(body(1)));
+        assert!(waiting.as_mut().poll(&mut context).is_pending(), "the sender is not needed");
+        assert!(queue.push(body(100)) && queue.push(body(2)));
+        let Poll::Ready(mut wire) = waiting.poll(&mut context) else { panic!("the sender was not woken") };
+        assert_eq!(queue.take(&mut wire.batch).frames, 1);
+        tokio::spawn(async move { wire.write().await });
+        let mut read = Vec::new();
+        reader.read_to_end(&mut read).await.expect("is in memory");
+        let frame = |len| [&crate::frame::head(Kind::Data, &body(len))[..], &body(len)].concat();
+        assert_eq!(read, [1, 100, 2].map(frame).concat());
     }
 
     #[test]

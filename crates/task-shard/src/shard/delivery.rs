@@ -17,6 +17,7 @@
 
 #[cfg(test)]
 mod tests;
+mod timers;
 mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -29,6 +30,7 @@ use z4_types::{BucketId, BucketSet, Duration, Millis, QueueName};
 use super::agenda::{Agenda, LineId};
 use super::requests::{ConsumerInfo, Delivery, Recall, Terms, Waiters};
 use super::room::{Room, Weights, room};
+use timers::{ROUND_TASKS, Timers};
 use waiting::Waiting;
 use z4_host::{Budget, Error, Permit};
 
@@ -72,6 +74,7 @@ struct Line {
     asked: u64,
     /// How many tasks that are due now will be created by commands that are proposed but not applied yet.
     coming: u64,
+    timers: Timers,
     weights: Weights,
 }
 
@@ -95,6 +98,8 @@ pub(crate) struct Backlog {
     pub(crate) waiting: u64,
     /// About how many of them are due. It decides only how they are shared among several consumers.
     pub(crate) due: u64,
+    /// Whether the queue has a rate limit. If its burst is small, every delay lowers the rate.
+    pub(crate) has_rate: bool,
 }
 
 /// All consumers of a shard.
@@ -155,7 +160,9 @@ impl Consumers {
             self.lines.insert(line, Line::new(queue.clone()));
             line
         });
-        self.lines.get_mut(&line).expect("every name in the map has a line").members.insert(id);
+        let joined = self.lines.get_mut(&line).expect("every name in the map has a line");
+        joined.members.insert(id);
+        joined.timers.is_disturbed = true;
         let consumer = Waiting::new(line, name, lease, terms, self.outbox.part(), sink);
         self.by_id.insert(id, consumer);
     }
@@ -264,6 +271,7 @@ impl Consumers {
     /// Notes that a task was added to the queue. It may be due before all others.
     pub(crate) fn touched(&mut self, queue: &QueueName) {
         if let Some(line) = self.names.get(queue) {
+            self.lines.get_mut(line).expect("every name in the map has a line").timers.is_disturbed = true;
             self.agenda.mark(*line);
         }
     }
@@ -321,6 +329,10 @@ impl Consumers {
         out: &mut Vec<(Command, Asked)>,
     ) {
         let line = self.lines.get_mut(&id).expect("the caller looked");
+        line.timers.is_disturbed |= line.coming > 0 || found.has_rate;
+        if let Some((round, due)) = line.timers.next_round(now).zip(found.next_due) {
+            return self.agenda.at(id, round.max(due));
+        }
         let due = found.next_due.is_some_and(|at| at <= now);
         let expected = if due { found.waiting } else { 0 };
         let wanted = (expected + line.coming).saturating_sub(line.asked);
@@ -330,7 +342,7 @@ impl Consumers {
         let share = shared.min(rest).div_ceil(line.hungry).max(1);
         let mut left = wanted;
         for _ in 0..line.ring.len() {
-            if rest == 0 {
+            if rest == 0 || (wanted - left >= ROUND_TASKS && line.timers.next_round(now).is_some()) {
                 break;
             }
             let Some(name) = line.ring.pop_front() else { break };
@@ -364,13 +376,15 @@ impl Consumers {
                 line.hungry -= 1;
             }
             let tasks = u64::from(asked.tasks);
-            line.asked += tasks;
+            (line.asked, line.timers.asked_at) = (line.asked + tasks, now);
             left = left.saturating_sub(tasks);
             rest = rest.saturating_sub(tasks);
             *room_tasks = room_tasks.saturating_sub(tasks);
             out.push((command, asked));
         }
-        if left > 0 && line.hungry > 0 {
+        if let Some(round) = line.timers.next_round(now).filter(|_| left > 0) {
+            self.agenda.at(id, round);
+        } else if left > 0 && line.hungry > 0 {
             self.agenda.mark(id);
         } else if let Some(at) = found.next_due.filter(|_| !due) {
             self.agenda.at(id, at);
@@ -382,6 +396,7 @@ impl Consumers {
     pub(crate) fn answered(&mut self, asked: &Asked, tasks: u32, bytes: u64) {
         if let Some(line) = self.lines.get_mut(&asked.line) {
             line.asked = line.asked.saturating_sub(u64::from(asked.tasks));
+            line.timers.is_caught_up = tasks < asked.tasks && bytes < asked.bytes / 2;
             self.agenda.mark(asked.line);
         }
         // The memory that was reserved may be free again.
@@ -449,6 +464,7 @@ impl Line {
             hungry: 0,
             asked: 0,
             coming: 0,
+            timers: Timers::default(),
             weights,
         }
     }

@@ -11,6 +11,7 @@ use z4_types::{Duration, EntryKind};
 
 mod expiry;
 mod gone;
+mod timers;
 
 use super::room::Weights;
 use super::*;

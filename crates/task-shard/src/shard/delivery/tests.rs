@@ -32,7 +32,12 @@ fn consumers(credits: &[u32]) -> Consumers {
 fn leases(consumers: &mut Consumers, expected: u64) -> Vec<Asked> {
     let queues: Vec<_> = consumers.names.keys().cloned().collect();
     queues.iter().for_each(|queue| consumers.touched(queue));
-    let backlog = Backlog { next_due: (expected > 0).then_some(Millis(0)), waiting: expected, due: expected };
+    let backlog = Backlog {
+        next_due: (expected > 0).then_some(Millis(0)),
+        waiting: expected,
+        due: expected,
+        has_rate: false,
+    };
     let asked: Result<_, ()> = consumers.ask_all(Millis(0), |_, _| Ok(backlog));
     asked.expect("nothing fails here").into_iter().map(|(_, asked)| asked).collect()
 }
@@ -124,7 +129,7 @@ fn queues_in_which_nothing_happens_are_not_checked() {
         let mut looked = Vec::new();
         let asked: Result<_, ()> = all.ask_all(Millis(now), |queue, _| {
             looked.push(queue.as_str().to_owned());
-            Ok(Backlog { next_due: next_due.map(Millis), waiting: 1, due: 1 })
+            Ok(Backlog { next_due: next_due.map(Millis), waiting: 1, due: 1, has_rate: false })
         });
         (looked, asked.expect("nothing fails here").len())
     };
