@@ -70,4 +70,4 @@ pub use z4_registry::{
     BucketProgress, Change, FOR_CLIENTS, Host as Member, HostStatus, Learners, Liveness, Placement, Refusal,
     Registry, Replica, Role, Shard as ShardRecord, Stop, Tags, parse_tags,
 };
-pub use z4_store::View;
+pub use z4_store::{Pinned, View};

@@ -78,6 +78,7 @@ mod store;
 mod view;
 mod working_set;
 
+pub use base::Pinned;
 pub use error::Error;
 pub use frozen::{Done, Frozen};
 pub use meta::Meta;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use z4_types::ShardId;
 
-use crate::base::{Cursor, Stored};
+use crate::base::{Cursor, Pinned, Stored};
 use crate::delta::Layer;
 use crate::stack::{self, BaseAccess};
 use crate::{Error, Meta, Visit};
@@ -81,13 +81,13 @@ impl View {
         stack::get_many(|| layers.iter().copied(), self, keys, found)
     }
 
-    /// Asks the operating system to load the row with `key` from the disk, because it will be read soon. This does not
-    /// wait for the row, so the disk can work on many at once.
+    /// Loads the rows with these keys from the disk, many at a time, and keeps them in memory for all readers of the shard.
+    /// Once they take `bytes_max`, it only asks the operating system to cache the others. Sorted keys are faster.
     ///
     /// # Errors
     /// As [`View::get`].
-    pub fn read_ahead(&self, key: &[u8]) -> Result<(), Error> {
-        self.stored.read_ahead(key)
+    pub fn pin(&self, keys: &[impl AsRef<[u8]>], bytes_max: usize) -> Result<Pinned, Error> {
+        Pinned::load(&self.stored, keys, bytes_max)
     }
 
     fn layers(&self) -> impl Iterator<Item = &Layer> {

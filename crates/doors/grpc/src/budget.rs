@@ -34,7 +34,8 @@
 //! Without it, that is 272 MiB. Together with the host's working set (112), inbox (48), outbox (48) and page cache (48), the
 //! process uses up to 528 MiB. The windows only fill up if every client sends data and reads no answers.
 //!
-//! Large requests in JSON add up to 96 MiB while they are parsed (`connect/convert.rs`).
+//! Large requests in JSON add up to 96 MiB while they are parsed (`connect/convert.rs`). Tasks that come due soon out of a large
+//! backlog add up to 64 MiB (`service/src/leading/read_ahead.rs`).
 //!
 //! A call that another host has to answer also counts in the host's inbox until it is answered. Tasks that come from another
 //! host count in its outbox.

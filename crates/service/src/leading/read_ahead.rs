@@ -1,62 +1,106 @@
-//! Loads the bodies of tasks from the disk a few seconds before they come due.
+//! Loads the bodies of tasks from the disk in the minute before they come due.
 //!
-//! The driver reads a body when it delivers the task, and waits for the disk if the operating system does not have it in
-//! memory. That allows only a few thousand tasks a second. Asked in advance, the disk reads many at the same time.
+//! The driver reads a body when it delivers the task, and waits for the disk if it is not in memory. That allows only a few
+//! thousand tasks a second. Asked in advance, the disk reads many at the same time. And it has a minute for a peak that
+//! is more than it can read in a second.
 //!
 //! # Caveats
-//! - This is only for queues that have a consumer and a large backlog. Tasks that are overdue already are not loaded.
+//! - This is only for queues that have a consumer and a large backlog. Tasks that were overdue before are not loaded.
+//! - In the long run, the disk must manage one read for each task whose body the operating system has not cached.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use tokio::time::{MissedTickBehavior, interval};
-use z4_host::applied;
-use z4_task_shard::{TaskShard, ViewRows};
+use z4_host::{Pinned, View, applied};
+use z4_task_shard::{RowsRef, TaskShard, ViewRows};
 use z4_tasks::bodies_coming_due;
 use z4_types::{Duration, Index, Millis, QueueName, ShardId, ShardKind};
 
 use crate::service::Service;
 
 const ROUND: std::time::Duration = std::time::Duration::from_millis(500);
-/// How long before its time a task is loaded. The operating system must keep it until then, with its neighbours.
-const AHEAD: Duration = Duration(5_000);
+/// How long before its time a task is loaded. If it is not delivered, it is kept for as long after its time.
+const AHEAD: Duration = Duration(60_000);
+/// How much memory the loaded bodies of a host can take.
+const BYTES_MAX: usize = 64 << 20;
+/// While that is used up, the operating system is asked to cache a task this long before its time.
+const AHEAD_IF_FULL: Duration = Duration(3_000);
+/// A round loads the tasks of a queue that come due within this time, but at most this many.
+const SLICE: Duration = Duration(2_000);
+const TASKS_MAX: usize = 200_000;
 /// A smaller backlog lies in so few places that they are soon all in memory.
 const WAITING_MIN: u64 = 10_000;
-/// How many tasks of one queue are loaded in a round, at most.
-const TASKS_MAX: usize = 200_000;
+
+/// A queue whose tasks should be loaded.
+struct Wanted {
+    queue: QueueName,
+    view: View,
+    now: Millis,
+    /// The tasks before this time have been delivered, or are given up.
+    head: Millis,
+}
+
+/// What is loaded of one queue.
+struct Loaded {
+    until: Millis,
+    /// The bodies, each slice with the time at which it ends.
+    slices: VecDeque<(Millis, Pinned)>,
+}
 
 /// Runs until the host stops.
 pub(super) async fn run(service: Service) {
-    // For each queue, the time up to which its tasks were loaded.
-    let mut loaded = BTreeMap::<QueueName, Millis>::new();
-    let mut rounds = interval(ROUND);
+    let (mut loaded, mut rounds) = (BTreeMap::new(), interval(ROUND));
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !service.handle().is_stopping() {
         rounds.tick().await;
-        let (handle, registry) = (service.handle(), service.handle().registry());
-        let shards = registry.shards.iter().filter(|shard| shard.kind == ShardKind::TASKS);
-        let led: Vec<ShardId> = shards.map(|shard| shard.id).filter(|shard| handle.leads(*shard)).collect();
-        let found = handle.router().local.look(move |driver| {
-            let store = driver.store().clone();
-            let busy = |shard| {
-                let (freshness, shown) = applied(driver, shard, Index(0)).ok()?;
-                let queues = shown.machine.native::<TaskShard>()?.consumed_queues(WAITING_MIN);
-                (!queues.is_empty()).then(|| (store.checkpointed(shard), queues, freshness.now))
-            };
-            led.into_iter().filter_map(busy).collect::<Vec<_>>()
-        });
-        let (Ok(found), before) = (found.await, std::mem::take(&mut loaded)) else { continue };
-        for (view, queues, now) in found {
-            let from = |queue: QueueName| (before.get(&queue).map_or(now, |until| now.max(*until)), queue);
-            let wanted: Vec<_> = queues.into_iter().map(from).collect();
-            loaded.extend(wanted.iter().map(|(_, queue)| (queue.clone(), now + AHEAD)));
-            // Errors are left to the delivery, which meets them too.
-            let load = move || {
-                for (from, queue) in wanted {
-                    let bodies = bodies_coming_due(&ViewRows(&view), &queue, from..now + AHEAD, TASKS_MAX);
-                    bodies.iter().flatten().for_each(|key| drop(view.read_ahead(key)));
-                }
-            };
-            drop(tokio::task::spawn_blocking(load).await);
+        let wanted = wanted(&service).await;
+        if !wanted.is_empty() || !loaded.is_empty() {
+            loaded = tokio::task::spawn_blocking(move || load(wanted, loaded)).await.unwrap_or_default();
         }
     }
+}
+
+async fn wanted(service: &Service) -> Vec<Wanted> {
+    let (handle, registry) = (service.handle(), service.handle().registry());
+    let shards = registry.shards.iter().filter(|shard| shard.kind == ShardKind::TASKS);
+    let led: Vec<ShardId> = shards.map(|shard| shard.id).filter(|shard| handle.leads(*shard)).collect();
+    let found = handle.router().local.look(move |driver| {
+        let (store, mut wanted) = (driver.store().clone(), Vec::new());
+        for shard in led {
+            let Ok((freshness, shown)) = applied(driver, shard, Index(0)) else { continue };
+            let (Some(tasks), now) = (shown.machine.native::<TaskShard>(), freshness.now) else { continue };
+            for queue in tasks.consumed_queues(WAITING_MIN) {
+                let next = tasks.machine().next_due(&RowsRef(shown.store), &queue).ok().flatten();
+                let head = next.unwrap_or(now).clamp(Millis(now.0.saturating_sub(AHEAD.0)), now);
+                wanted.push(Wanted { queue, view: store.checkpointed(shard), now, head });
+            }
+        }
+        wanted
+    });
+    found.await.unwrap_or_default()
+}
+
+/// Drops what is no longer needed, and loads the next slice of each queue.
+fn load(wanted: Vec<Wanted>, mut before: BTreeMap<QueueName, Loaded>) -> BTreeMap<QueueName, Loaded> {
+    let mut bytes: usize =
+        before.values().flat_map(|loaded| &loaded.slices).map(|(_, rows)| rows.bytes()).sum();
+    let next = |Wanted { queue, view, now, head }| {
+        // If the clock was set back, we begin again.
+        let known = before.remove(&queue).filter(|loaded| loaded.until <= now + AHEAD);
+        let mut loaded = known.unwrap_or(Loaded { until: now, slices: VecDeque::new() });
+        loaded.slices.retain(|(end, rows)| head < *end && rows.bytes() > 0);
+        let (from, room) = (loaded.until.max(head), BYTES_MAX.saturating_sub(bytes));
+        let to = (from + SLICE).min(now + if room > 0 { AHEAD } else { AHEAD_IF_FULL });
+        if from < to {
+            // Errors are left to the delivery, which meets them too.
+            let mut keys =
+                bodies_coming_due(&ViewRows(&view), &queue, from..to, TASKS_MAX).unwrap_or_default();
+            keys.sort_unstable();
+            let rows = view.pin(&keys, room).unwrap_or_default();
+            (loaded.until, bytes) = (to, bytes + rows.bytes());
+            loaded.slices.push_back((to, rows));
+        }
+        (queue, loaded)
+    };
+    wanted.into_iter().map(next).collect()
 }

@@ -86,6 +86,14 @@ impl Block {
         (!is_tombstone).then(|| &self.bytes[self.end(row * 2).0..end])
     }
 
+    /// Returns a block that has only the row with `key`, if this one has it.
+    pub(super) fn only(&self, key: &[u8]) -> Option<Self> {
+        let (mut builder, mut bytes) = (BlockBuilder::default(), Vec::new());
+        builder.push(key, self.value(self.search(key).ok()?));
+        builder.finish(0, &mut bytes);
+        Self::parse(bytes, 0)
+    }
+
     /// Returns the row with `key`, or else the row before which it belongs, as `binary_search` of a slice does.
     pub(super) fn search(&self, key: &[u8]) -> Result<usize, usize> {
         let prefix = &self.bytes[..self.prefix];

@@ -11,8 +11,9 @@
 
 mod writer;
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI8, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::block::{Block, Value};
 use super::files::{Output, RunFile};
@@ -65,6 +66,7 @@ pub(super) struct Run {
     pub(super) offset: u64,
     /// Goes up when a lookup finds nothing, and down when it finds its key.
     misses: AtomicI8,
+    pinned: Mutex<BTreeMap<u64, Arc<Block>>>,
 }
 
 /// Returns the beginning of a key, as much as the manifest has. If one bound is less than another, so is its key.
@@ -84,7 +86,12 @@ fn seed(run: u64, offset: u64) -> u64 {
 
 impl Run {
     pub(super) fn new(summary: Summary, file: Arc<RunFile>, offset: u64) -> Arc<Self> {
-        Arc::new(Self { summary, file, offset, misses: AtomicI8::new(0) })
+        Arc::new(Self { summary, file, offset, misses: AtomicI8::new(0), pinned: Mutex::default() })
+    }
+
+    /// Returns the pinned rows (`pinned.rs`) by the hash of their key, each as a block of its own.
+    pub(super) fn pinned(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Block>>> {
+        self.pinned.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns whether `key` lies between the first and the last key.

@@ -42,20 +42,8 @@ impl Stored {
         self.sections.partition_point(|section| &section.start[..] <= key).saturating_sub(1)
     }
 
-    fn runs_for(&self, key: &[u8]) -> &[Arc<Run>] {
+    pub(super) fn runs_for(&self, key: &[u8]) -> &[Arc<Run>] {
         self.sections.get(self.position(key)).map_or(&[], |section| &section.runs)
-    }
-
-    /// Asks the operating system to read the leaf with `key` soon. Waits only for filters and index blocks.
-    pub(crate) fn read_ahead(&self, key: &[u8]) -> Result<(), Error> {
-        for (age, run) in self.runs_for(key).iter().enumerate().filter(|(_, run)| run.covers(key)) {
-            if (age == 0 || run.may_have(filter::hash(key))?)
-                && let Some(place) = run.leaf_for(key)?
-            {
-                run.read_ahead(place);
-            }
-        }
-        Ok(())
     }
 }
 
@@ -93,7 +81,7 @@ impl<'s> Lookup<'s> {
         let hash = filter::hash(key);
         for (age, run) in self.stored.runs_for(key).iter().enumerate().rev() {
             if run.covers(key)
-                && let Some(row) = self.find(run, key, (age > 0 || run.is_mostly_missed()).then_some(hash))?
+                && let Some(row) = self.find(run, key, hash, age > 0 || run.is_mostly_missed())?
             {
                 return Ok(self.leaf.as_ref().and_then(|(_, leaf)| leaf.value(row)));
             }
@@ -101,8 +89,8 @@ impl<'s> Lookup<'s> {
         Ok(None)
     }
 
-    /// Returns the row of `key` in `self.leaf`, if the run has it. With a `hash`, asks the filter first.
-    fn find(&mut self, run: &Run, key: &[u8], hash: Option<u64>) -> Result<Option<usize>, Error> {
+    /// Returns the row of `key` in `self.leaf`, if the run has it.
+    fn find(&mut self, run: &Run, key: &[u8], hash: u64, asks_filter: bool) -> Result<Option<usize>, Error> {
         if let Some((_, leaf)) = self.leaf.as_ref().filter(|(number, _)| *number == run.summary.number) {
             match leaf.search(key) {
                 Ok(row) => return Ok(Some(row)),
@@ -110,8 +98,12 @@ impl<'s> Lookup<'s> {
                 Err(_) => {}
             }
         }
+        if let Some(row) = run.pinned().get(&hash).filter(|row| row.search(key).is_ok()) {
+            self.leaf = Some((run.summary.number, Arc::clone(row)));
+            return Ok(Some(0));
+        }
         let mut found = None;
-        if hash.map_or(Ok(true), |hash| run.may_have(hash))?
+        if (!asks_filter || run.may_have(hash)?)
             && let Some(place) = run.leaf_for(key)?
         {
             let leaf = run.block(place, true)?;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use z4_env::{MemoryDisk, Rng, SeededRng};
+use z4_env::{Disk as _, MemoryDisk, OpenMode, Rng, SeededRng};
 use z4_store::{Config, ShardStore, Store};
 use z4_types::ShardId;
 
@@ -143,4 +143,24 @@ fn long_keys_that_differ_only_at_their_ends_are_all_found() {
         host.settle();
     }
     assert!((0..100).all(|number| host.shard.get(&key(number)).unwrap().is_some()));
+}
+
+#[test]
+fn pinned_rows_are_read_without_the_disk_until_they_are_dropped_and_hide_no_change() {
+    let mut host = Host::new();
+    host.add_timers(0..5_000);
+    host.settle();
+    let (bodies, view) =
+        ([100, 2_000, 4_000].map(|number| keys(number)[0].clone()), host.store.checkpointed(SHARD));
+    let pinned = view.pin(&bodies, 500).unwrap();
+    let old_files = host.disk.files();
+    host.shard.put(&bodies[1], b"new");
+    host.checkpoint();
+    for (path, bytes) in old_files {
+        host.disk.open(&path, OpenMode::Write).unwrap().write_all_at(&vec![0; bytes as usize], 0).unwrap();
+    }
+    let length = |key: &Vec<u8>| host.shard.get(key).ok().map(|body| body.unwrap().len());
+    assert_eq!(bodies.each_ref().map(length), [Some(200), Some(3), None], "there is room for two");
+    drop(pinned);
+    assert_eq!(length(&bodies[0]), None);
 }

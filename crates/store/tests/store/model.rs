@@ -125,8 +125,8 @@ impl Replica {
         let (view, model, applied) = self.views.swap_remove(nth);
         assert_eq!(rows(|from, to, visit| view.scan(from, to, visit)).unwrap(), model);
         assert_eq!(view.meta().applied, applied);
+        let _pinned = view.pin(&model.keys().step_by(2).collect::<Vec<_>>(), usize::MAX).unwrap();
         for (key, value) in &model {
-            view.read_ahead(key).unwrap();
             assert_eq!(view.get(key).unwrap().as_deref(), Some(value.as_slice()));
         }
     }
