@@ -23,7 +23,7 @@ const ROUND: std::time::Duration = std::time::Duration::from_millis(500);
 const AHEAD: Duration = Duration(60_000);
 /// How much memory the loaded bodies of a host can take.
 const BYTES_MAX: usize = 64 << 20;
-/// While that is used up, the operating system is asked to cache a task this long before its time.
+/// If that memory is full, we only ask the operating system to cache a body, this long before its task is due.
 const AHEAD_IF_FULL: Duration = Duration(3_000);
 /// A round loads the tasks of a queue that come due within this time, but at most this many.
 const SLICE: Duration = Duration(2_000);

@@ -11,9 +11,9 @@
 
 use z4_types::{Duration, Millis};
 
-/// The time between two rounds. A commit on three hosts takes about half as long.
+/// The time between two rounds. Longer rounds would save more CPU time, but make tasks later.
 const ROUND: Duration = Duration(2);
-/// A queue in which something else than the time has changed gets no rounds for this long.
+/// How long the rounds are suspended after a queue was disturbed.
 const QUIET: Duration = Duration(10);
 /// A round asks no more consumers once it has leases for this many tasks.
 pub(super) const ROUND_TASKS: u64 = 256;
@@ -23,7 +23,7 @@ pub(super) const ROUND_TASKS: u64 = 256;
 pub(super) struct Timers {
     /// When the last lease was proposed.
     pub(super) asked_at: Millis,
-    /// Whether the last lease had room for more than it has found.
+    /// Whether the last lease found fewer tasks than it had room for.
     pub(super) is_caught_up: bool,
     /// Whether the queue has got a task or a consumer, or one of its limits has changed, since the last call of `next_round`.
     pub(super) is_disturbed: bool,
