@@ -319,7 +319,7 @@ pub(crate) const KEYS: &[Key] = &[
     Key {
         name: "cache_bytes",
         default: || Some(bytes_text(model().sizes.cache_bytes as u64)),
-        help: "Memory for caching data from the disk",
+        help: "Memory for caching data from the disk. Millions of unique keys take up to twice as much in addition",
         value_name: "BYTES",
         ..required(Kind::Bytes { least: 1 << 20 })
     },

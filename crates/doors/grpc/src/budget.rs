@@ -35,7 +35,8 @@
 //! process uses up to 528 MiB. The windows only fill up if every client sends data and reads no answers.
 //!
 //! Large requests in JSON add up to 96 MiB while they are parsed (`connect/convert.rs`). Tasks that come due soon out of a large
-//! backlog add up to 64 MiB (`service/src/leading/read_ahead.rs`).
+//! backlog add up to 64 MiB (`service/src/leading/read_ahead.rs`), and the filters for tens of millions of unique keys up to 96 MiB
+//! (`store/src/base/files.rs`).
 //!
 //! A call that another host has to answer also counts in the host's inbox until it is answered. Tasks that come from another
 //! host count in its outbox.

@@ -4,7 +4,7 @@
 //! never changed. It stays open as long as anybody has one of its runs, so a view can go on reading a file that was
 //! removed.
 
-use std::hash::{BuildHasher, Hasher};
+use std::hash::{BuildHasher, Hash, Hasher};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -25,9 +25,16 @@ const WRITE_BYTES: usize = 256 << 10;
 const CACHED_OVERHEAD_BYTES: u64 = 160;
 /// The cache has this many locks. It is not taken from the number of cores, so that simulations repeat everywhere.
 const CACHE_LOCKS: usize = 8;
+/// Whole filters may take this many times the memory of the blocks.
+const FILTERS_PER_BLOCKS: usize = 2;
 
-/// Blocks by the number of their run and their offset in it.
-pub(super) type Blocks = Cache<(u64, u64), Arc<Block>, BlockBytes, Mixer>;
+/// What the base keeps in memory.
+pub(super) struct Caches {
+    /// Blocks by the number of their run and their offset in it.
+    pub(super) blocks: Cache<(u64, u64), Arc<Block>, Memory, Mixer>,
+    /// All pages of the filters that are asked often, by the number of their run.
+    pub(super) filters: Cache<u64, Arc<[u8]>, Memory, Mixer>,
+}
 
 /// The directory of the base, and what all its files share.
 pub(super) struct Directory {
@@ -37,7 +44,7 @@ pub(super) struct Directory {
     pub(super) section_bytes: u64,
     /// The next number for a file or a run.
     pub(super) next: AtomicU64,
-    cache: Arc<Blocks>,
+    caches: Arc<Caches>,
 }
 
 /// An open file with runs.
@@ -47,19 +54,20 @@ pub(super) struct RunFile {
     pub(super) file: Arc<dyn File>,
     /// The length of the file. It grows until the file is committed.
     bytes: AtomicU64,
-    pub(super) cache: Arc<Blocks>,
+    pub(super) caches: Arc<Caches>,
 }
 
 impl Directory {
     pub(super) fn new(disk: Arc<dyn Disk>, path: PathBuf, section_bytes: u64, cache_bytes: usize) -> Self {
-        let options = OptionsBuilder::new()
-            .shards(CACHE_LOCKS)
-            .estimated_items_capacity(cache_bytes / 2048 + 1)
-            .weight_capacity(cache_bytes as u64)
-            .build()
-            .expect("both capacities are set");
-        let cache = Cache::with_options(options, BlockBytes, Mixer(0), DefaultLifecycle::default());
-        Self { disk, path, section_bytes, next: AtomicU64::new(1), cache: Arc::new(cache) }
+        let blocks = cache(CACHE_LOCKS, cache_bytes, 2 << 10);
+        let filters = cache(1, FILTERS_PER_BLOCKS * cache_bytes, 64 << 10);
+        Self {
+            disk,
+            path,
+            section_bytes,
+            next: AtomicU64::new(1),
+            caches: Arc::new(Caches { blocks, filters }),
+        }
     }
 
     pub(super) fn next_number(&self) -> u64 {
@@ -82,7 +90,7 @@ impl Directory {
             std::io::ErrorKind::NotFound => Error::corrupt(&path, "the file is missing"),
             _ => Error::io(&path, &error),
         })?;
-        Ok(Arc::new(RunFile { number, path, file, bytes: bytes.into(), cache: Arc::clone(&self.cache) }))
+        Ok(Arc::new(RunFile { number, path, file, bytes: bytes.into(), caches: Arc::clone(&self.caches) }))
     }
 
     /// Returns the numbers and paths of all files with runs, whether the manifest lists them or not.
@@ -194,11 +202,31 @@ impl Drop for Output<'_> {
     }
 }
 
-/// Tells the cache how much memory a block takes.
-#[derive(Clone)]
-pub(super) struct BlockBytes;
+/// Returns a cache of `bytes`, for items of about `item_bytes`.
+fn cache<K: Eq + Hash, V: Clone>(locks: usize, bytes: usize, item_bytes: usize) -> Cache<K, V, Memory, Mixer>
+where
+    Memory: Weighter<K, V>,
+{
+    let options = OptionsBuilder::new()
+        .shards(locks)
+        .estimated_items_capacity(bytes / item_bytes + 1)
+        .weight_capacity(bytes as u64)
+        .build()
+        .expect("both capacities are set");
+    Cache::with_options(options, Memory, Mixer(0), DefaultLifecycle::default())
+}
 
-impl Weighter<(u64, u64), Arc<Block>> for BlockBytes {
+/// Tells a cache how much memory an item takes.
+#[derive(Clone)]
+pub(super) struct Memory;
+
+impl Weighter<u64, Arc<[u8]>> for Memory {
+    fn weight(&self, _: &u64, filter: &Arc<[u8]>) -> u64 {
+        filter.len() as u64 + CACHED_OVERHEAD_BYTES
+    }
+}
+
+impl Weighter<(u64, u64), Arc<Block>> for Memory {
     fn weight(&self, _: &(u64, u64), block: &Arc<Block>) -> u64 {
         block.bytes() as u64 + CACHED_OVERHEAD_BYTES
     }

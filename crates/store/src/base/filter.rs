@@ -1,16 +1,19 @@
 //! Bloom filters: they tell with one small read that a run does not have a key.
 //!
-//! The filter of a run is cut into pages, and all bits of a key are in one of them. So a lookup needs one page, and
-//! filters are cached like any other block instead of staying in memory.
+//! The filter of a run is cut into pages, and all bits of a key are in one of them. So a lookup needs one page, which
+//! is cached like any other block. Only a filter that is asked often is kept in memory as a whole (`Run::may_have`).
 //!
 //! Sources: Putze, Sanders and Singler, "Cache-, Hash- and Space-Efficient Bloom Filters" (2007); Kirsch and
-//! Mitzenmacher, "Less Hashing, Same Performance" (2006).
+//! Mitzenmacher, "Less Hashing, Same Performance" (2006); Dayan, Athanassoulis and Idreos, "Monkey" (SIGMOD 2017).
 
 /// The bits of a page, in bytes.
 pub(super) const PAGE_BYTES: usize = 1024;
 /// With [`PROBES`], one absent key in 120 seems to be present.
 const BITS_PER_KEY: usize = 10;
 const PROBES: u64 = 6;
+/// Most runs are small, and a mistake costs the same in each. So these get more bits: one mistake in a thousand.
+const SMALL_KEYS_MAX: usize = 100_000;
+const SMALL_BITS_PER_KEY: usize = 16;
 
 /// Returns the hash of a key, from which its page and its bits follow.
 pub(super) fn hash(key: &[u8]) -> u64 {
@@ -19,7 +22,8 @@ pub(super) fn hash(key: &[u8]) -> u64 {
 
 /// Returns the pages of a filter for the keys with these hashes, one after the other.
 pub(super) fn build(hashes: &[u64]) -> Vec<u8> {
-    let pages = (hashes.len() * BITS_PER_KEY).div_ceil(PAGE_BYTES * 8);
+    let as_small = hashes.len().min(SMALL_KEYS_MAX) * SMALL_BITS_PER_KEY;
+    let pages = as_small.max(hashes.len() * BITS_PER_KEY).div_ceil(PAGE_BYTES * 8);
     let mut bytes = vec![0; pages * PAGE_BYTES];
     for &hash in hashes {
         let page = &mut bytes[page_of(hash, pages as u64) as usize * PAGE_BYTES..];
@@ -49,12 +53,14 @@ mod tests {
 
     #[test]
     fn a_filter_has_all_its_keys_and_few_others() {
-        let hashes: Vec<u64> = (0..200_000u32).map(|key| hash(&key.to_be_bytes())).collect();
-        let (present, absent) = hashes.split_at(100_000);
-        let bytes = build(present);
-        let pages: Vec<_> = bytes.chunks(PAGE_BYTES).collect();
-        let has = |hash: &&u64| may_have(pages[page_of(**hash, pages.len() as u64) as usize], **hash);
-        assert_eq!(present.iter().filter(has).count(), present.len());
-        assert!(absent.iter().filter(has).count() < absent.len() / 80);
+        let hashes: Vec<u64> = (0..400_000u32).map(|key| hash(&key.to_be_bytes())).collect();
+        for (keys, one_mistake_in) in [(50_000, 800), (200_000, 80)] {
+            let (present, absent) = hashes.split_at(keys);
+            let bytes = build(present);
+            let pages: Vec<_> = bytes.chunks(PAGE_BYTES).collect();
+            let has = |hash: &&u64| may_have(pages[page_of(**hash, pages.len() as u64) as usize], **hash);
+            assert_eq!(present.iter().filter(has).count(), present.len());
+            assert!(absent.iter().filter(has).count() < absent.len() / one_mistake_in);
+        }
     }
 }

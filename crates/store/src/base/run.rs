@@ -12,7 +12,7 @@
 mod writer;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicI8, Ordering::Relaxed};
+use std::sync::atomic::{AtomicI8, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::block::{Block, Value};
@@ -66,6 +66,8 @@ pub(super) struct Run {
     pub(super) offset: u64,
     /// Goes up when a lookup finds nothing, and down when it finds its key.
     misses: AtomicI8,
+    /// How often a single page of the filter was asked since the whole filter was last loaded.
+    pages_asked: AtomicU64,
     pinned: Mutex<BTreeMap<u64, Arc<Block>>>,
 }
 
@@ -86,7 +88,8 @@ fn seed(run: u64, offset: u64) -> u64 {
 
 impl Run {
     pub(super) fn new(summary: Summary, file: Arc<RunFile>, offset: u64) -> Arc<Self> {
-        Arc::new(Self { summary, file, offset, misses: AtomicI8::new(0), pinned: Mutex::default() })
+        let (misses, pages_asked, pinned) = Default::default();
+        Arc::new(Self { summary, file, offset, misses, pages_asked, pinned })
     }
 
     /// Returns the pinned rows (`pinned.rs`) by the hash of their key, each as a block of its own.
@@ -111,14 +114,33 @@ impl Run {
 
     /// Asks the filter. Returns false if the run certainly does not have the key with this hash.
     pub(super) fn may_have(&self, hash: u64) -> Result<bool, Error> {
-        let Summary { root, bytes, .. } = self.summary;
+        let Summary { number, root, bytes, .. } = self.summary;
         let (begin, length) = (root.offset + u64::from(root.length), u64::from(FILTER_BLOCK_BYTES));
-        if begin == bytes {
+        let pages = (bytes - begin) / length;
+        if pages == 0 {
             return Ok(true);
         }
-        let offset = begin + filter::page_of(hash, (bytes - begin) / length) * length;
-        let page = self.block(Place { offset, length: FILTER_BLOCK_BYTES }, true)?;
+        let page = filter::page_of(hash, pages);
+        if let Some(whole) = self.file.caches.filters.get(&number) {
+            return Ok(filter::may_have(&whole[page as usize * filter::PAGE_BYTES..], hash));
+        }
+        // By now, single pages have cost about as much as reading all at once. So little is lost if the cache drops them.
+        if self.pages_asked.fetch_add(1, Relaxed) >= pages {
+            self.pages_asked.store(0, Relaxed);
+            self.file.caches.filters.insert(number, self.read_filter(begin)?);
+        }
+        let page = self.block(Place { offset: begin + page * length, length: FILTER_BLOCK_BYTES }, true)?;
         Ok(filter::may_have(page.value(0).unwrap_or_default(), hash))
+    }
+
+    /// Returns all pages of the filter, whose first block is at the offset `begin`.
+    fn read_filter(&self, begin: u64) -> Result<Arc<[u8]>, Error> {
+        let blocks = self.file.read(self.offset + begin, (self.summary.bytes - begin) as usize)?;
+        let (mut pages, length) = (Vec::with_capacity(blocks.len()), FILTER_BLOCK_BYTES as usize);
+        for (block, offset) in blocks.chunks(length).zip((begin..).step_by(length)) {
+            pages.extend_from_slice(self.parse(block.to_vec(), offset)?.value(0).unwrap_or_default());
+        }
+        Ok(pages.into())
     }
 
     /// Returns the place of the only leaf that can have `key`.
@@ -138,17 +160,21 @@ impl Run {
     /// Returns a block from the cache or the disk. If `keep` is set, it is in the cache afterwards.
     pub(super) fn block(&self, place: Place, keep: bool) -> Result<Arc<Block>, Error> {
         let name = (self.summary.number, place.offset);
-        if let Some(block) = if keep { self.file.cache.get(&name) } else { None } {
+        if let Some(block) = if keep { self.file.caches.blocks.get(&name) } else { None } {
             return Ok(block);
         }
-        let at = self.offset + place.offset;
-        let block = Block::parse(self.file.read(at, place.length as usize)?, seed(name.0, name.1));
-        let damaged = || format!("the block at byte {at} does not match its checksum");
-        let block = Arc::new(block.ok_or_else(|| Error::corrupt(&self.file.path, damaged()))?);
+        let bytes = self.file.read(self.offset + place.offset, place.length as usize)?;
+        let block = Arc::new(self.parse(bytes, place.offset)?);
         if keep {
-            self.file.cache.insert(name, Arc::clone(&block));
+            self.file.caches.blocks.insert(name, Arc::clone(&block));
         }
         Ok(block)
+    }
+
+    fn parse(&self, bytes: Vec<u8>, offset: u64) -> Result<Block, Error> {
+        let damaged = || format!("the block at byte {} does not match its checksum", self.offset + offset);
+        Block::parse(bytes, seed(self.summary.number, offset))
+            .ok_or_else(|| Error::corrupt(&self.file.path, damaged()))
     }
 
     /// Asks the operating system to read a block soon.
@@ -172,6 +198,12 @@ impl Run {
             z4_env::share_cpu();
         }
         Ok(Self::new(self.summary.clone(), file, offset))
+    }
+}
+
+impl Drop for Run {
+    fn drop(&mut self) {
+        self.file.caches.filters.remove(&self.summary.number);
     }
 }
 
