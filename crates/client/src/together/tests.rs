@@ -103,6 +103,21 @@ async fn a_create_is_sent_alone_if_no_other_is_under_way_for_its_queue() {
 }
 
 #[tokio::test]
+async fn a_batch_with_enough_tasks_waits_for_two_requests_but_not_for_one() {
+    let (mut fake, client, _first) = busy().await;
+    let (_, channel) = client.endpoints().to(crate::endpoints::About::Nothing);
+    let is_held = || lock(&channel.together.lanes)["q"].hold.is_some();
+    let begin_many = |count| (0..count).map(|_| begin(&client, "q", "a")).collect::<Vec<_>>();
+    let _few = begin_many(TASKS_ENOUGH - 1);
+    assert!(is_held());
+    let _enough = begin_many(1);
+    assert!(!is_held());
+    let _second = fake.batches.recv().await.expect("the server runs");
+    let _third = begin_many(TASKS_ENOUGH);
+    assert!(is_held());
+}
+
+#[tokio::test]
 async fn a_full_batch_is_followed_by_another_one() {
     let (mut fake, client, _first) = busy().await;
     let _calls: Vec<_> = (0..=TASKS_MAX).map(|_| begin(&client, "q", "a")).collect();

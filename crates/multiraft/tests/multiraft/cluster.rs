@@ -39,6 +39,8 @@ struct Names {
     waiting: Vec<Bytes>,
     rows: u64,
     log: Arc<AtomicU64>,
+    /// When it says that it will have its next entry.
+    expected: Option<Millis>,
 }
 
 struct Name(Bytes);
@@ -86,7 +88,7 @@ impl StateMachine for Names {
     }
     fn stop(&mut self) {}
     fn deadline(&mut self, _: &ShardStore, now: Time) -> Result<Option<Millis>, Fault> {
-        Ok((!self.waiting.is_empty()).then_some(now.wall))
+        Ok((!self.waiting.is_empty()).then_some(now.wall).or(self.expected.filter(|at| *at > now.wall)))
     }
     fn may_hibernate(&self) -> bool {
         true
@@ -232,7 +234,7 @@ impl Host {
         shard_store.set_conf(membership.encode());
         shard_store.set_applied(Index(formed), Term(formed));
         let applied = Arc::new(AtomicU64::new(0));
-        let names = Names { waiting: Vec::new(), rows: 0, log: applied.clone() };
+        let names = Names { waiting: Vec::new(), rows: 0, log: applied.clone(), expected: None };
         let config = ReplicaConfig {
             shard: SHARD,
             replica: id,
@@ -304,6 +306,26 @@ fn three_replicas_agree_and_go_on_without_their_leader() {
         !noted(&1).is_empty() && noted(&1) == noted(&2),
         "digests of the same indexes are kept everywhere"
     );
+}
+
+#[test]
+fn followers_learn_of_a_commit_at_once_or_when_the_next_entry_was_expected() {
+    for (expected_in_ms, at_once) in [(2, 1), (3, 3)] {
+        let mut cluster = Cluster::new(3, &[1, 2, 3]);
+        let leader = cluster.wait_for_leader();
+        let hosts_with_the_row = |cluster: &mut Cluster| {
+            (0..10).for_each(|_| cluster.round());
+            cluster.hosts.values().map(|host| host.applied.load(Relaxed)).sum::<u64>()
+        };
+        assert_eq!(hosts_with_the_row(&mut cluster), 0);
+        let expected = Millis(cluster.clock.wall().0 + expected_in_ms);
+        let driver = &mut cluster.host(leader).driver;
+        driver.applied(SHARD).expect("has data").machine.expected = Some(expected);
+        driver.input(Input::Write(SHARD, Name("a".into())));
+        assert_eq!(hosts_with_the_row(&mut cluster), at_once);
+        cluster.clock.0.fetch_add(expected_in_ms, Relaxed);
+        assert_eq!(hosts_with_the_row(&mut cluster), 3, "the entry has not come");
+    }
 }
 
 #[test]

@@ -22,8 +22,12 @@ struct Host {
 
 impl Host {
     fn new() -> Self {
+        Self::with_cache(48 << 20)
+    }
+
+    fn with_cache(cache_bytes: usize) -> Self {
         let disk = MemoryDisk::default();
-        let config = Config { section_bytes: SECTION_BYTES, ..Config::new("/data") };
+        let config = Config { section_bytes: SECTION_BYTES, cache_bytes, ..Config::new("/data") };
         let store = Store::open(Arc::new(disk.clone()), config).unwrap();
         Self { disk, shard: store.shard(SHARD).unwrap(), store, seen: BTreeSet::new(), written: 0 }
     }
@@ -42,6 +46,17 @@ impl Host {
             if !self.store.maintain().unwrap() {
                 return;
             }
+        }
+    }
+
+    /// Destroys files, so that only what is in memory can be read.
+    fn zero(&self, files: impl IntoIterator<Item = (PathBuf, u64)>) {
+        for (path, bytes) in files {
+            self.disk
+                .open(&path, OpenMode::Write)
+                .unwrap()
+                .write_all_at(&vec![0; bytes as usize], 0)
+                .unwrap();
         }
     }
 
@@ -156,11 +171,25 @@ fn pinned_rows_are_read_without_the_disk_until_they_are_dropped_and_hide_no_chan
     let old_files = host.disk.files();
     host.shard.put(&bodies[1], b"new");
     host.checkpoint();
-    for (path, bytes) in old_files {
-        host.disk.open(&path, OpenMode::Write).unwrap().write_all_at(&vec![0; bytes as usize], 0).unwrap();
-    }
+    host.zero(old_files);
     let length = |key: &Vec<u8>| host.shard.get(key).ok().map(|body| body.unwrap().len());
     assert_eq!(bodies.each_ref().map(length), [Some(200), Some(3), None], "there is room for two");
     drop(pinned);
     assert_eq!(length(&bodies[0]), None);
+}
+
+#[test]
+fn new_keys_rarely_need_the_disk_even_if_the_filters_are_larger_than_the_cache_of_blocks() {
+    let mut host = Host::with_cache(80 << 10);
+    for first in (0..40_000).step_by(2_000) {
+        host.add_timers(first..first + 2_000);
+        host.settle();
+    }
+    let get = |number, row: usize| host.shard.get(&keys(number)[row]).map(|value| value.is_some());
+    assert!((40_000..45_000).all(|number| get(number, 1) == Ok(false)));
+    assert!((0..40_000).all(|number| get(number, 1) == Ok(true)));
+    assert!((45_000..50_000).all(|number| get(number, 1) == Ok(false)));
+    host.zero(host.disk.files());
+    let from_disk = (50_000..60_000).filter(|number| get(*number, 1).is_err()).count();
+    assert!(from_disk < 200, "{from_disk}");
 }
