@@ -20,7 +20,7 @@ use crate::{Done, Error, Frozen, Meta, ShardStore, View};
 pub struct Config {
     /// The data directory. It is created if it does not exist. The caller must have locked it.
     pub dir: PathBuf,
-    /// Memory for blocks of the base, bytes. Filters that are asked often take up to twice as much in addition.
+    /// The size of the block cache, bytes. There is also a filter cache, which can grow to twice this size.
     pub cache_bytes: usize,
     /// The usual size of a section of the base, bytes. A merge needs free disk space of up to five times this. It can
     /// be changed between two starts.

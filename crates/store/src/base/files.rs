@@ -25,14 +25,14 @@ const WRITE_BYTES: usize = 256 << 10;
 const CACHED_OVERHEAD_BYTES: u64 = 160;
 /// The cache has this many locks. It is not taken from the number of cores, so that simulations repeat everywhere.
 const CACHE_LOCKS: usize = 8;
-/// Whole filters may take this many times the memory of the blocks.
+/// The filter cache is this many times as large as the block cache.
 const FILTERS_PER_BLOCKS: usize = 2;
 
 /// What the base keeps in memory.
 pub(super) struct Caches {
-    /// Blocks by the number of their run and their offset in it.
+    /// Cached blocks. The key is the number of the run and the offset of the block.
     pub(super) blocks: Cache<(u64, u64), Arc<Block>, Memory, Mixer>,
-    /// All pages of the filters that are asked often, by the number of their run.
+    /// Complete copies of the most used filters. The key is the number of the run.
     pub(super) filters: Cache<u64, Arc<[u8]>, Memory, Mixer>,
 }
 
@@ -202,7 +202,7 @@ impl Drop for Output<'_> {
     }
 }
 
-/// Returns a cache of `bytes`, for items of about `item_bytes`.
+/// Creates a cache that holds up to `bytes`. `item_bytes` is the typical size of an item.
 fn cache<K: Eq + Hash, V: Clone>(locks: usize, bytes: usize, item_bytes: usize) -> Cache<K, V, Memory, Mixer>
 where
     Memory: Weighter<K, V>,

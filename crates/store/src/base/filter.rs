@@ -1,7 +1,7 @@
 //! Bloom filters: they tell with one small read that a run does not have a key.
 //!
 //! The filter of a run is cut into pages, and all bits of a key are in one of them. So a lookup needs one page, which
-//! is cached like any other block. Only a filter that is asked often is kept in memory as a whole (`Run::may_have`).
+//! is cached like any other block. Only heavily used filters are loaded completely (`Run::may_have`).
 //!
 //! Sources: Putze, Sanders and Singler, "Cache-, Hash- and Space-Efficient Bloom Filters" (2007); Kirsch and
 //! Mitzenmacher, "Less Hashing, Same Performance" (2006); Dayan, Athanassoulis and Idreos, "Monkey" (SIGMOD 2017).
@@ -11,7 +11,7 @@ pub(super) const PAGE_BYTES: usize = 1024;
 /// With [`PROBES`], one absent key in 120 seems to be present.
 const BITS_PER_KEY: usize = 10;
 const PROBES: u64 = 6;
-/// Most runs are small, and a mistake costs the same in each. So these get more bits: one mistake in a thousand.
+/// Small runs get more bits per key, which costs little memory and cuts their false positives to one in a thousand.
 const SMALL_KEYS_MAX: usize = 100_000;
 const SMALL_BITS_PER_KEY: usize = 16;
 

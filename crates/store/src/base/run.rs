@@ -66,7 +66,7 @@ pub(super) struct Run {
     pub(super) offset: u64,
     /// Goes up when a lookup finds nothing, and down when it finds its key.
     misses: AtomicI8,
-    /// How often a single page of the filter was asked since the whole filter was last loaded.
+    /// How many lookups have missed the filter cache since this filter was last loaded.
     pages_asked: AtomicU64,
     pinned: Mutex<BTreeMap<u64, Arc<Block>>>,
 }
@@ -124,7 +124,7 @@ impl Run {
         if let Some(whole) = self.file.caches.filters.get(&number) {
             return Ok(filter::may_have(&whole[page as usize * filter::PAGE_BYTES..], hash));
         }
-        // By now, single pages have cost about as much as reading all at once. So little is lost if the cache drops them.
+        // Waiting for as many lookups as there are pages limits the extra reading if the cache keeps evicting the filter.
         if self.pages_asked.fetch_add(1, Relaxed) >= pages {
             self.pages_asked.store(0, Relaxed);
             self.file.caches.filters.insert(number, self.read_filter(begin)?);
@@ -133,7 +133,7 @@ impl Run {
         Ok(filter::may_have(page.value(0).unwrap_or_default(), hash))
     }
 
-    /// Returns all pages of the filter, whose first block is at the offset `begin`.
+    /// Reads the whole filter from the disk. `begin` is its offset in the run.
     fn read_filter(&self, begin: u64) -> Result<Arc<[u8]>, Error> {
         let blocks = self.file.read(self.offset + begin, (self.summary.bytes - begin) as usize)?;
         let (mut pages, length) = (Vec::with_capacity(blocks.len()), FILTER_BLOCK_BYTES as usize);

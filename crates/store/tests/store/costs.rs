@@ -49,7 +49,7 @@ impl Host {
         }
     }
 
-    /// Destroys files, so that only what is in memory can be read.
+    /// Overwrites files with zeros, so that any read from them fails its checksum.
     fn zero(&self, files: impl IntoIterator<Item = (PathBuf, u64)>) {
         for (path, bytes) in files {
             self.disk
