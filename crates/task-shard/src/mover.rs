@@ -14,8 +14,8 @@
 //! committed, and consumers can find the target from the moment when their time to reconnect begins.
 //!
 //! # Caveats
-//! - One chunk is on its way at a time. If a bucket changes by more than a mebibyte per commit, the copy catches up only
-//!   when the load falls.
+//! - One chunk is on its way at a time. If a bucket changes by more than a mebibyte per commit, the callers of its
+//!   shard are slowed down to that (`shard/moves.rs`).
 //!
 //! Sources: ADR-0022.
 

@@ -155,6 +155,8 @@ pub struct TaskShard {
     inflight: VecDeque<(Index, Term, Vec<Waiter>)>,
     /// Steps that freeze buckets. Each waits until the entry with this index has been applied (`moves.rs`).
     freezes: VecDeque<(Index, Pending)>,
+    /// The number of the chunk that callers wait for, and the elapsed time until which they do (`moves.rs`).
+    awaited_chunk: Option<(u64, Millis)>,
     consumers: Consumers,
     owners: Owners,
     outages: Outages,
@@ -205,6 +207,7 @@ impl TaskShard {
             packed: Vec::new(),
             inflight: VecDeque::new(),
             freezes: VecDeque::new(),
+            awaited_chunk: None,
             consumers: Consumers::new(Arc::clone(&outbox)),
             owners: Owners::default(),
             outages: Outages::default(),
@@ -371,7 +374,8 @@ impl StateMachine for TaskShard {
             }
         }
         self.acks_held_until = None;
-        while let Some(next) = self.pending.front() {
+        let is_open = self.wait_for_copy(now.elapsed).is_none();
+        while is_open && let Some(next) = self.pending.front() {
             if entry.commands() > 0 && entry.bytes() + next.encoded.len() > ENTRY_BYTES_TARGET {
                 break;
             }
@@ -488,7 +492,7 @@ impl StateMachine for TaskShard {
     }
 
     fn deadline(&mut self, store: &ShardStore, now: Time) -> Result<Option<Millis>, Fault> {
-        let held = self.acks_held_until.filter(|_| self.has_only_acks());
+        let held = self.wait_for_copy(now.elapsed).or(self.acks_held_until.filter(|_| self.has_only_acks()));
         if (!self.pending.is_empty() && held.is_none())
             || self.courier.must_look()
             || self.outages.must_note(self.first_inflight())

@@ -4,6 +4,9 @@
 //! cursor will see the new value. If it changes behind the cursor, its key is noted, and the next chunk contains the row
 //! again. So once the cursor is at the end and no key is noted, the chunks add up to the present rows.
 //!
+//! The copy must outrun the writers. So each chunk has a small step of its own, and on top of that makes up for what was
+//! written since the last one. If that is more than fits into a chunk, the copy is *behind*, and the leader lets callers wait.
+//!
 //! The notes are only in the memory of the leader. They cost nothing unless a move is running, but a new leader has to
 //! start the copy again.
 //!
@@ -24,8 +27,10 @@ use crate::{Fault, Read, Store, Visit};
 /// How many changed keys can be noted. They take about 25 MiB, and outlast an election at the target even if the
 /// buckets get 50,000 tasks a second.
 const CHANGED_MAX: usize = 250_000;
-/// A walk ends after this many bytes, so that large payloads do not hold up the shard.
-const WALK_BYTES: usize = ENTRY_BYTES_TARGET;
+/// A step of n rows ends after n times this many bytes, so that large payloads do not hold up the shard.
+const ROW_BYTES: usize = 512;
+/// The copy makes up for at most this many bytes. So callers wait for a few chunks at most, also after the target was away.
+const OWED_BYTES_MAX: usize = 8 * ENTRY_BYTES_TARGET;
 
 /// Some rows for the target of a move.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -47,8 +52,12 @@ pub(crate) struct Copier {
     cursor: Option<Vec<u8>>,
     /// The changed keys behind the cursor, and whether each is certainly unknown to the target.
     changed: BTreeMap<Vec<u8>, bool>,
-    /// How many rows were written ahead of the cursor since the last chunk.
-    written_ahead: u32,
+    /// How many rows were written ahead of the cursor, and not made up for yet.
+    owed_rows: u32,
+    /// How many bytes were written to the buckets, and not made up for yet.
+    owed_bytes: usize,
+    /// Whether the last chunk was complete.
+    has_caught_up: bool,
 }
 
 impl Copier {
@@ -59,44 +68,58 @@ impl Copier {
             buckets,
             cursor: Some(Vec::new()),
             changed: BTreeMap::new(),
-            written_ahead: 0,
+            owed_rows: 0,
+            owed_bytes: 0,
+            has_caught_up: false,
         }
     }
 
     /// Returns the changed rows, and rows from the cursor: `limit` more than may have been added ahead of it. Otherwise
     /// the cursor could chase the end of a growing queue for ever.
     pub(crate) fn next(&mut self, store: &dyn Read, limit: u32) -> Result<Chunk, Fault> {
-        let limit = limit.saturating_add(std::mem::take(&mut self.written_ahead));
+        let repaid = self.owed_bytes.min(ENTRY_BYTES_TARGET);
+        let step = (limit as usize * ROW_BYTES).min(ENTRY_BYTES_TARGET);
         let (mut rows, mut bytes) = (Vec::new(), 0);
-        while bytes < ENTRY_BYTES_TARGET
+        while bytes < ENTRY_BYTES_TARGET + step
             && let Some((key, _)) = self.changed.pop_first()
         {
             let value = store.get(&key)?.map(|value| Bytes::from(value.into_owned()));
             bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
             rows.push((key.into(), value));
         }
-        if let Some(from) = self.cursor.as_ref().filter(|_| bytes < ENTRY_BYTES_TARGET) {
-            self.cursor = walk(store, &self.buckets, from, limit, |key, value| {
+        if let Some(from) = self.cursor.as_ref().filter(|_| bytes < repaid + step) {
+            let (rows_max, bytes_max) = (limit.saturating_add(self.owed_rows), repaid + step - bytes);
+            self.cursor = walk(store, &self.buckets, from, rows_max, bytes_max, |key, value| {
                 rows.push((Bytes::copy_from_slice(key), Some(Bytes::copy_from_slice(value))));
             })?;
         }
         self.chunks += 1;
-        let is_complete = self.cursor.is_none() && self.changed.is_empty();
-        Ok(Chunk { rows, is_complete })
+        self.owed_bytes -= repaid;
+        if self.owed_bytes == 0 {
+            self.owed_rows = 0;
+        }
+        self.has_caught_up = self.cursor.is_none() && self.changed.is_empty();
+        Ok(Chunk { rows, is_complete: self.has_caught_up })
+    }
+
+    /// Returns whether more was written than the next chunk can make up for.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.owed_bytes > ENTRY_BYTES_TARGET && !self.has_caught_up
     }
 
     pub(crate) fn is_overrun(&self) -> bool {
         self.changed.len() > CHANGED_MAX
     }
 
-    fn note(&mut self, key: &[u8], is_new: bool) {
+    fn note(&mut self, key: &[u8], value: &[u8], is_new: bool) {
         if !is_row_of(&self.buckets, key) {
             return;
         }
+        self.owed_bytes = (self.owed_bytes + key.len() + value.len()).min(OWED_BYTES_MAX);
         if self.cursor.as_deref().is_none_or(|cursor| key < cursor) {
             self.changed.entry(key.to_vec()).or_insert(is_new);
         } else {
-            self.written_ahead = self.written_ahead.saturating_add(1);
+            self.owed_rows = self.owed_rows.saturating_add(1);
         }
     }
 }
@@ -106,12 +129,13 @@ pub(crate) fn is_row_of(buckets: &BucketSet, key: &[u8]) -> bool {
     key::read_bucket(key).is_ok_and(|bucket| buckets.contains(bucket))
 }
 
-/// Visits up to `limit` rows of the buckets, beginning at the key `from`. Returns the next key, if there are more.
+/// Visits rows of the buckets, beginning at the key `from`, until one of the limits is reached. Returns the next key, if there are more.
 pub(crate) fn walk(
     store: &dyn Read,
     buckets: &BucketSet,
     from: &[u8],
-    limit: u32,
+    rows_max: u32,
+    bytes_max: usize,
     mut visit: impl FnMut(&[u8], &[u8]),
 ) -> Result<Option<Vec<u8>>, Fault> {
     let (runs, mut rows, mut bytes, mut next) = (buckets.runs(), 0, 0, None);
@@ -120,7 +144,7 @@ pub(crate) fn walk(
     });
     for (start, end) in ranges.filter(|(_, end)| from < &end[..]) {
         store.scan(from.max(&start[..]), &end, &mut |key, value| {
-            if rows >= limit || bytes >= WALK_BYTES {
+            if rows >= rows_max || bytes >= bytes_max {
                 next = Some(key.to_vec());
                 return false;
             }
@@ -157,12 +181,12 @@ impl Read for Tracked<'_> {
 
 impl Store for Tracked<'_> {
     fn insert(&mut self, key: &[u8], value: &[u8]) {
-        self.copier.note(key, true);
+        self.copier.note(key, value, true);
         self.store.insert(key, value);
     }
 
     fn put(&mut self, key: &[u8], value: &[u8]) {
-        self.copier.note(key, false);
+        self.copier.note(key, value, false);
         self.store.put(key, value);
     }
 
@@ -171,7 +195,7 @@ impl Store for Tracked<'_> {
             // The row came and went between two chunks, as most do in a busy queue.
             self.copier.changed.remove(key);
         } else if !PlantedBug::MoveForgetsDeletes.is_on() {
-            self.copier.note(key, false);
+            self.copier.note(key, &[], false);
         }
         self.store.delete(key);
     }

@@ -15,7 +15,7 @@ use crate::step::{Proposal, outcome};
 
 /// How many rows one step copies or deletes. Other calls wait meanwhile, so larger steps make a move faster and the
 /// slowest pushes slower.
-const STEP_ROWS: u32 = 1_024;
+const STEP_ROWS: u32 = 512;
 /// How long it usually takes until this host's copy of the registry shows a change.
 const REGISTRY_LAG: Duration = Duration::from_millis(5);
 /// How often the log says that a move is held up.

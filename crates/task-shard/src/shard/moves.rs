@@ -1,17 +1,31 @@
-//! What the leader does about consumers and watchers when buckets leave or arrive.
+//! What the leader does about callers, consumers and watchers when buckets leave or arrive.
 //!
 //! To a consumer, a move looks like a change of leader. Its stream ends, it connects again and lists the leases that it
 //! holds, and it keeps them (`expiry.rs`).
 //!
 //! A frozen bucket cannot take back tasks that were leased for a consumer which has just gone. So the leader first stops
 //! leasing in it, and proposes the freeze when the leases on their way have been delivered or given back.
+//!
+//! If a bucket is written faster than it is copied, the move would go on until the disk is full. So callers wait while the copy
+//! is behind. But they wait only briefly for each chunk, so a target that does not answer cannot stop the source.
 
-use z4_types::{BucketId, BucketSet, Index};
+use z4_types::{BucketId, BucketSet, Duration, Index, Millis};
 
 use super::{Pending, TaskProposal, TaskShard, Waiter};
 use z4_host::Error;
 
+/// How long callers wait for one chunk.
+const CHUNK_PATIENCE: Duration = Duration(250);
+
 impl TaskShard {
+    /// If callers have to wait for the copy, returns when to look again. Both times are elapsed times.
+    pub(super) fn wait_for_copy(&mut self, now: Millis) -> Option<Millis> {
+        let awaited = self.machine.awaited_chunk();
+        self.awaited_chunk.take_if(|(number, _)| Some(*number) != awaited);
+        let (_, until) = *self.awaited_chunk.get_or_insert((awaited?, now + CHUNK_PATIENCE));
+        (now < until).then(|| now + Duration(1))
+    }
+
     /// Stops leasing in the buckets of the move, and proposes to freeze them after the last lease.
     pub(super) fn freeze(&mut self, proposal: TaskProposal) {
         self.consumers.pause(&self.machine.move_state().buckets);

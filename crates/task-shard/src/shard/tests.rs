@@ -11,6 +11,7 @@ use z4_types::{Duration, EntryKind};
 
 mod expiry;
 mod gone;
+mod moves;
 mod timers;
 
 use super::room::Weights;

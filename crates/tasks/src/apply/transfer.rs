@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use z4_types::limits::ENTRY_BYTES_TARGET;
 use z4_types::{BucketId, BucketSet, Duration, PlantedBug};
 
 use crate::copy::{Chunk, Copier, is_row_of, walk};
@@ -60,6 +61,12 @@ impl Machine {
         let chunk = copier.next(store, limit)?;
         self.copier = Some(copier);
         Ok(Some(chunk))
+    }
+
+    /// If moving buckets change faster than they are copied, returns the number of the chunk that callers should wait for.
+    #[must_use]
+    pub fn awaited_chunk(&self) -> Option<u64> {
+        self.copier.as_ref().filter(|copier| copier.is_behind()).map(|copier| copier.chunks)
     }
 
     /// Stops noting changes for a move. Call this when the replica is not the leader any more.
@@ -192,7 +199,9 @@ fn delete(
     limit: u32,
 ) -> Result<Option<Vec<u8>>, Fault> {
     let mut keys = Vec::new();
-    let next = walk(store, buckets, from, limit.min(DELETED_MAX), |key, _| keys.push(key.to_vec()))?;
+    let next = walk(store, buckets, from, limit.min(DELETED_MAX), ENTRY_BYTES_TARGET, |key, _| {
+        keys.push(key.to_vec())
+    })?;
     keys.iter().for_each(|key| store.delete(key));
     Ok(next)
 }
