@@ -378,7 +378,7 @@ impl Judge {
                     (task.due, task.deliveries) = (info.due, info.deliveries);
                     (task.deliver_at, task.held) = (info.deliver_at, info.held_until);
                     (task.failures, task.expires) = (info.failures, info.expires_at);
-                    task.priority = info.priority.0;
+                    (task.priority, task.max_attempts) = (info.priority.0, info.max_attempts);
                     task.payload = info.payload.len() as u64;
                 }
             });

@@ -157,6 +157,10 @@ impl World {
                 self.none_due_before = None;
                 return Ok(());
             }
+            if !self.clients.held.is_empty() {
+                // These have arrived while we counted. With a tiny outbox, more may be waiting behind them.
+                continue;
+            }
             if life == self.life {
                 self.none_due_before = Some(self.shell().earliest());
             }
