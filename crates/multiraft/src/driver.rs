@@ -114,9 +114,9 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             tick_ns: 100_000_000,
-            checkpoint_bytes: 96 << 20,
+            checkpoint_bytes: 64 << 20,
             checkpoint_age_ns: 60_000_000_000,
-            stall_bytes: 112 << 20,
+            stall_bytes: 80 << 20,
             reserve_bytes: 32 << 20,
         }
     }
