@@ -138,6 +138,7 @@ impl Host {
         let runner_config = RunnerConfig {
             log_mode: config.log_mode,
             log_segments_max: config.sizes.log_segments_max,
+            segment_bytes: config.sizes.segment_bytes,
             disks: Box::new(move || {
                 let (log, base) = (disks.space(&log_dir)?, disks.space(&base_dir)?);
                 Ok(Disks { log, base })

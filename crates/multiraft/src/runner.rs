@@ -41,7 +41,7 @@ use crate::worker::{MachineDone, MachineJob, Pool};
 const SEAL_AFTER_NS: u64 = 50_000_000;
 /// How often metrics are updated.
 const HOUSEKEEPING_NS: u64 = 500_000_000;
-/// The log may be this many times as long as usual while a replica needs it after a snapshot. By default that is 1 GiB.
+/// While a replica needs the log after a snapshot, it may be this many times as long as the usual log and the snapshot together.
 const KEPT_LOG_FACTOR: u64 = 4;
 /// How often a checkpoint is written while the disk is nearly full. The checkpoint frees the space of finished
 /// tasks.
@@ -64,6 +64,8 @@ pub struct RunnerConfig {
     pub log_mode: LogMode,
     /// If the log has more files than this, a checkpoint is written, so that old files can be used again.
     pub log_segments_max: u64,
+    /// The size of a file of the log, bytes.
+    pub segment_bytes: u64,
     /// Returns the free space of the disks. Called up to fifty times a second.
     pub disks: Box<dyn Fn() -> std::io::Result<Disks> + Send>,
     /// How much disk space is reserved for work that frees space.
@@ -521,8 +523,9 @@ impl<M: StateMachine> Shell<'_, M> {
         self.housekept_ns = now + HOUSEKEEPING_NS;
         metrics.delta_bytes.store(self.driver.delta_bytes() as u64, Relaxed);
         metrics.wall_ahead_ms.store(self.driver.wall_ahead_ms().cast_unsigned(), Relaxed);
-        let factor = if self.driver.keeps_log() { KEPT_LOG_FACTOR } else { 1 };
-        if metrics.log_segments.load(Relaxed) > self.config.log_segments_max.saturating_mul(factor) {
+        let RunnerConfig { log_segments_max: usual, segment_bytes, .. } = self.config;
+        let kept = |sent: u64| usual.saturating_add(sent / segment_bytes).saturating_mul(KEPT_LOG_FACTOR);
+        if metrics.log_segments.load(Relaxed) > self.driver.keeps_log_for().map_or(usual, kept) {
             self.driver.want_checkpoint();
         }
         *metrics.slow_machines.lock().unwrap_or_else(PoisonError::into_inner) = self.driver.slow().collect();

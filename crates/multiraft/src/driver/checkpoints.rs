@@ -58,10 +58,11 @@ impl<M: StateMachine> Driver<M> {
         self.peers.retention.give_up();
     }
 
-    /// Returns whether checkpoints leave entries in the log, because a replica will need them after its snapshot.
+    /// If checkpoints leave entries in the log because replicas will need them after their snapshots, returns how many
+    /// bytes of these snapshots were sent.
     #[must_use]
-    pub fn keeps_log(&self) -> bool {
-        self.peers.retention.keeps_log()
+    pub fn keeps_log_for(&self) -> Option<u64> {
+        self.peers.retention.keeps_log_for()
     }
 
     /// Tells the driver the result of a checkpoint. Returns the indexes up to which the log is not needed any

@@ -345,6 +345,7 @@ impl<M: StateMachine> Driver<M> {
                 if let Some(sending) = self.peers.sending.get_mut(&(shard, to))
                     && sending.stream() == stream
                 {
+                    self.peers.retention.sent(shard, to, chunks.iter().map(Vec::len).sum());
                     chunks.into_iter().for_each(|chunk| self.post.put(shard, &sending.chunk(chunk)));
                     self.peers.work.extend(sending.was_read(shard, reader, at_end));
                 }
@@ -363,7 +364,7 @@ impl<M: StateMachine> Driver<M> {
                 }
             }
             Outcome::NotStaged { shard } => drop(self.peers.receiving.remove(&shard)),
-            Outcome::Installed(staged) => self.installed(&staged)?,
+            Outcome::Installed { shard, applied, rows } => self.installed(shard, applied, rows)?,
             Outcome::NotInstalled(staged) => self.peers.retries.push(SnapshotWork::Install(staged)),
             Outcome::Deleted(shard) => drop(self.peers.deleting.remove(&shard)),
             Outcome::NotDeleted(shard) => self.peers.retries.push(SnapshotWork::Delete(shard)),
@@ -400,13 +401,12 @@ impl<M: StateMachine> Driver<M> {
         }
     }
 
-    fn installed(&mut self, staged: &Staged) -> Result<(), Fault> {
-        let (shard, applied) = (staged.shard(), staged.meta().applied);
+    fn installed(&mut self, shard: ShardId, applied: Index, rows: u64) -> Result<(), Fault> {
         // If the replica was removed in the meantime, its rows are about to be deleted.
         let Some((record, promise)) = self.peers.held.remove(&shard) else { return Ok(()) };
         let Some(local) = self.replicas.get_mut(&shard) else { return Ok(()) };
         local.installed()?;
-        tracing::info!(%shard, index = %applied, rows = staged.rows(), "a snapshot was installed");
+        tracing::info!(%shard, index = %applied, rows, "a snapshot was installed");
         local.clock.applied(local.machine.time(), self.now, self.mono_ns);
         self.peers.orders.push(LogOrder::Release(shard, applied));
         self.collected.records.push(record);

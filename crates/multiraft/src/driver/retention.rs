@@ -4,10 +4,13 @@
 //! has dropped them, it needs another snapshot, and under steady load this never ends. So a leader that has offered a
 //! snapshot keeps the shard's log until that replica has caught up with a checkpoint.
 //!
+//! A larger snapshot takes longer, so no fixed length of the log is enough for all. The log may grow with the bytes that were
+//! sent. A replica that takes none, because it is down or full, gets no more than the fixed length.
+//!
 //! # Caveats
 //! - If the log gets too long or the disk is full, it is dropped all the same ([`Retention::give_up`]).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use z4_types::{Index, ShardId, Term};
 
@@ -16,23 +19,27 @@ use crate::replica::Replica;
 
 #[derive(Default)]
 pub(super) struct Retention {
-    /// The replicas that were offered a snapshot and may not have caught up.
-    behind: BTreeSet<(ShardId, u64)>,
+    /// The replicas that were offered a snapshot and may not have caught up, and how many bytes of it each was sent.
+    behind: BTreeMap<(ShardId, u64), u64>,
     /// The last entry of each shard that a checkpoint has made unnecessary for this host, if it is still in the log.
     durable: BTreeMap<ShardId, (Index, Term)>,
 }
 
 impl Retention {
     pub(super) fn offered(&mut self, shard: ShardId, replica: u64) {
-        self.behind.insert((shard, replica));
+        self.behind.insert((shard, replica), 0);
+    }
+
+    pub(super) fn sent(&mut self, shard: ShardId, replica: u64, bytes: usize) {
+        self.behind.entry((shard, replica)).and_modify(|sent| *sent += bytes as u64);
     }
 
     pub(super) fn checkpointed(&mut self, shard: ShardId, index: Index, term: Term) {
         self.durable.insert(shard, (index, term));
     }
 
-    pub(super) fn keeps_log(&self) -> bool {
-        !self.behind.is_empty()
+    pub(super) fn keeps_log_for(&self) -> Option<u64> {
+        (!self.behind.is_empty()).then(|| self.behind.values().sum())
     }
 
     /// Lets the next checkpoint drop the entries of all shards.
@@ -45,7 +52,7 @@ impl Retention {
         &mut self,
         replicas: &mut BTreeMap<ShardId, Replica<M>>,
     ) -> Vec<(ShardId, Index)> {
-        self.behind.retain(|(shard, id)| {
+        self.behind.retain(|(shard, id), _| {
             let Some(local) = replicas.get(shard) else { return false };
             local.consensus.progress().iter().any(|peer| peer.replica == *id && peer.matched < local.durable)
         });

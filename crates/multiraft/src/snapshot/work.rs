@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use z4_store::{Error, SnapshotReader, Staged, Staging, Store};
-use z4_types::{Kind, ShardId};
+use z4_types::{Index, Kind, ShardId};
 
 use crate::metrics::Metrics;
 
@@ -53,7 +53,12 @@ pub(crate) enum Outcome {
     NotStaged {
         shard: ShardId,
     },
-    Installed(Staged),
+    /// The staging file is closed by now. That frees its space, which takes too long for the driver's thread.
+    Installed {
+        shard: ShardId,
+        applied: Index,
+        rows: u64,
+    },
     /// The snapshot was not installed, because the disk is full. Try again later.
     NotInstalled(Staged),
     Deleted(ShardId),
@@ -83,7 +88,7 @@ impl SnapshotDone {
                 metrics.snapshot_bytes_sent.fetch_add(bytes as u64, Relaxed);
                 metrics.snapshots_sent.fetch_add(u64::from(*at_end), Relaxed);
             }
-            Outcome::Installed(_) => {
+            Outcome::Installed { .. } => {
                 metrics.snapshots_received.fetch_add(1, Relaxed);
             }
             _ => {}
@@ -112,7 +117,9 @@ impl SnapshotWork {
             },
             Self::Append { staging, chunks } => append(staging, &chunks),
             Self::Install(staged) => match store.install(&staged) {
-                Ok(_) => Outcome::Installed(staged),
+                Ok(meta) => {
+                    Outcome::Installed { shard: staged.shard(), applied: meta.applied, rows: staged.rows() }
+                }
                 Err(error) if error.kind() == Kind::Overloaded => Outcome::NotInstalled(staged),
                 Err(error) => Outcome::Failed(error),
             },

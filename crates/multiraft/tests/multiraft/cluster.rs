@@ -474,9 +474,10 @@ fn a_checkpoint_keeps_the_entries_that_a_replica_needs_after_its_snapshot() {
     cluster.down.insert(2);
     cluster.write("b", 200, &[1]);
     checkpoint(&mut cluster);
+    assert!(cluster.hosts[&1].driver.keeps_log_for() > Some(0), "the log may grow with what was sent");
     cluster.down.clear();
     cluster.write("c", 1, &[1, 2]);
     assert_eq!(cluster.hosts[&2].applied.load(Relaxed), 201, "they came as entries");
     checkpoint(&mut cluster);
-    assert!(!cluster.hosts[&1].driver.keeps_log());
+    assert_eq!(cluster.hosts[&1].driver.keeps_log_for(), None);
 }
