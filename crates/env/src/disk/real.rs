@@ -15,6 +15,8 @@ use super::{DirLock, Disk, DiskTurn, File, OpenMode, Space};
 
 /// Longest pause in [`File::give_way`]. If the disk is slow for other reasons, waiting longer does not help.
 const REST_MAX: Duration = Duration::from_millis(100);
+/// How much [`File::free_slowly`] frees at once, bytes.
+const FREED_BYTES: u64 = 8 << 20;
 
 /// The disk of this machine.
 #[derive(Debug, Clone, Copy, Default)]
@@ -63,6 +65,20 @@ impl File for RealFile {
             std::thread::sleep((began.elapsed() * 2).min(REST_MAX));
         }
         Ok(())
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "it only decides how long a real thread rests")]
+    fn free_slowly(&self) {
+        // If somebody has made a hard link, the file is still theirs.
+        let mut left = self.0.metadata().ok().filter(|file| file.nlink() == 0).map_or(0, |file| file.len());
+        while left > 0 && DiskTurn::of_this_thread().is_last() {
+            let began = Instant::now();
+            left = left.saturating_sub(FREED_BYTES);
+            if self.0.set_len(left).is_err() {
+                return;
+            }
+            std::thread::sleep((began.elapsed() * 2).min(REST_MAX));
+        }
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -165,5 +181,30 @@ impl Disk for RealDisk {
             return Err(io::Error::last_os_error());
         }
         Ok(Box::new(RealLock { _file: file }))
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+    use crate::Urgency;
+
+    #[test]
+    fn a_file_is_freed_only_when_its_last_name_is_gone() -> io::Result<()> {
+        let background = std::thread::spawn(|| {
+            DiskTurn::of_this_thread().ask(Urgency::Last)?;
+            let dir = tempfile::tempdir()?;
+            let (name, link) = (dir.path().join("name"), dir.path().join("link"));
+            let file = RealDisk.open(&name, OpenMode::CreateNew)?;
+            file.set_len(FREED_BYTES + 1)?;
+            fs::hard_link(&name, &link)?;
+            for (path, left) in [(name, FREED_BYTES + 1), (link, 0)] {
+                RealDisk.remove(&path)?;
+                file.free_slowly();
+                assert_eq!(file.len()?, left);
+            }
+            Ok(())
+        });
+        background.join().expect("no panic")
     }
 }

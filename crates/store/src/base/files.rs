@@ -76,7 +76,8 @@ impl Directory {
 
     /// Opens a file that the manifest lists with this length.
     pub(super) fn open(&self, number: u64, bytes: u64) -> Result<Arc<RunFile>, Error> {
-        let file = self.open_as(number, bytes, OpenMode::Read)?;
+        // It is never written again, but it is cut down when it has been removed.
+        let file = self.open_as(number, bytes, OpenMode::Write)?;
         let found = file.file.len().map_err(|error| Error::io(&file.path, &error))?;
         if found < bytes {
             return Err(Error::corrupt(&file.path, format!("it has {found} bytes instead of {bytes}")));

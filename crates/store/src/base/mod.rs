@@ -262,7 +262,8 @@ impl Base {
 
     fn writing(&self) -> Result<MutexGuard<'_, Writing>, Error> {
         let mut writing = lock(&self.writing);
-        sharing_cpu(writing.removed.extract_if(.., |file| Arc::strong_count(file) == 1)).for_each(drop);
+        sharing_cpu(writing.removed.extract_if(.., |file| Arc::strong_count(file) == 1))
+            .for_each(|removed| removed.file.free_slowly());
         writing.ended.clone().map_or(Ok(writing), Err)
     }
 

@@ -78,6 +78,7 @@ impl Store {
             })
         })?;
         staged.remove();
+        staged.file.free_slowly();
         Ok(staged.meta().clone())
     }
 

@@ -28,7 +28,7 @@ pub struct Staging {
 /// A snapshot that was received completely and is durable, ready for [`Store::install`](crate::Store::install).
 pub struct Staged {
     location: Location,
-    file: Arc<dyn File>,
+    pub(super) file: Arc<dyn File>,
     end: u64,
     stream: Stream,
     meta: Meta,
