@@ -177,6 +177,8 @@ pub struct TaskShard {
     outbox: Arc<Budget>,
     /// What the shard accepts, depending on the free disk space.
     admission: Admission,
+    /// Whether the host is stopping. What comes due is then left to the next leader, or a slow host would never be done.
+    is_stopping: bool,
 }
 
 /// The tasks of a lease that can be delivered.
@@ -221,6 +223,7 @@ impl TaskShard {
             activity: Activity::default(),
             outbox,
             admission: Admission::All,
+            is_stopping: false,
         })
     }
 
@@ -258,7 +261,7 @@ impl TaskShard {
     /// Returns whether schedules may create tasks now. They have to wait while the disk is full. If that takes too
     /// long, they skip the tasks.
     fn may_fire(&self) -> bool {
-        self.firing == 0 && self.admission == Admission::All
+        self.firing == 0 && self.admission == Admission::All && !self.is_stopping
     }
 
     /// Adds the commands for schedules that are due.
@@ -483,6 +486,7 @@ impl StateMachine for TaskShard {
     }
 
     fn stop(&mut self) {
+        self.is_stopping = true;
         self.close_results(&BucketSet::ALL, |_| Error::Stopping);
         for mut consumer in self.consumers.close_all() {
             consumer.sink.closed(Error::Stopping);

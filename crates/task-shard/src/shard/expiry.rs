@@ -95,7 +95,7 @@ impl TaskShard {
     /// Returns the wall time at which the next `Advance` command should be proposed. If the clock was set since the last
     /// entry, that is now.
     pub(super) fn next_advance(&self, rows: &RowsRef<'_>, now: Time) -> Result<Option<Millis>, Fault> {
-        if self.advancing || self.outages.ended.is_some() {
+        if self.advancing || self.is_stopping || self.outages.ended.is_some() {
             return Ok(None);
         }
         if now.ahead_ms() != self.machine.time().ahead_ms() {
