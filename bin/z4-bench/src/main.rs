@@ -46,6 +46,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand, ValueEnum};
 use z4_testkit::{run_until_signal, say};
+use z4_types::limits::BATCH_BYTES_MAX;
 
 use comparison::compare;
 use hardware::Hardware;
@@ -137,7 +138,8 @@ struct Arguments {
     runs: u64,
     /// Duration of each benchmark in seconds. Default: cycle, groups and e2e 10, sync 3, delayed 20, overload 60, kv and
     /// kv-pages 3, kv-watchers and machine 5, shards 20. For sustained: after how long 20,000 of its tasks
-    /// a second come due; default: never. The others have no fixed duration. Example: --seconds 30
+    /// a second come due, which is repeated 75 s later with a cold page cache; default: never.
+    /// The others have no fixed duration. Example: --seconds 30
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: Option<u64>,
     /// Number of tasks. Default: push, consume, neighbour, split and sql 1,000,000, delayed 100,000, sustained 5,000,000, large
@@ -207,6 +209,32 @@ struct Contender<'a> {
 impl Arguments {
     fn is_secured(&self) -> bool {
         self.secured || self.against_open
+    }
+
+    /// Refuses options that would fail only after minutes, or would be ignored.
+    fn check(&self, wanted: &[What]) -> Result<()> {
+        ensure!(
+            !self.is_secured() || wanted.iter().all(|what| what.can_be_secured()),
+            "only push, consume, cycle, e2e, delayed, sync, groups and neighbour can run on secured servers"
+        );
+        let has_any = |some: &[What]| wanted.iter().any(|what| some.contains(what));
+        ensure!(
+            !self.unique || has_any(&[What::Sustained, What::Large, What::Space]),
+            "--unique is only for sustained, large and space"
+        );
+        ensure!(
+            self.target.is_none() || !has_any(&[What::Space, What::Split, What::Zones]),
+            "space, split and zones start their own hosts; leave out --target"
+        );
+        for other in [&self.etcd, &self.redis, &self.mariadb].into_iter().flatten().chain(&self.against) {
+            // A bare name is looked up in the PATH.
+            ensure!(
+                other.components().count() == 1 || other.is_file(),
+                "there is no program {}",
+                other.display()
+            );
+        }
+        Ok(())
     }
 
     /// Returns what is measured: first the build `ours`, then all that it is compared with.
@@ -328,10 +356,7 @@ async fn measure(arguments: &Arguments) -> Result<Document> {
             .push(format!("the machine was already busy before the benchmark (load {})", hardware.load_1min));
     }
     let wanted = wanted(&arguments.what);
-    ensure!(
-        !arguments.is_secured() || wanted.iter().all(|what| what.can_be_secured()),
-        "only push, consume, cycle, e2e, delayed, sync, groups and neighbour can run on secured servers"
-    );
+    arguments.check(&wanted)?;
     let program =
         std::env::current_exe().context("cannot find the path of this program")?.with_file_name("z4");
     ensure!(
@@ -356,6 +381,12 @@ async fn measure(arguments: &Arguments) -> Result<Document> {
                     .contains(what)
         })
     {
+        let batch_max = BATCH_BYTES_MAX / plan.payload.max(1);
+        ensure!(
+            plan.batch as usize <= batch_max,
+            "a batch of these payloads is too large; add --batch {}",
+            batch_max / 2
+        );
         eprintln!("ceilings …");
         ceilings = figures(&ceilings::run(&plan, &dir).await.context("ceilings")?, &[]);
     }
@@ -490,6 +521,7 @@ fn settings(arguments: &Arguments) -> BTreeMap<&'static str, serde_json::Value> 
         ("memory_bytes", arguments.memory),
     ];
     settings.extend(optional.into_iter().filter_map(|(name, value)| Some((name, value?.into()))));
+    settings.extend(arguments.unique.then(|| ("unique", true.into())));
     settings
 }
 

@@ -31,6 +31,10 @@ pub(crate) async fn run(plan: &Plan, target: &mut Target) -> Result<Vec<Sample>>
     let folder =
         target.folder().context("this benchmark starts its own hosts; leave out --target")?.to_owned();
     let (client, each) = (target.client()?, plan.tasks.unwrap_or(TASKS_DEFAULT) / 2);
+    ensure!(
+        2 * each * plan.payload as u64 > SLACK_BYTES,
+        "so few tasks would pass even if no space came back; raise --tasks or --payload to more than 200 MiB in all"
+    );
     let (kept, purged) = (target.queue("kept").await?, target.queue("purged").await?);
     for queue in [&kept, &purged] {
         sustained::create(plan, target, queue, each, None).await?;
