@@ -96,7 +96,7 @@ impl Handle {
     }
 
     /// Returns the shards that keep this host from being ready: the built-in ones that have a working replica here, and
-    /// whose leader it does not know.
+    /// whose leader it does not know. A new task shard has no queues yet, so no client waits for its first election.
     #[must_use]
     pub fn shards_awaited(&self) -> Vec<ShardId> {
         let (registry, identity) = (self.registry(), self.identity());
@@ -106,7 +106,8 @@ impl Handle {
                 || VITAL_KINDS.contains(&shard.kind.as_str()) && shard.on(&identity.host).is_some_and(works)
         };
         let needed = registry.shards.iter().filter(is_needed).map(|shard| shard.id);
-        needed.filter(|shard| self.router().local.elected(*shard).is_none()).collect()
+        let is_empty = |shard| registry.has_task_shard(shard) && registry.buckets.of(shard).next().is_none();
+        needed.filter(|shard| self.router().local.elected(*shard).is_none() && !is_empty(*shard)).collect()
     }
 }
 
