@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
-use z4_client::{Client, TaskId};
+use z4_client::{Client, ListTasks, TaskId};
 use z4_env::{Rng as _, SeededRng};
 
 use crate::link::{Batch, Producer, Pushed};
@@ -68,6 +68,7 @@ pub(crate) async fn run(plan: &Plan, target: &mut Target) -> Result<Vec<Sample>>
     ensure!(waiting == pushed.tasks, "{waiting} tasks are there, {} were acknowledged", pushed.tasks);
     let (gets, cancels) = ids.split_at(ids.len() / 2);
     samples.push(look(&client, &gets[..gets.len().min(LOOKUPS)]).await?);
+    samples.push(list(&client, &queue).await?);
     samples.push(cancel(&client, &cancels[..cancels.len().min(LOOKUPS)]).await?);
     if let Some(due) = due {
         samples.extend(due.measure(plan, target, &queue).await?);
@@ -228,6 +229,17 @@ async fn look(client: &Client, ids: &[TaskId]) -> Result<Sample> {
         ensure!(task.id == *id, "asked for {id}, got {}", task.id);
     }
     Ok(finished("get by id, x1", begin, &times))
+}
+
+async fn list(client: &Client, queue: &str) -> Result<Sample> {
+    let (mut times, begin, mut next) = (micros(), Instant::now(), Some(String::new()));
+    while let Some(page_token) = next.filter(|_| times.len() < 500) {
+        let since = Instant::now();
+        let page = ListTasks { queue: queue.into(), page_size: 100, page_token, ..ListTasks::default() };
+        next = client.list(page).await?.next;
+        record(&mut times, since.elapsed());
+    }
+    Ok(finished("list, pages of 100", begin, &times))
 }
 
 async fn cancel(client: &Client, ids: &[TaskId]) -> Result<Sample> {
