@@ -170,6 +170,13 @@ impl Judge {
         {
             self.queue_of(updated.id).rests.remove(&group);
         }
+        if let Ok(updated) = answer
+            && self.doubted.contains(&updated.id)
+            && let Some(task) = self.tasks.get_mut(&updated.id)
+        {
+            // The rows do not tell whether the time is a fixed date.
+            task.is_dated &= task.due <= self.now;
+        }
         let Some(id) = self.condition(target, answer, reached)? else { return Ok(()) };
         if !self.is_changeable(id, answer, reached)? {
             return Ok(());

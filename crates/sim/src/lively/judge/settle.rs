@@ -61,6 +61,8 @@ impl Judge {
         let (id, now) = (one.id, self.now);
         let Some(holds) = self.holds(one) else {
             if self.tasks.contains_key(&id) {
+                // The pause of a group is not in the row of the task.
+                self.slow(one, reached);
                 self.doubt(id);
             }
             return Ok(());
