@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use prost::Message as _;
 use tonic_prost_build::{Config, configure};
 
-const FILES: [&str; 9] = [
+const FILES: [&str; 10] = [
     "z4/v1/tasks.proto",
     "z4/v1/queues.proto",
     "z4/v1/schedules.proto",
@@ -17,6 +17,7 @@ const FILES: [&str; 9] = [
     "z4/v1/cluster.proto",
     "z4/v1/sql.proto",
     "z4/v1/access.proto",
+    "z4/v1/recovery.proto",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -77,6 +77,7 @@ const ARROWS: &[(&str, Allowed)] = &[
         ]),
     ),
     ("z4-pool", Only(&["z4-types"])),
+    ("z4-backup", Only(&["z4-types", "z4-proto", "z4-kv", "z4-tasks"])),
     ("z4-client", Only(&["z4-types", "z4-net", "z4-proto", "z4-pool"])),
     ("z4-grpc", Only(&["z4-types", "z4-net", "z4-proto", "z4-host", "z4-service"])),
     (

@@ -75,6 +75,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         simulation("simulation of clusters", "cluster", arguments.clusters)?;
         simulation("simulation of moving buckets", "moves", arguments.clusters / 4)?;
         simulation("simulation of workers", "workers", arguments.clusters / 2)?;
+        simulation("simulation of disasters", "disasters", arguments.clusters)?;
     }
     println!("{LEFT_OUT}");
     let what = if files.is_some() { "what the changes can affect" } else { "everything else" };

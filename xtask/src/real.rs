@@ -24,6 +24,7 @@ mod json;
 mod kubernetes;
 mod monitoring;
 mod patroni;
+mod recovery;
 mod secured;
 mod store;
 mod tools;
@@ -32,7 +33,7 @@ mod tools;
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
     /// The trials to run.
-    #[arg(default_values = ["gateway", "coredns", "secured", "json", "monitoring", "patroni", "kubernetes"])]
+    #[arg(default_values = ["gateway", "coredns", "secured", "json", "monitoring", "patroni", "kubernetes", "migration", "damage", "disasters", "backup"])]
     trials: Vec<Trial>,
     /// Use a real etcd instead of z4, to check the trials themselves.
     #[arg(long, conflicts_with = "programs")]
@@ -40,7 +41,8 @@ pub(crate) struct Arguments {
     /// Give z4 a cluster secret, so that the programs need TLS and a login. Only for json, patroni and kubernetes.
     #[arg(long, conflicts_with = "etcd")]
     secured: bool,
-    /// For json: send ten times as many random requests, and also ones that the OpenAPI file forbids.
+    /// For json: send ten times as many random requests, and also ones that the OpenAPI file forbids. For damage: 200 rounds.
+    /// For backup: five million tasks.
     #[arg(long)]
     long: bool,
     #[command(flatten)]
@@ -63,6 +65,14 @@ enum Trial {
     Patroni,
     /// Give kube-apiserver many large objects, kill the leader meanwhile, and restart the apiserver.
     Kubernetes,
+    /// Move a kube-apiserver from etcd to z4 by a snapshot. Not with --etcd, like all below.
+    Migration,
+    /// Damage the files of one, two or three hosts, again and again.
+    Damage,
+    /// Move all hosts, start one from an old disk, destroy all copies of a task, and lose a majority.
+    Disasters,
+    /// Back up to MinIO beside pushes and a split, and restore into one host and into five.
+    Backup,
 }
 
 /// Runs the trials, each with a new cluster. A failed trial does not stop the others.
@@ -78,7 +88,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let z4 = if arguments.etcd { None } else { Some(arguments.programs.folder()?) };
     let mut failed = Vec::new();
     for trial in &arguments.trials {
-        if arguments.etcd && matches!(trial, Trial::Secured | Trial::Json | Trial::Monitoring) {
+        if arguments.etcd && !is_plain(trial) && !matches!(trial, Trial::Patroni | Trial::Kubernetes) {
             say!("== {} is left out, because it is about z4 alone", format!("{trial:?}").to_lowercase());
             continue;
         }
@@ -87,6 +97,14 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         let work = async {
             let mut store = match &z4 {
                 Some(programs) if *trial == Trial::Monitoring => return monitoring::run(programs).await,
+                Some(programs) if *trial == Trial::Migration => return kubernetes::migrate(programs).await,
+                Some(programs) if *trial == Trial::Damage => {
+                    return recovery::damage(programs, arguments.long).await;
+                }
+                Some(programs) if *trial == Trial::Disasters => return recovery::disasters(programs).await,
+                Some(programs) if *trial == Trial::Backup => {
+                    return recovery::backup(programs, arguments.long).await;
+                }
                 Some(programs) => Store::z4(programs, arguments.secured || *trial == Trial::Secured).await?,
                 None => Store::etcd().await?,
             };
@@ -95,7 +113,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
                 Trial::Coredns => coredns::run(&mut store).await,
                 Trial::Secured => secured::run(&mut store).await,
                 Trial::Json => json::run(&mut store, arguments.long).await,
-                Trial::Monitoring => unreachable!("it starts its own hosts"),
+                Trial::Migration | Trial::Damage | Trial::Disasters | Trial::Backup | Trial::Monitoring => {
+                    unreachable!("it starts its own hosts")
+                }
                 Trial::Patroni => patroni::run(&mut store).await,
                 Trial::Kubernetes => kubernetes::run(&mut store).await,
             }?;

@@ -10,6 +10,7 @@
 //!
 //! Exit codes: 0 stopped by a signal, 1 could not start, 2 wrong configuration, 3 stopped because of an error.
 
+mod backups;
 pub(crate) mod dev;
 mod doors;
 mod limits;
@@ -25,6 +26,7 @@ use anyhow::{Context as _, Result};
 use z4_testkit::say;
 
 use crate::config::{Error, Flags, Resolved, Settings, parse_file, resolve};
+pub(crate) use backups::Backups;
 pub(crate) use run::Signals;
 
 /// Exit code for a wrong configuration.

@@ -18,6 +18,7 @@ mod kv;
 mod placement;
 mod push;
 mod queue;
+mod recovery;
 mod schedule;
 mod settings;
 mod shard;
@@ -45,6 +46,7 @@ pub(crate) use queue::{
     GroupSet, GroupVerb, PolicyVerb, Purge, PurgeOf, QueueEvents, QueuePause, QueueSet, QueueTop, QueueVerb,
     WhichEvents,
 };
+pub(crate) use recovery::{BackupKey, BackupVerb, RescueVerb, Restore};
 pub(crate) use schedule::{Named, OverlapFlag, ScheduleFlags, ScheduleSet, ScheduleVerb};
 pub(crate) use settings::SettingFlags;
 pub(crate) use shard::{ClusterEvents, Feed, Listed, ReplicaVerb, ShardVerb, Wait};
@@ -129,6 +131,22 @@ Examples:
         #[arg(long)]
         stale: bool,
     },
+
+    /// Save the cluster to a folder or to S3, and check backups
+    #[command(subcommand, visible_alias = "backups", after_help = "Example:\n  z4t backup create backups")]
+    Backup(BackupVerb),
+
+    /// Fill a new cluster from a backup, or bring back one queue
+    #[command(after_help = "\
+Examples:
+  z4t restore backups
+  z4t restore --release
+  z4t restore backups --queue shop/mail")]
+    Restore(Restore),
+
+    /// Go on after a majority of the hosts is lost for good
+    #[command(subcommand, after_help = "Example:\n  z4t rescue plan")]
+    Rescue(RescueVerb),
 
     /// Create users, give them roles, tokens and quotas, and remove them
     #[command(subcommand, visible_alias = "users", after_help = "Example:\n  z4t user list")]

@@ -87,6 +87,12 @@ impl fmt::Display for Failure {
     }
 }
 
+impl From<z4_types::Failure> for Failure {
+    fn from(failure: z4_types::Failure) -> Self {
+        Self::Failed(failure.to_string())
+    }
+}
+
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         Self::Api(error)

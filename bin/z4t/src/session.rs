@@ -17,6 +17,9 @@ const ROWS_DEFAULT: u64 = 100;
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3_600);
 
+/// How long one call of a backup, a restore or a rescue may take without `--timeout`.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+
 /// What every command needs: the client for the server, and the options that all commands share.
 pub(crate) struct Session {
     pub(crate) client: Client,
@@ -40,6 +43,16 @@ impl Session {
         let timeout = all.timeout.unwrap_or(TIMEOUT_DEFAULT).min(TIMEOUT_MAX);
         let client = connection.builder()?.timeout(timeout).fail_fast(true).build()?;
         Ok(Self { client, connection, format: all.output, timeout, given_timeout: all.timeout })
+    }
+
+    /// Returns a client for long work, which waits through elections.
+    pub(crate) fn patient_client(&self) -> Result<Client, Failure> {
+        Ok(self
+            .connection
+            .builder()?
+            .timeout(self.given_timeout.unwrap_or(PATIENCE).min(TIMEOUT_MAX))
+            .fail_fast(true)
+            .build()?)
     }
 
     pub(crate) fn is_json(&self) -> bool {

@@ -1,6 +1,7 @@
 //! The commands, one file each. This module only selects the right one.
 
 mod add_peer;
+mod backup;
 mod ca;
 mod clock;
 mod cluster_events;
@@ -45,6 +46,8 @@ mod queue_stats;
 mod queue_top;
 mod remove_peer;
 mod replica;
+mod rescue;
+mod restore;
 mod role;
 mod schedule_create;
 mod schedule_delete;
@@ -64,6 +67,7 @@ mod sql;
 mod status;
 mod task_cancel;
 mod task_explain;
+mod task_export;
 mod task_free_key;
 mod task_get;
 mod task_list;
@@ -106,6 +110,10 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
         Verb::Sql { statement, stale } => sql::run(&z4, &statement, stale).await,
         Verb::User(verb) => user::run(&z4, verb).await,
         Verb::Role(verb) => role::run(&z4, verb).await,
+        Verb::Backup(verb) => backup::run(&z4, verb).await,
+        Verb::Restore(restore) => restore::run(&z4, restore).await,
+        Verb::Rescue(verb) => rescue::run(&z4, verb).await,
+        Verb::Kv(KvVerb::Import { file }) => restore::import_keys(&z4, &file).await,
         Verb::Whoami => whoami::run(&z4).await,
         Verb::Audit(audit) => cluster_events::audit(&z4, audit).await,
         Verb::Ca { hash } => ca::run(&z4, hash).await,
@@ -145,6 +153,8 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
 async fn task(z4: &Session, verb: TaskVerb) -> Result<(), Failure> {
     match verb {
         TaskVerb::Push(push) => push::run(z4, *push).await,
+        TaskVerb::Export { queues } => task_export::export(z4, &queues).await,
+        TaskVerb::Import { file, into } => task_export::import(z4, &file, into).await,
         TaskVerb::Wait { id } => task_wait::run(z4, id).await,
         TaskVerb::FreeKey { queue, key } => task_free_key::run(z4, &queue, &key).await,
         TaskVerb::List(list) => task_list::run(z4, list).await,
@@ -225,7 +235,7 @@ async fn shard(z4: &Session, verb: ShardVerb) -> Result<(), Failure> {
         ShardVerb::Split { shard, name, wait } => shard_change::split(z4, &shard, name, wait).await,
         ShardVerb::Delete { shard, yes, wait } => shard_change::delete(z4, &shard, yes, wait).await,
         ShardVerb::TransferLeader { shard, to } => shard_transfer_leader::run(z4, &shard, &to).await,
-        ShardVerb::Verify { shards } => shard_verify::run(z4, &shards).await,
+        ShardVerb::Verify { shards, deep } => shard_verify::run(z4, &shards, deep).await,
     }
 }
 

@@ -73,6 +73,7 @@ mod producer;
 mod pull;
 mod queues;
 mod random;
+mod recovery;
 mod schedules;
 mod shards;
 mod sql;

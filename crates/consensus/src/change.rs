@@ -18,11 +18,13 @@
 
 use bytes::Bytes;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};
-use z4_types::Reader;
+use z4_types::{Entry, EntryKind, Reader, Renewal};
 
 use crate::membership::{Membership, decode_ids, encode_ids};
 
 const VERSION: u8 = 1;
+/// The first byte of a takeover, in the place of the version.
+const TAKEOVER: u8 = 2;
 
 /// A change of a shard's members. A replica id may appear in only one of the lists.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -37,6 +39,67 @@ pub struct Change {
     pub remove: Vec<u64>,
 }
 
+/// A change of members that no majority has agreed to, for a rescue or a restore (ADR-0038).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Takeover {
+    /// The only voter from now on.
+    pub voter: u64,
+    /// The members that stay as learners. All others leave.
+    pub learners: Vec<u64>,
+    /// What the state machine must know.
+    pub renewal: Renewal,
+}
+
+impl Takeover {
+    /// Returns the takeover in a log entry, if it is one.
+    #[must_use]
+    pub fn of(entry: &Entry) -> Option<Self> {
+        (entry.kind == EntryKind::Membership).then(|| Self::decode(&entry.data))?
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut out = vec![TAKEOVER, u8::from(self.renewal.is_restore)];
+        out.extend_from_slice([self.renewal.floor, self.voter].map(u64::to_le_bytes).as_flattened());
+        encode_ids(&self.learners, &mut out);
+        out.into()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut reader = Reader::new(bytes.strip_prefix(&[TAKEOVER])?);
+        let renewal = Renewal { is_restore: reader.u8("flag").ok()? == 1, floor: reader.u64("floor").ok()? };
+        let this = Self { renewal, voter: reader.u64("voter").ok()?, learners: decode_ids(&mut reader)? };
+        reader.rest().is_empty().then_some(this)
+    }
+
+    /// The engine takes one voter at a time, so this is a series of small changes.
+    fn apply_to(self, before: &Membership) -> (Membership, Vec<ConfChangeV2>) {
+        let (mut now, mut steps) = Step::Leave.apply_to(before);
+        let others = sorted(now.voters.iter().chain(&now.learners).filter(|id| **id != self.voter));
+        let joins = [
+            Change { add_learners: vec![self.voter], ..Change::default() },
+            Change { promote: vec![self.voter], ..Change::default() },
+        ];
+        let cedes = others.into_iter().map(|id| match self.learners.contains(&id) {
+            true => Change { demote: vec![id], ..Change::default() },
+            false => Change { remove: vec![id], ..Change::default() },
+        });
+        for change in joins.into_iter().chain(cedes) {
+            let (after, more) = change.apply_to(&now);
+            now = after;
+            steps.extend(more);
+        }
+        (now, steps)
+    }
+}
+
+impl Membership {
+    /// Returns the members after a membership entry, or None if it cannot be read.
+    #[must_use]
+    pub fn after(&self, entry: &Entry) -> Option<Self> {
+        Some(Step::decode(&entry.data)?.apply_to(self).0)
+    }
+}
+
 /// What a membership entry in the log does.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Step {
@@ -44,13 +107,14 @@ pub(crate) enum Step {
     Leave,
     /// Changes the members of the shard.
     Change(Change),
+    Takeover(Takeover),
 }
 
 impl Step {
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let Some((&version, rest)) = bytes.split_first() else { return Some(Self::Leave) };
         if version != VERSION {
-            return None;
+            return Takeover::decode(bytes).map(Self::Takeover);
         }
         let mut reader = Reader::new(rest);
         let change = Change {
@@ -65,6 +129,7 @@ impl Step {
     /// Returns the membership after this step, and the changes to pass to raft-rs, in order.
     pub(crate) fn apply_to(self, before: &Membership) -> (Membership, Vec<ConfChangeV2>) {
         match self {
+            Self::Takeover(takeover) => takeover.apply_to(before),
             Self::Leave if before.is_joint() => (leave(before), vec![ConfChangeV2::default()]),
             Self::Change(change) if !before.is_joint() => change.apply_to(before),
             // Nobody proposes this. If it happens, doing nothing is what all replicas can agree on.

@@ -46,13 +46,13 @@ mod ready;
 mod recovered;
 mod votes;
 
-pub use change::Change;
+pub use change::{Change, Takeover};
 pub use codec::Malformed;
 pub use error::Error;
 pub use log::ReadBack;
 pub use membership::Membership;
 pub use message::{Message, SnapshotMark};
-pub use node::{HEARTBEAT_TICKS, Node};
+pub use node::{HEARTBEAT_TICKS, Node, Position};
 pub use progress::{PeerProgress, Replication};
 pub use ready::{ReadState, Ready};
 pub use recovered::{Config, Fit, Recovered};

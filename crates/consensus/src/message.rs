@@ -28,6 +28,16 @@ pub struct SnapshotMark {
 }
 
 impl Message {
+    /// Returns a message as if the first voter of `mark` had sent that snapshot to the replica `to`. For restores.
+    #[must_use]
+    pub fn of_snapshot(to: u64, mark: &SnapshotMark) -> Self {
+        let mut message = RaftMessage::default();
+        message.set_msg_type(MessageType::MsgSnapshot);
+        (message.to, message.from, message.term) = (to, mark.membership.voters[0], mark.term.0);
+        message.set_snapshot(mark.to_raft());
+        Self(message)
+    }
+
     /// Returns the id of the receiving replica.
     #[must_use]
     pub fn to(&self) -> u64 {
@@ -51,6 +61,18 @@ impl Message {
     #[must_use]
     pub fn is_urgent(&self) -> bool {
         !matches!(self.0.get_msg_type(), MessageType::MsgAppend | MessageType::MsgSnapshot)
+    }
+
+    /// Returns whether the message answers another one.
+    #[must_use]
+    pub fn is_answer(&self) -> bool {
+        use MessageType::{
+            MsgAppendResponse, MsgHeartbeatResponse, MsgRequestPreVoteResponse, MsgRequestVoteResponse,
+        };
+        matches!(
+            self.0.get_msg_type(),
+            MsgAppendResponse | MsgHeartbeatResponse | MsgRequestPreVoteResponse | MsgRequestVoteResponse
+        )
     }
 
     /// Returns the same message without its entries. For an append, the receiver then tells the leader how far its log

@@ -37,7 +37,11 @@ use crate::ready::{Outbox, ReadState, Ready};
 use crate::recovered::{Config, Recovered};
 use crate::votes::{ELECTION_TICKS, election_timeout};
 
+mod opening;
 mod queries;
+mod recovery;
+
+pub use recovery::Position;
 
 /// Number of ticks between two heartbeats of a leader.
 pub const HEARTBEAT_TICKS: usize = 2;
@@ -81,6 +85,10 @@ pub struct Node {
     /// Snapshots that are being installed: the number of the [`Ready`] that contained each, and its index.
     pub(crate) installing: VecDeque<(u64, u64)>,
     applied: Index,
+    /// See [`Node::set_least_log`].
+    least_log: Position,
+    /// See [`Node::set_reluctant`].
+    is_reluctant: bool,
 }
 
 impl Node {
@@ -90,9 +98,22 @@ impl Node {
     /// `Inconsistent` if the entries do not follow the applied index or the membership is impossible; `Engine` if
     /// raft-rs refuses the state.
     pub fn open(config: &Config, recovered: Recovered) -> Result<Self, Error> {
+        let mut node = Self::open_quietly(config, recovered)?;
+        if node.is_only_voter() {
+            // Nobody else could win the election, so waiting for a timeout would only delay the start.
+            node.campaign();
+        }
+        Ok(node)
+    }
+
+    /// Opens a replica without starting an election.
+    ///
+    /// # Errors
+    /// As [`Node::open`].
+    pub fn open_quietly(config: &Config, recovered: Recovered) -> Result<Self, Error> {
         let id = config.shard;
         let (applied, _) = recovered.applied;
-        let hard_state = check(id, &recovered)?;
+        let hard_state = opening::check(id, &recovered)?;
         let promised = (hard_state.term, hard_state.vote);
         let tail = LogTail::new(
             id,
@@ -123,7 +144,7 @@ impl Node {
         };
         let silent = slog::Logger::root(slog::Discard, slog::o!());
         let engine = RawNode::new(&settings, tail, &silent).map_err(|e| Error::Engine(id, e.to_string()))?;
-        let mut node = Self {
+        Ok(Self {
             id,
             replica: config.replica,
             election_seed: config.election_seed ^ (u64::from(id.0) << 32),
@@ -136,12 +157,9 @@ impl Node {
             outbox: Outbox::default(),
             installing: VecDeque::new(),
             applied,
-        };
-        if node.is_only_voter() {
-            // Nobody else could win the election, so waiting for a timeout would only delay the start.
-            node.campaign();
-        }
-        Ok(node)
+            least_log: Position::default(),
+            is_reluctant: false,
+        })
     }
 
     /// Tells the replica that one tick (a short, fixed time) has passed.
@@ -152,10 +170,13 @@ impl Node {
     ///
     pub fn tick(&mut self) {
         if self.must_not_campaign() {
+            // The leader's lease must still end, or this replica would vote for nobody else.
+            self.engine.raft.election_elapsed += usize::from(self.lacks_log());
             return;
         }
         let raft = &mut self.engine.raft;
         let timeout = election_timeout(self.election_seed, self.replica, raft.term, self.elections);
+        let timeout = if self.is_reluctant { 2 * ELECTION_TICKS - 1 - timeout % 4 } else { timeout };
         raft.set_randomized_election_timeout(timeout);
         let campaigns =
             raft.state != StateRole::Leader && raft.promotable() && raft.election_elapsed + 1 >= timeout;
@@ -191,10 +212,10 @@ impl Node {
     /// # Errors
     /// - `NotMine` if it is for another replica: count it and drop it.
     /// - `Refused` if replicas do not send such messages.
-    /// - `Inconsistent` if the sender believes that this replica has entries which it does not have. Then its disk was
-    ///   lost, and it must not continue under its old id. Nothing was done.
+    /// - `Inconsistent` if the sender believes that this replica has entries which it does not have. Then its disk has
+    ///   lost them. Nothing was done.
     pub fn step(&mut self, message: Message) -> Result<(), Error> {
-        let message = message.0;
+        let mut message = message.0;
         if message.to != self.replica {
             return Err(Error::NotMine { shard: self.id, to: message.to, replica: self.replica });
         }
@@ -209,6 +230,9 @@ impl Node {
         }
         if message.term > self.engine.raft.term.saturating_add(TERM_JUMP_MAX) {
             return Err(Error::Refused(self.id, "the message has an impossibly high term"));
+        }
+        if !self.screen(&mut message) {
+            return Ok(());
         }
         let current = message.term == self.engine.raft.term;
         let last = self.last().0;
@@ -233,7 +257,7 @@ impl Node {
         if kind == MessageType::MsgSnapshot && message.get_snapshot().get_metadata().index < requested {
             return Ok(());
         }
-        if kind == MessageType::MsgTimeoutNow && self.must_not_campaign() {
+        if kind == MessageType::MsgTimeoutNow && (self.is_reluctant || self.must_not_campaign()) {
             return Ok(());
         }
         match self.engine.step(message) {
@@ -539,42 +563,8 @@ impl Node {
         }
         let installing = !self.installing.is_empty() || raft.snap().is_some();
         let wins_at_once = self.is_only_voter() && raft.raft_log.persisted < raft.raft_log.last_index();
-        installing || wins_at_once
+        installing || wins_at_once || self.lacks_log()
     }
-}
-
-/// Checks that what was found on disk fits together. Returns the hard state to start with.
-fn check(id: ShardId, recovered: &Recovered) -> Result<raft::prelude::HardState, Error> {
-    let (applied, applied_term) = recovered.applied;
-    let (mut last, mut last_term) = recovered.applied;
-    for entry in &recovered.entries {
-        if entry.index != last.next() || entry.term < last_term {
-            let what = format!(
-                "the log on disk does not fit the base: found entry {} of term {} where {} of term {last_term} or later \
-                 must follow the applied index {applied}",
-                entry.index,
-                entry.term,
-                last.next(),
-            );
-            return Err(Error::Inconsistent(id, what));
-        }
-        (last, last_term) = (entry.index, entry.term);
-    }
-    if !recovered.membership.is_sound() {
-        return Err(Error::Inconsistent(id, format!("impossible membership {:?}", recovered.membership)));
-    }
-    let found = recovered.hard_state;
-    let mut hard_state = raft::prelude::HardState::default();
-    // The vote belongs to the term in the hard state. A later term can only come from the base, if a snapshot put it
-    // ahead of the log; this replica has not voted in that term.
-    let term = found.term.max(applied_term).max(last_term);
-    hard_state.set_term(term.0);
-    let vote = if PlantedBug::VoteForgotten.is_on() { 0 } else { found.vote };
-    hard_state.set_vote(if term == found.term { vote } else { 0 });
-    // The base contains only committed entries, so its index is committed even if the log does not say so. A commit
-    // index beyond the last entry means that those entries were never persisted here; the leader will send them again.
-    hard_state.set_commit(found.commit.0.clamp(applied.0, last.0));
-    Ok(hard_state)
 }
 
 /// Returns whether the entries of a message follow the index that it names.

@@ -105,4 +105,4 @@ pub use typed_shard::{Indexed, TypedShard};
 pub use watch::{Events, ShardWatch};
 pub use z4_host::{Answer, BootError, Config, Error, Machines, Placement, Registry, Request};
 pub use z4_machine::{Alarm, Apply, At, Files, InMemory, Lead, MemoryStore, Outcome, Read, Store, Value};
-pub use z4_types::{Duration, Fault, HostId, Index, Kind, Millis, RequestId, ShardId, Time};
+pub use z4_types::{Duration, Fault, HostId, Index, Kind, Millis, Renewal, RequestId, ShardId, Time};

@@ -73,6 +73,16 @@ pub trait File: Send + Sync {
     fn free_slowly(&self) {}
     /// Asks the system to load `length` bytes at `offset` into its cache, and does not wait for them. It is only a hint.
     fn read_ahead(&self, _offset: u64, _length: u64) {}
+    /// Drops a part of the file from the cache of the operating system, so that the next read comes from the disk.
+    fn uncache(&self, _offset: u64, _length: u64) {}
+    /// Reads the whole file.
+    ///
+    /// # Errors
+    /// Any error of the system.
+    fn read_all(&self) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; self.len()? as usize];
+        self.read_exact_at(&mut bytes, 0).map(|()| bytes)
+    }
     /// Returns the length of the file, bytes.
     ///
     /// # Errors

@@ -24,6 +24,7 @@ use z4_wal::{Batch, Recovered, Wal};
 
 use crate::config::Config;
 use crate::error::BootError;
+use crate::error::START_EMPTY;
 use crate::identity::{self, Identity};
 use crate::machine::HostMachine;
 use crate::open::Opener;
@@ -118,8 +119,8 @@ pub(crate) fn boot_as(
     store.discard_staging()?;
     let (records, told) = records::read(&store)?;
     let metas: BTreeMap<ShardId, Meta> = store.shards()?.into_iter().filter(|(id, _)| *id != LOCAL).collect();
-    let floor: BTreeMap<ShardId, Index> = metas.iter().map(|(shard, meta)| (*shard, meta.applied)).collect();
-    let (mut wal, mut recovered) = Wal::open(Arc::clone(&disk), wal_config(config), &floor)?;
+    let mut driver = Driver::new(config.sizes.driver.clone(), clock, store.clone());
+    let (mut wal, mut recovered, salvaged) = open_log(config, &disk, &metas, &mut driver)?;
     let published: Published = Arc::new(RwLock::new(Arc::new(told.unwrap_or_else(Registry::unknown))));
     let opener = Opener {
         store: store.clone(),
@@ -130,8 +131,7 @@ pub(crate) fn boot_as(
         native: config.machines.start_native(config.sizes.outbox_bytes),
         election_seed: 0,
     };
-    let mut driver = Driver::new(config.sizes.driver.clone(), clock, store.clone());
-    let replayed = open_replicas(config, &opener, &records, &metas, &mut recovered, &mut driver)?;
+    let replayed = open_replicas(config, &opener, &records, &metas, (&mut recovered, salvaged), &mut driver)?;
     delete_removed(config, &store, &records, &metas, &recovered, &mut wal)?;
     if let Err(error) = opener.delete_removed_files(&records) {
         tracing::warn!(%error, dir = %opener.machines_dir.display(), "the files of a removed replica cannot be deleted");
@@ -144,20 +144,47 @@ pub(crate) fn boot_as(
     Ok(Boot { driver, wal, registry: published, identity, records, replayed, locks, opener })
 }
 
+/// Opens the log. A damaged one is set aside, and what is left of it is returned.
+fn open_log(
+    config: &Config,
+    disk: &Arc<dyn Disk>,
+    metas: &BTreeMap<ShardId, Meta>,
+    driver: &mut Driver<HostMachine>,
+) -> Result<(Wal, Recovered, z4_wal::Salvaged), BootError> {
+    let (floor, dir) =
+        (metas.iter().map(|(shard, meta)| (*shard, meta.applied)).collect(), wal_config(config).dir);
+    let open = || Wal::open(Arc::clone(disk), wal_config(config), &floor);
+    let why = match (!Wal::is_set_aside(&**disk, &dir)?).then(open) {
+        None => format!(
+            "the log in {} was damaged, and the host has stopped before it was rebuilt",
+            dir.display()
+        ),
+        Some(Err(error)) if error.kind() == z4_types::Kind::Corrupt => error.to_string(),
+        Some(opened) => return Ok(opened.map(|(wal, recovered)| (wal, recovered, BTreeMap::new()))?),
+    };
+    let salvaged = Wal::set_aside(
+        &**disk,
+        &dir,
+        &metas.iter().map(|(shard, meta)| (*shard, (meta.applied, meta.term))).collect(),
+    )?;
+    driver.log_set_aside(why);
+    Ok(open().map(|(wal, recovered)| (wal, recovered, salvaged))?)
+}
+
 /// Opens every replica that the host has a record of. Returns how many log entries are applied again.
 fn open_replicas(
     config: &Config,
     opener: &Opener,
     records: &ReplicaRecords,
     metas: &BTreeMap<ShardId, Meta>,
-    recovered: &mut Recovered,
+    (recovered, mut salvaged): (&mut Recovered, z4_wal::Salvaged),
     driver: &mut Driver<HostMachine>,
 ) -> Result<usize, BootError> {
     let mut replayed = 0;
     for (shard, record) in records.iter().filter(|(_, record)| record.replica > 0) {
         let Some(meta) = metas.get(shard) else {
             return Err(BootError::Corrupt(format!(
-                "this host should have replica {} of shard {shard}, but the base in {} does not; restore the directory",
+                "this host should have replica {} of shard {shard}, but the base in {} does not; {START_EMPTY}",
                 record.replica,
                 config.data_dir.display()
             )));
@@ -167,10 +194,10 @@ fn open_replicas(
         let formed = if record.origin == Origin::Formed { Index(1) } else { meta.applied };
         let log = match recovered.shards.remove(shard) {
             Some(log) => log,
-            None if meta.applied > formed => {
+            None if meta.applied > formed && !salvaged.contains_key(shard) => {
                 return Err(BootError::Corrupt(format!(
                     "the log in {} does not know shard {shard}, but the base in {} has it up to entry {}: the log was \
-                     lost or replaced; restore both directories together",
+                     lost or replaced; {START_EMPTY}",
                     config.peer_dir.display(),
                     config.data_dir.display(),
                     meta.applied
@@ -178,7 +205,7 @@ fn open_replicas(
             }
             None => z4_wal::ShardLog::default(),
         };
-        let (replica, again) = opener.open(*shard, *record, meta, log)?;
+        let (replica, again) = opener.open(*shard, *record, meta, (log, salvaged.remove(shard)))?;
         replayed += again;
         driver.add(replica);
     }
@@ -210,7 +237,7 @@ fn delete_removed(
     }
     if let Some(shard) = metas.keys().find(|shard| !records.contains_key(shard)) {
         return Err(BootError::Corrupt(format!(
-            "the base in {} has data of shard {shard}, but this host never had a replica of it; restore the directory",
+            "the base in {} has data of shard {shard}, but this host never had a replica of it; {START_EMPTY}",
             config.data_dir.display()
         )));
     }
@@ -218,7 +245,7 @@ fn delete_removed(
         None => Ok(()),
         Some(shard) => Err(BootError::Corrupt(format!(
             "the log in {} knows shard {shard}, but the base in {} does not: the directories belong to different hosts, or one \
-             was restored without the other",
+             was restored without the other; {START_EMPTY}",
             config.peer_dir.display(),
             config.data_dir.display()
         ))),
@@ -346,7 +373,7 @@ fn require_files(config: &Config, disk: &dyn Disk) -> Result<(), BootError> {
     let missing = |what: &Path| {
         let what = what.display();
         BootError::Corrupt(format!(
-            "{what} is missing, and this host has promised to keep its data; restore the directory from a backup"
+            "{what} is missing, and this host has promised to keep its data; {START_EMPTY}"
         ))
     };
     let (base, old) = (config.store().manifest_path(), config.data_dir.join(OLD_BASE));
@@ -357,12 +384,12 @@ fn require_files(config: &Config, disk: &dyn Disk) -> Result<(), BootError> {
             old.display()
         )));
     }
-    if !disk.exists(&base).map_err(|error| BootError::Io { path: base.clone(), error })? {
+    if !config.store().exists(disk).map_err(|error| BootError::Io { path: base.clone(), error })? {
         return Err(missing(&base));
     }
     let wal = wal_config(config).dir;
     match disk.list(&wal) {
-        Ok(names) if names.iter().any(|name| name.ends_with(".wal")) => Ok(()),
+        Ok(names) if names.iter().any(|name| !name.ends_with(".spare")) => Ok(()),
         Ok(_) => Err(missing(&wal.join("*.wal"))),
         Err(error) if error.kind() == ErrorKind::NotFound => Err(missing(&wal)),
         Err(error) => Err(BootError::Io { path: wal, error }),
@@ -370,7 +397,10 @@ fn require_files(config: &Config, disk: &dyn Disk) -> Result<(), BootError> {
 }
 
 fn open_store(config: &Config, disk: &Arc<dyn Disk>) -> Result<Store, BootError> {
-    Ok(Store::open(Arc::clone(disk), config.store())?)
+    Store::open(Arc::clone(disk), config.store()).map_err(|error| match error.kind() {
+        z4_types::Kind::Corrupt => BootError::Corrupt(format!("{error}; {START_EMPTY}")),
+        _ => error.into(),
+    })
 }
 
 fn wal_config(config: &Config) -> z4_wal::Config {

@@ -8,7 +8,7 @@
 //! answers.rs    answers questions of other hosts          changes.rs   changes the registry
 //! joining.rs    finds a cluster for a new host            clocks.rs    compares clocks
 //! strangers.rs  decides which hosts may connect           replicas.rs  creates and removes replicas
-//! invited.rs    adds invited and emptied hosts
+//! invited.rs    adds invited and emptied hosts            recovery.rs  finds hosts that have moved
 //! ```
 //! # Invariants
 //! - A replica runs only after its record is on disk. Its data is deleted only after the record was removed on disk.
@@ -28,6 +28,7 @@ mod joining;
 
 mod leaving;
 
+mod recovery;
 mod replicas;
 mod strangers;
 
@@ -125,6 +126,9 @@ pub(crate) struct Cluster {
     peers: Mutex<BTreeMap<HostId, String>>,
     /// The registries from which `peers` was computed.
     peers_of: Mutex<Option<Registries>>,
+    /// The addresses that members have named when they connected.
+    named: Mutex<BTreeMap<HostId, String>>,
+    fenced: RwLock<crate::Fenced>,
     /// Whether other hosts are being asked for leaders now.
     asking: AtomicBool,
     /// The wall clocks of the other hosts.
@@ -169,6 +173,8 @@ impl Cluster {
             config,
             identity,
             joined: OnceLock::new(),
+            named: Mutex::default(),
+            fenced: RwLock::new(opener.fenced()),
             runner,
             opener,
             records: RwLock::new(records),
@@ -207,6 +213,10 @@ impl Cluster {
             drop(cluster);
         }
 
+        // They end with this task.
+        let mut helpers = tokio::task::JoinSet::new();
+        helpers.spawn(recovery::keep_in_touch(Weak::clone(&this)));
+        helpers.spawn(recovery::report_incidents(Weak::clone(&this)));
         let mut refreshing = None;
         for pass in 0_u32.. {
             let Some(cluster) = this.upgrade().filter(|cluster| !cluster.is_stopped()) else { return };
@@ -378,12 +388,11 @@ impl Cluster {
         // The records come first and the identity last. If the host crashes in between, it starts again as one
         // without a cluster.
         let cluster = registry.cluster;
-        let told = (!forms).then_some(registry);
-        self.add_first_replicas(replicas, told.clone(), identity.clone()).await?;
-        if let Some(told) = told {
+        self.add_first_replicas(replicas, Some(registry.clone()), identity.clone()).await?;
+        if !forms {
             let mut published = self.opener.published.write().unwrap_or_else(PoisonError::into_inner);
             if !published.is_known() {
-                *published = Arc::new(told);
+                *published = Arc::new(registry);
             }
         }
         self.speaks.set_cluster(cluster);
@@ -410,7 +419,11 @@ impl Cluster {
         let mut wanted = BTreeMap::new();
         for known in [Some(&registry), shown.as_ref()].into_iter().flatten() {
             let speak = known.hosts.iter().filter(|host| host.is_member() || known.holds_replicas(&host.id));
-            wanted.extend(speak.map(|host| (host.id.clone(), host.address.clone())));
+            wanted.extend(
+                speak
+                    .filter(|host| !self.is_fenced(known, &host.id))
+                    .map(|host| (host.id.clone(), self.router.address(host))),
+            );
         }
         if let Some(tls) = &self.config.tls {
             let allowed = registry.open_hosts().any(|host| host.id != self.config.host);

@@ -72,6 +72,8 @@ pub struct Sizes {
     pub cache_bytes: usize,
     /// The usual size of a section of the base, bytes. Merges work on one or two at a time.
     pub section_bytes: u64,
+    /// How fast the scrub reads the disk to find damage, bytes per second. 0 turns it off.
+    pub scrub_rate: u64,
     /// The memory for requests that are not answered yet, bytes.
     pub inbox_bytes: usize,
     /// The memory for tasks that are being delivered to consumers, bytes.
@@ -104,6 +106,7 @@ impl Default for Sizes {
             log_segments_max: 8,
             cache_bytes: 48 << 20,
             section_bytes: 16 << 20,
+            scrub_rate: 8 << 20,
             inbox_bytes: INBOX_BYTES_MAX,
             outbox_bytes: OUTBOX_BYTES_MAX,
             driver: Settings::default(),

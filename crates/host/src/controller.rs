@@ -348,7 +348,7 @@ fn lead(
 /// Returns the preferred leader of `shard`, as a replica id. Unless an operator has chosen one, the shards take
 /// turns among their voters, in the order of the hosts. Hosts that should not lead are left out, unless that is all of them.
 fn home(shard: &z4_registry::Shard, unfit: &BTreeSet<HostId>) -> Option<u64> {
-    let mut voters: Vec<_> = shard.voters().collect();
+    let mut voters: Vec<_> = shard.voters().filter(|voter| voter.stopped.is_none()).collect();
     if voters.iter().any(|voter| !unfit.contains(&voter.host)) {
         voters.retain(|voter| !unfit.contains(&voter.host));
     }

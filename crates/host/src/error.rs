@@ -23,8 +23,8 @@ pub enum Error {
         "this host has no replica of shard {0}, or one that still waits for its data; ask another host, or retry"
     )]
     NoReplica(ShardId),
-    /// The replica on this host has stopped because of its state machine. Nothing was done.
-    #[error("a replica of shard {0} has stopped because of its state machine; `z4t shard show {0}` says why")]
+    /// The replica on this host has stopped, because of its state machine or of damage. Nothing was done.
+    #[error("a replica of shard {0} has stopped; `z4t status` says why")]
     ReplicaStopped(ShardId),
     /// The state machine has panicked, failed or hung. Trying again does not help until it is mended.
     #[error("shard {0}: {1}")]
@@ -131,7 +131,7 @@ pub enum Error {
     #[error("{1}")]
     Peer(Kind, String),
     /// Reading from the disk has failed. The kind says what the caller should do, and the text what has happened.
-    #[error("storage failed: {1}")]
+    #[error("storage failed: {1}; see `z4t status`")]
     Storage(Kind, String),
 }
 
@@ -210,6 +210,10 @@ impl From<Fault> for Error {
     }
 }
 
+/// What to do about damage that a host cannot repair.
+pub const START_EMPTY: &str = "move both data directories away and start the host again: it gets its data from the other hosts, or if \
+    there are none, from `z4t restore`";
+
 /// Why a host did not start. The text of each error says what to do.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -266,7 +270,7 @@ pub enum BootError {
         "{} has the data of this host, but {}, which belongs to it, is empty: it was removed, is not mounted, or \
          Z4_DB_DATA_DIR or Z4_PEER_DATA_DIR names the wrong directory. Put it back if you can. If it is lost, empty both. A \
          host of a cluster then gets its data back from the others: start it with Z4_JOIN=MEMBER:PORT, not with \
-         Z4_BOOTSTRAP_CLUSTER. A host without others has lost its tasks, unless you have a backup of both directories", .present.display(), .missing.display()
+         Z4_BOOTSTRAP_CLUSTER. A host without others needs `z4t restore`", .present.display(), .missing.display()
     )]
     Half {
         /// The directory that has data.

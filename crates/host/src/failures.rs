@@ -69,7 +69,7 @@ pub fn not_leader(shard: ShardId, leader: Option<Leader>) -> Failure {
         None => {
             let what = format!(
                 "shard {shard} has no leader, so nothing was done. An election takes a second or two. If this does not end, most \
-                 of the hosts that hold the shard are down or cannot reach each other"
+                 of the hosts that hold the shard are down or cannot reach each other; see `z4t status`"
             );
             Failure::new(Kind::Unavailable, reason::NO_LEADER, what)
         }

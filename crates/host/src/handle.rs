@@ -13,6 +13,7 @@ mod leading;
 mod machines;
 mod operating;
 mod overview;
+mod recovery;
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, RwLock};

@@ -36,6 +36,7 @@ mod questions;
 mod records;
 mod registry_shard;
 mod request;
+mod rescue;
 mod routing;
 mod running;
 mod start;
@@ -47,7 +48,7 @@ pub use clocks::PeerClock;
 pub use config::{Config, Sizes};
 pub use controller::{Announcement, Controller, Errand, Replicas};
 pub use disks::HostDisk;
-pub use error::{BootError, Error, RETRY_AFTER};
+pub use error::{BootError, Error, RETRY_AFTER, START_EMPTY};
 pub use failures::{ELECTION_WAIT, not_leader};
 pub use handle::{Changes, Handle, Leadership, Overview, ReplicaState, ShardHealth, ShardState, Watch};
 pub use identity::Identity;
@@ -57,17 +58,19 @@ pub use machine::{
 };
 pub use machines::Machines;
 pub use open::Opener;
-pub use records::{Origin, ReplicaRecord, ReplicaRecords};
+pub use records::{Fenced, Origin, ReplicaRecord, ReplicaRecords};
 pub use registry_shard::{Published, change_registry};
 pub use request::Request;
+pub use rescue::{Fate, Survivor};
 pub use routing::{
     Answered, Attempt, Destination, Pauses, Repeat, Retries, Router, Waiting, WaitingRoom, Way,
 };
 pub use running::{Host, Network};
+pub use z4_consensus::Takeover;
 pub use z4_multiraft::wake_afterwards;
 pub use z4_multiraft::{Answer, Fault, Fullness, MachineRows, Mode, News, ReplicaStatus};
 pub use z4_registry::{
     BucketProgress, Change, FOR_CLIENTS, Host as Member, HostStatus, Learners, Liveness, Placement, Refusal,
     Registry, Replica, Role, Shard as ShardRecord, Stop, Tags, parse_tags,
 };
-pub use z4_store::{Pinned, View};
+pub use z4_store::{Loader, Pinned, SnapshotReader, View};

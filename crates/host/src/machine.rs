@@ -101,7 +101,11 @@ pub fn read<T>(
 ) -> HostRead {
     Box::new(move |shown| {
         reply(match shown {
-            Ok(shown) => look(shown)?,
+            // A read changes nothing, so the replica can go on.
+            Ok(shown) => match look(shown) {
+                Err(fault) if fault.kind == z4_types::Kind::Corrupt => Err(fault.into()),
+                found => found?,
+            },
             Err(why) => Err(Error::from_refused(why, shard)),
         });
         Ok(())
@@ -161,6 +165,20 @@ impl StateMachine for HostMachine {
         match self {
             Self::Native(shard) => shard.reload(store),
             Self::Other(shard) => shard.reload(store),
+        }
+    }
+
+    fn renew(&mut self, store: &mut ShardStore, renewal: z4_types::Renewal) -> Result<(), Fault> {
+        match self {
+            Self::Native(shard) => shard.renew(store, renewal),
+            Self::Other(shard) => shard.renew(store, renewal),
+        }
+    }
+
+    fn describe(&self, keys: &[z4_store::Keys]) -> String {
+        match self {
+            Self::Native(shard) => shard.describe(keys),
+            Self::Other(shard) => shard.describe(keys),
         }
     }
 

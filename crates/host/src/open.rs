@@ -51,7 +51,7 @@ impl Opener {
         shard: ShardId,
         record: ReplicaRecord,
         meta: &Meta,
-        found: ShardLog,
+        (found, remains): (ShardLog, Option<z4_wal::Remains>),
     ) -> Result<(Replica<HostMachine>, usize), Fault> {
         let fit = self.fit(shard, meta, found.entries);
         if let Some(from) = fit.forget_from {
@@ -59,22 +59,29 @@ impl Opener {
         }
         let store = self.store.shard(shard)?;
         let mut setup = None;
-        let machine = match record.kind {
-            kind if self.native.contains_key(&kind) => {
-                HostMachine::Native(self.native[&kind].open(shard, &store)?)
-            }
-            ShardKind::REGISTRY => {
-                let machine = Box::new(RegistryMachine::new(&self.published));
-                HostMachine::Other(Box::new(Replicated::open(machine, &store)?))
-            }
-            kind => HostMachine::Other(Box::new(match self.machines.open(kind) {
-                Open::Inline(new) => Replicated::open(new(shard), &store)?,
-                Open::Threaded(factory) => {
-                    let dir = self.machines_dir.join(format!("{}-{}", shard.0, record.replica));
-                    setup = Some(MachineSetup { factory, store: self.store.clone(), dir });
-                    Replicated::threaded(&store)?
+        let mut open = |store: &z4_store::ShardStore| {
+            Ok::<_, Fault>(match record.kind {
+                kind if self.native.contains_key(&kind) => {
+                    HostMachine::Native(self.native[&kind].open(shard, store)?)
                 }
-            })),
+                ShardKind::REGISTRY => {
+                    let machine = Box::new(RegistryMachine::new(&self.published));
+                    HostMachine::Other(Box::new(Replicated::open(machine, store)?))
+                }
+                kind => HostMachine::Other(Box::new(match self.machines.open(kind) {
+                    Open::Inline(new) => Replicated::open(new(shard), store)?,
+                    Open::Threaded(factory) => {
+                        let dir = self.machines_dir.join(format!("{}-{}", shard.0, record.replica));
+                        setup = Some(MachineSetup { factory, store: self.store.clone(), dir });
+                        Replicated::threaded(store)?
+                    }
+                })),
+            })
+        };
+        // With damaged rows, the machine begins without any, and the replica waits for its repair.
+        let (machine, is_blank) = match open(&store) {
+            Err(_) if store.is_damaged() => (open(&store.blank())?, true),
+            machine => (machine?, false),
         };
         let replayed = fit.entries.len();
         let config = ReplicaConfig {
@@ -85,13 +92,18 @@ impl Opener {
             entries: fit.entries,
             forget_from: fit.forget_from,
             read_back: Box::new(WalReadBack(self.log.clone())),
+            remains,
         };
-        let replica = Replica::open(config, store, machine)?;
-        let Some(setup) = setup else { return Ok((replica, replayed)) };
-        let replica = replica.threaded(setup, |machine| match machine {
-            HostMachine::Other(callers) => callers,
-            HostMachine::Native(_) => unreachable!("native machines run on the driver's thread"),
-        });
+        let mut replica = Replica::open(config, store, machine)?;
+        if let Some(setup) = setup {
+            replica = replica.threaded(setup, |machine| match machine {
+                HostMachine::Other(callers) => callers,
+                HostMachine::Native(_) => unreachable!("native machines run on the driver's thread"),
+            });
+        }
+        if is_blank {
+            replica.load_machine()?;
+        }
         Ok((replica, replayed))
     }
 
@@ -131,7 +143,7 @@ impl Opener {
         let mut metas = self.store.shards()?;
         let open = |(shard, _): &(ShardId, u64)| {
             let meta = metas.remove(shard).unwrap_or_default();
-            Ok(self.open(*shard, records[shard], &meta, ShardLog::default())?.0)
+            Ok(self.open(*shard, records[shard], &meta, Default::default())?.0)
         };
         replicas.iter().map(open).collect()
     }
@@ -143,6 +155,20 @@ impl Opener {
     /// As [`Opener::create`].
     pub fn remove(&self, records: &mut ReplicaRecords, shard: ShardId) -> Result<(), Fault> {
         Ok(records::remove(&self.store, records, &[shard])?)
+    }
+
+    /// Returns the data directories that rescues have given up.
+    #[must_use]
+    pub fn fenced(&self) -> records::Fenced {
+        records::Local::read(&self.store).map(|local| local.fenced).unwrap_or_default()
+    }
+
+    /// Adds to them, durably.
+    ///
+    /// # Errors
+    /// As [`Opener::create`].
+    pub fn fence(&self, lost: &records::Fenced) -> Result<(), z4_store::Error> {
+        records::Local::change(&self.store, Vec::new(), |local| local.fenced.extend(lost.clone()))
     }
 
     /// Decides which entries of the log continue the state in the database. After a snapshot, the log may still

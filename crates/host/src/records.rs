@@ -18,15 +18,77 @@ use z4_consensus::Membership;
 use z4_multiraft::{Fault, machine_key};
 use z4_registry::{Registry, Role};
 use z4_store::Store;
-use z4_types::{HostId, Index, Kind, ShardId, ShardKind, Term};
+use z4_types::{
+    HostId, Index, Malformed, Reader, ShardId, ShardKind, Term, put_len, put_long_bytes, put_long_text,
+    put_u32, put_u64,
+};
 
-/// The records of replicas are stored like the rows of a shard, under this shard id. No Raft group has this id.
+/// The records are the metadata of a shard with this id, so they are in both copies of the manifest. No Raft group has this id.
 pub(crate) const LOCAL: ShardId = ShardId(u32::MAX);
-/// The key of the registry that this host was sent when it joined the cluster.
-const TOLD: &[u8] = b"registry";
 const VERSION: u8 = 1;
-/// A key that comes after the keys of all records.
-const END: &[u8] = &[0xFF; 9];
+
+/// Data directories that a rescue has given up, by the names of their hosts.
+pub type Fenced = BTreeMap<HostId, u64>;
+
+/// All that a host keeps for itself.
+#[derive(Default)]
+pub(crate) struct Local {
+    pub(crate) records: ReplicaRecords,
+    pub(crate) fenced: Fenced,
+    /// An encoded registry, or nothing. It names the other hosts while shard 0 has no rows, or cannot read them.
+    pub(crate) registry: Vec<u8>,
+}
+
+impl Local {
+    pub(crate) fn read(store: &Store) -> Result<Self, z4_store::Error> {
+        let malformed = |Malformed(what)| z4_store::Error::Corrupt {
+            file: "the manifest".into(),
+            detail: format!("its {what} cannot be read"),
+        };
+        Self::decode(&store.shard(LOCAL)?.meta().conf).map_err(malformed)
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
+        let (mut this, mut read) = (Self::default(), Reader::new(bytes));
+        if bytes.is_empty() {
+            return Ok(this);
+        }
+        for _ in 0..read.u32("records")? {
+            this.records.insert(
+                ShardId(read.u32("shard")?),
+                decode(read.long_bytes("record")?).ok_or(Malformed("record"))?,
+            );
+        }
+        for _ in 0..read.u32("lost hosts")? {
+            this.fenced.insert(HostId(read.long_text("host")?.into()), read.u64("instance")?);
+        }
+        Ok(Self { registry: read.rest().to_vec(), ..this })
+    }
+
+    /// Makes a change durable, together with the first states `with`. Only one thread may do this at a time.
+    pub(crate) fn change(
+        store: &Store,
+        mut with: Vec<z4_store::Frozen>,
+        change: impl FnOnce(&mut Self),
+    ) -> Result<(), z4_store::Error> {
+        let (mut this, mut out) = (Self::read(store)?, Vec::new());
+        change(&mut this);
+        put_len(&mut out, this.records.len());
+        for (shard, record) in this.records {
+            put_u32(&mut out, shard.0);
+            put_long_bytes(&mut out, &encode(record));
+        }
+        put_len(&mut out, this.fenced.len());
+        for (host, instance) in this.fenced {
+            put_long_text(&mut out, &host.0);
+            put_u64(&mut out, instance);
+        }
+        let mut local = store.shard(LOCAL)?;
+        local.set_conf([out, this.registry].concat());
+        with.extend(local.freeze());
+        store.checkpoint(&with).map(drop)
+    }
+}
 
 /// How a replica was created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,27 +133,14 @@ pub(crate) enum FirstState {
     Joined,
 }
 
-/// Reads the records, and the registry that this host was sent when it joined the cluster.
+/// Reads the records, and the host's own copy of the registry.
 ///
 /// # Errors
 /// If storage fails or the rows cannot be understood.
 pub(crate) fn read(store: &Store) -> Result<(ReplicaRecords, Option<Registry>), Fault> {
-    let corrupt = |what: String| Fault { kind: Kind::Corrupt, what: format!("the local shard: {what}") };
-    let (mut records, mut told, mut wrong) = (ReplicaRecords::new(), None, None);
-    store.shard(LOCAL)?.scan(&[], END, &mut |key, value| {
-        if key == TOLD {
-            told = Some(value.to_vec());
-        } else if let (Ok(shard), Some(record)) = (key.try_into(), decode(value)) {
-            records.insert(ShardId(u32::from_be_bytes(shard)), record);
-        } else {
-            wrong = Some(key.to_vec());
-        }
-        true
-    })?;
-    if let Some(key) = wrong {
-        return Err(corrupt(format!("the row {key:?} cannot be read; perhaps a newer version wrote it")));
-    }
-    let told = told.map(|bytes| Registry::decode(&bytes)).transpose().map_err(|e| corrupt(e.to_string()))?;
+    let Local { records, registry, .. } = Local::read(store)?;
+    let told = (!registry.is_empty()).then(|| Registry::decode(&registry)).transpose();
+    let told = told.map_err(|why| Fault::corrupt(format!("the host's copy of the registry: {why}")))?;
     Ok((records, told))
 }
 
@@ -106,7 +155,6 @@ pub(crate) fn add(
     new_replicas: Vec<NewReplica>,
     told: Option<&Registry>,
 ) -> Result<(), z4_store::Error> {
-    let mut local = store.shard(LOCAL)?;
     let mut frozen = Vec::new();
     let mut taken = ReplicaRecords::new();
     for NewReplica { shard, kind, replica, first_state } in new_replicas {
@@ -131,14 +179,15 @@ pub(crate) fn add(
         };
         frozen.extend(shard_store.freeze());
         let record = ReplicaRecord { kind, replica, origin, removed };
-        local.put(&shard.0.to_be_bytes(), &encode(record));
+
         taken.insert(shard, record);
     }
-    if let Some(registry) = told {
-        local.put(TOLD, &registry.encode());
-    }
-    frozen.extend(local.freeze());
-    store.checkpoint(&frozen)?;
+    Local::change(store, frozen, |local| {
+        local.records.extend(&taken);
+        if let Some(registry) = told {
+            local.registry = registry.encode();
+        }
+    })?;
     records.extend(taken);
     Ok(())
 }
@@ -192,16 +241,15 @@ pub(crate) fn remove(
     records: &mut ReplicaRecords,
     shards: &[ShardId],
 ) -> Result<(), z4_store::Error> {
-    let mut local = store.shard(LOCAL)?;
     let mut removed = ReplicaRecords::new();
     for shard in shards {
         let Some(record) = records.get(shard).filter(|record| record.replica > 0) else { continue };
         let record = ReplicaRecord { replica: 0, removed: record.replica, ..*record };
-        local.put(&shard.0.to_be_bytes(), &encode(record));
+
         removed.insert(*shard, record);
     }
-    if let Some(frozen) = local.freeze() {
-        store.checkpoint(&[frozen])?;
+    if !removed.is_empty() {
+        Local::change(store, Vec::new(), |local| local.records.extend(&removed))?;
     }
     records.extend(removed);
     Ok(())

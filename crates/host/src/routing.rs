@@ -99,6 +99,8 @@ pub struct Router {
     routes: Mutex<Routes>,
     /// The leaders of shards that have no replica here, as replica ids. Other hosts have reported them.
     pub(crate) reported_leaders: RwLock<BTreeMap<ShardId, u64>>,
+    /// Members that were found at other addresses than the registry has.
+    pub(crate) found: RwLock<BTreeMap<HostId, String>>,
     /// The functions that other hosts can call, by name.
     offered: RwLock<BTreeMap<&'static str, Offered>>,
     pub(crate) stopping: AtomicBool,
@@ -160,6 +162,7 @@ impl Router {
             routes: Mutex::default(),
             reported_leaders: RwLock::default(),
             offered: RwLock::default(),
+            found: RwLock::default(),
             stopping: AtomicBool::new(false),
             removed: AtomicBool::new(false),
         }
@@ -369,6 +372,20 @@ impl Router {
     pub(crate) fn other_leader<'r>(&self, registry: &'r Registry, shard: ShardId) -> Option<&'r Host> {
         let replica = self.local.elected(shard).or_else(|| self.reported_leader(shard))?;
         registry.host_of_replica(shard, replica).filter(|host| host.id != self.own)
+    }
+
+    /// Returns the address of a member's peer port.
+    pub(crate) fn address(&self, host: &Host) -> String {
+        self.found
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(&host.id)
+            .unwrap_or(&host.address)
+            .clone()
+    }
+
+    pub(crate) fn found(&self) -> BTreeMap<HostId, String> {
+        self.found.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Returns what this host knows about the way to replicas.

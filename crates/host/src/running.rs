@@ -139,6 +139,7 @@ impl Host {
             log_mode: config.log_mode,
             log_segments_max: config.sizes.log_segments_max,
             segment_bytes: config.sizes.segment_bytes,
+            scrub_bytes_per_second: config.sizes.scrub_rate,
             disks: Box::new(move || {
                 let (log, base) = (disks.space(&log_dir)?, disks.space(&base_dir)?);
                 Ok(Disks { log, base })

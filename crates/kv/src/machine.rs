@@ -108,6 +108,10 @@ impl Apply for Machine {
         Ok(())
     }
 
+    fn renew(&mut self, rows: &mut dyn Store, renewal: z4_types::Renewal) -> Result<(), Fault> {
+        self.state.skip_to(rows, crate::Revision(renewal.floor))
+    }
+
     fn alarm(&self, rows: &dyn Read, lead: &Lead) -> Result<Option<Alarm>, Fault> {
         let leases = lease::next_alarm(&self.state, rows, lead)?;
         let sweep = self.state.next_sweep();

@@ -77,6 +77,15 @@ pub trait Apply: Send + 'static {
         Ok(())
     }
 
+    /// Called on every replica, at the same place in the log, after a rescue or a restore has taken the shard back in time. If the
+    /// machine gives out numbers that must never go back, such as fencing tokens, raise them to the floor here.
+    ///
+    /// # Errors
+    /// As [`Apply::apply`].
+    fn renew(&mut self, _rows: &mut dyn Store, _renewal: z4_types::Renewal) -> Result<(), Fault> {
+        Ok(())
+    }
+
     /// Returns the next command that the machine itself wants to run, and when. For example, a lock table returns the time
     /// when the first lock expires. Only the leader asks. It asks after every entry, so the answer should take one or two
     /// reads at most.

@@ -4,7 +4,7 @@
 //! index. The leader sends its own to the others, and they compare it as soon as they have applied that index.
 //!
 //! # Not here
-//! - What the digest contains: `z4-store`. What happens if there is a difference: `replica.rs` stops the host.
+//! - What the digest contains: `z4-store`. What happens if there is a difference: `replica.rs` stops the replica.
 //! - Users' state machines: `replica/agreement.rs`.
 
 use std::collections::VecDeque;

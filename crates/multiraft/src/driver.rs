@@ -51,7 +51,7 @@
 //!
 //! # Not here
 //! - Checkpoints: `driver/checkpoints.rs`. Full disks: `driver/admission.rs`. Frames and snapshots: `driver/peers.rs`. Members
-//!   and leaders: `driver/members.rs`. Users' state machines: `driver/machines.rs`.
+//!   and leaders: `driver/members.rs`. Users' state machines: `driver/machines.rs`. Damage: `driver/healing.rs`.
 //! - Threads and sleeping: `runner.rs`. Whoever writes the batch ends the process if the disk fails.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -76,16 +76,19 @@ use pace::Pace;
 
 mod admission;
 mod checkpoints;
+mod healing;
 mod machines;
 mod members;
 mod memory;
 mod pace;
 mod peers;
+mod recovery;
 mod retention;
 mod stalls;
 mod ticks;
 
 pub use peers::LogOrder;
+pub use recovery::loaded_meta;
 
 /// How often to check for free memory while changes wait for it, nanoseconds.
 const ROOM_NS: u64 = 5_000_000;
@@ -199,6 +202,7 @@ pub struct Driver<M: StateMachine> {
     leaders: Arc<Leaders>,
     peers: peers::Peers,
     machines: machines::Machines,
+    healing: healing::Healing,
 }
 
 impl<M: StateMachine> Driver<M> {
@@ -241,6 +245,7 @@ impl<M: StateMachine> Driver<M> {
             leaders: Arc::default(),
             peers: peers::Peers::default(),
             machines: machines::Machines::default(),
+            healing: healing::Healing::default(),
         }
     }
 
@@ -296,6 +301,7 @@ impl<M: StateMachine> Driver<M> {
             self.tick_replicas();
             self.tick_snapshots();
             self.tick_machines();
+            self.healing.is_due = true;
         }
         self.dirty.extend(self.deadlines.due(self.now));
     }
@@ -322,6 +328,9 @@ impl<M: StateMachine> Driver<M> {
     /// If storage fails. The host must stop.
     pub fn prepare(&mut self) -> Result<Option<Batch>, Fault> {
         let (now, mono_ns) = (self.now, self.mono_ns);
+        if std::mem::take(&mut self.healing.is_due) {
+            self.tick_healing()?;
+        }
         let stalled = self.is_stalled();
         if stalled {
             self.pace.hold_up();
@@ -364,6 +373,9 @@ impl<M: StateMachine> Driver<M> {
     fn collect(&mut self, shard: ShardId) -> Result<(), Fault> {
         let Some(local) = self.replicas.get_mut(&shard) else { return Ok(()) };
         let collected = local.collect();
+        if !local.health.is_quiet() {
+            self.healing.shards.insert(shard);
+        }
         let replica = local.consensus.replica();
         let term = local.consensus.term();
         let leader = Leader { replica: local.consensus.leader(), here: local.is_leading(), term };
@@ -404,6 +416,7 @@ impl<M: StateMachine> Driver<M> {
             self.dirty.insert(shard);
         }
         self.peers.ended_write();
+        self.healing.aside = self.healing.aside.map(|batches| batches.saturating_sub(1));
         // Requests that arrived while the batch was being written can be proposed now.
         self.dirty.append(&mut self.deferred);
         Ok(())
@@ -448,8 +461,7 @@ impl<M: StateMachine> Driver<M> {
             }
             let shard_now = local.time(now, mono_ns);
             self.machines.serve(local, shard_now, true);
-            let deadline =
-                local.machine.deadline(&local.store, shard_now)?.filter(|_| local.has_taken_over());
+            let deadline = local.deadline(shard_now)?;
             self.stalls.expect(shard, deadline, shard_now.wall, self.unmoved_ns);
             if deadline.is_none_or(|at| at > shard_now.wall + ANNOUNCE_WAIT)
                 && local.consensus.announce_commit()

@@ -35,24 +35,25 @@ mod replica;
 mod replicated;
 mod room;
 mod runner;
+mod scrub;
 mod snapshot;
 mod threads;
 mod worker;
 
 pub use clock::WallClock;
-pub use driver::{DigestWatch, Driver, Input, LogOrder, Settings};
+pub use driver::{DigestWatch, Driver, Input, LogOrder, Settings, loaded_meta};
 pub use inbox::Inbox;
 pub use inbox::wake_afterwards;
 pub use leaders::{Leader, Leaders};
 pub use machine::{Admission, Applied, Read, Refuse, Refused, StateMachine};
 pub use metrics::{Histogram, Metrics};
-pub use replica::{Members, Replica, ReplicaConfig, ReplicaStatus};
+pub use replica::{Condition, Incident, IncidentKind, Members, Replica, ReplicaConfig, ReplicaStatus};
 pub use replicated::{
     Answer, Answers, Commands, Feed, FeedCursor, Logged, MachineRows, Mode, News, Proposal, Replicated,
     Unanswered, Unasked, machine_key, pack, unpack,
 };
 pub use room::{Disks, Fullness, Holding, Reserve, Room};
 pub use runner::{LogMode, NoNet, Runner, RunnerConfig};
-pub use snapshot::{SnapshotDone, SnapshotWork};
+pub use snapshot::{RepairWork, SnapshotDone, SnapshotWork};
 pub use worker::{Factory, MachineDone, MachineJob, MachineSetup};
 pub use z4_types::Fault;

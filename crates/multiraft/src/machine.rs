@@ -25,7 +25,7 @@ pub enum Refused {
     DiskFull,
     /// The shard has too many waiting calls, or cannot remember any more request ids at the moment.
     Overloaded,
-    /// The replica on this host has stopped, because its state machine has failed or hangs.
+    /// The replica on this host has stopped, because its state machine has failed or hangs, or because of damage.
     Stopped,
 }
 
@@ -104,6 +104,19 @@ pub trait StateMachine: Send {
     /// # Errors
     /// If storage fails or the rows cannot be understood.
     fn reload(&mut self, store: &ShardStore) -> Result<(), Fault>;
+
+    /// Applies the entry with which a rescue or a restore begins. Numbers that must never go back are raised here.
+    ///
+    /// # Errors
+    /// As [`StateMachine::apply`].
+    fn renew(&mut self, _store: &mut ShardStore, _renewal: z4_types::Renewal) -> Result<(), Fault> {
+        Ok(())
+    }
+
+    /// Says for people what the rows with these keys were.
+    fn describe(&self, _keys: &[z4_store::Keys]) -> String {
+        "some rows".to_owned()
+    }
 
     /// Tells the machine that this replica has become the leader.
     fn lead(&mut self);

@@ -40,6 +40,18 @@ impl Histogram {
 pub struct Metrics {
     /// The shards whose state machines are slow, each with the seconds that work has waited for it.
     pub slow_machines: std::sync::Mutex<Vec<(z4_types::ShardId, u64)>>,
+    /// The replicas that are damaged or differ from others, each with a text for people.
+    pub troubles: std::sync::Mutex<Vec<(z4_types::ShardId, String)>>,
+    /// Whether the log still has a file in which the scrub has found damage.
+    pub is_log_damaged: std::sync::atomic::AtomicBool,
+    /// How often damage was found.
+    pub damage_found: AtomicU64,
+    /// How often it was repaired.
+    pub damage_repaired: AtomicU64,
+    /// Bytes that the scrub has read.
+    pub scrubbed_bytes: AtomicU64,
+    /// The wall time at which the scrub last ended a pass, or 0.
+    pub scrubbed_at_ms: AtomicU64,
     /// Duration of the fdatasync calls of the log.
     pub fsync: Histogram,
     /// How long it takes to apply the committed entries, for each pass of the driver.

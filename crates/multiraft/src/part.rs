@@ -14,6 +14,10 @@ use z4_types::{Index, ShardId};
 
 use crate::idle::{CLAIMS_MAX, Claim, Heartbeat};
 
+mod healing;
+
+pub(crate) use healing::{Healing, LogReport};
+
 const VERSION: u8 = 1;
 /// How many bytes the header of a part has: its kind, its shard, and its length.
 const HEAD_BYTES: usize = 9;
@@ -25,6 +29,7 @@ const CHUNK: u8 = 4;
 const DIGEST: u8 = 5;
 const HEARTBEAT: u8 = 6;
 const COMPARE: u8 = 7;
+const HEALING: u8 = 8;
 
 /// The frame is not from a driver of a version that this program can read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -51,6 +56,8 @@ pub(crate) enum Part {
     Compare { to: u64, from: u64, index: Index, digest: u64, is_backed: bool },
     /// The heartbeat of all idle shards. It is for the host, not for one of its replicas.
     Heartbeat(Heartbeat),
+    /// A message about forks or damage.
+    Healing { to: u64, from: u64, what: Healing },
 }
 
 impl Part {
@@ -59,6 +66,7 @@ impl Part {
         match self {
             Self::Message(message) => message.is_urgent(),
             Self::Chunk { .. } => false,
+            Self::Healing { what, .. } => what.is_urgent(),
             Self::Offer { .. }
             | Self::Want { .. }
             | Self::Digest { .. }
@@ -74,6 +82,7 @@ impl Part {
             Self::Want { to, .. }
             | Self::Chunk { to, .. }
             | Self::Digest { to, .. }
+            | Self::Healing { to, .. }
             | Self::Compare { to, .. } => *to,
             Self::Heartbeat(_) => 0,
         }
@@ -83,7 +92,7 @@ impl Part {
     pub(crate) fn from(&self) -> Option<u64> {
         match self {
             Self::Message(message) | Self::Offer { message, .. } => Some(message.from()),
-            Self::Want { from, .. } | Self::Compare { from, .. } => Some(*from),
+            Self::Want { from, .. } | Self::Healing { from, .. } | Self::Compare { from, .. } => Some(*from),
             Self::Chunk { .. } | Self::Digest { .. } | Self::Heartbeat(_) => None,
         }
     }
@@ -101,6 +110,7 @@ impl Part {
             Self::Digest { .. } => DIGEST,
             Self::Compare { .. } => COMPARE,
             Self::Heartbeat(_) => HEARTBEAT,
+            Self::Healing { .. } => HEALING,
         };
         frame.push(kind);
         frame.extend_from_slice(&shard.0.to_le_bytes());
@@ -108,6 +118,10 @@ impl Part {
         frame.extend_from_slice(&[0; 4]);
         match self {
             Self::Message(message) => message.encode(frame),
+            Self::Healing { to, from, what } => {
+                frame.extend_from_slice([*to, *from].map(u64::to_le_bytes).as_flattened());
+                what.put(shard, frame);
+            }
             Self::Offer { stream, bytes, message } => {
                 frame.extend_from_slice([*stream, *bytes].map(u64::to_le_bytes).as_flattened());
                 message.encode(frame);
@@ -174,12 +188,12 @@ impl Parts {
             return Err(BadFrame("cut in a part"));
         }
         let mut bytes = self.rest.split_to(length);
-        let part = read(kind, &mut bytes).ok_or(BadFrame("a part that is none"))?;
+        let part = read(kind, shard, &mut bytes).ok_or(BadFrame("a part that is none"))?;
         if bytes.is_empty() { Ok((shard, part)) } else { Err(BadFrame("a part that is too long")) }
     }
 }
 
-fn read(kind: u8, bytes: &mut Bytes) -> Option<Part> {
+fn read(kind: u8, shard: ShardId, bytes: &mut Bytes) -> Option<Part> {
     match kind {
         MESSAGE => Some(Part::Message(Message::decode(bytes).ok()?)),
         OFFER => {
@@ -207,6 +221,10 @@ fn read(kind: u8, bytes: &mut Bytes) -> Option<Part> {
             let (to, from, index, digest) = (number()?, number()?, Index(number()?), number()?);
             let is_backed = bytes.try_get_u8().ok()?;
             (is_backed <= 1).then_some(Part::Compare { to, from, index, digest, is_backed: is_backed == 1 })
+        }
+        HEALING => {
+            let (to, from) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?);
+            Some(Part::Healing { to, from, what: Healing::read(shard, &bytes.split_off(0)).ok()? })
         }
         HEARTBEAT => {
             let (digest, known) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?);

@@ -84,19 +84,28 @@ impl Post {
     /// Adds a heartbeat to the frame for `host`.
     pub(crate) fn put_heartbeat(&mut self, host: &HostId, heartbeat: Heartbeat) {
         let host = self.position(host);
-        self.append(host, ShardId(0), &Part::Heartbeat(heartbeat));
+        self.append(host, ShardId(0), &Part::Heartbeat(heartbeat), true);
     }
 
     /// Adds a part to the frame for the host of its replica.
     pub(crate) fn put(&mut self, shard: ShardId, part: &Part) {
+        self.put_as(shard, part, part.is_urgent());
+    }
+
+    /// Returns the replicas of `shard` whose hosts are known.
+    pub(crate) fn replicas(&self, shard: ShardId) -> impl Iterator<Item = u64> {
+        self.routes.get(&shard).into_iter().flat_map(|routes| routes.keys().copied())
+    }
+
+    /// Adds a part to the urgent frame or the other one, so that it arrives before the next part there.
+    pub(crate) fn put_as(&mut self, shard: ShardId, part: &Part, urgent: bool) {
         let Some(&host) = self.routes.get(&shard).and_then(|routes| routes.get(&part.to())) else {
             return;
         };
-        self.append(host, shard, part);
+        self.append(host, shard, part, urgent);
     }
 
-    fn append(&mut self, host: usize, shard: ShardId, part: &Part) {
-        let urgent = part.is_urgent();
+    fn append(&mut self, host: usize, shard: ShardId, part: &Part, urgent: bool) {
         let frame = &mut self.hosts[host].1[usize::from(urgent)];
         part.encode(shard, frame);
         let enough = if urgent { URGENT_FRAME_BYTES } else { FRAME_BYTES };

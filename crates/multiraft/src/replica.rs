@@ -11,15 +11,19 @@
 //! - How a snapshot gets to this host: `snapshot/`. Sending messages: `post.rs`.
 
 mod agreement;
+mod doubt;
+mod health;
+mod repair;
+mod status;
 mod threaded;
 
 pub(crate) use agreement::Heard;
+pub use health::{Incident, IncidentKind};
+pub use status::{Condition, Members, ReplicaStatus};
 
 use std::collections::VecDeque;
 
-use z4_consensus::{
-    Config, Error, Membership, Message, Node, PeerProgress, ReadBack, Recovered, SnapshotMark,
-};
+use z4_consensus::{Config, Error, Membership, Message, Node, ReadBack, Recovered, SnapshotMark, Takeover};
 use z4_store::ShardStore;
 use z4_types::limits::PROPOSALS_INFLIGHT_MAX;
 use z4_types::{Entry, EntryKind, Fault, HardState, Index, Kind, Millis, PlantedBug, ShardId, Term, Time};
@@ -58,77 +62,8 @@ pub struct ReplicaConfig {
     pub forget_from: Option<Index>,
     /// Reads older entries from the log.
     pub read_back: Box<dyn ReadBack>,
-}
-
-/// The state of a replica, for `info` and metrics.
-#[derive(Debug, Clone)]
-pub struct ReplicaStatus {
-    /// Whether the replica has stopped because of its state machine. See [`crate::Driver::stopped`].
-    pub stopped: bool,
-    /// The shard that the replica belongs to.
-    pub shard: ShardId,
-    /// The id of this replica.
-    pub replica: u64,
-    /// Whether this replica is the leader.
-    pub leading: bool,
-    /// The replica id of the leader, or 0 if it is not known.
-    pub leader: u64,
-    /// Current term.
-    pub term: Term,
-    /// The replica that this one voted for in this term, or 0.
-    pub vote: u64,
-    /// Commit index.
-    pub commit: Index,
-    /// Applied index.
-    pub applied: Index,
-    /// The last entry whose changes are in the database on disk.
-    pub durable: Index,
-    /// Last index of the log.
-    pub last: Index,
-    /// The digest of all changes up to the applied index.
-    pub digest: u64,
-    /// Digests at earlier indexes, oldest first. Other replicas keep theirs for the same indexes.
-    pub digests: Vec<(Index, u64)>,
-    /// The members of the shard, according to the applied entries.
-    pub membership: Membership,
-    /// What the leader knows about each member. Empty on other replicas.
-    pub progress: Vec<PeerProgress>,
-}
-
-impl ReplicaStatus {
-    /// Returns whether the other voters have no majority without this replica, as far as it knows. If this replica
-    /// were gone now, the shard could not elect a leader.
-    #[must_use]
-    pub fn is_irreplaceable(&self) -> bool {
-        let members = &self.membership;
-        let counts = |voters: &&Vec<u64>| voters.len() <= 2 && voters.contains(&self.replica);
-        [&members.voters, &members.voters_outgoing].iter().any(counts)
-    }
-}
-
-/// What the controller needs to know before it changes the members of a shard.
-#[derive(Debug, Clone)]
-pub struct Members {
-    /// The id of the replica on this host.
-    pub replica: u64,
-    /// Whether the replica on this host is the leader.
-    pub leading: bool,
-    /// The replica id of the leader, or 0 if it is not known.
-    pub leader: u64,
-    /// Current term.
-    pub term: Term,
-    /// Commit index.
-    pub commit: Index,
-    /// The members, according to the applied entries.
-    pub membership: Membership,
-    /// What the leader knows about each member. Empty on other replicas.
-    pub progress: Vec<PeerProgress>,
-    /// Whether `membership` is certainly the newest, so that replicas that are no longer in it can be deleted. This
-    /// is the case if the leader has applied an entry of its own term, no change is in progress, and an entry after
-    /// the last change is committed.
-    pub settled: bool,
-    /// Whether leadership is being handed over.
-    pub transferring: bool,
+    /// Set if the log was damaged: what is left of it.
+    pub remains: Option<z4_wal::Remains>,
 }
 
 /// What a replica wants the driver to do next: write to the log, send messages, or install a snapshot.
@@ -172,6 +107,7 @@ pub struct Replica<M: StateMachine> {
     /// Whether a snapshot is being installed.
     pub(crate) installing: bool,
     pub(crate) digests: Digests,
+    pub(crate) health: health::Health,
     pub(crate) clock: ShardClock,
     /// Which writes the state machine was told to accept.
     pub(crate) admission: Admission,
@@ -190,6 +126,9 @@ impl<M: StateMachine> Replica<M> {
             what: format!("shard {}: the members in the base cannot be read", config.shard),
         })?;
         let durable = meta.applied;
+        let committed = config.entries.iter().take_while(|entry| entry.index <= config.hard_state.commit);
+        let health = health::Health::new(meta.history.clone(), committed);
+        let open = if config.remains.is_some() { Node::open_quietly } else { Node::open };
         let recovered = Recovered {
             hard_state: config.hard_state,
             membership,
@@ -199,9 +138,9 @@ impl<M: StateMachine> Replica<M> {
         };
         let raft_config =
             Config { shard: config.shard, replica: config.replica, election_seed: config.election_seed };
-        Ok(Self {
+        let mut this = Self {
             shard: config.shard,
-            consensus: Node::open(&raft_config, recovered)?.with_quiet_commits(),
+            consensus: open(&raft_config, recovered)?.with_quiet_commits(),
             store,
             machine,
             threaded: None,
@@ -221,16 +160,28 @@ impl<M: StateMachine> Replica<M> {
             installing: false,
             digests: Digests::default(),
             admission: Admission::All,
-        })
+            health,
+        };
+        if let Some(remains) = config.remains {
+            this.begin_doubt(remains);
+        }
+        Ok(this)
     }
 
     /// Receives a message from another replica. Messages for another replica id are ignored.
     ///
     /// # Errors
-    /// If the consensus engine has failed, or the disk has lost what this replica had promised to others.
+    /// If the consensus engine has failed.
     pub(crate) fn step(&mut self, message: Message) -> Result<(), Fault> {
+        let is_answer = message.is_answer();
         match self.consensus.step(message) {
             Ok(()) => Ok(()),
+            // A follower that has committed more than its leader has is on the other side of a fork, and will find that out.
+            Err(Error::Inconsistent(..)) if is_answer => Ok(()),
+            Err(Error::Inconsistent(_, why)) => {
+                self.doubt_log(&why);
+                Ok(())
+            }
             Err(error @ (Error::NotMine { .. } | Error::Refused(..))) => {
                 tracing::debug!(%error, "a message was ignored");
                 Ok(())
@@ -256,7 +207,11 @@ impl<M: StateMachine> Replica<M> {
         {
             return Ok(());
         }
-        if let Some(data) = self.machine.entry(&self.store, now)? {
+        let data = match self.machine.entry(&self.store, now) {
+            Ok(data) => data,
+            Err(fault) => return self.survive(fault, None),
+        };
+        if let Some(data) = data {
             assert!(!data.is_empty(), "an empty entry is the engine's own");
             let (index, term) = self.consensus.propose(data)?;
             self.machine.proposed(index, term);
@@ -273,9 +228,21 @@ impl<M: StateMachine> Replica<M> {
         self.leading && self.store.meta().term == self.lead_term && self.confirmation == Confirmation::Done
     }
 
+    /// Returns the wall time at which this leader should propose, even if no write arrives.
+    pub(crate) fn deadline(&mut self, now: Time) -> Result<Option<Millis>, Fault> {
+        if self.is_paused() {
+            return Ok(None);
+        }
+        match self.machine.deadline(&self.store, now) {
+            Ok(at) => Ok(at.filter(|_| self.has_taken_over())),
+            Err(fault) => self.survive(fault, None).map(|()| None),
+        }
+    }
+
     /// Returns whether this replica has nothing to do and waits for nothing, so that it could hibernate.
     pub(crate) fn is_idle(&self) -> bool {
         self.machine.may_hibernate()
+            && self.health.is_quiet()
             && self.stopped().is_none()
             && self.consensus.is_idle()
             && (self.has_taken_over() || !self.consensus.is_leader())
@@ -296,7 +263,7 @@ impl<M: StateMachine> Replica<M> {
         let mut out = Collected::default();
         // After a restart there can be many entries to apply again. They are taken in portions, so that checkpoints
         // can keep up. But messages must not wait for a machine on another thread, which has its own limit.
-        while (self.committed_bytes < COMMITTED_BYTES_MAX || self.is_threaded())
+        while (self.committed_bytes < COMMITTED_BYTES_MAX || self.is_threaded() || self.is_paused())
             && !self.installing
             && let Some(ready) = self.consensus.ready()
         {
@@ -313,6 +280,7 @@ impl<M: StateMachine> Replica<M> {
             self.committed_bytes += ready.committed.iter().map(|entry| entry.data.len()).sum::<usize>();
             self.log_bytes +=
                 ready.committed.iter().map(|entry| entry.data.len() as u64 + ENTRY_WEIGHT_BYTES).sum::<u64>();
+            self.note_committed(&ready.committed);
             self.committed.extend(ready.committed);
             for read in ready.reads {
                 if let Some(slot) =
@@ -350,7 +318,9 @@ impl<M: StateMachine> Replica<M> {
     /// If storage fails or the rows cannot be understood.
     pub(crate) fn installed(&mut self) -> Result<(), Fault> {
         self.store.reset_to_base()?;
-        self.machine.reload(&self.store)?;
+        self.repaired("with a copy of the leader's rows");
+        self.health.history = self.store.meta().history.clone();
+        self.load_machine()?;
         self.durable = self.store.meta().applied;
         self.digests = Digests::default();
         self.installing = false;
@@ -414,19 +384,18 @@ impl<M: StateMachine> Replica<M> {
         let mut bytes = 0;
         while bytes < APPLIED_BYTES_MAX
             && !self.is_threaded()
+            && self.store.meta().applied < self.apply_limit()
             && let Some(entry) = self.take_committed()
         {
             progress = true;
             bytes += entry.data.len();
-            match entry.kind {
-                EntryKind::Normal if entry.data.is_empty() => {}
-                EntryKind::Normal => self.machine.apply(&mut self.store, &entry, self.leading)?,
-                EntryKind::Membership => self.apply_membership(&entry)?,
+            if let Err(fault) = self.apply_entry(&entry) {
+                let at = entry.index;
+                self.put_back(entry);
+                return self.survive(fault, Some(at)).map(|()| true);
             }
-            self.store.set_applied(entry.index, entry.term);
-            self.consensus.applied(entry.index);
-            if let Err(theirs) = self.digests.applied(entry.index, self.store.digest()) {
-                return Err(self.diverged(entry.index, theirs));
+            if self.digests.applied(entry.index, self.store.digest()).is_err() {
+                self.diverged(entry.index);
             }
             if let Some(watch) = watch {
                 watch(self.shard, &entry, self.store.digest());
@@ -438,6 +407,33 @@ impl<M: StateMachine> Replica<M> {
         let now = self.time(wall, mono_ns);
         progress |= self.serve_reads(now)?;
         Ok(progress)
+    }
+
+    fn apply_entry(&mut self, entry: &Entry) -> Result<(), Fault> {
+        let is_unloaded = self.health.repair.as_ref().is_some_and(|repair| repair.is_unloaded);
+        match entry.kind {
+            EntryKind::Normal if entry.data.is_empty() => {}
+            _ if is_unloaded => return Err(Fault::corrupt("the machine has not read its rows")),
+            EntryKind::Normal => self.machine.apply(&mut self.store, entry, self.leading)?,
+            EntryKind::Membership => {
+                if let Some(takeover) = Takeover::of(entry) {
+                    self.machine.renew(&mut self.store, takeover.renewal)?;
+                }
+                self.apply_membership(entry)?;
+            }
+        }
+        self.store.set_applied(entry.index, entry.term);
+        self.store.note_entry(entry);
+        if entry.index > self.health.replays_until {
+            self.consensus.applied(entry.index);
+        }
+        Ok(())
+    }
+
+    /// Makes `entry` the next one to be applied.
+    fn put_back(&mut self, entry: Entry) {
+        self.committed_bytes += entry.data.len();
+        self.committed.push_front(entry);
     }
 
     /// Removes the next committed entry from those that wait to be applied.
@@ -453,7 +449,13 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn apply_membership(&mut self, entry: &Entry) -> Result<(), Fault> {
-        let membership = self.consensus.apply_membership(entry)?;
+        let membership = if entry.index > self.health.replays_until {
+            self.consensus.apply_membership(entry)?
+        } else {
+            Membership::decode(&self.store.meta().conf)
+                .and_then(|before| before.after(entry))
+                .expect("it was applied before")
+        };
         tracing::info!(shard = %self.shard, index = %entry.index, ?membership, "members have changed");
         self.store.set_conf(membership.encode());
         Ok(())
@@ -469,7 +471,11 @@ impl<M: StateMachine> Replica<M> {
             progress = true;
             let (_, _, reads) = self.confirmed_reads.pop_front().expect("looked at above");
             for read in reads {
-                read(Ok(Applied { machine: &mut self.machine, store: &mut self.store, now }))?;
+                let done = read(Ok(Applied { machine: &mut self.machine, store: &mut self.store, now }));
+                // A read changes nothing, so damage only fails that read.
+                done.or_else(|fault| {
+                    if fault.kind == Kind::Corrupt && self.finds_damage() { Ok(()) } else { Err(fault) }
+                })?;
             }
         }
         Ok(progress)
@@ -478,29 +484,25 @@ impl<M: StateMachine> Replica<M> {
     /// Returns the applied state. Returns None before the first snapshot has arrived, while one is being
     /// installed, and if the replica has stopped.
     pub(crate) fn applied(&mut self, now: Time) -> Option<Applied<'_, M>> {
-        if self.installing || self.stopped().is_some() || self.store.meta().applied == Index(0) {
+        if self.installing
+            || self.stopped().is_some()
+            || self.is_paused()
+            || self.store.meta().applied == Index(0)
+        {
             return None;
         }
         Some(Applied { machine: &mut self.machine, store: &mut self.store, now })
     }
 
     /// Compares the state at `index` with that of the leader, now or as soon as it is applied here.
-    ///
-    /// # Errors
-    /// If they are different. This replica must stop.
-    pub(crate) fn compare(&mut self, index: Index, digest: u64) -> Result<(), Fault> {
-        self.digests.compare(index, digest).map_err(|theirs| self.diverged(index, theirs))
+    pub(crate) fn compare(&mut self, index: Index, digest: u64) {
+        if self.digests.compare(index, digest).is_err() {
+            self.diverged(index);
+        }
     }
 
-    fn diverged(&self, index: Index, theirs: u64) -> Fault {
-        let what = format!(
-            "shard {}: at entry {index} the state of replica {} has another digest than the leader's ({theirs:016x}): \
-             one of them is damaged, or a defect; stop this host, keep its directories for a report, and let it join \
-             again with empty ones",
-            self.shard,
-            self.consensus.replica()
-        );
-        Fault { kind: Kind::Corrupt, what }
+    fn diverged(&mut self, index: Index) {
+        self.differ(index, &format!("at entry {index} its rows differ from those of the leader"));
     }
 
     /// Refuses everything that waits, because the replica is removed from this host.
@@ -519,48 +521,8 @@ impl<M: StateMachine> Replica<M> {
         self.leading
     }
 
-    /// Returns the state of the replica, for `info` and metrics.
-    pub(crate) fn status(&self) -> ReplicaStatus {
-        ReplicaStatus {
-            stopped: self.stopped().is_some(),
-            shard: self.shard,
-            replica: self.consensus.replica(),
-            leading: self.leading,
-            leader: self.consensus.leader(),
-            term: self.consensus.term(),
-            vote: self.consensus.vote(),
-            commit: self.consensus.commit(),
-            applied: self.store.meta().applied,
-            durable: self.durable,
-            last: self.consensus.last(),
-            digest: self.store.digest(),
-            digests: self.digests.all(),
-            membership: self.consensus.membership().clone(),
-            progress: self.consensus.progress(),
-        }
-    }
-
-    /// Returns what the controller needs to know about the members.
-    pub(crate) fn members(&self) -> Members {
-        let term = self.consensus.term();
-        Members {
-            replica: self.consensus.replica(),
-            leading: self.leading,
-            leader: self.consensus.leader(),
-            term,
-            commit: self.consensus.commit(),
-            membership: self.consensus.membership().clone(),
-            progress: self.consensus.progress(),
-            settled: self.leading
-                && self.store.meta().term == term
-                && !self.consensus.is_changing()
-                && self.consensus.is_confirmed(),
-            transferring: self.consensus.is_transferring(),
-        }
-    }
-
     fn follow_role(&mut self) {
-        let (leads, term) = (self.consensus.is_leader() && self.stopped().is_none(), self.consensus.term());
+        let (leads, term) = (self.consensus.is_leader() && self.may_lead(), self.consensus.term());
         if leads == self.leading && (!leads || term == self.lead_term) {
             return;
         }

@@ -155,6 +155,8 @@ pub struct Replicated {
     /// The time of the last log entry.
     time: Time,
     feed: Arc<Feed>,
+    /// The last entry that the feed was told of.
+    fed: Index,
     admission: Admission,
     waiting: VecDeque<Proposal>,
     /// Who waits for the results of the log entry that was built last. Its index is not known yet.
@@ -199,6 +201,7 @@ impl Replicated {
             proposal_bytes: 0,
             time: executor::stored_time(store)?,
             feed: Arc::new(Feed::new(store.meta().applied)),
+            fed: Index(0),
             admission: Admission::All,
             waiting: VecDeque::new(),
             packed: Proposed::default(),
@@ -306,7 +309,7 @@ impl Replicated {
 
     /// Passes the results of an entry to its callers and to watchers. Its changes are in the rows.
     pub(crate) fn executed(&mut self, entry: &Entry, executed: Executed) {
-        self.time = executed.time;
+        (self.time, self.fed) = (executed.time, entry.index);
         self.feed.applied(entry.index, executed.events);
         if !self.is_awaited(entry) {
             return;
@@ -432,9 +435,22 @@ impl StateMachine for Replicated {
     }
 
     fn reload(&mut self, store: &ShardStore) -> Result<(), Fault> {
+        if store.meta().applied < std::mem::take(&mut self.fed) {
+            // The rows were rewound, and watchers must not get their events twice.
+            self.dismiss_watchers(store.meta().applied);
+        }
         self.read_rows(store)?;
         self.feed.jumped(store.meta().applied);
         Ok(())
+    }
+
+    fn renew(&mut self, store: &mut ShardStore, renewal: z4_types::Renewal) -> Result<(), Fault> {
+        self.dismiss_watchers(store.meta().applied);
+        self.inline
+            .as_mut()
+            .expect("other machines get their entries in jobs")
+            .0
+            .renew(&mut MachineRows(store), renewal)
     }
 
     fn lead(&mut self) {

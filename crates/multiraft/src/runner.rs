@@ -6,12 +6,13 @@
 //! (`worker/pool.rs`).
 //!
 //! # Caveats
-//! - Any error of the log, and any fault of a shard that runs on its thread, ends the driver. The host stops and
+//! - Any error of the log, and any fault but damage of a shard that runs on its thread, ends the driver. The host stops and
 //!   says why. A failed fsync is
 //!   never tried again. A checkpoint that finds the disk full is tried again, and the log keeps everything until one
 //!   succeeds.
 
 mod disks;
+mod housekeeping;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering::Relaxed;
@@ -33,19 +34,13 @@ use crate::machine::{Refused, StateMachine};
 use crate::metrics::Metrics;
 use crate::replica::ReplicaStatus;
 use crate::room::{Disks, Fullness, Reserve, Room};
+use crate::scrub::Hurry;
 use crate::snapshot::{SnapshotDone, SnapshotWork};
 use crate::threads::{self, CheckpointJob, FULL_RETRY, LogJob, Shared, Turn};
 use crate::worker::{MachineDone, MachineJob, Pool};
 
 /// If nothing was written for this long, the log marks its last batch as complete.
 const SEAL_AFTER_NS: u64 = 50_000_000;
-/// How often metrics are updated.
-const HOUSEKEEPING_NS: u64 = 500_000_000;
-/// While a replica needs the log after a snapshot, it may be this many times as long as the usual log and the snapshot together.
-const KEPT_LOG_FACTOR: u64 = 4;
-/// How often a checkpoint is written while the disk is nearly full. The checkpoint frees the space of finished
-/// tasks.
-const LOW_CHECKPOINT_NS: u64 = 5_000_000_000;
 /// How long a host that stops waits for users' state machines: once for their answers, and once for their `drop`.
 const MACHINE_PATIENCE: Duration = Duration::from_millis(500);
 
@@ -66,6 +61,8 @@ pub struct RunnerConfig {
     pub log_segments_max: u64,
     /// The size of a file of the log, bytes.
     pub segment_bytes: u64,
+    /// How fast the scrub reads. 0 turns it off.
+    pub scrub_bytes_per_second: u64,
     /// Returns the free space of the disks. Called up to fifty times a second.
     pub disks: Box<dyn Fn() -> std::io::Result<Disks> + Send>,
     /// How much disk space is reserved for work that frees space.
@@ -102,6 +99,7 @@ pub(crate) enum Letter<M: StateMachine> {
     /// Another thread has failed.
     Failed(Fault),
     Look(Look<M>),
+    Scrub(Hurry),
     Stop,
 }
 
@@ -140,7 +138,13 @@ impl<M: StateMachine + 'static> Runner<M> {
             threads::start_checkpoints(driver.store().clone(), shared.clone())?;
         let (snapshots, snapshot_turn, snapshots_thread) =
             threads::start_snapshots(driver.store().clone(), shared.clone())?;
-        let mut others = vec![spares_thread, checkpoints_thread, snapshots_thread];
+        let (scrub, scrub_thread) = crate::scrub::start(
+            driver.store().clone(),
+            wal.reader(),
+            config.scrub_bytes_per_second,
+            shared.clone(),
+        )?;
+        let mut others = vec![spares_thread, scrub_thread, checkpoints_thread, snapshots_thread];
         let leaders = driver.leaders();
         let log = match config.log_mode {
             LogMode::Inline => Log::Inline(Box::new(wal)),
@@ -159,6 +163,7 @@ impl<M: StateMachine + 'static> Runner<M> {
                 shared: &shared,
                 log,
                 spares,
+                scrub,
                 checkpoints,
                 turns: [checkpoint_turn, snapshot_turn],
                 snapshots,
@@ -233,6 +238,11 @@ impl<M: StateMachine + 'static> Runner<M> {
         self.look(move |driver| reply(driver.status()));
     }
 
+    /// Reads all data from the disk at full speed, and then calls `done`. If the host stops first, `done` is dropped.
+    pub fn scrub(&self, done: impl FnOnce() + Send + 'static) {
+        drop(self.inbox.push(Letter::Scrub(Box::new(done))));
+    }
+
     /// Returns the counters.
     #[must_use]
     pub fn metrics(&self) -> &Arc<Metrics> {
@@ -278,6 +288,7 @@ struct Shell<'a, M: StateMachine> {
     shared: &'a Shared<M>,
     log: Log,
     spares: Sender<()>,
+    scrub: Sender<Hurry>,
     checkpoints: Sender<CheckpointJob>,
     /// The disk priorities of the threads for checkpoints and for snapshots.
     turns: [Turn; 2],
@@ -353,6 +364,7 @@ impl<M: StateMachine> Shell<'_, M> {
             Letter::Snapshot(done) => self.driver.snapshot_done(*done)?,
             Letter::Machine(done) => self.driver.machine_done(done)?,
             Letter::LogFull => self.log_full(),
+            Letter::Scrub(done) => drop(self.scrub.send(done)),
             Letter::Look(look) => look(self.driver),
             Letter::Checkpointed(frozen, result) => self.checkpointed(frozen, result)?,
             Letter::Failed(fault) => return Err(fault),
@@ -501,48 +513,6 @@ impl<M: StateMachine> Shell<'_, M> {
             Err(error) => return Err(error.into()),
         }
         Ok(())
-    }
-
-    fn housekeep(&mut self) {
-        let now = self.shared.clock.monotonic_ns();
-        let shared = self.shared;
-        let metrics = &shared.metrics;
-        match (self.driver.is_stalled(), self.stalled_since_ns) {
-            (true, None) => self.stalled_since_ns = Some(now),
-            (false, Some(since)) => {
-                metrics.stalled_ns.fetch_add(now - since, Relaxed);
-                self.stalled_since_ns = None;
-            }
-            _ => {}
-        }
-        self.hurry_checkpoints();
-        self.look_at_disks(now);
-        if now < self.housekept_ns {
-            return;
-        }
-        self.housekept_ns = now + HOUSEKEEPING_NS;
-        metrics.delta_bytes.store(self.driver.delta_bytes() as u64, Relaxed);
-        metrics.wall_ahead_ms.store(self.driver.wall_ahead_ms().cast_unsigned(), Relaxed);
-        let RunnerConfig { log_segments_max: usual, segment_bytes, .. } = self.config;
-        let kept = |sent: u64| usual.saturating_add(sent / segment_bytes).saturating_mul(KEPT_LOG_FACTOR);
-        if metrics.log_segments.load(Relaxed) > self.driver.keeps_log_for().map_or(usual, kept) {
-            self.driver.want_checkpoint();
-        }
-        *metrics.slow_machines.lock().unwrap_or_else(PoisonError::into_inner) = self.driver.slow().collect();
-        let fullness = self.room.fullness();
-        if fullness >= Fullness::Full && now >= self.low_checkpoint_ns {
-            self.low_checkpoint_ns = now + LOW_CHECKPOINT_NS;
-            self.driver.want_checkpoint();
-        }
-        self.say_fullness(now);
-        self.want_spares();
-    }
-
-    /// Asks for new log files, unless the disk is nearly full. The log can work without them.
-    fn want_spares(&self) {
-        if self.room.fullness() < Fullness::Full {
-            let _ = self.spares.send(());
-        }
     }
 
     fn seal(&mut self) -> Result<(), Fault> {

@@ -72,12 +72,12 @@ impl<M: StateMachine> Clone for Shared<M> {
 
 impl<M: StateMachine> Shared<M> {
     /// Sends a message to the driver. Does nothing if the driver has ended.
-    fn tell(&self, letter: Letter<M>) {
+    pub(crate) fn tell(&self, letter: Letter<M>) {
         drop(self.inbox.push(letter));
     }
 
     /// Starts a thread. If the thread fails or panics, the driver is told.
-    fn spawn(
+    pub(crate) fn spawn(
         self,
         name: &'static str,
         work: impl FnOnce(&Self) -> Result<(), Fault> + Send + 'static,
@@ -106,7 +106,7 @@ pub(crate) struct Turn(Arc<OnceLock<DiskTurn>>);
 
 impl Turn {
     /// Called by the thread itself when it begins. Sets its first priority.
-    fn begin(&self, urgency: Urgency) {
+    pub(crate) fn begin(&self, urgency: Urgency) {
         self.0.set(DiskTurn::of_this_thread()).expect("a turn is one thread's");
         self.ask(urgency);
     }
@@ -151,6 +151,11 @@ pub(crate) fn obey(wal: &mut Wal, order: LogOrder) {
     match order {
         LogOrder::Release(shard, through) => wal.release(shard, through),
         LogOrder::Forget(shard) => wal.forget(shard),
+        LogOrder::DropAside => {
+            if let Err(error) = wal.drop_aside() {
+                tracing::warn!(%error, "the damaged log stays until the next start");
+            }
+        }
     }
 }
 

@@ -44,7 +44,19 @@ impl Change {
     #[must_use]
     pub fn is_about_placement(&self) -> bool {
         let subject = self.kind.split('-').next().unwrap_or_default();
-        ["host", "shard", "replica", "replication", "grace", "invitation", "buckets"].contains(&subject)
+        [
+            "host",
+            "shard",
+            "replica",
+            "replication",
+            "grace",
+            "invitation",
+            "buckets",
+            "damage",
+            "recovery",
+            "backup",
+        ]
+        .contains(&subject)
     }
 }
 
@@ -112,6 +124,7 @@ impl Registry {
         for new in self.invited.iter().filter(|each| !old.invited.contains(each)) {
             found.push(("host-invited", format!("the host at {} may join", new.address)));
         }
+        found.extend(self.recovery_since(old));
         found.extend(self.buckets.change_since(&old.buckets));
         found.extend(self.access.changes_since(&old.access));
         found.extend(

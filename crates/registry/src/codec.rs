@@ -32,6 +32,7 @@ use crate::registry::{Invitation, Note, Policies, Registry};
 use crate::role::Role;
 use crate::shard::{Replica, Shard, Stop};
 use crate::shards::Shards;
+use crate::{Recovery, RecoveryCommand, Refill, Survivors};
 
 /// The earlier versions were never released.
 const VERSION: u8 = 7;
@@ -39,8 +40,7 @@ const VERSION: u8 = 7;
 messages! {
     Registry {
         1 cluster, 2 first_instance, 3 name, 4 replication, 5 hosts, 6 shards, 7 next_shard, 8 grace_ms, 9 backlog,
-        10 sequence, 11 buckets, 12 next_replica, 13 policies, 14 invited, 15 access, 16 note
-    }
+        10 sequence, 11 buckets, 12 next_replica, 13 policies, 14 invited, 15 access, 16 note, 17 recovery }
     Host {
         1 id, 2 address, 3 doors, 4 tags, 5 tagged_by_operator, 6 kinds, 7 announced, 8 liveness, 9 instance, 10 status,
         11 former, 12 secured
@@ -53,7 +53,10 @@ messages! {
     Stop { 1 index, 2 text }
     Placement { 1 voters, 2 spread, 3 required, 4 forbidden, 5 learners, 6 cover, 7 pinned, 8 avoided }
     Learners { 1 count, 2 tags }
-    Policies { 1 version, 2 list }
+    Policies { 1 version, 2 list, 3 floor, 4 is_held }
+    Recovery { 1 is_settling, 2 is_restoring, 3 backed_up_at }
+    Survivors { 1 shard, 2 replicas }
+    Refill { 1 kind, 2 name, 3 placement }
     Invitation { 1 address, 2 learner }
     Buckets { 1 places, 2 finished, 3 current, 4 retiring, 5 parents }
     Assignment { 1 holder, 2 wanted, 3 since }
@@ -106,6 +109,15 @@ one_of! {
         32 Access(1 command)
         33 Note { 1 kind, 2 text }
         34 By { 1 user, 2 command }
+        35 Recovery(1 command)
+    }
+    RecoveryCommand, "this command about recovery is unknown" {
+        1 Rescue { 1 floor, 2 lost, 3 shards }
+        2 Restore { 1 floor, 2 shards, 3 registry }
+        3 Settle { 1 floor, 2 holders }
+        4 Finish { 1 floor }
+        5 Release
+        6 BackedUp { 1 at }
     }
     z4_access::Command, "this command about users is unknown" {
         1 CreateUser { 1 name, 2 user }

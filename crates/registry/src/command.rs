@@ -244,6 +244,8 @@ pub enum Command {
         /// What [`Registry::next_levelling`] has returned.
         step: VoterMove,
     },
+    /// Takes a step of a rescue or a restore, or notes a backup.
+    Recovery(crate::RecoveryCommand),
     /// Changes users or roles.
     Access(z4_access::Command),
     /// Writes a change of another shard to the feed.
@@ -320,6 +322,7 @@ impl Command {
                     Note { number: registry.note.number + 1, kind: kind.clone(), text: text.clone() };
                 Ok(())
             }
+            Self::Recovery(command) => registry.recover(command),
             Self::By { command, .. } => command.run(registry),
             Self::Invite { address, learner } => registry.invite(address, *learner),
             Self::Withdraw { address } => {

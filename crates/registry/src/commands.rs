@@ -10,6 +10,7 @@ mod drain_host;
 mod invite;
 mod left;
 mod liveness;
+pub(crate) mod recovery;
 mod remove_host;
 mod replace_host;
 mod replicas;

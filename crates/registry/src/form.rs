@@ -125,6 +125,7 @@ impl Registry {
             invited: Vec::new(),
             access: Default::default(),
             note: Default::default(),
+            recovery: Default::default(),
         }
     }
 

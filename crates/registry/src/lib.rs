@@ -70,6 +70,7 @@ pub use buckets::{BucketCommand, BucketProgress, Buckets, Move};
 pub use changes::Change;
 pub use codec::Malformed;
 pub use command::Command;
+pub use commands::recovery::{Recovery, RecoveryCommand, Refill, Survivors};
 pub use form::Layout;
 pub use host::{FOR_CLIENTS, Host, HostStatus, Liveness};
 pub use limits::{

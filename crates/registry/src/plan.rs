@@ -66,6 +66,11 @@ impl Registry {
         let start = changed.last().copied().unwrap_or(ShardId(0));
         let concerns_all = (&self.hosts, self.replication) != (&before.hosts, before.replication);
         let mut moves = self.moves();
+        // A shard that is restored has a replica already, which waits for its rows.
+        let new: Vec<_> = changed
+            .iter()
+            .filter(|id| id.0 >= before.next_shard && self.replicas_of(**id).is_empty())
+            .collect();
         self.repair(ShardId(0), &mut moves);
         for shard in &changed {
             self.repair(*shard, &mut moves);
@@ -79,7 +84,7 @@ impl Registry {
                 }
             }
         }
-        for shard in changed.iter().filter(|shard| shard.0 >= before.next_shard) {
+        for shard in new {
             self.shards.update(*shard, |shard| shard.start(before.is_known()));
         }
         // A new shard goes to the emptiest hosts anyway, and searching all shards would make creating them slow.

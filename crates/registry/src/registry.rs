@@ -51,6 +51,8 @@ pub struct Registry {
     pub access: Arc<Access>,
     /// The last change in another shard that was written to the feed.
     pub note: Note,
+    /// What is known about rescues, restores and backups.
+    pub recovery: crate::Recovery,
 }
 
 /// A change that happens in another shard. The feed has it too, because it is also the audit trail.
@@ -80,6 +82,10 @@ pub struct Policies {
     pub version: u64,
     /// The settings of each pattern, encoded by the state machine of tasks.
     pub list: BTreeMap<String, Vec<u8>>,
+    /// Tokens and etags are above this number. A rescue or a restore raises it.
+    pub floor: u64,
+    /// Whether nothing is delivered and no schedule fires, as after a restore.
+    pub is_held: bool,
 }
 
 impl Registry {

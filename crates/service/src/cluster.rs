@@ -90,7 +90,7 @@ impl<'a> Cluster<'a> {
         Changed: Future<Output = Result<T, Error>>,
     {
         self.0.authorize(Verb::Operate, Resource::Cluster)?;
-        self.0.write(change(self.0.session.signed_handle())).await
+        self.0.write(change(self.0.session.signed_handle())).await.map_err(|failure| self.advised(failure))
     }
 
     /// Moves the clock of a server for tests, and returns its new time when everything that is due has happened. If the
@@ -207,7 +207,22 @@ impl<'a> Cluster<'a> {
     /// unknown.
     async fn begin_change(self) -> Result<(), Failure> {
         self.0.authorize(Verb::Operate, Resource::Any(Realm::Shards))?;
-        self.catch_up().await
+        self.catch_up().await.map_err(|failure| self.advised(failure))
+    }
+
+    /// Without a majority it does not help to try again, so the failure says what does.
+    fn advised(self, failure: Failure) -> Failure {
+        match self.0.handle().majority_advice().filter(|_| failure.kind.is_temporary()) {
+            Some(advice) => {
+                let done = if failure.kind == Kind::OutcomeUnknown {
+                    "the change was not confirmed"
+                } else {
+                    "nothing was done"
+                };
+                Failure::new(failure.kind, reason::NO_LEADER, format!("{done}: {advice}"))
+            }
+            None => failure,
+        }
     }
 
     /// Checks that the caller may do `verb` to the shard with this name or number. A refusal does not tell whether it exists.

@@ -9,6 +9,7 @@
 //! | [`Call::schedules`] | schedules and their history |
 //! | [`Call::keys`] | the key-value store |
 //! | [`Call::cluster`] | hosts, shards and replicas, and the audit trail |
+//! | [`Call::recovery`] | scrubs, rescues, backups and restores |
 //! | [`Call::users`] | users, roles, tokens and quotas |
 //!
 //! ```
@@ -59,6 +60,7 @@ mod metric;
 mod passwords;
 mod queues;
 mod quotas;
+mod recovery;
 mod refusals;
 mod reuse;
 mod schedules;
@@ -83,6 +85,7 @@ pub use keys::{KEY_STORE, KeyFeed, KeyNews, Keys, with_keys};
 pub use metric::{Combine, Metric, Reading};
 pub use queues::{EVENTS_WAIT_MAX, Purged, QueuePage, QueueStatus, Queues};
 pub use quotas::USER_CALLS_MAX;
+pub use recovery::{Backup, BackupShard, Recovery, Refilled, ShardFate};
 pub use refusals::{bad_token, defect, etag_text, refused};
 pub use schedules::{SchedulePage, Schedules};
 pub use service::{API, Service};

@@ -6,7 +6,9 @@ use tokio::sync::watch;
 use z4_host::Handle;
 
 use crate::service::Service;
-use crate::{cluster, consumers, ids, leading, queues, quotas, schedules, step, survey, tasks, users};
+use crate::{
+    cluster, consumers, ids, leading, queues, quotas, recovery, schedules, step, survey, tasks, users,
+};
 
 /// How often the background work of a secured host checks whether the host has stopped.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -17,9 +19,15 @@ impl Service {
     #[must_use]
     pub fn start(handle: Handle, stopping: watch::Receiver<bool>) -> Self {
         let service = Self::new(handle, stopping);
-        for offer in
-            [step::offer, tasks::offer, consumers::offer, queues::offer, schedules::offer, cluster::offer]
-        {
+        for offer in [
+            step::offer,
+            tasks::offer,
+            consumers::offer,
+            queues::offer,
+            schedules::offer,
+            cluster::offer,
+            recovery::offer,
+        ] {
             offer(&service);
         }
         ids::QUEUE_OF.offer(&service);

@@ -133,6 +133,19 @@ impl Call<'_> {
         Ok(answer)
     }
 
+    /// Runs a step once on `host`, whether or not that leads anything.
+    pub(crate) async fn on_host<A: Sent, R: Sent>(
+        self,
+        host: &HostId,
+        shard: ShardId,
+        step: &Step<A, R>,
+        arguments: A,
+    ) -> Result<R, Failure> {
+        let at =
+            Attempt { shard, host: Some(host.clone()).filter(|host| *host != self.handle().identity().host) };
+        self.read(step.run_at(self.service(), at, arguments)).await
+    }
+
     /// Runs a step that only reads, on the leader of a bucket.
     pub(crate) async fn ask<A: Sent + Clone, R: Sent>(
         self,

@@ -59,10 +59,16 @@ pub(crate) fn run(names: &[String], jobs: usize) -> bool {
             | PlantedBug::TxnHalfApplied => find::<cluster::Outcome>(bug, &KV, jobs),
             PlantedBug::EarlyNoticeLost
             | PlantedBug::MoveForgetsDeletes
+            | PlantedBug::BackupHoldsNothing
             | PlantedBug::ReleasedBucketThaws => find::<cluster::moving::Outcome>(bug, &CLUSTER, jobs),
             PlantedBug::NeighboursBlamed | PlantedBug::OutageEndsLeases => {
                 find::<cluster::workers::Outcome>(bug, &CLUSTER, jobs)
             }
+            PlantedBug::RepairDropsRow
+            | PlantedBug::VotesInDoubt
+            | PlantedBug::ForkUnnoticed
+            | PlantedBug::RescueTakesAnyCopy
+            | PlantedBug::NumbersGoBack => find::<cluster::disasters::Outcome>(bug, &CLUSTER, jobs),
             PlantedBug::UnknownCalledRefused => find::<cluster::Outcome>(bug, &REGISTER, jobs),
             PlantedBug::SleepsThroughSilence => find::<cluster::Outcome>(bug, &HIBERNATION, jobs),
             _ => find::<Outcome>(bug, &ONE_HOST, jobs),

@@ -26,7 +26,7 @@
 //! # Not here
 //! - The connections between real hosts. So hosts do not look for a cluster to join (`joining.rs` replaces that),
 //!   and do not forward requests: clients find the leader themselves.
-//! - Damaged disks. The simulation of a single host tests them.
+//! - Damaged disks, and the loss of a majority: `disasters.rs`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -53,6 +53,7 @@ pub mod clients;
 pub mod clocks;
 pub mod consensus;
 pub mod counter;
+pub mod disasters;
 mod faults;
 mod hibernation;
 pub mod history;

@@ -1,7 +1,7 @@
 //! Faults around a host: scheduled errors of its disk, and damaged files.
 //!
 //! Damage is tested on a copy. The disk of the stopped host is copied, one bit of the copy is flipped, and a host is
-//! started from the copy. It must either refuse to start and name the file, or have exactly the same data as before.
+//! started from the copy. It must either name the damaged file, or have exactly the same data as before.
 //! Then the copy is deleted, and the simulation goes on with the undamaged disk. So one simulation can test a lot of
 //! damage.
 //!
@@ -158,6 +158,11 @@ impl Stopped<'_> {
     /// damage after all, returns that error.
     fn compare(&self, shell: &mut Shell) -> Result<Option<String>, Violation> {
         self.digests.check()?;
+        // The host runs, and says what is damaged.
+        let trouble = shell.driver.troubles().pop().map(|(_, text)| text);
+        if trouble.is_some() {
+            return Ok(shell.driver.take_incident().map(|incident| incident.text).or(trouble));
+        }
         for status in shell.driver.status() {
             let last = self.digests.last(status.shard);
             ensure!(

@@ -69,6 +69,8 @@ enum Task {
     Moves(Seeds),
     /// Simulate workers that crash, on clusters that fail. Fails if a task is blamed for what was not its fault.
     Workers(Seeds),
+    /// Simulate rot, old copies of disks, and rescues. Fails if a task is lost that had a copy.
+    Disasters(Seeds),
     /// Simulate three hosts with many shards: they are created, hibernate, and survive the death of hosts.
     ManyShards {
         /// How many shards to create.
@@ -132,6 +134,7 @@ fn main() -> ExitCode {
         Task::Cluster(seeds) => seeds.run::<cluster::Outcome>(CLUSTER_REGRESSIONS),
         Task::Moves(seeds) => seeds.run::<cluster::moving::Outcome>(""),
         Task::Workers(seeds) => seeds.run::<cluster::workers::Outcome>(""),
+        Task::Disasters(seeds) => seeds.run::<cluster::disasters::Outcome>(""),
         Task::ManyShards { shards, seed } => many_shards(seed, shards),
         #[cfg(feature = "planted-bugs")]
         Task::Bugs { names, jobs } => bugs::run(&names, jobs),

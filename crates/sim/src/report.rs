@@ -82,6 +82,7 @@ impl Reached {
             REACHED,
             crate::cluster::REACHED,
             crate::cluster::moving::REACHED,
+            <crate::cluster::disasters::Disasters as crate::cluster::scenario::Scenario>::REACHED,
             REACHED_BY_WORKERS,
             crate::lively::REACHED,
         ];

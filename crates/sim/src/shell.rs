@@ -360,6 +360,7 @@ impl Shell {
             match order {
                 LogOrder::Release(shard, index) => self.wal.release(shard, index),
                 LogOrder::Forget(shard) => self.wal.forget(shard),
+                LogOrder::DropAside => drop(self.wal.drop_aside()),
             }
         }
     }

@@ -10,21 +10,15 @@ use z4_types::{Fault, Kind};
 #[non_exhaustive]
 pub enum Error {
     /// Data does not match its checksum, or a file is missing or was cut short.
-    #[error(
-        "{}: damaged ({detail}); stop this host, check its disk, then restore the file from a backup, or remove the data \
-         directory and let the host rejoin as a new replica", file.display()
-    )]
+    #[error("{} is damaged: {detail}", file.display())]
     Corrupt {
         /// The damaged file.
         file: PathBuf,
         /// What did not match.
         detail: String,
     },
-    /// The base, or a chunk of a snapshot, was written by a newer version of z4.
-    #[error(
-        "{}: format version {found}, this program reads up to {supported}; use the program version that wrote it, or a \
-         newer one", file.display()
-    )]
+    /// The base, or a chunk of a snapshot, was written by another version of z4.
+    #[error("{}: format version {found}, but this program reads {supported}; use the version of z4 that wrote it", file.display())]
     NewerFormat {
         /// The file with the newer format.
         file: PathBuf,

@@ -13,6 +13,8 @@ pub struct Meta {
     pub digest: u64,
     /// The members of the shard's Raft group, as the consensus crate encodes them. The store does not look inside.
     pub conf: Vec<u8>,
+    /// A summary of the log up to that entry.
+    pub history: crate::History,
 }
 
 impl Meta {
@@ -22,11 +24,13 @@ impl Meta {
             put_u64(out, field);
         }
         put_long_bytes(out, &self.conf);
+        self.history.put(out);
     }
 
     pub(crate) fn take(read: &mut Reader<'_>) -> Result<Self, Malformed> {
         let (applied, term) = (Index(read.u64("index")?), Term(read.u64("term")?));
-        Ok(Self { applied, term, digest: read.u64("digest")?, conf: read.long_bytes("membership")?.to_vec() })
+        let (digest, conf) = (read.u64("digest")?, read.long_bytes("membership")?.to_vec());
+        Ok(Self { applied, term, digest, conf, history: crate::History::take(read)? })
     }
 }
 

@@ -34,6 +34,15 @@ impl Config {
         Self { dir: dir.into(), cache_bytes: 48 << 20, section_bytes: 16 << 20 }
     }
 
+    /// Returns whether there is a base, also an empty one.
+    ///
+    /// # Errors
+    /// Any error of the disk.
+    pub fn exists(&self, disk: &dyn Disk) -> std::io::Result<bool> {
+        Ok(disk.exists(&self.manifest_path())?
+            || disk.exists(&self.manifest_path().with_file_name(base::NAME_COPY))?)
+    }
+
     /// Returns the path of the file that every base has, also an empty one.
     #[must_use]
     pub fn manifest_path(&self) -> PathBuf {
@@ -136,6 +145,38 @@ impl Store {
         self.remove_attachments(id, z4_types::Index(u64::MAX))
             .map_err(|error| Error::io(self.dir(), &error))?;
         self.base().delete(id)
+    }
+
+    /// Reads the rows of all shards from the disk, so that damage is found. After every few blocks it calls `goes_on` with
+    /// their bytes, and ends if that returns false. This takes long.
+    pub fn scrub(&self, goes_on: &mut dyn FnMut(u64) -> bool) {
+        self.base().scrub(goes_on);
+    }
+
+    /// Returns a number that grows whenever a reader finds new damage. [`ShardStore::damage`] says where.
+    #[must_use]
+    pub fn damage_found(&self) -> u64 {
+        self.base().damage_found()
+    }
+
+    /// Returns the ranges of keys that the last checkpoint of a shard cannot read. This reads all its damaged runs.
+    #[must_use]
+    pub fn gaps(&self, shard: ShardId) -> Vec<crate::Keys> {
+        self.base().generation(shard).stored().gaps()
+    }
+
+    /// Reads what is left of one damaged section of a shard's last checkpoint. `turn` chooses among several.
+    #[must_use]
+    pub fn salvage(&self, shard: ShardId, turn: usize) -> Option<crate::Patch> {
+        self.base().salvage(shard, turn)
+    }
+
+    /// Durably replaces a damaged section. Does nothing if the shard has had a checkpoint since [`Store::salvage`].
+    ///
+    /// # Errors
+    /// As [`Store::checkpoint`].
+    pub fn patch(&self, patch: crate::Patch) -> Result<(), Error> {
+        self.base().patch(patch)
     }
 
     /// Returns the size of the base.

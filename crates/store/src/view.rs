@@ -57,6 +57,24 @@ impl View {
         stack::scan(self.layers(), self, from, None, visit)
     }
 
+    /// Returns the first rows of `keys`, for a [`Patch`](crate::Patch), and the key before which they are complete. They end
+    /// after `bytes_max`, or at damage.
+    #[must_use]
+    pub fn intact(&self, keys: &crate::Keys, bytes_max: usize) -> (Vec<crate::Row>, Vec<u8>) {
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        let scanned = self.scan(&keys.start, &keys.end, &mut |key, value| {
+            rows.push((key.to_vec(), value.to_vec()));
+            bytes += key.len() + value.len();
+            bytes < bytes_max
+        });
+        let until = match rows.last() {
+            _ if scanned.is_ok() && bytes < bytes_max => keys.end.clone(),
+            Some((last, _)) => [&last[..], &[0]].concat(),
+            None => keys.start.clone(),
+        };
+        (rows, until)
+    }
+
     pub(crate) fn shard(&self) -> ShardId {
         self.shard
     }

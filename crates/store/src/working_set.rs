@@ -113,6 +113,44 @@ impl ShardStore {
         self.changed = true;
     }
 
+    /// Adds an applied entry to the history of the shard.
+    pub fn note_entry(&mut self, entry: &z4_types::Entry) {
+        self.meta.history.add(entry);
+    }
+
+    /// Drops all changes since the last [`ShardStore::freeze`], for example because an entry is only half applied.
+    pub fn rewind(&mut self) {
+        let mut rewound = Self::open(self.store.clone(), self.shard, Arc::clone(&self.generation));
+        if let Some(frozen) = self.frozen.take() {
+            (rewound.meta, rewound.frozen) = (frozen.meta.clone(), Some(frozen));
+        }
+        *self = rewound;
+    }
+
+    /// Returns a view of the rows as of their last checkpoint.
+    #[must_use]
+    pub fn checkpointed(&self) -> View {
+        self.store.checkpointed(self.shard)
+    }
+
+    /// Returns the damage that any reader has found in the rows of this shard, until it is repaired.
+    #[must_use]
+    pub fn damage(&self) -> Option<Error> {
+        self.stored().damage()
+    }
+
+    /// Returns whether there is such damage. This is cheap as long as the host has found none.
+    #[must_use]
+    pub fn is_damaged(&self) -> bool {
+        self.store.damage_found() > 0 && self.damage().is_some()
+    }
+
+    /// Returns a store of the same shard without rows, from which a machine can be opened if these are damaged.
+    #[must_use]
+    pub fn blank(&self) -> Self {
+        Self::open(self.store.clone(), self.shard, Arc::default())
+    }
+
     /// Replaces the list of members of the shard's Raft group.
     pub fn set_conf(&mut self, conf: Vec<u8>) {
         self.meta.conf = conf;

@@ -16,7 +16,8 @@ use z4_tasks::{Policies, Settings};
 /// # Errors
 /// The pattern whose settings this version cannot read.
 pub fn command(registry: &Registry) -> Result<Command, String> {
-    let mut policies = Policies { version: registry.policies.version, ..Policies::default() };
+    let z4_registry::Policies { version, floor, is_held, .. } = registry.policies;
+    let mut policies = Policies { version, floor, is_held, ..Policies::default() };
     for (pattern, settings) in &registry.policies.list {
         let settings = Settings::decode(settings).ok_or_else(|| pattern.clone())?;
         policies.list.insert(pattern.clone(), settings);

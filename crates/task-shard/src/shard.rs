@@ -70,6 +70,7 @@ mod answers;
 mod delivery;
 mod expiry;
 mod firing;
+mod holds;
 mod metrics;
 mod moves;
 mod notices;
@@ -163,6 +164,8 @@ pub struct TaskShard {
     results: Results,
     watchers: Watchers,
     courier: Courier,
+    /// The backups that are taking their views, each with the elapsed time until which it may (`holds.rs`).
+    holds: Vec<(u64, Millis)>,
     /// Whether an Advance command, which ends leases that have run out, is proposed and not applied yet. One is
     /// enough.
     advancing: bool,
@@ -216,6 +219,7 @@ impl TaskShard {
             results: Results::default(),
             watchers: Watchers::default(),
             courier: Courier::default(),
+            holds: Vec::new(),
             advancing: false,
             firing: 0,
             clock_moved: z4_types::Duration(0),
@@ -324,6 +328,12 @@ impl StateMachine for TaskShard {
             return write.answer(Error::BucketMoved(bucket));
         }
         match write {
+            Write::Propose(proposal) | Write::Freeze(proposal) if self.holds_back(&proposal) => {
+                (proposal.reply)(Err(Error::Peer(
+                    Kind::Unavailable,
+                    "a backup is beginning; try again".into(),
+                )));
+            }
             Write::Propose(proposal) => self.propose(proposal),
             Write::Freeze(proposal) => self.freeze(proposal),
             Write::Open { consumer, queue, name, lease, mut terms, sink } => {
@@ -366,6 +376,7 @@ impl StateMachine for TaskShard {
         let mut entry = EntryBuilder::new(now);
         self.courier.look(&self.machine, &rows)?;
         self.activity.advance(now.elapsed, &self.machine);
+        self.holds.retain(|(_, until)| now.elapsed < *until);
         self.advance(&rows, now, &mut entry)?;
         self.fire_slots(&rows, now.wall, &mut entry)?;
         self.end_leases_of_the_gone(&rows, now.elapsed)?;
@@ -449,6 +460,14 @@ impl StateMachine for TaskShard {
         Ok(())
     }
 
+    fn renew(&mut self, store: &mut ShardStore, renewal: z4_types::Renewal) -> Result<(), Fault> {
+        self.machine.renew(&mut Rows(store), renewal)
+    }
+
+    fn describe(&self, keys: &[z4_store::Keys]) -> String {
+        self.machine.describe(keys)
+    }
+
     fn lead(&mut self) {
         assert!(self.inflight.is_empty(), "a new leader has proposed nothing");
         self.outages.begin(BucketSet::ALL, None);
@@ -461,6 +480,9 @@ impl StateMachine for TaskShard {
             }
         }
         let refused = Error::from_refused(Refused::NotLeader, self.shard);
+        // Damage may have interrupted the building of an entry.
+        self.packed.drain(..).for_each(|waiter| waiter.fail(&refused));
+        self.holds.clear();
         for pending in self.pending.drain(..).chain(self.freezes.drain(..).map(|(_, freeze)| freeze)) {
             pending.waiter.fail(&refused);
         }

@@ -20,6 +20,7 @@ mod delete_queue;
 mod extend;
 mod fail;
 mod fire;
+mod import;
 mod lease;
 mod lift;
 mod link;
@@ -30,6 +31,7 @@ mod pause_schedule;
 mod purge;
 mod redrive;
 mod release;
+mod renew;
 mod set_group;
 mod set_queue;
 mod set_schedule;
@@ -123,6 +125,9 @@ impl Machine {
                 self.one(store, named(create.queue), |bucket, store| {
                     bucket.create(store, create, &standings)
                 })?
+            }
+            Raw::Import(import) => {
+                self.one(store, of(&import.queue), |bucket, store| bucket.import(store, &import))?
             }
             Raw::Link(step) => Outcome::Linked(self.link_step(store, step)?),
             Raw::Lease(lease) => {
@@ -296,16 +301,21 @@ impl Machine {
     /// and a list can arrive late, twice or out of order.
     fn set_policies(&mut self, store: &mut dyn Store, policies: Policies) -> Result<Outcome, Fault> {
         if policies.version > self.policies.version {
-            let mut value = Vec::new();
-            write_policies(&policies, &mut value);
-            store.put(&key::POLICIES, &value);
-            self.policies = Arc::new(policies);
-            let policies = Arc::clone(&self.policies);
-            for id in self.in_use() {
-                self.visit(store, id, |bucket, store| bucket.adopt_policies(store, &policies))?;
-            }
+            self.replace_policies(store, policies)?;
         }
         Ok(Outcome::PoliciesSet(self.policies.version))
+    }
+
+    fn replace_policies(&mut self, store: &mut dyn Store, mut policies: Policies) -> Result<(), Fault> {
+        policies.floor = policies.floor.max(self.policies.floor);
+        let mut value = Vec::new();
+        write_policies(&policies, &mut value);
+        store.put(&key::POLICIES, &value);
+        self.policies = Arc::new(policies);
+        let policies = Arc::clone(&self.policies);
+        self.in_use()
+            .into_iter()
+            .try_for_each(|id| self.visit(store, id, |bucket, store| bucket.adopt_policies(store, &policies)))
     }
 }
 

@@ -319,8 +319,8 @@ impl Bucket {
             Some((number, queue)) => {
                 let time = self.time();
                 let now = time.elapsed;
-                if self.meta.moves.moves_retries() {
-                    // The queue is touched when all retries have been moved.
+                if self.meta.moves.moves_retries() || self.policies.is_held {
+                    // The queue is touched when that ends.
                     return Ok(None);
                 }
                 let resumed = match queue.paused(now) {
@@ -440,6 +440,8 @@ impl Bucket {
         if let Some(&number) = self.names.get(name) {
             return number;
         }
+        // The bucket may have had queues that a rescue or a restore has forgotten.
+        self.meta.raise(self.policies.floor);
         let number = self.free.pop_first().unwrap_or_else(|| {
             self.meta.next_queue += 1;
             self.queues.grow()

@@ -12,6 +12,7 @@
 //! # Not here
 //! - Checksums: the log has them.
 
+mod import;
 mod item;
 mod link;
 mod queue;
@@ -71,6 +72,12 @@ pub fn encode_create(queue: &QueueName, request: Option<RequestId>, tasks: &[New
     let mut out = Vec::with_capacity(300 + tasks.iter().map(|task| task.weight() + 64).sum::<usize>());
     framed(&mut out, |out| put_create(out, queue, request, tasks));
     out.into()
+}
+
+/// Returns whether an encoded command is a step of something that involves another shard.
+#[must_use]
+pub fn involves_other_shard(encoded: &[u8]) -> bool {
+    matches!(encoded.get(size_of::<u32>()), Some(&(raw::MOVE | raw::LINK)))
 }
 
 /// Turns the result of [`encode_create`] into a `CreateLinked` command.
@@ -289,6 +296,7 @@ fn put_command(out: &mut Vec<u8>, command: &Command) {
             put_queue(out, queue);
             item::put_key(out, key);
         }
+        Command::Import(import) => import.put(out),
         Command::SetGroup(set) => queue::put_set_group(out, set),
         Command::SetSchedule(set) => schedule::put_set(out, set),
         Command::DeleteSchedule { queue, name, etag } => schedule::put_delete(out, queue, name, *etag),

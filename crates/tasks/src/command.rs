@@ -200,6 +200,31 @@ pub struct Settlement {
     pub verdict: Verdict,
 }
 
+/// Creates tasks with their ids and their past. A task that is there already stays as it is, so this can be repeated.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Import {
+    /// The queue that gets the tasks.
+    pub queue: QueueName,
+    /// How the tasks of other buckets stand that they wait for.
+    pub standings: Standings,
+    /// The tasks.
+    pub tasks: Vec<(NewTask, Past)>,
+}
+
+/// What had become of a task when it was exported.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Past {
+    pub(crate) id: TaskId,
+    pub(crate) state: z4_types::TaskState,
+    /// When it is tried next, or when it has ended.
+    pub(crate) at: z4_types::Millis,
+    pub(crate) deliveries: u32,
+    pub(crate) failures: u32,
+    pub(crate) last_error: String,
+    pub(crate) progress: String,
+    pub(crate) result: Option<Vec<u8>>,
+}
+
 /// A command in a log entry. The types of the answers are in [`Outcome`](crate::outcome::Outcome).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
@@ -297,6 +322,8 @@ pub enum Command {
     Move(Box<MoveStep>),
     /// Takes a step of linking tasks of different buckets.
     Link(LinkStep),
+    /// Brings back tasks that were exported.
+    Import(Box<Import>),
     /// Like `Create`, for tasks that wait for tasks of other buckets.
     CreateLinked {
         /// The answers of those buckets to [`LinkStep::Link`].

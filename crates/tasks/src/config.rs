@@ -184,7 +184,12 @@ impl Bucket {
         store: &mut dyn Store,
         policies: &Arc<Policies>,
     ) -> Result<(), Fault> {
-        self.policies = Arc::clone(policies);
+        let before = std::mem::replace(&mut self.policies, Arc::clone(policies));
+        self.raise(store)?;
+        if before.is_held && !policies.is_held {
+            self.has_new_notices = true;
+            self.queues.numbers().into_iter().try_for_each(|number| self.touch(number))?;
+        }
         for number in self.queues.numbers() {
             self.resolve_and_tell(number)?;
         }

@@ -140,7 +140,13 @@ impl Bucket {
         malformed.map_or(Ok(found), |error| Err(error.into()))
     }
 
-    fn forget_eviction(&mut self, store: &mut dyn Store, at: Millis, request: RequestId, scope: Scope) {
+    pub(crate) fn forget_eviction(
+        &mut self,
+        store: &mut dyn Store,
+        at: Millis,
+        request: RequestId,
+        scope: Scope,
+    ) {
         store.delete(&key::eviction(self.id, at, request, scope));
         self.requests.get_mut().deleted((at.0, request.0));
     }

@@ -64,6 +64,20 @@ impl Bucket {
         self.remember(store, scope, RequestId(id.0), None, std::iter::empty(), None);
     }
 
+    /// Forgets how a task has ended, because it is imported.
+    pub(crate) fn forget_ending(&mut self, store: &mut dyn Store, id: TaskId) -> Result<(), Fault> {
+        for (scope, _) in FAILED {
+            let at = match self.recall(store, scope, RequestId(id.0))? {
+                EarlierRequest::Answered(answer) => answer.at,
+                EarlierRequest::TooOld(at) => at,
+                EarlierRequest::Unknown => continue,
+            };
+            store.delete(&crate::rows::key::request(self.id, scope, RequestId(id.0)));
+            self.forget_eviction(store, at, RequestId(id.0), scope);
+        }
+        Ok(())
+    }
+
     /// Notes that these open tasks of a queue were purged.
     pub(crate) fn remember_purged(
         &mut self,

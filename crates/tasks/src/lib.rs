@@ -119,6 +119,7 @@ mod head;
 mod index;
 mod keys;
 mod link;
+mod lost;
 mod machine;
 mod memory;
 mod news;
@@ -147,7 +148,10 @@ mod tests;
 mod transfer;
 
 pub use after::BLOCKERS_SHOWN_MAX;
-pub use codec::{EntryBuilder, decode_entry, encode, encode_create, entry_time, is_settle, with_standings};
+pub use codec::{
+    EntryBuilder, decode_entry, encode, encode_create, entry_time, involves_other_shard, is_settle,
+    with_standings,
+};
 pub use command::Invalid;
 pub use config::QueueConfig;
 pub use copy::Chunk;
@@ -162,9 +166,9 @@ pub use reads::{
     AHEAD_MAX, Body, Care, ComingDue, Details, EventFilter, EventPage, Events, FailureCount, Failures,
     GROUPS_COUNTED_MAX, GroupCursor, GroupInfo, GroupPage, HeldGroups, Hold, Lease, LeaseInfo, ListFilter,
     Page, PageToken, Periods, Position, QueueInfo, QueueReading, ResumeToken, Scan, ScanPosition,
-    ScannedTask, Start, TaskInfo, Why, bodies_coming_due, by_key, coming_due, events, explain, explain_queue,
-    failures, get, hydrate, leases, leases_in, list, open_with_key, queue, queues, queues_from, queues_in,
-    result, schedule, schedule_history, schedules, schedules_in,
+    ScannedTask, Start, TaskInfo, TaskLine, Why, bodies_coming_due, by_key, coming_due, events, explain,
+    explain_queue, export, failures, get, hydrate, is_exported_row, leases, leases_in, list, open_with_key,
+    queue, queues, queues_from, queues_in, result, schedule, schedule_history, schedules, schedules_in,
 };
 pub use schedule::{
     DueSlot, LastRun, Overlap, Schedule, ScheduleCounts, ScheduleInfo, SchedulePatch, SlotFate, SlotRecord,

@@ -88,6 +88,15 @@ pub struct Notice {
     pub(crate) is_done: bool,
 }
 
+impl Notice {
+    /// Returns this notice as it must be sent for a task that stands so, or None if the task is open.
+    #[must_use]
+    pub fn if_ended(self, standing: Standing) -> Option<Self> {
+        (!matches!(standing, Standing::Open(_)))
+            .then_some(Self { is_done: standing == Standing::Done, ..self })
+    }
+}
+
 impl Machine {
     /// Returns up to `limit` notices that have to be sent, without those for the buckets `busy`. Send them in this order.
     ///
@@ -95,7 +104,7 @@ impl Machine {
     /// If storage fails.
     pub fn notices(&self, store: &dyn Read, busy: &BucketSet, limit: usize) -> Result<Vec<Notice>, Fault> {
         let (mut notices, mut malformed) = (Vec::new(), None);
-        let mut from = Some(key::NOTICES[0].to_vec());
+        let mut from = Some(key::NOTICES[0].to_vec()).filter(|_| !self.policies.is_held);
         while let Some(start) = from.take() {
             store.scan(&start, &key::NOTICES[1], &mut |_, value| match Notice::read_row(value) {
                 Ok(notice) if self.serves(notice.task.bucket()) && !busy.contains(notice.to) => {
@@ -113,6 +122,32 @@ impl Machine {
             })?;
         }
         malformed.map_or(Ok(notices), |error| Err(error.into()))
+    }
+
+    /// Returns the notices that tasks of this shard wait for, from the row `from` on, and the row to go on with. After a rescue,
+    /// their links may be lost, so they must be asked for again.
+    ///
+    /// # Errors
+    /// If storage fails.
+    pub fn awaited_notices(
+        &self,
+        store: &dyn Read,
+        from: &[u8],
+        limit: usize,
+    ) -> Result<(Vec<Notice>, Option<Vec<u8>>), Fault> {
+        let (mut rows, mut notices) = (Vec::new(), Vec::new());
+        store.scan(from.max(b"a"), b"b", &mut |key, value| {
+            rows.push((key.to_vec(), value.to_vec()));
+            rows.len() <= limit
+        })?;
+        let next = rows.get(limit).map(|(key, _)| key.clone());
+        for (key, value) in rows.iter().take(limit) {
+            let ((task, waiting), (_, link)) =
+                (key::read_linked_edge(key)?, crate::after::read_linked_edge(value)?);
+            let notice = Notice { task, to: waiting.bucket(), link, bound: link + 1, is_done: false };
+            notices.extend(self.serves(notice.to).then_some(notice));
+        }
+        Ok((notices, next))
     }
 
     /// Returns whether a log entry has added notices since the last call.

@@ -353,7 +353,7 @@ impl Machine {
     /// # Errors
     /// If storage fails.
     pub fn next_slot(&self, store: &dyn Read) -> Result<Option<Millis>, Fault> {
-        Ok(self.pending.borrow_mut().look(self, store)?.next_slot())
+        Ok(self.pending.borrow_mut().look(self, store)?.next_slot().filter(|_| !self.policies.is_held))
     }
 
     /// Returns up to `limit` schedules that have to create a task at `now` or before, the earliest first.

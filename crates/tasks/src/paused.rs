@@ -19,6 +19,20 @@ pub struct Paused {
 }
 
 impl Paused {
+    /// The author of the pause that is shown for all queues while deliveries are held.
+    pub const BY_RESTORE: &str = "<restore>";
+
+    /// Returns that pause, if `policies` hold deliveries.
+    pub(crate) fn by_restore(policies: &crate::Policies) -> Option<Self> {
+        let since = z4_types::Renewal::time_of(policies.floor);
+        policies.is_held.then(|| Self {
+            since,
+            note: String::new(),
+            author: Self::BY_RESTORE.into(),
+            until: None,
+        })
+    }
+
     /// Converts the end of a pause (`until`) from elapsed time to wall clock time, to show it to a caller.
     pub(crate) fn shown(mut self, time: Time) -> Self {
         self.until = self.until.map(|until| time.wall_at(until));

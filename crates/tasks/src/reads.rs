@@ -11,6 +11,7 @@ mod ahead;
 mod events;
 mod explain;
 mod explain_queue;
+mod export;
 mod failures;
 mod forecast;
 mod groups;
@@ -25,6 +26,7 @@ pub use ahead::bodies_coming_due;
 pub use events::{EventFilter, EventPage, Events, Position, ResumeToken, Start, events};
 pub use explain::{AHEAD_MAX, Why, explain};
 pub use explain_queue::{GROUPS_COUNTED_MAX, HeldGroups, Hold, explain_queue};
+pub use export::{TaskLine, export, is_exported_row};
 pub use failures::{FailureCount, Failures, failures};
 pub use forecast::{ComingDue, Periods, coming_due};
 pub use groups::{GroupCursor, GroupInfo, GroupPage};
@@ -155,8 +157,8 @@ pub struct TaskInfo {
     pub progress: Option<String>,
     /// Length of the task's result in bytes, if it has one. The result was stored with the ack; see [`result`].
     pub result_bytes: Option<u32>,
-    /// The etag of the task: 0 when the task is created, and one higher after each change of its state.
-    pub revision: u32,
+    /// The etag of the task: one higher after each change of its state. It begins at 0, or higher after a rescue or a restore.
+    pub revision: u64,
     /// The key of the task. No other open task of the queue has the same key.
     pub key: Option<String>,
     /// The tasks that had to end before this one, as its creator named them. Some or all may have ended.
@@ -236,7 +238,7 @@ pub fn get(store: &dyn Read, id: TaskId) -> Result<Option<TaskInfo>, Fault> {
         .ok_or_else(|| Fault::corrupt(format!("the queue of task {id} has no record")))?;
     let name = QueueRecord::read(&record)?.name;
     let state = state_row(store, id)?;
-    describe(id, &name, &body, state.as_deref(), time(store, id.bucket())?).map(Some)
+    describe(id, &name, &body, state.as_deref(), time_and_floor(store, id.bucket())?).map(Some)
 }
 
 /// Returns a description of the task that has this key. If this task has ended, it can still have the key for a
@@ -401,9 +403,14 @@ fn queue_record(store: &dyn Read, number: u32) -> Result<QueueInfo, Fault> {
 /// Returns the time of the last applied log entry. Buckets can differ in how they count elapsed time, so it is
 /// converted for this bucket.
 fn time(store: &dyn Read, bucket: BucketId) -> Result<Time, Fault> {
+    Ok(time_and_floor(store, bucket)?.0)
+}
+
+/// Also returns the number from which the etags of the bucket's tasks count.
+fn time_and_floor(store: &dyn Read, bucket: BucketId) -> Result<(Time, u64), Fault> {
     let time = store.get(&key::TIME)?.map_or(Ok(Time::default()), |value| rows::read_time(&value))?;
     let meta = store.get(&key::meta(bucket))?.map_or(Ok(Meta::NEW), |value| Meta::read(&value))?;
-    Ok(meta.time_at(time))
+    Ok((meta.time_at(time), meta.floor))
 }
 
 /// Creates the description of a task from its rows. Converts all times to wall-clock times.
@@ -412,7 +419,7 @@ fn describe(
     queue: &QueueName,
     body: &[u8],
     state: Option<&[u8]>,
-    time: Time,
+    (time, floor): (Time, u64),
 ) -> Result<TaskInfo, Fault> {
     let item = read_body(body)?;
     let (state, texts) = match state {
@@ -451,7 +458,7 @@ fn describe(
         last_error: some_text(texts.last_error),
         progress: some_text(texts.progress),
         result_bytes: state.result_bytes,
-        revision: state.revision,
+        revision: floor + u64::from(state.revision),
         key: item.key.map(|key| key.name.to_owned()),
         after: item.after.iter().flat_map(|after| after.ids()).collect(),
         on_failure: item.after.map_or_else(OnFailure::default, |after| after.on_failure),

@@ -74,6 +74,10 @@ pub enum Step {
     Adopt(Frozen),
     /// The source deletes up to this many of the old rows.
     Delete(u32),
+    /// After a rescue or a restore: ignore the steps of all earlier moves, and stay as you are.
+    Halt,
+    /// After `Halt`: serve exactly these buckets. Repeat this until none of them is closed.
+    Settle(BucketSet),
 }
 
 /// The key of a row and its value. `None` means that the row was deleted.
@@ -119,7 +123,18 @@ pub struct MoveState {
     pub phase: Phase,
 }
 
+/// In the count of an attempt, this bit says that the shard was halted. The other bits are its epoch at that time.
+pub(crate) const HALTED: u64 = 1 << 63;
+
 impl MoveState {
+    /// Returns the buckets of which a halted shard has all rows, and a number that is higher if those are newer. `used` are the
+    /// buckets with rows that it serves.
+    #[must_use]
+    pub fn claim(&self, used: &BucketSet) -> (u64, BucketSet) {
+        let is_frozen = matches!(self.phase, Phase::Frozen(..) | Phase::Released(_));
+        (self.attempt.count & !HALTED, if is_frozen { used.union(&self.buckets) } else { *used })
+    }
+
     /// Returns the number of the last move that is over for this shard. If two states of different shards both serve a
     /// bucket, the one with the higher number is the newer one.
     #[must_use]

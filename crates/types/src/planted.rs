@@ -48,6 +48,18 @@ planted_bugs! {
     ManifestNotSynced = "bug-manifest-not-synced",
     /// A merge drops tombstones although older runs have their keys, so deleted rows come back.
     MergeDropsTombstones = "bug-merge-drops-tombstones",
+    /// A repair leaves out the last row that it has fetched.
+    RepairDropsRow = "bug-repair-drops-row",
+    /// A replica that has lost a part of its log votes as if it had not.
+    VotesInDoubt = "bug-votes-in-doubt",
+    /// Replicas do not compare their histories.
+    ForkUnnoticed = "bug-fork-unnoticed",
+    /// A rescue goes on with any surviving copy instead of the newest.
+    RescueTakesAnyCopy = "bug-rescue-takes-any-copy",
+    /// Lease tokens and etags are not raised after a rescue or a restore.
+    NumbersGoBack = "bug-numbers-go-back",
+    /// Buckets go on moving, and notices flowing, while a backup takes its views.
+    BackupHoldsNothing = "bug-backup-holds-nothing",
     /// After a crash, the last records of the log are accepted without verifying their checksums.
     TornTailAccepted = "bug-torn-tail-accepted",
     /// A log file is used again although some of its entries are still needed.

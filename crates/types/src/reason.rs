@@ -172,6 +172,8 @@ reasons! {
     TOO_MANY_MOVES
     /// The next changes of the cluster are no longer kept.
     CHANGES_GONE
+    /// A backup, a restore or a rescue is not possible as it was asked for. The message says what to do.
+    RECOVERY_REFUSED
     /// A limit was reached and nothing was done. Wait before you try again.
     OVERLOADED
     /// A SQL statement has failed. The message says why.

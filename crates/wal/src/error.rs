@@ -10,12 +10,7 @@ use z4_types::{Index, Kind, ShardId};
 #[non_exhaustive]
 pub enum Error {
     /// Data that was synced to disk is damaged or missing. Nothing was changed.
-    #[error(
-        "the log is damaged: {}, offset {offset}: {why}. Writes that were acknowledged would be lost by cutting it \
-         here, so z4 refuses to. Do not delete or edit the file: check the disk, then rebuild this host from its \
-         peers, or restore its data directory from a backup",
-        file.display()
-    )]
+    #[error("the log is damaged: {}, offset {offset}: {why}", file.display())]
     Corrupt {
         /// The damaged or missing file.
         file: PathBuf,

@@ -34,6 +34,7 @@ const LAST: u8 = 1;
 const HARD_STATE: u8 = 2;
 const TRUNCATE: u8 = 4;
 const BODY: u8 = 8;
+const TERM_BEFORE: u8 = 16;
 
 /// The header of a segment, which is one file of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,6 +101,8 @@ pub(crate) struct View<'a> {
     pub(crate) last: bool,
     pub(crate) hard_state: Option<HardState>,
     pub(crate) truncate: Option<Index>,
+    /// The term of the entry before the first one, if that is another term and the log has that entry.
+    pub(crate) term_before: Option<Term>,
     pub(crate) entries: Option<body::Views<'a>>,
     /// Where the log entries in this record begin, in bytes from the start of the record.
     pub(crate) entries_at: usize,
@@ -134,7 +137,7 @@ impl<'a> View<'a> {
             _ => return Err("a record has an unknown kind"),
         };
         let flags = record[21];
-        if flags & !(LAST | HARD_STATE | TRUNCATE | BODY) != 0 || record[22..24] != [0; 2] {
+        if flags & !(LAST | HARD_STATE | TRUNCATE | BODY | TERM_BEFORE) != 0 || record[22..24] != [0; 2] {
             return Err("a record uses reserved bits");
         }
         let mut parts = Parts { record, at: RECORD_HEADER };
@@ -144,11 +147,12 @@ impl<'a> View<'a> {
             None
         };
         let truncate = if flags & TRUNCATE != 0 { Some(Index(parts.u64()?)) } else { None };
+        let term_before = if flags & TERM_BEFORE != 0 { Some(Term(parts.u64()?)) } else { None };
         let entries = if flags & BODY != 0 { Some(body::views(&record[parts.at..])?) } else { None };
         let entries_at = parts.at + body::HEADER;
         let (batch, shard) = (u64_at(record, 8), ShardId(u32_at(record, 16)));
         let last = flags & LAST != 0;
-        Ok(Self { length, batch, shard, kind, last, hard_state, truncate, entries, entries_at })
+        Ok(Self { length, batch, shard, kind, last, hard_state, truncate, term_before, entries, entries_at })
     }
 }
 
@@ -186,6 +190,7 @@ impl<'a> Encoder<'a> {
         shard: ShardId,
         hard_state: Option<&HardState>,
         truncate: Option<Index>,
+        term_before: Option<Term>,
         entries: &[Entry],
     ) {
         let at = self.begin(shard, 1);
@@ -198,6 +203,10 @@ impl<'a> Encoder<'a> {
         if let Some(truncate) = truncate {
             self.out[at + 21] |= TRUNCATE;
             self.out.extend_from_slice(&truncate.0.to_le_bytes());
+        }
+        if let Some(term) = term_before {
+            self.out[at + 21] |= TERM_BEFORE;
+            self.out.extend_from_slice(&term.0.to_le_bytes());
         }
         if !entries.is_empty() {
             self.out[at + 21] |= BODY;
@@ -301,7 +310,7 @@ mod tests {
             Entry { index: Index(number), term: Term(number), kind: EntryKind::Normal, data: [][..].into() };
         let mut bytes = Vec::new();
         let mut encoder = Encoder::new(&mut bytes);
-        encoder.log(ShardId(2), None, None, &[entry]);
+        encoder.log(ShardId(2), None, None, None, &[entry]);
         encoder.finish();
         stamp(&mut bytes, number, 0, number);
         bytes

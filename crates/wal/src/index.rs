@@ -102,6 +102,8 @@ pub(crate) struct Segment {
     pub(crate) file: Arc<dyn File>,
     /// The last known length of the file in bytes.
     pub(crate) bytes: u64,
+    /// Where its last record ends, or 0.
+    pub(crate) end: u64,
 }
 
 /// The index of the log in memory: where the log entries of each shard are on disk, and which log files are in use.
@@ -109,11 +111,18 @@ pub(crate) struct Segment {
 pub(crate) struct Log {
     pub(crate) segments: BTreeMap<u64, Segment>,
     pub(crate) shards: BTreeMap<ShardId, ShardIndex>,
+    /// The newest segment in which the scrub has found damage, or 0.
+    pub(crate) damaged: u64,
+    /// The newest segment whose recycling has begun, or 0.
+    pub(crate) recycling: u64,
 }
 
 impl Log {
     /// Adds a record that starts at `offset` of log file number `sequence`.
     pub(crate) fn add_record(&mut self, view: &View<'_>, sequence: u64, offset: u64) {
+        if let Some(segment) = self.segments.get_mut(&sequence) {
+            segment.end = offset + view.length as u64;
+        }
         match view.kind {
             RecordKind::Seal => return,
             RecordKind::Forget => {

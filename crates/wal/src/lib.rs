@@ -34,7 +34,8 @@
 //! - The lock on the directory and the cluster id in it: `z4-host`.
 //! # Caveats
 //! - Nothing follows the *last* batch to prove that it was synced, so damage to it looks like a write that a crash
-//!   interrupted. [`Wal::seal`] adds such a proof when the log falls idle, and at a clean stop.
+//!   interrupted. [`Wal::seal`] adds such a proof when the log falls idle, and at a clean stop. A second file has one too,
+//!   unless the power has failed (`mark`).
 //! - We assume that overwriting part of a sector leaves its other bytes as they were ("powersafe overwrite").
 //! - A checksum is not a signature: whoever can write to the directory can forge the log.
 //!
@@ -45,9 +46,11 @@ pub mod body;
 mod error;
 mod format;
 mod index;
+mod mark;
 mod reader;
 mod recover;
 mod recycle;
+mod salvage;
 mod spare;
 mod wal;
 
@@ -57,5 +60,6 @@ mod tests;
 pub use error::Error;
 pub use reader::Reader;
 pub use recover::{Recovered, ShardLog};
+pub use salvage::{Fragment, Remains, Salvaged};
 pub use spare::SpareMaker;
 pub use wal::{Batch, Config, Record, Stats, Wal};

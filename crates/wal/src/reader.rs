@@ -18,6 +18,7 @@ use crate::index::{Location, Log, segment_path};
 /// Reads log entries of any shard, on any thread. Clones read the same log.
 #[derive(Clone)]
 pub struct Reader {
+    pub(crate) disk: Arc<dyn z4_env::Disk>,
     pub(crate) dir: PathBuf,
     pub(crate) log: Arc<RwLock<Log>>,
 }
@@ -74,7 +75,7 @@ impl Reader {
         self.lock().shards.get(&shard)?.last()
     }
 
-    fn lock(&self) -> RwLockReadGuard<'_, Log> {
+    pub(crate) fn lock(&self) -> RwLockReadGuard<'_, Log> {
         // If another thread panicked, the index is at worst incomplete, and the checksums would notice.
         self.log.read().unwrap_or_else(PoisonError::into_inner)
     }

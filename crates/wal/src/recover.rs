@@ -22,7 +22,7 @@
 //! - The recovered entries of a shard are consecutive and start right after its floor, the index up to which the base
 //!   has them. Otherwise the log is damaged.
 //! # Caveats
-//! - Damage to the very last batch looks like an interrupted write, unless the log was sealed. See the crate's essay.
+//! - After a power failure, damage to the very last batch can look like an interrupted write. See the crate's essay.
 //! - A segment is read as a whole, so recovery needs that much memory, besides the entries above the floor.
 
 use std::collections::BTreeMap;
@@ -78,6 +78,7 @@ pub(crate) fn recover(
     disk: &dyn Disk,
     config: &Config,
     floor: &BTreeMap<ShardId, Index>,
+    synced: u64,
 ) -> Result<OpenedLog, Error> {
     let dir = &config.dir;
     disk.create_dir_all(dir).map_err(io_error("create", dir))?;
@@ -90,6 +91,9 @@ pub(crate) fn recover(
     if let Some(oldest) = segments.first() {
         replay.batch = oldest.header.first_batch;
     }
+    if segments.is_empty() && synced > 0 {
+        return Err(Error::Corrupt { file: dir.clone(), offset: 0, why: "its files are missing".into() });
+    }
     let mut active = None;
     let mut bytes = Vec::new();
     for (at, segment) in segments.iter().enumerate() {
@@ -97,10 +101,10 @@ pub(crate) fn recover(
         let length = file.len().map_err(io_error("measure", path))?;
         bytes.resize(usize::try_from(length).expect("a segment stays below 4 GiB"), 0);
         file.read_exact_at(&mut bytes, 0).map_err(io_error("read", path))?;
-        replay.log.segments.insert(header.sequence, Segment { file: file.clone(), bytes: length });
+        replay.log.segments.insert(header.sequence, Segment { file: file.clone(), bytes: length, end: 0 });
         match segments.get(at + 1) {
             Some(next) => replay.replay_older(&bytes, segment, next.header.first_batch)?,
-            None => active = Some(replay.replay_newest(config, &mut bytes, segment)?),
+            None => active = Some(replay.replay_newest(config, &mut bytes, segment, synced)?),
         }
     }
     let (next_batch, sealed) = (replay.batch, replay.sealed);
@@ -217,6 +221,7 @@ impl Replay<'_> {
         config: &Config,
         bytes: &mut [u8],
         segment: &OpenSegment,
+        synced: u64,
     ) -> Result<Active, Error> {
         let sequence = segment.header.sequence;
         // Planted bug: records at the end are accepted without a valid checksum.
@@ -237,6 +242,10 @@ impl Replay<'_> {
         let OpenSegment { path, file, .. } = segment;
         if let Some(later) = damage {
             let why = format!("{} in batch {}, yet batch {later} follows it", stop.why, self.batch);
+            return Err(Error::Corrupt { file: path.clone(), offset: stop.at as u64, why });
+        }
+        if self.batch <= synced {
+            let why = format!("{} in batch {}, yet batch {synced} was synced", stop.why, self.batch);
             return Err(Error::Corrupt { file: path.clone(), offset: stop.at as u64, why });
         }
         let end = stop.batch_at;
@@ -342,7 +351,7 @@ impl Replay<'_> {
     }
 }
 
-fn io_error(what: &'static str, file: &Path) -> impl FnOnce(io::Error) -> Error {
+pub(crate) fn io_error(what: &'static str, file: &Path) -> impl FnOnce(io::Error) -> Error {
     let file = file.to_owned();
     move |source| Error::Io { what, file, source }
 }

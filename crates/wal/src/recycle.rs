@@ -75,7 +75,7 @@ impl Wal {
     /// older files can be freed. Does nothing if a batch is not synced yet.
     ///
     /// # Errors
-    /// `Internal` for any error of the system: end the process. `Corrupt` if an entry that should be copied is damaged.
+    /// `Internal` for any error of the system: end the process.
     pub fn recycle(&mut self) -> Result<usize, Error> {
         self.recycle_copying_after(COPY_AFTER_SEGMENTS)
     }
@@ -109,6 +109,7 @@ impl Wal {
         if self.pending {
             return Ok(0);
         }
+        self.mark_released();
         let end = self.oldest_pin();
         let mut given_back = 0;
         loop {
@@ -133,14 +134,20 @@ impl Wal {
     fn give_back(&mut self, sequence: u64) -> Result<(), Error> {
         let path = segment_path(&self.config.dir, sequence);
         let segment = self.read().segments[&sequence].clone();
+        self.write_log().recycling = sequence;
         // A segment that grew as it was written never reached its full length. Reused, it would make each sync slow
         // again.
-        let spare = (segment.bytes >= self.config.segment_bytes && self.spares.has_room())
+        let spare = (segment.bytes >= self.config.segment_bytes
+            && self.spares.has_room()
+            && sequence > self.read().damaged)
             .then(|| self.spares.new_name());
         let done = match spare {
             Some(name) => self.disk.rename(&path, &self.spares.path(name)),
             None => self.disk.remove(&path),
         };
+        // Somebody else may have removed the file.
+        let is_gone = done.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound);
+        let (spare, done) = if is_gone { (None, Ok(())) } else { (spare, done) };
         self.or_poison("recycle", path, done)?;
         let dir: PathBuf = self.config.dir.clone();
         let synced = self.disk.sync_dir(&dir);
@@ -166,7 +173,7 @@ impl Wal {
 
     fn pick_records_to_copy(&mut self, after_segments: u64) -> Result<(), Error> {
         self.to_copy.clear();
-        let Some(behind) = self.active.sequence.checked_sub(after_segments) else { return Ok(()) };
+        let behind = self.active.sequence.saturating_sub(after_segments).max(self.read().damaged + 1);
         let tail_max = COPY_TAIL_BYTES_MAX.min(self.config.segment_bytes / 4);
         let oldest = self.oldest_pin();
         let is_mostly_garbage = oldest < behind && self.is_mostly_garbage(oldest);
@@ -193,7 +200,11 @@ impl Wal {
         let reader = self.reader();
         for (shard, hard_state, from, to) in picked {
             let entries = match from {
-                Some(from) => reader.entries(shard, from, to, usize::MAX)?,
+                Some(from) => match reader.entries(shard, from, to, usize::MAX) {
+                    // The replica has them in memory, and a checkpoint will release them.
+                    Err(Error::Corrupt { .. }) => Vec::new(),
+                    entries => entries?,
+                },
                 None => Vec::new(),
             };
             self.to_copy.push(Record { shard, hard_state, truncate: None, entries });

@@ -25,6 +25,7 @@ use z4_types::{Entry, HardState, Index, ShardId};
 use crate::error::{Error, is_full};
 use crate::format::{Encoder, SEGMENT_HEADER, SegmentHeader, View, stamp};
 use crate::index::{Log, Segment, segment_path};
+use crate::mark::{self, Mark};
 use crate::reader::Reader;
 use crate::recover::{self, Recovered};
 use crate::spare::{SpareMaker, Spares};
@@ -135,6 +136,9 @@ pub struct Wal {
     pub(crate) to_copy: Vec<Record>,
     buffer: Vec<u8>,
     pub(crate) counters: Stats,
+    pub(crate) mark: Mark,
+    /// None if the disk had no room for it.
+    pub(crate) mark_file: Option<Arc<dyn File>>,
 }
 
 impl Wal {
@@ -158,15 +162,25 @@ impl Wal {
         if config.segment_bytes < least || config.segment_bytes > most {
             return Err(Error::SegmentBytes { segment_bytes: config.segment_bytes, least, most });
         }
-        let found = recover::recover(&*disk, &config, floor)?;
+        let found = recover::recover(&*disk, &config, floor, Mark::read(&*disk, &config.dir).batch)?;
         let spares = Spares::new(&config.dir, config.segment_bytes, config.spares, found.spares);
         let (spares, log) = (Arc::new(spares), Arc::new(RwLock::new(found.log)));
         let active = match found.active {
             Some(active) => active,
-            None => create_segment(&*disk, &config.dir, &spares, &log, 1, found.next_batch)
-                .map_err(|failed| failed.into_error())?,
+            None => create_segment(
+                &*disk,
+                &config.dir,
+                &spares,
+                &log,
+                crate::salvage::next_sequence(&*disk, &config.dir)?,
+                found.next_batch,
+            )
+            .map_err(|failed| failed.into_error())?,
         };
-        let wal = Self {
+        let mark_file = disk.open(&config.dir.join(mark::NAME), OpenMode::CreateOrOpen).ok();
+        let mut wal = Self {
+            mark: Mark::at(found.next_batch - 1),
+            mark_file,
             disk,
             config,
             log,
@@ -181,6 +195,7 @@ impl Wal {
             buffer: Vec::new(),
             counters: Stats::default(),
         };
+        wal.mark_released();
         Ok((wal, found.recovered))
     }
 
@@ -209,6 +224,8 @@ impl Wal {
             self.or_poison("sync", self.active_path(), synced)?;
             self.pending = false;
             self.counters.syncs += 1;
+            self.mark.batch = self.next_batch - 1;
+            self.mark.write(self.mark_file.as_ref());
         }
         Ok(())
     }
@@ -223,7 +240,11 @@ impl Wal {
     /// # Panics
     /// Panics if the last batch was not synced.
     pub fn seal(&mut self) -> Result<(), Error> {
-        if !self.sealed || !self.to_forget.is_empty() || !self.to_copy.is_empty() {
+        if !self.sealed
+            || self.read().damaged == self.active.sequence
+            || !self.to_forget.is_empty()
+            || !self.to_copy.is_empty()
+        {
             self.write(&Batch::default(), true)?;
         }
         self.sync()
@@ -232,7 +253,7 @@ impl Wal {
     /// Returns a reader of this log.
     #[must_use]
     pub fn reader(&self) -> Reader {
-        Reader { dir: self.config.dir.clone(), log: self.log.clone() }
+        Reader { disk: self.disk.clone(), dir: self.config.dir.clone(), log: self.log.clone() }
     }
 
     /// Returns an object that creates spare files for this log, on another thread.
@@ -280,12 +301,29 @@ impl Wal {
             encoder.forget(*shard);
         }
         // Copied records go first, so that new ones override them.
+        let (log, mut earlier) =
+            (self.log.read().unwrap_or_else(PoisonError::into_inner), BTreeMap::<_, Vec<&[Entry]>>::new());
         for record in self.to_copy.iter().chain(&batch.records) {
             let Record { shard, hard_state, truncate, entries } = record;
+            let term_before = entries.first().and_then(|first| {
+                let (before, earlier) = (Index(first.index.0 - 1), earlier.entry(*shard).or_default());
+                let unwritten = earlier
+                    .iter()
+                    .copied()
+                    .flatten()
+                    .rfind(|entry| entry.index == before)
+                    .map(|entry| entry.term);
+                earlier.push(entries);
+                self.mark.set(*shard, self.next_batch);
+                unwritten
+                    .or_else(|| Some(log.shards.get(shard)?.get(before)?.term))
+                    .filter(|term| *term != first.term)
+            });
             if hard_state.is_some() || truncate.is_some() || !entries.is_empty() {
-                encoder.log(*shard, hard_state.as_ref(), *truncate, entries);
+                encoder.log(*shard, hard_state.as_ref(), *truncate, term_before, entries);
             }
         }
+        drop(log);
         if seal {
             encoder.seal();
         }
@@ -358,7 +396,7 @@ impl Wal {
         let used = end > SEGMENT_HEADER as u64;
         let fits = end + length <= self.config.segment_bytes.max(allocated);
         let better = allocated < self.config.segment_bytes && self.spares.ready() > 0;
-        if (fits || !used) && !better {
+        if (fits || !used) && !better && self.read().damaged < self.active.sequence {
             return Ok(());
         }
         let (dir, next) = (&self.config.dir, self.active.sequence + 1);
@@ -416,6 +454,13 @@ impl Wal {
             }
         }
         log.segments.get_mut(&sequence).expect("the newest segment is live").bytes = allocated;
+    }
+
+    /// Writes the mark, without the shards whose entries are all in the base.
+    pub(crate) fn mark_released(&mut self) {
+        let log = self.log.read().unwrap_or_else(PoisonError::into_inner);
+        self.mark.keep(log.shards.iter().filter_map(|(shard, index)| index.unreleased().and(Some(*shard))));
+        self.mark.write(self.mark_file.as_ref());
     }
 
     pub(crate) fn usable(&self) -> Result<(), Error> {
@@ -505,7 +550,7 @@ fn create_segment(
     let allocated = file.len().map_err(fatal("measure", &from))?;
     disk.rename(&from, &to).map_err(|e| give_back("rename", e))?;
     disk.sync_dir(dir).map_err(fatal("sync", dir))?;
-    let segment = Segment { file: file.clone(), bytes: allocated };
+    let segment = Segment { file: file.clone(), bytes: allocated, end: 0 };
     log.write().unwrap_or_else(PoisonError::into_inner).segments.insert(sequence, segment);
     Ok(Active { sequence, file, end: SEGMENT_HEADER as u64, allocated })
 }

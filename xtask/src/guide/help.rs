@@ -42,7 +42,11 @@ const BEFORE: [(&str, &str); 11] = [
     ("queue delete", "z4t queue set shop/bills --ttl 1d --create"),
 ];
 /// Commands of `z4t` whose examples need a second host, `z4 dev`, or another shell than `sh`.
-const ELSEWHERE: [&str; 16] = [
+const ELSEWHERE: [&str; 20] = [
+    "restore",
+    "rescue plan",
+    "rescue apply",
+    "kv import",
     "clock",
     "clock advance",
     "host add",

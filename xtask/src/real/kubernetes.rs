@@ -29,8 +29,8 @@ const TOKEN: &str = "trial";
 /// The apiserver's user in a secured store.
 const USER: &str = "kube-apiserver";
 
-/// Runs the trial.
-pub(super) async fn run(store: &mut Store) -> Result<()> {
+/// Installs the programs, and writes the files that an apiserver needs.
+async fn prepare(store: &Store) -> Result<Kubectl> {
     let kubectl = Kubectl {
         programs: tools::install("kubernetes")?,
         folder: store.folder().to_owned(),
@@ -40,6 +40,57 @@ pub(super) async fn run(store: &mut Store) -> Result<()> {
     key.current_dir(&kubectl.folder).args(["genrsa", "-out", "accounts.key", "2048"]);
     tools::output(key).await?;
     std::fs::write(kubectl.folder.join("tokens.csv"), format!("{TOKEN},admin,admin,system:masters\n"))?;
+    Ok(kubectl)
+}
+
+/// Moves an apiserver from etcd to z4, and from there to another z4. Its objects must keep their resource versions.
+pub(super) async fn migrate(programs: &std::path::Path) -> Result<()> {
+    let mut stores = vec![Store::etcd().await?];
+    let kubectl = prepare(&stores[0]).await?;
+    let mut apiserver = start_apiserver("apiserver", &stores[0], &kubectl).await?;
+    create_objects(&mut stores[0], &kubectl).await?;
+    kubectl.run(&["delete", "configmap", "configmap-0007"]).await?;
+    let list = async || kubectl.run(&["get", "configmaps,secrets,namespaces", "--output=json"]).await;
+    let version = async |label| {
+        anyhow::Ok(
+            kubectl
+                .run(&[
+                    "label",
+                    "--overwrite",
+                    "configmap",
+                    "configmap-0001",
+                    label,
+                    "--output=jsonpath={.metadata.resourceVersion}",
+                ])
+                .await?
+                .parse::<u64>()?,
+        )
+    };
+    for from in 0..2 {
+        let (last, before, file) = (
+            version("store=old").await?,
+            list().await?,
+            stores[from].folder().join("snapshot").display().to_string(),
+        );
+        apiserver.kill()?;
+        tools::etcdctl(&stores[from].urls()[..1], &["snapshot", "save", &file]).await?;
+        let z4 = Store::z4(programs, false).await?;
+        let mut import = Command::new(programs.join("z4t"));
+        z4_testkit::isolate(&mut import).args(["-t", &z4.addresses[0], "kv", "import", &file]);
+        say!("{}", tools::output(import).await?.trim());
+        apiserver = start_apiserver(&format!("moved-{from}"), &z4, &kubectl).await?;
+        ensure!(list().await? == before, "the objects have changed");
+        let next = version("store=new").await?;
+        ensure!((last + 1..last + 1_000).contains(&next), "resource version {next} follows {last}");
+        say!("all objects are as before, and resource version {next} follows {last}");
+        stores.push(z4);
+    }
+    apiserver.check()
+}
+
+/// Runs the trial.
+pub(super) async fn run(store: &mut Store) -> Result<()> {
+    let kubectl = prepare(store).await?;
     if store.is_secured() {
         store.add_user(USER, "key-writer").await?;
     }

@@ -317,6 +317,39 @@ pub(crate) const KEYS: &[Key] = &[
         ..required(Kind::Bytes { least: 4 << 20 })
     },
     Key {
+        name: "backup_to",
+        help: "A folder or s3://BUCKET/PREFIX for scheduled backups. Any host may make them, so give all the same place",
+        value_name: "PLACE",
+        ..required(Kind::Path)
+    },
+    Key {
+        name: "backup_schedule",
+        default: || Some("@hourly".into()),
+        help: "When to make them: a cron expression in UTC, or an interval such as '@every 6h'",
+        value_name: "CRON",
+        ..required(Kind::Cron)
+    },
+    Key {
+        name: "backup_keep",
+        default: || Some("24".into()),
+        help: "How many backups to keep",
+        value_name: "COUNT",
+        ..required(Kind::Count { least: 1, most: 100_000 })
+    },
+    Key {
+        name: "backup_key_file",
+        help: "File with a key from `z4 secret new` that encrypts the backups",
+        value_name: "FILE",
+        ..required(Kind::Path)
+    },
+    Key {
+        name: "scrub_rate",
+        default: || Some(bytes_text(model().sizes.scrub_rate)),
+        help: "How much data is read in a second to find damage early; 0 turns that off",
+        value_name: "BYTES",
+        ..required(Kind::Bytes { least: 0 })
+    },
+    Key {
         name: "cache_bytes",
         default: || Some(bytes_text(model().sizes.cache_bytes as u64)),
         help: "Memory for caching data from the disk. Millions of unique keys take up to twice as much in addition",

@@ -15,6 +15,7 @@ use super::error::Error;
 use super::keys::{key, log_mode_name};
 use super::resolve::Resolved;
 use super::value::{Value, addresses, peers, queues};
+use crate::server::Backups;
 
 /// The APIs that share the service port. Other hosts look up the addresses of this host by these names.
 const DOORS: [&str; 2] = ["api", z4_etcd::DOOR];
@@ -32,6 +33,8 @@ pub(crate) struct Settings {
     pub(crate) metrics_port: u16,
     /// The queues that always have a label of their own in the metrics.
     pub(crate) metrics_queues: Vec<QueueName>,
+    /// The scheduled backups, if any.
+    pub(crate) backups: Option<Backups>,
     /// More names under which HTTP requests are answered, separated by commas.
     http_names: Option<String>,
     /// Port for other hosts.
@@ -100,8 +103,15 @@ impl Settings {
         host.sizes.cache_bytes = read.size("cache_bytes")?;
         host.sizes.driver.checkpoint_bytes = read.size("checkpoint_bytes")?;
         host.sizes.driver.stall_bytes = read.size("stall_bytes")?;
+        host.sizes.scrub_rate = read.number("scrub_rate")?;
+        let (schedule, keep, key_file) = (
+            read.text("backup_schedule")?.to_string(),
+            read.size("backup_keep")?,
+            read.optional("backup_key_file"),
+        );
         let mut settings = Self {
             host,
+            backups: read.optional("backup_to").map(|to| Backups { to, schedule, keep, key_file }),
             bind: read.text("bind_addr")?.parse().unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)),
             service_port: read.port("service_port")?,
             metrics_port: read.port("metrics_port")?,

@@ -35,6 +35,8 @@ pub(crate) enum Kind {
     Peers,
     /// A list of queues: name,…
     Queues,
+    /// A cron expression or an interval.
+    Cron,
     /// A list of tags: key=value,…
     Tags,
     Count {
@@ -120,6 +122,9 @@ fn parse_text(kind: Kind, text: &str) -> Result<(), &'static str> {
             Err("a name: 1 to 255 bytes without spaces and control characters")
         }
         Kind::Path if text.is_empty() || text.contains('\0') => Err("a path"),
+        Kind::Cron if z4_cron::Expression::parse(text).is_err() => {
+            Err("a cron expression such as '0 3 * * *', or '@every 6h'")
+        }
         Kind::Ip if text.parse::<IpAddr>().is_err() => Err("an IP address such as 127.0.0.1 or ::"),
         Kind::Address if !is_address(text) => Err("host:port"),
         Kind::Addresses if !addresses(text).iter().all(|address| is_address(address)) => {

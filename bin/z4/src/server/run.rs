@@ -61,6 +61,7 @@ pub(crate) fn serve(settings: Settings, purpose: Purpose, print_ports: bool) -> 
 }
 
 async fn live(mut settings: Settings, purpose: Purpose, print_ports: bool) -> Result<ExitCode> {
+    let backups = settings.backups.as_ref().map(super::Backups::open).transpose()?;
     let ip = settings.bind;
     let bind = async |port, key| bind(SocketAddr::new(ip, port), key, purpose).await;
     let service = bind(settings.service_port, "service_port").await?;
@@ -94,6 +95,9 @@ async fn live(mut settings: Settings, purpose: Purpose, print_ports: bool) -> Re
     let (stop, stopping) = watch::channel(false);
     let calls = Service::start(host.handle().clone(), stopping.clone());
     calls.task_metrics().always_count(&settings.metrics_queues);
+    if let Some(backups) = backups {
+        backups.start(&calls);
+    }
     let Doors { mut port, sql, more, dashboard } = doors::open(&calls, settings.sql, settings.retention);
     port.answer_to(settings.host_names());
     match mysql {
@@ -189,9 +193,7 @@ async fn live(mut settings: Settings, purpose: Purpose, print_ports: bool) -> Re
 fn report(fault: Option<&Fault>) -> ExitCode {
     let remedy = match fault.map(|fault| fault.kind) {
         Some(Kind::Overloaded | Kind::Unavailable) => "free some disk space, then start the host again",
-        Some(Kind::Corrupt) => {
-            "do not change the directories; check the disk, then restore a backup or report the problem"
-        }
+        Some(Kind::Corrupt) => z4_host::START_EMPTY,
         _ => {
             "start the host again; everything it acknowledged is in its log. If this happens again, check the disk and report it"
         }

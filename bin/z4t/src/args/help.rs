@@ -21,6 +21,7 @@ Tasks
   task update | cancel ID       change a waiting task; cancel a task
   task free-key QUEUE           free a key before its window ends
   task tail QUEUE               follow what happens to the tasks of a queue
+  task export | import          write tasks as lines of JSON; bring them back
   consume QUEUE                 take tasks, or run a command for each
   consumer list [QUEUE]         show who consumes, and what they hold
 
@@ -47,6 +48,7 @@ Key-value store (get, set, delete and scan also work without kv)
   kv get | set | delete KEY     read a key; set it to a value; delete it
   kv scan [PREFIX]              list keys with their values
   kv watch | txn                follow changes; change several keys at once
+  kv import FILE                take over from etcd, by its snapshot
 
 SQL
   sql STATEMENT                 ask about tasks, queues and keys; also -o csv
@@ -80,6 +82,11 @@ Cluster
   ping | health | version       does the host answer? is it ready? its version
   clock advance DURATION        let time pass on `z4 dev`, the server for tests
   completions SHELL             let the tab key complete commands and names
+
+Disasters
+  backup create | list | verify save everything to a folder or to S3; check it
+  restore FROM                  fill a new cluster, or bring back one queue
+  rescue plan | apply           go on after most hosts are lost for good
 
 Options
   -t, --target HOST:PORT        a host of the cluster, or several: a:6355,b:6355

@@ -118,6 +118,9 @@ Examples:
 
 Exit code 1 if copies differ, 6 if some could not be compared.")]
     Verify {
+        /// First let all hosts read their data from the disk, and repair what is damaged
+        #[arg(long)]
+        deep: bool,
         /// Check only the shards with these names or numbers
         #[arg(value_name = "SHARD")]
         shards: Vec<String>,

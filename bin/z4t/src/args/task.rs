@@ -31,6 +31,24 @@ Examples:
 The variables TRACEPARENT and TRACESTATE become labels, so the task joins the trace of its caller.")]
     Push(Box<Push>),
 
+    /// Print the tasks of queues with all their fields, as lines of JSON
+    #[command(after_help = "Example:\n  z4t task export shop/mail > mail.jsonl")]
+    Export {
+        /// The queues
+        #[arg(required = true, value_name = "QUEUE")]
+        queues: Vec<String>,
+    },
+
+    /// Bring back exported tasks; those that exist stay as they are
+    #[command(after_help = "Example:\n  z4t task import mail.jsonl")]
+    Import {
+        /// What `task export` has printed, or - for standard input
+        file: String,
+        /// Put all tasks into this queue
+        #[arg(long, value_name = "QUEUE")]
+        into: Option<String>,
+    },
+
     /// Wait until a task has ended, and print its result
     #[command(
         alias = "result",

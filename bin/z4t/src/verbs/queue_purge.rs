@@ -27,7 +27,10 @@ pub(super) async fn run(z4: &Session, purge: Purge) -> Result<(), Failure> {
     }
     let expected = count(&z4.client.get_queue(&name).await?, &state);
     if !yes {
-        confirm(&format!("Delete {} from {name}? They cannot be restored.", things(expected, "task")))?;
+        confirm(&format!(
+            "Delete {} from {name}? Only a backup brings them back.",
+            things(expected, "task")
+        ))?;
     }
     let states: Vec<PurgeState> = state.into_iter().map(Into::into).collect();
     let (mut purged, mut token, mut progress) = (0, None, Progress::new("purged"));

@@ -31,12 +31,12 @@ struct ReplicaJson<'a> {
     error: Option<&'a str>,
 }
 
-pub(super) async fn run(z4: &Session, shards: &[String]) -> Result<(), Failure> {
+pub(super) async fn run(z4: &Session, shards: &[String], deep: bool) -> Result<(), Failure> {
     let mut ids = Vec::new();
     for shard in shards {
         ids.push(z4.client.get_shard(shard).await?.id);
     }
-    let verdicts = z4.client.verify_shards(&ids).await?;
+    let verdicts = if deep { scrub(z4, &ids).await? } else { z4.client.verify_shards(&ids).await? };
     let columns = [
         Column::number("SHARD").always(),
         Column::word("COPIES"),
@@ -66,6 +66,37 @@ pub(super) async fn run(z4: &Session, shards: &[String]) -> Result<(), Failure> 
     match code(&verdicts) {
         0 => Ok(()),
         code => Err(Failure::Partly(code)),
+    }
+}
+
+/// Lets all hosts read their data, and gives them some time for repairs.
+async fn scrub(z4: &Session, shards: &[u32]) -> Result<Vec<ShardVerdict>, Failure> {
+    let (client, id, mut progress) = (
+        z4.patient_client()?,
+        z4.clock().await.now().0 << 20 ^ u64::from(std::process::id()),
+        output::Progress::new("read"),
+    );
+    let silent = loop {
+        let hosts = client.scrub(z4_proto::v1::ScrubRequest { id }).await?;
+        if hosts.busy.is_empty() {
+            break hosts.silent;
+        }
+        progress.step(&format!("reading the disks of {}", hosts.busy.join(", ")), None);
+    };
+    if !silent.is_empty() {
+        return Err(Failure::NotServing(format!(
+            "the disks of {} were not read: no answer",
+            silent.join(", ")
+        )));
+    }
+    let until = tokio::time::Instant::now() + z4.given_timeout.unwrap_or(crate::session::PATIENCE);
+    loop {
+        let verdicts = z4.client.verify_shards(shards).await?;
+        if code(&verdicts) != UNKNOWN || tokio::time::Instant::now() >= until {
+            return Ok(verdicts);
+        }
+        progress.step("waiting for repairs", None);
+        tokio::time::sleep(std::time::Duration::from_millis(200)).await;
     }
 }
 

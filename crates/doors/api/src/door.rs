@@ -8,6 +8,7 @@ use z4_proto::v1::cluster_server::ClusterServer;
 use z4_proto::v1::events_server::EventsServer;
 use z4_proto::v1::insights_server::InsightsServer;
 use z4_proto::v1::queues_server::QueuesServer;
+use z4_proto::v1::recovery_server::RecoveryServer;
 use z4_proto::v1::schedules_server::SchedulesServer;
 use z4_proto::v1::tasks_server::TasksServer;
 use z4_proto::{FILE_DESCRIPTOR_SET, MESSAGE_BYTES_MAX};
@@ -18,6 +19,7 @@ use crate::cluster::ClusterService;
 use crate::events::EventsService;
 use crate::insights::InsightsService;
 use crate::queues::QueuesService;
+use crate::recovery::RecoveryService;
 use crate::schedules::SchedulesService;
 
 use crate::tasks::TasksService;
@@ -65,6 +67,11 @@ pub fn open(port: &mut Port) {
         ClusterServer::new(ClusterService::new(door.clone())).max_decoding_message_size(QUESTION_BYTES_MAX),
     );
     port.add(AccessServer::new(AccessService(door.clone())).max_decoding_message_size(QUESTION_BYTES_MAX));
+    port.add(
+        RecoveryServer::new(RecoveryService(door.clone()))
+            .max_decoding_message_size(REQUEST_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX),
+    );
     port.add(AdminServer::new(AdminService(door)).max_decoding_message_size(QUESTION_BYTES_MAX));
     crate::http::open(port);
 }

@@ -230,6 +230,7 @@ fn paused(queue: &str, paused: Paused) -> Explanation {
     let why = if note.is_empty() { String::new() } else { format!(": {note}") };
     let because = format!("queue {queue} was paused at {}{by}{why}", time(since));
     let remedy = match until {
+        None if author == Paused::BY_RESTORE => "run `z4t restore --release`".to_owned(),
         None => "resume the queue".to_owned(),
         Some(until) => {
             format!("wait until {}, when a delivery is tried, or resume the queue now", time(until))

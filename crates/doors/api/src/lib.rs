@@ -39,9 +39,11 @@ mod listener;
 mod messages;
 
 mod queues;
+mod recovery;
 mod schedules;
 
 mod tasks;
 
 pub use door::open;
 pub use listener::Listener;
+pub use recovery::{begin_backup, read_backup};

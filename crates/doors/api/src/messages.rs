@@ -106,7 +106,7 @@ pub(crate) fn task(call: Call<'_>, info: TaskInfo, now: Millis) -> v1::Task {
         consumer,
         token,
         last_error: info.last_error.unwrap_or_default(),
-        etag: etag_text(info.revision.into()),
+        etag: etag_text(info.revision),
         key: info.key.unwrap_or_default(),
         progress: info.progress.unwrap_or_default(),
         ended_at: info.ended_at.filter(|_| info.state.is_finished()).map(timestamp),

@@ -35,7 +35,7 @@ pub(super) fn form(
             &store,
             &mut ReplicaRecords::new(),
             records::first_replicas(registry, &config.host),
-            None,
+            Some(registry),
         )?;
     }
     drop(store);

@@ -11,7 +11,6 @@ use z4_multiraft::{Fault, Replica};
 use z4_registry::Registry;
 use z4_store::Meta;
 use z4_types::{Kind, ShardId};
-use z4_wal::ShardLog;
 
 use super::Cluster;
 use crate::boot::write_identity;
@@ -106,7 +105,7 @@ impl Cluster {
     }
 
     fn open(&self, shard: ShardId, record: ReplicaRecord, meta: Option<Meta>) -> Result<Opened, Error> {
-        let opened = self.opener.open(shard, record, &meta.unwrap_or_default(), ShardLog::default());
+        let opened = self.opener.open(shard, record, &meta.unwrap_or_default(), Default::default());
         Ok((shard, opened.map_err(storage)?.0))
     }
 
@@ -125,7 +124,7 @@ impl Cluster {
     }
 
     /// Changes the records of replicas, first on disk and then in memory. Blocks the thread.
-    fn change_records(
+    pub(super) fn change_records(
         &self,
         change: impl FnOnce(&z4_store::Store, &mut ReplicaRecords) -> Result<(), z4_store::Error>,
     ) -> Result<(), Error> {
@@ -144,7 +143,7 @@ fn storage(error: impl Into<Fault>) -> Error {
     Error::Storage(kind, what)
 }
 
-async fn blocking<T: Send + 'static>(
+pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
     tokio::task::spawn_blocking(work).await.unwrap_or(Err(Error::Stopping))

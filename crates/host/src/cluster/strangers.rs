@@ -71,7 +71,14 @@ impl Cluster {
     pub(super) fn admit(self: &Arc<Self>, peer: &Identity) -> Result<(), Refusal> {
         let refusal = match self.vet(peer) {
             Err(refusal) if refusal.reason != Reason::Removed => refusal,
-            verdict => return verdict,
+            Err(refusal) => return Err(refusal),
+            Ok(()) => {
+                self.named
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .insert(peer.host.clone(), peer.address.clone());
+                return Ok(());
+            }
         };
         if self.registry().is_known() {
             self.ask_for_registry(peer);
@@ -93,7 +100,10 @@ impl Cluster {
             let text = || format!("host {} belongs to no cluster yet", self.config.host);
             return if forms { Ok(()) } else { Err(Refusal::new(Reason::UnknownHost, text())) };
         }
-        let Err(refusal) = registry.admit(&peer.host, peer.instance) else { return Ok(()) };
+        let Err(refusal) = registry.admit(&peer.host, peer.instance) else {
+            let lost = || Refusal::new(Reason::Removed, format!("a rescue has given up host {}", peer.host));
+            return if self.is_fenced(&registry, &peer.host) { Err(lost()) } else { Ok(()) };
+        };
         let shown = self.strangers.shown(&registry);
         if shown.is_some_and(|shown| shown.admit(&peer.host, peer.instance).is_ok()) {
             return Ok(());
@@ -114,6 +124,7 @@ impl Cluster {
     pub(super) fn hears(&self, host: &HostId) -> bool {
         let speaks = |registry: &Registry| {
             registry.host(host).is_some_and(|known| known.is_member() || registry.holds_replicas(host))
+                && !self.is_fenced(registry, host)
         };
         let registry = self.registry();
         speaks(&registry) || self.strangers.shown(&registry).is_some_and(|shown| speaks(&shown))

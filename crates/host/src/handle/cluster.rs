@@ -193,6 +193,7 @@ impl Handle {
                 "shard {shard} ({name}): the state machine on host {host} is slow, and {seconds} s behind"
             ))
         }));
+        warnings.extend(self.damage_warnings());
         if let Some(tls) = self.tls() {
             warnings.extend(
                 tls.problem().map(|why| format!("host {host} keeps its previous certificate: {why}")),

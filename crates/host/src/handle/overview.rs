@@ -101,7 +101,9 @@ impl Handle {
     pub fn shards_awaited(&self) -> Vec<ShardId> {
         let (registry, identity) = (self.registry(), self.identity());
         let is_needed = |shard: &&Shard| {
-            let works = |replica: &Replica| replica.is_wanted() && replica.observed.is_some();
+            let works = |replica: &Replica| {
+                replica.is_wanted() && replica.observed.is_some() && replica.stopped.is_none()
+            };
             shard.id == ShardId(0)
                 || VITAL_KINDS.contains(&shard.kind.as_str()) && shard.on(&identity.host).is_some_and(works)
         };
@@ -112,6 +114,31 @@ impl Handle {
 }
 
 impl Overview<'_> {
+    /// Returns the hosts that are missing, if a shard has no majority without them.
+    pub(super) fn needed_hosts(&self) -> Vec<&str> {
+        let is_missing = |host: &Host| self.liveness(host) != Liveness::Up;
+        let lacks_majority = |shard: &Shard| {
+            let voters = shard.replicas.iter().filter(|replica| replica.observed == Some(Role::Voter));
+            let missing = voters
+                .clone()
+                .filter(|voter| self.registry.host(&voter.host).is_some_and(is_missing))
+                .count();
+            missing > 0 && 2 * missing >= voters.count()
+        };
+        let missing: Vec<_> = self
+            .registry
+            .hosts
+            .iter()
+            .filter(|host| is_missing(host) && self.registry.holds_replicas(&host.id))
+            .map(|host| &*host.id.0)
+            .collect();
+        if !missing.is_empty() && self.registry.shards.iter().any(lacks_majority) {
+            missing
+        } else {
+            Vec::new()
+        }
+    }
+
     /// Returns whether a host is up. One that this host cannot reach counts as missing at once, because without a
     /// majority the registry would never say so.
     #[must_use]

@@ -72,7 +72,7 @@ impl Router {
     ) -> impl Future<Output = Result<PeerAnswer, Error>> + Send + use<> {
         let (this, host, registry) = (Arc::clone(self), host.clone(), self.local.registry());
         let called = self.transport().and_then(|transport| {
-            let address = &registry.host(&host).ok_or(Error::NotLeader(shard))?.address;
+            let address = &self.address(registry.host(&host).ok_or(Error::NotLeader(shard))?);
             Ok(transport.call(&host, address, &question.into_bytes()))
         });
         async move {

@@ -18,6 +18,9 @@ use crate::error::Error;
 /// For how long after its beginning a call that may have been done is sent again.
 pub(super) const DOUBT_MAX: Duration = Duration::from_secs(10);
 
+/// For how long a read that meets damage is tried again.
+const REPAIR_MAX: Duration = Duration::from_secs(3);
+
 /// What happens if a call is made twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Repeat {
@@ -66,6 +69,8 @@ impl Retries {
             // A host that has not created its replica yet does not know the shard.
             Error::NoSuchShard(_) => true,
             Error::Failed(failure) if failure.reason == reason::SHARD_NOT_FOUND => true,
+            // The replica that has found damage hands over to another one.
+            error if error.kind() == Kind::Corrupt => self.repeat == Repeat::Reads && age < REPAIR_MAX,
             error => matches!(error.kind(), Kind::Unavailable | Kind::OutcomeUnknown),
         }
     }

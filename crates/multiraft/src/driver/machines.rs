@@ -25,6 +25,8 @@ pub(super) struct Machines {
     watched: BTreeSet<ShardId>,
     /// Offers of snapshots that wait for the state in a machine's own files, and since which tick.
     offers: BTreeMap<ShardId, (Message, u64)>,
+    /// Backups that wait for the same.
+    pub(super) exports: BTreeMap<ShardId, super::recovery::Export>,
 }
 
 impl Machines {
@@ -72,9 +74,10 @@ impl<M: StateMachine> Driver<M> {
         self.dirty.insert(shard);
         // With a checkpoint, a mended machine starts at the entry that failed, and not at an earlier one.
         self.checkpoint_wanted |= local.stopped().is_some() && local.durable < local.store.meta().applied;
-        if let Some(reader) = snapshot
-            && let Some((offer, _)) = self.machines.offers.remove(&shard)
-        {
+        let Some(reader) = snapshot else { return Ok(()) };
+        if let Some(take) = self.machines.exports.remove(&shard) {
+            take(reader);
+        } else if let Some((offer, _)) = self.machines.offers.remove(&shard) {
             if offer.snapshot().is_some_and(|mark| mark.index <= reader.meta().applied) {
                 return self.offer(shard, offer, reader);
             }
@@ -127,6 +130,7 @@ impl<M: StateMachine> Driver<M> {
             self.dirty.insert(*shard);
             local.machine_needs_ticks()
         });
+        self.machines.exports.retain(|shard, _| self.replicas.get(shard).is_some_and(Replica::is_saving));
         self.machines.offers.retain(|shard, (offer, since)| {
             let Some(local) = self.replicas.get_mut(shard) else { return false };
             let waits = local.is_saving() || self.ticks < *since + SAVE_AGAIN_TICKS;
@@ -138,6 +142,6 @@ impl<M: StateMachine> Driver<M> {
     }
 
     fn watched(&self) -> impl Iterator<Item = &Replica<M>> {
-        self.machines.watched.iter().filter_map(|shard| self.replicas.get(shard))
+        self.machines.watched.union(&self.healing.shards).filter_map(|shard| self.replicas.get(shard))
     }
 }

@@ -22,7 +22,7 @@ use super::retention::Retention;
 use super::{Driver, Promise};
 use crate::leaders::Leader;
 use crate::machine::StateMachine;
-use crate::part::{BadFrame, Part, Parts};
+use crate::part::{BadFrame, Healing, Part, Parts};
 use crate::replica::Heard;
 use crate::snapshot::{Outcome, Received, Receiving, SENDING_MAX, Sending, SnapshotDone, SnapshotWork};
 
@@ -33,6 +33,8 @@ pub enum LogOrder {
     Release(ShardId, Index),
     /// Remove everything of the shard: [`z4_wal::Wal::forget`].
     Forget(ShardId),
+    /// Remove the damaged log that was set aside: [`z4_wal::Wal::drop_aside`].
+    DropAside,
 }
 
 /// The time between two log messages about frames that cannot be read. Each message says how many there were.
@@ -47,10 +49,10 @@ pub(super) struct Peers {
     staged: BTreeMap<ShardId, Staged>,
     /// Records that must wait until the rows of a snapshot are installed.
     held: BTreeMap<ShardId, (Record, Promise)>,
-    work: Vec<SnapshotWork>,
+    pub(super) work: Vec<SnapshotWork>,
     /// Jobs that found the disk full. They are tried again with the next tick.
     retries: Vec<SnapshotWork>,
-    orders: Vec<LogOrder>,
+    pub(super) orders: Vec<LogOrder>,
     leaders: BTreeMap<ShardId, Leader>,
     /// Replicas that were removed. The log forgets them with the next batch, or with the current one; after that
     /// their rows are deleted.
@@ -88,6 +90,10 @@ impl Peers {
     /// Returns whether there are removed replicas that the log must forget.
     pub(super) fn takes_forgets(&self) -> bool {
         !self.forgets.is_empty()
+    }
+
+    pub(super) fn is_receiving(&self, shard: ShardId) -> bool {
+        self.receiving.contains_key(&shard)
     }
 
     pub(super) fn began_write(&mut self) {
@@ -131,8 +137,7 @@ impl<M: StateMachine> Driver<M> {
     /// Takes a frame from the driver of another host.
     ///
     /// # Errors
-    /// If the disk has lost what a replica had promised, if two replicas differ, or if the consensus engine has
-    /// failed. The host must stop.
+    /// If the consensus engine has failed. The host must stop.
     pub fn receive(&mut self, from: &HostId, body: Bytes) -> Result<(), Fault> {
         let parts = match Parts::new(body) {
             Ok(parts) => parts,
@@ -192,7 +197,7 @@ impl<M: StateMachine> Driver<M> {
         else {
             return Ok(());
         };
-        if local.installing || local.ignores(&part) {
+        if local.installing {
             return Ok(());
         }
         // Only members can send messages, and only for themselves.
@@ -200,6 +205,11 @@ impl<M: StateMachine> Driver<M> {
             return Ok(());
         }
         match part {
+            Part::Healing { from: sender, what, .. } => {
+                local.hear_healing(sender, from, what);
+                self.heal(shard);
+            }
+            _ if local.ignores(&part) => return Ok(()),
             // A snapshot must come as an offer. Without the rows, the engine must not see it.
             Part::Message(message) if message.snapshot().is_some() => {}
             Part::Heartbeat(_) => {}
@@ -221,7 +231,7 @@ impl<M: StateMachine> Driver<M> {
             }
             Part::Digest { index, digest, .. } => {
                 if !local.is_leading() {
-                    local.compare(index, digest)?;
+                    local.compare(index, digest);
                 }
             }
         }
@@ -231,6 +241,19 @@ impl<M: StateMachine> Driver<M> {
 
     /// Sends a message of the consensus engine. For a snapshot, sends an offer of its rows.
     pub(super) fn say(&mut self, shard: ShardId, message: Message) -> Result<(), Fault> {
+        if let Some(local) = self
+            .replicas
+            .get(&shard)
+            .filter(|local| !message.is_answer() && !local.consensus.is_replicating(message.to()))
+        {
+            // The receiver must see a fork before it lets anybody change its log.
+            let history = Part::Healing {
+                to: message.to(),
+                from: message.from(),
+                what: Healing::History(local.health.history.clone()),
+            };
+            self.post.put_as(shard, &history, message.is_urgent() || message.snapshot().is_some());
+        }
         if message.snapshot().is_none() {
             self.post.put(shard, &Part::Message(message));
             return Ok(());
@@ -238,7 +261,7 @@ impl<M: StateMachine> Driver<M> {
         let Some(local) = self.replicas.get_mut(&shard) else { return Ok(()) };
         let to = message.to();
         let others = self.peers.sending.keys().filter(|key| **key != (shard, to)).count();
-        if others >= SENDING_MAX {
+        if others >= SENDING_MAX || local.health.is_damaged() || local.is_paused() {
             // The engine asks again with the next heartbeat.
             local.consensus.report_snapshot(to, false);
             return Ok(());
@@ -339,6 +362,12 @@ impl<M: StateMachine> Driver<M> {
     pub fn snapshot_done(&mut self, done: SnapshotDone) -> Result<(), Fault> {
         match done.0 {
             Outcome::Nothing => {}
+            Outcome::Repair(shard, done) => {
+                if let Some(local) = self.replicas.get_mut(&shard) {
+                    local.repair_done(done);
+                }
+                self.heal(shard);
+            }
             Outcome::Failed(error) => return Err(error.into()),
             Outcome::Read { shard, to, reader, chunks, at_end } => {
                 let stream = reader.stream();
@@ -372,7 +401,7 @@ impl<M: StateMachine> Driver<M> {
         Ok(())
     }
 
-    fn received(&mut self, shard: ShardId, received: Received) -> Result<(), Fault> {
+    pub(super) fn received(&mut self, shard: ShardId, received: Received) -> Result<(), Fault> {
         match received {
             Received::More(work, want) => {
                 self.peers.work.extend(work);
@@ -382,7 +411,11 @@ impl<M: StateMachine> Driver<M> {
                 Ok(())
             }
             Received::Complete(offer, staged) => {
-                let Some(local) = self.replicas.get_mut(&shard).filter(|local| !local.installing) else {
+                let Some(local) = self
+                    .replicas
+                    .get_mut(&shard)
+                    .filter(|local| !local.installing && !local.health.is_silent())
+                else {
                     self.peers.work.push(SnapshotWork::Discard(staged));
                     return Ok(());
                 };
@@ -411,7 +444,7 @@ impl<M: StateMachine> Driver<M> {
         self.peers.orders.push(LogOrder::Release(shard, applied));
         self.collected.records.push(record);
         self.collected_promises.push(promise);
-        self.dirty.insert(shard);
+        self.heal(shard);
         Ok(())
     }
 

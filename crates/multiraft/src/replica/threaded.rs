@@ -32,6 +32,8 @@ const ROUND_ENTRIES_MAX: usize = 256;
 /// How many bytes of committed entries a follower keeps for a slow machine. It gets the later ones when there is room
 /// again, or a snapshot.
 const BACKLOG_BYTES_MAX: usize = 8 << 20;
+/// The same for a replica that is paused for a repair.
+const PAUSED_BYTES_MAX: usize = 128 << 20;
 /// The memory that a waiting entry takes besides its bytes.
 const ENTRY_OVERHEAD: usize = 256;
 /// How many reads can wait until a slow machine has applied the entries before them.
@@ -118,21 +120,22 @@ impl<M: StateMachine> Replica<M> {
 
     /// Returns a round, if the machine is free and there is something to do. Entries wait unless `has_memory`.
     pub(crate) fn next_round(&mut self, now: Time, has_memory: bool) -> Option<MachineJob> {
-        let this = self.threaded.as_mut()?;
+        let (limit, is_stuck) = (self.apply_limit(), self.is_stuck());
+        let this = self.threaded.as_mut().filter(|_| !is_stuck)?;
         let callers = (this.callers)(&mut self.machine);
         if let Some(last) = self.committed.back() {
             callers.committed(last.index);
         }
         let applied = self.store.meta().applied;
         let can_run = this.running.is_none() && this.stop.is_none() && !self.installing && applied > Index(0);
-        let has_entries = has_memory && !self.committed.is_empty();
+        let has_entries = has_memory && !self.committed.is_empty() && applied < limit;
         if !(can_run && (has_entries || this.opens || this.saves || callers.needs_machine(now))) {
             return None;
         }
         let mut bytes = 0;
         let fits = |entry: &&Entry| {
             bytes += entry.data.len();
-            has_memory && bytes - entry.data.len() < ROUND_BYTES
+            entry.index <= limit && has_memory && bytes - entry.data.len() < ROUND_BYTES
         };
         let (questions, replies) = callers.questions.take().into_iter().unzip();
         let round = Round {
@@ -201,6 +204,7 @@ impl<M: StateMachine> Replica<M> {
                 self.apply_membership(&entry)?;
             }
             self.consensus.applied(entry.index);
+            self.store.note_entry(&entry);
             let this = self.threaded.as_mut().expect("it has started a round");
             this.agreement.applied(entry.index, digest);
             if let Some(executed) = executed {
@@ -215,7 +219,14 @@ impl<M: StateMachine> Replica<M> {
         if let Some(why) = failure {
             running.replies.into_iter().for_each(|reply| reply(Err(Unasked::Refused(Refused::Stopped))));
             jobs.push(MachineJob::dispose(self.shard, (answers, this.loaded.take()), None));
-            self.fail(Index(running.watchdog.progress.index.load(Relaxed)), why);
+            if self.store.is_damaged() {
+                // If the damage was not the cause, the machine fails again after the repair.
+                this.opens = true;
+                this.refuse(&mut self.machine, Refused::NotLeader);
+                self.get_stuck(self.store.meta().applied.next());
+            } else {
+                self.fail(Index(running.watchdog.progress.index.load(Relaxed)), why);
+            }
             return Ok(());
         }
         (this.callers)(&mut self.machine).report = report;
@@ -392,12 +403,14 @@ impl<M: StateMachine> Replica<M> {
 
     /// Returns at which entry and why the replica has stopped, if it has.
     pub(crate) fn stopped(&self) -> Option<&(Index, String)> {
-        self.threaded.as_ref()?.stop.as_ref()
+        self.health.stop().or_else(|| self.threaded.as_ref()?.stop.as_ref())
     }
 
     /// Returns the same as [`Replica::stopped`], unless the machine is just taking long to open.
     pub(crate) fn reported_stop(&self) -> Option<&(Index, String)> {
-        let this = self.threaded.as_ref()?;
+        let Some(this) = self.threaded.as_ref().filter(|_| self.health.stop().is_none()) else {
+            return self.health.stop();
+        };
         let is_opening = this.running.as_ref().is_some_and(|Running { watchdog, .. }| {
             let has_time = watchdog.progress.is_opening.load(Relaxed) && watchdog.call_ticks < OPEN_TICKS_MAX;
             has_time || watchdog.call_ticks < HANG_TICKS
@@ -408,21 +421,29 @@ impl<M: StateMachine> Replica<M> {
     /// Returns whether the replica takes no part in Raft at the moment.
     pub(crate) fn is_silent(&self) -> bool {
         let is_out = |this: &Threaded<M>| this.stop.is_some() && !this.awaits_copy;
-        self.threaded.as_deref().is_some_and(is_out) && !self.consensus.is_leader()
+        self.health.is_silent() || self.threaded.as_deref().is_some_and(is_out) && !self.consensus.is_leader()
     }
 
     /// Returns whether the replica drops `part`: because it is silent, or has too many entries already.
     pub(crate) fn ignores(&self, part: &Part) -> bool {
         let is_append = matches!(part, Part::Message(message) if !message.is_urgent());
         let backlog = self.committed_bytes + self.committed.len() * ENTRY_OVERHEAD;
-        self.is_threaded() && (self.is_silent() || is_append && backlog >= BACKLOG_BYTES_MAX)
+        // To ask for a snapshot, a paused replica needs an entry of the leader's term.
+        let is_full = match self.is_paused() {
+            true => backlog >= PAUSED_BYTES_MAX && self.consensus.end().0 == self.consensus.term(),
+            false => backlog >= BACKLOG_BYTES_MAX && self.is_threaded(),
+        };
+        self.is_silent()
+            || is_append && is_full
+            || self.health.doubt.as_ref().is_some_and(|doubt| !doubt.is_informed)
     }
 
     /// Returns why the replica takes no more reads, if so.
     pub(super) fn refuses_reads(&self) -> Option<Refused> {
-        if self.threaded.as_ref()?.stop.is_some() {
+        if self.stopped().is_some() {
             return Some(Refused::Stopped);
         }
+        self.threaded.as_ref()?;
         let waiting: usize = self.confirmed_reads.iter().map(|(.., reads)| reads.len()).sum();
         (waiting >= READS_MAX).then_some(Refused::Overloaded)
     }

@@ -14,7 +14,7 @@ use crate::threads::{self, LogJob};
 /// How often the disks are checked while the driver has work. The reserve of a small disk can be written in a tenth
 /// of a second.
 const LOOK_NS: u64 = 20_000_000;
-/// How often the log gives back files: usually, and while the disk is nearly full.
+/// How often the log gives back files: usually, and while the disk is nearly full or a file is damaged.
 const SHRINK_NS: u64 = 15_000_000_000;
 const SHRINK_FULL_NS: u64 = 500_000_000;
 /// How often the warning about a full disk is repeated.
@@ -46,7 +46,12 @@ impl<M: StateMachine> Shell<'_, M> {
     /// Lets the log remove the files that it has not needed since the last time, unless that was just done.
     pub(super) fn shrink_log(&mut self) -> Result<(), Fault> {
         let now = self.shared.clock.monotonic_ns();
-        let every = if self.room.fullness() == Fullness::Ample { SHRINK_NS } else { SHRINK_FULL_NS };
+        let every =
+            if self.room.fullness() == Fullness::Ample && !self.shared.metrics.is_log_damaged.load(Relaxed) {
+                SHRINK_NS
+            } else {
+                SHRINK_FULL_NS
+            };
         if now < self.log_shrunk_ns + every {
             return Ok(());
         }

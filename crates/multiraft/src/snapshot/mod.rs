@@ -23,8 +23,12 @@
 //! - Chunks and their checksums: `z4-store`.
 
 mod receive;
+mod repair;
 mod send;
 mod work;
+
+pub(crate) use repair::RepairDone;
+pub use repair::RepairWork;
 
 pub(crate) use receive::{Received, Receiving};
 pub(crate) use send::Sending;

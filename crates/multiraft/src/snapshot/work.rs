@@ -26,6 +26,8 @@ pub enum SnapshotWork {
     Discard(Staged),
     /// Delete the rows of a replica that was removed from this host. The log has forgotten it already.
     Delete(ShardId),
+    /// Do a step of a repair.
+    Repair(ShardId, super::RepairWork),
 }
 
 /// The result of a job, for [`crate::Driver::snapshot_done`].
@@ -64,6 +66,7 @@ pub(crate) enum Outcome {
     Deleted(ShardId),
     /// The rows were not deleted, because the disk is full. Try again later.
     NotDeleted(ShardId),
+    Repair(ShardId, super::RepairDone),
     Nothing,
     Failed(Error),
 }
@@ -123,6 +126,9 @@ impl SnapshotWork {
                 Err(error) if error.kind() == Kind::Overloaded => Outcome::NotInstalled(staged),
                 Err(error) => Outcome::Failed(error),
             },
+            Self::Repair(shard, work) => {
+                work.run(shard, store).map_or_else(Outcome::Failed, |done| Outcome::Repair(shard, done))
+            }
             Self::Discard(staged) => {
                 staged.discard();
                 Outcome::Nothing
@@ -158,7 +164,7 @@ fn read(shard: ShardId, to: u64, mut reader: SnapshotReader, seek: Option<u32>, 
     match all() {
         Ok(()) => Outcome::Read { shard, to, reader, chunks, at_end },
         Err(error) => match Error::kind(&error) {
-            Kind::Unavailable | Kind::Invalid => Outcome::NotRead { shard, to },
+            Kind::Corrupt | Kind::Unavailable | Kind::Invalid => Outcome::NotRead { shard, to },
             _ => Outcome::Failed(error),
         },
     }

@@ -250,6 +250,9 @@ impl Loaded {
             executed = Some(self.executor.run(&mut self.machine, rows, entry, is_awaited)?);
             rows.add_to_digest(std::mem::take(&mut self.machine.hash));
         }
+        if let Some(takeover) = z4_consensus::Takeover::of(entry) {
+            self.machine.renew(&mut MachineRows(&mut *rows), takeover.renewal)?;
+        }
         rows.set_applied(entry.index, entry.term);
         Ok((rows.digest(), executed))
     }
@@ -310,6 +313,11 @@ impl Apply for Guarded {
 
     fn query(&self, rows: &dyn Read, now: Time, question: &Bytes) -> Result<Bytes, Fault> {
         self.call().query(&Copied(rows), now, question)
+    }
+
+    fn renew(&mut self, rows: &mut dyn Store, renewal: z4_types::Renewal) -> Result<(), Fault> {
+        let (machine, progress) = self.call_mut();
+        machine.renew(&mut Copied(Writable(rows, progress)), renewal)
     }
 
     fn reload(&mut self, rows: &dyn Read) -> Result<(), Fault> {

@@ -236,6 +236,7 @@ impl Host {
         let applied = Arc::new(AtomicU64::new(0));
         let names = Names { waiting: Vec::new(), rows: 0, log: applied.clone(), expected: None };
         let config = ReplicaConfig {
+            remains: None,
             shard: SHARD,
             replica: id,
             election_seed: 7,
@@ -259,6 +260,7 @@ impl Host {
             for order in self.driver.log_orders() {
                 match order {
                     LogOrder::Release(shard, index) => self.wal.release(shard, index),
+                    LogOrder::DropAside => unreachable!("no log is damaged here"),
                     LogOrder::Forget(shard) => self.wal.forget(shard),
                 }
             }

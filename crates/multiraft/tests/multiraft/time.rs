@@ -111,6 +111,7 @@ fn p12_a_log_that_is_ahead_moves_the_time_of_its_own_shard_and_of_no_other() {
         let stamped = Arc::new(Mutex::new(Vec::new()));
         let machine = Stamps { waiting: Vec::new(), time: Time::default(), stamped: stamped.clone() };
         let config = ReplicaConfig {
+            remains: None,
             shard,
             replica: 1,
             election_seed: 7,

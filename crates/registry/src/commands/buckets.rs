@@ -15,7 +15,7 @@ impl Registry {
     #[must_use]
     pub fn next_move(&self) -> Option<Move> {
         let works = |id| self.shard(id).is_some_and(|shard| self.has_majority(shard));
-        self.buckets.next_move(works).filter(|_| !self.is_majority_missing())
+        self.buckets.next_move(works).filter(|_| !self.is_majority_missing() && !self.recovery.is_settling)
     }
 
     pub(crate) fn change_buckets(&mut self, command: &BucketCommand) -> Result<(), Refusal> {

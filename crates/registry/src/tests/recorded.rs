@@ -173,6 +173,7 @@ fn registry() -> Registry {
     Registry {
         access: Default::default(),
         note: Default::default(),
+        recovery: Default::default(),
         cluster: ClusterId(1 << 100 | 7),
         first_instance: 11,
         name: "z4".into(),
@@ -196,7 +197,11 @@ fn registry() -> Registry {
             ..buckets
         },
         next_replica: 9,
-        policies: Policies { version: 2, list: [("mail/*".into(), vec![1, 0])].into() },
+        policies: Policies {
+            version: 2,
+            list: [("mail/*".into(), vec![1, 0])].into(),
+            ..Policies::default()
+        },
         invited: vec![Invitation { address: address(4), learner: true }],
     }
 }

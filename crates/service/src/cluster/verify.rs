@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
-use z4_host::{Attempt, Error};
+use z4_host::Error;
 use z4_types::{Failure, HostId, Index, ShardId};
 
 use super::Cluster;
@@ -68,16 +68,21 @@ type Digests = BTreeMap<Index, u64>;
 #[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct ReplicaId(ShardId, u64);
 
-pub(super) static DIGESTS: Step<(), BTreeMap<ReplicaId, Digests>> =
-    Step::new("cluster.digests", |here, ()| {
-        Box::pin(async move {
-            let replicas = here.service.handle().replicas().await?.into_iter().map(|status| {
-                let digests = status.digests.iter().copied().chain([(status.applied, status.digest)]);
-                (ReplicaId(status.shard, status.replica), digests.collect())
-            });
-            Ok(replicas.collect())
-        })
-    });
+/// The digests of each replica of a host, or what is wrong with it.
+type HostDigests = BTreeMap<ReplicaId, Result<Digests, String>>;
+
+pub(super) static DIGESTS: Step<(), HostDigests> = Step::new("cluster.digests", |here, ()| {
+    Box::pin(async move {
+        let replicas = here.service.handle().replicas().await?.into_iter().map(|status| {
+            let digests = status.digests.iter().copied().chain([(status.applied, status.digest)]);
+            (
+                ReplicaId(status.shard, status.replica),
+                status.trouble.map_or_else(|| Ok(digests.collect()), Err),
+            )
+        });
+        Ok(replicas.collect())
+    })
+});
 
 impl Cluster<'_> {
     /// Compares the replicas of `shards`. If that is empty, all are meant.
@@ -93,7 +98,8 @@ impl Cluster<'_> {
             let digests = |shard, replica: &z4_host::Replica| match answers.get(&replica.host) {
                 Some(Ok(all)) => all
                     .get(&ReplicaId(shard, replica.id))
-                    .ok_or("the host does not have a replica of the shard yet"),
+                    .ok_or("the host does not have a replica of the shard yet")
+                    .and_then(|digests| digests.as_ref().map_err(String::as_str)),
                 Some(Err(failure)) => Err(failure.message.as_str()),
                 None => Err("the host is no longer a member"),
             };
@@ -119,12 +125,9 @@ impl Cluster<'_> {
     }
 }
 
-async fn ask(call: Call<'_>, host: HostId) -> (HostId, Result<BTreeMap<ReplicaId, Digests>, Failure>) {
-    let at = Attempt {
-        shard: ShardId(0),
-        host: Some(host.clone()).filter(|host| *host != call.handle().identity().host),
-    };
-    (host, call.until(call.deadline.sooner(ANSWER_MAX)).read(DIGESTS.run_at(call.service(), at, ())).await)
+async fn ask(call: Call<'_>, host: HostId) -> (HostId, Result<HostDigests, Failure>) {
+    let answer = call.until(call.deadline.sooner(ANSWER_MAX)).on_host(&host, ShardId(0), &DIGESTS, ()).await;
+    (host, answer)
 }
 
 /// Compares the replicas of one shard. Each is given as its id, its host, and its digests or why they are missing.

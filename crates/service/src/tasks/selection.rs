@@ -261,7 +261,7 @@ impl Action {
         done: u64,
     ) -> Result<(u64, u64), Failure> {
         let targets: Vec<_> =
-            tasks.into_iter().map(|task| Target::id(task.id, Some(task.revision.into()))).collect();
+            tasks.into_iter().map(|task| Target::id(task.id, Some(task.revision))).collect();
         Ok(match self {
             Self::Cancel => count(&calls.cancel(targets).await?),
             Self::Update(change) => {

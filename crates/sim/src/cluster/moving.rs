@@ -10,6 +10,7 @@
 //! # Not here
 //! - Consumers with streams, and repeating refused calls. These are the work of the doors, whose tests cover them.
 
+mod backups;
 mod judge;
 mod links;
 mod movers;
@@ -92,6 +93,7 @@ fn run(seed: u64, trace: bool) -> super::Outcome {
         judge,
         movers,
         links: Links::new(),
+        backups: backups::Backups::default(),
         queues,
         routes: first,
         requests: 0,
@@ -106,6 +108,7 @@ struct Scenario {
     judge: Judge,
     movers: Movers,
     links: Links,
+    backups: backups::Backups,
     queues: Vec<QueueName>,
     /// The copy of the registry that clients use.
     routes: Arc<Registry>,
@@ -118,6 +121,7 @@ impl Scenario {
     fn live(&mut self) -> Checked {
         for _ in 0..self.world.swarm.steps {
             self.world.step()?;
+            self.backups.run(&mut self.world)?;
             self.follow()?;
             match self.world.rng.below(40) {
                 0 => self.change_shards(),

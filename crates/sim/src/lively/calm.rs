@@ -147,7 +147,11 @@ fn undo_commands(judge: &Judge, name: &QueueName, pending: &PendingSlots) -> Vec
     let mut commands = Vec::new();
     if !judge.policies.list.is_empty() {
         let version = judge.policies.version + 1;
-        commands.push(Command::SetPolicies(Policies { version, list: BTreeMap::new() }));
+        commands.push(Command::SetPolicies(Policies {
+            version,
+            list: BTreeMap::new(),
+            ..Policies::default()
+        }));
     }
     let Some(queue) = judge.queues.get(name) else { return commands };
     if queue.settings != Settings::default() {

@@ -460,7 +460,7 @@ impl Judge {
             info.group,
             info.queue
         );
-        let etag = u64::from(info.revision);
+        let etag = info.revision;
         ensure!(etag >= task.etag, "ETAG", "the etag of task {id} went back from {} to {etag}", task.etag);
         task.etag = etag;
         Ok(())

@@ -34,6 +34,8 @@ pub(super) struct Caches {
     pub(super) blocks: Cache<(u64, u64), Arc<Block>, Memory, Mixer>,
     /// Complete copies of the most used filters. The key is the number of the run.
     pub(super) filters: Cache<u64, Arc<[u8]>, Memory, Mixer>,
+    /// How many runs were found to be damaged.
+    pub(super) damage_found: AtomicU64,
 }
 
 /// The directory of the base, and what all its files share.
@@ -44,7 +46,7 @@ pub(super) struct Directory {
     pub(super) section_bytes: u64,
     /// The next number for a file or a run.
     pub(super) next: AtomicU64,
-    caches: Arc<Caches>,
+    pub(super) caches: Arc<Caches>,
 }
 
 /// An open file with runs.
@@ -54,6 +56,8 @@ pub(super) struct RunFile {
     pub(super) file: Arc<dyn File>,
     /// The length of the file. It grows until the file is committed.
     bytes: AtomicU64,
+    /// The length that the file really had when it was opened.
+    pub(super) found_bytes: u64,
     pub(super) caches: Arc<Caches>,
 }
 
@@ -66,7 +70,7 @@ impl Directory {
             path,
             section_bytes,
             next: AtomicU64::new(1),
-            caches: Arc::new(Caches { blocks, filters }),
+            caches: Arc::new(Caches { blocks, filters, damage_found: AtomicU64::new(0) }),
         }
     }
 
@@ -74,24 +78,25 @@ impl Directory {
         self.next.fetch_add(1, Relaxed)
     }
 
-    /// Opens a file that the manifest lists with this length.
+    /// Opens a file that the manifest lists with this length. One that is missing counts as empty.
     pub(super) fn open(&self, number: u64, bytes: u64) -> Result<Arc<RunFile>, Error> {
         // It is never written again, but it is cut down when it has been removed.
-        let file = self.open_as(number, bytes, OpenMode::Write)?;
-        let found = file.file.len().map_err(|error| Error::io(&file.path, &error))?;
-        if found < bytes {
-            return Err(Error::corrupt(&file.path, format!("it has {found} bytes instead of {bytes}")));
-        }
-        Ok(file)
+        self.open_as(number, bytes, OpenMode::CreateOrOpen)
     }
 
     fn open_as(&self, number: u64, bytes: u64, mode: OpenMode) -> Result<Arc<RunFile>, Error> {
         let path = self.path.join(format!("{number:016x}{SUFFIX}"));
-        let file = self.disk.open(&path, mode).map_err(|error| match error.kind() {
-            std::io::ErrorKind::NotFound => Error::corrupt(&path, "the file is missing"),
-            _ => Error::io(&path, &error),
-        })?;
-        Ok(Arc::new(RunFile { number, path, file, bytes: bytes.into(), caches: Arc::clone(&self.caches) }))
+        let io = |error| Error::io(&path, &error);
+        let file = self.disk.open(&path, mode).map_err(io)?;
+        let found_bytes = if bytes > 0 { file.len().map_err(io)? } else { 0 };
+        Ok(Arc::new(RunFile {
+            number,
+            path,
+            file,
+            found_bytes,
+            bytes: bytes.into(),
+            caches: Arc::clone(&self.caches),
+        }))
     }
 
     /// Returns the numbers and paths of all files with runs, whether the manifest lists them or not.
@@ -111,8 +116,12 @@ impl Directory {
     pub(super) fn remove<'p>(&self, paths: impl Iterator<Item = &'p PathBuf>) -> Result<(), Error> {
         let mut removed = false;
         for path in paths {
-            self.disk.remove(path).map_err(|error| Error::io(path, &error))?;
-            removed = true;
+            match self.disk.remove(path) {
+                Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                    return Err(Error::io(path, &error));
+                }
+                _ => removed = true,
+            }
         }
         // Some file systems give the space to others only when the removal is durable.
         if removed { self.sync() } else { Ok(()) }

@@ -1,6 +1,6 @@
 //! The manifest: the file that lists all shards, sections and runs. Replacing it is what commits a change.
 //!
-//! Without it no row can be read, so the file holds it twice. `docs/FORMATS.md`, "Manifest", draws the bytes.
+//! Without it no row can be read, and no other host has it, so a second file holds a copy. `docs/FORMATS.md`, "Manifest", draws the bytes.
 //!
 //! # Caveats
 //! - Each commit writes the whole manifest: about 15 kB for each GB of rows, and 500 bytes for each shard.
@@ -20,10 +20,10 @@ use super::section::{Section, Stored};
 use crate::{Error, Meta};
 
 pub(super) const NAME: &str = "MANIFEST";
-const NAME_NEW: &str = "MANIFEST.new";
+pub(crate) const NAME_COPY: &str = "MANIFEST-COPY";
 const MAGIC: &[u8; 8] = b"z4 base\n";
 /// The newest version that this program can read. It is also that of runs and blocks.
-const VERSION: u32 = 2;
+const VERSION: u32 = 3;
 
 /// The base as of one commit.
 #[derive(Default)]
@@ -61,38 +61,38 @@ impl Manifest {
     /// Reads the manifest and opens its files. Returns `None` if there is no manifest.
     pub(super) fn read(directory: &Directory) -> Result<Option<Self>, Error> {
         let path = directory.path.join(NAME);
-        let io = |error: std::io::Error| Error::io(&path, &error);
-        if !directory.disk.exists(&path).map_err(io)? {
+        let copies = [read_file(directory, NAME)?, read_file(directory, NAME_COPY)?];
+        if copies == [None, None] {
             return Ok(None);
         }
-        let file = directory.disk.open(&path, OpenMode::Read).map_err(io)?;
-        let mut bytes = vec![0; file.len().map_err(io)? as usize];
-        file.read_exact_at(&mut bytes, 0).map_err(io)?;
-        let copy = [0, bytes.len() / 2].into_iter().find_map(|at| checked(&bytes[at..]));
+        let copy = copies.iter().flatten().find_map(|bytes| checked(bytes));
         let (version, body) =
             copy.ok_or_else(|| Error::corrupt(&path, "neither copy matches its checksum"))?;
-        if version > VERSION {
+        if version != VERSION {
             return Err(Error::NewerFormat { file: path, found: version, supported: VERSION });
         }
         Self::decode(directory, &path, body).map(Some)
     }
 
-    /// Writes the manifest durably under a temporary name, and returns that. The caller renames it.
-    pub(super) fn write(&self, directory: &Directory) -> Result<PathBuf, Error> {
+    /// Writes the manifest and its copy durably under temporary names, and returns those. The caller renames them.
+    pub(super) fn write(&self, directory: &Directory) -> Result<[PathBuf; 2], Error> {
         let mut copy = MAGIC.to_vec();
         put_u32(&mut copy, VERSION);
         put_long_bytes(&mut copy, &self.encode(directory.next.load(Relaxed)));
         let check = xxh3_64(&copy);
         put_u64(&mut copy, check);
-        let path = directory.path.join(NAME_NEW);
-        let io = |error: std::io::Error| Error::io(&path, &error);
-        if directory.disk.exists(&path).map_err(io)? {
-            directory.disk.remove(&path).map_err(io)?;
-        }
-        let file = directory.disk.open(&path, OpenMode::CreateNew).map_err(io)?;
-        file.write_all_at(&copy.repeat(2), 0).map_err(io)?;
-        file.sync_data().map_err(|error| Error::sync(&path, &error))?;
-        Ok(path)
+        let write = |name| {
+            let path = directory.path.join(name).with_extension("new");
+            let io = |error: std::io::Error| Error::io(&path, &error);
+            if directory.disk.exists(&path).map_err(io)? {
+                directory.disk.remove(&path).map_err(io)?;
+            }
+            let file = directory.disk.open(&path, OpenMode::CreateNew).map_err(io)?;
+            file.write_all_at(&copy, 0).map_err(io)?;
+            file.sync_data().map_err(|error| Error::sync(&path, &error))?;
+            Ok::<_, Error>(path)
+        };
+        Ok([write(NAME)?, write(NAME_COPY)?])
     }
 
     fn encode(&self, next: u64) -> Vec<u8> {
@@ -141,7 +141,27 @@ impl Manifest {
     }
 }
 
-/// Returns the version and the body of the copy at the beginning of `bytes`, unless it is damaged.
+/// Returns whether both files are there, undamaged and equal.
+pub(super) fn is_whole(directory: &Directory) -> bool {
+    let [one, other] = [NAME, NAME_COPY].map(|name| read_file(directory, name).ok().flatten());
+    one == other && one.is_some_and(|bytes| checked(&bytes).is_some())
+}
+
+/// Removes the copy if the manifest itself is good. A crash may have left it at another commit, whose files are about to go.
+pub(super) fn drop_older_copy(directory: &Directory) -> Result<(), Error> {
+    let is_good = read_file(directory, NAME)?.is_some_and(|bytes| checked(&bytes).is_some());
+    directory.remove(is_good.then_some(&directory.path.join(NAME_COPY)).into_iter())
+}
+
+fn read_file(directory: &Directory, name: &str) -> Result<Option<Vec<u8>>, Error> {
+    let path = directory.path.join(name);
+    match directory.disk.open(&path, OpenMode::Read).and_then(|file| file.read_all()) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        bytes => bytes.map(Some).map_err(|error| Error::io(&path, &error)),
+    }
+}
+
+/// Returns the version and the body of a manifest, unless it is damaged.
 fn checked(bytes: &[u8]) -> Option<(u32, &[u8])> {
     let mut read = Reader::new(bytes.strip_prefix(MAGIC)?);
     let (version, body) = (read.u32("version").ok()?, read.long_bytes("body").ok()?);
@@ -184,5 +204,12 @@ fn take_run(read: &mut Reader<'_>, files: &BTreeMap<u64, Arc<RunFile>>) -> Resul
         first: read.long_bytes("first key")?.to_vec(),
         last: read.long_bytes("last key")?.to_vec(),
     };
-    Ok(Run::new(summary, Arc::clone(file), offset))
+    let run = Run::new(summary, Arc::clone(file), offset);
+    if offset + run.summary.bytes > file.found_bytes {
+        run.mark(Error::corrupt(
+            &file.path,
+            format!("it has {} bytes instead of {}", file.found_bytes, file.bytes()),
+        ));
+    }
+    Ok(run)
 }

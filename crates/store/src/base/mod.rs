@@ -37,6 +37,7 @@
 
 mod block;
 mod cursor;
+mod damage;
 mod files;
 mod filter;
 mod manifest;
@@ -58,8 +59,10 @@ use crate::background::sharing_cpu;
 use crate::merge::merged_changes;
 use crate::{BaseBytes, Config, Error, Frozen, Meta};
 pub(crate) use cursor::Cursor;
+pub use damage::{Keys, Patch, Row};
 use files::{Directory, RunFile};
 use manifest::Manifest;
+pub(crate) use manifest::NAME_COPY;
 pub use pinned::Pinned;
 use plan::{Job, Merge, Planner};
 use section::Section;
@@ -99,6 +102,7 @@ struct Published {
 }
 
 /// The rows of a shard, from one replacement or deletion to the next. Afterwards they stay as they were.
+#[derive(Default)]
 pub(crate) struct Generation {
     /// No other generation of any shard in this base has this number.
     pub(crate) number: u64,
@@ -133,12 +137,19 @@ impl Base {
             return Err(Error::corrupt(&manifest_path(&config.dir), "the file is missing"));
         }
         let (is_new, manifest) = (found.is_none(), Arc::new(found.unwrap_or_default()));
+        let is_stale = !manifest::is_whole(&directory);
+        if is_stale && !is_new {
+            manifest::drop_older_copy(&directory)?;
+        }
         files.retain(|(number, _)| !manifest.files.contains_key(number));
         directory.remove(files.iter().map(|(_, path)| path))?;
         let published = Mutex::new(Published { manifest, generations: BTreeMap::new(), next_generation: 0 });
         let base = Self { directory, writing: Mutex::default(), published };
-        if is_new {
-            base.commit(&mut lock(&base.writing), Writer::new(&base.directory), Changes::new(), false)?;
+        if is_stale {
+            base.commit(&mut lock(&base.writing), Writer::new(&base.directory), Changes::new(), false)
+                .or_else(
+                    |error| if !is_new && error.kind() == Kind::Overloaded { Ok(()) } else { Err(error) },
+                )?;
         }
         Ok(base)
     }
@@ -246,6 +257,8 @@ impl Base {
         match changes.and_then(|changes| self.commit(writing, writer, changes, false)) {
             // Somebody else has taken the space. Nothing has changed, and the next call plans anew.
             Err(error) if error.kind() == Kind::Overloaded => Ok(false),
+            // The run is marked now, so the next call leaves it alone.
+            Err(error) if error.kind() == Kind::Corrupt => Ok(true),
             result => result.map(|()| true),
         }
     }
@@ -314,7 +327,7 @@ impl Base {
         let directory = &self.directory;
         writer.lasting.sync()?;
         writer.passing.sync()?;
-        let written = manifest.write(directory)?;
+        let [written, copy] = manifest.write(directory)?;
         if !writer.lasting.is_empty() || !writer.passing.is_empty() {
             directory.sync()?;
         }
@@ -326,6 +339,11 @@ impl Base {
             writer.passing.keep();
         }
         renamed?;
+        // The commit has happened, so this error must not look like a full disk.
+        directory
+            .disk
+            .rename(&copy, &directory.path.join(manifest::NAME_COPY))
+            .map_err(|error| Error::sync(&copy, &error))?;
         if PlantedBug::ManifestNotSynced.is_on() { Ok(()) } else { directory.sync() }
     }
 }

@@ -112,7 +112,7 @@ impl Planner {
                 let sections = at..at + self.small_neighbours(&stored.sections[at..]).max(1);
                 at = sections.end;
                 let first_run = if sections.len() > 1 { Some(0) } else { self.first_to_merge(section) };
-                let Some(first_run) = first_run else { continue };
+                let Some(first_run) = first_run.filter(|_| !section.is_damaged()) else { continue };
                 let runs = stored.sections[sections.clone()].iter().flat_map(|each| &each.runs[first_run..]);
                 let reads: u64 = runs.map(|run| run.summary.size).sum();
                 let garbage = if first_run == 0 { section.garbage() } else { 0 };
@@ -132,7 +132,9 @@ impl Planner {
         let (kind, mut size) = (|section: &Section| section.runs[0].summary.first.first().copied(), 0);
         let fits = |section: &&Section| {
             size += section.size();
-            size < self.section_bytes / SMALL_PART && kind(section) == kind(&sections[0])
+            size < self.section_bytes / SMALL_PART
+                && kind(section) == kind(&sections[0])
+                && !section.is_damaged()
         };
         sections.iter().take_while(fits).count()
     }
@@ -157,6 +159,9 @@ impl Planner {
         manifest.runs().for_each(|run| *used.entry(run.file.number).or_default() += run.summary.bytes);
         let mut files: Vec<_> =
             manifest.files.iter().map(|(at, file)| (*at, used[at], file.bytes())).collect();
+        let damaged: BTreeSet<u64> =
+            manifest.runs().filter_map(|run| run.damage.get().and(Some(run.file.number))).collect();
+        files.retain(|(number, ..)| !damaged.contains(number));
         let (part, slack) = if self.is_tight() { (TIGHT_PART, 0) } else { (UNUSED_PART, self.section_bytes) };
         let is_small = |(_, _, bytes): &(u64, u64, u64)| *bytes < self.section_bytes / SMALL_PART;
         if manifest.file_bytes() - manifest.used_bytes() > manifest.file_bytes() / part + slack {

@@ -22,7 +22,7 @@ use crate::Error;
 pub(super) use writer::RunWriter;
 
 /// The manifest has at most this many bytes of the first and the last key of a run.
-const BOUND_BYTES_MAX: usize = 96;
+pub(super) const BOUND_BYTES_MAX: usize = 96;
 /// What a row counts in addition to its key and value, bytes.
 const ROW_OVERHEAD_BYTES: u64 = 4;
 const FILTER_BLOCK_BYTES: u32 = Block::bytes_for(filter::PAGE_BYTES) as u32;
@@ -69,6 +69,8 @@ pub(super) struct Run {
     /// How many lookups have missed the filter cache since this filter was last loaded.
     pages_asked: AtomicU64,
     pinned: Mutex<BTreeMap<u64, Arc<Block>>>,
+    /// The first damage that a reader has found in this run.
+    pub(super) damage: std::sync::OnceLock<Error>,
 }
 
 /// Returns the beginning of a key, as much as the manifest has. If one bound is less than another, so is its key.
@@ -88,8 +90,8 @@ fn seed(run: u64, offset: u64) -> u64 {
 
 impl Run {
     pub(super) fn new(summary: Summary, file: Arc<RunFile>, offset: u64) -> Arc<Self> {
-        let (misses, pages_asked, pinned) = Default::default();
-        Arc::new(Self { summary, file, offset, misses, pages_asked, pinned })
+        let (misses, pages_asked, pinned, damage) = Default::default();
+        Arc::new(Self { summary, file, offset, misses, pages_asked, pinned, damage })
     }
 
     /// Returns the pinned rows (`pinned.rs`) by the hash of their key, each as a block of its own.
@@ -134,8 +136,8 @@ impl Run {
     }
 
     /// Reads the whole filter from the disk. `begin` is its offset in the run.
-    fn read_filter(&self, begin: u64) -> Result<Arc<[u8]>, Error> {
-        let blocks = self.file.read(self.offset + begin, (self.summary.bytes - begin) as usize)?;
+    pub(super) fn read_filter(&self, begin: u64) -> Result<Arc<[u8]>, Error> {
+        let blocks = self.read(begin, (self.summary.bytes - begin) as usize)?;
         let (mut pages, length) = (Vec::with_capacity(blocks.len()), FILTER_BLOCK_BYTES as usize);
         for (block, offset) in blocks.chunks(length).zip((begin..).step_by(length)) {
             pages.extend_from_slice(self.parse(block.to_vec(), offset)?.value(0).unwrap_or_default());
@@ -163,7 +165,7 @@ impl Run {
         if let Some(block) = if keep { self.file.caches.blocks.get(&name) } else { None } {
             return Ok(block);
         }
-        let bytes = self.file.read(self.offset + place.offset, place.length as usize)?;
+        let bytes = self.read(place.offset, place.length as usize)?;
         let block = Arc::new(self.parse(bytes, place.offset)?);
         if keep {
             self.file.caches.blocks.insert(name, Arc::clone(&block));
@@ -171,10 +173,28 @@ impl Run {
         Ok(block)
     }
 
+    /// Reads bytes of the run. A sector that the disk cannot read is damage too.
+    fn read(&self, offset: u64, length: usize) -> Result<Vec<u8>, Error> {
+        self.file.read(self.offset + offset, length).map_err(|error| match error {
+            Error::Io { file, detail } | Error::Corrupt { file, detail } => {
+                self.mark(Error::Corrupt { file, detail })
+            }
+            error => error,
+        })
+    }
+
+    /// Notes that the run is damaged, and returns the error.
+    pub(super) fn mark(&self, error: Error) -> Error {
+        if self.damage.set(error.clone()).is_ok() {
+            self.file.caches.damage_found.fetch_add(1, Relaxed);
+        }
+        error
+    }
+
     fn parse(&self, bytes: Vec<u8>, offset: u64) -> Result<Block, Error> {
         let damaged = || format!("the block at byte {} does not match its checksum", self.offset + offset);
         Block::parse(bytes, seed(self.summary.number, offset))
-            .ok_or_else(|| Error::corrupt(&self.file.path, damaged()))
+            .ok_or_else(|| self.mark(Error::corrupt(&self.file.path, damaged())))
     }
 
     /// Asks the operating system to read a block soon.
@@ -182,10 +202,10 @@ impl Run {
         self.file.file.read_ahead(self.offset + place.offset, place.length.into());
     }
 
-    fn child(&self, index: &Block, row: usize) -> Result<Place, Error> {
+    pub(super) fn child(&self, index: &Block, row: usize) -> Result<Place, Error> {
         let mut value = z4_types::Reader::new(index.value(row).unwrap_or_default());
         let place = value.u64("offset").and_then(|offset| Ok(Place { offset, length: value.u32("length")? }));
-        place.map_err(|_| Error::corrupt(&self.file.path, "an index block is malformed"))
+        place.map_err(|_| self.mark(Error::corrupt(&self.file.path, "an index block is malformed")))
     }
 
     /// Copies the run to `output`. Damage is copied too, and is noticed as before.
@@ -193,7 +213,7 @@ impl Run {
         let (file, offset) = output.begin_run()?;
         for at in (0..self.summary.bytes).step_by(COPY_BYTES as usize) {
             let length = COPY_BYTES.min(self.summary.bytes - at) as usize;
-            output.buffer.extend_from_slice(&self.file.read(self.offset + at, length)?);
+            output.buffer.extend_from_slice(&self.read(at, length)?);
             output.spill()?;
             z4_env::share_cpu();
         }

@@ -103,7 +103,7 @@ impl<'s> Lookup<'s> {
             return Ok(Some(0));
         }
         let mut found = None;
-        if (!asks_filter || run.may_have(hash)?)
+        if (!asks_filter || run.may_have(hash).unwrap_or(true))
             && let Some(place) = run.leaf_for(key)?
         {
             let leaf = run.block(place, true)?;

@@ -94,7 +94,8 @@ impl<'d> Writer<'d> {
                 garbage += size(key, None);
             }
             if !is_fresh && filter::hash(key).is_multiple_of(every) {
-                garbage += lookup.get(key)?.map_or(0, |hidden| every * size(key, Some(hidden)));
+                // Damage must not stop a checkpoint, which all shards share.
+                garbage += lookup.get(key).ok().flatten().map_or(0, |hidden| every * size(key, Some(hidden)));
             }
         }
         run.finish(&mut self.passing, garbage)

@@ -22,11 +22,13 @@
 mod attachment;
 mod chunk;
 mod install;
+mod load;
 mod read;
 mod stage;
 mod stream;
 
 pub use attachment::Attachment;
 pub use chunk::ChunkHead;
+pub use load::Loader;
 pub use read::SnapshotReader;
 pub use stage::{Staged, Staging};

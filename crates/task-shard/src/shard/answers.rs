@@ -9,6 +9,9 @@ use z4_tasks::News;
 
 use super::*;
 
+/// How long a task waits whose body is damaged. A repair takes less.
+const UNREADABLE_DELAY: z4_types::Duration = z4_types::Duration(5_000);
+
 impl TaskShard {
     pub(super) fn answer(
         &mut self,
@@ -69,12 +72,17 @@ impl TaskShard {
     /// to the queue. If the consumer is gone, all of them do.
     fn hand_over(&mut self, store: &ShardStore, mut asked: Asked, leased: Leased) -> Result<(), Fault> {
         let Leased { until, mut picks, .. } = leased;
+        self.put_off_unreadable(store, &mut picks);
         let largest = picks.iter().map(|pick| pick.payload_bytes).max();
         let mut gone = true;
         let mut held = HandedOver::default();
         if let Some(consumer) = self.consumers.get_mut(asked.consumer) {
             let own = Arc::clone(&consumer.outbox);
-            held = self.hold(store, &own, &mut asked.reserved, until, &picks)?;
+            held = match self.hold(store, &own, &mut asked.reserved, until, &picks) {
+                // This read has found the damage. The tasks go back, and the next lease sorts them out.
+                Err(_) if store.is_damaged() => HandedOver::default(),
+                held => held?,
+            };
         }
         let handed = held.deliveries.len();
         self.consumers.answered(
@@ -101,6 +109,21 @@ impl TaskShard {
             self.pend(encode(&Command::Settle(back.iter().map(release).collect())), Waiter::Nobody);
         }
         Ok(())
+    }
+
+    /// Gives back the tasks whose bodies are damaged, with a delay, so that they do not hold up the others.
+    fn put_off_unreadable(&mut self, store: &ShardStore, picks: &mut Vec<Pick>) {
+        if picks.is_empty() || !store.is_damaged() {
+            return;
+        }
+        let unreadable = picks.extract_if(.., |pick| z4_tasks::hydrate(&RowsRef(store), &[*pick]).is_err());
+        let verdict = Verdict::Release { delay: UNREADABLE_DELAY };
+        let back: Vec<_> = unreadable
+            .map(|pick| Settlement { id: pick.id, token: pick.token, verdict: verdict.clone() })
+            .collect();
+        if !back.is_empty() {
+            self.pend(encode(&Command::Settle(back)), Waiter::Nobody);
+        }
     }
 
     /// Reads the content of as many of the first `picks` as there is memory for: the memory that was `reserved`,

@@ -200,7 +200,7 @@ impl Bucket {
 
     /// Returns a refusal if the queue is full, or if the shard has too many groups for a new one. `leaves` is set if
     /// another task of the queue is about to end, which makes room for this one.
-    fn too_many(
+    pub(super) fn too_many(
         &self,
         number: u32,
         effective: &Effective,

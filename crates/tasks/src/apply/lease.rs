@@ -91,7 +91,9 @@ impl Bucket {
         let until = elapsed + Duration(ttl.0.clamp(LEASE_MS_MIN, LEASE_MS_MAX));
         let shown_until = self.time().wall_at(until);
         let (queue, room) = match named {
-            Some((number, queue)) if queue.room(elapsed) > 0 && !self.meta.moves.moves_retries() => {
+            Some((number, queue))
+                if queue.room(elapsed) > 0 && !self.meta.moves.moves_retries() && !self.policies.is_held =>
+            {
                 (number, queue.room(elapsed))
             }
             _ => {

@@ -10,6 +10,7 @@ use z4_types::{BucketId, BucketSet, Duration, PlantedBug};
 use crate::copy::{Chunk, Copier, is_row_of, walk};
 use crate::machine::Machine;
 use crate::rows::key;
+use crate::transfer::HALTED;
 use crate::transfer::{Attempt, CopiedRow, Frozen, MoveState, MoveStep, Phase, Step};
 use crate::{Fault, Read, Store};
 
@@ -85,6 +86,14 @@ impl Machine {
         match &step {
             Step::Start(buckets) => self.start_attempt(store, attempt.number, buckets)?,
             Step::Prepare(buckets, _) => self.prepare(attempt, buckets),
+            Step::Halt if attempt.number > self.transfer.attempt.number => {
+                let count = Some(self.transfer.attempt.count).filter(|count| *count >= HALTED);
+                self.transfer.attempt =
+                    Attempt { count: count.unwrap_or(HALTED | self.transfer.epoch()), ..attempt };
+            }
+            Step::Settle(buckets) if attempt.number == self.transfer.attempt.number => {
+                self.settle(store, buckets)?
+            }
             _ => {}
         }
         if attempt == self.transfer.attempt {
@@ -118,6 +127,21 @@ impl Machine {
         };
         let (closed, attempt) = (self.transfer.closed, Attempt { number, count });
         self.transfer = MoveState { closed, attempt, buckets: *buckets, phase: Phase::Sending(0) };
+        Ok(())
+    }
+
+    fn settle(&mut self, store: &mut dyn Store, own: &BucketSet) -> Result<(), Fault> {
+        let others = self.used_buckets().without(own);
+        others.iter().for_each(|id| self.release(id));
+        self.transfer.closed = self.transfer.closed.union(&others);
+        if let Phase::Frozen(_, frozen) | Phase::Released(frozen) = std::mem::take(&mut self.transfer.phase) {
+            self.transfer.buckets = self.transfer.buckets.intersection(own);
+            self.thaw(store, frozen)?;
+        }
+        // What is still closed is incomplete or outdated.
+        if delete(store, &self.transfer.closed.intersection(own), &[], DELETED_MAX)?.is_none() {
+            self.transfer.closed = self.transfer.closed.without(own);
+        }
         Ok(())
     }
 

@@ -101,7 +101,7 @@ impl Bucket {
         let next_try = state.tried_at(self.time());
         let facts = || Facts { next_try: Some(next_try), ..Facts::placed(&state, None) };
         self.emit(store, state.queue, id, EventKind::Updated, facts)?;
-        Ok(Ok(Updated { id, etag: u64::from(state.revision.saturating_add(1)), next_try }))
+        Ok(Ok(Updated { id, etag: self.meta.floor + u64::from(state.revision.saturating_add(1)), next_try }))
     }
 
     /// Makes sure that a blocked task is not tried before `until`, even if the tasks that it waits for end
@@ -146,7 +146,7 @@ impl Bucket {
         let next_try = state.tried_at(self.time());
         if next_try <= self.time().wall {
             // The task is due already. It keeps its place before the tasks that became due after it.
-            return Ok(Ok(Updated { id, etag: state.revision.into(), next_try }));
+            return Ok(Ok(Updated { id, etag: self.meta.floor + u64::from(state.revision), next_try }));
         }
         let due = Some(Due::Now);
         self.update(store, &UpdateTask { target, due, priority: None, payload: None, metadata: None })
@@ -167,7 +167,7 @@ impl Bucket {
         };
         let found = self.find(store, id)?.filter(|found| !found.state.phase.is_finished());
         let Some(found) = found else { return Ok(Err(Refusal::NotFound(id))) };
-        let revision = u64::from(found.state.revision);
+        let revision = self.meta.floor + u64::from(found.state.revision);
         Ok(match target.etag {
             Some(given) if given != revision => Err(Refusal::TaskChanged { id, etag: revision, given }),
             _ => Ok((id, found)),

@@ -39,6 +39,7 @@ pub(super) const FIRE: u8 = 25;
 pub(super) const MOVE: u8 = 26;
 pub(super) const LINK: u8 = 27;
 pub(super) const CREATE_LINKED: u8 = 28;
+pub(super) const IMPORT: u8 = 29;
 
 pub(super) const ACK: u8 = 1;
 pub(super) const NACK: u8 = 2;
@@ -88,6 +89,7 @@ pub(crate) enum Raw<'a> {
     Move(Box<MoveStep>),
     Link(LinkStep),
     CreateLinked(Standings, RawCreate<'a>),
+    Import(Box<crate::command::Import>),
 }
 
 /// A `Create` command whose tasks are still encoded.
@@ -350,6 +352,7 @@ impl<'a> Raw<'a> {
             FIRE => schedule::read_fire(reader).map(|fire| Self::Fire(Box::new(fire))),
             MOVE => MoveStep::read(reader).map(|step| Self::Move(Box::new(step))),
             LINK => LinkStep::read(reader).map(Self::Link),
+            IMPORT => crate::command::Import::read(reader).map(|import| Self::Import(Box::new(import))),
             CREATE_LINKED => match (link::read_standings(&mut reader)?, reader.u8("command kind")?) {
                 (standings, CREATE) => Ok(Self::CreateLinked(standings, RawCreate::read(reader)?)),
                 _ => Err(Malformed("links without a create")),
@@ -428,6 +431,7 @@ impl<'a> Raw<'a> {
             Self::FreeKey { queue, key } => {
                 Command::FreeKey { queue: owned_queue(queue), key: key.to_owned() }
             }
+            Self::Import(import) => Command::Import(import),
             Self::SetGroup(set) => Command::SetGroup(*set),
             Self::SetSchedule(set) => Command::SetSchedule(set),
             Self::DeleteSchedule { queue, name, etag } => {

@@ -32,6 +32,8 @@ impl MoveStep {
             Step::Release(round) => put_u32(tagged(out, 6), *round),
             Step::Adopt(frozen) => put_frozen(tagged(out, 7), frozen),
             Step::Delete(limit) => put_u32(tagged(out, 8), *limit),
+            Step::Halt => out.push(9),
+            Step::Settle(buckets) => tagged(out, 10).extend_from_slice(buckets.as_bytes()),
         }
     }
 
@@ -58,6 +60,8 @@ impl MoveStep {
             6 => Step::Release(reader.u32("round")?),
             7 => Step::Adopt(read_frozen(reader)?),
             8 => Step::Delete(reader.u32("limit")?),
+            9 => Step::Halt,
+            10 => Step::Settle(read_buckets(reader)?),
             _ => return Err(Malformed("unknown step of a move")),
         };
         reader.end("bytes behind the step of a move")?;

@@ -14,7 +14,7 @@ impl Command {
     #[must_use]
     pub fn grows(&self) -> bool {
         match self {
-            Self::Create { .. } | Self::CreateLinked { .. } | Self::SetSchedule(_) | Self::RunSchedule(_) => true,
+            Self::Import(_) | Self::Create { .. } | Self::CreateLinked { .. } | Self::SetSchedule(_) | Self::RunSchedule(_) => true,
             Self::Fire(fire) => !matches!(fire.firing, Firing::Late { .. }),
             Self::Move(step) => matches!(step.step, Step::Rows(..)),
             Self::Link(step) => matches!(step, LinkStep::Link(..)),

@@ -164,7 +164,9 @@ pub fn explain(store: &dyn Read, machine: &Machine, id: TaskId, time: Time) -> R
         return Ok(why);
     }
     let queue = bucket.queue(number)?;
-    if let Some(why) = of_queue(queue, time) {
+    if let Some(why) =
+        Paused::by_restore(machine.policies()).map(Why::QueuePaused).or_else(|| of_queue(queue, time))
+    {
         return Ok(Some(why));
     }
     let groups = queue.groups.as_deref();

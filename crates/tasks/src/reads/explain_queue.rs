@@ -78,7 +78,7 @@ pub fn explain_queue(
     let time = bucket.meta.time_at(time);
     let Time { wall, elapsed } = time;
     let Some((number, queue)) = bucket.named(queue.as_str()) else { return Ok(None) };
-    let mut holds = Vec::new();
+    let mut holds = Vec::from_iter(Paused::by_restore(machine.policies()).map(Hold::Paused));
     if let Some(paused) = queue.paused(elapsed) {
         holds.push(Hold::Paused(paused.clone().shown(time)));
     } else if queue.is_half_open(elapsed) && queue.served.probe != Token(0) {

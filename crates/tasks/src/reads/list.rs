@@ -368,7 +368,7 @@ fn fill(store: &dyn Read, queue: &QueueName, top: Top, limit: usize) -> Result<P
     let shown = &shown[..candidates];
     let bodies = read_sorted(store, shown.iter().map(|((_, id), _)| *id), key::body)?;
     let mut tasks = Vec::with_capacity(candidates);
-    let time = super::time(store, z4_types::BucketId::of(queue))?;
+    let time = super::time_and_floor(store, z4_types::BucketId::of(queue))?;
     let mut bytes = 0;
     for ((_, id), _) in shown {
         let body = bodies

@@ -84,7 +84,7 @@ fn by_queue(id: TaskId) -> [u8; 16] {
 }
 
 /// Reads a task id in a storage key. The id must have been written by [`by_queue`].
-fn read_by_queue(key: &[u8], at: usize) -> Result<TaskId, Malformed> {
+pub(crate) fn read_by_queue(key: &[u8], at: usize) -> Result<TaskId, Malformed> {
     let value = u128::from_be_bytes(take(key, at)?);
     let created_at = Millis((value >> 48) as u64 & ((1 << 48) - 1));
     Ok(TaskId::new(created_at, (value >> 96) as u32, value as u64 & ((1 << 48) - 1)))

@@ -49,6 +49,8 @@ pub(crate) struct Meta {
     pub(crate) next_token: u64,
     /// The highest etag that any deleted queue or schedule had. New queues and schedules start with a higher one.
     pub(crate) spent_etag: u64,
+    /// The floor of the policies to which the numbers of this bucket were raised. The etags of its tasks count from here.
+    pub(crate) floor: u64,
     /// Number of schedules in the bucket.
     pub(crate) schedules: u64,
     /// Which tasks still have to be moved in the order by due time, because the wall clock was changed.
@@ -64,6 +66,7 @@ impl Meta {
         next_counter: 1,
         next_token: 1,
         spent_etag: 0,
+        floor: 0,
         schedules: 0,
         moves: Moves::NONE,
     };
@@ -73,7 +76,7 @@ impl Meta {
         put_u64(out, self.ahead_ms.cast_unsigned());
         put_u64(out, self.latest.0);
         put_u32(out, self.next_queue);
-        for count in [self.next_counter, self.next_token, self.spent_etag, self.schedules] {
+        for count in [self.next_counter, self.next_token, self.spent_etag, self.floor, self.schedules] {
             put_u64(out, count);
         }
         self.moves.write(out);
@@ -91,6 +94,7 @@ impl Meta {
             next_counter: reader.u64("next task counter")?,
             next_token: reader.u64("next token")?,
             spent_etag: reader.u64("spent etag")?,
+            floor: reader.u64("floor")?,
             schedules: reader.u64("number of schedules")?,
             moves: Moves::read(&mut reader)?,
         };

@@ -279,7 +279,7 @@ mod tests {
     fn patterns_are_names_or_levels_that_end_in_a_star() {
         let check = |pattern: &str| {
             let list = [(pattern.to_owned(), Settings::default())].into();
-            Policies { version: 1, list }.check()
+            Policies { version: 1, list, ..Policies::default() }.check()
         };
         for good in ["*", "acme/*", "acme/mail", "acme/mail/*", "/*"] {
             assert_eq!(check(good), Ok(()), "{good}");
@@ -288,7 +288,7 @@ mod tests {
             assert_eq!(check(bad).expect_err(bad).field, "pattern");
         }
         let list = [("a/*".to_owned(), Settings { max_attempts: Some(0), ..Settings::default() })].into();
-        let invalid = Policies { version: 1, list }.check().expect_err("0 attempts");
+        let invalid = Policies { version: 1, list, ..Policies::default() }.check().expect_err("0 attempts");
         assert!(invalid.to_string().contains("a/*"), "{invalid}");
     }
 }

@@ -20,6 +20,10 @@ pub struct Policies {
     pub version: u64,
     /// The settings of each policy, by the pattern that the names of queues must match.
     pub list: BTreeMap<String, Settings>,
+    /// Tokens and etags are above this number. A rescue or a restore raises it.
+    pub floor: u64,
+    /// Whether nothing is delivered and no schedule fires, as after a restore.
+    pub is_held: bool,
 }
 
 impl Policies {
@@ -47,6 +51,8 @@ impl Policies {
     /// Appends the encoded policies (`docs/FORMATS.md`, "Log entry": set policies).
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
         put_u64(out, self.version);
+        put_u64(out, self.floor);
+        out.push(self.is_held.into());
         put_len(out, self.list.len());
         for (pattern, settings) in &self.list {
             put_long_text(out, pattern);
@@ -57,12 +63,13 @@ impl Policies {
     /// Reads encoded policies.
     pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         let version = reader.u64("policies version")?;
+        let (floor, is_held) = (reader.u64("floor")?, reader.u8("hold")? == 1);
         let mut list = BTreeMap::new();
         for _ in 0..reader.u32("policies count")? {
             let pattern = reader.long_text("policy pattern")?.to_owned();
             list.insert(pattern, Settings::read(reader)?);
         }
-        Ok(Self { version, list })
+        Ok(Self { version, list, floor, is_held })
     }
 }
 
@@ -73,7 +80,7 @@ mod tests {
     fn policies(patterns: &[(&str, u32)]) -> Policies {
         let settings = |max| Settings { max_attempts: Some(max), ..Settings::default() };
         let list = patterns.iter().map(|(pattern, max)| ((*pattern).to_owned(), settings(*max)));
-        Policies { version: 1, list: list.collect() }
+        Policies { version: 1, list: list.collect(), ..Policies::default() }
     }
 
     #[test]

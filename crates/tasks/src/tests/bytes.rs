@@ -216,7 +216,7 @@ fn of_queues() -> impl Strategy<Value = Command> {
         }),
         (0..4u64, proptest::collection::vec(policy, 0..3)).prop_map(|(version, list)| {
             let list = list.into_iter().map(|(pattern, settings)| (pattern.to_owned(), settings));
-            Command::SetPolicies(Policies { version, list: list.collect() })
+            Command::SetPolicies(Policies { version, list: list.collect(), ..Policies::default() })
         }),
         (queue(), any::<bool>(), ".{0,4}", ".{0,4}")
             .prop_map(|(queue, paused, note, author)| Command::Pause(Pause { queue, paused, note, author })),

@@ -176,7 +176,8 @@ fn the_newer_policies_apply_whichever_shard_has_them() {
     for at_source in [true, false] {
         let (mut source, mut target) = started();
         let settings = Settings { group_serial: Some(true), ..Settings::default() };
-        let policies = Policies { version: 1, list: [("mail".into(), settings)].into() };
+        let policies =
+            Policies { version: 1, list: [("mail".into(), settings)].into(), ..Policies::default() };
         if at_source { &mut source } else { &mut target }.run(Command::SetPolicies(policies));
         finish(&mut source, &mut target);
         assert!(target.machine.config(&mail()).expect("has moved").effective.group_serial);

@@ -41,8 +41,36 @@ pub(super) fn process(page: &mut Page, service: &Service) {
     }
 }
 
+/// Adds damage, scrubs and backups.
+fn recovery(page: &mut Page, handle: &Handle) {
+    let threads = handle.runner_metrics();
+    for (name, meaning, count) in [
+        ("z4_damage_found_total", "How often damaged data was found on this host.", &threads.damage_found),
+        ("z4_damage_repaired_total", "How often it was repaired.", &threads.damage_repaired),
+        ("z4_scrubbed_bytes_total", "Bytes that were read to find damage.", &threads.scrubbed_bytes),
+    ] {
+        page.single(Metric::counter(name, meaning), count.load(Relaxed));
+    }
+    let meaning = "Replicas of this host that are damaged, or that differ from others.";
+    page.single(
+        Metric::gauge("z4_replicas_damaged", Sum, meaning),
+        threads.troubles.lock().map_or(0, |troubles| troubles.len()),
+    );
+    let meaning = "When this host had last read all its data, or 0.";
+    page.single(
+        Metric::gauge("z4_last_scrub_timestamp_seconds", Min, meaning),
+        threads.scrubbed_at_ms.load(Relaxed) / 1_000,
+    );
+    let meaning = "The time of the state in the last complete backup, or 0.";
+    page.single(
+        Metric::gauge("z4_last_backup_timestamp_seconds", Max, meaning),
+        handle.registry().recovery.backed_up_at.0 / 1_000,
+    );
+}
+
 /// Adds the log, checkpoints and snapshots.
 pub(super) fn storage(page: &mut Page, handle: &Handle) {
+    recovery(page, handle);
     let threads = handle.runner_metrics();
     let histograms = [
         ("z4_log_fsync_seconds", "Duration of an fdatasync of the log.", &threads.fsync),

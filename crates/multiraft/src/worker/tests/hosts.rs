@@ -91,6 +91,7 @@ impl Cluster {
         let (wal, mut found) = Wal::open(disk, z4_wal::Config::new(dir.join("wal")), &floor).expect("opens");
         let log = found.shards.remove(&SHARD).unwrap_or_default();
         let config = ReplicaConfig {
+            remains: None,
             shard: SHARD,
             replica: at as u64 + 1,
             election_seed: 7,

@@ -2,6 +2,7 @@
 
 /// What must have happened at least once in a batch of seeds.
 pub const REACHED: &[&str] = &[
+    "backup during a move",
     "buckets adopted",
     "leased task moved",
     "command for a closed bucket refused",

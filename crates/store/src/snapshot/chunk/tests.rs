@@ -6,8 +6,13 @@ use super::*;
 use crate::snapshot::stream::Stream;
 
 fn first() -> StreamInfo {
-    let meta =
-        Meta { applied: Index(0x0102), term: Term(3), digest: 0xA1B2_C3D4_E5F6_0718, conf: vec![7, 8] };
+    let meta = Meta {
+        applied: Index(0x0102),
+        term: Term(3),
+        digest: 0xA1B2_C3D4_E5F6_0718,
+        conf: vec![7, 8],
+        ..Meta::default()
+    };
     StreamInfo { meta, bytes_about: 9 }
 }
 

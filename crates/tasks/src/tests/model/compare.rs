@@ -212,7 +212,7 @@ pub(super) fn compare(model: &Model, machine: &Machine, store: &StrictStore) -> 
             let next_try = Some(Millis(task.next_try())).filter(|_| task.state == State::Waiting);
             prop_assert_eq!((info.deliver_at, info.next_try()), (Millis(task.deliver_at), next_try));
             prop_assert_eq!((info.due, info.held_until), (Millis(task.place), task.held.map(Millis)));
-            prop_assert_eq!(u64::from(info.revision), task.revision);
+            prop_assert_eq!(info.revision, task.revision);
             prop_assert_eq!((&info.payload, &info.metadata), (&task.new.payload, &task.new.metadata));
             prop_assert_eq!(&info.group, &task.new.group);
             prop_assert_eq!((info.priority, info.max_attempts), (task.priority, task.max_attempts));

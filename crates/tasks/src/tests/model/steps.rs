@@ -328,7 +328,7 @@ pub(super) fn command(step: &Step, ids: &[TaskId], tokens: &[(TaskId, Token)]) -
         Step::Delete(number, etag) => Command::DeleteQueue { queue: queue(*number), etag: *etag },
         Step::Policies(version, settings) => {
             let list = [("*".to_owned(), settings.clone())].into();
-            Command::SetPolicies(Policies { version: *version, list })
+            Command::SetPolicies(Policies { version: *version, list, ..Policies::default() })
         }
         Step::Pause(number, paused) => Command::Pause(Pause {
             queue: queue(*number),

@@ -245,7 +245,11 @@ impl Runner {
                     let settings = format!("set - {}", settings.replace('|', " "));
                     (pattern.to_owned(), Line::parse(&settings).settings())
                 };
-                let policies = Policies { version, list: line.about[1..].iter().map(policy).collect() };
+                let policies = Policies {
+                    version,
+                    list: line.about[1..].iter().map(policy).collect(),
+                    ..Policies::default()
+                };
                 let checked = policies.check();
                 (Command::SetPolicies(policies), checked)
             }

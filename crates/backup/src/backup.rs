@@ -1,0 +1,155 @@
+//! Writes one backup, and reads its parts again.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{Instant, sleep_until};
+use z4_proto::v1::{BeginBackupResponse, ReadBackupRequest, ReadBackupResponse};
+use z4_types::{Failure, Kind, Millis, reason};
+
+use crate::manifest::{FORMAT, MANIFEST};
+use crate::seal::{self, Seal, sha256};
+use crate::{Key, Manifest, Part, Place, Shard, damaged, invalid};
+
+/// A part ends when it has so many bytes of rows.
+const PART_BYTES: usize = 8 << 20;
+
+/// A complete backup.
+pub struct Backup {
+    /// Its own folder.
+    pub place: Place,
+    /// What it contains.
+    pub manifest: Manifest,
+    seal: Option<Seal>,
+}
+
+impl Backup {
+    /// Saves the state that a cluster has frozen. Calls `read` for at most `rate` bytes in a second, and `progress` with the size of each answer.
+    ///
+    /// # Errors
+    /// Those of `read`, or if the place cannot be written. What was written is then incomplete, and [`Place::prune`] removes it later.
+    pub async fn create<E: From<Failure>, Read: Future<Output = Result<ReadBackupResponse, E>>>(
+        place: &Place,
+        key: Option<&Key>,
+        rate: u64,
+        frozen: &BeginBackupResponse,
+        read: impl Fn(ReadBackupRequest) -> Read,
+        mut progress: impl FnMut(u64),
+    ) -> Result<Self, E> {
+        let (at, salt) = (Millis(frozen.at_ms), key.map(|_| seal::hex(&seal::random::<32>())));
+        let (place, seal) =
+            (place.for_backup(&frozen.cluster, at), key.zip(salt.as_ref()).map(|(key, salt)| key.seal(salt)));
+        let registry = write(&place, (0, 0), frozen.registry.to_vec(), seal.clone()).await?;
+        let mut shards = Vec::new();
+        for shard in &frozen.shards {
+            let (mut parts, mut rows) = (Vec::new(), Vec::new());
+            for part in 0.. {
+                let began = Instant::now();
+                let answer =
+                    read(ReadBackupRequest { backup: frozen.backup, shard: Some(shard.clone()), part })
+                        .await?;
+                rows.extend_from_slice(&answer.rows);
+                if answer.last || rows.len() >= PART_BYTES {
+                    parts.push(
+                        write(&place, (shard.id, parts.len()), std::mem::take(&mut rows), seal.clone())
+                            .await?,
+                    );
+                }
+                progress(answer.rows.len() as u64);
+                if answer.last {
+                    break;
+                }
+                sleep_until(began + Duration::from_secs_f64(answer.rows.len() as f64 / rate.max(1) as f64))
+                    .await;
+            }
+            shards.push(Shard { name: shard.name.clone(), kind: shard.kind.clone(), parts });
+        }
+        let manifest =
+            Manifest { format: FORMAT, cluster: frozen.cluster.clone(), at, salt, registry, shards };
+        place.put(MANIFEST, manifest.encode(seal.as_ref())).await?;
+        Ok(Self { place, manifest, seal })
+    }
+
+    /// Opens the backup whose folder `place` is, or else the newest complete one in `place`.
+    ///
+    /// # Errors
+    /// If there is none, if its manifest is damaged, or if the key does not fit.
+    pub async fn open(mut place: Place, key: Option<&Key>) -> Result<Self, Failure> {
+        if place.get(MANIFEST).await?.is_none() {
+            let mut all = place.list().await?;
+            all.retain(|(_, manifest)| !matches!(manifest, Ok(None)));
+            let clusters: std::collections::BTreeSet<_> = all
+                .iter()
+                .filter_map(|(_, manifest)| Some(&manifest.as_ref().ok()?.as_ref()?.cluster))
+                .collect();
+            if clusters.len() > 1 {
+                return Err(invalid(format!(
+                    "{place} has backups of several clusters; choose one from `z4t backup list {place}`"
+                )));
+            }
+            if let Some((name, _)) = all.last() {
+                place = place.child(name);
+            }
+        }
+        let none = || {
+            Failure::new(
+                Kind::NotFound,
+                reason::RECOVERY_REFUSED,
+                format!("{place} has no complete backup; one that was interrupted cannot be used"),
+            )
+        };
+        let (manifest, signed) = Manifest::decode(&place.get(MANIFEST).await?.ok_or_else(none)?)?;
+        let seal = match (&manifest.salt, key) {
+            (None, None) => None,
+            (Some(salt), Some(key)) if signed.is_by(&key.seal(salt)) => Some(key.seal(salt)),
+            (Some(_), Some(_)) => {
+                return Err(invalid(format!(
+                    "{place} was encrypted with another key, or somebody has changed it"
+                )));
+            }
+            (Some(_), None) => {
+                return Err(invalid(format!("{place} is encrypted; give its key with --backup-key-file")));
+            }
+            (None, Some(_)) => {
+                return Err(invalid(format!("{place} is not encrypted; if you trust it, leave out the key")));
+            }
+        };
+        Ok(Self { place, manifest, seal })
+    }
+
+    /// Returns the contents of a part.
+    ///
+    /// # Errors
+    /// `Corrupt` if it is missing or damaged.
+    pub async fn read(&self, part: &Part) -> Result<Bytes, Failure> {
+        let wrong = |how| damaged(format_args!("{}/{} is {how}", self.place, part.name));
+        let bytes = Some(self.place.get(&part.name).await?.ok_or_else(|| wrong("missing"))?)
+            .filter(|bytes| sha256(bytes) == part.sha256);
+        Ok(bytes
+            .and_then(|bytes| seal::unpack(bytes, part.plain_bytes as usize, self.seal.as_ref()))
+            .ok_or_else(|| wrong("damaged"))?
+            .into())
+    }
+}
+
+async fn write(
+    place: &Place,
+    (shard, number): (u32, usize),
+    rows: Vec<u8>,
+    seal: Option<Seal>,
+) -> Result<Part, Failure> {
+    let packed = tokio::task::spawn_blocking(move || {
+        let bytes = seal::pack(&rows, seal.as_ref());
+        (
+            Part {
+                name: format!("{shard}-{number}.part"),
+                bytes: bytes.len() as u64,
+                plain_bytes: rows.len() as u64,
+                sha256: sha256(&bytes),
+            },
+            bytes,
+        )
+    });
+    let (part, bytes) = packed.await.map_err(|_| invalid("the program is stopping"))?;
+    place.put(&part.name, bytes).await.map(|()| part)
+}

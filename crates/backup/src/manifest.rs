@@ -1,0 +1,122 @@
+//! The list of what a backup contains: one line of JSON, and a second one that protects the first.
+//!
+//! It is never encrypted, so that backups can be listed and removed without their key.
+
+use serde::{Deserialize, Serialize};
+use z4_types::{Failure, Millis};
+
+use crate::seal::{Seal, sha256};
+use crate::{damaged, invalid};
+
+pub(crate) const MANIFEST: &str = "manifest.jsonl";
+pub(crate) const FORMAT: u64 = 1;
+/// No file of a backup is larger, also when it is unpacked.
+pub(crate) const FILE_BYTES_MAX: u64 = 256 << 20;
+
+/// What a backup contains.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Manifest {
+    pub(crate) format: u64,
+    /// The id of the cluster.
+    pub cluster: String,
+    /// The backup has everything that was confirmed before this time.
+    pub at: Millis,
+    /// Makes the keys of an encrypted backup.
+    pub salt: Option<String>,
+    /// The shards, users and policies of the cluster.
+    pub registry: Part,
+    /// The rows.
+    pub shards: Vec<Shard>,
+}
+
+/// The rows of a shard.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Shard {
+    /// Its name.
+    pub name: String,
+    /// Its state machine.
+    pub kind: String,
+    /// In the order of their keys.
+    pub parts: Vec<Part>,
+}
+
+/// A file of a backup.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Part {
+    pub(crate) name: String,
+    /// The size of the file.
+    pub bytes: u64,
+    pub(crate) plain_bytes: u64,
+    pub(crate) sha256: String,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Check {
+    sha256: String,
+    signature: Vec<u8>,
+}
+
+/// The first line of a manifest, and its signature if it has one.
+pub(crate) struct Signed {
+    line: String,
+    signature: Vec<u8>,
+}
+
+impl Signed {
+    pub(crate) fn is_by(&self, seal: &Seal) -> bool {
+        seal.has_signed(self.line.as_bytes(), &self.signature)
+    }
+}
+
+impl Manifest {
+    /// Returns all files.
+    pub fn parts(&self) -> impl Iterator<Item = &Part> {
+        [&self.registry].into_iter().chain(self.shards.iter().flat_map(|shard| &shard.parts))
+    }
+
+    /// Returns their size.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.parts().map(|part| part.bytes).sum()
+    }
+
+    pub(crate) fn encode(&self, seal: Option<&Seal>) -> Vec<u8> {
+        let line = serde_json::to_string(self).expect("it has no maps");
+        let check = Check {
+            sha256: sha256(line.as_bytes()),
+            signature: seal.map(|seal| seal.sign(line.as_bytes())).unwrap_or_default(),
+        };
+        format!("{line}\n{}\n", serde_json::json!(check)).into()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<(Self, Signed), Failure> {
+        let wrong = || damaged("the manifest of the backup is damaged");
+        let (line, check) =
+            str::from_utf8(bytes).ok().and_then(|text| text.split_once('\n')).ok_or_else(wrong)?;
+        let check = serde_json::from_str::<Check>(check)
+            .ok()
+            .filter(|check| check.sha256 == sha256(line.as_bytes()))
+            .ok_or_else(wrong)?;
+        let fields: serde_json::Value = serde_json::from_str(line).map_err(|_| wrong())?;
+        if fields["format"] != FORMAT {
+            return Err(invalid("a newer version of z4 has made this backup; use that version"));
+        }
+        let manifest: Self = serde_json::from_value(fields).map_err(|_| wrong())?;
+        if let Some(part) = manifest
+            .parts()
+            .find(|part| !is_part(&part.name) || part.bytes.max(part.plain_bytes) > FILE_BYTES_MAX)
+        {
+            return Err(damaged(format_args!(
+                "the manifest names the file {:?}, which z4 cannot have written",
+                part.name
+            )));
+        }
+        Ok((manifest, Signed { line: line.to_owned(), signature: check.signature }))
+    }
+}
+
+/// Returns whether this can be the name of a part: the number of its shard, and its own.
+pub(crate) fn is_part(name: &str) -> bool {
+    name.strip_suffix(".part")
+        .is_some_and(|numbers| numbers.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-'))
+}

@@ -1,0 +1,178 @@
+//! A folder or a prefix in S3 that holds backups.
+//!
+//! It may hold other things too. So we look only at folders with our kind of name, and remove only our kind of files.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use object_store::aws::AmazonS3Builder;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt as _, RetryConfig};
+use z4_types::{Failure, Kind, Millis, reason};
+
+use crate::manifest::{FILE_BYTES_MAX, MANIFEST, is_part};
+use crate::{Manifest, damaged, invalid};
+
+/// How long a request to S3 is repeated. The hosts wait longer than that for the next read.
+const RETRY_MAX: Duration = Duration::from_secs(60);
+
+/// Where backups are kept.
+#[derive(Clone)]
+pub struct Place {
+    store: Arc<dyn ObjectStore>,
+    path: Path,
+    shown: String,
+}
+
+impl std::fmt::Display for Place {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str(&self.shown)
+    }
+}
+
+impl Place {
+    /// Opens a folder, or `s3://BUCKET/PREFIX` with the usual `AWS_` variables. With `creates`, a missing folder is made, which
+    /// only its owner can read.
+    ///
+    /// # Errors
+    /// If the folder or the variables cannot be used.
+    pub fn open(text: &str, creates: bool) -> Result<Self, Failure> {
+        let unusable =
+            |why: &dyn std::fmt::Display| invalid(format!("{text} cannot be used for backups: {why}"));
+        let (store, path): (Arc<dyn ObjectStore>, _) = match text.split_once("://") {
+            Some(("s3", rest)) => {
+                let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+                // An error only means that the program has chosen its cryptography already.
+                #[allow(deprecated, reason = "as in z4-net")]
+                drop(rustls::crypto::ring::default_provider().install_default());
+                let s3 = AmazonS3Builder::from_env()
+                    .with_bucket_name(bucket)
+                    .with_allow_http(true)
+                    .with_retry(RetryConfig { retry_timeout: RETRY_MAX, ..RetryConfig::default() });
+                (
+                    Arc::new(s3.build().map_err(|why| unusable(&why))?),
+                    Path::parse(prefix).map_err(|why| unusable(&why))?,
+                )
+            }
+            Some(_) => return Err(unusable(&"give a folder, or s3://BUCKET/PREFIX")),
+            None => {
+                use std::os::unix::fs::DirBuilderExt as _;
+                if creates {
+                    std::fs::DirBuilder::new()
+                        .recursive(true)
+                        .mode(0o700)
+                        .create(text)
+                        .map_err(|why| unusable(&why))?;
+                }
+                std::fs::read_dir(text).map_err(|why| unusable(&why))?;
+                let folder = LocalFileSystem::new_with_prefix(text).map_err(|why| unusable(&why))?;
+                (Arc::new(folder.with_fsync(true).with_automatic_cleanup(true)), Path::default())
+            }
+        };
+        Ok(Self { store, path, shown: text.trim_end_matches('/').to_owned() })
+    }
+
+    /// Returns the names of the backups, the oldest first. Each has its manifest, or None if it is incomplete, or why it cannot be used.
+    ///
+    /// # Errors
+    /// If the place cannot be read.
+    pub async fn list(&self) -> Result<Vec<(String, Result<Option<Manifest>, Failure>)>, Failure> {
+        let folders = self
+            .store
+            .list_with_delimiter(Some(&self.path))
+            .await
+            .map_err(|error| self.failed(&error))?
+            .common_prefixes;
+        let mut names: Vec<_> =
+            folders.iter().filter_map(Path::filename).filter(|name| is_backup(name)).collect();
+        names.sort_unstable();
+        let mut backups = Vec::new();
+        for name in names {
+            let bytes = self.child(name).get(MANIFEST).await?;
+            backups.push((name.to_owned(), bytes.map(|bytes| Ok(Manifest::decode(&bytes)?.0)).transpose()));
+        }
+        Ok(backups)
+    }
+
+    /// Removes what is older than the newest `keep` complete backups of `cluster`, and returns the names. Other clusters keep theirs.
+    ///
+    /// # Errors
+    /// If the place cannot be changed.
+    pub async fn prune(&self, cluster: &str, keep: std::num::NonZeroUsize) -> Result<Vec<String>, Failure> {
+        let (mut kept, mut removed) = (0, Vec::new());
+        for (name, manifest) in self.list().await?.into_iter().rev() {
+            if !name.ends_with(&suffix(cluster)) {
+                continue;
+            }
+            if kept < keep.get() {
+                kept += usize::from(matches!(manifest, Ok(Some(_))));
+                continue;
+            }
+            self.child(&name).remove().await.map_err(|error| self.failed(&error))?;
+            removed.push(name);
+        }
+        Ok(removed)
+    }
+
+    /// Removes a backup. Its manifest goes first, so that the rest never looks complete.
+    pub(crate) async fn remove(&self) -> object_store::Result<()> {
+        let mut files = self.store.list_with_delimiter(Some(&self.path)).await?.objects;
+        files.retain(|file| file.location.filename().is_some_and(|name| name == MANIFEST || is_part(name)));
+        files.sort_by_key(|file| file.location.filename() != Some(MANIFEST));
+        for file in files {
+            self.store.delete(&file.location).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn for_backup(&self, cluster: &str, at: Millis) -> Self {
+        self.child(&(at.rfc3339_with_millis().replace(['-', ':'], "") + &suffix(cluster)))
+    }
+
+    pub(crate) fn child(&self, name: &str) -> Self {
+        Self {
+            store: Arc::clone(&self.store),
+            path: self.path.clone().join(name),
+            shown: format!("{self}/{name}"),
+        }
+    }
+
+    pub(crate) async fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), Failure> {
+        self.store
+            .put(&self.child(name).path, bytes.into())
+            .await
+            .map(drop)
+            .map_err(|error| self.failed(&error))
+    }
+
+    pub(crate) async fn get(&self, name: &str) -> Result<Option<Vec<u8>>, Failure> {
+        match self.store.get(&self.child(name).path).await {
+            Ok(file) if file.meta.size > FILE_BYTES_MAX => {
+                Err(damaged(format_args!("{self}/{name} is too large")))
+            }
+            Ok(file) => Ok(Some(file.bytes().await.map_err(|error| self.failed(&error))?.into())),
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(self.failed(&error)),
+        }
+    }
+
+    fn failed(&self, error: &object_store::Error) -> Failure {
+        let advice = if self.shown.starts_with("s3://") {
+            "; check the bucket, and AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT"
+        } else {
+            ""
+        };
+        Failure::new(Kind::Unavailable, reason::RECOVERY_REFUSED, format!("{self}: {error}{advice}"))
+    }
+}
+
+fn suffix(cluster: &str) -> String {
+    format!("-{cluster:.12}")
+}
+
+fn is_backup(name: &str) -> bool {
+    name.split_once("Z-").is_some_and(|(time, _)| {
+        time.replace(|each: char| each.is_ascii_digit(), "0") == "00000000T000000.000"
+    })
+}

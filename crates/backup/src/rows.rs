@@ -1,0 +1,91 @@
+//! Looks into the rows of a backup: to cut them into requests, and to find the tasks of one queue.
+
+use bytes::Bytes;
+use z4_tasks::{MemoryStore, Store as _};
+use z4_types::{BucketId, BucketSet, Failure, QueueName, Reader, ShardKind, TaskId};
+
+use crate::{Backup, damaged};
+
+const PIECE_BYTES: usize = 1 << 20;
+
+fn row<'a>(rows: &mut Reader<'a>) -> Result<(&'a [u8], &'a [u8]), Failure> {
+    rows.long_bytes("key")
+        .and_then(|key| Ok((key, rows.long_bytes("value")?)))
+        .map_err(|_| damaged("a row is malformed"))
+}
+
+/// Cuts rows into pieces of about a megabyte, none of which is empty.
+///
+/// # Errors
+/// If they are malformed.
+pub fn pieces(mut rows: Bytes) -> Result<Vec<Bytes>, Failure> {
+    let mut pieces = Vec::new();
+    while !rows.is_empty() {
+        let mut read = Reader::new(&rows);
+        while read.rest().len() > rows.len().saturating_sub(PIECE_BYTES) {
+            row(&mut read)?;
+        }
+        let length = rows.len() - read.rest().len();
+        pieces.push(rows.split_to(length));
+    }
+    Ok(pieces)
+}
+
+/// The tasks that a queue has in a backup. They are all in memory.
+pub struct SavedQueue {
+    queue: QueueName,
+    rows: MemoryStore,
+    after: Option<TaskId>,
+}
+
+impl SavedQueue {
+    /// Reads all task shards, and calls `progress` with the size of each part. None if the queue had no tasks.
+    ///
+    /// # Errors
+    /// As [`Backup::read`].
+    pub async fn find(
+        backup: &Backup,
+        queue: QueueName,
+        mut progress: impl FnMut(u64),
+    ) -> Result<Option<Self>, Failure> {
+        let (bucket, mut found) = (BucketId::of(&queue), Vec::new());
+        for shard in backup.manifest.shards.iter().filter(|shard| shard.kind == ShardKind::TASKS.as_str()) {
+            let mut rows = MemoryStore::new();
+            for part in &shard.parts {
+                let bytes = backup.read(part).await?;
+                let mut read = Reader::new(&bytes);
+                while !read.rest().is_empty() {
+                    let (key, value) = row(&mut read)?;
+                    if z4_tasks::is_exported_row(key, bucket) {
+                        rows.put(key, value);
+                    }
+                }
+                progress(part.bytes);
+            }
+            // While a bucket moves, two shards have rows of it.
+            let state = z4_tasks::move_state(&rows).map_err(damaged)?;
+            let (_, complete) = state.claim(&BucketSet::from_iter([bucket]).without(&state.closed));
+            if complete.contains(bucket)
+                && !z4_tasks::export(&rows, &queue, None).map_err(damaged)?.is_empty()
+            {
+                found.push((state.epoch(), rows));
+            }
+        }
+        Ok(found.into_iter().max_by_key(|(epoch, _)| *epoch).map(|(_, rows)| Self {
+            queue,
+            rows,
+            after: None,
+        }))
+    }
+
+    /// Returns the next tasks as they would be exported, or None at the end.
+    ///
+    /// # Errors
+    /// If a row is malformed.
+    pub fn next_lines(&mut self) -> Result<Option<Vec<String>>, Failure> {
+        let lines = z4_tasks::export(&self.rows, &self.queue, self.after).map_err(damaged)?;
+        let Some(last) = lines.last() else { return Ok(None) };
+        self.after = last.id.parse().ok();
+        Ok(Some(lines.iter().map(|line| serde_json::to_string(line).expect("all keys are texts")).collect()))
+    }
+}

@@ -1,0 +1,36 @@
+//! The calls of `z4.v1.Recovery`, for tools such as `z4t`. They take its messages as they are.
+
+use z4_proto::v1::recovery_client::RecoveryClient;
+use z4_proto::{MESSAGE_BYTES_MAX, v1};
+
+use crate::call::Again;
+use crate::endpoints::About;
+use crate::{Client, Error};
+
+macro_rules! calls {
+    ($($name:ident($request:ident) -> $answer:ident;)*) => {
+        impl Client {$(
+            #[doc = concat!("Sends a [`v1::", stringify!($request), "`].\n\n# Errors\nAn error of any kind.")]
+            pub async fn $name(&self, request: v1::$request) -> Result<v1::$answer, Error> {
+                let send = |channel, request| async move {
+                    RecoveryClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).$name(request).await
+                };
+                self.call(About::Nothing, Again::Always, request, send).await
+            }
+        )*}
+    };
+}
+
+calls! {
+    scrub(ScrubRequest) -> ScrubResponse;
+    rescue(RescueRequest) -> RescueResponse;
+    begin_backup(BeginBackupRequest) -> BeginBackupResponse;
+    read_backup(ReadBackupRequest) -> ReadBackupResponse;
+    end_backup(EndBackupRequest) -> EndBackupResponse;
+    begin_restore(BeginRestoreRequest) -> BeginRestoreResponse;
+    write_restore(WriteRestoreRequest) -> WriteRestoreResponse;
+    finish_restore(FinishRestoreRequest) -> FinishRestoreResponse;
+    release_restore(ReleaseRestoreRequest) -> ReleaseRestoreResponse;
+    export_tasks(ExportTasksRequest) -> ExportTasksResponse;
+    import_tasks(ImportTasksRequest) -> ImportTasksResponse;
+}

@@ -1,0 +1,150 @@
+//! What Raft has no rules for: a replica that has lost a part of its log, and a shard that has lost its majority.
+//!
+//! These methods change the engine's log and votes from outside. `replica/doubt.rs` in `z4-multiraft` decides when that is safe.
+//!
+//! Sources: ADR-0037, ADR-0038.
+
+use raft::eraftpb::{Message, MessageType};
+use raft::{GetEntriesContext, ProgressState};
+use z4_types::{Entry, EntryKind, Index, Term};
+
+use super::Node;
+use crate::Takeover;
+use crate::log::{from_raft, to_raft};
+
+/// A takeover skips this many terms, so that its entries come after all that the lost replicas may have.
+const TAKEOVER_TERMS: u64 = 1_000;
+
+/// The term and the index of an entry. Of two logs, the one whose last entry is greater is more up to date.
+pub type Position = (Term, Index);
+
+impl Node {
+    /// Returns the last entry of the log.
+    #[must_use]
+    pub fn end(&self) -> Position {
+        (Term(self.engine.raft.raft_log.last_term()), self.last())
+    }
+
+    /// Returns the entries after `at`, up to about `bytes_max`. None unless the log has `at`, and they can be read.
+    #[must_use]
+    pub fn entries_after(&self, at: Position, bytes_max: u64) -> Option<Vec<Entry>> {
+        let log = &self.engine.raft.raft_log;
+        self.has(at).then_some(())?;
+        let entries = log.entries(at.1.0 + 1, bytes_max, GetEntriesContext::empty(false)).ok()?;
+        Some(entries.iter().map(from_raft).collect())
+    }
+
+    /// Returns the last entry that is known to be committed.
+    #[must_use]
+    pub fn committed(&self) -> Position {
+        (Term(self.engine.raft.raft_log.term(self.commit().0).unwrap_or(0)), self.commit())
+    }
+
+    fn has(&self, (term, index): Position) -> bool {
+        term > Term(0) && self.engine.raft.raft_log.match_term(index.0, term.0)
+    }
+
+    /// Adds entries that no leader has sent, if they continue the log and make it more up to date. They must be from the log of some
+    /// leader, in which they follow an entry of `term_before`. Returns whether the log has changed.
+    pub fn adopt(&mut self, term_before: Term, entries: &[Entry]) -> bool {
+        let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return false };
+        let is_busy = self.is_leader() || self.has_snapshot() || !self.installing.is_empty();
+        if is_busy || (last.term, last.index) <= self.end() {
+            return false;
+        }
+        let (at, new) = match entries.iter().rposition(|entry| self.has((entry.term, entry.index))) {
+            Some(known) => ((entries[known].term, entries[known].index), &entries[known + 1..]),
+            None => ((term_before, Index(first.index.0.saturating_sub(1))), entries),
+        };
+        if at.1 < self.commit() || !self.has(at) {
+            return false;
+        }
+        self.abstain(last.term);
+        let (new, commit): (Vec<_>, _) = (new.iter().cloned().map(to_raft).collect(), self.commit());
+        self.engine.raft.raft_log.maybe_append(at.1.0, at.0.0, commit.0, &new).is_some()
+    }
+
+    /// Becomes a follower that gives no more votes up to `term`, because it may have forgotten some.
+    pub fn abstain(&mut self, term: Term) {
+        let raft = &mut self.engine.raft;
+        raft.become_follower(term.0.max(raft.term), 0);
+        if raft.vote == 0 {
+            raft.vote = self.replica;
+        }
+    }
+
+    /// Votes as if the log were at least as up to date as `least`, and does not campaign until it is.
+    pub fn set_least_log(&mut self, least: Position) {
+        self.least_log = least;
+    }
+
+    /// Returns whether the log has not reached [`Node::set_least_log`] yet.
+    #[must_use]
+    pub fn lacks_log(&self) -> bool {
+        self.least_log != Position::default() && self.end() < self.least_log
+    }
+
+    /// Returns whether a replica that lacks a part of its log may see `message`.
+    pub(super) fn screen(&self, message: &mut Message) -> bool {
+        match message.get_msg_type() {
+            MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
+                return (Term(message.log_term), Index(message.index)) >= self.least_log;
+            }
+            // The leader may count on entries that are lost.
+            MessageType::MsgHeartbeat if self.lacks_log() => message.commit = 0,
+            _ => {}
+        }
+        true
+    }
+
+    /// Tells a leader that `replica` may have lost entries that it has confirmed.
+    pub fn distrust(&mut self, replica: u64) {
+        let next = self.last().0 + 1;
+        if let Some(progress) =
+            self.engine.raft.mut_prs().get_mut(replica).filter(|progress| progress.matched > 0)
+        {
+            progress.become_probe();
+            (progress.matched, progress.next_idx) = (0, next);
+        }
+    }
+
+    /// Ends [`Node::set_least_log`]. The log must have all committed entries now, and those up to `commit` are.
+    pub fn trust_log(&mut self, commit: Index) {
+        self.least_log = Position::default();
+        let commit = commit.min(self.last());
+        self.engine.raft.raft_log.commit_to(commit.0);
+    }
+
+    /// Returns whether this leader knows that the log of `replica` continues its own.
+    #[must_use]
+    pub fn is_replicating(&self, replica: u64) -> bool {
+        let progress = self.engine.raft.prs().get(replica);
+        self.is_leader() && progress.is_some_and(|progress| progress.state == ProgressState::Replicate)
+    }
+
+    /// Sets whether the replica should lead only if no other one can: it campaigns late, and takes no hand-over.
+    pub fn set_reluctant(&mut self, is_reluctant: bool) {
+        self.is_reluctant = is_reluctant;
+    }
+
+    /// Takes entries again after [`Node::request_snapshot`].
+    pub fn withdraw_snapshot_request(&mut self) {
+        self.engine.raft.pending_request_snapshot = 0;
+    }
+
+    /// Commits the whole log without a majority, and after it an entry that makes this replica the only voter. The replicas that
+    /// it leaves out must never be heard again. Returns false while a snapshot is being installed.
+    pub fn take_over(&mut self, takeover: &Takeover) -> bool {
+        if self.has_snapshot() || !self.installing.is_empty() {
+            return false;
+        }
+        self.abstain(Term(self.term().0 + TAKEOVER_TERMS));
+        self.withdraw_snapshot_request();
+        self.least_log = Position::default();
+        let (index, term) = (self.last().next(), self.term());
+        let log = &mut self.engine.raft.raft_log;
+        log.append(&[to_raft(Entry { index, term, kind: EntryKind::Membership, data: takeover.encode() })]);
+        log.commit_to(index.0);
+        true
+    }
+}

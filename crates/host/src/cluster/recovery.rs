@@ -1,0 +1,172 @@
+//! What a host needs to find its way back: new addresses of the others, a copy of the registry, and a list of lost hosts.
+//!
+//! # New addresses
+//! A host announces its address to the registry, which needs a leader, which needs the hosts to find each other. So while a member
+//! cannot be reached, we greet every address that we know: those in the configuration, those in the registry, and those that
+//! callers have named. Where the right data directory answers, we connect, until the registry says the same.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, PoisonError, Weak};
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use z4_multiraft::IncidentKind;
+use z4_registry::{Command, Registry};
+use z4_types::{HostId, ShardId};
+
+use super::replicas::blocking;
+use super::{ASK, Cluster};
+use crate::questions::Question;
+use crate::records::Local;
+use crate::{Error, Fenced};
+
+const ROUND: Duration = Duration::from_millis(500);
+
+/// Searches for members and keeps the copy of the registry, until the host stops.
+pub(super) async fn keep_in_touch(this: Weak<Cluster>) {
+    let mut kept = None;
+    while let Some(cluster) = this.upgrade().filter(|cluster| !cluster.is_stopped()) {
+        if cluster.identity().is_member() {
+            cluster.keep_registry(&mut kept).await;
+            cluster.search().await;
+        }
+        drop(cluster);
+        tokio::time::sleep(ROUND).await;
+    }
+}
+
+/// Writes what was damaged and repaired to the cluster's events, until the host stops.
+pub(super) async fn report_incidents(this: Weak<Cluster>) {
+    let mut untold = None;
+    while let Some(cluster) = this.upgrade().filter(|cluster| !cluster.is_stopped()) {
+        if untold.is_none() {
+            untold = cluster.router.local.look(|driver| driver.take_incident()).await.ok().flatten();
+        }
+        if let Some(incident) = &untold {
+            let kind = match incident.kind {
+                IncidentKind::Damaged => "damage-found",
+                IncidentKind::Repaired => "damage-repaired",
+                IncidentKind::Lost => "damage-unrepaired",
+            };
+            let shard = incident.shard.map(|shard| format!("shard {shard} on ")).unwrap_or_default();
+            let note = Command::Note {
+                kind: kind.into(),
+                text: format!("{shard}host {}: {}", cluster.config.host, incident.text),
+            };
+            if cluster.router.change(&note).await.is_ok() {
+                untold = None;
+                continue;
+            }
+        }
+        drop(cluster);
+        tokio::time::sleep(ROUND).await;
+    }
+}
+
+impl Cluster {
+    /// Writes the registry to the manifest if its hosts, its own replicas or its users have changed.
+    async fn keep_registry(self: &Arc<Self>, kept: &mut Option<Arc<Registry>>) {
+        let (this, registry) = (Arc::clone(self), self.registry());
+        let facts = |registry: &Registry| {
+            let hosts: Vec<_> = registry
+                .hosts
+                .iter()
+                .map(|host| (host.instance, host.address.clone(), host.status, host.secured))
+                .collect();
+            (
+                hosts,
+                registry.replicas_of(ShardId(0)).iter().map(|replica| replica.id).collect::<Vec<_>>(),
+                registry.access.version,
+            )
+        };
+        if registry.is_known() && kept.as_ref().is_none_or(|kept| facts(kept) != facts(&registry)) {
+            let bytes = registry.encode();
+            let write = move || {
+                this.change_records(|store, _| {
+                    Local::change(store, Vec::new(), |local| local.registry = bytes)
+                })
+            };
+            *kept = blocking(write).await.ok().map(|()| registry);
+        }
+    }
+
+    async fn search(self: &Arc<Self>) {
+        let (registry, peers) =
+            (self.registry(), self.transport().map(|transport| transport.status().peers).unwrap_or_default());
+        let is_sought = |host: &HostId| {
+            peers.get(host).is_some_and(|peer| !peer.urgent.connected && peer.urgent.failures > 0)
+        };
+        let (before, mut greetings) = (self.router.found(), JoinSet::new());
+        let (mut found, named) =
+            (before.clone(), self.named.lock().unwrap_or_else(PoisonError::into_inner).clone());
+        let listed = registry.members().map(|host| (&host.id, &host.address));
+        let known = self
+            .config
+            .initial_peers
+            .iter()
+            .map(|(host, address)| (host, address))
+            .chain(&named)
+            .chain(listed);
+        let is_tried = |host, address: &String| {
+            registry.host(host).is_some_and(|host| self.router.address(host) == *address)
+        };
+        let mut addresses: BTreeSet<_> = known
+            .filter(|(host, address)| is_sought(host) && !is_tried(host, address))
+            .map(|(_, address)| address)
+            .collect();
+        addresses.extend(self.config.join.iter().filter(|_| peers.keys().any(is_sought)));
+        for (this, address) in addresses.into_iter().map(|address| (Arc::clone(self), address.clone())) {
+            greetings.spawn(async move {
+                Some((this.ask(&address, None, Question::Greet(()), ASK).await.ok()?.0, address))
+            });
+        }
+        for (peer, address) in greetings.join_all().await.into_iter().flatten() {
+            if peer.cluster == self.identity().cluster && is_sought(&peer.host) && self.vet(&peer).is_ok() {
+                tracing::info!(host = %peer.host, address, "a member was found at another address");
+                found.insert(peer.host, address);
+            }
+        }
+        found.retain(|host, address| registry.host(host).is_some_and(|known| known.address != *address));
+        // Two hosts that have swapped their addresses could never announce them.
+        if let Some(other) = registry
+            .members()
+            .find(|host| host.address == self.config.advertise && found.contains_key(&host.id))
+        {
+            let address = format!("moved-{:x}.invalid:1", other.instance);
+            let free = Command::SetAddress { host: other.id.clone(), address, doors: BTreeMap::new() };
+            drop(tokio::time::timeout(ROUND, self.router.change(&free)).await);
+        }
+        if found != before {
+            *self.router.found.write().unwrap_or_else(PoisonError::into_inner) = found;
+            *self.peers_of.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        }
+    }
+
+    pub(crate) async fn answers(&self, host: &HostId) -> bool {
+        let Some(address) = self.registry().host(host).map(|host| self.router.address(host)) else {
+            return false;
+        };
+        self.ask(&address, Some(host), Question::Greet(()), ASK)
+            .await
+            .is_ok_and(|(peer, _)| self.vet(&peer).is_ok())
+    }
+
+    pub(crate) async fn fence(self: &Arc<Self>, lost: Fenced) -> Result<(), Error> {
+        let this = Arc::clone(self);
+        blocking(move || {
+            this.change_records(|_, _| this.opener.fence(&lost))?;
+            this.fenced.write().unwrap_or_else(PoisonError::into_inner).extend(lost);
+            *this.peers_of.lock().unwrap_or_else(PoisonError::into_inner) = None;
+            Ok(())
+        })
+        .await
+    }
+
+    /// Returns whether a rescue has given up the data directory that `registry` has for `host`.
+    pub(super) fn is_fenced(&self, registry: &Registry, host: &HostId) -> bool {
+        let fenced = self.fenced.read().unwrap_or_else(PoisonError::into_inner);
+        fenced
+            .get(host)
+            .is_some_and(|lost| registry.host(host).is_some_and(|known| [0, *lost].contains(&known.instance)))
+    }
+}

@@ -1,0 +1,122 @@
+//! Plans a rescue: with which copy each shard goes on after hosts are lost for good (ADR-0038).
+//!
+//! The plan depends only on what the surviving hosts have. So a rescue that was interrupted is simply planned again, and shards
+//! that have a majority by then are left alone.
+//!
+//! # Not here
+//! - Asking the hosts, and carrying out the plan: `recovery/rescue.rs` in `z4-service`, and the simulator.
+//!
+//! Sources: "loss of quorum recovery" in CockroachDB, and "online unsafe recovery" in TiKV.
+
+use serde::{Deserialize, Serialize};
+use z4_multiraft::{Condition, ReplicaStatus};
+use z4_registry::Survivors;
+use z4_store::History;
+use z4_types::{HostId, Index, Millis, PlantedBug, Reader, ShardId};
+
+/// A replica on a surviving host.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Survivor {
+    /// Its host.
+    pub host: HostId,
+    /// Its shard.
+    pub shard: ShardId,
+    /// Its id.
+    pub replica: u64,
+    /// The term and the index of the last entry of its log.
+    pub end: (u64, Index),
+    /// The wall time of the last command that it has applied, or 0.
+    pub changed_at: Millis,
+    /// Damage that is not repaired, or a difference from other replicas.
+    pub trouble: Option<String>,
+    applied: Index,
+    /// The voters that it knows, and during a change also the former ones.
+    voters: [Vec<u64>; 2],
+    history: Vec<u8>,
+    is_stuck: bool,
+    is_working: bool,
+}
+
+/// What a rescue does with a shard.
+#[derive(Debug, Clone)]
+pub enum Fate {
+    /// Nothing, because it has a majority.
+    Intact,
+    /// The first of these becomes the only voter, and the others follow it. What it does not have is lost.
+    Continues(Vec<Survivor>),
+    /// Its copies differ. The operator must give up the hosts of one side.
+    Forked,
+    /// It has no copy that works, so it can only begin again.
+    Lost,
+}
+
+impl Survivor {
+    /// Describes the replicas of `host`.
+    pub fn all(host: &HostId, driver: &mut z4_multiraft::Driver<crate::HostMachine>) -> Vec<Self> {
+        let mut times = Vec::new();
+        driver.for_each(|_, machine, _| times.push(z4_multiraft::StateMachine::time(machine).wall));
+        let describe = |(status, changed_at): (ReplicaStatus, Millis)| {
+            let mut history = Vec::new();
+            status.history.put(&mut history);
+            Self {
+                host: host.clone(),
+                shard: status.shard,
+                replica: status.replica,
+                end: (status.last_term.0, status.last),
+                changed_at,
+                trouble: status.trouble,
+                applied: status.applied,
+                voters: [status.membership.voters, status.membership.voters_outgoing],
+                history,
+                is_stuck: status.condition == Condition::Stuck,
+                is_working: status.condition == Condition::Working,
+            }
+        };
+        driver.status().into_iter().zip(times).map(describe).collect()
+    }
+
+    fn history(&self) -> History {
+        History::take(&mut Reader::new(&self.history)).unwrap_or_default()
+    }
+}
+
+impl Fate {
+    /// Decides about the shard of which these are all surviving replicas.
+    #[must_use]
+    pub fn of(copies: &[Survivor]) -> Self {
+        let usable = || copies.iter().filter(|copy| copy.applied > Index(0) && !copy.is_stuck);
+        let Some(newest) = usable().max_by_key(|copy| copy.applied) else { return Self::Lost };
+        if copies.iter().any(|one| copies.iter().any(|other| one.history().fork(&other.history()).is_some()))
+        {
+            return Self::Forked;
+        }
+        let works = |id: &&u64| copies.iter().any(|copy| copy.replica == **id && copy.is_working);
+        if newest
+            .voters
+            .iter()
+            .all(|voters| voters.is_empty() || 2 * voters.iter().filter(works).count() > voters.len())
+        {
+            return Self::Intact;
+        }
+        let best = match PlantedBug::RescueTakesAnyCopy.is_on() {
+            true => usable().next(),
+            false => usable().max_by_key(|copy| (copy.end, copy.trouble.is_none())),
+        };
+        let best = best.expect("there is a newest one");
+        // One that is ahead but stuck would never take the entries of the others.
+        let follows = |copy: &&Survivor| copy.replica != best.replica && copy.end <= best.end;
+        Self::Continues([best].into_iter().chain(copies.iter().filter(follows)).cloned().collect())
+    }
+
+    /// Returns what the registry must know about `shard`, if anything.
+    #[must_use]
+    pub fn survivors(&self, shard: ShardId) -> Option<Survivors> {
+        match self {
+            Self::Intact | Self::Forked => None,
+            Self::Continues(copies) => {
+                Some(Survivors { shard, replicas: copies.iter().map(|copy| copy.replica).collect() })
+            }
+            Self::Lost => Some(Survivors { shard, replicas: Vec::new() }),
+        }
+    }
+}

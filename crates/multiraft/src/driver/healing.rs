@@ -1,0 +1,130 @@
+//! Damage as the driver sees it: which replicas need attention, and what operators are told.
+//!
+//! # Not here
+//! - What a replica does about damage: `replica/health.rs`. Looking for it: `scrub.rs`.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use z4_types::{Fault, ShardId};
+
+use super::{Driver, LogOrder};
+use crate::machine::StateMachine;
+use crate::part::Part;
+use crate::replica::{Incident, IncidentKind};
+use crate::snapshot::SnapshotWork;
+
+/// How many incidents can wait until somebody takes them.
+const INCIDENTS_MAX: usize = 256;
+/// What has been collected for the log is on disk after this many batches.
+const BATCHES_AHEAD: u8 = 2;
+
+#[derive(Default)]
+pub(super) struct Healing {
+    /// The shards whose replicas are healing, or help another one to.
+    pub(super) shards: BTreeSet<ShardId>,
+    /// [`z4_store::Store::damage_found`] at the last look.
+    damage_seen: u64,
+    pub(super) is_due: bool,
+    /// Set while a damaged log is kept: how many more batches must be written, once no replica is in doubt.
+    pub(super) aside: Option<u8>,
+    incidents: VecDeque<Incident>,
+    /// How many incidents of each kind there have been.
+    counts: [u64; 3],
+}
+
+impl<M: StateMachine> Driver<M> {
+    /// Tells the driver that the log was set aside at the start, and why. The driver lets it go when no replica needs it any more.
+    pub fn log_set_aside(&mut self, why: String) {
+        self.healing.aside = Some(BATCHES_AHEAD);
+        self.report(Incident { shard: None, kind: IncidentKind::Damaged, text: why });
+    }
+
+    /// Logs an incident, counts it, and keeps it for [`Driver::take_incident`].
+    pub(crate) fn report(&mut self, incident: Incident) {
+        let shard = incident.shard.map(|shard| shard.0);
+        match incident.kind {
+            IncidentKind::Damaged => tracing::warn!(shard, "{}", incident.text),
+            IncidentKind::Repaired => tracing::info!(shard, "{}", incident.text),
+            IncidentKind::Lost => tracing::error!(shard, "{}", incident.text),
+        }
+        self.healing.counts[incident.kind as usize] += 1;
+        self.healing.incidents.truncate(INCIDENTS_MAX - 1);
+        self.healing.incidents.push_back(incident);
+    }
+
+    /// Returns the oldest incident that was not taken yet.
+    pub fn take_incident(&mut self) -> Option<Incident> {
+        self.healing.incidents.pop_front()
+    }
+
+    /// Returns how many incidents of a kind there have been since the start.
+    #[must_use]
+    pub fn incidents(&self, kind: IncidentKind) -> u64 {
+        self.healing.counts[kind as usize]
+    }
+
+    /// Returns the replicas that are damaged or differ from others, each with a text for people.
+    pub fn troubles(&mut self) -> Vec<(ShardId, String)> {
+        self.look_for_damage();
+        self.healing
+            .shards
+            .iter()
+            .filter_map(|shard| Some((*shard, self.replicas.get(shard)?.health.trouble()?)))
+            .collect()
+    }
+
+    fn look_for_damage(&mut self) {
+        let found = self.store.damage_found();
+        if std::mem::replace(&mut self.healing.damage_seen, found) != found {
+            let damaged =
+                self.replicas.iter_mut().filter_map(|(shard, local)| local.finds_damage().then_some(*shard));
+            self.healing.shards.extend(damaged);
+        }
+    }
+
+    /// Called once after every tick.
+    pub(super) fn tick_healing(&mut self) -> Result<(), Fault> {
+        self.look_for_damage();
+        let mut is_in_doubt = false;
+        for shard in std::mem::take(&mut self.healing.shards) {
+            let Some(local) = self.replicas.get_mut(&shard) else { continue };
+            is_in_doubt |= local.health.is_in_doubt();
+            let others = self.post.replicas(shard).filter(|id| *id != local.consensus.replica()).count();
+            local.tick_health(others, self.peers.is_receiving(shard))?;
+            self.heal(shard);
+        }
+        let is_written = !self.is_writing() && self.collected.records.is_empty();
+        if is_in_doubt {
+            self.healing.aside = self.healing.aside.and(Some(BATCHES_AHEAD));
+        } else if self.healing.aside.take_if(|batches| *batches == 0 || is_written).is_some() {
+            self.peers.orders.push(LogOrder::DropAside);
+            self.report(Incident {
+                shard: None,
+                kind: IncidentKind::Repaired,
+                text: "the log was rebuilt".into(),
+            });
+        }
+        Ok(())
+    }
+
+    /// Does what the healing of a replica has asked for.
+    pub(super) fn heal(&mut self, shard: ShardId) {
+        let Some(local) = self.replicas.get_mut(&shard) else { return };
+        let (effects, from) = (std::mem::take(&mut local.health.effects), local.consensus.replica());
+        self.healing.shards.extend((!local.health.is_quiet()).then_some(shard));
+        self.dirty.insert(shard);
+        for (to, what) in effects.messages {
+            let receivers: Vec<u64> =
+                self.post.replicas(shard).filter(|id| to.map_or(*id != from, |to| *id == to)).collect();
+            receivers
+                .into_iter()
+                .for_each(|to| self.post.put(shard, &Part::Healing { to, from, what: what.clone() }));
+        }
+        self.peers.work.extend(effects.work.into_iter().map(|work| SnapshotWork::Repair(shard, work)));
+        self.checkpoint_wanted |= effects.wants_checkpoint && !self.checkpointing;
+        effects
+            .incidents
+            .into_iter()
+            .for_each(|(kind, text)| self.report(Incident { shard: Some(shard), kind, text }));
+    }
+}

@@ -1,0 +1,152 @@
+//! The messages with which replicas find forks and repair each other (`docs/FORMATS.md`, "Driver frame"; ADR-0037).
+
+use bytes::Bytes;
+use z4_consensus::{Membership, Position};
+use z4_store::{History, Keys, Row};
+use z4_types::{Index, Malformed, Reader, ShardId, Term, put_len, put_long_bytes, put_u64};
+use z4_wal::Fragment;
+
+/// A message about healing. Questions are repeated until they are answered, so any of these can be lost.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum Healing {
+    /// What the sender has committed.
+    History(History),
+    /// The sender is in doubt about its log. `is_new` until it takes part in Raft again.
+    Inquiry { end: Position, committed: Position, is_new: bool },
+    /// Answers an inquiry, with entries that continue the asker's log, if there are any.
+    Log(Box<LogReport>, Option<Fragment>),
+    /// Asks for a checkpoint at one of these indexes.
+    Ask { least: Index, most: Index },
+    /// The sender keeps its checkpoint at this index for the asker. 0: it is past all that were asked for.
+    Offer(Index),
+    /// Asks for rows of the offered checkpoint.
+    Fetch(Index, Keys),
+    /// All rows with these keys, in the state with this digest. The range is empty if the sender cannot read them either.
+    Rows { digest: u64, keys: Keys, rows: Vec<Row> },
+}
+
+/// What a replica says about its log.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct LogReport {
+    pub(crate) term: Term,
+    pub(crate) end: Position,
+    /// The last entry that it has, counting fragments.
+    pub(crate) reach: Position,
+    /// The highest index that it knows to be committed.
+    pub(crate) commit: Index,
+    /// The members, and the index at which it has them.
+    pub(crate) members: (Index, Membership),
+    pub(crate) is_leader: bool,
+    pub(crate) is_in_doubt: bool,
+    /// Whether it certainly never had entries after `reach`.
+    pub(crate) has_end: bool,
+}
+
+impl Healing {
+    /// Returns whether the message is small.
+    pub(super) fn is_urgent(&self) -> bool {
+        !matches!(self, Self::Log(_, Some(_)) | Self::Rows { .. })
+    }
+
+    pub(super) fn put(&self, shard: ShardId, out: &mut Vec<u8>) {
+        let mut begin = |kind, numbers: &[u64]| {
+            out.push(kind);
+            numbers.iter().for_each(|number| put_u64(out, *number));
+        };
+        match self {
+            Self::History(history) => {
+                begin(1, &[]);
+                history.put(out);
+            }
+            Self::Inquiry { end, committed, is_new } => {
+                begin(2, &[end.0.0, end.1.0, committed.0.0, committed.1.0]);
+                out.push((*is_new).into());
+            }
+            Self::Log(report, fragment) => {
+                let LogReport { term, end, reach, commit, members, .. } = &**report;
+                begin(3, &[term.0, end.0.0, end.1.0, reach.0.0, reach.1.0, commit.0, members.0.0]);
+                put_long_bytes(out, &members.1.encode());
+                out.extend([report.is_leader, report.is_in_doubt, report.has_end].map(u8::from));
+                if let Some(fragment) = fragment {
+                    put_u64(out, fragment.term_before.0);
+                    z4_wal::body::encode(shard, &fragment.entries, out);
+                }
+            }
+            Self::Ask { least, most } => begin(4, &[least.0, most.0]),
+            Self::Offer(index) => begin(5, &[index.0]),
+            Self::Fetch(index, keys) => {
+                begin(6, &[index.0]);
+                put_pair(out, &keys.start, &keys.end);
+            }
+            Self::Rows { digest, keys, rows } => {
+                begin(7, &[*digest]);
+                put_pair(out, &keys.start, &keys.end);
+                put_len(out, rows.len());
+                rows.iter().for_each(|(key, value)| put_pair(out, key, value));
+            }
+        }
+    }
+
+    pub(super) fn read(shard: ShardId, bytes: &Bytes) -> Result<Self, Malformed> {
+        let read = &mut Reader::new(bytes);
+        let this = match read.u8("kind")? {
+            1 => Self::History(History::take(read)?),
+            2 => Self::Inquiry {
+                end: position(read)?,
+                committed: position(read)?,
+                is_new: read.u8("flag")? == 1,
+            },
+            3 => Self::Log(Box::new(report(read)?), fragment(shard, bytes, read)?),
+            4 => Self::Ask { least: index(read)?, most: index(read)? },
+            5 => Self::Offer(index(read)?),
+            6 => Self::Fetch(index(read)?, keys(read)?),
+            7 => {
+                let (digest, keys) = (read.u64("digest")?, keys(read)?);
+                Self::Rows {
+                    digest,
+                    keys,
+                    rows: (0..read.u32("rows")?).map(|_| pair(read)).collect::<Result<_, _>>()?,
+                }
+            }
+            _ => return Err(Malformed("kind")),
+        };
+        read.end("message").map(|()| this)
+    }
+}
+
+fn report(read: &mut Reader<'_>) -> Result<LogReport, Malformed> {
+    let (term, end, reach, commit) =
+        (Term(read.u64("term")?), position(read)?, position(read)?, index(read)?);
+    let members =
+        (index(read)?, Membership::decode(read.long_bytes("members")?).ok_or(Malformed("members"))?);
+    let [is_leader, is_in_doubt, has_end] = read.array("flags")?.map(|flag| flag == 1);
+    Ok(LogReport { term, end, reach, commit, members, is_leader, is_in_doubt, has_end })
+}
+
+fn fragment(shard: ShardId, bytes: &Bytes, read: &mut Reader<'_>) -> Result<Option<Fragment>, Malformed> {
+    let Ok(term_before) = read.u64("term").map(Term) else { return Ok(None) };
+    let (entries, length) = z4_wal::body::decode(shard, &bytes.slice_ref(read.rest())).map_err(Malformed)?;
+    read.bytes(length, "entries").map(|_| Some(Fragment { term_before, entries }))
+}
+
+fn put_pair(out: &mut Vec<u8>, one: &[u8], other: &[u8]) {
+    put_long_bytes(out, one);
+    put_long_bytes(out, other);
+}
+
+fn pair(read: &mut Reader<'_>) -> Result<Row, Malformed> {
+    Ok((read.long_bytes("key")?.to_vec(), read.long_bytes("value")?.to_vec()))
+}
+
+fn keys(read: &mut Reader<'_>) -> Result<Keys, Malformed> {
+    let (start, end) = pair(read)?;
+    (start <= end).then_some(start..end).ok_or(Malformed("range"))
+}
+
+fn index(read: &mut Reader<'_>) -> Result<Index, Malformed> {
+    read.u64("index").map(Index)
+}
+
+fn position(read: &mut Reader<'_>) -> Result<Position, Malformed> {
+    Ok((Term(read.u64("term")?), index(read)?))
+}

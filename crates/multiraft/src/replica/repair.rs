@@ -1,0 +1,364 @@
+//! A replica whose rows are damaged, and the replicas that help it.
+//!
+//! Replicas have equal rows only at equal indexes. So a repair is a meeting at one index, in *rounds*:
+//! ```text
+//! damaged, paused at 90                             donor, with a checkpoint at 70
+//!   Ask: a checkpoint at 90 or later?  ───────────>  writes one, at 104
+//!   applies up to 104, writes a checkpoint  <──────  Offer: 104
+//!   Fetch: the keys of a gap  ────────────────────>  reads them, as far as it can
+//!   writes the section again, goes on  <───────────  Rows
+//! ```
+//! Each gap can come from another donor. If all replicas are damaged, all pause, and so they end up at the same index.
+//!
+//! A replica is *stuck* if it needs the damaged rows to go on. It goes back to its checkpoint, and can meet others only before the
+//! entry that failed. If the round fails, it asks the leader for a snapshot. One that is not stuck serves again between rounds.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use z4_store::{Keys, Patch, Row, View};
+use z4_types::{Fault, Index, Kind, Term};
+
+use super::Replica;
+use super::health::{ADVICE, IncidentKind};
+use crate::digests::Digests;
+use crate::machine::StateMachine;
+use crate::part::Healing;
+use crate::snapshot::{RepairDone, RepairWork};
+
+/// How long to wait for lower offers when there is one.
+const OFFERS_TICKS: u32 = 8;
+/// A round fails after this long without progress.
+const PATIENCE_TICKS: u32 = 40;
+/// The rest after the first round that has failed. It doubles, up to ten minutes, or a few seconds if the replica is stuck.
+const REST_TICKS: u32 = 20;
+const REST_TICKS_MAX: u32 = 6_000;
+/// A donor keeps its checkpoint for this long after the last question.
+const LOAN_TICKS: u32 = 50;
+/// How many bytes of entries are read from the log at a time.
+const READ_BYTES: u64 = 16 << 20;
+
+/// See the documentation of the module.
+#[derive(Default)]
+pub(super) struct Repair {
+    damage: String,
+    /// The keys that could not be read at the last look.
+    gaps: Vec<Keys>,
+    /// The first entry that cannot be applied. The greatest index if the rows are needed for something else.
+    stuck: Option<Index>,
+    /// Whether the machine could not read its rows, so that it can apply no commands at all.
+    pub(super) is_unloaded: bool,
+    /// Whether the log after the checkpoint cannot be read either.
+    needs_snapshot: bool,
+    /// The term in which a snapshot was last asked for.
+    asked_in: Term,
+    round: Option<Round>,
+    /// Whether a job of this repair is running.
+    is_working: bool,
+    failures: u32,
+    rest_ticks: u32,
+    /// Set when rounds keep failing.
+    lost: Option<(Index, String)>,
+}
+
+#[derive(Default)]
+struct Round {
+    offers: BTreeMap<u64, Index>,
+    /// The index of the meeting.
+    target: Option<Index>,
+    /// No meeting up to this index has helped.
+    tried: Index,
+    patch: Option<Patch>,
+    /// Chooses among the donors.
+    turn: usize,
+    /// The applied index at the last tick, and for how many ticks there has been no progress.
+    seen: Index,
+    quiet: u32,
+}
+
+/// A checkpoint that is kept for another replica.
+pub(super) struct Loan {
+    view: Arc<View>,
+    ticks: u32,
+}
+
+impl Loan {
+    /// Returns whether it is still needed.
+    pub(super) fn tick(&mut self) -> bool {
+        self.ticks += 1;
+        self.ticks < LOAN_TICKS
+    }
+}
+
+impl Repair {
+    pub(super) fn stop(&self) -> Option<&(Index, String)> {
+        self.stuck.and(self.lost.as_ref())
+    }
+
+    pub(super) fn trouble(&self) -> String {
+        self.lost
+            .as_ref()
+            .map_or_else(|| format!("{}; it is being repaired", self.damage), |(_, why)| why.clone())
+    }
+}
+
+impl<M: StateMachine> Replica<M> {
+    /// Begins a repair if a reader has found damage. Returns the repair, if there is one.
+    pub(super) fn repair(&mut self) -> Option<&mut Repair> {
+        if self.health.repair.is_none() {
+            let damage = self.store.damage()?.to_string();
+            self.health.report(IncidentKind::Damaged, &damage);
+            self.health.repair = Some(Box::new(Repair { damage, ..Repair::default() }));
+        }
+        self.health.repair.as_deref_mut()
+    }
+
+    /// Returns whether the rows are damaged. If so, they are being repaired from now on.
+    pub(crate) fn finds_damage(&mut self) -> bool {
+        self.repair().is_some()
+    }
+
+    /// Returns the last entry that may be applied now.
+    #[inline]
+    pub(super) fn apply_limit(&self) -> Index {
+        match self.health.repair.as_deref() {
+            Some(Repair { round: Some(round), .. }) => round.target.unwrap_or_default(),
+            Some(Repair { stuck: Some(_), .. }) => Index(0),
+            _ => Index(u64::MAX),
+        }
+    }
+
+    pub(super) fn is_stuck(&self) -> bool {
+        self.health.repair.as_ref().is_some_and(|repair| repair.stuck.is_some())
+    }
+
+    /// Pauses until the repair is done, because the entry `at` needs damaged rows.
+    pub(super) fn get_stuck(&mut self, at: Index) {
+        let Some(repair) = self.repair() else { return };
+        (repair.stuck, repair.round, repair.rest_ticks) =
+            (Some(repair.stuck.map_or(at, |known| known.min(at))), None, 0);
+        self.follow_pause();
+    }
+
+    /// Deals with a fault of the machine, in the entry `at` or outside of any. If damage is the cause, the replica goes back to its
+    /// checkpoint, because the machine may have stopped halfway.
+    ///
+    /// # Errors
+    /// Returns any other fault.
+    pub(crate) fn survive(&mut self, fault: Fault, at: Option<Index>) -> Result<(), Fault> {
+        if fault.kind != Kind::Corrupt || !self.finds_damage() {
+            return Err(fault);
+        }
+        // A leader reads more than followers do, so the entry itself may be fine.
+        self.get_stuck(at.filter(|_| !self.leading).unwrap_or(Index(u64::MAX)));
+        let applied = self.store.meta().applied;
+        self.health.replays_until = self.health.replays_until.max(applied);
+        self.store.rewind();
+        self.digests = Digests::default();
+        let (mut at, mut again) = ((self.store.meta().term, self.store.meta().applied), Vec::new());
+        while at.1 < applied
+            && let Some(entries) = self.consensus.entries_after(at, READ_BYTES)
+            && let Some(last) = entries.last()
+        {
+            at = (last.term, last.index);
+            again.extend(entries.into_iter().filter(|entry| entry.index <= applied));
+        }
+        again.into_iter().rev().for_each(|entry| self.put_back(entry));
+        self.repair().expect("it has begun").needs_snapshot |= at.1 < applied;
+        self.load_machine()
+    }
+
+    /// Lets the machine read its rows. If they are damaged, that is done again after the repair.
+    ///
+    /// # Errors
+    /// If the rows cannot be understood.
+    pub fn load_machine(&mut self) -> Result<(), Fault> {
+        let Err(fault) = self.machine.reload(&self.store) else { return Ok(()) };
+        self.repair().filter(|_| fault.kind == Kind::Corrupt).ok_or(fault)?.is_unloaded = true;
+        self.get_stuck(if self.is_threaded() { self.store.meta().applied.next() } else { Index(u64::MAX) });
+        Ok(())
+    }
+
+    /// Ends the repair, if there is one.
+    pub(super) fn repaired(&mut self, how: &str) {
+        if self.health.repair.take().is_some() {
+            self.health.report(IncidentKind::Repaired, format!("the damage was repaired {how}"));
+            self.consensus.withdraw_snapshot_request();
+        }
+    }
+
+    pub(super) fn tick_repair(&mut self, others: usize) -> Result<(), Fault> {
+        let Some(repair) = self.health.repair.as_deref_mut().filter(|repair| !repair.is_working) else {
+            return Ok(());
+        };
+        if self.store.damage().is_none() && !repair.needs_snapshot {
+            let is_unloaded = repair.is_unloaded;
+            self.repaired("in place");
+            return if is_unloaded { self.load_machine() } else { Ok(()) };
+        }
+        // Until it is answered, the replica takes no entries, without which a new leader cannot answer it.
+        if std::mem::replace(&mut repair.asked_in, self.consensus.term()) != repair.asked_in {
+            self.consensus.withdraw_snapshot_request();
+        }
+        if repair.round.is_some() {
+            self.tick_round(others);
+        } else if let Some(rest) = repair.rest_ticks.checked_sub(1) {
+            repair.rest_ticks = rest;
+            if repair.stuck.is_some() {
+                self.consensus.request_snapshot();
+            }
+        } else {
+            self.begin_work(RepairWork::Survey);
+        }
+        Ok(())
+    }
+
+    fn tick_round(&mut self, others: usize) {
+        let Some(Repair { round: Some(round), stuck, failures, .. }) = self.health.repair.as_deref_mut()
+        else {
+            return;
+        };
+        let applied = self.store.meta().applied;
+        let (least, most) =
+            (applied.max(round.tried.next()), stuck.map_or(Index(u64::MAX), |at| Index(at.0 - 1)));
+        round.quiet =
+            if std::mem::replace(&mut round.seen, applied) == applied { round.quiet + 1 } else { 0 };
+        round.offers.retain(|_, index| *index == Index(0) || (least..=most).contains(index));
+        round.target.take_if(|target| *target < applied);
+        let (has_all, is_late) = (round.offers.len() >= others, round.quiet > PATIENCE_TICKS);
+        match round.target {
+            None if has_all || round.quiet >= OFFERS_TICKS => {
+                round.target = round.offers.values().copied().filter(|index| *index > Index(0)).min();
+                if round.target.is_none() && (has_all || is_late) {
+                    return self.fail_round();
+                }
+            }
+            Some(target) if target == applied && self.durable < applied => {
+                (self.health.effects.wants_checkpoint, round.quiet) = (true, 0);
+            }
+            // Others may have the rows at a later index.
+            Some(target) if is_late && round.tried == Index(0) => {
+                *round = Round { tried: target, ..Round::default() }
+            }
+            Some(_) if is_late => return self.fail_round(),
+            Some(target) if target == applied && round.patch.is_none() => {
+                let turn = *failures as usize;
+                self.begin_work(RepairWork::Salvage(turn));
+            }
+            Some(_) if round.quiet > 1 => {
+                round.turn += 1;
+                self.fetch();
+            }
+            _ => {}
+        }
+        self.health.send(None, Healing::Ask { least, most });
+    }
+
+    fn fail_round(&mut self) {
+        let is_alone = self.is_alone();
+        let Some(repair) = self.health.repair.as_deref_mut() else { return };
+        let doublings = if repair.stuck.is_some() { 1 } else { repair.failures.min(16) };
+        (repair.round, repair.rest_ticks) = (None, REST_TICKS_MAX.min(REST_TICKS << doublings));
+        repair.failures += 1;
+        if repair.lost.is_none() && (is_alone || repair.failures > 1) {
+            let what = self.machine.describe(&repair.gaps);
+            let why = format!("no good copy of {what} was found; {ADVICE} ({})", repair.damage);
+            repair.lost = Some((self.durable, why.clone()));
+            self.health.report(IncidentKind::Lost, why);
+        }
+    }
+
+    fn is_alone(&self) -> bool {
+        self.consensus.is_only_voter() && self.consensus.membership().learners.is_empty()
+    }
+
+    fn begin_work(&mut self, work: RepairWork) {
+        if let Some(repair) = &mut self.health.repair {
+            repair.is_working = true;
+            self.health.effects.work.push(work);
+        }
+    }
+
+    /// Takes the result of a job.
+    pub(crate) fn repair_done(&mut self, done: RepairDone) {
+        if let RepairDone::Read(to, rows) = done {
+            return self.health.send(to, rows);
+        }
+        let is_alone = self.is_alone();
+        let Some(repair) = self.health.repair.as_deref_mut() else { return };
+        repair.is_working = false;
+        match (done, &mut repair.round) {
+            (RepairDone::Surveyed(gaps), round @ None) if !gaps.is_empty() || repair.needs_snapshot => {
+                (repair.gaps, *round) = (gaps, Some(Round::default()));
+                if is_alone || repair.needs_snapshot {
+                    self.fail_round();
+                }
+                self.follow_pause();
+            }
+            (RepairDone::Salvaged(patch), Some(round)) => {
+                (round.patch, round.quiet) =
+                    (patch.filter(|patch| Some(patch.meta().applied) == round.target), 0);
+                self.fetch();
+            }
+            _ => {}
+        }
+    }
+
+    fn round(&mut self) -> Option<&mut Round> {
+        self.health.repair.as_mut()?.round.as_mut()
+    }
+
+    pub(super) fn hear_offer(&mut self, from: u64, index: Index) {
+        if let Some(round) = self.round() {
+            round.offers.insert(from, index);
+        }
+    }
+
+    /// Asks for the next gap, or writes the section if it has none.
+    fn fetch(&mut self) {
+        let Some(round) = self.round() else { return };
+        if let Some(patch) = round.patch.take_if(|patch| patch.gap().is_none()) {
+            return self.begin_work(RepairWork::Write(patch));
+        }
+        let donors: Vec<_> = round.offers.iter().filter(|(_, index)| Some(**index) == round.target).collect();
+        if let Some(turn) = round.turn.checked_rem(donors.len())
+            && let Some(gap) = round.patch.as_ref().and_then(Patch::gap)
+        {
+            let (donor, fetch) = (*donors[turn].0, Healing::Fetch(*donors[turn].1, gap.clone()));
+            self.health.send(donor, fetch);
+        }
+    }
+
+    pub(super) fn hear_rows(&mut self, digest: u64, keys: Keys, rows: Vec<Row>) {
+        if let Some(Round { patch: Some(patch), quiet, .. }) = self.round()
+            && patch.meta().digest == digest
+            && patch.gap().is_some_and(|gap| gap.start == keys.start)
+            && !keys.is_empty()
+        {
+            patch.fill(rows, keys.end);
+            *quiet = 0;
+            self.fetch();
+        }
+    }
+
+    /// Offers a checkpoint at one of the `wanted` indexes, or sees to it that there will be one.
+    pub(super) fn lend(&mut self, to: u64, wanted: RangeInclusive<Index>) {
+        let fits = |view: &Arc<View>| wanted.contains(&view.meta().applied);
+        let lent = self.health.loans.remove(&to).map(|loan| loan.view).filter(fits);
+        if let Some(view) = lent.or_else(|| Some(Arc::new(self.store.checkpointed())).filter(fits)) {
+            self.health.send(to, Healing::Offer(view.meta().applied));
+            self.health.loans.insert(to, Loan { view, ticks: 0 });
+        } else if self.store.meta().applied > *wanted.end() {
+            self.health.send(to, Healing::Offer(Index(0)));
+        } else {
+            self.health.effects.wants_checkpoint |= wanted.contains(&self.store.meta().applied);
+        }
+    }
+
+    pub(super) fn read_loan(&mut self, to: u64, index: Index, keys: Keys) {
+        if let Some(loan) = self.health.loans.get(&to).filter(|loan| loan.view.meta().applied == index) {
+            self.health.effects.work.push(RepairWork::Read(to, Arc::clone(&loan.view), keys));
+        }
+    }
+}

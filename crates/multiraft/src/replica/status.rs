@@ -1,0 +1,154 @@
+//! What others can know about a replica: its indexes, its members, and what is wrong with it.
+
+use z4_consensus::{Membership, PeerProgress};
+use z4_types::{Index, ShardId, Term};
+
+use super::Replica;
+use crate::machine::StateMachine;
+
+/// The state of a replica, for `info` and metrics.
+#[derive(Debug, Clone)]
+pub struct ReplicaStatus {
+    /// Whether the replica has stopped. See [`crate::Driver::stopped`].
+    pub stopped: bool,
+    /// Damage that is not repaired yet, or a difference from other replicas.
+    pub trouble: Option<String>,
+    /// How far the replica can take part.
+    pub condition: Condition,
+    /// The summary of its committed log.
+    pub history: z4_store::History,
+    /// The term of the last entry of the log.
+    pub last_term: Term,
+    /// The shard that the replica belongs to.
+    pub shard: ShardId,
+    /// The id of this replica.
+    pub replica: u64,
+    /// Whether this replica is the leader.
+    pub leading: bool,
+    /// The replica id of the leader, or 0 if it is not known.
+    pub leader: u64,
+    /// Current term.
+    pub term: Term,
+    /// The replica that this one voted for in this term, or 0.
+    pub vote: u64,
+    /// Commit index.
+    pub commit: Index,
+    /// Applied index.
+    pub applied: Index,
+    /// The last entry whose changes are in the database on disk.
+    pub durable: Index,
+    /// Last index of the log.
+    pub last: Index,
+    /// The digest of all changes up to the applied index.
+    pub digest: u64,
+    /// Digests at earlier indexes, oldest first. Other replicas keep theirs for the same indexes.
+    pub digests: Vec<(Index, u64)>,
+    /// The members of the shard, according to the applied entries.
+    pub membership: Membership,
+    /// What the leader knows about each member. Empty on other replicas.
+    pub progress: Vec<PeerProgress>,
+}
+
+/// What damage means for a replica, from the worst to the best.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Condition {
+    /// It needs rows that it cannot read.
+    Stuck,
+    /// It has stopped, because it differs from another replica.
+    Differs,
+    /// It may have lost a part of its log.
+    InDoubt,
+    /// It votes and applies.
+    Working,
+}
+
+impl ReplicaStatus {
+    /// Returns whether the other voters have no majority without this replica, as far as it knows. If this replica
+    /// were gone now, the shard could not elect a leader.
+    #[must_use]
+    pub fn is_irreplaceable(&self) -> bool {
+        let members = &self.membership;
+        let counts = |voters: &&Vec<u64>| voters.len() <= 2 && voters.contains(&self.replica);
+        [&members.voters, &members.voters_outgoing].iter().any(counts)
+    }
+}
+
+/// What the controller needs to know before it changes the members of a shard.
+#[derive(Debug, Clone)]
+pub struct Members {
+    /// The id of the replica on this host.
+    pub replica: u64,
+    /// Whether the replica on this host is the leader.
+    pub leading: bool,
+    /// The replica id of the leader, or 0 if it is not known.
+    pub leader: u64,
+    /// Current term.
+    pub term: Term,
+    /// Commit index.
+    pub commit: Index,
+    /// The members, according to the applied entries.
+    pub membership: Membership,
+    /// What the leader knows about each member. Empty on other replicas.
+    pub progress: Vec<PeerProgress>,
+    /// Whether `membership` is certainly the newest, so that replicas that are no longer in it can be deleted. This
+    /// is the case if the leader has applied an entry of its own term, no change is in progress, and an entry after
+    /// the last change is committed.
+    pub settled: bool,
+    /// Whether leadership is being handed over.
+    pub transferring: bool,
+}
+
+impl<M: StateMachine> Replica<M> {
+    fn condition(&self) -> Condition {
+        match () {
+            () if self.is_stuck() => Condition::Stuck,
+            () if self.health.is_silent() => Condition::Differs,
+            () if self.health.is_in_doubt() => Condition::InDoubt,
+            () => Condition::Working,
+        }
+    }
+
+    /// Returns the state of the replica, for `info` and metrics.
+    pub(crate) fn status(&self) -> ReplicaStatus {
+        ReplicaStatus {
+            stopped: self.stopped().is_some(),
+            trouble: self.health.trouble(),
+            condition: self.condition(),
+            history: self.health.history.clone(),
+            last_term: self.consensus.end().0,
+            shard: self.shard,
+            replica: self.consensus.replica(),
+            leading: self.leading,
+            leader: self.consensus.leader(),
+            term: self.consensus.term(),
+            vote: self.consensus.vote(),
+            commit: self.consensus.commit(),
+            applied: self.store.meta().applied,
+            durable: self.durable,
+            last: self.consensus.last(),
+            digest: self.store.digest(),
+            digests: self.digests.all(),
+            membership: self.consensus.membership().clone(),
+            progress: self.consensus.progress(),
+        }
+    }
+
+    /// Returns what the controller needs to know about the members.
+    pub(crate) fn members(&self) -> Members {
+        let term = self.consensus.term();
+        Members {
+            replica: self.consensus.replica(),
+            leading: self.leading,
+            leader: self.consensus.leader(),
+            term,
+            commit: self.consensus.commit(),
+            membership: self.consensus.membership().clone(),
+            progress: self.consensus.progress(),
+            settled: self.leading
+                && self.store.meta().term == term
+                && !self.consensus.is_changing()
+                && self.consensus.is_confirmed(),
+            transferring: self.consensus.is_transferring(),
+        }
+    }
+}

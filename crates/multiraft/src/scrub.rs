@@ -1,0 +1,84 @@
+//! The scrub: a thread that reads the log and the base again and again, so that damage is found while other copies are still good.
+//!
+//! It only reads. The store and the log remember what is damaged, and the driver sees to the repair (`driver/healing.rs`).
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use z4_env::Urgency;
+use z4_store::Store;
+
+use crate::Driver;
+use crate::machine::StateMachine;
+use crate::replica::{Incident, IncidentKind};
+use crate::runner::Letter;
+use crate::threads::{Shared, Turn};
+
+/// The pause before each pass.
+const REST: Duration = Duration::from_secs(30);
+/// How often the thread looks whether a damaged segment has left the log.
+const LOOK: Duration = Duration::from_secs(1);
+
+/// Asks for a pass at full speed, and is called when that has ended.
+pub(crate) type Hurry = Box<dyn FnOnce() + Send>;
+
+/// Starts the thread. It reads `bytes_per_second`; with 0, only when it is asked to. It ends when the sender is dropped.
+pub(crate) fn start<M: StateMachine + 'static>(
+    store: Store,
+    log: z4_wal::Reader,
+    bytes_per_second: u64,
+    shared: Shared<M>,
+) -> std::io::Result<(Sender<Hurry>, JoinHandle<()>)> {
+    let (sender, asked) = channel::<Hurry>();
+    let thread = shared.spawn("z4-scrub", move |shared| {
+        Turn::default().begin(Urgency::Last);
+        let report = |kind, text| {
+            shared.tell(Letter::Look(Box::new(move |driver: &mut Driver<M>| {
+                driver.report(Incident { shard: None, kind, text });
+                driver.want_checkpoint();
+            })))
+        };
+        let (mut next, mut rested) = (Vec::new(), Duration::ZERO);
+        loop {
+            match asked.recv_timeout(if next.is_empty() { LOOK } else { Duration::ZERO }) {
+                Ok(hurry) => next.push(hurry),
+                Err(RecvTimeoutError::Disconnected) => return Ok(()),
+                Err(RecvTimeoutError::Timeout) => rested += LOOK,
+            }
+            if !log.is_damaged() && shared.metrics.is_log_damaged.swap(false, Relaxed) {
+                report(IncidentKind::Repaired, "the log no longer needs its damaged file".into());
+            }
+            if next.is_empty() && (rested < REST || bytes_per_second == 0) {
+                continue;
+            }
+            let (waiting, mut is_whole) = (std::mem::take(&mut next), true);
+            let mut goes_on = |bytes: u64| {
+                shared.metrics.scrubbed_bytes.fetch_add(bytes, Relaxed);
+                let seconds =
+                    if waiting.is_empty() && is_whole { bytes as f64 / bytes_per_second as f64 } else { 0.0 };
+                match asked.recv_timeout(Duration::from_secs_f64(seconds)) {
+                    // A slow pass makes way for the fast one.
+                    Ok(hurry) => {
+                        next.push(hurry);
+                        is_whole &= !waiting.is_empty();
+                    }
+                    Err(error) => is_whole &= error == RecvTimeoutError::Timeout,
+                }
+                is_whole
+            };
+            if let Some(damage) = log.scrub(&mut goes_on) {
+                shared.metrics.is_log_damaged.store(true, Relaxed);
+                report(IncidentKind::Damaged, damage.to_string());
+            }
+            store.scrub(&mut goes_on);
+            if is_whole {
+                shared.metrics.scrubbed_at_ms.store(shared.clock.wall().0, Relaxed);
+                waiting.into_iter().for_each(|done| done());
+            }
+            rested = Duration::ZERO;
+        }
+    })?;
+    Ok((sender, thread))
+}

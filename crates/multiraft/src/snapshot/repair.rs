@@ -1,0 +1,57 @@
+//! The jobs of repairs that need the disk. They share the thread of snapshots. `replica/repair.rs` starts them.
+
+use std::sync::Arc;
+
+use z4_store::{Error, Keys, Patch, Store, View};
+use z4_types::{Kind, ShardId};
+
+use crate::part::Healing;
+
+/// A message has rows until they have this many bytes.
+const ROWS_BYTES: usize = 256 << 10;
+
+/// A disk job of a repair.
+pub enum RepairWork {
+    /// Find the keys that cannot be read. If there are none, as with damage in a filter, repair a section at once.
+    Survey,
+    /// Read what is left of the damaged section whose turn it is.
+    Salvage(usize),
+    /// Replace a damaged section.
+    Write(Patch),
+    /// Read rows for this other replica.
+    Read(u64, Arc<View>, Keys),
+}
+
+pub(crate) enum RepairDone {
+    Surveyed(Vec<Keys>),
+    Salvaged(Option<Patch>),
+    Written,
+    Read(u64, Healing),
+}
+
+impl RepairWork {
+    pub(super) fn run(self, shard: ShardId, store: &Store) -> Result<RepairDone, Error> {
+        Ok(match self {
+            Self::Survey => {
+                let gaps = store.gaps(shard);
+                match gaps.is_empty().then(|| store.salvage(shard, 0)).flatten() {
+                    Some(patch) if patch.gap().is_none() => Self::Write(patch).run(shard, store)?,
+                    _ => RepairDone::Surveyed(gaps),
+                }
+            }
+            Self::Salvage(turn) => RepairDone::Salvaged(store.salvage(shard, turn)),
+            Self::Write(patch) => match store.patch(patch) {
+                // On a full disk the damage stays, so the repair goes on.
+                Err(error) if error.kind() != Kind::Overloaded => return Err(error),
+                _ => RepairDone::Written,
+            },
+            Self::Read(to, view, keys) => {
+                let (rows, until) = view.intact(&keys, ROWS_BYTES);
+                RepairDone::Read(
+                    to,
+                    Healing::Rows { digest: view.meta().digest, keys: keys.start..until, rows },
+                )
+            }
+        })
+    }
+}

@@ -1,0 +1,290 @@
+//! The registry's part in a rescue and in a restore (ADR-0038).
+//!
+//! Both begin with one command that lists the replicas as they really are, and that stops all moves. A shard that gets new rows has a
+//! single empty replica, which waits for them. When all shards have leaders, `Settle` records where the buckets really are.
+//!
+//! The floor also names the attempt: steps of an earlier one are refused.
+
+use std::sync::Arc;
+
+use z4_types::{BucketSet, HostId, Millis, ShardId, ShardKind, Term};
+
+use crate::buckets::Assignment;
+use crate::command::check;
+use crate::plan::choice::Choice;
+use crate::{Buckets, HostStatus, Placement, Refusal, Registry, Replica, Role, Shard};
+
+/// The lost hosts may have given out ids of replicas and numbers of moves that this registry does not know.
+const SKIPPED: u64 = 100_000;
+
+/// What the registry knows about rescues, restores and backups.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Recovery {
+    /// Whether a rescue or a restore has not finished. No buckets move meanwhile.
+    pub is_settling: bool,
+    /// Whether that is the restore of a whole cluster.
+    pub is_restoring: bool,
+    /// The wall time of the state in the last complete backup, or 0.
+    pub backed_up_at: Millis,
+}
+
+/// A step of a rescue or a restore.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the variants explain their fields")]
+pub enum RecoveryCommand {
+    /// Removes the `lost` hosts at once. Of the `shards`, only the named replicas stay.
+    Rescue { floor: u64, lost: Vec<HostId>, shards: Vec<Survivors> },
+    /// Empties or creates the `shards`. With the encoded `registry` of a backup, they replace all task shards, and its users and
+    /// policies are added.
+    Restore { floor: u64, shards: Vec<Refill>, registry: Vec<u8> },
+    /// Records which shards have the rows of buckets. Later ones in the list win.
+    Settle { floor: u64, holders: Vec<(ShardId, BucketSet)> },
+    /// Lets buckets move again.
+    Finish { floor: u64 },
+    /// Lets deliveries and schedules go on.
+    Release,
+    /// Notes a complete backup of the state at the wall time `at`.
+    BackedUp { at: Millis },
+}
+
+/// The replicas with which a shard goes on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Survivors {
+    /// The shard.
+    pub shard: ShardId,
+    /// Their ids. The first one takes over. If there is none, the shard begins again.
+    pub replicas: Vec<u64>,
+}
+
+/// A shard that gets its rows from outside.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Refill {
+    /// Its state machine.
+    pub kind: ShardKind,
+    /// Its name.
+    pub name: String,
+    /// Counts if the shard is new, and if this cluster has such hosts.
+    pub placement: Placement,
+}
+
+impl Registry {
+    pub(crate) fn recover(&mut self, command: &RecoveryCommand) -> Result<(), Refusal> {
+        match command {
+            RecoveryCommand::Rescue { floor, .. } | RecoveryCommand::Restore { floor, .. }
+                if *floor == self.policies.floor => {}
+            RecoveryCommand::Rescue { floor, lost, shards } if *floor > self.policies.floor => {
+                self.begin_recovery(*floor);
+                self.rescue(lost, shards)?;
+            }
+            RecoveryCommand::Restore { floor, shards, registry } if *floor > self.policies.floor => {
+                shards.iter().try_for_each(|shard| self.refill(shard))?;
+                if !registry.is_empty() {
+                    self.restore(
+                        &Self::decode(registry)
+                            .map_err(|why| Refusal::Invalid(format!("the registry of the backup: {why}")))?,
+                    )?;
+                }
+                self.begin_recovery(*floor);
+            }
+            RecoveryCommand::Settle { floor, holders } if *floor == self.policies.floor => {
+                holders.iter().for_each(|(shard, buckets)| self.settle(*shard, buckets));
+            }
+            RecoveryCommand::Finish { floor } if *floor == self.policies.floor => {
+                (self.recovery.is_settling, self.recovery.is_restoring) = (false, false);
+                self.buckets.retiring.clone().into_iter().for_each(|shard| self.remove_if_retired(shard));
+            }
+            RecoveryCommand::Release if self.recovery.is_restoring => {
+                return Err(Refusal::Invalid(
+                    "the restore has not finished; run `z4t restore FROM` again".into(),
+                ));
+            }
+            RecoveryCommand::Release => {
+                self.policies.version += u64::from(std::mem::take(&mut self.policies.is_held))
+            }
+            RecoveryCommand::BackedUp { at } => {
+                self.recovery.backed_up_at = self.recovery.backed_up_at.max(*at)
+            }
+            _ => {
+                return Err(Refusal::Invalid(
+                    "another rescue or restore has begun since; let that one finish".into(),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the number that the steps `Halt` and `Settle` of task shards must have.
+    #[must_use]
+    pub fn settling_move(&self) -> u64 {
+        self.buckets.finished
+    }
+
+    fn begin_recovery(&mut self, floor: u64) {
+        // Shards may have seen later versions of the policies than this registry.
+        (self.policies.floor, self.policies.version) = (floor, floor.max(self.policies.version + 1));
+        self.recovery.is_settling = true;
+        if !self.buckets.places.is_empty() {
+            (self.buckets.finished, self.buckets.current) = (self.buckets.finished + SKIPPED, None);
+        }
+    }
+
+    fn rescue(&mut self, lost: &[HostId], survivors: &[Survivors]) -> Result<(), Refusal> {
+        self.next_replica += SKIPPED;
+        self.hosts
+            .iter_mut()
+            .filter(|host| lost.contains(&host.id))
+            .for_each(|host| host.status = HostStatus::Removed);
+        if self.active_hosts().next().is_none() {
+            self.hosts
+                .iter_mut()
+                .filter(|host| host.is_member())
+                .for_each(|host| host.status = HostStatus::Active);
+        }
+        for mut shard in self.shards.clone().iter().cloned() {
+            shard.replicas.retain(|replica| !lost.contains(&replica.host));
+            if let Some(Survivors { replicas, .. }) = survivors.iter().find(|each| each.shard == shard.id) {
+                let is_registry = shard.is_registry();
+                shard.replicas.retain(|replica| is_registry || replicas.contains(&replica.id));
+                for replica in &mut shard.replicas {
+                    let takes_over = replicas.first() == Some(&replica.id);
+                    (replica.observed, replica.stopped) = (takes_over.then_some(Role::Voter), None);
+                    if takes_over {
+                        (replica.role, replica.group) = (Role::Voter, String::new());
+                    }
+                }
+                shard.claimed = Term(0);
+            }
+            if shard.replicas.is_empty() {
+                self.empty(shard)?;
+                continue;
+            }
+            if shard.voters().next().is_none() {
+                shard.set_role(&shard.replicas[0].host.clone(), Role::Voter);
+            }
+            self.shards.insert(shard);
+        }
+        self.check()
+            .map_err(|why| Refusal::Invalid(format!("the cluster cannot go on without these hosts: {why}")))
+    }
+
+    fn refill(&mut self, Refill { kind, name, placement }: &Refill) -> Result<(), Refusal> {
+        check::shard(*kind, name)?;
+        let shard = match self.shard_named(name) {
+            Some(known) if known.kind == *kind => known.clone(),
+            Some(known) => {
+                return Err(Refusal::Invalid(format!(
+                    "{known} is of kind {}, but of kind {kind} in the backup; delete it",
+                    known.kind
+                )));
+            }
+            None => {
+                let id = ShardId(self.next_shard);
+                self.create_empty_shard(*kind, name, placement)
+                    .or_else(|_| self.create_empty_shard(*kind, name, &Placement::new()))?;
+                Shard { first_placement: placement.clone(), ..self.shards[id].clone() }
+            }
+        };
+        self.empty(shard)
+    }
+
+    /// Replaces all replicas of a shard by a single one that waits for its rows.
+    fn empty(&mut self, shard: Shard) -> Result<(), Refusal> {
+        let mut shard = Shard {
+            replicas: Vec::new(),
+            founders: Vec::new(),
+            claimed: Term(0),
+            preferred_leader: None,
+            ..shard
+        };
+        let fit = Choice::new(self, &shard).voters().into_iter().chain(self.active_hosts());
+        let host =
+            fit.into_iter().find(|host| host.is_up() && host.runs(shard.kind)).map(|host| host.id.clone());
+        let host = host.ok_or_else(|| Refusal::Unplaceable {
+            name: shard.name.clone(),
+            why: "no host that is up runs its kind".into(),
+        })?;
+        shard.replicas.push(Replica::new(self.draw_replica(), host, Role::Voter));
+        self.shards.insert(shard);
+        Ok(())
+    }
+
+    fn restore(&mut self, backup: &Self) -> Result<(), Refusal> {
+        let wrong = |why| Refusal::Invalid(format!("the backup does not fit this cluster: {why}"));
+        backup.check().map_err(wrong)?;
+        let here = |id| self.shard_named(&backup.shards[id].name).map_or(ShardId(0), |shard| shard.id);
+        let place =
+            |old: &Assignment| Assignment { holder: here(old.holder), wanted: here(old.wanted), since: 0 };
+        let places = Arc::new(backup.buckets.places.iter().map(place).collect());
+        let retiring = backup
+            .task_shards()
+            .filter(|shard| backup.buckets.is_retiring(shard.id))
+            .map(|shard| here(shard.id))
+            .collect();
+        if backup.task_shards().next().is_some() {
+            let finished = self.buckets.finished.max(backup.buckets.finished);
+            self.buckets = Buckets { places, finished, retiring, ..Buckets::default() };
+            let surplus: Vec<_> = self
+                .task_shards()
+                .filter(|shard| backup.shard_named(&shard.name).is_none())
+                .map(|shard| shard.id)
+                .collect();
+            surplus.into_iter().for_each(|shard| self.shards.remove(shard));
+        }
+        (self.policies.list, self.policies.is_held, self.recovery.is_restoring) =
+            (backup.policies.list.clone(), true, true);
+        // Whoever is logged in for the restore stays so.
+        let mut access = (*backup.access).clone();
+        access.users.extend(self.access.users.clone());
+        access.roles.extend(self.access.roles.clone());
+        access.version += self.access.version;
+        self.access = Arc::new(access);
+        self.check().map_err(wrong)
+    }
+
+    fn settle(&mut self, shard: ShardId, buckets: &BucketSet) {
+        let (since, is_retiring) = (self.buckets.finished, self.buckets.is_retiring(shard));
+        for bucket in if self.has_task_shard(shard) { *buckets } else { BucketSet::NONE }.iter() {
+            let place = self.buckets.place_mut(bucket);
+            if place.holder != shard {
+                let stays = place.wanted == place.holder && !is_retiring;
+                *place =
+                    Assignment { holder: shard, wanted: if stays { shard } else { place.wanted }, since };
+            }
+        }
+    }
+
+    pub(crate) fn recovery_warning(&self) -> Option<&'static str> {
+        match self.recovery {
+            Recovery { is_restoring: true, .. } => {
+                Some("a restore has not finished; if it was interrupted, run it again")
+            }
+            Recovery { is_settling: true, .. } => {
+                Some("a rescue, restore or import has not finished; if it was interrupted, run it again")
+            }
+            _ => self.policies.is_held.then_some(
+                "deliveries and schedules are held since the restore; run `z4t restore --release`",
+            ),
+        }
+    }
+
+    /// Returns the kind and the text for the feed of changes.
+    pub(crate) fn recovery_since(&self, old: &Self) -> Option<(&'static str, String)> {
+        let (floor, at) = (self.policies.floor, self.recovery.backed_up_at);
+        Some(match () {
+            () if floor != old.policies.floor => (
+                "recovery-begun",
+                format!("a rescue or restore has begun; tokens and etags continue above {floor}"),
+            ),
+            () if old.recovery.is_settling && !self.recovery.is_settling => {
+                ("recovery-finished", "the rescue or restore has finished".into())
+            }
+            () if old.policies.is_held && !self.policies.is_held => {
+                ("recovery-released", "deliveries and schedules go on".into())
+            }
+            () if at != old.recovery.backed_up_at => {
+                ("backup-made", format!("a backup of the state at {} is complete", at.rfc3339()))
+            }
+            () => return None,
+        })
+    }
+}

@@ -1,0 +1,155 @@
+//! The ways back after a disaster: scrub, rescue, backup and restore (ADR-0038).
+//!
+//! The host that the operator has reached tells the others what to do. It keeps nothing about that on its disk. If it fails, the
+//! operator gives the same command again, to any host.
+//!
+//! # Not here
+//! - The files of a backup: `z4-backup`. Repairs, which need no operator: `z4-multiraft`.
+
+mod backup;
+mod lines;
+mod rescue;
+mod restore;
+mod settle;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::sync::watch;
+use z4_access::{Resource, Verb};
+use z4_host::Error;
+use z4_registry::{Command, RecoveryCommand};
+use z4_types::{Failure, HostId, Kind, Renewal, ShardId, reason};
+
+use crate::step::{Sent, Step};
+use crate::{Call, Service};
+
+pub use backup::{Backup, BackupShard};
+pub use rescue::ShardFate;
+pub use restore::Refilled;
+
+/// How long a call waits for long work before it says that the work goes on.
+const POLL: Duration = Duration::from_secs(2);
+/// How many scrubs and how many backups a host remembers.
+const JOBS_MAX: usize = 4;
+
+/// The calls for disasters. See [`Call::recovery`].
+#[derive(Clone, Copy)]
+pub struct Recovery<'a>(Call<'a>);
+
+type SharedLoad = Arc<Mutex<restore::Load>>;
+
+/// What a host keeps between the calls of scrubs, backups and restores.
+#[derive(Default)]
+pub(crate) struct Jobs {
+    /// The id of each scrub, and whether it has ended. The oldest is first.
+    scrubs: Mutex<Vec<(u64, watch::Receiver<bool>)>>,
+    backups: Mutex<BTreeMap<u64, backup::Views>>,
+    /// By the floor of their restore.
+    loads: Mutex<BTreeMap<(u64, ShardId), SharedLoad>>,
+}
+
+/// Begins the scrub with this id unless it is known, and returns whether it has ended.
+static SCRUB: Step<u64, bool> = Step::new("recovery.scrub", |here, id| {
+    let mut scrubs = lock(&here.service.0.jobs.scrubs);
+    let known = scrubs.iter().find(|scrub| scrub.0 == id).map(|scrub| scrub.1.clone());
+    let mut ended = known.unwrap_or_else(|| {
+        let (handle, (end, ended)) = (here.service.handle().clone(), watch::channel(false));
+        tokio::spawn(async move { end.send(handle.scrub().await.is_ok()) });
+        if scrubs.len() == JOBS_MAX {
+            scrubs.remove(0);
+        }
+        scrubs.push((id, ended.clone()));
+        ended
+    });
+    Box::pin(async move {
+        let waited = tokio::time::timeout(POLL, ended.wait_for(|ended| *ended)).await;
+        waited.map_or(Ok(false), |ended| ended.map(|_| true).map_err(|_| Error::Stopping))
+    })
+});
+
+pub(crate) fn offer(service: &Service) {
+    SCRUB.offer(service);
+    lines::EXPORT.offer(service);
+    for offer in [backup::offer, rescue::offer, restore::offer, settle::offer] {
+        offer(service);
+    }
+}
+
+impl<'a> Call<'a> {
+    /// Returns the calls for disasters.
+    #[must_use]
+    pub fn recovery(self) -> Recovery<'a> {
+        Recovery(self)
+    }
+}
+
+impl Recovery<'_> {
+    /// Lets all hosts read their data now. Returns for each whether it has finished. Repeat the call with the same `id` until all have.
+    pub async fn scrub(self, id: u64) -> Result<Vec<(HostId, Result<bool, Failure>)>, Failure> {
+        self.0.authorize(Verb::Operate, Resource::Cluster)?;
+        Ok(self.everywhere(&SCRUB, id).await)
+    }
+
+    /// Lets deliveries and schedules go on after a restore. Returns whether they were held.
+    pub async fn release(self) -> Result<bool, Failure> {
+        self.0.authorize(Verb::Operate, Resource::Cluster)?;
+        self.0.cluster().catch_up().await?;
+        let is_held = self.0.handle().registry().policies.is_held;
+        self.record(RecoveryCommand::Release).await.map(|()| is_held)
+    }
+
+    /// Backups contain all data and the users. So they need the right with which one can get all others.
+    fn require_admin(self) -> Result<(), Failure> {
+        [Verb::ManageUsers, Verb::Operate]
+            .into_iter()
+            .try_for_each(|verb| self.0.authorize(verb, Resource::Cluster))
+    }
+
+    async fn record(self, command: RecoveryCommand) -> Result<(), Failure> {
+        self.0.write(self.0.session.signed_handle().operate(Command::Recovery(command))).await?;
+        self.0.cluster().catch_up().await
+    }
+
+    /// Runs a step on all members. One that is frozen holds up the answer only for a few seconds.
+    async fn everywhere<A: Sent + Clone + Sync, R: Sent>(
+        self,
+        step: &Step<A, R>,
+        arguments: A,
+    ) -> Vec<(HostId, Result<R, Failure>)> {
+        let call = self.0.until(self.0.deadline.sooner(2 * POLL));
+        let hosts: Vec<_> = call.handle().registry().members().map(|host| host.id.clone()).collect();
+        let asked: Vec<_> =
+            hosts.iter().map(|host| call.on_host(host, ShardId(0), step, arguments.clone())).collect();
+        let answers = join_all(asked).await;
+        hosts.into_iter().zip(answers).collect()
+    }
+
+    fn next_floor(self) -> u64 {
+        Renewal::floor_at(self.0.handle().wall(), self.0.handle().registry().policies.floor)
+    }
+
+    fn task_shards(self) -> Vec<ShardId> {
+        self.0.handle().registry().task_shards().map(|shard| shard.id).collect()
+    }
+}
+
+fn refusal(text: impl Into<String>) -> Failure {
+    Failure::new(Kind::Conflict, reason::RECOVERY_REFUSED, text)
+}
+
+fn too_slow(what: &str) -> Failure {
+    Failure::new(Kind::Unavailable, reason::NO_LEADER, format!("{what}; give the same command again"))
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    tokio::task::spawn_blocking(work).await.unwrap_or(Err(Error::Stopping))
+}

@@ -1,0 +1,224 @@
+//! Freezes a view of each shard on its leader, and gives out its rows part by part.
+//!
+//! A view stays valid if its host stops leading. It keeps old files on the disk, so it is dropped when nobody reads any more.
+//! `holds.rs` in `z4-task-shard` says why the views of task shards fit together.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{join_all, try_join_all};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use z4_host::{Error, Fault, Pauses, Registry, Repeat, SnapshotReader};
+use z4_registry::RecoveryCommand;
+use z4_tasks::command::Command;
+use z4_types::{Failure, HostId, Kind, Millis, ShardId, ShardKind};
+
+use super::{JOBS_MAX, Recovery, blocking, lock, refusal, too_slow};
+use crate::Service;
+use crate::step::{Here, Proposal, Step};
+
+/// The views of a backup are dropped if it has not read anything for so long.
+const IDLE_MAX: Duration = Duration::from_secs(300);
+/// After so many parts, all hosts hear that the backup goes on.
+const KEEP_EVERY: u32 = 8;
+
+/// A backup that can be read now.
+#[derive(Debug)]
+pub struct Backup {
+    /// Names it in the other calls.
+    pub id: u64,
+    /// It contains everything that was confirmed before this wall time.
+    pub at: Millis,
+    /// The shards, users and policies.
+    pub registry: Arc<Registry>,
+    /// All shards except the registry.
+    pub shards: Vec<BackupShard>,
+}
+
+/// The view of one shard.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct BackupShard {
+    /// The shard.
+    pub shard: ShardId,
+    /// The host that has the view.
+    pub host: HostId,
+    /// About how large its rows are.
+    pub bytes: u64,
+}
+
+pub(super) struct Views {
+    readers: BTreeMap<ShardId, Arc<Mutex<SnapshotReader>>>,
+    used_at: Instant,
+}
+
+static HOLD: Step<u64, ()> = Step::new("backup.hold", |here, id| {
+    Box::pin(async move {
+        here.read([], move |tasks| {
+            tasks.shard.begin_hold(id, tasks.now.elapsed);
+            Ok(())
+        })
+        .await
+        .map(drop)
+    })
+});
+
+static END_HOLD: Step<u64, bool> = Step::new("backup.end-hold", |here, id| {
+    Box::pin(async move { Ok(here.read([], move |tasks| Ok(tasks.shard.end_hold(id))).await?.1) })
+});
+
+static FREEZE: Step<u64, BackupShard> = Step::new("backup.freeze", |here, id| Box::pin(freeze(here, id)));
+
+static READ: Step<(u64, u32), (Bytes, bool)> = Step::new("backup.read", |here, (id, part)| {
+    let reader =
+        lock(&here.service.0.jobs.backups).get(&id).and_then(|views| views.readers.get(&here.shard).cloned());
+    Box::pin(blocking(move || {
+        let gone = || {
+            Error::Peer(
+                Kind::Conflict,
+                "a host has restarted during the backup, or has given up waiting; begin a new backup".into(),
+            )
+        };
+        let (rows, is_last) = lock(&*reader.ok_or_else(gone)?).plain_rows(part).map_err(Fault::from)?;
+        Ok((rows.into(), is_last))
+    }))
+});
+
+/// The arguments are the backup, and whether it goes on.
+static KEEP: Step<(u64, bool), ()> = Step::new("backup.keep", |here, (id, goes_on)| {
+    let mut backups = lock(&here.service.0.jobs.backups);
+    if let Some(views) = backups.remove(&id).filter(|_| goes_on) {
+        backups.insert(id, Views { used_at: Instant::now(), ..views });
+    }
+    Box::pin(async { Ok(()) })
+});
+
+pub(super) fn offer(service: &Service) {
+    HOLD.offer(service);
+    END_HOLD.offer(service);
+    FREEZE.offer(service);
+    READ.offer(service);
+    KEEP.offer(service);
+}
+
+async fn freeze(here: Here<'_>, id: u64) -> Result<BackupShard, Error> {
+    let (shard, (take, taken)) = (here.shard, tokio::sync::oneshot::channel());
+    // A majority confirms that this host has everything.
+    here.local().read_view(shard, None, |_, _| Ok(())).await?;
+    here.local().look(move |driver| driver.export(shard, move |reader| drop(take.send(reader)))).await?;
+    let reader = taken.await.map_err(|_| Error::NotLeader(shard))?;
+    let (bytes, mut backups) = (reader.bytes_about(), lock(&here.service.0.jobs.backups));
+    let views = backups.entry(id).or_insert_with(|| {
+        tokio::spawn(expire(here.service.clone(), id));
+        Views { readers: BTreeMap::new(), used_at: Instant::now() }
+    });
+    views.readers.insert(shard, Arc::new(Mutex::new(reader)));
+    if backups.len() > JOBS_MAX {
+        let oldest = backups.values().map(|views| views.used_at).min();
+        backups.retain(|_, views| Some(views.used_at) != oldest);
+    }
+    Ok(BackupShard { shard, host: here.service.handle().identity().host.clone(), bytes })
+}
+
+async fn expire(service: Service, id: u64) {
+    let is_used =
+        || lock(&service.0.jobs.backups).get(&id).is_some_and(|views| views.used_at.elapsed() < IDLE_MAX);
+    while is_used() && !service.is_stopping() {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    lock(&service.0.jobs.backups).remove(&id);
+}
+
+impl Recovery<'_> {
+    /// Freezes the state of all shards. Each needs a leader.
+    pub async fn begin_backup(self) -> Result<Backup, Failure> {
+        self.require_admin()?;
+        let (call, mut pauses) = (self.0, Pauses::default());
+        loop {
+            let id = u64::from_le_bytes(
+                ring::rand::generate(&ring::rand::SystemRandom::new())
+                    .expect("the system has random numbers")
+                    .expose(),
+            );
+            let frozen = self.freeze_all(id).await;
+            if let Ok(Some(backup)) = frozen {
+                return Ok(backup);
+            }
+            self.everywhere(&KEEP, (id, false)).await;
+            frozen?;
+            call.pause(&mut pauses, too_slow("the shards keep changing their leaders")).await?;
+        }
+    }
+
+    /// Returns None if the views may not fit together.
+    async fn freeze_all(self, id: u64) -> Result<Option<Backup>, Failure> {
+        let (call, at) = (self.0, self.0.handle().wall());
+        call.cluster().catch_up().await?;
+        if call.handle().registry().recovery.is_settling {
+            return Err(refusal("a rescue or restore has not finished; finish it first"));
+        }
+        let (tasks, way) = (self.task_shards(), move |shard| call.way(shard, Repeat::Reads));
+        let hold = |shard| async move {
+            call.run(way(shard), &HOLD, || id).await?;
+            // This is applied after all steps that were accepted before the hold.
+            call.propose(shard, Repeat::Safe, Proposal::own(&Command::Advance { limit: 1 }), |_| Some(()))
+                .await
+        };
+        let freeze = |shards: &[ShardId]| {
+            try_join_all(Vec::from_iter(
+                shards.iter().map(|shard| call.run(way(*shard), &FREEZE, move || id)),
+            ))
+        };
+        try_join_all(Vec::from_iter(tasks.iter().copied().map(hold))).await?;
+        let frozen = freeze(&tasks).await;
+        let lasted =
+            join_all(Vec::from_iter(tasks.iter().map(|shard| call.run(way(*shard), &END_HOLD, || id)))).await;
+        call.cluster().catch_up().await?;
+        let registry = call.handle().registry();
+        if !lasted.iter().all(|lasted| matches!(lasted, Ok(true)))
+            || !registry.task_shards().map(|shard| shard.id).eq(tasks.iter().copied())
+        {
+            return Ok(None);
+        }
+        let others = Vec::from_iter(
+            registry
+                .shards
+                .iter()
+                .filter(|shard| ![ShardKind::TASKS, ShardKind::REGISTRY].contains(&shard.kind))
+                .map(|shard| shard.id),
+        );
+        let mut shards = frozen?;
+        for some in others.chunks(64) {
+            shards.extend(freeze(some).await?);
+        }
+        Ok(Some(Backup { id, at, registry, shards }))
+    }
+
+    /// Returns about a megabyte of rows, and whether these are the last ones. Parts count from 0.
+    pub async fn read_backup(
+        self,
+        id: u64,
+        shard: ShardId,
+        host: &HostId,
+        part: u32,
+    ) -> Result<(Bytes, bool), Failure> {
+        self.require_admin()?;
+        if part.is_multiple_of(KEEP_EVERY) {
+            let session = self.0.session.clone();
+            tokio::spawn(async move { session.call().recovery().everywhere(&KEEP, (id, true)).await });
+        }
+        self.0.on_host(host, shard, &READ, (id, part)).await
+    }
+
+    /// Drops the views. If the backup is complete, `saved` is its time, which the metrics then show.
+    pub async fn end_backup(self, id: u64, saved: Option<Millis>) -> Result<(), Failure> {
+        self.require_admin()?;
+        self.everywhere(&KEEP, (id, false)).await;
+        match saved {
+            Some(at) => self.record(RecoveryCommand::BackedUp { at: at.min(self.0.handle().wall()) }).await,
+            None => Ok(()),
+        }
+    }
+}

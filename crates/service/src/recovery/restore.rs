@@ -1,0 +1,241 @@
+//! Fills shards with rows from outside: from a backup, or from a snapshot of etcd.
+//!
+//! Each shard gets a single empty replica. Its host collects the rows like a snapshot, and installs them at the end. Then the
+//! replica takes over, and the coordinator gives it as many copies as this cluster wants.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use z4_host::{Error, Fault, Fenced, Loader, Pauses, Registry, Repeat};
+use z4_registry::{RecoveryCommand, Refill};
+use z4_types::{Failure, Index, Kind, Renewal, ShardKind};
+
+use super::{Recovery, blocking, lock, refusal, rescue, settle, too_slow};
+use crate::step::{Here, Step};
+use crate::{KEY_STORE, Service};
+
+/// What a restore fills. The bytes are the encoded registry of a backup.
+#[derive(Debug, Clone, Copy)]
+pub enum Refilled<'a> {
+    /// A new cluster.
+    Cluster(&'a [u8]),
+    /// The shard with this name, whose present data is deleted.
+    Shard(&'a [u8], &'a str),
+    /// The key-value store, which was never written to.
+    Keys,
+}
+
+/// The rows that a replica has received.
+#[derive(Default)]
+pub(super) struct Load {
+    /// None before the first part, after the last one, and after an error.
+    loader: Option<Loader>,
+    parts: u32,
+}
+
+/// The floor, the replica, the number of the part, and its rows unless it marks the end.
+type Part = (u64, u64, u32, Option<Bytes>);
+
+/// Returns false if the replica does not exist yet.
+static WRITE: Step<Part, bool> = Step::new("restore.write", |here, part| Box::pin(write(here, part)));
+
+static START: Step<(u64, bool), ()> = Step::new("restore.start", |here, (floor, is_restore)| {
+    Box::pin(here.local().look(move |driver| driver.start_loaded(Renewal { floor, is_restore })))
+});
+
+pub(super) fn offer(service: &Service) {
+    WRITE.offer(service);
+    START.offer(service);
+}
+
+async fn write(here: Here<'_>, (floor, replica, part, rows): Part) -> Result<bool, Error> {
+    let (shard, handle) = (here.shard, here.service.handle().clone());
+    if part == 0
+        && !handle.replicas().await?.iter().any(|status| (status.shard, status.replica) == (shard, replica))
+    {
+        return Ok(false);
+    }
+    let load = {
+        let mut loads = lock(&here.service.0.jobs.loads);
+        loads.retain(|(other, _), _| *other >= floor);
+        Arc::clone(loads.entry((floor, shard)).or_default())
+    };
+    // This goes on if the caller hangs up. So a part counts either completely or not at all.
+    blocking(move || {
+        let mut load = lock(&load);
+        if part < load.parts {
+            return Ok(true);
+        }
+        let mut loader = match load.loader.take() {
+            Some(loader) if part == load.parts => loader,
+            // With the floor as their index, the rows are newer than any that a client has seen.
+            None if part == 0 => handle.loader(shard, replica, Index(floor))?,
+            _ => {
+                return Err(Error::Peer(
+                    Kind::Conflict,
+                    "a host has lost the earlier parts; give the same command again".into(),
+                ));
+            }
+        };
+        if let Some(rows) = rows {
+            loader.push(&rows).map_err(Fault::from)?;
+            load.loader = Some(loader);
+        } else {
+            let staged = loader.finish().map_err(Fault::from)?;
+            tokio::runtime::Handle::current()
+                .block_on(handle.router().local.look(|driver| driver.load(staged)))??;
+        }
+        load.parts += 1;
+        Ok(true)
+    })
+    .await
+}
+
+impl Recovery<'_> {
+    /// Empties or creates the shards. Returns the floor, which names the restore in the other calls.
+    ///
+    /// # Errors
+    /// `Conflict` if that would delete data.
+    pub async fn begin_restore(self, what: Refilled<'_>) -> Result<u64, Failure> {
+        self.require_admin()?;
+        self.0.cluster().catch_up().await?;
+        let own = self.0.handle().registry();
+        let read = |bytes| {
+            Registry::decode(bytes)
+                .map(Arc::new)
+                .map_err(|why| refusal(format!("the registry of the backup cannot be read: {why}")))
+        };
+        let (source, only, registry) = match what {
+            Refilled::Cluster(bytes) => (read(bytes)?, None, bytes.to_vec()),
+            Refilled::Shard(bytes, name) => (read(bytes)?, Some(name), Vec::new()),
+            Refilled::Keys => (Arc::clone(&own), Some(KEY_STORE), Vec::new()),
+        };
+        let wanted = source
+            .shards
+            .iter()
+            .filter(|shard| shard.kind != ShardKind::REGISTRY && only.is_none_or(|name| shard.name == name));
+        let shards: Vec<_> = wanted
+            .map(|shard| Refill {
+                kind: shard.kind,
+                name: shard.name.clone(),
+                placement: shard.rules().clone(),
+            })
+            .collect();
+        match what {
+            Refilled::Cluster(_) if own.recovery.is_restoring => {}
+            _ if own.recovery.is_restoring => {
+                return Err(refusal("the restore of the cluster has not finished; run it again first"));
+            }
+            Refilled::Cluster(_) if self.has_data(&shards).await? => {
+                return Err(refusal(
+                    "this cluster has data; restore into a new one, or bring back one queue with --queue",
+                ));
+            }
+            Refilled::Keys if self.has_keys().await? => {
+                return Err(refusal("the key-value store is in use; import into a new cluster"));
+            }
+            _ => {}
+        }
+        let floor = self.next_floor();
+        self.record(RecoveryCommand::Restore { floor, shards, registry }).await.map(|()| floor)
+    }
+
+    async fn has_keys(self) -> Result<bool, Failure> {
+        let registry = self.0.handle().registry();
+        let Some(shard) = registry.shard_named(KEY_STORE) else { return Ok(false) };
+        // After an interrupted import, there is a single replica that never had rows.
+        if registry.recovery.is_settling && shard.replicas.iter().all(|replica| replica.observed.is_none()) {
+            return Ok(false);
+        }
+        Ok(!self.0.keys().ask(&z4_kv::Question::Status).await?.is_ok_and(|answer| answer.revision.0 <= 1))
+    }
+
+    async fn has_data(self, replaced: &[Refill]) -> Result<bool, Failure> {
+        let (call, registry) = (self.0, self.0.handle().registry());
+        for shard in self.task_shards() {
+            if call.run(call.way(shard, Repeat::Reads), &settle::USED, || ()).await?.1 > 0 {
+                return Ok(true);
+            }
+        }
+        let others =
+            replaced.iter().filter(|shard| shard.kind != ShardKind::TASKS && shard.name != KEY_STORE);
+        let others: Vec<_> = others.filter_map(|shard| Some(registry.shard_named(&shard.name)?.id)).collect();
+        for (_, copies) in self.everywhere(&rescue::CENSUS, Fenced::new()).await {
+            if copies?.iter().any(|copy| others.contains(&copy.shard) && copy.changed_at.0 > 0) {
+                return Ok(true);
+            }
+        }
+        self.has_keys().await
+    }
+
+    /// Adds rows to a shard, in the order of their keys. Parts count from 0, and the last one has no rows. A repeat changes nothing.
+    pub async fn write_restore(
+        self,
+        floor: u64,
+        shard: &str,
+        part: u32,
+        rows: Option<Bytes>,
+    ) -> Result<(), Failure> {
+        let (registry, mut pauses) = (self.of_restore(floor).await?, Pauses::default());
+        let waiting = registry.shard_named(shard).filter(|shard| {
+            registry.recovery.is_settling
+                && shard.founders.is_empty()
+                && shard.replicas.iter().all(|replica| replica.observed.is_none())
+        });
+        let found = waiting
+            .and_then(|shard| Some((shard.id, shard.replicas.iter().min_by_key(|replica| replica.id)?)));
+        let (id, replica) =
+            found.ok_or_else(|| refusal(format!("shard {shard:.100} does not wait for rows")))?;
+        while !self.0.on_host(&replica.host, id, &WRITE, (floor, replica.id, part, rows.clone())).await? {
+            self.0.pause(&mut pauses, too_slow("a host has not created its replica yet")).await?;
+        }
+        Ok(())
+    }
+
+    /// Starts the `shards` with their rows. An import `keeps_revisions`, which a restore raises.
+    ///
+    /// # Errors
+    /// `Unavailable` if the rows are still being installed at the deadline. Repeat the call then.
+    pub async fn finish_restore(
+        self,
+        floor: u64,
+        shards: &[String],
+        keeps_revisions: bool,
+    ) -> Result<(), Failure> {
+        if !self.of_restore(floor).await?.recovery.is_settling {
+            return Ok(());
+        }
+        self.start_loaded(shards, if keeps_revisions { 0 } else { floor }, true).await?;
+        self.settle(floor).await
+    }
+
+    async fn of_restore(self, floor: u64) -> Result<Arc<Registry>, Failure> {
+        self.require_admin()?;
+        self.0.cluster().catch_up().await?;
+        Some(self.0.handle().registry())
+            .filter(|registry| registry.policies.floor == floor)
+            .ok_or_else(|| refusal("another rescue or restore has begun since; let that one finish"))
+    }
+
+    pub(super) async fn start_loaded(
+        self,
+        shards: &[String],
+        floor: u64,
+        is_restore: bool,
+    ) -> Result<(), Failure> {
+        let mut pauses = Pauses::default();
+        loop {
+            self.everywhere(&START, (floor, is_restore)).await;
+            let registry = self.0.handle().registry();
+            // Only a leader tells the registry about its members.
+            if shards
+                .iter()
+                .filter_map(|name| registry.shard_named(name))
+                .all(|shard| shard.replicas.iter().any(|replica| replica.observed.is_some()))
+            {
+                return Ok(());
+            }
+            self.0.pause(&mut pauses, too_slow("the rows are still being installed")).await?;
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! The end of a rescue or a restore: task shards that come from different moments agree again.
+//!
+//! A bucket belongs to the shard that has its newest complete rows, whatever the registry thought. Tasks that wait for tasks of other
+//! shards ask for their links again. Every step can be repeated.
+
+use std::collections::BTreeMap;
+
+use z4_host::{Pauses, Repeat};
+use z4_registry::RecoveryCommand;
+use z4_task_shard::RowsRef;
+use z4_tasks::command::Command;
+use z4_tasks::{Attempt, LinkStep, MoveState, MoveStep, Notice};
+use z4_types::{BucketSet, Failure, ShardId};
+
+use super::{Recovery, too_slow};
+use crate::Service;
+use crate::leading::link;
+use crate::step::{Proposal, Step, outcome};
+
+/// How many links are renewed at a time.
+const PAGE: usize = 500;
+
+/// Returns the buckets in use, and the number of queues.
+pub(super) static USED: Step<(), (BucketSet, usize)> = Step::new("recovery.used", |here, ()| {
+    Box::pin(async move {
+        Ok(here
+            .read([], |tasks| Ok((tasks.shard.machine().used_buckets(), tasks.shard.machine().queue_count())))
+            .await?
+            .1)
+    })
+});
+
+/// Notices, and the row to go on with.
+type Awaited = (Vec<Notice>, Option<Vec<u8>>);
+
+static AWAITED: Step<Vec<u8>, Awaited> = Step::new("recovery.awaited", |here, from| {
+    Box::pin(async move {
+        Ok(here
+            .read([], move |tasks| tasks.shard.machine().awaited_notices(&RowsRef(tasks.store), &from, PAGE))
+            .await?
+            .1)
+    })
+});
+
+pub(super) fn offer(service: &Service) {
+    USED.offer(service);
+    AWAITED.offer(service);
+}
+
+impl Recovery<'_> {
+    pub(super) async fn settle(self, floor: u64) -> Result<(), Failure> {
+        let (call, shards, mut claims) = (self.0, self.task_shards(), Vec::new());
+        let number = call.handle().registry().settling_move();
+        for &shard in &shards {
+            let state = self.move_step(shard, number, z4_tasks::Step::Halt).await?;
+            claims
+                .push((shard, state.claim(&call.run(call.way(shard, Repeat::Reads), &USED, || ()).await?.0)));
+        }
+        claims.sort_by_key(|(_, (epoch, _))| *epoch);
+        let holders = claims.into_iter().map(|(shard, (_, buckets))| (shard, buckets)).collect();
+        self.record(RecoveryCommand::Settle { floor, holders }).await?;
+        for &shard in &shards {
+            let own: BucketSet = call.handle().registry().buckets.of(shard).collect();
+            while self.move_step(shard, number, z4_tasks::Step::Settle(own)).await?.closed.intersection(&own)
+                != BucketSet::NONE
+            {}
+        }
+        for shard in shards {
+            self.link_again(shard).await?;
+        }
+        self.record(RecoveryCommand::Finish { floor }).await
+    }
+
+    async fn move_step(
+        self,
+        shard: ShardId,
+        number: u64,
+        step: z4_tasks::Step,
+    ) -> Result<Box<MoveState>, Failure> {
+        let command = Command::Move(Box::new(MoveStep { attempt: Attempt { number, count: 0 }, step }));
+        let mut pauses = Pauses::default();
+        loop {
+            match self.0.propose(shard, Repeat::Safe, Proposal::own(&command), outcome!(MoveState)).await {
+                Err(failure) if failure.kind.is_temporary() => {
+                    self.0.pause(&mut pauses, too_slow(&format!("shard {shard} has no leader yet"))).await?
+                }
+                state => return state,
+            }
+        }
+    }
+
+    async fn link_again(self, shard: ShardId) -> Result<(), Failure> {
+        let (call, mut next) = (self.0, Some(Vec::new()));
+        while let Some(from) = next {
+            let notices;
+            (notices, next) = call.run(call.way(shard, Repeat::Reads), &AWAITED, || from.clone()).await?;
+            let mut by_bucket = BTreeMap::<_, Vec<_>>::new();
+            notices.into_iter().for_each(|notice| by_bucket.entry(notice.to).or_default().push(notice));
+            for (to, notices) in by_bucket {
+                let tasks = notices.iter().map(|notice| notice.task).collect();
+                let standings = link(call, to, &tasks).await?;
+                let ended =
+                    notices.iter().filter_map(|notice| notice.if_ended(standings[&notice.task])).collect();
+                call.propose(
+                    shard,
+                    Repeat::Safe,
+                    Proposal::own(&Command::Link(LinkStep::Notify(ended))),
+                    outcome!(Linked),
+                )
+                .await?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,426 @@
+//! Disks that rot, old copies of disks, and rescues (P14; ADR-0037, ADR-0038).
+//!
+//! These break what the checks of consensus take for granted: here logs lose entries, and indexes go back. So this scenario runs the hosts
+//! itself, and judges only the outcome: all replicas are equal and well-formed, and have every confirmed task of which a copy was left.
+//!
+//! # Not here
+//! - The calls with which a host leads a rescue, and the fence on the peer port. This scenario takes the same steps on the drivers;
+//!   `cargo xtask real disasters` uses real programs.
+
+use std::collections::BTreeSet;
+use std::sync::mpsc::{Receiver, Sender, channel};
+
+use z4_env::Rng as _;
+use z4_host::{Fate, HostMachine, Survivor, Takeover};
+use z4_multiraft::{Driver, IncidentKind};
+use z4_registry::RecoveryCommand;
+use z4_task_shard::{RowsRef, TaskProposal, Write};
+use z4_tasks::command::NewTask;
+use z4_types::{QueueName, Renewal, ShardId, TaskId, Term};
+
+use super::scenario::{self, Scenario};
+use super::{Swarm, World};
+use crate::checks::{Checked, Digests, Violation, check_machines, ensure};
+
+const STEP_NS: u64 = 20_000_000;
+/// Anything that happens by itself does so within this many steps.
+const STEPS_MAX: u64 = 6_000;
+const REGISTRY: ShardId = ShardId(0);
+const TASKS: ShardId = ShardId(1);
+
+/// See the documentation of the module.
+#[derive(Debug, Default)]
+pub struct Disasters;
+
+/// What has happened in one run.
+pub type Outcome = scenario::Outcome<Disasters>;
+
+impl Scenario for Disasters {
+    const COMMAND: &str = "disasters";
+    const REACHED: &[&str] = &[
+        "rows repaired in place",
+        "log rebuilt",
+        "two hosts damaged",
+        "fork noticed",
+        "rescue interrupted",
+        "lost host returned",
+    ];
+
+    fn swarm(seed: u64) -> Swarm {
+        let (mut swarm, hosts) = (Swarm::draw(seed), if seed.is_multiple_of(8) { 5 } else { 3 });
+        (swarm.hosts, swarm.replication, swarm.sizes.task_shards, swarm.sizes.tick_ms) =
+            (hosts, hosts as u32, 1, 100);
+        (swarm.host_changes, swarm.has_counter, swarm.has_kv) = Default::default();
+        swarm.links.delay_ns_max = swarm.links.delay_ns_max.min(STEP_NS);
+        swarm
+    }
+
+    fn run(seed: u64, trace: bool) -> super::Outcome {
+        let mut run = Run {
+            world: World::new(Self::swarm(seed), trace),
+            answers: channel(),
+            confirmed: BTreeSet::new(),
+            lost: Vec::new(),
+        };
+        let ended = (0..run.world.nodes.len())
+            .try_for_each(|at| run.start(at))
+            .and_then(|()| run.judge())
+            .and_then(|()| match seed % 4 {
+                0 => run.lose_majority(),
+                1 => run.fork(),
+                _ => (0..4).try_for_each(|_| run.rot()),
+            });
+        run.world.finish(ended.err())
+    }
+}
+
+struct Run {
+    world: World,
+    answers: (Sender<TaskId>, Receiver<TaskId>),
+    /// The tasks that must exist.
+    confirmed: BTreeSet<TaskId>,
+    /// The hosts that the operator has given up.
+    lost: Vec<usize>,
+}
+
+impl Run {
+    fn rot(&mut self) -> Checked {
+        let first = self.world.rng.below(3) as usize;
+        let [victim, second, third] = [0, 1, 2].map(|next| (first + next) % 3);
+        if self.world.rng.chance(1, 2) {
+            // Only `third` is left with some entries, and the two others must wait for it.
+            self.stop(second);
+            self.push()?;
+            self.stop(third);
+            self.damage(victim)?;
+            self.start(second)?;
+            (0..200).try_for_each(|_| self.step())?;
+            self.start(third)?;
+        } else {
+            self.judge()?;
+            self.damage(victim)?;
+            self.damage(second)?;
+            self.world.reached.reach("two hosts damaged");
+        }
+        if self.world.rng.chance(1, 2) {
+            (0..self.world.rng.below(100)).try_for_each(|_| self.step())?;
+            self.stop(victim);
+            self.start(victim)?;
+        }
+        self.judge()
+    }
+
+    fn damage(&mut self, at: usize) -> Checked {
+        self.stop(at);
+        self.world.nodes[at].disk.restart();
+        for _ in 0..=self.world.rng.below(4) {
+            let kind = if self.world.rng.chance(1, 2) { "wal" } else { "runs" };
+            let rot = self.world.nodes[at]
+                .disk
+                .rot_random(|path| path.extension().is_some_and(|extension| extension == kind));
+            self.world.note(format_args!("host {at}: {rot:?}"));
+        }
+        self.start(at)
+    }
+
+    fn fork(&mut self) -> Checked {
+        [1, 2].into_iter().for_each(|at| self.stop(at));
+        let (old, common) =
+            (self.world.nodes[1].disk.copy(self.world.rng.next_u64()), self.confirmed.clone());
+        self.start(1)?;
+        self.push()?;
+        [0, 1].into_iter().for_each(|at| self.stop(at));
+        let of_first = std::mem::replace(&mut self.confirmed, common);
+        self.world.nodes[1].disk = old;
+        // Let the messages of the first side get lost.
+        (0..50).try_for_each(|_| self.step())?;
+        [1, 2].into_iter().try_for_each(|at| self.start(at))?;
+        self.push()?;
+        self.start(0)?;
+        // A host that has not stored how far its log is committed cannot know better.
+        let had = &self.tasks_on(0, &of_first) - &self.confirmed;
+        if had.is_empty() {
+            return Ok(());
+        }
+        self.until("the fork is noticed", |run| {
+            run.survivors().iter().filter(|copy| copy.shard == TASKS).all(|copy| copy.trouble.is_some())
+        })?;
+        ensure!(self.tasks_on(0, &had) == had, "P14", "a copy that differs was overwritten");
+        self.world.reached.reach("fork noticed");
+        self.lost = vec![0];
+        if self.world.rng.chance(1, 2) {
+            (self.lost, self.confirmed) = (vec![1, 2], of_first);
+        }
+        self.rescue()
+    }
+
+    fn lose_majority(&mut self) -> Checked {
+        let hosts = self.world.nodes.len();
+        self.lost = (hosts / 2..hosts).collect();
+        // The survivors are behind, each by another amount.
+        for at in 0..hosts / 2 {
+            self.stop(at);
+            self.push()?;
+        }
+        let (given, all) = (self.confirmed.iter().map(|id| id.counter()).max(), self.confirmed.clone());
+        self.lost.clone().into_iter().for_each(|at| self.stop(at));
+        (0..hosts / 2).try_for_each(|at| self.start(at))?;
+        self.confirmed = (0..hosts / 2).flat_map(|at| self.tasks_on(at, &all)).collect();
+        self.rescue()?;
+        ensure!(
+            self.confirmed.difference(&all).all(|id| Some(id.counter()) > given),
+            "P14",
+            "the counter of ids has gone back"
+        );
+        Ok(())
+    }
+
+    /// The first attempt may end with a power cut, and the last one finds nothing to do.
+    fn rescue(&mut self) -> Checked {
+        self.lost.clone().into_iter().for_each(|at| self.stop(at));
+        // On real hosts, the fence drops these messages.
+        (0..50).try_for_each(|_| self.step())?;
+        let steps = self.world.rng.below(4) as usize;
+        self.attempt(steps)?;
+        (0..self.world.rng.below(5)).try_for_each(|_| self.step())?;
+        for at in self.members() {
+            self.stop(at);
+            self.start(at)?;
+        }
+        self.world.reached.reach("rescue interrupted");
+        for _ in 0..2 {
+            self.attempt(usize::MAX)?;
+            self.judge()?;
+        }
+        self.lost.clone().into_iter().try_for_each(|at| self.start(at))?;
+        self.world.reached.reach("lost host returned");
+        (0..200).try_for_each(|_| self.step())?;
+        self.judge()
+    }
+
+    /// Rescues the registry, and then takes so many more steps.
+    fn attempt(&mut self, steps: usize) -> Checked {
+        let registries: Vec<_> = self.world.nodes.iter().filter_map(|node| node.registry()).collect();
+        let floor = Renewal::floor_at(
+            self.world.latest,
+            registries.iter().map(|registry| registry.policies.floor).max().unwrap_or(0) + self.world.now(),
+        );
+        let all = self.survivors();
+        let copies = |shard| Vec::from_iter(all.iter().filter(|copy| copy.shard == shard).cloned());
+        let shards: Vec<_> = registries[0].shards.iter().map(|shard| shard.id).collect();
+        self.take_over(&copies(REGISTRY), floor)?;
+        let Some(steps) = steps.checked_sub(1) else { return Ok(()) };
+        let lost = self.lost.iter().map(|at| Swarm::host(*at)).collect();
+        self.record(
+            &RecoveryCommand::Rescue {
+                floor,
+                lost,
+                shards: shards
+                    .iter()
+                    .filter_map(|shard| Fate::of(&copies(*shard)).survivors(*shard))
+                    .collect(),
+            },
+            (floor, true),
+        )?;
+        shards[1..].iter().take(steps).try_for_each(|shard| self.take_over(&copies(*shard), floor))?;
+        if steps < shards.len() {
+            Ok(())
+        } else {
+            self.record(&RecoveryCommand::Finish { floor }, (floor, false))
+        }
+    }
+
+    fn record(&mut self, command: &RecoveryCommand, wanted: (u64, bool)) -> Checked {
+        self.until("the registry records the rescue", |run| {
+            run.world.nodes.iter_mut().filter(|node| node.leads(REGISTRY)).any(|node| {
+                node.change(z4_registry::Command::Recovery(command.clone()));
+                node.registry().is_some_and(|registry| {
+                    (registry.policies.floor, registry.recovery.is_settling) == wanted
+                })
+            })
+        })
+    }
+
+    fn take_over(&mut self, copies: &[Survivor], floor: u64) -> Checked {
+        let (mut followers, mut term) = (copies.to_vec(), Some(Term(0)));
+        match Fate::of(copies) {
+            Fate::Intact => {}
+            Fate::Continues(chosen) => {
+                followers = chosen[1..].to_vec();
+                let takeover = Takeover {
+                    voter: chosen[0].replica,
+                    learners: followers.iter().map(|copy| copy.replica).collect(),
+                    renewal: Renewal { floor, is_restore: false },
+                };
+                let at = self.world.node_of(&chosen[0].host);
+                self.until("a replica takes over", |run| {
+                    term = run.driver(at).take_over(chosen[0].shard, &takeover);
+                    term.is_some()
+                })?;
+            }
+            fate => return Err(Violation::new("P14", format!("the plan says {fate:?} about {copies:?}"))),
+        }
+        for copy in followers {
+            self.driver(self.world.node_of(&copy.host)).follow_takeover(copy.shard, term.unwrap_or_default());
+        }
+        Ok(())
+    }
+
+    /// Pushes, scrubs, waits until all is well, and checks the rows.
+    fn judge(&mut self) -> Checked {
+        self.push()?;
+        for at in self.members() {
+            self.driver(at).store().scrub(&mut |_| true);
+        }
+        self.until("all replicas are healthy and equal", |run| {
+            let is_well = run.members().into_iter().all(|at| run.driver(at).troubles().is_empty());
+            let all: Vec<_> = run.members().into_iter().flat_map(|at| run.driver(at).status()).collect();
+            is_well
+                && all.iter().all(|one| {
+                    one.applied == one.last
+                        && all.iter().all(|other| {
+                            one.shard != other.shard
+                                || (one.applied, one.digest) == (other.applied, other.digest)
+                        })
+                })
+        })?;
+        let confirmed = self.confirmed.clone();
+        for at in self.members() {
+            check_machines(self.driver(at)).map_err(|what| Violation::new("STATE", what))?;
+            let missing = &confirmed - &self.tasks_on(at, &confirmed);
+            ensure!(
+                missing.is_empty() || self.driver(at).members(TASKS).is_none(),
+                "P14",
+                "host {at} has lost {} confirmed tasks",
+                missing.len()
+            );
+        }
+        Ok(())
+    }
+
+    /// Pushes until some more tasks are confirmed.
+    fn push(&mut self) -> Checked {
+        let (wanted, queue) = (
+            self.confirmed.len() + 5 + self.world.rng.below(60) as usize,
+            QueueName::new("q").expect("a valid name"),
+        );
+        self.until("pushes are confirmed", |run| {
+            for at in
+                run.members().into_iter().filter(|at| run.world.nodes[*at].leads(TASKS)).collect::<Vec<_>>()
+            {
+                let task = NewTask {
+                    payload: run.world.rng.next_u64().to_string().repeat(10).into(),
+                    ..NewTask::default()
+                };
+                let (encoded, answers) =
+                    (z4_tasks::encode_create(&queue, None, &[task]), run.answers.0.clone());
+                let reply = Box::new(move |outcome| {
+                    if let Ok(z4_tasks::outcome::Outcome::Created(made)) = outcome {
+                        made.into_iter().flatten().for_each(|made| _ = answers.send(made.id));
+                    }
+                });
+                run.world.nodes[at].shell.as_mut().expect("it leads").write(
+                    TASKS,
+                    Write::Propose(TaskProposal { encoded, grows: true, due_now: None, reply, permit: None }),
+                );
+            }
+            run.confirmed.len() >= wanted
+        })
+    }
+
+    fn tasks_on(&mut self, at: usize, among: &BTreeSet<TaskId>) -> BTreeSet<TaskId> {
+        let mut found = BTreeSet::new();
+        self.driver(at).for_each(|shard, _, store| {
+            found.extend(
+                among.iter().filter(|id| {
+                    shard == TASKS && matches!(z4_tasks::get(&RowsRef(store), **id), Ok(Some(_)))
+                }),
+            )
+        });
+        found
+    }
+
+    fn members(&self) -> Vec<usize> {
+        (0..self.world.nodes.len())
+            .filter(|at| self.world.nodes[*at].is_up() && !self.lost.contains(at))
+            .collect()
+    }
+
+    fn survivors(&mut self) -> Vec<Survivor> {
+        self.members().into_iter().flat_map(|at| Survivor::all(&Swarm::host(at), self.driver(at))).collect()
+    }
+
+    fn driver(&mut self, at: usize) -> &mut Driver<HostMachine> {
+        &mut self.world.nodes[at].shell.as_mut().expect("it is up").driver
+    }
+
+    fn stop(&mut self, at: usize) {
+        self.world.note(format_args!("host {at} loses power"));
+        self.world.nodes[at].disk.crash();
+        self.world.nodes[at].shell = None;
+        self.world.net.forget(&Swarm::host(at));
+    }
+
+    fn start(&mut self, at: usize) -> Checked {
+        self.world.note(format_args!("host {at} starts"));
+        let World { nodes, swarm, net, latest, .. } = &mut self.world;
+        nodes[at].disk.restart();
+        nodes[at].start(swarm, net, &Digests::default(), *latest).map_err(|error| ended(at, error))?;
+        nodes[at].shell.as_mut().expect("it has started").pass().map_err(|fault| ended(at, fault))
+    }
+
+    fn until(&mut self, what: &str, mut holds: impl FnMut(&mut Self) -> bool) -> Checked {
+        for _ in 0..STEPS_MAX {
+            if holds(self) {
+                return Ok(());
+            }
+            self.step()?;
+        }
+        let copies: Vec<_> = self
+            .survivors()
+            .into_iter()
+            .map(|copy| (copy.host.0, copy.shard.0, copy.end, copy.trouble))
+            .collect();
+        Err(Violation::new("LIVE", format!("it does not happen that {what}: {copies:?}")))
+    }
+
+    fn step(&mut self) -> Checked {
+        let world = &mut self.world;
+        world.pass_time(STEP_NS);
+        world.compare_clocks();
+        while let Some(delivery) = world.net.deliver() {
+            let at = world.node_of(&delivery.to);
+            if world.is_admitted(at, &delivery)
+                && let Some(shell) = &mut world.nodes[at].shell
+            {
+                shell.receive(&delivery.from, delivery.frame.body).map_err(|fault| ended(at, fault))?;
+            }
+        }
+        for at in 0..world.nodes.len() {
+            world.nodes[at].run((90, 80), false, &mut world.reached).map_err(|fault| ended(at, fault))?;
+            world.carry_commands(at);
+            if world.trace {
+                let (replicas, _) = world.nodes[at].replicas();
+                world.show(at, &replicas);
+            }
+            while let Some(incident) =
+                world.nodes[at].shell.as_mut().and_then(|shell| shell.driver.take_incident())
+            {
+                world.note(format_args!("host {at}: {incident:?}"));
+                match (incident.kind, incident.shard) {
+                    (IncidentKind::Repaired, None) => world.reached.reach("log rebuilt"),
+                    (IncidentKind::Repaired, _) if incident.text.ends_with("in place") => {
+                        world.reached.reach("rows repaired in place")
+                    }
+                    _ => {}
+                }
+            }
+        }
+        self.confirmed.extend(self.answers.1.try_iter());
+        Ok(())
+    }
+}
+
+fn ended(at: usize, why: impl std::fmt::Display) -> Violation {
+    Violation::new("P14", format!("host {at} has ended: {why}"))
+}

@@ -1,0 +1,115 @@
+//! Takes the steps of backups, slowly, while buckets move. Each bucket must be complete in one of the views.
+
+use std::collections::VecDeque;
+use std::sync::mpsc::{Receiver, TryRecvError, channel};
+
+use z4_env::Rng as _;
+use z4_task_shard::{TaskProposal, TasksShown, Write, read_tasks};
+use z4_tasks::command::Command;
+use z4_types::{BucketSet, ShardId};
+
+use crate::checks::{Checked, ensure};
+use crate::cluster::World;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Step {
+    Hold,
+    Barrier,
+    View,
+    EndHold,
+}
+
+/// One backup after the other.
+#[derive(Default)]
+pub(super) struct Backups {
+    number: u64,
+    /// The task shards when the current one began. Empty if there is none.
+    shards: Vec<ShardId>,
+    steps: VecDeque<(Step, ShardId)>,
+    /// The answer to the last step. If that fails, the sender is dropped.
+    answer: Option<Receiver<BucketSet>>,
+    found: BucketSet,
+    /// What the backup before has found.
+    expected: BucketSet,
+}
+
+impl Backups {
+    pub(super) fn run(&mut self, world: &mut World) -> Checked {
+        match self.answer.as_ref().map(Receiver::try_recv) {
+            Some(Err(TryRecvError::Empty)) => return Ok(()),
+            Some(Err(TryRecvError::Disconnected)) => (self.shards, self.steps) = Default::default(),
+            Some(Ok(buckets)) => self.found = self.found.union(&buckets),
+            None => {}
+        }
+        self.answer = None;
+        match self.steps.front().copied() {
+            Some((Step::View, _)) if !world.rng.chance(1, 8) => {}
+            Some((step, shard)) => {
+                self.steps.pop_front();
+                self.take(world, step, shard);
+            }
+            None if self.shards.is_empty() && !world.rng.chance(1, 150) => {}
+            None => {
+                let shards: Vec<_> = world.registry.task_shards().map(|shard| shard.id).collect();
+                if self.shards.is_empty() {
+                    self.steps = [Step::Hold, Step::Barrier, Step::View, Step::EndHold]
+                        .into_iter()
+                        .flat_map(|step| shards.iter().map(move |shard| (step, *shard)))
+                        .collect();
+                    (self.number, self.shards, self.found) = (self.number + 1, shards, BucketSet::NONE);
+                } else if std::mem::take(&mut self.shards) == shards {
+                    let missing = std::mem::replace(&mut self.expected, self.found).without(&self.found);
+                    ensure!(
+                        missing == BucketSet::NONE,
+                        "P14",
+                        "backup {} lacks the buckets {missing}",
+                        self.number
+                    );
+                    if world.registry.buckets.current_move().is_some() {
+                        world.reached.reach("backup during a move");
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn take(&mut self, world: &mut World, step: Step, shard: ShardId) {
+        let (id, (sender, answer)) = (self.number, channel());
+        self.answer = Some(answer);
+        let Some(shell) =
+            world.nodes.iter_mut().find(|node| node.leads(shard)).and_then(|node| node.shell.as_mut())
+        else {
+            return;
+        };
+        let answer = move |buckets: Option<BucketSet>| {
+            buckets.into_iter().for_each(|buckets| _ = sender.send(buckets))
+        };
+        if step == Step::Barrier {
+            return shell.write(
+                shard,
+                Write::Propose(TaskProposal::new(
+                    &Command::Advance { limit: 1 },
+                    Box::new(move |done| answer(done.ok().map(|_| BucketSet::NONE))),
+                    None,
+                )),
+            );
+        }
+        let look = move |tasks: TasksShown<'_>| {
+            Ok(match step {
+                Step::Hold => {
+                    tasks.shard.begin_hold(id, tasks.now.elapsed);
+                    Some(BucketSet::NONE)
+                }
+                Step::View => {
+                    Some(tasks.shard.machine().move_state().claim(&tasks.shard.machine().used_buckets()).1)
+                }
+                _ => tasks.shard.end_hold(id).then_some(BucketSet::NONE),
+            })
+        };
+        shell.read(
+            shard,
+            read_tasks(shard, Box::new(move |seen: Result<_, _>| answer(seen.ok().flatten())), look),
+        );
+    }
+}

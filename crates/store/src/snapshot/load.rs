@@ -1,0 +1,84 @@
+//! Snapshots that leave the cluster in a backup, and come back in a restore.
+//!
+//! Outside, rows are plain pairs of a key and a value, each with its length as u32. So a backup does not depend on how hosts
+//! cut their chunks, and a restore can give the rows another shard and another index.
+
+use z4_types::{Reader, ShardId, put_long_bytes};
+
+use super::chunk::{Builder, CHUNK_BYTES_MAX, Chunk, StreamInfo, stream_of};
+use super::stream::Progress;
+use super::{SnapshotReader, Staged, Staging};
+use crate::{Error, Meta, Store};
+
+/// Turns plain rows into a snapshot that can be installed. See [`Store::loader`].
+pub struct Loader {
+    staging: Staging,
+    builder: Option<Builder>,
+}
+
+impl SnapshotReader {
+    /// Returns the rows of the chunk with this number as plain pairs, and whether it is the last one.
+    ///
+    /// # Errors
+    /// As [`SnapshotReader::seek`].
+    pub fn plain_rows(&mut self, number: u32) -> Result<(Vec<u8>, bool), Error> {
+        self.seek(number)?;
+        let Some(bytes) = self.next_chunk()? else { return Ok((Vec::new(), true)) };
+        let (chunk, mut rows) =
+            (Chunk::decode(&bytes).expect("it was built just now"), Vec::with_capacity(bytes.len()));
+        chunk.rows().flat_map(<[_; 2]>::from).for_each(|bytes| put_long_bytes(&mut rows, bytes));
+        Ok((rows, chunk.head.last))
+    }
+}
+
+impl Store {
+    /// Begins a snapshot of `shard` with this metadata.
+    ///
+    /// # Errors
+    /// As [`Store::stage`].
+    pub fn loader(&self, shard: ShardId, meta: Meta) -> Result<Loader, Error> {
+        let stream = stream_of(shard, &meta);
+        self.stage(shard, stream)?.discard()?;
+        let builder =
+            Builder::new(shard, stream, Progress::default(), Some(&StreamInfo { meta, bytes_about: 0 }));
+        Ok(Loader { staging: self.stage(shard, stream)?, builder: Some(builder) })
+    }
+}
+
+impl Loader {
+    /// Adds plain rows. Their keys must ascend. After an error, the loader must be dropped.
+    ///
+    /// # Errors
+    /// `Invalid` if they are malformed or out of order. Otherwise as [`Staging::append`].
+    pub fn push(&mut self, rows: &[u8]) -> Result<(), Error> {
+        let (mut read, mut builder) = (Reader::new(rows), self.builder.take().expect("there was no error"));
+        while !read.rest().is_empty() {
+            let row = read.long_bytes("key").and_then(|key| Ok((key, read.long_bytes("value")?)));
+            let Some((key, value)) =
+                row.ok().filter(|(key, value)| key.len() + value.len() < CHUNK_BYTES_MAX - 1024)
+            else {
+                return Err(Error::ChunkRefused {
+                    file: super::install::DIR.into(),
+                    chunk: self.staging.next_number(),
+                    detail: "a row is malformed".into(),
+                });
+            };
+            while !builder.push(key, value) {
+                let (chunk, before) = builder.finish(false);
+                self.staging.append(&chunk)?;
+                builder = Builder::new(self.staging.shard(), self.staging.stream(), before, None);
+            }
+        }
+        self.builder = Some(builder);
+        Ok(())
+    }
+
+    /// Ends the snapshot.
+    ///
+    /// # Errors
+    /// As [`Loader::push`].
+    pub fn finish(mut self) -> Result<Staged, Error> {
+        self.staging.append(&self.builder.expect("there was no error").finish(true).0)?;
+        self.staging.finish()
+    }
+}

@@ -1,0 +1,122 @@
+//! Import: brings back tasks that were exported, or that a backup has.
+//!
+//! A task keeps its id, except for the part that names its queue. So importing it again changes nothing, and programs that have
+//! stored the id find the task. A leased task waits again. A finished one is kept only if its queue keeps such tasks, and its end
+//! counts from now.
+
+use std::sync::Arc;
+
+use z4_types::{Millis, Reader, Renewal, TaskId, TaskState};
+
+use crate::bucket::Bucket;
+use crate::codec::{Item, put_item};
+use crate::command::{Import, NewTask, Past};
+use crate::event::Facts;
+use crate::index::FoundTask;
+use crate::keys::Claim;
+use crate::outcome::{Made, Outcome, Refusal};
+use crate::rows::{Defaults, State, Texts, key, write_body};
+use crate::{EventKind, Fault, Standings, Store};
+
+impl Bucket {
+    pub(super) fn import(&mut self, store: &mut dyn Store, import: &Import) -> Result<Outcome, Fault> {
+        if self.has_old_links(store, &import.standings)? {
+            return Ok(Outcome::LinksTooOld);
+        }
+        if let Some(queues) = self.queues_full().filter(|_| self.named(import.queue.as_str()).is_none()) {
+            return Ok(Outcome::Created(vec![Err(Refusal::TooManyQueues(queues)); import.tasks.len()]));
+        }
+        let queue = self.intern(store, import.queue.as_str());
+        self.tune_events(queue)?;
+        let made = import.tasks.iter().map(|task| self.import_one(store, queue, task, &import.standings));
+        made.collect::<Result<_, _>>().map(Outcome::Created)
+    }
+
+    fn import_one(
+        &mut self,
+        store: &mut dyn Store,
+        queue: u32,
+        (task, past): &(NewTask, Past),
+        standings: &Standings,
+    ) -> Result<Result<Made, Refusal>, Fault> {
+        let (id, mut bytes) = (TaskId::new(past.id.created_at(), queue, past.id.counter()), Vec::new());
+        put_item(&mut bytes, task);
+        let item = Item::read(&mut Reader::new(&bytes))?;
+        let found = self.find(store, id)?;
+        // Undoing a cancel is what an import is for.
+        if found.is_some_and(|found| found.state.phase != TaskState::Cancelled || past.state.is_finished()) {
+            return Ok(Ok(Made { id, existed: true }));
+        }
+        if let Some(key) = &item.key
+            && let Claim::Refused(refusal) = self.claim(store, queue, key)?
+            && !matches!(refusal, Refusal::KeyUsed { id: user, .. } if user == id)
+        {
+            return Ok(Err(refusal));
+        }
+        let blockers = match self.blockers(store, &item, None, standings)? {
+            Ok(blockers) => blockers,
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        if let Some(refusal) =
+            self.too_many(queue, &Arc::clone(&self.queue(queue)?.effective), &item, false)?
+        {
+            return Ok(Err(refusal));
+        }
+        found.iter().try_for_each(|found| self.remove(store, id, found))?;
+        self.forget_ending(store, id)?;
+        item.key.iter().try_for_each(|key| self.take_key(store, queue, key.name, id))?;
+        self.meta.next_counter = self.meta.next_counter.max(id.counter() + 1);
+        self.meta.latest = self.meta.latest.max(id.created_at());
+        self.buffer.clear();
+        write_body(&Defaults::default(), &item, &mut self.buffer);
+        store.put(&key::body(id), &self.buffer);
+        // One for each second is above the etags that the task has had before.
+        let revision = (Renewal::floor_at(self.time().wall, 0) / 1_000_000) as u32;
+        let mut state = State {
+            deliveries: past.deliveries,
+            failures: past.failures,
+            revision,
+            ..State::pristine(id, &item)
+        };
+        self.add_ttl(store, id, state.ttl_at);
+        let stats = &mut self.queue_mut(queue)?.stats;
+        (stats.pushed, stats.bytes) = (stats.pushed + 1, stats.bytes + u64::from(state.payload_bytes));
+        self.emit(store, queue, id, EventKind::Created, || Facts::placed(&state, item.group))?;
+        if blockers.is_empty() {
+            self.resume(store, id, state, past)?;
+        } else {
+            (state.phase, state.blockers) = (TaskState::Blocked, blockers.len() as u32);
+            self.block(store, id, &state, &blockers, task.on_failure)?;
+        }
+        Ok(Ok(id.into()))
+    }
+
+    /// Gives a task that waits for no other the state that it had.
+    fn resume(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        mut state: State,
+        past: &Past,
+    ) -> Result<(), Fault> {
+        let texts = Texts { last_error: &past.last_error, progress: &past.progress, ..Texts::default() };
+        if past.state == TaskState::Dead {
+            (state.phase, state.at) = (TaskState::Dead, past.at);
+            let kept = self.queue(state.queue)?.effective.dead_retention;
+            let until =
+                kept.map_or(Millis::NEVER, |kept| (self.time().wall + kept).min(Millis::MAX_NAMEABLE));
+            self.set_ttl(store, id, &mut state, until);
+            self.write_state(store, id, None, &state, texts);
+            return self.count_dead(store, id, &state);
+        }
+        self.wait_again(store, id, None, &mut state, past.at, texts)?;
+        let stats = &mut self.queue_mut(state.queue)?.stats;
+        match past.state {
+            TaskState::Done => stats.acked += 1,
+            TaskState::Cancelled => stats.cancelled += 1,
+            TaskState::Expired => stats.expired += 1,
+            _ => return Ok(()),
+        }
+        self.end(store, id, &FoundTask { state, has_state: true }, past.state, past.result.as_deref())
+    }
+}

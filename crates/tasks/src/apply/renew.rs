@@ -1,0 +1,72 @@
+//! After a rescue or a restore, a shard has forgotten a part of its past, but its clients have not. So it raises the numbers that
+//! they compare: lease tokens and etags (ADR-0038).
+
+use z4_types::{PlantedBug, Renewal};
+
+use crate::bucket::Bucket;
+use crate::rows::{Definition, Meta, key};
+use crate::{Fault, Machine, Policies, Store};
+
+/// The counter of task ids has 48 bits, so it cannot follow the floor. It skips more ids than can have been lost.
+const SKIPPED_IDS: u64 = 1 << 32;
+
+impl Machine {
+    /// Applies the log entry with which a rescue or a restore begins.
+    ///
+    /// # Errors
+    /// As [`Machine::apply`].
+    pub fn renew(
+        &mut self,
+        store: &mut dyn Store,
+        Renewal { floor, is_restore }: Renewal,
+    ) -> Result<(), Fault> {
+        self.start(store, self.time)?;
+        let is_held = is_restore || self.policies.is_held;
+        self.replace_policies(store, Policies { floor, is_held, ..(*self.policies).clone() })?;
+        self.finish(store, 0)
+    }
+}
+
+impl Meta {
+    /// Raises the counters to `floor`. Returns false if that was done before.
+    pub(crate) fn raise(&mut self, floor: u64) -> bool {
+        let is_lower = self.floor < floor && !PlantedBug::NumbersGoBack.is_on();
+        if is_lower {
+            (self.floor, self.next_token, self.spent_etag) =
+                (floor, self.next_token.max(floor), self.spent_etag.max(floor));
+            self.next_counter = (self.next_counter + SKIPPED_IDS).max(floor / 1_000);
+        }
+        is_lower
+    }
+}
+
+impl Bucket {
+    /// Raises all numbers to the floor of the policies.
+    pub(crate) fn raise(&mut self, store: &mut dyn Store) -> Result<(), Fault> {
+        let floor = self.policies.floor;
+        if !self.meta.raise(floor) {
+            return Ok(());
+        }
+        for number in self.queues.numbers() {
+            self.configure(store, number, |config| config.revision = config.revision.max(floor))?;
+        }
+        let ([from, to], mut keys) = (key::span(b's', self.id), Vec::new());
+        store.scan(&from, &to, &mut |key, _| {
+            keys.push(key.to_vec());
+            true
+        })?;
+        for key in keys {
+            let value = store.get(&key)?.unwrap_or_default().into_owned();
+            let Definition { etag, created_at, paused, schedule } = Definition::read(&value)?;
+            self.write_definition(
+                store,
+                key::read_schedule_of(&key)?,
+                etag.max(floor),
+                created_at,
+                paused.as_ref(),
+                &schedule.to_schedule(),
+            );
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,57 @@
+//! The bytes of an import (`docs/FORMATS.md`, "Recovery").
+
+use z4_types::{
+    Malformed, Millis, Reader, TaskId, TaskState, put_len, put_long_bytes, put_long_text, put_u32, put_u64,
+    put_u128,
+};
+
+use super::item::{Item, put_item};
+use super::raw::{IMPORT, owned_queue, queue_name};
+use super::{link, put_queue};
+use crate::command::{Import, Past};
+
+impl Import {
+    pub(super) fn put(&self, out: &mut Vec<u8>) {
+        out.push(IMPORT);
+        put_queue(out, &self.queue);
+        link::put_standings(out, &self.standings);
+        put_len(out, self.tasks.len());
+        for (task, past) in &self.tasks {
+            put_item(out, task);
+            put_u128(out, past.id.0);
+            out.push(past.state as u8);
+            put_u64(out, past.at.0);
+            put_u32(out, past.deliveries);
+            put_u32(out, past.failures);
+            put_long_text(out, &past.last_error);
+            put_long_text(out, &past.progress);
+            out.push(past.result.is_some().into());
+            past.result.iter().for_each(|result| put_long_bytes(out, result));
+        }
+    }
+
+    pub(super) fn read(mut reader: Reader<'_>) -> Result<Self, Malformed> {
+        let (queue, standings) = (owned_queue(queue_name(&mut reader)?), link::read_standings(&mut reader)?);
+        let tasks = (0..reader.u32("tasks")?)
+            .map(|_| Ok((Item::read(&mut reader)?.to_new_task(), read_past(&mut reader)?)));
+        let tasks = tasks.collect::<Result<_, _>>()?;
+        reader.end("bytes behind an import").map(|()| Self { queue, standings, tasks })
+    }
+}
+
+fn read_past(reader: &mut Reader<'_>) -> Result<Past, Malformed> {
+    let (id, state) = (TaskId(reader.u128("id")?), reader.u8("state")?);
+    Ok(Past {
+        id,
+        state: TaskState::ALL
+            .into_iter()
+            .find(|each| *each as u8 == state)
+            .ok_or(Malformed("unknown state"))?,
+        at: Millis(reader.u64("time")?),
+        deliveries: reader.u32("deliveries")?,
+        failures: reader.u32("failures")?,
+        last_error: reader.long_text("last error")?.to_owned(),
+        progress: reader.long_text("progress")?.to_owned(),
+        result: if reader.u8("flag")? == 1 { Some(reader.long_bytes("result")?.to_vec()) } else { None },
+    })
+}

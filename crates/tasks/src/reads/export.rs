@@ -1,0 +1,201 @@
+//! Tasks as lines of JSON, with everything that is needed to import them again (`docs/FORMATS.md`, "Recovery").
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use serde::{Deserialize, Serialize};
+use z4_types::limits::{PROGRESS_BYTES_MAX, REASON_BYTES_MAX, RESULT_BYTES_MAX};
+use z4_types::{BucketId, Duration, Millis, Priority, QueueName, SubMillis, TaskId, TaskState, cut};
+
+use super::{TaskInfo, describe, queue_number, result, state_row, time_and_floor};
+use crate::after::blockers_of;
+use crate::command::{Due, Key, NewTask, OnFailure, Past, Retry};
+use crate::rows::{key, read_body};
+use crate::{Fault, Read};
+
+/// A page ends with this many tasks, or when their bodies have this many bytes.
+const PAGE_TASKS: usize = 1_000;
+const PAGE_BYTES: usize = 256 << 10;
+/// A greater counter in an id would leave its bucket too few.
+const COUNTER_MAX: u64 = 1 << 47;
+
+/// A task as it is exported. Times are in RFC 3339, and durations in milliseconds. Bytes that are not text are in base64.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct TaskLine {
+    /// The id, which contains the time of its creation.
+    pub id: String,
+    /// The name of its queue.
+    pub queue: String,
+    state: String,
+    payload: Option<String>,
+    payload_base64: Option<String>,
+    metadata: BTreeMap<String, String>,
+    deliver_at: Option<String>,
+    next_try: Option<String>,
+    expires_at: Option<String>,
+    ended_at: Option<String>,
+    priority: Option<Priority>,
+    group: Option<String>,
+    key: Option<String>,
+    key_window_ms: Option<Duration>,
+    /// The ids of the tasks that it still waits for.
+    pub after: Vec<String>,
+    runs_after_failure: bool,
+    max_attempts: Option<u32>,
+    retry: Option<Retry>,
+    time_limit_ms: Option<Duration>,
+    keep_ms: Option<Duration>,
+    deliveries: u32,
+    failures: u32,
+    last_error: Option<String>,
+    progress: Option<String>,
+    result_base64: Option<String>,
+}
+
+/// Returns the tasks of a queue that follow `after`, in the order of their ids. At the end it returns none.
+///
+/// # Errors
+/// If storage fails.
+pub fn export(store: &dyn Read, queue: &QueueName, after: Option<TaskId>) -> Result<Vec<TaskLine>, Fault> {
+    let Some(number) = queue_number(store, queue)? else { return Ok(Vec::new()) };
+    let first = |number| key::body(TaskId::new(Millis(0), number, 0));
+    let from = after.filter(|id| id.queue() == number).map_or(first(number), key::body);
+    let (mut rows, mut bytes, now) = (Vec::new(), 0, time_and_floor(store, BucketId::of(queue))?);
+    store.scan(&[&from[..], &[0]].concat(), &first(number + 1), &mut |key, body| {
+        rows.push((key::read_by_queue(key, 1), body.to_vec()));
+        bytes += body.len();
+        rows.len() < PAGE_TASKS && bytes < PAGE_BYTES
+    })?;
+    let (mut lines, mut texts) = (Vec::new(), 0);
+    for (id, body) in rows {
+        let (id, key_window_ms) = (id?, read_body(&body)?.key.map(|key| key.window));
+        let state = state_row(store, id)?;
+        let task = describe(id, queue, &body, state.as_deref(), now)?;
+        texts += state.map_or(0, |state| state.len()) + task.result_bytes.unwrap_or(0) as usize;
+        lines.push(TaskLine { key_window_ms, ..TaskLine::of(store, task)? });
+        if texts >= PAGE_BYTES {
+            break;
+        }
+    }
+    Ok(lines)
+}
+
+/// Returns whether [`export`] may read the row with this key, for a queue of `bucket`.
+#[must_use]
+pub fn is_exported_row(key: &[u8], bucket: BucketId) -> bool {
+    key == key::MOVE
+        || key == key::TIME
+        || key::read_bucket(key) == Ok(bucket) && b"ABDNQRTam".contains(&key[0])
+}
+
+impl TaskLine {
+    fn of(store: &dyn Read, task: TaskInfo) -> Result<Self, Fault> {
+        let (text, time) = (std::str::from_utf8(&task.payload).ok(), Millis::rfc3339_with_millis);
+        // JSON needs six bytes for most control characters.
+        let text = text.filter(|text| text.chars().all(|each| !each.is_control() || "\n\r\t".contains(each)));
+        let after = if task.blockers > 0 { blockers_of(store, task.id)? } else { Vec::new() };
+        let result = if task.result_bytes.is_some() { result(store, task.id)? } else { None };
+        Ok(Self {
+            id: task.id.to_string(),
+            queue: task.queue.to_string(),
+            state: task.state.name().to_owned(),
+            payload: text.map(str::to_owned),
+            payload_base64: text.is_none().then(|| BASE64_STANDARD.encode(&task.payload)),
+            deliver_at: Some(time(task.deliver_at)),
+            next_try: task.next_try().map(time),
+            expires_at: task.expires_at.filter(|_| task.ended_at.is_none()).map(time),
+            ended_at: task.ended_at.map(time),
+            metadata: task.metadata.into_iter().collect(),
+            priority: Some(task.priority),
+            group: task.group,
+            key: task.key,
+            key_window_ms: None,
+            runs_after_failure: !after.is_empty() && task.on_failure == OnFailure::Run,
+            after: after.iter().map(TaskId::to_string).collect(),
+            max_attempts: Some(task.max_attempts),
+            retry: Some(task.retry),
+            time_limit_ms: task.time_limit,
+            keep_ms: task.keep,
+            deliveries: task.deliveries,
+            failures: task.failures,
+            last_error: task.last_error,
+            progress: task.progress,
+            result_base64: result.map(|result| BASE64_STANDARD.encode(result)),
+        })
+    }
+
+    /// Checks the line, and converts it for an [`Import`](crate::command::Import) at the wall time `now`.
+    ///
+    /// # Errors
+    /// A text that names the wrong field.
+    pub fn into_task(self, now: Millis) -> Result<(NewTask, Past), String> {
+        let read_id = |text: &String| {
+            text.parse::<TaskId>().map_err(|_| format!("{:?} is not the id of a task", cut(text, 60)))
+        };
+        let time = |name, text: Option<String>| {
+            text.map(|text| {
+                Millis::from_rfc3339(&text, SubMillis::RoundUp)
+                    .map_err(|_| format!("`{name}` is not a time in RFC 3339"))
+            })
+            .transpose()
+        };
+        let bytes = |name, text: Option<String>| {
+            text.map(|text| BASE64_STANDARD.decode(text).map_err(|_| format!("`{name}` is not base64")))
+                .transpose()
+        };
+        let id = read_id(&self.id)?;
+        if id.created_at() > now + Duration::from_secs(3_600) || !(1..COUNTER_MAX).contains(&id.counter()) {
+            return Err("z4 cannot have given out this `id` yet; check the clocks".into());
+        }
+        let state = TaskState::ALL
+            .into_iter()
+            .find(|state| state.name() == self.state)
+            .ok_or("`state` is not a state of a task")?;
+        let deliver_at = time("deliver_at", self.deliver_at)?.unwrap_or(id.created_at());
+        let task = NewTask {
+            payload: bytes("payload_base64", self.payload_base64)?
+                .or(self.payload.map(String::into_bytes))
+                .unwrap_or_default()
+                .into(),
+            metadata: self.metadata.into_iter().collect(),
+            due: if deliver_at == id.created_at() { Due::Now } else { Due::At(deliver_at) },
+            priority: self.priority,
+            max_attempts: self.max_attempts,
+            retry: self.retry,
+            ttl: time("expires_at", self.expires_at)?.map(|at| at.since(id.created_at())),
+            time_limit: self.time_limit_ms,
+            keep: self.keep_ms,
+            request: None,
+            group: self.group,
+            key: self.key.map(|name| {
+                Box::new(Key { name, window: self.key_window_ms.unwrap_or_default(), ..Key::default() })
+            }),
+            after: self.after.iter().map(read_id).collect::<Result<_, _>>()?,
+            on_failure: if self.runs_after_failure { OnFailure::Run } else { OnFailure::Cancel },
+        };
+        task.check().map_err(|invalid| format!("`{}` {}", invalid.field, invalid.problem))?;
+        let result = bytes("result_base64", self.result_base64)?.filter(|_| state == TaskState::Done);
+        if result.as_ref().is_some_and(|result| result.len() > RESULT_BYTES_MAX) {
+            return Err(format!("`result_base64` has more than {RESULT_BYTES_MAX} bytes"));
+        }
+        let at = time("ended_at", self.ended_at)?.or(time("next_try", self.next_try)?).unwrap_or(deliver_at);
+        let short = |text: Option<String>, max| cut(&text.unwrap_or_default(), max).to_owned();
+        let (last_error, progress) =
+            (short(self.last_error, REASON_BYTES_MAX), short(self.progress, PROGRESS_BYTES_MAX));
+        Ok((
+            task,
+            Past {
+                id,
+                state,
+                at,
+                deliveries: self.deliveries,
+                failures: self.failures,
+                last_error,
+                progress,
+                result,
+            },
+        ))
+    }
+}

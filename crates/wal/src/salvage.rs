@@ -1,0 +1,244 @@
+//! What becomes of a damaged log.
+//!
+//! While the host runs, everything that matters is also in memory. So the scrub only has to make the log leave the damaged
+//! segment, which goes after the next checkpoint.
+//!
+//! At a start, the segments are *set aside*, and a new log begins. Their valid records become *fragments*, from which the
+//! replicas rebuild their logs. They may be the last copies of some entries, so they stay until every replica has done that.
+//!
+//! # Invariants
+//! - While the file `DAMAGED` exists, every start sets the log aside again. So a crash cannot end a replica's doubt.
+//!
+//! Sources: ADR-0037.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::PoisonError;
+
+use z4_env::{Disk, OpenMode};
+use z4_types::{Entry, HardState, Index, ShardId, Term};
+
+use crate::format::{ALIGN, RECORD_HEADER, SEGMENT_HEADER, SegmentHeader, View};
+use crate::index::{parse_name, segment_path};
+use crate::mark::{self, Mark};
+use crate::recover::io_error;
+use crate::{Error, Reader, Wal};
+
+const MARKER: &str = "DAMAGED";
+const ASIDE: &str = "damaged";
+/// How many bytes the scrub reads between two pauses.
+const SCRUB_BYTES: usize = 256 << 10;
+
+/// Consecutive entries that were once in a leader's log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Fragment {
+    /// The term of the entry before them in that log.
+    pub term_before: Term,
+    /// At least one.
+    pub entries: Vec<Entry>,
+}
+
+/// What is left of one shard in a damaged log.
+#[derive(Debug, Clone, Default)]
+pub struct Remains {
+    /// The newest hard state that can be read. There may have been newer ones.
+    pub hard_state: HardState,
+    /// The entries that the base does not have, in the order in which they were written.
+    pub fragments: Vec<Fragment>,
+    /// Whether the log certainly had no later entries.
+    pub has_end: bool,
+}
+
+/// What is left of each shard.
+pub type Salvaged = BTreeMap<ShardId, Remains>;
+
+impl Remains {
+    fn add(&mut self, view: &View<'_>, (floor, floor_term): (Index, Term)) {
+        if let Some(found) = view.hard_state {
+            let newest = if found.term >= self.hard_state.term { found } else { self.hard_state };
+            self.hard_state = HardState { commit: found.commit.max(self.hard_state.commit), ..newest };
+        }
+        let mut before = view.term_before;
+        for entry in view.entries.into_iter().flatten() {
+            let term_before = before.replace(entry.term).unwrap_or(if entry.index == floor.next() {
+                floor_term
+            } else {
+                entry.term
+            });
+            let precedes = |last: &Entry| (last.index.next(), last.term) == (entry.index, term_before);
+            match self.fragments.last_mut() {
+                _ if entry.index <= floor => {}
+                Some(last) if last.entries.last().is_some_and(precedes) => {
+                    last.entries.push(entry.to_entry())
+                }
+                _ => self.fragments.push(Fragment { term_before, entries: vec![entry.to_entry()] }),
+            }
+        }
+    }
+}
+
+impl Wal {
+    /// Returns whether a log in `dir` was set aside, and not all replicas have recovered since.
+    ///
+    /// # Errors
+    /// `Internal` for any error of the system.
+    pub fn is_set_aside(disk: &dyn Disk, dir: &Path) -> Result<bool, Error> {
+        disk.exists(&dir.join(MARKER)).map_err(io_error("list", dir))
+    }
+
+    /// Sets the log in `dir` aside, so that [`Wal::open`] begins a new one. Returns what is left of the shards in `floor`, which
+    /// names the last entry that the base has of each.
+    ///
+    /// # Errors
+    /// `Internal` for any error of the system.
+    pub fn set_aside(
+        disk: &dyn Disk,
+        dir: &Path,
+        floor: &BTreeMap<ShardId, (Index, Term)>,
+    ) -> Result<Salvaged, Error> {
+        // The batches of two logs cannot be compared.
+        let is_again = Self::is_set_aside(disk, dir)?;
+        let mark = if is_again { Mark::at(0) } else { Mark::read(disk, dir) };
+        let rename = || {
+            if !is_again {
+                remove_aside(disk, dir)?;
+            }
+            disk.open(&dir.join(MARKER), OpenMode::CreateOrOpen)?;
+            disk.sync_dir(dir)?;
+            for (path, name) in disk.list(dir)?.iter().map(|name| (dir.join(name), name)) {
+                if parse_name(name, "wal").is_some() {
+                    disk.rename(&path, &path.with_extension(ASIDE))?;
+                } else if parse_name(name, "spare").is_some() || name == mark::NAME {
+                    // The new log may get a number that the old records in a spare were written for.
+                    disk.remove(&path)?;
+                }
+            }
+            disk.sync_dir(dir)
+        };
+        rename().map_err(io_error("set aside", dir))?;
+        let mut salvaged: Salvaged = floor.keys().map(|shard| (*shard, Remains::default())).collect();
+        // The last batch with entries of each shard, the batch that should come next, and the last one with a hole.
+        let (mut last_of, mut next, mut hole) = (BTreeMap::new(), 1, 0);
+        for sequence in aside(disk, dir)? {
+            let (bytes, mut at, mut end) = (
+                readable(disk, &segment_path(dir, sequence).with_extension(ASIDE))?,
+                SEGMENT_HEADER,
+                SEGMENT_HEADER,
+            );
+            while at + RECORD_HEADER <= bytes.len() {
+                // The checksum is the expensive part, so it comes last.
+                let parse = |verify| View::parse(&bytes, at, sequence, verify);
+                let Ok(view) = parse(false).and_then(|_| parse(true)) else {
+                    at += ALIGN;
+                    continue;
+                };
+                if at != end || view.batch != next {
+                    hole = view.batch;
+                }
+                if let Some(remains) = salvaged.get_mut(&view.shard) {
+                    remains.add(&view, floor[&view.shard]);
+                    last_of.extend(view.entries.map(|_| (view.shard, view.batch)));
+                }
+                at += view.length;
+                (end, next) = (at, view.batch + u64::from(view.last));
+            }
+        }
+        for (shard, remains) in &mut salvaged {
+            let last = last_of.get(shard).copied().unwrap_or(0);
+            let is_all_read = last >= hole && next > mark.batch;
+            remains.has_end =
+                mark.batch > 0 && (is_all_read || mark.batch >= hole && last >= mark.of(*shard));
+        }
+        Ok(salvaged)
+    }
+
+    /// Removes the segments that were set aside. Call this when no replica is in doubt any more, and their logs are durable.
+    ///
+    /// # Errors
+    /// `Internal` for any error of the system. The log can still be used.
+    pub fn drop_aside(&self) -> Result<(), Error> {
+        let (disk, dir) = (&*self.disk, &self.config.dir);
+        let removed = disk.remove(&dir.join(MARKER)).and_then(|()| disk.sync_dir(dir));
+        removed.and_then(|()| remove_aside(disk, dir)).map_err(io_error("tidy", dir))
+    }
+}
+
+impl Reader {
+    /// Reads the log from the disk, and returns new damage. The log then leaves that segment, and frees it after a checkpoint.
+    /// Now and then this calls `goes_on` with the bytes that it has read, and ends if that returns false.
+    pub fn scrub(&self, goes_on: &mut dyn FnMut(u64) -> bool) -> Option<Error> {
+        let sequences: Vec<u64> = self.lock().segments.keys().rev().copied().collect();
+        for sequence in sequences {
+            let segment = self.lock().segments.get(&sequence)?.clone();
+            let (file, mut bytes) =
+                (segment_path(&self.dir, sequence), vec![0; SEGMENT_HEADER.max(segment.end as usize)]);
+            // The next write would have to read the last page again.
+            segment.file.uncache(0, (segment.end / SCRUB_BYTES as u64 * SCRUB_BYTES as u64).max(1));
+            for (piece, at) in bytes.chunks_mut(SCRUB_BYTES).zip((0..).step_by(SCRUB_BYTES)) {
+                // What cannot be read stays zero, which is no valid record.
+                drop(segment.file.read_exact_at(piece, at));
+                goes_on(piece.len() as u64).then_some(())?;
+            }
+            let missing = matches!(self.disk.exists(&file), Ok(false)).then_some((0, "the file is missing"));
+            let Some((offset, why)) = missing.or_else(|| first_damage(&bytes, sequence)) else { continue };
+            // A segment that is being recycled has lost its name, but is still listed.
+            let mut log = self.log.write().unwrap_or_else(PoisonError::into_inner);
+            if log.recycling < sequence && log.damaged < sequence {
+                log.damaged = sequence;
+                return Some(Error::Corrupt { file, offset: offset as u64, why: why.into() });
+            }
+        }
+        None
+    }
+
+    /// Returns whether the log still has a segment in which the scrub has found damage.
+    #[must_use]
+    pub fn is_damaged(&self) -> bool {
+        let log = self.lock();
+        log.segments.contains_key(&log.damaged)
+    }
+}
+
+fn first_damage(bytes: &[u8], sequence: u64) -> Option<(usize, &'static str)> {
+    let mut at = SEGMENT_HEADER;
+    while at < bytes.len() {
+        z4_env::share_cpu();
+        match View::parse(bytes, at, sequence, true) {
+            Ok(view) => at += view.length,
+            Err(why) => return Some((at, why)),
+        }
+    }
+    SegmentHeader::parse(bytes, sequence).err().map(|why| (0, why))
+}
+
+/// Reads a file. Pages that the disk cannot read are zeros.
+fn readable(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, Error> {
+    let file = disk.open(path, OpenMode::Read).map_err(io_error("open", path))?;
+    let mut bytes = vec![0; file.len().map_err(io_error("measure", path))? as usize];
+    if file.read_exact_at(&mut bytes, 0).is_err() {
+        for (page, at) in bytes.chunks_mut(SEGMENT_HEADER).zip((0..).step_by(SEGMENT_HEADER)) {
+            drop(file.read_exact_at(page, at));
+        }
+    }
+    Ok(bytes)
+}
+
+/// Returns the numbers of the segments that were set aside, in order.
+fn aside(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, Error> {
+    let names = disk.list(dir).map_err(io_error("list", dir))?;
+    let mut sequences: Vec<u64> = names.iter().filter_map(|name| parse_name(name, ASIDE)).collect();
+    sequences.sort_unstable();
+    Ok(sequences)
+}
+
+fn remove_aside(disk: &dyn Disk, dir: &Path) -> std::io::Result<()> {
+    disk.list(dir)?
+        .iter()
+        .filter(|name| parse_name(name, ASIDE).is_some())
+        .try_for_each(|name| disk.remove(&dir.join(name)))
+}
+
+/// Returns the number of the first segment of a new log.
+pub(crate) fn next_sequence(disk: &dyn Disk, dir: &Path) -> Result<u64, Error> {
+    Ok(aside(disk, dir)?.last().map_or(1, |last| last + 1))
+}

@@ -1,0 +1,153 @@
+//! Trials of healing, rescue, backup and restore. They harm the files of real hosts, and then type what an operator would.
+
+mod backup;
+mod damage;
+mod disasters;
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context as _, Result, ensure};
+use z4_client::{Client, NewTask};
+use z4_testkit::{PATIENCE, Servers, isolate};
+
+use super::store::WAIT;
+use super::tools;
+
+pub(super) use backup::backup;
+pub(super) use damage::damage;
+pub(super) use disasters::disasters;
+
+const QUEUES: [&str; 3] = ["alpha", "bravo", "charlie"];
+
+struct Cluster {
+    servers: Servers,
+    programs: PathBuf,
+    /// More variables for `z4t`.
+    variables: Vec<(&'static str, String)>,
+}
+
+impl Cluster {
+    async fn start(programs: &Path, hosts: usize, variables: &[(&'static str, String)]) -> Result<Self> {
+        let mut servers = Servers::new(&std::env::temp_dir(), hosts, || Command::new(programs.join("z4")))?;
+        servers.iter_mut().for_each(|server| _ = server.command.envs(variables.iter().cloned()));
+        servers.start().await?;
+        let cluster = Self { servers, programs: programs.to_owned(), variables: variables.to_vec() };
+        cluster.settled().await.map(|()| cluster)
+    }
+
+    fn running(&self) -> Vec<String> {
+        self.servers
+            .iter()
+            .filter(|server| server.pid().is_some())
+            .map(|server| server.service.address())
+            .collect()
+    }
+
+    fn client(&self) -> Result<Client> {
+        Ok(Client::builder(self.running()).timeout(PATIENCE).build()?)
+    }
+
+    fn folder(&self, host: usize) -> PathBuf {
+        self.servers.folder().join(&self.servers[host].id)
+    }
+
+    fn command(&self, words: &str) -> Command {
+        let mut command = Command::new(self.programs.join("z4t"));
+        isolate(&mut command).envs(self.variables.iter().cloned()).current_dir(self.servers.folder());
+        command.args(["-t", &self.running().join(",")]).args(words.split(' '));
+        command
+    }
+
+    async fn z4t(&self, words: &str) -> Result<String> {
+        tools::output(self.command(words)).await
+    }
+
+    /// Repeats a command until its output or its error contains `text`, and returns that.
+    async fn says(&self, words: &str, text: &str) -> Result<String> {
+        let says = async || {
+            let said = self.z4t(words).await.unwrap_or_else(|error| error.to_string());
+            if said.contains(text) { Ok(Some(said)) } else { Err(said) }
+        };
+        WAIT.until(&format!("`z4t {words}` says {text:?}"), says).await.with_context(|| self.logs())
+    }
+
+    fn logs(&self) -> String {
+        Vec::from_iter(self.servers.iter().map(|server| server.log_tail())).join("\n\n")
+    }
+
+    /// Waits until every shard has all its copies, and these agree.
+    async fn settled(&self) -> Result<()> {
+        let is_settled = async || {
+            let shards = self.z4t("shard list -o json").await?;
+            ensure!(!shards.contains(r#""settled":false"#) && !shards.contains(r#""leader":"""#), "{shards}");
+            self.z4t("shard verify").await.map(|_| true)
+        };
+        WAIT.until("all shards have settled", is_settled).await.with_context(|| self.logs())
+    }
+
+    /// Checks that these tasks exist, with their payloads.
+    async fn has(&self, ids: &[String]) -> Result<()> {
+        let mut found = BTreeSet::new();
+        for line in self.z4t(&format!("task export --timeout 60s {}", QUEUES.join(" "))).await?.lines() {
+            let task: serde_json::Value = serde_json::from_str(line)?;
+            ensure!(
+                task["payload"] == payload(task["queue"].as_str().unwrap_or_default()),
+                "a task has changed: {line}"
+            );
+            found.extend(task["id"].as_str().map(str::to_owned));
+        }
+        let lost = ids.iter().filter(|id| !found.contains(*id)).count();
+        ensure!(lost == 0, "{lost} of {} confirmed tasks are lost", ids.len());
+        Ok(())
+    }
+}
+
+/// Payloads name their queue, so that they can be found in files.
+fn payload(queue: &str) -> String {
+    format!("{:.<200}", format!("<<{queue}>>"))
+}
+
+/// Pushes so many tasks to each queue, and returns their ids.
+async fn push(client: &Client, count: usize) -> Result<Vec<String>> {
+    let mut ids = Vec::new();
+    for queue in QUEUES {
+        for id in client.create_batch(queue, vec![NewTask::new(payload(queue)); count]).await? {
+            ids.push(id?.to_string());
+        }
+    }
+    Ok(ids)
+}
+
+/// Returns the files below `folder` that have this extension.
+fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    entries
+        .flat_map(|path| {
+            if path.extension().is_some_and(|own| own == extension) {
+                vec![path]
+            } else {
+                files(&path, extension)
+            }
+        })
+        .collect()
+}
+
+/// Returns where these files have payloads of `queue`.
+fn places(folder: &Path, extension: &str, queue: &str) -> Vec<(PathBuf, u64)> {
+    let found = files(folder, extension).into_iter().flat_map(|file| {
+        let bytes = std::fs::read(&file).unwrap_or_default();
+        Vec::from_iter(
+            memchr::memmem::find_iter(&bytes, &format!("<<{queue}>>")).map(|at| (file.clone(), at as u64)),
+        )
+    });
+    found.collect()
+}
+
+fn flip((file, at): &(PathBuf, u64)) -> std::io::Result<()> {
+    use std::os::unix::fs::FileExt as _;
+    let (file, mut byte) = (std::fs::File::options().read(true).write(true).open(file)?, [0]);
+    file.read_exact_at(&mut byte, *at)?;
+    file.write_all_at(&[byte[0] ^ 4], *at)
+}
