@@ -7,13 +7,13 @@
 //! - The files of a backup: `z4-backup`. Repairs, which need no operator: `z4-multiraft`.
 
 mod backup;
+mod jobs;
 mod lines;
 mod rescue;
 mod restore;
 mod settle;
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -27,6 +27,7 @@ use crate::step::{Sent, Step};
 use crate::{Call, Service};
 
 pub use backup::{Backup, BackupShard};
+pub(crate) use jobs::Jobs;
 pub use rescue::ShardFate;
 pub use restore::Refilled;
 
@@ -38,18 +39,6 @@ const JOBS_MAX: usize = 4;
 /// The calls for disasters. See [`Call::recovery`].
 #[derive(Clone, Copy)]
 pub struct Recovery<'a>(Call<'a>);
-
-type SharedLoad = Arc<Mutex<restore::Load>>;
-
-/// What a host keeps between the calls of scrubs, backups and restores.
-#[derive(Default)]
-pub(crate) struct Jobs {
-    /// The id of each scrub, and whether it has ended. The oldest is first.
-    scrubs: Mutex<Vec<(u64, watch::Receiver<bool>)>>,
-    backups: Mutex<BTreeMap<u64, backup::Views>>,
-    /// By the floor of their restore.
-    loads: Mutex<BTreeMap<(u64, ShardId), SharedLoad>>,
-}
 
 /// Begins the scrub with this id unless it is known, and returns whether it has ended.
 static SCRUB: Step<u64, bool> = Step::new("recovery.scrub", |here, id| {

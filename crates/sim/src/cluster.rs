@@ -35,7 +35,7 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3;
 use z4_env::disk::Faults as DiskFaults;
 use z4_env::{Clock, Rng, SeededRng};
-use z4_multiraft::{Fault, ReplicaStatus};
+use z4_multiraft::Fault;
 use z4_registry::{Refusal, Registry};
 use z4_tasks::QueueStats;
 use z4_types::{Kind, Millis, ShardId};
@@ -73,6 +73,7 @@ mod report;
 pub mod scenario;
 pub mod shrinking;
 pub mod swarm;
+mod trace;
 pub mod workers;
 
 use clients::{Clients, Context};
@@ -489,28 +490,14 @@ impl World {
             self.show(at, &replicas);
         }
         let disk = self.nodes[at].disk_id();
+        if self.nodes[at].shell.as_ref().is_some_and(|shell| shell.has_seen_damage()) {
+            self.consensus.allow_rewind(&replicas);
+        }
         self.consensus.look(disk, &replicas, &terms, &mut self.reached)?;
         if self.rng.chance(1, if self.healed { 10 * CHECK_EVERY } else { CHECK_EVERY }) {
             self.check_rows(at)?;
         }
         Ok(())
-    }
-
-    /// Prints what has changed in a host's replicas since the last call.
-    fn show(&mut self, at: usize, replicas: &[ReplicaStatus]) {
-        for status in replicas {
-            let ReplicaStatus { shard, replica, term, applied, durable, membership, .. } = status;
-            let leads = status.leading && status.leader == *replica;
-            let line = format!("{replica} term {term} leads {leads} of {membership:?}");
-            if self.shown.get(&(at, *shard)) != Some(&line) {
-                println!(
-                    "{:>12.3}  host {at} shard {shard} replica {line} applied {applied} durable {durable} last {}",
-                    self.now() as f64 / 1e6,
-                    status.last
-                );
-                self.shown.insert((at, *shard), line);
-            }
-        }
     }
 
     fn check_rows(&mut self, at: usize) -> Checked {

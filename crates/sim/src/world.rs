@@ -342,7 +342,7 @@ impl World {
     fn look(&mut self) -> Checked {
         let shell = self.shell.as_mut().expect("it runs");
         self.recovered = self.recovered || shell.is_recovered();
-        self.progress.check(&shell.driver.status(), self.recovered)?;
+        self.progress.check(&shell.driver.status(), self.recovered && !shell.has_seen_damage())?;
         if self.rng.chance(1, CHECK_EVERY) {
             self.check_rows()?;
         }

@@ -36,7 +36,9 @@ pub(super) fn fix(said: &Explanation) -> String {
         Obstacle::Dead => format!("z4t task redrive {}", said.task),
         Obstacle::NotDue if !said.task.is_empty() => format!("z4t task run {}", said.task),
         Obstacle::NoConsumer if said.consumers == 0 => format!("z4t consume {}", said.queue),
-        Obstacle::QueuePaused | Obstacle::QueueProbing => format!("z4t queue resume {}", said.queue),
+        Obstacle::QueuePaused | Obstacle::QueueProbing if said.remedy.contains("resume") => {
+            format!("z4t queue resume {}", said.queue)
+        }
         _ => return said.remedy.clone(),
     };
     format!("{}: {command}", said.remedy)

@@ -136,6 +136,20 @@ impl Cluster {
             let free = Command::SetAddress { host: other.id.clone(), address, doors: BTreeMap::new() };
             drop(tokio::time::timeout(ROUND, self.router.change(&free)).await);
         }
+        // If the leader has moved too, we may be the only host that knows both addresses.
+        for host in
+            registry.members().filter(|host| peers.get(&host.id).is_some_and(|peer| peer.urgent.connected))
+        {
+            if let Some(address) = found.get(&host.id).filter(|address| named.get(&host.id) == Some(address))
+            {
+                let tell = Command::SetAddress {
+                    host: host.id.clone(),
+                    address: address.clone(),
+                    doors: host.doors.clone(),
+                };
+                drop(tokio::time::timeout(ROUND, self.router.change(&tell)).await);
+            }
+        }
         if found != before {
             *self.router.found.write().unwrap_or_else(PoisonError::into_inner) = found;
             *self.peers_of.lock().unwrap_or_else(PoisonError::into_inner) = None;

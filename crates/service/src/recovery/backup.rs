@@ -11,11 +11,12 @@ use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use z4_host::{Error, Fault, Pauses, Registry, Repeat, SnapshotReader};
+use z4_host::{Error, Fault, Pauses, Registry, Repeat};
 use z4_registry::RecoveryCommand;
 use z4_tasks::command::Command;
 use z4_types::{Failure, HostId, Kind, Millis, ShardId, ShardKind};
 
+use super::jobs::Views;
 use super::{JOBS_MAX, Recovery, blocking, lock, refusal, too_slow};
 use crate::Service;
 use crate::step::{Here, Proposal, Step};
@@ -47,11 +48,6 @@ pub struct BackupShard {
     pub host: HostId,
     /// About how large its rows are.
     pub bytes: u64,
-}
-
-pub(super) struct Views {
-    readers: BTreeMap<ShardId, Arc<Mutex<SnapshotReader>>>,
-    used_at: Instant,
 }
 
 static HOLD: Step<u64, ()> = Step::new("backup.hold", |here, id| {

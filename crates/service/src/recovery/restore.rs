@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use z4_host::{Error, Fault, Fenced, Loader, Pauses, Registry, Repeat};
+use z4_host::{Error, Fault, Fenced, Pauses, Registry, Repeat};
 use z4_registry::{RecoveryCommand, Refill};
 use z4_types::{Failure, Index, Kind, Renewal, ShardKind};
 
@@ -23,14 +23,6 @@ pub enum Refilled<'a> {
     Shard(&'a [u8], &'a str),
     /// The key-value store, which was never written to.
     Keys,
-}
-
-/// The rows that a replica has received.
-#[derive(Default)]
-pub(super) struct Load {
-    /// None before the first part, after the last one, and after an error.
-    loader: Option<Loader>,
-    parts: u32,
 }
 
 /// The floor, the replica, the number of the part, and its rows unless it marks the end.

@@ -222,6 +222,13 @@ impl Consensus {
         Ok(())
     }
 
+    /// Forgets how far these replicas have applied their logs.
+    pub fn allow_rewind(&mut self, replicas: &[ReplicaStatus]) {
+        for status in replicas {
+            self.replicas.entry((status.shard, status.replica)).or_default().applied = Index(0);
+        }
+    }
+
     fn look_at(&mut self, status: &ReplicaStatus, applied_term: Term, reached: &mut Reached) -> Checked {
         let ReplicaStatus { shard, replica: id, term, commit, applied, durable, last, .. } = status;
         let (shard, id) = (*shard, *id);

@@ -156,12 +156,13 @@ impl Run {
 
     fn lose_majority(&mut self) -> Checked {
         let hosts = self.world.nodes.len();
-        self.lost = (hosts / 2..hosts).collect();
+
         // The survivors are behind, each by another amount.
         for at in 0..hosts / 2 {
             self.stop(at);
             self.push()?;
         }
+        self.lost = (hosts / 2..hosts).collect();
         let (given, all) = (self.confirmed.iter().map(|id| id.counter()).max(), self.confirmed.clone());
         self.lost.clone().into_iter().for_each(|at| self.stop(at));
         (0..hosts / 2).try_for_each(|at| self.start(at))?;

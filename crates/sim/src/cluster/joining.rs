@@ -42,7 +42,6 @@ const LOST_EVERY: u64 = 8;
 const REGISTRY: ShardId = ShardId(0);
 /// The shard with the host's own records (`docs/FORMATS.md`, "Local shard").
 const LOCAL: ShardId = ShardId(u32::MAX);
-const TOLD: &[u8] = b"registry";
 
 /// A request to the registry about a host that is not a member, or should no longer be one.
 #[derive(Debug, Clone, Copy)]
@@ -306,8 +305,9 @@ fn write_record(store: &Store, registry: &Registry, replica: u64) -> Result<(), 
     let mut local = store.shard(LOCAL)?;
     // Version 1, the replica id, the state "added later, empty", no removed replica ids, and the shard's kind.
     let record = [&[1][..], &replica.to_le_bytes(), &[2], &0_u64.to_le_bytes(), b"registry"].concat();
-    local.put(&REGISTRY.0.to_be_bytes(), &record);
-    local.put(TOLD, &registry.encode());
+    // One record, of shard 0, and no lost hosts.
+    let head = [1, REGISTRY.0, record.len() as u32].map(u32::to_le_bytes);
+    local.set_conf([head.as_flattened(), &record, &[0; 4], &registry.encode()].concat());
     let frozen: Vec<_> = shard_store.freeze().into_iter().chain(local.freeze()).collect();
     store.checkpoint(&frozen).map(drop)
 }

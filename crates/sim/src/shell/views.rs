@@ -3,6 +3,12 @@
 use super::*;
 
 impl Shell {
+    /// Returns whether a read has failed since the start. A replica then goes back to its checkpoint, and applies entries again.
+    #[must_use]
+    pub fn has_seen_damage(&self) -> bool {
+        self.driver.store().damage_found() > 0
+    }
+
     /// Returns whether the host leads all its shards and has applied all their entries.
     #[must_use]
     pub fn is_recovered(&self) -> bool {

@@ -181,8 +181,19 @@ fn a_missing_file_is_reported_and_nothing_else_is_removed() {
     for (path, _) in disk.files() {
         let copy = disk.copy(0);
         copy.remove(&path).unwrap();
-        assert!(matches!(open(&copy).err(), Some(Error::Corrupt { file, .. }) if file == path));
-        assert_eq!(copy.files().len(), disk.files().len() - 1);
+        let (found, is_run) = (state(&open(&copy).unwrap()), |path: &Path| path.extension().is_some());
+        if is_run(&path) {
+            assert!(matches!(found, Err(Error::Corrupt { file, .. }) if file == path));
+        } else {
+            assert_eq!(
+                found.unwrap(),
+                state(&open(&disk.copy(0)).unwrap()).unwrap(),
+                "the manifest has a copy"
+            );
+        }
+        assert!(
+            disk.files().iter().all(|file| file.0 == path || !is_run(&file.0) || copy.files().contains(file))
+        );
     }
 }
 
@@ -217,7 +228,7 @@ fn a_full_disk_loses_nothing_and_the_next_checkpoint_succeeds() {
         let error = store.checkpoint(std::slice::from_ref(&frozen)).unwrap_err();
         assert_eq!(error.kind(), Kind::Overloaded, "{error}");
     }
-    assert_eq!(disk.list(BASE.as_ref()).unwrap().len(), 2, "the manifest and the first file");
+    assert_eq!(disk.list(BASE.as_ref()).unwrap().len(), 3, "the manifest, its copy, and the first file");
     assert_eq!(shard.get(b"a").unwrap().as_deref(), Some(&b"1"[..]), "readable while the disk is full");
     shard.abandoned(frozen);
     shard.delete(&[b"k".as_slice(), &7u32.to_be_bytes()].concat());
@@ -252,11 +263,11 @@ fn a_newer_base_is_refused_by_name() {
     use xxhash_rust::xxh3::xxh3_64;
     let disk = MemoryDisk::default();
     drop(open(&disk).unwrap());
-    let mut bytes = b"z4 base\n\x03\0\0\0\0\0\0\0".to_vec();
+    let mut bytes = b"z4 base\n\x04\0\0\0\0\0\0\0".to_vec();
     bytes.extend(xxh3_64(&bytes).to_le_bytes());
     disk.write(Path::new(MANIFEST), &bytes).unwrap();
     let error = open(&disk).err().unwrap();
-    assert!(matches!(error, Error::NewerFormat { found: 3, supported: 2, .. }), "{error}");
+    assert!(matches!(error, Error::NewerFormat { found: 4, supported: 3, .. }), "{error}");
 }
 
 #[test]
@@ -272,10 +283,10 @@ fn the_manifest_and_a_run_have_their_golden_bytes() {
     let long = |fields: &[u64]| fields.iter().flat_map(|field| field.to_le_bytes()).collect::<Vec<_>>();
     let short = |fields: &[u32]| fields.iter().flat_map(|field| field.to_le_bytes()).collect::<Vec<_>>();
     let files = [long(&[3]), short(&[1]), long(&[1, 28])];
-    let meta = [short(&[1, 7]), long(&[5, 6, shard.digest()]), short(&[0])];
+    let meta = [short(&[1, 7]), long(&[5, 6, shard.digest()]), short(&[0]), long(&[0, 0]), short(&[0])];
     let section = [short(&[1, 0, 1]), long(&[1, 0, 2, 28, 0]), short(&[28]), vec![0], long(&[12, 12, 0])];
     let body = [files.concat(), meta.concat(), section.concat(), b"\x03\0\0\0key".repeat(2)].concat();
-    let mut copy = [b"z4 base\n".to_vec(), short(&[2, body.len() as u32]), body].concat();
+    let mut copy = [b"z4 base\n".to_vec(), short(&[3, body.len() as u32]), body].concat();
     copy.extend(xxhash_rust::xxh3::xxh3_64(&copy).to_le_bytes());
-    assert_eq!(disk.read(Path::new(MANIFEST)).unwrap(), copy.repeat(2));
+    assert_eq!(disk.read(Path::new(MANIFEST)).unwrap(), copy);
 }

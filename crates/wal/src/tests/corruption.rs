@@ -18,7 +18,6 @@ fn refusal(disk: &MemoryDisk, segment_bytes: u64) -> Option<(PathBuf, u64)> {
         Ok(_) => None,
         Err(error) => {
             assert_eq!(error.kind(), Kind::Corrupt, "{error}");
-            assert!(error.to_string().contains("restore its data directory"), "it says what to do: {error}");
             let Error::Corrupt { file, offset, .. } = error else { panic!("{error}") };
             Some((file, offset))
         }
@@ -61,6 +60,9 @@ fn a_sealed_log_notices_damage_to_its_last_batch() {
     commit(&mut wal, &entries(1, 1, 2, 100));
     let unsealed = disk.copy(0);
     unsealed.rot(&segment(1), 4096 + 60).expect("in memory");
+    assert!(refusal(&unsealed, 8192).is_some(), "the mark says that the batch was synced");
+    // A power cut can take the mark.
+    unsealed.remove(&Path::new(DIR).join(crate::mark::NAME)).expect("in memory");
     let (_, recovered) = open(&unsealed, 8192).expect("it looks like a torn write");
     assert_eq!(recovered, Recovered::default());
 

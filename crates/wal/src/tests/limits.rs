@@ -166,7 +166,7 @@ fn a_log_that_was_busy_keeps_its_files_for_a_while_and_then_gives_them_back() {
     wal.recycle().expect("the disk is healthy");
     assert!(wal.stats().spares > 2 && wal.stats().segments > 2, "{:?}", wal.stats());
     (0..3).for_each(|_| wal.shrink().expect("the disk is healthy"));
-    assert_eq!((wal.stats().segments, wal.stats().spares, disk.files().len()), (1, 2, 3));
+    assert_eq!((wal.stats().segments, wal.stats().spares, disk.files().len()), (1, 2, 4));
     let (_, recovered) = open_above(&disk, 8192, &BTreeMap::from([(ShardId(1), Index(8))])).expect("whole");
     assert_eq!(indexes(&recovered, 7), [1], "the entry of the idle shard was copied");
 }

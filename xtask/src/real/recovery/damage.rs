@@ -14,7 +14,7 @@ use z4_testkit::say;
 use super::{Cluster, QUEUES, flip, places, push};
 
 pub(in crate::real) async fn damage(programs: &Path, is_long: bool) -> Result<()> {
-    let sizes = [("Z4_CHECKPOINT_BYTES", "1MiB".into()), ("Z4_LOG_SEGMENT_BYTES", "4MiB".into())];
+    let sizes = [("Z4_CHECKPOINT_BYTES", "1MiB".into()), ("Z4_LOG_SEGMENT_BYTES", "16MiB".into())];
     let (mut cluster, mut rng) =
         (Cluster::start(programs, 3, &sizes).await?, SeededRng::new(std::process::id().into()));
     let (client, mut confirmed) = (cluster.client()?, Vec::new());

@@ -30,11 +30,11 @@ fn a_chunk_has_its_golden_bytes_and_reads_back() {
     let bytes = one();
     #[rustfmt::skip]
     let golden = [
-        123, 0, 0, 0,
-        85, 128, 187, 126,
+        143, 0, 0, 0,
+        167, 139, 64, 243,
         1, 3, 0, 0,
         5, 0, 0, 0,
-        212, 137, 66, 13, 0, 175, 96, 218,
+        87, 121, 176, 153, 96, 32, 45, 13,
         0, 0, 0, 0,
         2, 0, 0, 0,
         0, 0, 0, 0, 0, 0, 0, 0,
@@ -43,6 +43,7 @@ fn a_chunk_has_its_golden_bytes_and_reads_back() {
         3, 0, 0, 0, 0, 0, 0, 0,
         0x18, 0x07, 0xF6, 0xE5, 0xD4, 0xC3, 0xB2, 0xA1,
         2, 0, 0, 0, 7, 8,
+        0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0,
         9, 0, 0, 0, 0, 0, 0, 0,
         1, 0, 0, 0, 3, 0, 0, 0, b'a', b'o', b'n', b'e',
         1, 0, 0, 0, 0, 0, 0, 0, b'b',
@@ -99,7 +100,7 @@ fn whatever_a_sender_writes_with_a_good_checksum_does_not_panic_and_never_passes
             let bytes = changed(|bytes| bytes[at] = value);
             let Ok(chunk) = Chunk::decode(&bytes) else { continue };
             // Only two padding bytes and the size estimate may differ.
-            let free = (10..12).contains(&at) || (78..86).contains(&at);
+            let free = (10..12).contains(&at) || (98..106).contains(&at);
             assert!(stream.accept(&chunk).is_err() || bytes[at] == good[at] || free, "byte {at} = {value}");
         }
     }
