@@ -4,6 +4,7 @@
 //! itself, and judges only the outcome: all replicas are equal and well-formed, and have every confirmed task of which a copy was left.
 //!
 //! # Not here
+//! - Rot right after a power cut. In the last batch of the log it looks like a torn write, and can lose tasks (ADR-0037).
 //! - The calls with which a host leads a rescue, and the fence on the peer port. This scenario takes the same steps on the drivers;
 //!   `cargo xtask real disasters` uses real programs.
 
@@ -111,7 +112,9 @@ impl Run {
     }
 
     fn damage(&mut self, at: usize) -> Checked {
-        self.stop(at);
+        self.world.nodes[at].disk.kill();
+        self.world.nodes[at].shell = None;
+        self.world.net.forget(&Swarm::host(at));
         self.world.nodes[at].disk.restart();
         for _ in 0..=self.world.rng.below(4) {
             let kind = if self.world.rng.chance(1, 2) { "wal" } else { "runs" };

@@ -19,6 +19,10 @@ enum Step {
     EndHold,
 }
 
+/// The buckets that are complete in a view, and those of them that certainly have rows.
+type Seen = [BucketSet; 2];
+const NOTHING: Seen = [BucketSet::NONE; 2];
+
 /// One backup after the other.
 #[derive(Default)]
 pub(super) struct Backups {
@@ -27,8 +31,8 @@ pub(super) struct Backups {
     shards: Vec<ShardId>,
     steps: VecDeque<(Step, ShardId)>,
     /// The answer to the last step. If that fails, the sender is dropped.
-    answer: Option<Receiver<BucketSet>>,
-    found: BucketSet,
+    answer: Option<Receiver<Seen>>,
+    found: Seen,
     /// What the backup before has found.
     expected: BucketSet,
 }
@@ -38,7 +42,7 @@ impl Backups {
         match self.answer.as_ref().map(Receiver::try_recv) {
             Some(Err(TryRecvError::Empty)) => return Ok(()),
             Some(Err(TryRecvError::Disconnected)) => (self.shards, self.steps) = Default::default(),
-            Some(Ok(buckets)) => self.found = self.found.union(&buckets),
+            Some(Ok(buckets)) => self.found = [0, 1].map(|at| self.found[at].union(&buckets[at])),
             None => {}
         }
         self.answer = None;
@@ -56,9 +60,10 @@ impl Backups {
                         .into_iter()
                         .flat_map(|step| shards.iter().map(move |shard| (step, *shard)))
                         .collect();
-                    (self.number, self.shards, self.found) = (self.number + 1, shards, BucketSet::NONE);
+                    (self.number, self.shards, self.found) = (self.number + 1, shards, NOTHING);
                 } else if std::mem::take(&mut self.shards) == shards {
-                    let missing = std::mem::replace(&mut self.expected, self.found).without(&self.found);
+                    let missing =
+                        std::mem::replace(&mut self.expected, self.found[1]).without(&self.found[0]);
                     ensure!(
                         missing == BucketSet::NONE,
                         "P14",
@@ -82,15 +87,14 @@ impl Backups {
         else {
             return;
         };
-        let answer = move |buckets: Option<BucketSet>| {
-            buckets.into_iter().for_each(|buckets| _ = sender.send(buckets))
-        };
+        let answer =
+            move |buckets: Option<Seen>| buckets.into_iter().for_each(|buckets| _ = sender.send(buckets));
         if step == Step::Barrier {
             return shell.write(
                 shard,
                 Write::Propose(TaskProposal::new(
                     &Command::Advance { limit: 1 },
-                    Box::new(move |done| answer(done.ok().map(|_| BucketSet::NONE))),
+                    Box::new(move |done| answer(done.ok().map(|_| NOTHING))),
                     None,
                 )),
             );
@@ -99,12 +103,13 @@ impl Backups {
             Ok(match step {
                 Step::Hold => {
                     tasks.shard.begin_hold(id, tasks.now.elapsed);
-                    Some(BucketSet::NONE)
+                    Some(NOTHING)
                 }
                 Step::View => {
-                    Some(tasks.shard.machine().move_state().claim(&tasks.shard.machine().used_buckets()).1)
+                    let used = tasks.shard.machine().used_buckets();
+                    Some([tasks.shard.machine().move_state().claim(&used).1, used])
                 }
-                _ => tasks.shard.end_hold(id).then_some(BucketSet::NONE),
+                _ => tasks.shard.end_hold(id).then_some(NOTHING),
             })
         };
         shell.read(
