@@ -125,7 +125,7 @@ fn parse(path: &Path, text: &str) -> Result<Identity, BootError> {
     let dir: PathBuf = path.parent().unwrap_or(path).into();
     let unreadable = |why: &str| {
         BootError::Corrupt(format!(
-            "{} cannot be read: {why}; restore the directory from a backup",
+            "{} cannot be read: {why}; replace it by the file of that name in the other data directory",
             path.display()
         ))
     };

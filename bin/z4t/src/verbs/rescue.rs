@@ -36,6 +36,11 @@ pub(super) async fn run(z4: &Session, verb: RescueVerb) -> Result<(), Failure> {
     let flag = |name, values: &[String]| {
         if values.is_empty() { String::new() } else { format!(" --{name} {}", values.join(",")) }
     };
+    for name in named("lost") {
+        output::talk(format_args!(
+            "if you have a backup, then after the rescue: z4t restore FROM --shard {name} --yes"
+        ));
+    }
     if request.apply {
         output::talk(format_args!("the cluster goes on; start new hosts with empty directories and --join"));
     } else if !named("forked").is_empty() {
@@ -93,6 +98,9 @@ fn show(z4: &Session, shards: &[ShardFate]) -> Result<(), Failure> {
                 output::json(
                     &json!({ "shard": name, "fate": fate, "copies": Vec::from_iter(copies.iter().map(copy)) }),
                 )?;
+            }
+            "intact" if copies.iter().all(|copy| !copy.trouble.is_empty()) => {
+                row(Text::bad("damaged"), copies, "see below".into())
             }
             "intact" => row(Text::good(fate), copies, "nothing".into()),
             "continues" => copies.chunks(1).take(1).for_each(|best| {

@@ -92,7 +92,11 @@ async fn scrub(z4: &Session, shards: &[u32]) -> Result<Vec<ShardVerdict>, Failur
     let until = tokio::time::Instant::now() + z4.given_timeout.unwrap_or(crate::session::PATIENCE);
     loop {
         let verdicts = z4.client.verify_shards(shards).await?;
-        if code(&verdicts) != UNKNOWN || tokio::time::Instant::now() >= until {
+        let needs_operator = verdicts
+            .iter()
+            .flat_map(|verdict| &verdict.replicas)
+            .any(|replica| replica.error.contains("z4t rescue"));
+        if code(&verdicts) != UNKNOWN || needs_operator || tokio::time::Instant::now() >= until {
             return Ok(verdicts);
         }
         progress.step("waiting for repairs", None);

@@ -103,9 +103,13 @@ fn stops(shard: &Shard) -> Vec<String> {
     let mut stopped = shard.replicas.iter().filter_map(|each| Some((&each.host, each.stopped.as_ref()?)));
     if let Some(index) = shard.failed_at() {
         let text = stopped.find(|(_, stop)| stop.index == index).map_or("", |(_, stop)| &stop.text);
-        return vec![format!(
-            "all replicas failed at entry {index}: {text}; start a corrected program, which continues from there"
-        )];
+        // Damage and forks come with their own advice.
+        let advice = if text.contains("`z4t ") {
+            ""
+        } else {
+            "; start a corrected program, which continues from there"
+        };
+        return vec![format!("all replicas failed at entry {index}: {text}{advice}")];
     }
     stopped
         .map(|(host, stop)| format!("the replica on {host} stopped at entry {}: {}", stop.index, stop.text))

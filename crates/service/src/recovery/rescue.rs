@@ -62,6 +62,9 @@ impl Recovery<'_> {
         if let Some(host) = lost.iter().find(|host| self.0.handle().registry().host(host).is_none()) {
             return Err(refusal(format!("there is no host {host}; `z4t host list` shows the hosts")));
         }
+        if let Some(host) = lost.iter().find(|host| **host == self.0.handle().identity().host) {
+            return Err(refusal(format!("you are talking to host {host}; choose one that survives with -t")));
+        }
         self.census(lost, &Fenced::new()).await
     }
 
@@ -70,8 +73,8 @@ impl Recovery<'_> {
     /// # Errors
     /// `Conflict` if a lost host answers, or if another one does not.
     pub async fn rescue(self, lost: &[HostId], empty: &[String]) -> Result<Vec<ShardFate>, Failure> {
-        let (plan, registry) = (self.plan_rescue(lost).await?, self.0.handle().registry());
-        check(&plan, empty)?;
+        let (mut plan, registry) = (self.plan_rescue(lost).await?, self.0.handle().registry());
+        check(&mut plan, empty)?;
         let fenced: Fenced = registry
             .members()
             .filter(|host| lost.contains(&host.id))
@@ -98,7 +101,7 @@ impl Recovery<'_> {
         // This host may not have known all hosts and shards until now.
         let (mut plan, floor) = (self.census(lost, &fenced).await?, self.next_floor());
         plan[0] = of_registry;
-        check(&plan, empty)?;
+        check(&mut plan, empty)?;
         let shards = plan.iter().filter_map(|shard| shard.fate.survivors(shard.shard)).collect();
         self.record(RecoveryCommand::Rescue { floor, lost: lost.to_vec(), shards }).await?;
         for some in plan[1..].chunks(64) {
@@ -164,7 +167,19 @@ impl Recovery<'_> {
     }
 }
 
-fn check(plan: &[ShardFate], empty: &[String]) -> Result<(), Failure> {
+/// Gives up the shards in `empty`, and checks that all others can go on.
+fn check(plan: &mut [ShardFate], empty: &[String]) -> Result<(), Failure> {
+    for name in empty {
+        let is_hurt = |shard: &ShardFate| {
+            matches!(shard.fate, Fate::Lost) || shard.copies.iter().all(|copy| copy.trouble.is_some())
+        };
+        let shard = plan.iter_mut().find(|shard| shard.name == *name && is_hurt(shard));
+        shard
+            .ok_or_else(|| {
+                refusal(format!("{name:.100} is not a shard without a good copy; leave it out of --empty"))
+            })?
+            .fate = Fate::Lost;
+    }
     plan.iter().try_for_each(|ShardFate { shard, name, fate, .. }| {
         Err(refusal(match fate {
             Fate::Forked => format!(

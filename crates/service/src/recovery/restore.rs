@@ -198,6 +198,18 @@ impl Recovery<'_> {
             return Ok(());
         }
         self.start_loaded(shards, if keeps_revisions { 0 } else { floor }, true).await?;
+        if let Some(shard) = self
+            .0
+            .handle()
+            .registry()
+            .task_shards()
+            .find(|shard| shard.replicas.iter().all(|replica| replica.stopped.is_some()))
+        {
+            return Err(refusal(format!(
+                "the rows are restored, but shard {} has stopped too; restore that one next",
+                shard.name
+            )));
+        }
         self.settle(floor).await
     }
 

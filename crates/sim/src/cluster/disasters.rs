@@ -146,7 +146,7 @@ impl Run {
             return Ok(());
         }
         self.until("the fork is noticed", |run| {
-            run.survivors().iter().filter(|copy| copy.shard == TASKS).all(|copy| copy.trouble.is_some())
+            run.survivors().iter().filter(|copy| copy.shard == TASKS && copy.trouble.is_some()).count() >= 2
         })?;
         ensure!(self.tasks_on(0, &had) == had, "P14", "a copy that differs was overwritten");
         self.world.reached.reach("fork noticed");

@@ -153,6 +153,8 @@ impl World {
                 continue;
             }
             self.ack_everything()?;
+            // A shard may have found the outbox full just now, and waits before it looks again.
+            self.clock.step_ms(OUTBOX_MS);
             if self.count()? == 0 {
                 self.none_due_before = None;
                 return Ok(());
