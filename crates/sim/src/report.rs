@@ -70,6 +70,16 @@ pub const REACHED_BY_WORKERS: &[&str] = &[
     "run outlived a busy worker",
 ];
 
+/// The same for disasters.
+pub const REACHED_BY_DISASTERS: &[&str] = &[
+    "rows repaired in place",
+    "log rebuilt",
+    "two hosts damaged",
+    "fork noticed",
+    "rescue interrupted",
+    "lost host returned",
+];
+
 /// How often each state or event was reached.
 #[derive(Debug, Clone, Default)]
 pub struct Reached(BTreeMap<&'static str, u64>);
@@ -82,7 +92,7 @@ impl Reached {
             REACHED,
             crate::cluster::REACHED,
             crate::cluster::moving::REACHED,
-            <crate::cluster::disasters::Disasters as crate::cluster::scenario::Scenario>::REACHED,
+            REACHED_BY_DISASTERS,
             REACHED_BY_WORKERS,
             crate::lively::REACHED,
         ];

@@ -38,14 +38,7 @@ pub type Outcome = scenario::Outcome<Disasters>;
 
 impl Scenario for Disasters {
     const COMMAND: &str = "disasters";
-    const REACHED: &[&str] = &[
-        "rows repaired in place",
-        "log rebuilt",
-        "two hosts damaged",
-        "fork noticed",
-        "rescue interrupted",
-        "lost host returned",
-    ];
+    const REACHED: &[&str] = crate::report::REACHED_BY_DISASTERS;
 
     fn swarm(seed: u64) -> Swarm {
         let (mut swarm, hosts) = (Swarm::draw(seed), if seed.is_multiple_of(8) { 5 } else { 3 });
