@@ -201,6 +201,9 @@ impl Recovery<'_> {
         part: u32,
     ) -> Result<(Bytes, bool), Failure> {
         self.require_admin()?;
+        if !self.0.handle().registry().members().any(|member| member.id == *host) {
+            return Err(refusal("the host of this shard is not a member of the cluster; begin a new backup"));
+        }
         if part.is_multiple_of(KEEP_EVERY) {
             let session = self.0.session.clone();
             tokio::spawn(async move { session.call().recovery().everywhere(&KEEP, (id, true)).await });
