@@ -52,19 +52,11 @@ pub(super) async fn migrate(programs: &std::path::Path) -> Result<()> {
     kubectl.run(&["delete", "configmap", "configmap-0007"]).await?;
     let list = async || kubectl.run(&["get", "configmaps,secrets,namespaces", "--output=json"]).await;
     let version = async |label| {
-        anyhow::Ok(
-            kubectl
-                .run(&[
-                    "label",
-                    "--overwrite",
-                    "configmap",
-                    "configmap-0001",
-                    label,
-                    "--output=jsonpath={.metadata.resourceVersion}",
-                ])
-                .await?
-                .parse::<u64>()?,
-        )
+        kubectl.run(&["label", "--overwrite", "configmap", "configmap-0001", label]).await?;
+        let version = kubectl
+            .run(&["get", "configmap", "configmap-0001", "--output=jsonpath={.metadata.resourceVersion}"])
+            .await?;
+        anyhow::Ok(version.parse::<u64>()?)
     };
     for from in 0..2 {
         let (last, before, file) = (
