@@ -36,7 +36,7 @@ impl Backup {
         read: impl Fn(ReadBackupRequest) -> Read,
         mut progress: impl FnMut(u64),
     ) -> Result<Self, E> {
-        let (at, salt) = (Millis(frozen.at_ms), key.map(|_| seal::hex(&seal::random::<32>())));
+        let (at, salt) = (Millis(frozen.at_ms), key.map(|_| z4_types::hex(&seal::random::<32>())));
         let (place, seal) =
             (place.for_backup(&frozen.cluster, at), key.zip(salt.as_ref()).map(|(key, salt)| key.seal(salt)));
         let registry = write(&place, (0, 0), frozen.registry.to_vec(), seal.clone()).await?;

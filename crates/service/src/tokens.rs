@@ -57,6 +57,6 @@ fn stored(token: &str, created_at: Millis) -> Token {
     Token { sha256: digest_of(token.as_bytes()).into(), sha1: sha1(&sha1(token.as_bytes())), created_at }
 }
 
-fn random<const BYTES: usize>() -> [u8; BYTES] {
+pub(crate) fn random<const BYTES: usize>() -> [u8; BYTES] {
     generate(&SystemRandom::new()).expect("the system has random numbers").expose()
 }

@@ -133,11 +133,7 @@ impl Recovery<'_> {
         self.require_admin()?;
         let (call, mut pauses) = (self.0, Pauses::default());
         loop {
-            let id = u64::from_le_bytes(
-                ring::rand::generate(&ring::rand::SystemRandom::new())
-                    .expect("the system has random numbers")
-                    .expose(),
-            );
+            let id = u64::from_le_bytes(crate::tokens::random());
             let frozen = self.freeze_all(id).await;
             if let Ok(Some(backup)) = frozen {
                 return Ok(backup);
