@@ -93,7 +93,7 @@ impl Takeover {
 }
 
 impl Membership {
-    /// Returns the members after a membership entry, or None if it cannot be read.
+    /// Returns the membership that results from applying an entry, or None if the entry is malformed.
     #[must_use]
     pub fn after(&self, entry: &Entry) -> Option<Self> {
         Some(Step::decode(&entry.data)?.apply_to(self).0)

@@ -157,13 +157,13 @@ impl Opener {
         Ok(records::remove(&self.store, records, &[shard])?)
     }
 
-    /// Returns the data directories that rescues have given up.
+    /// Returns the hosts that rescues have declared lost.
     #[must_use]
     pub fn fenced(&self) -> records::Fenced {
         records::Local::read(&self.store).map(|local| local.fenced).unwrap_or_default()
     }
 
-    /// Adds to them, durably.
+    /// Records on disk that these hosts are lost too.
     ///
     /// # Errors
     /// As [`Opener::create`].

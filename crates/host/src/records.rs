@@ -27,10 +27,10 @@ use z4_types::{
 pub(crate) const LOCAL: ShardId = ShardId(u32::MAX);
 const VERSION: u8 = 1;
 
-/// Data directories that a rescue has given up, by the names of their hosts.
+/// The hosts that a rescue has declared lost, each with the instance id of its old data directory.
 pub type Fenced = BTreeMap<HostId, u64>;
 
-/// All that a host keeps for itself.
+/// The state of a host that is not replicated.
 #[derive(Default)]
 pub(crate) struct Local {
     pub(crate) records: ReplicaRecords,

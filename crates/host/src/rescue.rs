@@ -1,4 +1,4 @@
-//! Plans a rescue: with which copy each shard goes on after hosts are lost for good (ADR-0038).
+//! Plans a rescue: chooses the copy that each shard continues from after hosts are lost for good (ADR-0038).
 //!
 //! The plan depends only on what the surviving hosts have. So a rescue that was interrupted is simply planned again, and shards
 //! that have a majority by then are left alone.
@@ -81,7 +81,7 @@ impl Survivor {
 }
 
 impl Fate {
-    /// Decides about the shard of which these are all surviving replicas.
+    /// Decides what happens to a shard, given all its surviving replicas.
     #[must_use]
     pub fn of(copies: &[Survivor]) -> Self {
         let usable = || copies.iter().filter(|copy| copy.applied > Index(0) && !copy.is_stuck);

@@ -99,7 +99,7 @@ pub struct Router {
     routes: Mutex<Routes>,
     /// The leaders of shards that have no replica here, as replica ids. Other hosts have reported them.
     pub(crate) reported_leaders: RwLock<BTreeMap<ShardId, u64>>,
-    /// Members that were found at other addresses than the registry has.
+    /// The new addresses of members that have moved, until the registry has them too.
     pub(crate) found: RwLock<BTreeMap<HostId, String>>,
     /// The functions that other hosts can call, by name.
     offered: RwLock<BTreeMap<&'static str, Offered>>,

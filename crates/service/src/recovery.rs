@@ -1,4 +1,4 @@
-//! The ways back after a disaster: scrub, rescue, backup and restore (ADR-0038).
+//! Recovery from disasters: scrub, rescue, backup and restore (ADR-0038).
 //!
 //! The host that the operator has reached tells the others what to do. It keeps nothing about that on its disk. If it fails, the
 //! operator gives the same command again, to any host.
@@ -90,7 +90,7 @@ impl Recovery<'_> {
         self.record(RecoveryCommand::Release).await.map(|()| is_held)
     }
 
-    /// Backups contain all data and the users. So they need the right with which one can get all others.
+    /// A backup contains all data and all users, so only admins may make or restore one. The same goes for rescues.
     fn require_admin(self) -> Result<(), Failure> {
         [Verb::ManageUsers, Verb::Operate]
             .into_iter()

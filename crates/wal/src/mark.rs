@@ -47,7 +47,7 @@ impl Mark {
         }
     }
 
-    /// Writes the mark. If that fails, an older one stays, which is true as well.
+    /// Writes the mark. Errors are ignored, because an older mark is still correct.
     pub(crate) fn write(&self, file: Option<&Arc<dyn File>>) {
         let mut words = [self.batch.to_le_bytes(); 2 + PLACES];
         words[2..].copy_from_slice(&self.places.map(u64::to_le_bytes));

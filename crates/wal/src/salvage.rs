@@ -86,8 +86,8 @@ impl Wal {
         disk.exists(&dir.join(MARKER)).map_err(io_error("list", dir))
     }
 
-    /// Sets the log in `dir` aside, so that [`Wal::open`] begins a new one. Returns what is left of the shards in `floor`, which
-    /// names the last entry that the base has of each.
+    /// Renames the segments in `dir`, so that [`Wal::open`] starts a new log, and returns what can still be read from them.
+    /// `floor` gives the last entry that each shard has in the base. Only later entries are returned.
     ///
     /// # Errors
     /// `Internal` for any error of the system.

@@ -25,10 +25,10 @@ S3 takes AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT."
     Create {
         /// A folder on this machine, or s3://BUCKET/PREFIX
         place: String,
-        /// Then remove all but so many backups of this cluster
+        /// Keep only this many backups of the cluster, and remove older ones
         #[arg(long, value_name = "COUNT")]
         keep: Option<NonZeroUsize>,
-        /// Read at most so much in a second [default: 32MiB]
+        /// How many bytes to read per second [default: 32MiB]
         #[arg(long, value_parser = parse_size, value_name = "BYTES")]
         rate: Option<u64>,
         #[command(flatten)]

@@ -1,4 +1,4 @@
-//! What Raft has no rules for: a replica that has lost a part of its log, and a shard that has lost its majority.
+//! Handles two cases that Raft does not cover: a replica has lost part of its log, or a shard has lost its majority.
 //!
 //! These methods change the engine's log and votes from outside. `replica/doubt.rs` in `z4-multiraft` decides when that is safe.
 //!
@@ -73,7 +73,7 @@ impl Node {
         }
     }
 
-    /// Votes as if the log were at least as up to date as `least`, and does not campaign until it is.
+    /// Refuses votes to candidates whose log is behind `least`, and starts no election until our own log has reached it.
     pub fn set_least_log(&mut self, least: Position) {
         self.least_log = least;
     }
@@ -97,7 +97,7 @@ impl Node {
         true
     }
 
-    /// Tells a leader that `replica` may have lost entries that it has confirmed.
+    /// Makes the leader check the log of `replica` again, because it may have lost entries after confirming them.
     pub fn distrust(&mut self, replica: u64) {
         let next = self.last().0 + 1;
         if let Some(progress) =
@@ -127,7 +127,7 @@ impl Node {
         self.is_reluctant = is_reluctant;
     }
 
-    /// Takes entries again after [`Node::request_snapshot`].
+    /// Cancels [`Node::request_snapshot`], so that the replica accepts entries again.
     pub fn withdraw_snapshot_request(&mut self) {
         self.engine.raft.pending_request_snapshot = 0;
     }

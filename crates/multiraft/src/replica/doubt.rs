@@ -48,7 +48,7 @@ pub(super) struct Doubt {
     remains: Remains,
     /// The last answer of each replica, and how many it has given since any log has grown.
     reports: BTreeMap<u64, (LogReport, u32)>,
-    /// Whether enough voters have answered, so that the replica takes part in Raft again.
+    /// True once enough voters have answered. Until then the replica ignores Raft messages.
     pub(super) is_informed: bool,
     /// Set if committed entries cannot be found.
     pub(super) lost: Option<(Index, String)>,

@@ -184,7 +184,7 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Starts the `shards` with their rows. An import `keeps_revisions`, which a restore raises.
+    /// Starts the `shards` once their rows are installed. Revisions jump ahead unless `keeps_revisions` is set, as for `kv import`.
     ///
     /// # Errors
     /// `Unavailable` if the rows are still being installed at the deadline. Repeat the call then.

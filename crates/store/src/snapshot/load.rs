@@ -1,6 +1,6 @@
-//! Snapshots that leave the cluster in a backup, and come back in a restore.
+//! Converts a snapshot to plain rows for a backup, and back again for a restore.
 //!
-//! Outside, rows are plain pairs of a key and a value, each with its length as u32. So a backup does not depend on how hosts
+//! In a backup, rows are plain pairs of a key and a value, each with its length as u32. So a backup does not depend on how hosts
 //! cut their chunks, and a restore can give the rows another shard and another index.
 
 use z4_types::{Reader, ShardId, put_long_bytes};

@@ -1,7 +1,7 @@
 //! Rounds of damage on three hosts, which must heal by themselves while clients push and lease.
 //!
-//! One good copy of each piece is always left. Two victims get any damage, after the third host has caught up. Three get theirs in the
-//! payloads of different queues.
+//! Each round leaves one good copy of everything. Before we damage two hosts, we wait until the third has caught up.
+//! When we damage all three, we pick the payloads of a different queue on each.
 
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
