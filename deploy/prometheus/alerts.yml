@@ -71,6 +71,14 @@ groups:
           summary: "Shards have fewer working replicas than they should, or have them in the wrong place."
           guide: docs/guide/monitoring.md#z4shardsdegraded
 
+      - alert: Z4BackupOverdue
+        expr: time() - max by (job) (z4_last_backup_timestamp_seconds > 0) > 26 * 3600
+        labels:
+          severity: warning
+        annotations:
+          summary: "The last backup is {{ $value | humanizeDuration }} old."
+          guide: docs/guide/monitoring.md#z4backupoverdue
+
       - alert: Z4HostDown
         expr: up{job=~"z4.*"} == 0
         for: 2m
@@ -113,6 +121,14 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is too full for new tasks."
           guide: docs/guide/monitoring.md#z4diskfull
+
+      - alert: Z4DamageFound
+        expr: increase(z4_damage_found_total[1h]) > 0 or z4_replicas_damaged > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has found damaged data."
+          guide: docs/guide/monitoring.md#z4damagefound
 
       - alert: Z4ClockWrong
         expr: abs(z4_wall_clock_offset_seconds) > 1

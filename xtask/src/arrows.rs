@@ -140,7 +140,7 @@ const ARROWS: &[(&str, Allowed)] = &[
     ("locks", Only(&["z4-embed", "z4-api"])),
     // No protobuf.
     ("line-door", Only(&["z4-types", "z4-net", "z4-tasks", "z4-service"])),
-    ("xtask", Only(&["z4-client", "z4-env", "z4-features", "z4-testkit"])),
+    ("xtask", Only(&["z4-client", "z4-env", "z4-features", "z4-proto", "z4-testkit"])),
 ];
 
 /// External crates that only one crate of the workspace may depend on. For each: its name, and the one crate that

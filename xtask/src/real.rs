@@ -10,6 +10,7 @@
 //! # Not here
 //! - Client libraries, and all commands of `etcdctl`: `cargo xtask cluster clients` and `cargo xtask cluster etcdctl`.
 
+use std::path::Path;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
@@ -73,6 +74,8 @@ enum Trial {
     Disasters,
     /// Back up to MinIO beside pushes and a split, and restore into one host and into five.
     Backup,
+    /// Measure what the scrub costs pushes. Use it with a release build.
+    Scrub,
 }
 
 /// Runs the trials, each with a new cluster. A failed trial does not stop the others.
@@ -95,31 +98,16 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         let (name, began) = (format!("{trial:?}").to_lowercase(), Instant::now());
         say!("== {name}, against {}", if arguments.etcd { "etcd" } else { "z4" });
         let work = async {
-            let mut store = match &z4 {
-                Some(programs) if *trial == Trial::Monitoring => return monitoring::run(programs).await,
-                Some(programs) if *trial == Trial::Migration => return kubernetes::migrate(programs).await,
-                Some(programs) if *trial == Trial::Damage => {
-                    return recovery::damage(programs, arguments.long).await;
-                }
-                Some(programs) if *trial == Trial::Disasters => return recovery::disasters(programs).await,
-                Some(programs) if *trial == Trial::Backup => {
-                    return recovery::backup(programs, arguments.long).await;
-                }
-                Some(programs) => Store::z4(programs, arguments.secured || *trial == Trial::Secured).await?,
-                None => Store::etcd().await?,
-            };
+            let programs = z4.as_deref().unwrap_or(Path::new(""));
             match trial {
-                Trial::Gateway => gateway::run(&mut store).await,
-                Trial::Coredns => coredns::run(&mut store).await,
-                Trial::Secured => secured::run(&mut store).await,
-                Trial::Json => json::run(&mut store, arguments.long).await,
-                Trial::Migration | Trial::Damage | Trial::Disasters | Trial::Backup | Trial::Monitoring => {
-                    unreachable!("it starts its own hosts")
-                }
-                Trial::Patroni => patroni::run(&mut store).await,
-                Trial::Kubernetes => kubernetes::run(&mut store).await,
-            }?;
-            store.check()
+                Trial::Monitoring => monitoring::run(programs).await,
+                Trial::Migration => kubernetes::migrate(programs).await,
+                Trial::Damage => recovery::damage(programs, arguments.long).await,
+                Trial::Disasters => recovery::disasters(programs).await,
+                Trial::Backup => recovery::backup(programs, arguments.long).await,
+                Trial::Scrub => recovery::scrub(programs).await,
+                _ => with_store(*trial, z4.as_deref(), arguments).await,
+            }
         };
         match run_until_signal(work).transpose().context("interrupted")? {
             Ok(()) => say!("{name}: passed in {} s", began.elapsed().as_secs()),
@@ -131,4 +119,22 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     }
     ensure!(failed.is_empty(), "these trials have failed: {}", failed.join(", "));
     Ok(())
+}
+
+/// Runs a trial that gets three running hosts: those of the programs in `z4`, or else of etcd.
+async fn with_store(trial: Trial, z4: Option<&Path>, arguments: &Arguments) -> Result<()> {
+    let mut store = match z4 {
+        Some(programs) => Store::z4(programs, arguments.secured || trial == Trial::Secured).await?,
+        None => Store::etcd().await?,
+    };
+    match trial {
+        Trial::Gateway => gateway::run(&mut store).await,
+        Trial::Coredns => coredns::run(&mut store).await,
+        Trial::Secured => secured::run(&mut store).await,
+        Trial::Json => json::run(&mut store, arguments.long).await,
+        Trial::Patroni => patroni::run(&mut store).await,
+        Trial::Kubernetes => kubernetes::run(&mut store).await,
+        _ => unreachable!("it starts its own hosts"),
+    }?;
+    store.check()
 }

@@ -90,7 +90,8 @@ fn translated(status: Status) -> Status {
     let own = own.as_deref().unwrap_or(text);
     let (kind, reason, text) = match text {
         "no leader" => {
-            let what = "the key-value store has no leader; check that most hosts run, or read stale data";
+            let what =
+                "the key-value store has no leader; `z4t status` says why, and stale reads may still work";
             (Kind::Unavailable, reason::NO_LEADER, what)
         }
         "server stopped" => (Kind::Unavailable, reason::DRAINING, "the host is stopping; use another one"),

@@ -324,17 +324,25 @@ fn dirs(config: &Config) -> Vec<&Path> {
 ///
 /// # Errors
 /// If a file cannot be written.
-pub(crate) fn write_identity(config: &Config, disk: &dyn Disk, identity: &Identity) -> Result<(), BootError> {
+pub fn write_identity(config: &Config, disk: &dyn Disk, identity: &Identity) -> Result<(), BootError> {
     dirs(config).iter().rev().try_for_each(|dir| identity::write(disk, dir, identity))
 }
 
 fn find(config: &Config, disk: &dyn Disk, absent: Absent) -> Result<Contents, BootError> {
-    let data = identity::read(disk, &config.data_dir)?;
-    let peer = identity::read(disk, &config.peer_dir)?;
+    let (data, peer, damaged) =
+        match [&config.data_dir, &config.peer_dir].map(|dir| identity::read(disk, dir)) {
+            [Err(BootError::Corrupt(_)), Ok(good @ Some(_))] => (good.clone(), good, Some(&config.data_dir)),
+            [Ok(good @ Some(_)), Err(BootError::Corrupt(_))] => (good.clone(), good, Some(&config.peer_dir)),
+            [data, peer] => (data?, peer?, None),
+        };
     for (dir, found) in [(&config.data_dir, &data), (&config.peer_dir, &peer)] {
         if let Some(found) = found {
             identity::check(dir, found, &config.host, &config.cluster_name)?;
         }
+    }
+    if let Some((dir, good)) = damaged.zip(data.as_ref()) {
+        tracing::warn!(dir = %dir.display(), "the file HOST is damaged, and is replaced by its copy");
+        identity::write(disk, dir, good)?;
     }
     match (data, peer) {
         (Some(data), Some(peer)) => {

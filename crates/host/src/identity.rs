@@ -2,14 +2,15 @@
 //! (`docs/FORMATS.md`, "Data directories").
 //!
 //! It is plain text, so that an operator can read it. It is written last when the directories are created. So if
-//! it is missing, the host had not started yet, and has not promised to keep anything.
+//! it is missing, the host had not started yet, and has not promised to keep anything. Its last line is a checksum, and a damaged
+//! file is replaced by the one in the other directory.
 
 use std::path::{Path, PathBuf};
 
 use z4_env::{Disk, OpenMode};
 use z4_types::{ClusterId, HostId};
 
-use crate::error::BootError;
+use crate::error::{BootError, START_EMPTY};
 
 /// The version of the format of the data directories. This program writes this version, and cannot read newer ones.
 pub(crate) const FORMAT: u32 = 1;
@@ -63,6 +64,7 @@ pub(crate) fn write(disk: &dyn Disk, dir: &Path, identity: &Identity) -> Result<
         "{FIRST_LINE}\nformat = {FORMAT}\ncluster = {}\ncluster_name = {}\nhost = {}\ninstance = {:016x}\n",
         identity.cluster, identity.cluster_name, identity.host, identity.instance
     );
+    let text = text.clone() + &check_line(&text);
     let path = dir.join(FILE);
     let staged = dir.join("HOST.new");
     let io = |error| BootError::Io { path: path.clone(), error };
@@ -121,14 +123,17 @@ pub(crate) fn check_pair(dir: &Path, found: &Identity, other: &Identity) -> Resu
     Ok(())
 }
 
+fn check_line(text: &str) -> String {
+    format!("check = {:016x}\n", xxhash_rust::xxh3::xxh3_64(text.as_bytes()))
+}
+
 fn parse(path: &Path, text: &str) -> Result<Identity, BootError> {
     let dir: PathBuf = path.parent().unwrap_or(path).into();
-    let unreadable = |why: &str| {
-        BootError::Corrupt(format!(
-            "{} cannot be read: {why}; replace it by the file of that name in the other data directory",
-            path.display()
-        ))
-    };
+    let unreadable =
+        |why: &str| BootError::Corrupt(format!("{} cannot be read: {why}; {START_EMPTY}", path.display()));
+    if text.rfind("check = ").is_none_or(|at| text[at..] != check_line(&text[..at])) {
+        return Err(unreadable("it is damaged, or was written by a development build"));
+    }
     let mut lines = text.lines();
     if lines.next() != Some(FIRST_LINE) {
         return Err(unreadable("its first line is not that of a HOST file"));

@@ -83,7 +83,7 @@ impl Cost {
     fn apply(&mut self, command: &Bytes) -> Result {
         self.index += 1;
         let time = Time::from(Millis(self.index));
-        let at = At { index: Index(self.index), term: Term(1), time, answered: true };
+        let at = At { index: Index(self.index), term: Term(1), time, answered: true, ..At::default() };
         drop(self.machine.apply(&mut self.rows, &at, command)?);
         self.rows.0.set_applied(Index(self.index), Term(1));
         if self.rows.0.bytes() > DELTA_BYTES { self.checkpoint() } else { Ok(()) }

@@ -1,6 +1,6 @@
 //! The trait of a state machine, and the values that its methods take and return.
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use z4_types::{Fault, Index, Millis, Term, Time};
 
 use crate::rows::{Read, Store};
@@ -77,8 +77,8 @@ pub trait Apply: Send + 'static {
         Ok(())
     }
 
-    /// Called on every replica, at the same place in the log, after a rescue or a restore has taken the shard back in time. If the
-    /// machine gives out numbers that must never go back, such as fencing tokens, raise them to the floor here.
+    /// Called on every replica, at the same place in the log, after a rescue or a restore has taken the shard back in time. Most
+    /// machines only need [`At::floor`].
     ///
     /// # Errors
     /// As [`Apply::apply`].
@@ -118,11 +118,41 @@ pub struct At {
     pub term: Term,
     /// Wall time, for dates, and elapsed time, for durations. Only elapsed time never goes back.
     pub time: Time,
+    /// 0, until a rescue or a restore takes the shard back in time. Then it jumps far ahead. Keep numbers that must never repeat,
+    /// such as fencing tokens, above it: `token.max(at.floor) + 1`.
+    pub floor: u64,
+    /// The version of the machine that all hosts can run. Write rows and answers as that version does.
+    pub version: u32,
     /// Whether the answer is needed. If not, the machine can return an empty one and save the work.
     ///
     /// This is the only field that differs between replicas, so the rows must not depend on it. It is always
     /// true for machines on their own threads, because their answers are compared.
     pub answered: bool,
+}
+
+impl At {
+    /// Returns all fields but `answered` as bytes, for storing a command that will run again.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let Self { index, term, time, floor, version, answered: _ } = *self;
+        [index.0, term.0, time.elapsed.0, time.ahead_ms().cast_unsigned(), floor, version.into()]
+            .map(u64::to_le_bytes)
+            .concat()
+    }
+
+    /// Takes what [`At::encode`] has written from the front of `bytes`. None if they are too short.
+    pub fn take(bytes: &mut &[u8], answered: bool) -> Option<Self> {
+        let [index, term, elapsed, ahead, floor, version] = [(); 6].map(|()| bytes.try_get_u64_le().ok());
+        let time = Time::new(Millis(elapsed?), ahead?.cast_signed());
+        Some(Self {
+            index: Index(index?),
+            term: Term(term?),
+            time,
+            floor: floor?,
+            version: version?.try_into().ok()?,
+            answered,
+        })
+    }
 }
 
 /// The result of a command.

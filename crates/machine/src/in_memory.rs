@@ -23,7 +23,7 @@
 use std::io;
 
 use bytes::Bytes;
-use z4_types::{Duration, Fault, Index, Kind, Millis, Term, Time};
+use z4_types::{Duration, Fault, Index, Kind, Millis, Time};
 
 use crate::apply::{Alarm, Apply, At, Lead, Outcome};
 use crate::rows::{Read, Store};
@@ -39,9 +39,6 @@ const COMMANDS_BYTES_MIN: usize = 64 << 10;
 const SMALL_BYTES: usize = 4 << 10;
 /// Any value is saved after an entry that comes this long after the oldest command in the rows.
 const COMMANDS_AGE_MAX: Duration = Duration(60_000);
-/// How many bytes come before a command in its row: its index, term and elapsed time, and how far the wall clock
-/// is ahead of the elapsed time.
-const HEAD_BYTES: usize = 32;
 
 /// A state machine that is a plain value. It can be written to a stream and read back. See [`InMemory`].
 pub trait Value: Send + 'static {
@@ -148,10 +145,7 @@ impl<V: Value, N: Fn() -> V + Send + 'static> InMemory<V, N> {
             Some((index, number)) if *index == at.index => number + 1,
             _ => 0,
         };
-        let mut row = Vec::with_capacity(HEAD_BYTES + command.len());
-        for field in [at.index.0, at.term.0, at.time.elapsed.0, at.time.ahead_ms().cast_unsigned()] {
-            row.extend_from_slice(&field.to_le_bytes());
-        }
+        let mut row = at.encode();
         row.extend_from_slice(command);
         rows.insert(&command_key(at.index, number), &row);
         self.oldest.get_or_insert(at.time.elapsed);
@@ -257,13 +251,9 @@ fn command_key(index: Index, number: u32) -> [u8; 13] {
 }
 
 /// Returns the place of a command in the log, its number within its entry, and its bytes.
-fn read_command<'r>(key: &[u8], row: &'r [u8]) -> Option<(At, u32, &'r [u8])> {
+fn read_command<'r>(key: &[u8], mut row: &'r [u8]) -> Option<(At, u32, &'r [u8])> {
     let number = u32::from_be_bytes(key.get(9..)?.try_into().ok()?);
-    let (head, command) = row.split_at_checked(HEAD_BYTES)?;
-    let (fields, _) = head.as_chunks::<8>();
-    let field = |at: usize| u64::from_le_bytes(fields[at]);
-    let time = Time::new(Millis(field(2)), field(3).cast_signed());
-    Some((At { index: Index(field(0)), term: Term(field(1)), time, answered: false }, number, command))
+    Some((At::take(&mut row, false)?, number, row))
 }
 
 /// A stream that is written to rows.
@@ -336,7 +326,7 @@ mod tests {
     impl Value for Words {
         fn apply(&mut self, at: &At, command: &Bytes) -> Outcome {
             self.0.push_str(std::str::from_utf8(command).expect("a word"));
-            self.0.push_str(&format!("@{},{} ", at.index, at.time.elapsed.0));
+            self.0.push_str(&format!("{at:?} "));
             Outcome::from(self.0.len().to_string())
         }
 
@@ -358,7 +348,13 @@ mod tests {
     }
 
     fn at(index: u64) -> At {
-        At { index: Index(index), term: Term(2), time: Time::new(Millis(index * 10), -3), answered: true }
+        At {
+            index: Index(index),
+            time: Time::new(Millis(index * 10), -3),
+            floor: index / 7,
+            version: 2,
+            ..At::default()
+        }
     }
 
     /// One machine keeps running. The other is restarted before each entry. Their rows must be equal at all times.

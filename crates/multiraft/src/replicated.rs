@@ -446,11 +446,8 @@ impl StateMachine for Replicated {
 
     fn renew(&mut self, store: &mut ShardStore, renewal: z4_types::Renewal) -> Result<(), Fault> {
         self.dismiss_watchers(store.meta().applied);
-        self.inline
-            .as_mut()
-            .expect("other machines get their entries in jobs")
-            .0
-            .renew(&mut MachineRows(store), renewal)
+        let (machine, executor) = self.inline.as_mut().expect("other machines get their entries in jobs");
+        executor.renew(&mut **machine, store, renewal)
     }
 
     fn lead(&mut self) {

@@ -54,7 +54,8 @@ impl Typed for Locks {
             return Ok(Err(current));
         }
         let until_ms = context.at.time.elapsed.0 + u64::from(claim.ttl_ms);
-        let row = Row { version: current.version + 1, holder: claim.holder, until_ms };
+        // The floor keeps tokens from repeating after a restore.
+        let row = Row { version: current.version.max(context.at.floor) + 1, holder: claim.holder, until_ms };
         context.put(&current.name, &row)?;
         let lock = row.into_lock(current.name, context.at.time);
         context.emit(lock.clone());

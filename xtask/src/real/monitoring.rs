@@ -153,7 +153,24 @@ async fn failures_of_hosts(hosts: &mut Hosts, prometheus: &mut Prometheus) -> Re
         .expect("the majority is lost", &["Z4HostDown peer1", "Z4HostDown peer2", "Z4ShardsUnavailable"])
         .await?;
     hosts.servers[..2].iter_mut().try_for_each(|server| server.start())?;
-    prometheus.expect("both hosts are back", &[]).await
+    prometheus.expect("both hosts are back", &[]).await?;
+    let done = hosts.admin.begin_backup(Default::default()).await?;
+    let at_ms = done.at_ms - 2 * DAY.as_millis() as u64;
+    hosts
+        .admin
+        .end_backup(z4_proto::v1::EndBackupRequest { backup: done.backup, saved_at_ms: at_ms })
+        .await?;
+    super::recovery::flip(&(
+        super::recovery::files(&hosts.servers.folder().join("peer1"), "wal").pop().context("no log")?,
+        100,
+    ))?;
+    hosts.admin.scrub(z4_proto::v1::ScrubRequest { id: 1 }).await?;
+    prometheus
+        .expect(
+            "the last backup is two days old; a bit has flipped",
+            &["Z4BackupOverdue", "Z4DamageFound peer1"],
+        )
+        .await
 }
 
 /// Returns the text of a file in `deploy/`.

@@ -3,6 +3,7 @@
 mod backup;
 mod damage;
 mod disasters;
+mod scrub;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -18,6 +19,7 @@ use super::tools;
 pub(super) use backup::backup;
 pub(super) use damage::damage;
 pub(super) use disasters::disasters;
+pub(super) use scrub::scrub;
 
 const QUEUES: [&str; 3] = ["alpha", "bravo", "charlie"];
 
@@ -121,7 +123,7 @@ async fn push(client: &Client, count: usize) -> Result<Vec<String>> {
 }
 
 /// Returns the files below `folder` that have this extension.
-fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
+pub(super) fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
     entries
         .flat_map(|path| {
@@ -145,7 +147,7 @@ fn places(folder: &Path, extension: &str, queue: &str) -> Vec<(PathBuf, u64)> {
     found.collect()
 }
 
-fn flip((file, at): &(PathBuf, u64)) -> std::io::Result<()> {
+pub(super) fn flip((file, at): &(PathBuf, u64)) -> std::io::Result<()> {
     use std::os::unix::fs::FileExt as _;
     let (file, mut byte) = (std::fs::File::options().read(true).write(true).open(file)?, [0]);
     file.read_exact_at(&mut byte, *at)?;

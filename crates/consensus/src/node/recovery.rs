@@ -6,7 +6,7 @@
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{GetEntriesContext, ProgressState};
-use z4_types::{Entry, EntryKind, Index, Term};
+use z4_types::{Entry, EntryKind, HardState, Index, Term};
 
 use super::Node;
 use crate::Takeover;
@@ -32,6 +32,13 @@ impl Node {
         self.has(at).then_some(())?;
         let entries = log.entries(at.1.0 + 1, bytes_max, GetEntriesContext::empty(false)).ok()?;
         Some(entries.iter().map(from_raft).collect())
+    }
+
+    /// Returns the hard state if its commit index has not been written yet. The caller writes it.
+    ///
+    /// Raft does not need this. But after a crash, only entries that are known to be committed can reveal a fork.
+    pub fn take_unwritten(&mut self) -> Option<HardState> {
+        self.unwritten.take()
     }
 
     /// Returns the last entry that is known to be committed.

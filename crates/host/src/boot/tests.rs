@@ -28,7 +28,12 @@ fn the_identity_of_a_host_is_stored_in_its_directories() {
     let golden = format!(
         "z4 host directory\nformat = 1\ncluster = {cluster}\ncluster_name = z4\nhost = one\ninstance = {instance:016x}\n"
     );
-    assert_eq!(text, golden);
+    assert!(text.starts_with(&(golden + "check = ")), "{text}");
+    for file in [&config.data_dir, &config.peer_dir].map(|dir| dir.join("HOST")) {
+        std::fs::write(&file, text.replace("one", "onu")).expect("is written");
+        drop(start(&config, Absent::Form).expect("repairs it"));
+        assert_eq!(std::fs::read_to_string(file).expect("is there"), text);
+    }
     let again = start(&config, Absent::Form).expect("starts");
     assert_eq!((again.records, again.identity), (records, identity));
 }
@@ -95,17 +100,14 @@ fn the_data_of_a_removed_replica_is_deleted_at_the_next_start() {
 fn data_directories_that_do_not_belong_together_are_refused() {
     let dir = tempfile::tempdir().expect("a directory");
     let config = config(&dir);
-    drop(start(&config, Absent::Form).expect("forms"));
-    let text = std::fs::read_to_string(config.peer_dir.join("HOST")).expect("is there");
-    let other = |from: &str, to: &str| {
-        std::fs::write(config.peer_dir.join("HOST"), text.replace(from, to)).expect("is written");
+    let own = start(&config, Absent::Form).expect("forms").identity;
+    let other = |identity| {
+        identity::write(&RealDisk, &config.peer_dir, &identity).expect("is written");
         start(&config, Absent::Wait).err().expect("is refused").to_string()
     };
-    let instance = text.lines().last().expect("an instance").to_owned();
-    let refused = other(&instance, "instance = 00000000000000aa");
+    let refused = other(Identity { instance: 0xaa, ..own.clone() });
     assert!(refused.contains("instance 00000000000000aa"), "{refused}");
-    let cluster = text.lines().nth(2).expect("a cluster").to_owned();
-    let refused = other(&cluster, "cluster = 00000000000000000000000000000000");
+    let refused = other(Identity { cluster: ClusterId(0), ..own });
     assert!(refused.contains("Put it back if you can"), "{refused}");
     assert!(config.store().manifest_path().exists());
 }

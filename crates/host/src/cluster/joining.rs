@@ -118,6 +118,13 @@ impl Cluster {
         while let Some(answered) = asked.join_next().await {
             let Ok((host, address, answer)) = answered else { continue };
             match answer {
+                // The id comes from the first list of peers, whose addresses may have changed since.
+                Ok((from, PeerAnswer::Greeting(Greeting { your_instance: 1.., .. })))
+                    if from.cluster != registry.cluster && from.cluster_name == registry.name =>
+                {
+                    self.speaks.set_cluster(from.cluster);
+                    return Decision::Lives(address);
+                }
                 Ok((from, _)) if from.cluster != registry.cluster => {
                     return Decision::Wait(format!(
                         "host {host} at {address} belongs to another cluster, or forms another one, {} ({}): give all hosts the same \

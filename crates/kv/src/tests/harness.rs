@@ -48,7 +48,8 @@ impl Harness {
             self.machine.reload(&self.rows).expect("the rows are good");
         }
         self.index += 1;
-        let at = At { index: Index(self.index), term: Term(1), time: self.now(), answered: true };
+        let at =
+            At { index: Index(self.index), term: Term(1), time: self.now(), answered: true, ..At::default() };
         let outcome = self.machine.apply(&mut self.rows, &at, &bytes).expect("the rows are good");
         for event in &outcome.events {
             self.events.push(Events::decode(event).expect("written by the machine"));

@@ -7,6 +7,8 @@
 //! A larger snapshot takes longer, so no fixed length of the log is enough for all. The log may grow with the bytes that were
 //! sent. A replica that takes none, because it is down or full, gets no more than the fixed length.
 //!
+//! A damaged replica keeps its log too. It cannot send a snapshot, and the replica that is behind may have the only good rows.
+//!
 //! # Caveats
 //! - If the log gets too long or the disk is full, it is dropped all the same ([`Retention::give_up`]).
 
@@ -23,6 +25,7 @@ pub(super) struct Retention {
     behind: BTreeMap<(ShardId, u64), u64>,
     /// The last entry of each shard that a checkpoint has made unnecessary for this host, if it is still in the log.
     durable: BTreeMap<ShardId, (Index, Term)>,
+    gives_up: bool,
 }
 
 impl Retention {
@@ -45,6 +48,7 @@ impl Retention {
     /// Lets the next checkpoint drop the entries of all shards.
     pub(super) fn give_up(&mut self) {
         self.behind.clear();
+        self.gives_up = true;
     }
 
     /// Compacts the logs that nobody needs. Returns up to which indexes.
@@ -56,9 +60,10 @@ impl Retention {
             let Some(local) = replicas.get(shard) else { return false };
             local.consensus.progress().iter().any(|peer| peer.replica == *id && peer.matched < local.durable)
         });
-        let mut released = Vec::new();
+        let (mut released, gives_up) = (Vec::new(), std::mem::take(&mut self.gives_up));
         self.durable.retain(|&shard, &mut (index, term)| {
-            let is_needed = self.behind.range((shard, 0)..=(shard, u64::MAX)).next().is_some();
+            let is_needed = self.behind.range((shard, 0)..=(shard, u64::MAX)).next().is_some()
+                || !gives_up && replicas.get(&shard).is_some_and(|local| local.store.is_damaged());
             // The replica may have been removed since, or may have received a snapshot itself.
             let local = replicas.get_mut(&shard).filter(|local| !local.installing && local.durable == index);
             if let Some(local) = local.filter(|_| !is_needed) {

@@ -52,6 +52,7 @@ impl<M: StateMachine> Driver<M> {
                 local.consensus.resume(missed as usize);
             }
             local.tick(self.now, self.mono_ns);
+            self.collected.records.extend(local.commit_record());
             self.dirty.insert(shard);
         }
         if self.ticks.is_multiple_of(HEARTBEAT_TICKS as u64) {

@@ -73,6 +73,8 @@ pub(crate) struct Health {
     /// The engine has been told that entries up to here are applied, but the rows were rewound.
     pub(super) replays_until: Index,
     was_paused: bool,
+    /// The last entry of the log at the last tick.
+    last_at_tick: Index,
     pub(super) ticks: u32,
 }
 
@@ -144,6 +146,19 @@ impl<M: StateMachine> Replica<M> {
                 self.health.send(None, Healing::History(self.health.history.clone()));
             }
         }
+    }
+
+    /// Returns a record with the commit index, if no entry has come along to carry it since the last tick.
+    pub(crate) fn commit_record(&mut self) -> Option<z4_wal::Record> {
+        let last = self.consensus.last();
+        if std::mem::replace(&mut self.health.last_at_tick, last) != last
+            || self.installing
+            || self.forget_from.is_some()
+        {
+            return None;
+        }
+        let hard_state = Some(self.consensus.take_unwritten()?);
+        Some(z4_wal::Record { shard: self.shard, hard_state, truncate: None, entries: Vec::new() })
     }
 
     /// Called at every tick unless [`Health::is_quiet`]. `others` is the number of replicas that messages go to.

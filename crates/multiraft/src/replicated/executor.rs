@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use z4_machine::{Apply, At};
 use z4_store::ShardStore;
-use z4_types::{Entry, Fault, Millis, Time};
+use z4_types::{Entry, Fault, Millis, Renewal, Time};
 
 use super::entry::{Commands, Logged};
 use super::requests::{Request, Requests};
@@ -17,6 +17,8 @@ use super::{Answer, Unanswered, batch, history};
 
 /// The key of the row with the time of the last entry.
 const TIME: [u8; 2] = [SHARED, b't'];
+/// The key of the row with [`At::floor`].
+const FLOOR: [u8; 2] = [SHARED, b'f'];
 
 /// What is kept in memory between two entries, besides the machine itself.
 #[derive(Default)]
@@ -24,6 +26,7 @@ pub(crate) struct Executor {
     requests: Requests,
     /// The time of the last entry.
     pub(crate) time: Time,
+    floor: u64,
 }
 
 /// The results of the commands of one entry.
@@ -39,7 +42,11 @@ pub(crate) struct Executed {
 impl Executor {
     /// Reads the request ids and the time from the rows, and lets `machine` read its own.
     pub(crate) fn load(machine: &mut dyn Apply, store: &ShardStore) -> Result<Self, Fault> {
-        let this = Self { requests: Requests::load(store)?, time: stored_time(store)? };
+        let this = Self {
+            requests: Requests::load(store)?,
+            time: stored_time(store)?,
+            floor: stored_number(store, &FLOOR)?,
+        };
         machine.reload(&MachineRows(store))?;
         Ok(this)
     }
@@ -61,7 +68,14 @@ impl Executor {
         // Elapsed time never goes back, even if a new leader knew it less exactly than the one before.
         let time = Time::new(commands.time.elapsed.max(self.time.elapsed), commands.time.ahead_ms());
         self.time = time;
-        let at = At { index: entry.index, term: entry.term, time, answered: is_awaited };
+        let at = At {
+            index: entry.index,
+            term: entry.term,
+            time,
+            floor: self.floor,
+            version: 1,
+            answered: is_awaited,
+        };
         let (mut answers, mut events) = (Vec::new(), Vec::new());
         let (before, mut after_first) = (store.digest(), None);
         for command in commands {
@@ -82,6 +96,18 @@ impl Executor {
             events.iter_mut().for_each(|event| *event = Bytes::copy_from_slice(event));
         }
         Ok(Executed { time, answers, events, first_changed_nothing: after_first == Some(before) })
+    }
+
+    /// Applies the entry with which a rescue or a restore begins.
+    pub(crate) fn renew(
+        &mut self,
+        machine: &mut dyn Apply,
+        store: &mut ShardStore,
+        renewal: Renewal,
+    ) -> Result<(), Fault> {
+        self.floor = self.floor.max(renewal.floor);
+        store.put(&FLOOR, &self.floor.to_le_bytes());
+        machine.renew(&mut MachineRows(store), renewal)
     }
 
     /// Runs one command or batch, unless its request id is known.
@@ -117,4 +143,13 @@ pub(super) fn stored_time(store: &ShardStore) -> Result<Time, Fault> {
         return Err(Fault::corrupt("the time of a shard cannot be read"));
     };
     Ok(Time::new(Millis(u64::from_le_bytes(*elapsed)), i64::from_le_bytes(*ahead)))
+}
+
+/// Returns the number in a row, or 0 if there is no such row.
+fn stored_number(store: &ShardStore, key: &[u8]) -> Result<u64, Fault> {
+    let Some(row) = store.get(key)? else { return Ok(0) };
+    row[..]
+        .try_into()
+        .map(u64::from_le_bytes)
+        .map_err(|_| Fault::corrupt("a number of a shard cannot be read"))
 }

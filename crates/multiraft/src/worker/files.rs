@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 use bytes::{Buf as _, Bytes};
 use z4_env::DirLock;
 use z4_machine::{Alarm, Apply, At, Files, Lead, Outcome, Read, Store};
-use z4_types::{Duration, Fault, Index, Kind, Millis, ShardId, Term, Time};
+use z4_types::{Duration, Fault, Index, Kind, Millis, ShardId, Time};
 
 use super::guard::{Counted, Progress};
 use super::outcomes::Outcomes;
@@ -137,9 +137,8 @@ impl Apply for OwnFiles {
     fn end_entry(&mut self, rows: &mut dyn Store, at: &At) -> Result<(), Fault> {
         // Once the machine's digest is in a row, it is part of the digest of the shard.
         let digest = self.once(at.index, |machine| Ok(machine.digest().to_le_bytes().to_vec().into()))?;
-        let head = [at.term.0, at.time.elapsed.0, at.time.ahead_ms().cast_unsigned()].map(u64::to_le_bytes);
         let commands = pack(std::mem::take(&mut self.commands));
-        rows.insert(&key(at.index), &[head.as_flattened(), &digest.answer, &commands].concat());
+        rows.insert(&key(at.index), &[&at.encode()[..], &digest.answer, &commands].concat());
         let [index, time, bytes] = last_sync(rows)?;
         let mut last = [index, time, bytes + std::mem::take(&mut self.bytes)];
         if last[2] >= SYNC_BYTES || at.time.elapsed.since(Millis(time)) >= SYNC_AGE {
@@ -171,8 +170,8 @@ impl Apply for OwnFiles {
             )));
         }
         let mut entries = Vec::new();
-        rows.scan(&key(self.synced.next()), Some(&[COMMANDS + 1]), &mut |key, row| {
-            entries.push(read_commands(&key[1..], row));
+        rows.scan(&key(self.synced.next()), Some(&[COMMANDS + 1]), &mut |_, row| {
+            entries.push(read_commands(row));
             true
         })?;
         for entry in entries {
@@ -206,11 +205,9 @@ fn last_sync(rows: &dyn Read) -> Result<[u64; 3], Fault> {
     }
 }
 
-fn read_commands(mut index: &[u8], row: &[u8]) -> Option<(At, Vec<Bytes>)> {
-    let (mut head, commands) = row.split_at_checked(32)?;
-    let (index, term) = (Index(index.try_get_u64().ok()?), Term(head.get_u64_le()));
-    let time = Time::new(Millis(head.get_u64_le()), head.get_i64_le());
-    Some((At { index, term, time, answered: true }, unpack(Bytes::copy_from_slice(commands))?))
+fn read_commands(mut row: &[u8]) -> Option<(At, Vec<Bytes>)> {
+    let (at, _digest) = (At::take(&mut row, true)?, row.try_get_u64_le().ok()?);
+    Some((at, unpack(Bytes::copy_from_slice(row))?))
 }
 
 fn malformed() -> Fault {

@@ -251,7 +251,7 @@ impl Loaded {
             rows.add_to_digest(std::mem::take(&mut self.machine.hash));
         }
         if let Some(takeover) = z4_consensus::Takeover::of(entry) {
-            self.machine.renew(&mut MachineRows(&mut *rows), takeover.renewal)?;
+            self.executor.renew(&mut self.machine, rows, takeover.renewal)?;
         }
         rows.set_applied(entry.index, entry.term);
         Ok((rows.digest(), executed))

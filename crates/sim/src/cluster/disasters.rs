@@ -4,7 +4,7 @@
 //! itself, and judges only the outcome: all replicas are equal and well-formed, and have every confirmed task of which a copy was left.
 //!
 //! # Not here
-//! - Rot right after a power cut. In the last batch of the log it looks like a torn write, and can lose tasks (ADR-0037).
+//! - Rot in a batch that was written within 50 ms of a power cut. It looks like a torn write (ADR-0037).
 //! - The calls with which a host leads a rescue, and the fence on the peer port. This scenario takes the same steps on the drivers;
 //!   `cargo xtask real disasters` uses real programs.
 
@@ -105,9 +105,21 @@ impl Run {
     }
 
     fn damage(&mut self, at: usize) -> Checked {
-        self.world.nodes[at].disk.kill();
-        self.world.nodes[at].shell = None;
-        self.world.net.forget(&Swarm::host(at));
+        if self.world.rng.chance(1, 2) {
+            // A real host seals its log when it has been idle for 50 ms.
+            self.until("the log is idle", |run| !run.driver(at).is_writing())?;
+            self.world.nodes[at]
+                .shell
+                .as_mut()
+                .expect("it is up")
+                .seal()
+                .map_err(|fault| ended(at, fault))?;
+            self.stop(at);
+        } else {
+            self.world.nodes[at].disk.kill();
+            self.world.nodes[at].shell = None;
+            self.world.net.forget(&Swarm::host(at));
+        }
         self.world.nodes[at].disk.restart();
         for _ in 0..=self.world.rng.below(4) {
             let kind = if self.world.rng.chance(1, 2) { "wal" } else { "runs" };
@@ -125,6 +137,11 @@ impl Run {
             (self.world.nodes[1].disk.copy(self.world.rng.next_u64()), self.confirmed.clone());
         self.start(1)?;
         self.push()?;
+        self.until("the first host has the tasks", |run| {
+            run.tasks_on(0, &run.confirmed.clone()) == run.confirmed
+        })?;
+        // It writes its commit index two ticks after its last entry.
+        (0..50).try_for_each(|_| self.step())?;
         [0, 1].into_iter().for_each(|at| self.stop(at));
         let of_first = std::mem::replace(&mut self.confirmed, common);
         self.world.nodes[1].disk = old;
@@ -133,11 +150,9 @@ impl Run {
         [1, 2].into_iter().try_for_each(|at| self.start(at))?;
         self.push()?;
         self.start(0)?;
-        // A host that has not stored how far its log is committed cannot know better.
+
         let had = &self.tasks_on(0, &of_first) - &self.confirmed;
-        if had.is_empty() {
-            return Ok(());
-        }
+        ensure!(!had.is_empty(), "P14", "a power cut has made a host forget what is committed");
         self.until("the fork is noticed", |run| {
             run.survivors().iter().filter(|copy| copy.shard == TASKS && copy.trouble.is_some()).count() >= 2
         })?;

@@ -16,12 +16,11 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use z4_consensus::Membership;
 use z4_env::disk::Faults as DiskFaults;
-use z4_env::{Disk, OpenMode, Rng};
+use z4_env::{Disk, Rng};
 use z4_host::{Config, Error};
 use z4_registry::{Command, Refusal, Registry};
 use z4_store::Store;
@@ -289,14 +288,13 @@ fn write_directories(
         spares: config.sizes.spare_segments,
     };
     Wal::open(Arc::clone(disk), log, &BTreeMap::new()).map_err(|error| error.to_string())?;
-    let identity = format!(
-        "z4 host directory\nformat = 1\ncluster = {}\ncluster_name = {}\nhost = {}\ninstance = {instance:016x}\n",
-        registry.cluster, config.cluster_name, config.host
-    );
-    for dir in [&config.peer_dir, &config.data_dir] {
-        write_identity(&**disk, dir, &identity).map_err(said)?;
-    }
-    Ok(())
+    let identity = z4_host::Identity {
+        cluster: registry.cluster,
+        cluster_name: config.cluster_name.clone(),
+        host: config.host.clone(),
+        instance,
+    };
+    z4_host::write_identity(config, &**disk, &identity).map_err(|error| error.to_string())
 }
 
 fn write_record(store: &Store, registry: &Registry, replica: u64) -> Result<(), z4_store::Error> {
@@ -310,14 +308,4 @@ fn write_record(store: &Store, registry: &Registry, replica: u64) -> Result<(), 
     local.set_conf([head.as_flattened(), &record, &[0; 4], &registry.encode()].concat());
     let frozen: Vec<_> = shard_store.freeze().into_iter().chain(local.freeze()).collect();
     store.checkpoint(&frozen).map(drop)
-}
-
-fn write_identity(disk: &dyn Disk, dir: &Path, identity: &str) -> io::Result<()> {
-    let staged = dir.join("HOST.new");
-    let file = disk.open(&staged, OpenMode::CreateOrOpen)?;
-    file.set_len(0)?;
-    file.write_all_at(identity.as_bytes(), 0)?;
-    file.sync_data()?;
-    disk.rename(&staged, &dir.join("HOST"))?;
-    disk.sync_dir(dir)
 }

@@ -99,7 +99,7 @@ impl History {
         let now = commands.time.elapsed.max(self.last.1);
         self.last = (entry.term, now);
         let at =
-            At { index, term: entry.term, time: Time::new(now, commands.time.ahead_ms()), answered: false };
+            At { index, term: entry.term, time: Time::new(now, commands.time.ahead_ms()), ..At::default() };
         for command in commands {
             let Logged { request: id, command: bytes, .. } = command.expect("a replica has read the entry");
             let command = Command::decode(&bytes).expect("a replica has read the command");

@@ -12,8 +12,8 @@ pub(in crate::real) async fn disasters(programs: &Path) -> Result<()> {
     let start = async |voters: &str| Cluster::start(programs, 3, &[("Z4_REPLICATION", voters.into())]).await;
     let ended = tokio::join!(
         async {
-            new_addresses(start("3").await?).await?;
-            new_addresses(start("1").await?).await
+            new_addresses(start("3").await?, true).await?;
+            new_addresses(start("1").await?, false).await
         },
         async { old_disk(start("3").await?).await },
         async { lost_majority(start("3").await?).await },
@@ -25,7 +25,7 @@ pub(in crate::real) async fn disasters(programs: &Path) -> Result<()> {
     Ok(())
 }
 
-async fn new_addresses(mut cluster: Cluster) -> Result<()> {
+async fn new_addresses(mut cluster: Cluster, loses_disk: bool) -> Result<()> {
     let confirmed = push(&cluster.client()?, 100).await?;
     cluster.servers.iter_mut().try_for_each(|server| server.kill())?;
     let ports = [(); 3].map(|()| Port::reserve());
@@ -38,6 +38,13 @@ async fn new_addresses(mut cluster: Cluster) -> Result<()> {
         server.set("Z4_INITIAL_PEERS", peers.join(","));
     }
     cluster.servers.start().await?;
+    if loses_disk {
+        cluster.settled().await?;
+        cluster.servers[2].kill()?;
+        std::fs::remove_dir_all(cluster.folder(2))?;
+        cluster.servers[2].start()?;
+        cluster.servers[2].serving(z4_testkit::PATIENCE).await?;
+    }
     cluster.has(&[confirmed, push(&cluster.client()?, 1).await?].concat()).await?;
     say!("all hosts have new addresses, and have found each other");
     Ok(())
