@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use prost::Message as _;
 use tonic_prost_build::{Config, configure};
 
-const FILES: [&str; 10] = [
+const FILES: [&str; 11] = [
     "z4/v1/tasks.proto",
     "z4/v1/queues.proto",
     "z4/v1/schedules.proto",
@@ -18,13 +18,17 @@ const FILES: [&str; 10] = [
     "z4/v1/sql.proto",
     "z4/v1/access.proto",
     "z4/v1/recovery.proto",
+    "z4/v1/upgrades.proto",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
     let mut descriptors = protox::compile(FILES, ["proto"])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?).join("z4.v1.bin");
-    std::fs::write(out, descriptors.encode_to_vec())?;
+    std::fs::write(&out, descriptors.encode_to_vec())?;
+    let keda = protox::compile(["keda.proto"], ["proto"])?;
+    std::fs::write(out.with_file_name("keda.bin"), keda.encode_to_vec())?;
+    descriptors.file.extend(keda.file);
     descriptors.file.extend(protox::compile(["etcd.proto"], ["proto"])?.file);
     // Requests must know the names of their types. With these, a host finds the method when it forwards a request.
     let mut config = Config::new();

@@ -1,9 +1,9 @@
-//! `cargo xtask real`: runs real programs that were written for etcd against three hosts of z4.
+//! `cargo xtask real`: trials with real processes, real faults, and the real programs that people use with z4.
 //!
 //! An imitation of a program can pass where the program fails, because we write the imitation and the server from the
 //! same beliefs. So these trials use the programs themselves. Each trial does what once showed a fault in z4.
 //!
-//! A trial can be wrong too. With `--etcd` it runs against three members of a real etcd, where it must pass as well.
+//! A trial can be wrong too. With `--etcd`, one for a client of etcd runs against three members of a real etcd, where it must pass as well.
 //!
 //! The programs are installed on first use, by `xtask/real-programs/install`. If that fails, the trial fails.
 //!
@@ -21,20 +21,24 @@ use store::Store;
 
 mod coredns;
 mod gateway;
+mod helm;
 mod json;
 mod kubernetes;
 mod monitoring;
 mod patroni;
+mod pushers;
 mod recovery;
+mod report;
 mod secured;
 mod store;
 mod tools;
+mod upgrade;
 
 /// Options of `real`.
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
     /// The trials to run.
-    #[arg(default_values = ["gateway", "coredns", "secured", "json", "monitoring", "patroni", "kubernetes", "migration", "damage", "disasters", "backup"])]
+    #[arg(default_values = ["gateway", "coredns", "secured", "json", "monitoring", "patroni", "kubernetes", "migration", "damage", "disasters", "backup", "upgrade", "releases"])]
     trials: Vec<Trial>,
     /// Use a real etcd instead of z4, to check the trials themselves.
     #[arg(long, conflicts_with = "programs")]
@@ -46,6 +50,15 @@ pub(crate) struct Arguments {
     /// For backup: five million tasks.
     #[arg(long)]
     long: bool,
+    /// For report: how long to make faults.
+    #[arg(long, default_value_t = 1)]
+    minutes: u64,
+    /// For report: plant a bug, to see the report fail. The hosts skip fsync.
+    #[arg(long)]
+    skip_fsync: bool,
+    /// Set by `in_namespaces`.
+    #[arg(long, hide = true)]
+    is_isolated: bool,
     #[command(flatten)]
     programs: Programs,
 }
@@ -76,6 +89,16 @@ enum Trial {
     Backup,
     /// Measure what the scrub costs pushes. Use it with a release build.
     Scrub,
+    /// Upgrade three hosts under load. With --long, to a build with new formats, back, and forward again.
+    Upgrade,
+    /// Read the recorded data and backups of all releases.
+    Releases,
+    /// Record the data and a backup of this release.
+    Record,
+    /// Install, upgrade and scale the Helm chart on a real kubelet. Needs root and Docker.
+    Helm,
+    /// The report card: check tasks and keys under all kinds of faults. Needs root.
+    Report,
 }
 
 /// Runs the trials, each with a new cluster. A failed trial does not stop the others.
@@ -96,6 +119,14 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
             continue;
         }
         let (name, began) = (format!("{trial:?}").to_lowercase(), Instant::now());
+        if let (Trial::Helm | Trial::Report, Some(programs), false) = (trial, &z4, arguments.is_isolated) {
+            let needed = if *trial == Trial::Helm { helm::TOOLS } else { report::TOOLS };
+            needed.iter().try_for_each(|tool| tools::install(tool).map(drop))?;
+            let has_passed =
+                run_until_signal(in_namespaces(&name, programs, arguments))?.context("interrupted")?;
+            failed.extend((!has_passed).then_some(name));
+            continue;
+        }
         say!("== {name}, against {}", if arguments.etcd { "etcd" } else { "z4" });
         let work = async {
             let programs = z4.as_deref().unwrap_or(Path::new(""));
@@ -106,6 +137,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
                 Trial::Disasters => recovery::disasters(programs).await,
                 Trial::Backup => recovery::backup(programs, arguments.long).await,
                 Trial::Scrub => recovery::scrub(programs).await,
+                Trial::Upgrade => upgrade::run(programs, arguments.long).await,
+                Trial::Releases => recovery::releases(programs).await,
+                Trial::Record => recovery::record(programs).await,
+                Trial::Helm => helm::run(programs).await,
+                Trial::Report => report::run(programs, arguments.minutes, arguments.skip_fsync).await,
                 _ => with_store(*trial, z4.as_deref(), arguments).await,
             }
         };
@@ -137,4 +173,22 @@ async fn with_store(trial: Trial, z4: Option<&Path>, arguments: &Arguments) -> R
         _ => unreachable!("it starts its own hosts"),
     }?;
     store.check()
+}
+
+/// Runs a trial with a network, mounts and processes of its own, which all end with it. Returns whether it has passed.
+async fn in_namespaces(trial: &str, programs: &Path, arguments: &Arguments) -> Result<bool> {
+    ensure!(rustix::process::geteuid().is_root(), "{trial} mounts file systems, so run it as root");
+    let (folder, mut command) = (tempfile::tempdir()?, tokio::process::Command::new("unshare"));
+    command.args("--net --mount --uts --pid --fork --kill-child --mount-proc sh -ec".split(' '));
+    command
+        .args([r#"ip link set lo up; mount -t tmpfs z4 /dev/shm; "$@"; exit"#, "sh"])
+        .arg(std::env::current_exe()?);
+    command
+        .args(["real", trial, "--is-isolated", "--minutes", &arguments.minutes.to_string(), "--programs"])
+        .arg(programs);
+    command
+        .args(arguments.skip_fsync.then_some("--skip-fsync"))
+        .env("TMPDIR", folder.path())
+        .kill_on_drop(true);
+    Ok(command.status().await?.success())
 }

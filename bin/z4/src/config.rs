@@ -20,12 +20,15 @@ mod flags;
 mod keys;
 mod resolve;
 mod settings;
+mod short;
 #[cfg(test)]
 mod tests;
 mod value;
 
 pub(crate) use error::Error;
-pub(crate) use file::parse_file;
+pub(crate) use file::{parse_file, parse_members};
 pub(crate) use flags::Flags;
 pub(crate) use resolve::{Resolved, resolve};
 pub(crate) use settings::Settings;
+pub(crate) use short::Short;
+pub(crate) use value::Raw;

@@ -43,6 +43,9 @@ enum Verb {
         /// The shell, such as bash
         shell: clap_complete::Shell,
     },
+    /// Write the manual pages into a folder, for packages
+    #[command(name = "__manual", hide = true)]
+    Manual { folder: std::path::PathBuf },
 }
 
 fn main() -> ExitCode {
@@ -61,6 +64,10 @@ fn main() -> ExitCode {
         Verb::Secret(arguments) => ("secret", secret::run(&arguments)),
         Verb::Demo(arguments) => ("demo", demo::run(&arguments)),
         Verb::Completions { shell } => ("completions", completions(shell)),
+        Verb::Manual { folder } => (
+            "manual",
+            clap_mangen::generate_to(Cli::command(), folder).map(|()| ExitCode::SUCCESS).map_err(Into::into),
+        ),
     };
     result.unwrap_or_else(|error| {
         eprintln!("z4 {name}: {error:#}");

@@ -25,7 +25,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result};
 use z4_testkit::say;
 
-use crate::config::{Error, Flags, Resolved, Settings, parse_file, resolve};
+use crate::config::{Error, Flags, Raw, Resolved, Settings, Short, parse_file, parse_members, resolve};
 pub(crate) use backups::Backups;
 pub(crate) use run::Signals;
 
@@ -42,13 +42,16 @@ const USAGE: u8 = 2;
   Z4_PEER_ID=a z4 server -c z4.toml                  settings from a file, with lower-case names: service_port = 6355
   z4 server --peer-id a --check-config               show the settings and where they come from
   z4 server --peer-id a --service-port 0 --print-ports
+  z4 server --port 9000 --remote-port 9001 --remote-port 9002
+                                                     one of three hosts on this machine
+  z4 server -c cluster.conf --id 0 -s DIR            the same with {\"cluster\": {\"0\": [\"127.0.0.1\", 9000], …}}
 
 A flag overrides the environment variable, and both override the file. SIGTERM, SIGINT and SIGHUP stop the server
 properly within ten seconds. A second signal stops it at once.
 
 Exit code: 0 stopped by a signal, 1 could not start, 2 wrong configuration, 3 stopped because of an error; see the log.")]
 pub(crate) struct Arguments {
-    /// Configuration file: TOML, or JSON if its name ends in .json. Example: -c /etc/z4.toml
+    /// Configuration file: TOML or JSON. Example: -c /etc/z4.toml
     #[arg(short = 'c', long = "config", value_name = "FILE")]
     config: Option<PathBuf>,
     /// Print the resulting configuration as JSON, with the source of each setting, and exit
@@ -62,6 +65,8 @@ pub(crate) struct Arguments {
     exit_with_stdin: bool,
     #[command(flatten)]
     flags: Flags,
+    #[command(flatten)]
+    short: Short,
 }
 
 /// Runs the server until it is stopped or fails.
@@ -106,12 +111,25 @@ fn load(arguments: &Arguments) -> Result<Resolved, Error> {
     let environment: BTreeMap<String, String> = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();
-    let Some(path) = &arguments.config else { return resolve(&arguments.flags.0, &environment, None) };
-    let shown = path.display().to_string();
-    let text = std::fs::read_to_string(path).map_err(|error| Error::File {
-        path: shown.clone(),
-        problem: format!("cannot read the file: {error}"),
-    })?;
-    let table = parse_file(&shown, &text)?;
-    resolve(&arguments.flags.0, &environment, Some((&shown, &table)))
+    let (mut flags, mut table, mut members, mut shown) =
+        (arguments.flags.0.clone(), BTreeMap::new(), None, "--port".to_owned());
+    if let Some(path) = &arguments.config {
+        shown = path.display().to_string();
+        let text = std::fs::read_to_string(path).map_err(|error| Error::File {
+            path: shown.clone(),
+            problem: format!("cannot read the file: {error}"),
+        })?;
+        table = parse_file(&shown, &text)?;
+        members = table.remove("cluster").map(|_| parse_members(&shown, &text)).transpose()?;
+    }
+    for (key, value) in
+        arguments.short.expand(members, flags.get("peer_id").or(environment.get("Z4_PEER_ID")))?
+    {
+        if arguments.short.is_flag(&key) {
+            flags.entry(key).or_insert(value);
+        } else {
+            table.entry(key).or_insert(Raw::Text(value));
+        }
+    }
+    resolve(&flags, &environment, Some((&shown, &table)))
 }

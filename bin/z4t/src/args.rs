@@ -37,7 +37,7 @@ use crate::time::parse_span;
 pub(crate) use access::{Audit, QuotaFlags, RoleVerb, Targets, UserCreate, UserVerb};
 pub(crate) use connection::{ConnectionFlags, ContextVerb};
 pub(crate) use consume::Consume;
-pub(crate) use host::{HostAdd, HostDrain, HostRemove, HostVerb};
+pub(crate) use host::{HostAdd, HostDrain, HostKeep, HostRemove, HostVerb, UpgradeVerb};
 pub(crate) use insights::{HistorySpan, Period, QueueForecast, QueueStats, Search};
 pub(crate) use kv::{KeyVerb, KvRead, KvScan, KvSet, KvVerb, KvWatch};
 pub(crate) use placement::{PlacementFlags, Rule};
@@ -147,6 +147,10 @@ Examples:
     /// Go on after a majority of the hosts is lost for good
     #[command(subcommand, after_help = "Example:\n  z4t rescue plan")]
     Rescue(RescueVerb),
+
+    /// Show, hold or finish an upgrade
+    #[command(subcommand, after_help = "Example:\n  z4t upgrade status")]
+    Upgrade(UpgradeVerb),
 
     /// Create users, give them roles, tokens and quotas, and remove them
     #[command(subcommand, visible_alias = "users", after_help = "Example:\n  z4t user list")]

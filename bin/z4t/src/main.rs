@@ -39,6 +39,15 @@ fn main() -> ExitCode {
         let lines = args::examples().into_iter().map(|(of, example)| format!("{of}\t{example}"));
         return finish(output::lines(&lines.collect::<Vec<_>>().join("\n")));
     }
+    if let [_, word, folder] = &args[..]
+        && word == "__manual"
+    {
+        // For packages.
+        return finish(
+            clap_mangen::generate_to(args::command(), folder)
+                .map_err(|error| Failure::Failed(error.to_string())),
+        );
+    }
     match args::parse(args) {
         Ok(cli) => finish(run(verbs::run(cli))),
         Err(message) => {

@@ -15,6 +15,7 @@ mod exec;
 mod follow;
 mod health;
 mod host_drain;
+mod host_keep;
 mod host_list;
 mod host_tag;
 mod info;
@@ -77,6 +78,7 @@ mod task_search;
 mod task_tail;
 mod task_update;
 mod task_wait;
+mod upgrade;
 mod user;
 mod user_certificate;
 mod version;
@@ -128,6 +130,11 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
         }
         Verb::Host(HostVerb::Drain(drain)) => host_drain::drain(&z4, drain).await,
         Verb::Host(HostVerb::Undrain { host }) => host_drain::undrain(&z4, &host).await,
+        Verb::Upgrade(verb) => upgrade::run(&z4, verb).await,
+        Verb::Host(HostVerb::CanStop { host, wait }) => {
+            upgrade::can_stop(&z4, host.unwrap_or_default(), wait.unwrap_or_default()).await
+        }
+        Verb::Host(HostVerb::Keep(keep)) => host_keep::run(&z4, keep).await,
         Verb::Host(HostVerb::List) => host_list::run(&z4).await,
         Verb::Host(HostVerb::Tag { host, set, remove }) => host_tag::tag(&z4, &host, set, remove).await,
         Verb::Host(HostVerb::Grace { grace }) => host_tag::grace(&z4, grace).await,

@@ -1,6 +1,7 @@
-//! The calls of `z4.v1.Recovery`, for tools such as `z4t`. They take its messages as they are.
+//! The calls of `z4.v1.Recovery` and `z4.v1.Upgrades`, for tools such as `z4t`. They take the messages as they are.
 
 use z4_proto::v1::recovery_client::RecoveryClient;
+use z4_proto::v1::upgrades_client::UpgradesClient;
 use z4_proto::{MESSAGE_BYTES_MAX, v1};
 
 use crate::call::Again;
@@ -8,12 +9,12 @@ use crate::endpoints::About;
 use crate::{Client, Error};
 
 macro_rules! calls {
-    ($($name:ident($request:ident) -> $answer:ident;)*) => {
+    ($service:ident: $($name:ident($request:ident) -> $answer:ident;)*) => {
         impl Client {$(
             #[doc = concat!("Sends a [`v1::", stringify!($request), "`].\n\n# Errors\nAn error of any kind.")]
             pub async fn $name(&self, request: v1::$request) -> Result<v1::$answer, Error> {
                 let send = |channel, request| async move {
-                    RecoveryClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).$name(request).await
+                    $service::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).$name(request).await
                 };
                 self.call(About::Nothing, Again::Always, request, send).await
             }
@@ -22,6 +23,7 @@ macro_rules! calls {
 }
 
 calls! {
+    RecoveryClient:
     scrub(ScrubRequest) -> ScrubResponse;
     rescue(RescueRequest) -> RescueResponse;
     begin_backup(BeginBackupRequest) -> BeginBackupResponse;
@@ -33,4 +35,12 @@ calls! {
     release_restore(ReleaseRestoreRequest) -> ReleaseRestoreResponse;
     export_tasks(ExportTasksRequest) -> ExportTasksResponse;
     import_tasks(ImportTasksRequest) -> ImportTasksResponse;
+}
+
+calls! {
+    UpgradesClient:
+    can_stop(CanStopRequest) -> CanStopResponse;
+    get_upgrade(UpgradeRequest) -> UpgradeState;
+    hold_upgrade(UpgradeRequest) -> UpgradeState;
+    finish_upgrade(UpgradeRequest) -> UpgradeState;
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use z4_host::{Error, Placement, Tags};
-use z4_registry::Command;
+use z4_registry::{Command, UpgradeCommand};
 use z4_types::{HostId, ShardId};
 
 use crate::host::Handle;
@@ -65,6 +65,17 @@ impl Handle {
         self.0
             .operate(Command::SetGrace { grace_ms: u64::try_from(grace.as_millis()).unwrap_or(u64::MAX) })
             .await
+    }
+
+    /// Lets the cluster use the versions that all hosts run, instead of waiting a day. Older builds are refused from then on.
+    /// Fails if a host is down or has an older build.
+    pub async fn finish_upgrade(&self) -> Result<(), Error> {
+        self.0.operate(Command::Upgrade(UpgradeCommand::Finish)).await
+    }
+
+    /// Keeps upgrades from finishing by themselves, until [`Handle::finish_upgrade`].
+    pub async fn hold_upgrade(&self) -> Result<(), Error> {
+        self.0.operate(Command::Upgrade(UpgradeCommand::Hold)).await
     }
 
     /// Makes the voter on host `to` the leader of `shard`, and waits until it leads. The balancing of leaders may move the

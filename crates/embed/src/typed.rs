@@ -19,7 +19,7 @@ use z4_types::{Fault, Kind, Millis, Time};
 /// [`Shard::typed`](crate::Shard::typed). The documentation of the crate has an example.
 ///
 /// The rules of [`Apply`] hold here too. In particular, equal values must have equal JSON on every replica: use
-/// `BTreeMap` instead of `HashMap`. And send a new kind of command only when all hosts run a build that knows it.
+/// `BTreeMap` instead of `HashMap`. And raise [`Typed::version`] when you add a command, or a field of one.
 pub trait Typed: Send + 'static {
     /// What callers propose.
     type Command: Serialize + DeserializeOwned;
@@ -54,6 +54,16 @@ pub trait Typed: Send + 'static {
     /// Only pass on the faults of `table`.
     fn alarm(&self, _table: &Table<'_>, _lead: &Lead) -> Result<Option<(Millis, Self::Command)>, Fault> {
         Ok(None)
+    }
+
+    /// Returns the newest version of the machine that this build can run. See [`Apply::version`].
+    fn version() -> u32 {
+        1
+    }
+
+    /// Returns the version that has introduced `command`. See [`Apply::since`].
+    fn since(_command: &Self::Command) -> u32 {
+        1
     }
 
     /// Returns whether `command` can take disk space for good. If so, it is refused while the disk is full.
@@ -146,6 +156,14 @@ impl<'a, E> Context<'a, E> {
 impl<M: Typed> Apply for Json<M> {
     fn check(command: &Bytes) -> Result<(), String> {
         decode::<M::Command>(command).map(drop)
+    }
+
+    fn version() -> u32 {
+        M::version()
+    }
+
+    fn since(command: &Bytes) -> u32 {
+        decode(command).map_or(1, |command| M::since(&command))
     }
 
     fn apply(&mut self, rows: &mut dyn Store, at: &At, command: &Bytes) -> Result<Outcome, Fault> {

@@ -10,6 +10,8 @@
 
 mod form;
 
+pub use form::erase;
+
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
@@ -338,6 +340,11 @@ fn find(config: &Config, disk: &dyn Disk, absent: Absent) -> Result<Contents, Bo
     for (dir, found) in [(&config.data_dir, &data), (&config.peer_dir, &peer)] {
         if let Some(found) = found {
             identity::check(dir, found, &config.host, &config.cluster_name)?;
+            config
+                .machines
+                .versions()
+                .can_run(&found.required)
+                .map_err(|needed| BootError::TooOld { dir: dir.clone(), needed })?;
         }
     }
     if let Some((dir, good)) = damaged.zip(data.as_ref()) {

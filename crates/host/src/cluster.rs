@@ -31,6 +31,7 @@ mod leaving;
 mod recovery;
 mod replicas;
 mod strangers;
+mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -217,6 +218,7 @@ impl Cluster {
         let mut helpers = tokio::task::JoinSet::new();
         helpers.spawn(recovery::keep_in_touch(Weak::clone(&this)));
         helpers.spawn(recovery::report_incidents(Weak::clone(&this)));
+        helpers.spawn(upgrade::follow(Weak::clone(&this)));
         let mut refreshing = None;
         for pass in 0_u32.. {
             let Some(cluster) = this.upgrade().filter(|cluster| !cluster.is_stopped()) else { return };
@@ -366,6 +368,12 @@ impl Cluster {
                 Err(Error::Peer(Kind::Invalid, "this host belongs to another cluster".into()))
             };
         }
+        let required = registry.upgrade.wanted.clone();
+        self.config
+            .machines
+            .versions()
+            .can_run(&required)
+            .map_err(|needed| Error::Peer(Kind::Unsupported, format!("this cluster needs {needed}")))?;
         let own = &self.config.host;
         let shard = ShardId(0);
         let replicas = if forms {
@@ -384,7 +392,7 @@ impl Cluster {
                 self.config.first_registry().map(|first| records::late_replicas(&first, &registry, own));
             [joined].into_iter().chain(late.unwrap_or_default()).collect()
         };
-        let identity = Identity { cluster: registry.cluster, ..self.identity.clone() };
+        let identity = Identity { cluster: registry.cluster, required, ..self.identity.clone() };
         // The records come first and the identity last. If the host crashes in between, it starts again as one
         // without a cluster.
         let cluster = registry.cluster;

@@ -278,16 +278,13 @@ pub enum BootError {
         /// The directory that has no data.
         missing: PathBuf,
     },
-    /// The directory was written by a newer version.
-    #[error("{} has data format {found}, but this version only knows formats up to {known}; run the version that wrote it, or a newer one",
-        .dir.display())]
-    NewerFormat {
+    /// The directory has been upgraded beyond what this program can run.
+    #[error("{} has been upgraded and needs {needed}; this program is too old, and has changed nothing", .dir.display())]
+    TooOld {
         /// The directory.
         dir: PathBuf,
-        /// The version of the directory's data format.
-        found: u32,
-        /// The newest format version that this program can read.
-        known: u32,
+        /// The program that can run it.
+        needed: String,
     },
     /// The operating system has returned an error for a file or directory.
     #[error("{} cannot be used: {error}", .path.display())]

@@ -5,15 +5,14 @@
 //! it is missing, the host had not started yet, and has not promised to keep anything. Its last line is a checksum, and a damaged
 //! file is replaced by the one in the other directory.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use z4_env::{Disk, OpenMode};
-use z4_types::{ClusterId, HostId};
+use z4_registry::Versions;
+use z4_types::{ClusterId, HostId, ShardKind};
 
 use crate::error::{BootError, START_EMPTY};
 
-/// The version of the format of the data directories. This program writes this version, and cannot read newer ones.
-pub(crate) const FORMAT: u32 = 1;
 const FILE: &str = "HOST";
 const FIRST_LINE: &str = "z4 host directory";
 
@@ -29,6 +28,8 @@ pub struct Identity {
     /// The instance id of the data directory. It is random and not 0. If a host gets a new disk, it gets a new
     /// instance id.
     pub instance: u64,
+    /// What a program must be able to run to use the directories.
+    pub required: Versions,
 }
 
 impl Identity {
@@ -60,11 +61,14 @@ pub(crate) fn write(disk: &dyn Disk, dir: &Path, identity: &Identity) -> Result<
             return Err(BootError::Name { what, name: name.clone() });
         }
     }
-    let text = format!(
-        "{FIRST_LINE}\nformat = {FORMAT}\ncluster = {}\ncluster_name = {}\nhost = {}\ninstance = {:016x}\n",
+    let mut text = format!(
+        "{FIRST_LINE}\ncluster = {}\ncluster_name = {}\nhost = {}\ninstance = {:016x}\n",
         identity.cluster, identity.cluster_name, identity.host, identity.instance
     );
-    let text = text.clone() + &check_line(&text);
+    let Versions { number, release, machines } = &identity.required;
+    text.extend((*number > 0).then(|| format!("version = {number}\nrelease = {release}\n")));
+    text.extend(machines.iter().map(|(kind, version)| format!("machine.{kind} = {version}\n")));
+    text += &check_line(&text);
     let path = dir.join(FILE);
     let staged = dir.join("HOST.new");
     let io = |error| BootError::Io { path: path.clone(), error };
@@ -128,7 +132,6 @@ fn check_line(text: &str) -> String {
 }
 
 fn parse(path: &Path, text: &str) -> Result<Identity, BootError> {
-    let dir: PathBuf = path.parent().unwrap_or(path).into();
     let unreadable =
         |why: &str| BootError::Corrupt(format!("{} cannot be read: {why}; {START_EMPTY}", path.display()));
     if text.rfind("check = ").is_none_or(|at| text[at..] != check_line(&text[..at])) {
@@ -138,24 +141,26 @@ fn parse(path: &Path, text: &str) -> Result<Identity, BootError> {
     if lines.next() != Some(FIRST_LINE) {
         return Err(unreadable("its first line is not that of a HOST file"));
     }
-    let (mut format, mut cluster, mut cluster_name, mut host, mut instance) = (None, None, None, None, None);
+    let mut required = Versions::default();
+    let (mut cluster, mut cluster_name, mut host, mut instance) = (None, None, None, None);
     for line in lines {
         match line.split_once(" = ") {
-            Some(("format", value)) => format = value.parse::<u32>().ok(),
+            Some(("version", value)) => required.number = value.parse().unwrap_or(u32::MAX),
+            Some(("release", value)) => required.release = value.into(),
             Some(("cluster", value)) => cluster = u128::from_str_radix(value, 16).ok(),
             Some(("cluster_name", value)) => cluster_name = Some(value.to_owned()),
             Some(("host", value)) => host = Some(value.to_owned()),
             Some(("instance", value)) => instance = u64::from_str_radix(value, 16).ok(),
-            _ => {}
+            Some((key, value)) => {
+                let kind = key.strip_prefix("machine.").and_then(|kind| ShardKind::new(kind).ok());
+                required.machines.extend(kind.zip(value.parse().ok()));
+            }
+            None => {}
         }
-    }
-    let found = format.ok_or_else(|| unreadable("it has no format"))?;
-    if found > FORMAT {
-        return Err(BootError::NewerFormat { dir, found, known: FORMAT });
     }
     match (cluster, cluster_name, host, instance) {
         (Some(cluster), Some(cluster_name), Some(host), Some(instance)) => {
-            Ok(Identity { cluster: ClusterId(cluster), cluster_name, host: HostId(host), instance })
+            Ok(Identity { cluster: ClusterId(cluster), cluster_name, host: HostId(host), instance, required })
         }
         _ => Err(unreadable("the cluster, the host or the instance is missing")),
     }

@@ -41,7 +41,7 @@ mod routing;
 mod running;
 mod start;
 
-pub use boot::{Boot, boot, write_identity};
+pub use boot::{Boot, boot, erase, write_identity};
 pub use budget::{Budget, Permit};
 pub use call_counts::CallCounts;
 pub use clocks::PeerClock;

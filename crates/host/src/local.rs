@@ -18,7 +18,7 @@ use std::sync::{Arc, PoisonError};
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use z4_env::Clock;
-use z4_machine::{Apply as _, LongQuery};
+use z4_machine::LongQuery;
 use z4_multiraft::{
     Answer, Applied, Driver, Fault, Input, MachineRows, Mode, Proposal, Replicated, Runner, Unasked, unpack,
 };
@@ -173,14 +173,36 @@ impl LocalReplicas {
         answer.map_err(|why| Error::from_unanswered(why, shard))
     }
 
+    /// Refuses a command that needs a later version than the cluster has. The caller's host checks this too, because a leader with
+    /// the old build may overlook a new field.
+    pub(crate) fn check_version(&self, shard: ShardId, command: &Bytes, is_batch: bool) -> Result<(), Error> {
+        let registry = self.registry();
+        let Some(kind) = registry.shard(shard).map(|shard| shard.kind) else { return Ok(()) };
+        let current = registry.upgrade.current.of(kind);
+        let Some(Check { since, .. }) = self.machines.check(kind).filter(|own| own.version > current) else {
+            return Ok(());
+        };
+        let commands =
+            if is_batch { unpack(command.clone()).unwrap_or_default() } else { vec![command.clone()] };
+        let Some(needed) = commands.iter().map(since).max().filter(|needed| *needed > current) else {
+            return Ok(());
+        };
+        let why = format!(
+            "the command needs version {needed} of {kind}, and the cluster has {current}; upgrade all hosts, and finish the upgrade"
+        );
+        let comes_soon = registry.upgrade.wanted.machines.get(&kind).is_none_or(|wanted| *wanted >= needed);
+        Err(if comes_soon { Error::Peer(Kind::Unavailable, why) } else { Error::BadCall(why) })
+    }
+
     /// Keeps a command that this build does not understand out of the log. One such command refuses its whole batch.
     fn check(&self, shard: ShardId, command: &Bytes, is_batch: bool) -> Result<(), Error> {
+        self.check_version(shard, command, is_batch)?;
         let check = match shard {
-            SHARD => Some(RegistryMachine::check as Check),
+            SHARD => Some(Check::of::<RegistryMachine>()),
             _ => self.registry().shard(shard).and_then(|shard| self.machines.check(shard.kind)),
         };
         // A malformed batch in the log would stop every replica too.
-        let check = check.unwrap_or(|_| Ok(()));
+        let check = |command: &Bytes| check.map_or(Ok(()), |machine| (machine.check)(command));
         let checked = match is_batch {
             true => unpack(command.clone()).ok_or_else(Error::unreadable)?.iter().try_for_each(check),
             false => check(command),

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use z4_multiraft::{Admission, Applied, Fault, Proposal, Refuse, Refused, Replicated, StateMachine};
 use z4_store::{ShardStore, View};
-use z4_types::{Entry, Index, Millis, ShardId, Term, Time};
+use z4_types::{Entry, Index, Millis, ShardId, Term, Time, VersionGate};
 
 use crate::error::Error;
 
@@ -41,7 +41,7 @@ pub trait NativeKind: Any + Send + Sync {
     ///
     /// # Errors
     /// If storage fails or the rows cannot be understood.
-    fn open(&self, shard: ShardId, store: &ShardStore) -> Result<Box<dyn NativeMachine>, Fault>;
+    fn open(&self, store: &ShardStore, gate: VersionGate) -> Result<Box<dyn NativeMachine>, Fault>;
 }
 
 /// A read of any shard.

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use z4_machine::{Apply, Files};
 use z4_multiraft::Factory;
-use z4_types::{ShardId, ShardKind};
+use z4_registry::Versions;
+use z4_types::{ClusterVersion, ShardId, ShardKind};
 
 use crate::machine::NativeKind;
 
@@ -21,8 +22,19 @@ pub(crate) enum Open {
 /// Creates what the native machines of one kind share. It gets the memory that they may use for deliveries, bytes.
 type NewKind = fn(usize) -> Arc<dyn NativeKind>;
 
-/// Checks a command before it is proposed. See [`Apply::check`].
-pub(crate) type Check = fn(&Bytes) -> Result<(), String>;
+/// What the leader must know about a machine before it proposes a command. [`Apply`] explains the fields.
+#[derive(Clone, Copy)]
+pub(crate) struct Check {
+    pub(crate) check: fn(&Bytes) -> Result<(), String>,
+    pub(crate) version: u32,
+    pub(crate) since: fn(&Bytes) -> u32,
+}
+
+impl Check {
+    pub(crate) fn of<M: Apply>() -> Self {
+        Self { check: M::check, version: M::version(), since: M::since }
+    }
+}
 
 /// The state machines that a host can run. The kind of a shard says which one it needs.
 #[derive(Clone, Default)]
@@ -54,7 +66,11 @@ impl Machines {
         kind: &'static str,
         new: impl Fn(ShardId) -> M + Send + Sync + 'static,
     ) -> Self {
-        self.add(kind, M::check, Open::Threaded(Factory::Rows(Arc::new(move |shard| Box::new(new(shard))))))
+        self.add(
+            kind,
+            Check::of::<M>(),
+            Open::Threaded(Factory::Rows(Arc::new(move |shard| Box::new(new(shard))))),
+        )
     }
 
     /// Adds a state machine that keeps its state in files of its own. Otherwise the same as [`Machines::with`].
@@ -67,7 +83,8 @@ impl Machines {
         kind: &'static str,
         new: impl Fn(ShardId) -> M + Send + Sync + 'static,
     ) -> Self {
-        self.add(kind, M::check, Open::Threaded(Factory::Files(Arc::new(move |shard| Box::new(new(shard))))))
+        let check = Check { check: M::check, version: M::version(), since: M::since };
+        self.add(kind, check, Open::Threaded(Factory::Files(Arc::new(move |shard| Box::new(new(shard))))))
     }
 
     /// Adds a state machine that runs on the thread that all shards share, as z4's key-value store does. This saves two
@@ -83,7 +100,7 @@ impl Machines {
         kind: &'static str,
         new: impl Fn(ShardId) -> M + Send + Sync + 'static,
     ) -> Self {
-        self.add(kind, M::check, Open::Inline(Arc::new(move |shard| Box::new(new(shard)))))
+        self.add(kind, Check::of::<M>(), Open::Inline(Arc::new(move |shard| Box::new(new(shard)))))
     }
 
     /// Adds a kind of native machine. `new` is called each time that the host starts.
@@ -137,7 +154,13 @@ impl Machines {
         self.kinds.keys().copied()
     }
 
-    /// Returns the function that checks the commands for a shard of `kind`, if this program has such a machine.
+    /// Returns the newest versions that this program can run.
+    pub(crate) fn versions(&self) -> Versions {
+        let machines = self.kinds.iter().map(|(kind, (_, check))| (*kind, check.version.max(1)));
+        Versions::new(ClusterVersion::NEWEST, machines.collect())
+    }
+
+    /// Returns how to check the commands for a shard of `kind`, if this program has such a machine.
     pub(crate) fn check(&self, kind: ShardKind) -> Option<Check> {
         self.kinds.get(&kind).map(|(_, check)| *check)
     }

@@ -10,7 +10,7 @@ use std::sync::{Arc, PoisonError};
 use z4_consensus::{Fit, ReadBack};
 use z4_multiraft::{Fault, MachineSetup, Replica, ReplicaConfig, Replicated};
 use z4_store::{Meta, Store};
-use z4_types::{Entry, EntryKind, Index, Kind, ShardId, ShardKind, Term};
+use z4_types::{Entry, EntryKind, Index, Kind, ShardId, ShardKind, Term, VersionGate};
 use z4_wal::{Reader, ShardLog};
 
 use crate::machine::{HostMachine, NativeKind};
@@ -59,23 +59,29 @@ impl Opener {
         }
         let store = self.store.shard(shard)?;
         let mut setup = None;
+        let published = Arc::clone(&self.published);
+        let gate: VersionGate = Arc::new(move || {
+            let current = &published.read().unwrap_or_else(PoisonError::into_inner).upgrade.current;
+            (current.cluster(), current.of(record.kind))
+        });
+        let other = |machine: Replicated| HostMachine::Other(Box::new(machine.with_gate(Arc::clone(&gate))));
         let mut open = |store: &z4_store::ShardStore| {
             Ok::<_, Fault>(match record.kind {
                 kind if self.native.contains_key(&kind) => {
-                    HostMachine::Native(self.native[&kind].open(shard, store)?)
+                    HostMachine::Native(self.native[&kind].open(store, Arc::clone(&gate))?)
                 }
                 ShardKind::REGISTRY => {
                     let machine = Box::new(RegistryMachine::new(&self.published));
-                    HostMachine::Other(Box::new(Replicated::open(machine, store)?))
+                    other(Replicated::open(machine, store)?)
                 }
-                kind => HostMachine::Other(Box::new(match self.machines.open(kind) {
+                kind => other(match self.machines.open(kind) {
                     Open::Inline(new) => Replicated::open(new(shard), store)?,
                     Open::Threaded(factory) => {
                         let dir = self.machines_dir.join(format!("{}-{}", shard.0, record.replica));
                         setup = Some(MachineSetup { factory, store: self.store.clone(), dir });
                         Replicated::threaded(store)?
                     }
-                })),
+                }),
             })
         };
         // With damaged rows, the machine begins without any, and the replica waits for its repair.

@@ -161,6 +161,9 @@ pub(crate) struct Greeting {
     /// Whether the host's program can run task shards.
     #[prost(bool, tag = "4")]
     pub(crate) runs_tasks: bool,
+    /// The newest cluster version that it can run.
+    #[prost(uint32, tag = "5")]
+    pub(crate) version: u32,
 }
 
 /// How full a host's disk is, and for how many seconds some of its state machines have hung.

@@ -88,7 +88,11 @@ impl Host {
         ended: impl FnOnce(&Result<(), Fault>) + Send + 'static,
     ) -> Result<Self, BootError> {
         let (disk, clock) = (Arc::clone(&config.disk), Arc::clone(&config.clock));
-        let config = &fitting(config, &*disk);
+        let mut config = fitting(config, &*disk);
+        if config.initial_peers.iter().all(|(host, _)| *host != config.host) {
+            config.join.extend(config.initial_peers.drain(..).map(|(_, address)| address));
+        }
+        let config = &config;
         if config.task_shards > 0 && !config.machines.has(ShardKind::TASKS) {
             return Err(BootError::Layout(
                 "task shards need their state machine; use z4_service::with_tasks".into(),

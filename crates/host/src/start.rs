@@ -31,7 +31,7 @@ impl Config {
     }
 
     /// Names the hosts that form the cluster together, including this one, each with its address. Give all of them the
-    /// same list, at every start. A host that has lost its disk uses the list to join again.
+    /// same list, at every start. A host that has lost its disk uses the list to join again, and one that is not on it joins too.
     #[must_use]
     pub fn with_peers(
         mut self,

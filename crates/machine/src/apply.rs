@@ -34,6 +34,23 @@ pub trait Apply: Send + 'static {
         Ok(())
     }
 
+    /// Returns the newest version of the machine that this build can run. Raise it when you add a command, or change what one
+    /// writes or answers. Keep the old behaviour while [`At::version`] is lower: hosts with the old build may still be running.
+    fn version() -> u32
+    where
+        Self: Sized,
+    {
+        1
+    }
+
+    /// Returns the version that has introduced `command`. It is refused until the cluster has that version. Alarms are not checked.
+    fn since(_command: &Bytes) -> u32
+    where
+        Self: Sized,
+    {
+        1
+    }
+
     /// Called after the last command of each log entry, for work that is cheaper once for many commands.
     ///
     /// # Errors

@@ -47,6 +47,22 @@ pub trait Files: Send + 'static {
         Ok(())
     }
 
+    /// Returns the newest version of the machine that this build can run. See [`Apply::version`](crate::Apply::version).
+    fn version() -> u32
+    where
+        Self: Sized,
+    {
+        1
+    }
+
+    /// Returns the version that has introduced `command`. See [`Apply::since`](crate::Apply::since).
+    fn since(_command: &Bytes) -> u32
+    where
+        Self: Sized,
+    {
+        1
+    }
+
     /// Answers a question about the current state, including changes that are not synced yet.
     ///
     /// # Errors

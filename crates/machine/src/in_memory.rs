@@ -56,6 +56,22 @@ pub trait Value: Send + 'static {
         Ok(())
     }
 
+    /// Returns the newest version of the machine that this build can run. See [`Apply::version`].
+    fn version() -> u32
+    where
+        Self: Sized,
+    {
+        1
+    }
+
+    /// Returns the version that has introduced `command`. See [`Apply::since`].
+    fn since(_command: &Bytes) -> u32
+    where
+        Self: Sized,
+    {
+        1
+    }
+
     /// Answers a question.
     fn query(&self, now: Time, question: &Bytes) -> Bytes;
 
@@ -181,6 +197,14 @@ impl<V: Value, N: Fn() -> V + Send + 'static> InMemory<V, N> {
 impl<V: Value, N: Fn() -> V + Send + 'static> Apply for InMemory<V, N> {
     fn check(command: &Bytes) -> Result<(), String> {
         V::check(command)
+    }
+
+    fn version() -> u32 {
+        V::version()
+    }
+
+    fn since(command: &Bytes) -> u32 {
+        V::since(command)
     }
 
     fn apply(&mut self, rows: &mut dyn Store, at: &At, command: &Bytes) -> Result<Outcome, Fault> {

@@ -38,7 +38,9 @@ use bytes::Bytes;
 use z4_machine::{Alarm, Apply, Lead, LongQuery};
 use z4_store::ShardStore;
 use z4_types::limits::ENTRY_BYTES_TARGET;
-use z4_types::{Duration, Entry, Fault, Index, Kind, Millis, PlantedBug, RequestId, ShardId, Term, Time};
+use z4_types::{
+    Duration, Entry, Fault, Index, Kind, Millis, PlantedBug, RequestId, ShardId, Term, Time, VersionGate,
+};
 
 use crate::machine::{Admission, Refuse, Refused, StateMachine};
 use entry::EntryBuilder;
@@ -145,6 +147,7 @@ pub struct Replicated {
     shard: ShardId,
     /// The machine, if it runs on the driver's thread.
     inline: Option<(Box<dyn Apply>, Executor)>,
+    gate: VersionGate,
     pub(crate) report: Report,
     /// The questions for a machine on other threads.
     pub(crate) questions: Questions,
@@ -195,6 +198,7 @@ impl Replicated {
         Ok(Self {
             shard: store.id(),
             inline: None,
+            gate: Arc::new(Default::default),
             report: Report::default(),
             questions: Questions::default(),
             now: Millis(0),
@@ -211,6 +215,13 @@ impl Replicated {
             ringing: false,
             rest_until: Millis(0),
         })
+    }
+
+    /// Lets `gate` say which versions new entries have. Without it, they have the first.
+    #[must_use]
+    pub fn with_gate(mut self, gate: VersionGate) -> Self {
+        self.gate = gate;
+        self
     }
 
     /// Returns the shard's id.
@@ -402,7 +413,7 @@ impl StateMachine for Replicated {
         if alarm.is_none() && self.waiting.is_empty() {
             return Ok(None);
         }
-        let mut entry = EntryBuilder::new(now);
+        let mut entry = EntryBuilder::new(now, (self.gate)());
         if let Some(alarm) = alarm {
             entry.push(None, false, &alarm.command);
             self.packed.waiters.push(Waiter::Alarm);

@@ -29,6 +29,15 @@ pub mod etcd {
     tonic::include_proto!("etcdserverpb");
 }
 
+/// The generated code of KEDA's external scaler.
+#[allow(missing_docs, unreachable_pub, clippy::all, clippy::disallowed_methods, clippy::disallowed_types)]
+pub mod keda {
+    tonic::include_proto!("externalscaler");
+
+    /// The descriptors of this package.
+    pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/keda.bin"));
+}
+
 /// The name of the gRPC metadata with the request id of a key-value transaction: 32 hexadecimal digits. A transaction that
 /// is repeated with the same id runs only once. etcd has no such thing.
 pub const KV_REQUEST_ID: &str = "z4-request-id";

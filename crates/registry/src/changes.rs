@@ -55,6 +55,7 @@ impl Change {
             "damage",
             "recovery",
             "backup",
+            "upgrade",
         ]
         .contains(&subject)
     }
@@ -125,6 +126,7 @@ impl Registry {
             found.push(("host-invited", format!("the host at {} may join", new.address)));
         }
         found.extend(self.recovery_since(old));
+        found.extend(self.upgrade_since(old));
         found.extend(self.buckets.change_since(&old.buckets));
         found.extend(self.access.changes_since(&old.access));
         found.extend(

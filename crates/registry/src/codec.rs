@@ -32,7 +32,7 @@ use crate::registry::{Invitation, Note, Policies, Registry};
 use crate::role::Role;
 use crate::shard::{Replica, Shard, Stop};
 use crate::shards::Shards;
-use crate::{Recovery, RecoveryCommand, Refill, Survivors};
+use crate::{Program, Recovery, RecoveryCommand, Refill, Survivors, Upgrade, UpgradeCommand, Versions};
 
 /// The earlier versions were never released.
 const VERSION: u8 = 7;
@@ -40,10 +40,10 @@ const VERSION: u8 = 7;
 messages! {
     Registry {
         1 cluster, 2 first_instance, 3 name, 4 replication, 5 hosts, 6 shards, 7 next_shard, 8 grace_ms, 9 backlog,
-        10 sequence, 11 buckets, 12 next_replica, 13 policies, 14 invited, 15 access, 16 note, 17 recovery }
+        10 sequence, 11 buckets, 12 next_replica, 13 policies, 14 invited, 15 access, 16 note, 17 recovery, 18 upgrade }
     Host {
         1 id, 2 address, 3 doors, 4 tags, 5 tagged_by_operator, 6 kinds, 7 announced, 8 liveness, 9 instance, 10 status,
-        11 former, 12 secured
+        11 former, 12 secured, 13 program
     }
     Shard {
         1 id, 2 kind, 3 name, 4 epoch, 5 claimed, 6 founders, 7 first_placement, 8 placement, 9 adjusted,
@@ -55,6 +55,9 @@ messages! {
     Learners { 1 count, 2 tags }
     Policies { 1 version, 2 list, 3 floor, 4 is_held }
     Recovery { 1 is_settling, 2 is_restoring, 3 backed_up_at }
+    Upgrade { 1 current, 2 wanted, 3 is_held }
+    Program { 1 release, 2 newest, 3 since, 4 required }
+    Versions { 1 number, 2 release, 3 machines }
     Survivors { 1 shard, 2 replicas }
     Refill { 1 kind, 2 name, 3 placement }
     Invitation { 1 address, 2 learner }
@@ -110,6 +113,13 @@ one_of! {
         33 Note { 1 kind, 2 text }
         34 By { 1 user, 2 command }
         35 Recovery(1 command)
+        36 Upgrade(1 command)
+    }
+    UpgradeCommand, "this command about upgrades is unknown" {
+        1 Report { 1 host, 2 program }
+        2 Hold
+        3 Finish
+        4 Tick { 1 now }
     }
     RecoveryCommand, "this command about recovery is unknown" {
         1 Rescue { 1 floor, 2 lost, 3 shards }

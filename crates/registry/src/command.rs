@@ -246,6 +246,8 @@ pub enum Command {
     },
     /// Takes a step of a rescue or a restore, or notes a backup.
     Recovery(crate::RecoveryCommand),
+    /// A step of an upgrade.
+    Upgrade(crate::UpgradeCommand),
     /// Changes users or roles.
     Access(z4_access::Command),
     /// Writes a change of another shard to the feed.
@@ -323,6 +325,7 @@ impl Command {
                 Ok(())
             }
             Self::Recovery(command) => registry.recover(command),
+            Self::Upgrade(command) => registry.step_upgrade(command),
             Self::By { command, .. } => command.run(registry),
             Self::Invite { address, learner } => registry.invite(address, *learner),
             Self::Withdraw { address } => {

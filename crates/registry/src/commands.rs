@@ -21,6 +21,7 @@ mod set_replication;
 mod tag_host;
 mod undrain_host;
 mod update_shard;
+pub(crate) mod upgrade;
 
 use z4_types::{HostId, ShardId};
 

@@ -126,6 +126,7 @@ impl Registry {
             access: Default::default(),
             note: Default::default(),
             recovery: Default::default(),
+            upgrade: Default::default(),
         }
     }
 

@@ -46,6 +46,8 @@ pub struct Host {
     /// Invariant: there are at most [`FORMER_INSTANCES_MAX`], all different, and neither 0 nor the current one is
     /// among them.
     pub former: Vec<u64>,
+    /// What the host runs.
+    pub program: crate::Program,
 }
 
 /// Whether a host is a member of the cluster, and whether it can have replicas.
@@ -92,6 +94,7 @@ impl Host {
             instance: 0,
             status: HostStatus::Active,
             former: Vec::new(),
+            program: crate::Program::default(),
         }
     }
 

@@ -65,12 +65,14 @@ mod shards;
 mod steps;
 #[cfg(test)]
 mod tests;
+mod versions;
 
 pub use buckets::{BucketCommand, BucketProgress, Buckets, Move};
 pub use changes::Change;
 pub use codec::Malformed;
 pub use command::Command;
 pub use commands::recovery::{Recovery, RecoveryCommand, Refill, Survivors};
+pub use commands::upgrade::UpgradeCommand;
 pub use form::Layout;
 pub use host::{FOR_CLIENTS, Host, HostStatus, Liveness};
 pub use limits::{
@@ -86,3 +88,4 @@ pub use role::Role;
 pub use shard::{Replica, Shard, Stop};
 pub use shards::{Shards, Usage};
 pub use steps::{Members, Step, departed, next_step, observed};
+pub use versions::{Program, Upgrade, Versions};

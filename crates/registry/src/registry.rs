@@ -53,6 +53,8 @@ pub struct Registry {
     pub note: Note,
     /// What is known about rescues, restores and backups.
     pub recovery: crate::Recovery,
+    /// The versions of formats and of state machines.
+    pub upgrade: crate::Upgrade,
 }
 
 /// A change that happens in another shard. The feed has it too, because it is also the audit trail.
@@ -104,6 +106,7 @@ impl Registry {
             return Ok(false);
         }
         next.plan(self);
+        next.advance_upgrade();
         let changed = next.shards.changed_since(&self.shards);
         for old in changed.iter().filter_map(|id| self.shard(*id)) {
             next.shards.update(old.id, |new| new.epoch += u64::from(new.replicas != old.replicas));

@@ -72,6 +72,7 @@ mod survey;
 mod task_queues;
 mod tasks;
 mod tokens;
+mod upgrades;
 mod usage;
 mod users;
 
@@ -101,4 +102,5 @@ pub use usage::{CountedCall, CountedConnection};
 pub use users::Users;
 pub use z4_access::{Names, Realm, Resource, Verb};
 pub use z4_host::{Pauses, Waiting};
+pub use z4_registry::UpgradeCommand;
 pub use z4_task_shard::{Delivery, TaskMetrics, with_tasks};

@@ -103,7 +103,7 @@ impl Recovery<'_> {
     }
 
     /// Runs a step on all members. One that is frozen holds up the answer only for a few seconds.
-    async fn everywhere<A: Sent + Clone + Sync, R: Sent>(
+    pub(crate) async fn everywhere<A: Sent + Clone + Sync, R: Sent>(
         self,
         step: &Step<A, R>,
         arguments: A,

@@ -31,6 +31,7 @@ impl Service {
             offer(&service);
         }
         ids::QUEUE_OF.offer(&service);
+        crate::upgrades::WORKING.offer(&service);
         quotas::REPORT.offer(&service);
         users::CONFIRM.offer(&service);
         leading::start(&service);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use z4_host::{Budget, Config, Error, HostRead, HostWrite, NativeKind, NativeMachine, read};
 use z4_store::ShardStore;
-use z4_types::{Fault, ShardId, ShardKind, Time};
+use z4_types::{Fault, ShardId, ShardKind, Time, VersionGate};
 
 use crate::rows::RowsRef;
 use crate::shard::{TaskMetrics, TaskShard, Write};
@@ -46,8 +46,11 @@ impl TaskKind {
 }
 
 impl NativeKind for TaskKind {
-    fn open(&self, shard: ShardId, store: &ShardStore) -> Result<Box<dyn NativeMachine>, Fault> {
-        Ok(Box::new(TaskShard::open(shard, store, Arc::clone(&self.metrics), Arc::clone(&self.outbox))?))
+    fn open(&self, store: &ShardStore, gate: VersionGate) -> Result<Box<dyn NativeMachine>, Fault> {
+        let mut shard =
+            TaskShard::open(store.id(), store, Arc::clone(&self.metrics), Arc::clone(&self.outbox))?;
+        shard.gate = gate;
+        Ok(Box::new(shard))
     }
 }
 

@@ -96,7 +96,8 @@ use z4_tasks::outcome::{Leased, Outcome, Pick};
 use z4_tasks::{EntryBuilder, Machine, encode};
 use z4_types::limits::ENTRY_BYTES_TARGET;
 use z4_types::{
-    BucketId, BucketSet, Entry, Failure, Index, Kind, Millis, QueueName, ShardId, Term, Time, reason,
+    BucketId, BucketSet, Entry, Failure, Index, Kind, Millis, QueueName, ShardId, Term, Time, VersionGate,
+    reason,
 };
 
 use crate::rows::{Rows, RowsRef};
@@ -148,6 +149,7 @@ enum Waiter {
 pub struct TaskShard {
     shard: ShardId,
     machine: Machine,
+    pub(crate) gate: VersionGate,
     pending: VecDeque<Pending>,
     /// The elapsed time until which the acks in `pending` wait for other commands (`acks.rs`).
     acks_held_until: Option<Millis>,
@@ -209,6 +211,7 @@ impl TaskShard {
             machine: Machine::open(&RowsRef(store))?,
             pending: VecDeque::new(),
             acks_held_until: None,
+            gate: Arc::new(Default::default),
             packed: Vec::new(),
             inflight: VecDeque::new(),
             freezes: VecDeque::new(),
@@ -373,7 +376,7 @@ impl StateMachine for TaskShard {
             "the driver tells the index of an entry before it asks for the next one"
         );
         let rows = RowsRef(store);
-        let mut entry = EntryBuilder::new(now);
+        let mut entry = EntryBuilder::new(now).with_version((self.gate)().0);
         self.courier.look(&self.machine, &rows)?;
         self.activity.advance(now.elapsed, &self.machine);
         self.holds.retain(|(_, until)| now.elapsed < *until);

@@ -81,6 +81,7 @@ impl Machine {
 
     fn apply_entry(&mut self, store: &mut dyn Store, entry: &[u8]) -> Result<Vec<Outcome>, Fault> {
         let mut commands = EntryReader::read(entry)?;
+        self.version = self.version.max(commands.version);
         self.start(store, commands.time)?;
         let mut outcomes = Vec::with_capacity(commands.len());
         let mut steps = Vec::new();

@@ -19,7 +19,7 @@ mod schedules;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use z4_types::{BucketId, Millis, TaskId, TaskState, Time};
+use z4_types::{BucketId, Millis, TaskId, TaskState};
 
 use crate::bucket::{Bucket, Counts};
 use crate::head::{First, Head, Point};
@@ -57,7 +57,8 @@ impl Machine {
     pub fn check(&self, store: &dyn Read) -> Result<(), String> {
         let get = |key: &[u8]| store.get(key).map_err(|fault| fault.what);
         let text = |malformed: crate::codec::Malformed| Fault::from(malformed).what;
-        let time = get(&key::TIME)?.map_or(Ok(Time::default()), |value| read_time(&value)).map_err(text)?;
+        let (_, time) =
+            get(&key::TIME)?.map_or(Ok(Default::default()), |value| read_time(&value)).map_err(text)?;
         ensure!(time == self.time, "the time is {time:?} on disk and {:?} in memory", self.time);
         let policies = get(&key::POLICIES)?;
         let policies =

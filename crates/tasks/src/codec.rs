@@ -23,7 +23,7 @@ mod update;
 
 use bytes::Bytes;
 use z4_types::limits::{CONSUMER_NAME_BYTES_MAX, PROGRESS_BYTES_MAX, REASON_BYTES_MAX};
-use z4_types::{Millis, QueueName, RequestId, Time};
+use z4_types::{ClusterVersion, Millis, QueueName, RequestId, Time};
 
 pub(crate) use item::{
     Item, RawKey, on_failure_byte, put_group, put_item, put_retry, read_group, read_on_failure, read_retry,
@@ -35,9 +35,6 @@ pub(crate) use z4_types::{Malformed, Reader, cut, put_len, put_long_text, put_u3
 use crate::Fault;
 use crate::command::{Command, NewTask, Verdict};
 use crate::link::Standings;
-
-/// The version of the log entry format. This program writes and reads only this version.
-const ENTRY_VERSION: u8 = 1;
 
 /// The size of a log entry's header in bytes: version, elapsed time, difference to the wall clock, and number of
 /// commands.
@@ -127,11 +124,18 @@ impl EntryBuilder {
     pub fn new(time: impl Into<Time>) -> Self {
         let time = time.into();
         let mut out = Vec::with_capacity(1_024);
-        out.push(ENTRY_VERSION);
+        out.push(ClusterVersion::FIRST.number());
         put_u64(&mut out, time.elapsed.0);
         out.extend_from_slice(&time.ahead_ms().to_le_bytes());
         put_u32(&mut out, 0);
         Self { out, commands: 0 }
+    }
+
+    /// Makes the shard write the formats of `version` from this entry on, unless it has a later one already.
+    #[must_use]
+    pub fn with_version(mut self, version: ClusterVersion) -> Self {
+        self.out[0] = version.number();
+        self
     }
 
     /// Adds a command to the log entry.
@@ -170,6 +174,7 @@ impl EntryBuilder {
 pub(crate) struct EntryReader<'a> {
     /// The time of the log entry. Invariant: neither clock shows more than `Millis::MAX_NAMEABLE`.
     pub(crate) time: Time,
+    pub(crate) version: ClusterVersion,
     left: u32,
     reader: Reader<'a>,
 }
@@ -177,16 +182,15 @@ pub(crate) struct EntryReader<'a> {
 impl<'a> EntryReader<'a> {
     pub(crate) fn read(entry: &'a [u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(entry);
-        if reader.u8("entry version")? != ENTRY_VERSION {
-            return Err(Malformed("unknown entry version"));
-        }
+        let version =
+            ClusterVersion::new(reader.u8("entry version")?).ok_or(Malformed("unknown entry version"))?;
         let elapsed = Millis(reader.u64("entry time")?);
         let time = Time::new(elapsed, reader.u64("entry wall clock")?.cast_signed());
         if time.elapsed.max(time.wall) > Millis::MAX_NAMEABLE {
             return Err(Malformed("entry time is past the year 9999"));
         }
         let left = reader.u32("command count")?;
-        Ok(Self { time, left, reader })
+        Ok(Self { time, version, left, reader })
     }
 
     /// Returns how many commands are left. If the stored number is damaged, the result is still not more than the

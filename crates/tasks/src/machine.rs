@@ -17,7 +17,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use z4_types::{BUCKETS, BucketId, BucketSet, Duration, Millis, QueueName, TaskId, Time};
+use z4_types::{BUCKETS, BucketId, BucketSet, ClusterVersion, Duration, Millis, QueueName, TaskId, Time};
 
 use crate::bucket::{Bucket, Counts};
 use crate::config::QueueConfig;
@@ -42,6 +42,8 @@ const CLEANED_PER_ENTRY: usize = 8;
 pub struct Machine {
     /// The time of the last applied log entry. Invariant: elapsed time never decreases.
     pub(crate) time: Time,
+    /// The formats that this shard writes: the highest version of its entries so far.
+    pub(crate) version: ClusterVersion,
     /// The policies of the cluster, in the latest version that this shard has received. Invariant: equal to the row
     /// that stores them.
     pub(crate) policies: Arc<Policies>,
@@ -91,13 +93,15 @@ impl Machine {
     /// # Errors
     /// As [`Machine::open`].
     pub fn open_some(store: &dyn Read, wanted: &BucketSet) -> Result<Self, Fault> {
-        let time = store.get(&key::TIME)?.map_or(Ok(Time::default()), |value| read_time(&value))?;
+        let (version, time) =
+            store.get(&key::TIME)?.map_or(Ok(Default::default()), |value| read_time(&value))?;
         let policies = store.get(&key::POLICIES)?;
         let policies = policies.map_or(Ok(Policies::default()), |value| read_policies(&value))?;
         let mut buckets = Vec::new();
         buckets.resize_with(BUCKETS.into(), || None);
         let mut machine = Self {
             time,
+            version,
             policies: Arc::new(policies),
             standard: Arc::new(Effective::from(Settings::default())),
             buckets,
@@ -485,7 +489,7 @@ impl Machine {
                 *place = None;
             }
         }
-        store.put(&key::TIME, &write_time(self.time));
+        store.put(&key::TIME, &write_time(self.version, self.time));
         Ok(())
     }
 }

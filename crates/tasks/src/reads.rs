@@ -408,7 +408,7 @@ fn time(store: &dyn Read, bucket: BucketId) -> Result<Time, Fault> {
 
 /// Also returns the number from which the etags of the bucket's tasks count.
 fn time_and_floor(store: &dyn Read, bucket: BucketId) -> Result<(Time, u64), Fault> {
-    let time = store.get(&key::TIME)?.map_or(Ok(Time::default()), |value| rows::read_time(&value))?;
+    let (_, time) = store.get(&key::TIME)?.map_or(Ok(Default::default()), |value| rows::read_time(&value))?;
     let meta = store.get(&key::meta(bucket))?.map_or(Ok(Meta::NEW), |value| Meta::read(&value))?;
     Ok((meta.time_at(time), meta.floor))
 }

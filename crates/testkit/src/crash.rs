@@ -6,7 +6,7 @@
 //!
 //! # Not here
 //! - Power cuts. The page cache survives `kill -9`, so this tests recovery and that nothing is confirmed too early, but
-//!   not fdatasync. The simulated disk in `z4-sim` does that, sector by sector.
+//!   not fdatasync. `cargo xtask real report` adds those, and `z4-sim` simulates them sector by sector.
 
 mod ledger;
 mod load;
@@ -47,7 +47,15 @@ impl<'a> CrashTest<'a> {
     /// # Errors
     /// If the name of a queue is not valid.
     pub fn start(servers: &'a mut Servers, load: Load) -> Result<Self> {
-        let shared = Arc::new(Shared::new(load, Client::connect(servers.addresses())?));
+        Self::with_client(Client::connect(servers.addresses())?, servers, load)
+    }
+
+    /// Starts the load with this client, which need not talk to `servers`.
+    ///
+    /// # Errors
+    /// As [`CrashTest::start`].
+    pub fn with_client(client: Client, servers: &'a mut Servers, load: Load) -> Result<Self> {
+        let shared = Arc::new(Shared::new(load, client));
         Ok(Self { servers, workers: load::spawn(&shared)?, shared, recovered: Instant::now() })
     }
 

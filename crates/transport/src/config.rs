@@ -1,6 +1,6 @@
 //! Settings of a transport: its identity, time limits and sizes.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use z4_env::{Clock, RealClock};
@@ -18,7 +18,7 @@ pub struct Config {
     /// used instead.
     pub identity: Identity,
     /// The cluster id, for a host that started without one. Empty until the id is known.
-    pub cluster: Arc<OnceLock<ClusterId>>,
+    pub cluster: Arc<Mutex<Option<ClusterId>>>,
     /// Seed for the random part of the pauses between attempts to connect.
     pub seed: u64,
     /// Time limits and intervals.
@@ -156,17 +156,16 @@ impl Config {
     }
 
     /// Sets the cluster id of a host that started without one, for all clones of this configuration. Has no effect on a
-    /// host that already belongs to a cluster.
+    /// host that started as a member.
     pub fn set_cluster(&self, cluster: ClusterId) {
-        // Only the first call counts: a host never changes its cluster.
-        let _ = self.cluster.set(cluster);
+        *self.cluster.lock().unwrap_or_else(PoisonError::into_inner) = Some(cluster);
     }
 
     /// Returns the current identity of this host.
     pub(crate) fn own(&self) -> Identity {
         let mut own = self.identity.clone();
         if own.cluster == ClusterId(0)
-            && let Some(cluster) = self.cluster.get()
+            && let Some(cluster) = &*self.cluster.lock().unwrap_or_else(PoisonError::into_inner)
         {
             own.cluster = *cluster;
         }

@@ -27,6 +27,7 @@ mod text;
 mod time;
 mod time_text;
 mod units;
+mod version;
 
 pub use bucket::{BUCKETS, BucketId};
 pub use bucket_set::BucketSet;
@@ -45,3 +46,4 @@ pub use text::{cut, edit_distance, hex, unhex};
 pub use time::{Duration, Millis, Time};
 pub use time_text::{InvalidDuration, InvalidTime, SubMillis};
 pub use units::{Index, Priority, Term};
+pub use version::{ClusterVersion, VersionGate};

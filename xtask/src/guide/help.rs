@@ -42,7 +42,9 @@ const BEFORE: [(&str, &str); 11] = [
     ("queue delete", "z4t queue set shop/bills --ttl 1d --create"),
 ];
 /// Commands of `z4t` whose examples need a second host, `z4 dev`, or another shell than `sh`.
-const ELSEWHERE: [&str; 20] = [
+const ELSEWHERE: [&str; 22] = [
+    "host can-stop",
+    "host keep",
     "restore",
     "rescue plan",
     "rescue apply",

@@ -3,6 +3,7 @@
 mod backup;
 mod damage;
 mod disasters;
+mod releases;
 mod scrub;
 
 use std::collections::BTreeSet;
@@ -19,6 +20,7 @@ use super::tools;
 pub(super) use backup::backup;
 pub(super) use damage::damage;
 pub(super) use disasters::disasters;
+pub(super) use releases::{record, releases};
 pub(super) use scrub::scrub;
 
 const QUEUES: [&str; 3] = ["alpha", "bravo", "charlie"];
@@ -137,7 +139,7 @@ pub(super) fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
 }
 
 /// Returns where these files have payloads of `queue`.
-fn places(folder: &Path, extension: &str, queue: &str) -> Vec<(PathBuf, u64)> {
+pub(super) fn places(folder: &Path, extension: &str, queue: &str) -> Vec<(PathBuf, u64)> {
     let found = files(folder, extension).into_iter().flat_map(|file| {
         let bytes = std::fs::read(&file).unwrap_or_default();
         Vec::from_iter(

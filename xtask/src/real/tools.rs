@@ -3,7 +3,7 @@
 //! Each program has a folder of its own in `$Z4_TOOLS/real`, because their packages need different versions of the same
 //! libraries. `$Z4_TOOLS` has the same default as in `.ci/tools`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
@@ -49,4 +49,30 @@ pub(super) fn etcdctl_command(endpoints: &[String], arguments: &[&str]) -> Resul
     let mut command = Command::new(install("etcdctl")?.join("etcdctl"));
     command.env_clear().env("ETCDCTL_API", "3").args(["--endpoints", &endpoints.join(",")]).args(arguments);
     Ok(command)
+}
+
+/// Adds the arguments in `words`, which spaces separate, and runs the command as [`output`] does.
+pub(super) async fn with_words(mut command: Command, words: &str) -> Result<String> {
+    command.args(words.split(' '));
+    output(command).await
+}
+
+/// Runs a line of the shell in `folder`, as [`output`] does.
+pub(super) async fn shell(folder: &Path, line: &str) -> Result<String> {
+    let mut command = Command::new("sh");
+    command.current_dir(folder).args(["-ec", line]);
+    output(command).await
+}
+
+/// Returns a function that makes commands for `z4t`, with a variable that says where the cluster is.
+pub(super) fn z4t(
+    programs: &Path,
+    (name, value): (&'static str, String),
+) -> impl Fn() -> Command + Clone + use<> {
+    let program = programs.join("z4t");
+    move || {
+        let mut command = Command::new(&program);
+        z4_testkit::isolate(&mut command).env(name, &value);
+        command
+    }
 }

@@ -1,4 +1,4 @@
-//! Parses the configuration file: a flat table in TOML, or in JSON if the name ends in `.json`.
+//! Parses the configuration file: a flat table in TOML, or in JSON.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::value::Raw;
 /// If the text is not valid; the message names the line.
 pub(crate) fn parse_file(path: &str, text: &str) -> Result<BTreeMap<String, Raw>, Error> {
     let bad = |problem: String| Error::File { path: path.to_owned(), problem };
-    if path.to_ascii_lowercase().ends_with(".json") {
+    if path.to_ascii_lowercase().ends_with(".json") || text.trim_start().starts_with('{') {
         let value: serde_json::Value =
             serde_json::from_str(text).map_err(|error| bad(format!("this is not JSON: {error}")))?;
         let serde_json::Value::Object(table) = value else {
@@ -25,6 +25,19 @@ pub(crate) fn parse_file(path: &str, text: &str) -> Result<BTreeMap<String, Raw>
         bad(format!("this is not TOML: {}{place}", error.message().replace('\n', " ")))
     })?;
     Ok(table.into_iter().map(|(key, value)| (key, from_toml(value))).collect())
+}
+
+/// Returns the hosts that a file lists under `cluster`.
+///
+/// # Errors
+/// If they have another shape.
+pub(crate) fn parse_members(path: &str, text: &str) -> Result<super::short::Members, Error> {
+    let mut file: serde_json::Value =
+        serde_json::from_str(text).ok().or_else(|| toml::from_str(text).ok()).unwrap_or_default();
+    serde_json::from_value(file["cluster"].take()).map_err(|error| Error::File {
+        path: path.to_owned(),
+        problem: format!(r#"cluster must look like {{"0": ["127.0.0.1", 5254], "1": …}}: {error}"#),
+    })
 }
 
 fn from_json(value: serde_json::Value) -> Raw {

@@ -27,6 +27,11 @@ impl clap::Args for Flags {
             let long: &'static str = key.name.replace('_', "-").leak();
             let arg =
                 Arg::new(key.name).long(long).value_name(key.value_name).help(help).help_heading("Settings");
+            let arg = match key.name {
+                "peer_id" => arg.visible_alias("id"),
+                "debug_logging_enabled" => arg.visible_alias("debug"),
+                _ => arg,
+            };
             if matches!(key.kind, Kind::Bool) {
                 // `--bootstrap-cluster` without a value means true.
                 arg.num_args(0..=1).require_equals(true).default_missing_value("true")

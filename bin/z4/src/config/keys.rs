@@ -198,7 +198,7 @@ pub(crate) const KEYS: &[Key] = &[
     },
     Key {
         name: "initial_peers",
-        help: "id=host:port,…: create a cluster with these hosts, including this one. Must be the same on all of them; \
+        help: "id=host:port,…: create a cluster with these hosts; any other host joins them. Must be the same on all of them; \
                they can start in any order. Has no effect on a host that belongs to a cluster already",
         value_name: "PEERS",
         ..required(Kind::Peers)
@@ -209,6 +209,20 @@ pub(crate) const KEYS: &[Key] = &[
                belongs to a cluster already",
         value_name: "ADDRS",
         ..required(Kind::Addresses)
+    },
+    Key {
+        name: "rejoin",
+        default: || Some("false".into()),
+        help: "If this host was drained and removed before it started, empty its directories and join again as a new one",
+        value_name: "BOOL",
+        ..required(Kind::Bool)
+    },
+    Key {
+        name: "stop_delay_seconds",
+        default: || Some("0".into()),
+        help: "How long to go on serving after SIGTERM, until load balancers send no more connections",
+        value_name: "SECONDS",
+        ..required(Kind::Count { least: 0, most: 600 })
     },
     Key {
         name: "host_tags",

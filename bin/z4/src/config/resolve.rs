@@ -7,8 +7,6 @@ use super::keys::{FOREIGN_VARIABLES, KEYS, Key, key};
 use super::value::{Raw, Value, parse};
 
 const PREFIX: &str = "Z4_";
-/// Kubernetes creates these variables in every pod for a service named `z4`, followed by the names of its ports.
-const KUBERNETES: [&str; 4] = ["Z4_PORT", "Z4_PORT_", "Z4_SERVICE_HOST", "Z4_SERVICE_PORT_"];
 /// For a misspelled setting, a similar name is suggested if at most one in this many letters is wrong.
 const TYPO_PART: usize = 3;
 
@@ -35,6 +33,7 @@ pub(crate) fn resolve(
     environment: &BTreeMap<String, String>,
     file: Option<(&str, &BTreeMap<String, Raw>)>,
 ) -> Result<Resolved, Error> {
+    let environment = &without_service_links(environment);
     refuse_unknown(environment, file)?;
     let mut resolved = BTreeMap::new();
     for key in KEYS {
@@ -78,7 +77,7 @@ fn refuse_unknown(
             return Err(Error::Together(what.into()));
         }
         let known = KEYS.iter().any(|key| key.variable() == *name);
-        if !known && !FOREIGN_VARIABLES.contains(&name.as_str()) && !is_from_kubernetes(name) {
+        if !known && !FOREIGN_VARIABLES.contains(&name.as_str()) {
             let suggestion = nearest(name, KEYS.iter().map(Key::variable));
             return Err(Error::Unknown { what: format!("environment variable {name}"), suggestion });
         }
@@ -94,10 +93,22 @@ fn refuse_unknown(
     Ok(())
 }
 
-fn is_from_kubernetes(name: &str) -> bool {
-    KUBERNETES
-        .iter()
-        .any(|pattern| if pattern.ends_with('_') { name.starts_with(pattern) } else { name == *pattern })
+/// Drops the variables that Kubernetes sets in every pod for each Service. For one named `z4-peer`, they include `Z4_PEER_PORT`.
+fn without_service_links(environment: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let mut own = environment.clone();
+    for service in environment.keys().filter_map(|name| name.strip_suffix("_SERVICE_HOST")) {
+        own.retain(|name, value| match name.strip_prefix(service) {
+            // A number is the pod's own setting.
+            Some("_PORT") => !value.contains("://"),
+            // Here we cannot tell who has set it.
+            Some("_SERVICE_PORT") => service == "Z4",
+            Some(rest) => {
+                !["_SERVICE_HOST", "_SERVICE_PORT_", "_PORT_"].iter().any(|link| rest.starts_with(link))
+            }
+            None => true,
+        });
+    }
+    own
 }
 
 /// Returns the name that is most similar to `typo`, if one is similar enough.

@@ -50,6 +50,10 @@ pub(crate) struct Settings {
     advertise_open: bool,
     /// Whether to log readable text at debug level, instead of JSON at info level.
     pub(crate) debug: bool,
+    /// Whether a host that was removed joins again.
+    pub(crate) rejoins: bool,
+    /// How long the host goes on after a signal.
+    pub(crate) stop_delay: std::time::Duration,
     /// Number of threads for network connections and requests.
     pub(crate) worker_threads: usize,
     /// How much history the key-value store keeps.
@@ -132,6 +136,8 @@ impl Settings {
             },
             advertise_open,
             debug: read.bool("debug_logging_enabled")?,
+            rejoins: read.bool("rejoin")?,
+            stop_delay: std::time::Duration::from_secs(read.number("stop_delay_seconds")?),
             worker_threads: read.size("worker_threads")?,
             retention: Retention {
                 revisions: read.number("kv_history_revisions")?,
@@ -250,7 +256,7 @@ impl Settings {
                 given.join(" and ")
             )));
         }
-        if !host.initial_peers.is_empty() {
+        if host.initial_peers.iter().any(|(id, _)| *id == host.host) {
             host.first_registry().map_err(|error| Error::Together(error.to_string()))?;
         }
         Ok(())

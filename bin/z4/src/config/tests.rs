@@ -113,10 +113,6 @@ fn each_mistake_is_one_line_that_names_source_and_key() {
             "environment variable Z4_INITIAL_PEERS: \"a:1,b:2\" is not a list of id=host:port, separated by commas, as in ",
         ),
         (
-            line(&[], &[id, ("Z4_INITIAL_PEERS", "b=b:1,c=c:1")], ""),
-            "Z4_INITIAL_PEERS: this host, a, is not one of them; name it there as it is named by Z4_PEER_ID",
-        ),
-        (
             line(&[], &[id, ("Z4_INITIAL_PEERS", "a=a:1,b=a:1")], ""),
             "Z4_INITIAL_PEERS: address a:1 belongs to host a",
         ),
@@ -178,8 +174,31 @@ fn what_kubernetes_says_of_a_service_named_z4_is_passed_over() {
         ("Z4_SERVICE_HOST", "10.0.0.1"),
         ("Z4_SERVICE_PORT_GRPC", "6355"),
         ("Z4_PORT", "tcp://10.0.0.1:6355"),
+        ("Z4_PEER_SERVICE_HOST", "10.0.0.2"),
+        ("Z4_PEER_SERVICE_PORT", "6356"),
+        ("Z4_PEER_PORT", "tcp://10.0.0.2:6356"),
+        ("Z4_PEER_PORT_6356_TCP", "tcp://10.0.0.2:6356"),
         ("Z4_PORT_6355_TCP", "tcp://10.0.0.1:6355"),
         ("Z4_PEER_ID", "a"),
     ];
     assert!(load(&[], &links, "").is_ok());
+}
+
+#[test]
+fn the_guide_has_all_settings() {
+    let mut page = "# Settings\n<!-- Made from bin/z4/src/config/keys.rs by `UPDATE_SCRIPTS=1 cargo test -p z4 --bin z4 guide`. -->\n\
+        `Z4_PEER_ID` is also the flag `--peer-id`, and `peer_id` in the file of `z4 server -c FILE`. A flag overrides the variable,\n\
+        and both override the file. `z4 server --check-config` shows the result.\n\n| setting | default | meaning |\n|---|---|---|\n".to_owned();
+    for key in super::keys::KEYS {
+        let default = match (key.default)() {
+            Some(_) if key.name.ends_with("_threads") => "by the number of cores".to_owned(),
+            default => default.map(|text| format!("`{text}`")).unwrap_or_default(),
+        };
+        page += &format!("| `{}` | {default} | {} |\n", key.variable(), key.help.replace('*', "\\*"));
+    }
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/guide/settings.md");
+    if std::env::var_os("UPDATE_SCRIPTS").is_some() {
+        std::fs::write(path, &page).expect("is written");
+    }
+    assert_eq!(std::fs::read_to_string(path).expect("exists"), page, "run this test with UPDATE_SCRIPTS=1");
 }

@@ -104,7 +104,9 @@ pub(crate) fn parse(kind: Kind, raw: &Raw) -> Result<Value, String> {
             _ => wrong(&format!("a size such as 64MiB, at least {}", bytes_text(least))),
         },
         (Kind::Tags, Raw::Text(text)) => {
-            z4_host::parse_tags(text).map(|_| Value::Text(text.clone())).map_err(|why| why.to_string())
+            // `zone=$ZONE` must also work on a machine without a zone.
+            let text = Vec::from_iter(text.split(',').filter(|tag| !tag.ends_with('='))).join(",");
+            z4_host::parse_tags(&text).map(|_| Value::Text(text)).map_err(|why| why.to_string())
         }
         (_, Raw::Text(text)) => parse_text(kind, text).map_or_else(wrong, |()| Ok(Value::Text(text.clone()))),
         _ => wrong("text; write it in quotes"),

@@ -2,6 +2,7 @@
 
 use std::io::{ErrorKind, Write as _};
 use std::net::SocketAddr;
+use std::os::unix::process::CommandExt as _;
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -142,6 +143,7 @@ async fn live(mut settings: Settings, purpose: Purpose, print_ports: bool) -> Re
     tokio::select! {
         result = &mut fault => return Ok(report(result.ok().and_then(Result::err).as_ref())),
         name = signals.next() => tracing::info!(signal = name, "stopping"),
+        true = was_removed(&host), if settings.rejoins => return rejoin(host, &settings).await,
     }
     if purpose == Purpose::Dev {
         return Ok(ExitCode::SUCCESS);
@@ -151,6 +153,7 @@ async fn live(mut settings: Settings, purpose: Purpose, print_ports: bool) -> Re
         tracing::warn!(signal = name, "stopping at once; the next start replays the log");
         std::process::exit(CUT);
     });
+    tokio::time::sleep(settings.stop_delay).await;
     sql.stop();
     // The other doors are still open, so that calls are forwarded to the new leaders.
     let leader = Arc::clone(&host);
@@ -187,6 +190,29 @@ async fn live(mut settings: Settings, purpose: Purpose, print_ports: bool) -> Re
     drop(stop);
     drop(timeout(Duration::from_secs(1), http).await);
     Ok(code)
+}
+
+/// Returns whether the host was removed before this start, and has nothing but its copy of the registry.
+async fn was_removed(host: &Host) -> bool {
+    while let Ok(replicas) = host.replicas().await
+        && replicas.iter().all(|each| each.shard.0 == 0 && each.leader == 0)
+    {
+        if host.is_removed() {
+            return true;
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    false
+}
+
+/// Empties the directories, and starts this program again in the same process.
+async fn rejoin(host: Arc<Host>, settings: &Settings) -> Result<ExitCode> {
+    tracing::info!("this host was removed and has no data, so it joins again as a new one");
+    let stopping = Arc::clone(&host);
+    tokio::task::spawn_blocking(move || stopping.stop()).await??;
+    z4_host::erase(&settings.host)?;
+    Err(std::process::Command::new(std::env::current_exe()?).args(std::env::args_os().skip(1)).exec())
+        .context("cannot start again")
 }
 
 /// Logs why the host stopped, and what to do.

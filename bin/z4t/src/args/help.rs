@@ -69,6 +69,9 @@ Cluster
   host list | add | remove      the hosts (also: add-peer, remove-peer)
   host drain | undrain HOST     move all data off a host; let it hold data again
   host tag | grace              set zones; how long to wait for a missing host
+  host can-stop | keep HOST     may it be stopped now? remove all other hosts
+  upgrade status | hold         show versions; keep the way back open
+  upgrade finish                use the formats of the new release
   shard list | show | verify    show leaders and problems; compare all copies
   shard create | split | delete add a shard; divide a task shard; delete one
   shard update | move SHARD     set the rules for its copies; move one copy

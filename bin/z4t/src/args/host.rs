@@ -1,4 +1,4 @@
-//! The arguments of `host …`, and of `add-peer` and `remove-peer`, which are older names for two of its verbs.
+//! The arguments of `host …` and `upgrade …`. `add-peer` and `remove-peer` are older names for two of these verbs.
 
 use std::time::Duration;
 
@@ -38,6 +38,20 @@ Z4_HOST_TAGS only sets the first tags of a host; after that, this command decide
         #[arg(value_parser = parse_span, value_name = "DURATION")]
         grace: Option<Duration>,
     },
+
+    /// Say whether all shards would go on if a host stopped now. Ends with 4 if not
+    #[command(after_help = "Example:\n  z4t host can-stop peer2 --wait 5m")]
+    CanStop {
+        /// Name of the host [default: the one that answers]
+        host: Option<String>,
+        /// Wait for up to this long until it can stop
+        #[arg(long, value_parser = parse_span, value_name = "DURATION")]
+        wait: Option<Duration>,
+    },
+
+    /// Remove all hosts but these, one after the other
+    #[command(after_help = "Example:\n  z4t host keep peer1 peer2 peer3")]
+    Keep(HostKeep),
 
     /// Add a host to the cluster
     #[command(after_help = "\
@@ -128,4 +142,34 @@ pub(crate) struct HostRemove {
     /// Do not ask for confirmation
     #[arg(short, long)]
     pub(crate) yes: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct HostKeep {
+    /// Names of the hosts that stay
+    #[arg(required = true, value_name = "HOST")]
+    pub(crate) hosts: Vec<String>,
+    /// Only drain the others
+    #[arg(long)]
+    pub(crate) drain: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum UpgradeVerb {
+    /// Show what each host runs, and whether you can still go back
+    #[command(after_help = "Example:\n  z4t upgrade status")]
+    Status,
+    /// Keep the way back open. Otherwise an upgrade finishes a day after its last host
+    #[command(after_help = "Example:\n  z4t upgrade hold")]
+    Hold,
+    /// Use the new formats from now on, and end a hold. You cannot go back after this
+    #[command(after_help = "Example:\n  z4t upgrade finish --yes")]
+    Finish {
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+    },
 }

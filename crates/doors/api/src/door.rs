@@ -1,6 +1,7 @@
 //! Adds the services of the task API to a port.
 
 use z4_grpc::{DoorConfig, Port, REQUEST_BYTES_MAX};
+use z4_proto::keda::external_scaler_server::ExternalScalerServer;
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1::access_server::AccessServer;
 use z4_proto::v1::admin_server::AdminServer;
@@ -11,6 +12,7 @@ use z4_proto::v1::queues_server::QueuesServer;
 use z4_proto::v1::recovery_server::RecoveryServer;
 use z4_proto::v1::schedules_server::SchedulesServer;
 use z4_proto::v1::tasks_server::TasksServer;
+use z4_proto::v1::upgrades_server::UpgradesServer;
 use z4_proto::{FILE_DESCRIPTOR_SET, MESSAGE_BYTES_MAX};
 
 use crate::access::AccessService;
@@ -18,9 +20,11 @@ use crate::admin::AdminService;
 use crate::cluster::ClusterService;
 use crate::events::EventsService;
 use crate::insights::InsightsService;
+use crate::keda::Scaler;
 use crate::queues::QueuesService;
 use crate::recovery::RecoveryService;
 use crate::schedules::SchedulesService;
+use crate::upgrades::UpgradesService;
 
 use crate::tasks::TasksService;
 
@@ -37,12 +41,13 @@ const SCHEDULE_BYTES_MAX: usize = 3 << 19;
 
 /// Adds the services of the task API to `port`, for gRPC and for JSON over HTTP.
 pub fn open(port: &mut Port) {
-    let door = port.open(DoorConfig {
+    let config = DoorConfig {
         descriptors: FILE_DESCRIPTOR_SET,
         creates: &CREATES,
         waits: &[],
         status: |failure| failure.to_status(),
-    });
+    };
+    let door = port.open(config);
     let tasks = TasksServer::new(TasksService(door.clone()))
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
@@ -72,6 +77,12 @@ pub fn open(port: &mut Port) {
             .max_decoding_message_size(REQUEST_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX),
     );
+    port.add(
+        UpgradesServer::new(UpgradesService(door.clone())).max_decoding_message_size(QUESTION_BYTES_MAX),
+    );
     port.add(AdminServer::new(AdminService(door)).max_decoding_message_size(QUESTION_BYTES_MAX));
+    let door =
+        port.open(DoorConfig { descriptors: z4_proto::keda::FILE_DESCRIPTOR_SET, creates: &[], ..config });
+    port.add(ExternalScalerServer::new(Scaler(door)).max_decoding_message_size(QUESTION_BYTES_MAX));
     crate::http::open(port);
 }

@@ -42,7 +42,9 @@ mod queues;
 mod recovery;
 mod schedules;
 
+mod keda;
 mod tasks;
+mod upgrades;
 
 pub use door::open;
 pub use listener::Listener;

@@ -27,6 +27,7 @@ pub(crate) fn cluster_id(cluster: ClusterId) -> u64 {
 
 /// A member of the cluster that was found by its number.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "it lives for one call")]
 pub(crate) enum KnownMember {
     /// A host that belongs to the cluster.
     Host(Member),

@@ -3,3 +3,4 @@
 mod calls;
 mod machines;
 mod opening;
+mod upgrades;

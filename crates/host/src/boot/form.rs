@@ -45,6 +45,7 @@ pub(super) fn form(
         cluster_name: config.cluster_name.clone(),
         host: config.host.clone(),
         instance,
+        required: Default::default(),
     };
     write_identity(config, &**disk, &identity)?;
     Ok(identity)
@@ -94,4 +95,16 @@ fn discard_unfinished(config: &Config, disk: &dyn Disk) -> Result<(), BootError>
         }
     }
     Ok(())
+}
+
+/// Deletes the data and the identity of a host that has stopped, so that it starts as a new one.
+///
+/// # Errors
+/// If a file cannot be removed.
+pub fn erase(config: &Config) -> Result<(), BootError> {
+    discard_unfinished(config, &*config.disk)?;
+    super::dirs(config)
+        .into_iter()
+        .map(|dir| dir.join("HOST"))
+        .try_for_each(|path| config.disk.remove(&path).map_err(|error| BootError::Io { path, error }))
 }

@@ -26,7 +26,7 @@ fn the_identity_of_a_host_is_stored_in_its_directories() {
     let text = std::fs::read_to_string(config.data_dir.join("HOST")).expect("is there");
     let (cluster, instance) = (identity.cluster, identity.instance);
     let golden = format!(
-        "z4 host directory\nformat = 1\ncluster = {cluster}\ncluster_name = z4\nhost = one\ninstance = {instance:016x}\n"
+        "z4 host directory\ncluster = {cluster}\ncluster_name = z4\nhost = one\ninstance = {instance:016x}\n"
     );
     assert!(text.starts_with(&(golden + "check = ")), "{text}");
     for file in [&config.data_dir, &config.peer_dir].map(|dir| dir.join("HOST")) {

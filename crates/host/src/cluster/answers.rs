@@ -144,6 +144,7 @@ impl Cluster {
             your_instance: self.registry().host(&from.host).map_or(0, |host| host.instance),
             led: self.router.local.elected(SHARD).is_some(),
             runs_tasks: self.runs(ShardKind::TASKS),
+            version: self.config.machines.versions().number,
         })
     }
 
@@ -216,6 +217,12 @@ impl Cluster {
         address: String,
     ) -> Result<Command, Refusal> {
         let (registry, host) = (self.registry(), &peer.host);
+        if greeting.version < registry.upgrade.wanted.number {
+            return Err(Refusal::Invalid(format!(
+                "the program of host {host} is too old: this cluster needs z4 {} or later",
+                registry.upgrade.wanted.release
+            )));
+        }
         if !greeting.runs_tasks && registry.task_shards().next().is_some() {
             return Err(Refusal::Invalid(format!(
                 "this cluster has task shards, and the program of host {host} cannot run them; add them to its configuration \

@@ -141,6 +141,9 @@ impl Router {
             (&wanted, &self.local.reserve_for(way.to.shard(&self.local.registry())?, &wanted)?);
         let attempt = |Attempt { shard, host }| async move {
             let Some(host) = host else { return self.local.serve(shard, wanted.clone(), held.clone()).await };
+            if let Wanted::Propose(propose) = wanted {
+                self.local.check_version(shard, &propose.command, propose.batch)?;
+            }
             let question = Question::Machine(MachineCall { shard: shard.0, wanted: Some(wanted.clone()) });
             let PeerAnswer::Machine(answer) = Box::pin(self.ask(&host, shard, question)).await? else {
                 return Err(Error::unreadable());

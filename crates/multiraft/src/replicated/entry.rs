@@ -4,12 +4,10 @@
 //! - Any bytes can be read without a panic. Commands are slices of the entry, so reading it allocates nothing.
 
 use bytes::{Buf as _, Bytes};
-use z4_types::{Fault, Millis, RequestId, Time};
+use z4_types::{ClusterVersion, Fault, Millis, RequestId, Time};
 
-const VERSION: u8 = 1;
-/// How many bytes the header of an entry has: the version, the elapsed time, and how far the wall clock is ahead of
-/// it.
-const HEAD_BYTES: usize = 17;
+/// How many bytes the header of an entry has: two versions, the elapsed time, and how far the wall clock is ahead of it.
+const HEAD_BYTES: usize = 21;
 /// A flag: the command has a request id.
 const REQUEST: u8 = 1;
 /// A flag: the command is a list of commands.
@@ -19,9 +17,10 @@ const BATCH: u8 = 2;
 pub(super) struct EntryBuilder(Vec<u8>);
 
 impl EntryBuilder {
-    pub(super) fn new(time: Time) -> Self {
+    pub(super) fn new(time: Time, (cluster, machine): (ClusterVersion, u32)) -> Self {
         let mut out = Vec::with_capacity(1_024);
-        out.push(VERSION);
+        out.push(cluster.number());
+        out.extend_from_slice(&machine.to_le_bytes());
         out.extend_from_slice(&time.elapsed.0.to_le_bytes());
         out.extend_from_slice(&time.ahead_ms().to_le_bytes());
         Self(out)
@@ -71,6 +70,8 @@ pub struct Logged {
 pub struct Commands {
     /// When the entry was proposed.
     pub time: Time,
+    /// The version of the machine that the leader has allowed.
+    pub version: u32,
     rest: Bytes,
 }
 
@@ -81,14 +82,15 @@ impl Commands {
     /// `Corrupt` if the bytes are not an entry of a version that this program knows.
     pub fn read(entry: &Bytes) -> Result<Self, Fault> {
         let mut rest = entry.clone();
-        if rest.try_get_u8() != Ok(VERSION) || rest.len() < HEAD_BYTES - 1 {
+        if rest.try_get_u8().ok().and_then(ClusterVersion::new).is_none() || rest.len() < HEAD_BYTES - 1 {
             return Err(malformed());
         }
+        let version = rest.get_u32_le();
         let time = Time::new(Millis(rest.get_u64_le()), rest.get_i64_le());
         if time.elapsed.max(time.wall) > Millis::MAX_NAMEABLE {
             return Err(malformed());
         }
-        Ok(Self { time, rest })
+        Ok(Self { time, version, rest })
     }
 
     fn command(&mut self) -> Option<Logged> {
@@ -130,14 +132,13 @@ mod tests {
     #[test]
     fn an_entry_has_its_golden_bytes_and_reads_back() {
         let time = Time::new(Millis(0x0102), -1);
-        let mut entry = EntryBuilder::new(time);
+        let mut entry = EntryBuilder::new(time, (ClusterVersion::FIRST, 9));
         entry.push(None, false, b"ab");
         entry.push(Some(RequestId(3)), true, b"");
         let entry = entry.finish();
         #[rustfmt::skip]
         let golden = [
-            1,
-            2, 1, 0, 0, 0, 0, 0, 0,
+            1, 9, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0,
             255, 255, 255, 255, 255, 255, 255, 255,
             2, 0, 0, 0, 0, b'a', b'b',
             0, 0, 0, 0, 3, 3, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0,
@@ -153,7 +154,7 @@ mod tests {
 
     #[test]
     fn whatever_the_bytes_reading_ends() {
-        let mut entry = EntryBuilder::new(Time::default());
+        let mut entry = EntryBuilder::new(Time::default(), Default::default());
         entry.push(Some(RequestId(7)), false, b"command");
         entry.push(None, false, b"x");
         let entry = entry.finish();

@@ -19,6 +19,8 @@ use super::{Answer, Unanswered, batch, history};
 const TIME: [u8; 2] = [SHARED, b't'];
 /// The key of the row with [`At::floor`].
 const FLOOR: [u8; 2] = [SHARED, b'f'];
+/// The key of the row with [`At::version`], if that is not 1.
+const VERSION: [u8; 2] = [SHARED, b'v'];
 
 /// What is kept in memory between two entries, besides the machine itself.
 #[derive(Default)]
@@ -27,6 +29,7 @@ pub(crate) struct Executor {
     /// The time of the last entry.
     pub(crate) time: Time,
     floor: u64,
+    version: u32,
 }
 
 /// The results of the commands of one entry.
@@ -46,6 +49,7 @@ impl Executor {
             requests: Requests::load(store)?,
             time: stored_time(store)?,
             floor: stored_number(store, &FLOOR)?,
+            version: stored_number(store, &VERSION)? as u32,
         };
         machine.reload(&MachineRows(store))?;
         Ok(this)
@@ -68,12 +72,16 @@ impl Executor {
         // Elapsed time never goes back, even if a new leader knew it less exactly than the one before.
         let time = Time::new(commands.time.elapsed.max(self.time.elapsed), commands.time.ahead_ms());
         self.time = time;
+        if commands.version > self.version.max(1) {
+            self.version = commands.version;
+            store.put(&VERSION, &u64::from(self.version).to_le_bytes());
+        }
         let at = At {
             index: entry.index,
             term: entry.term,
             time,
             floor: self.floor,
-            version: 1,
+            version: self.version.max(1),
             answered: is_awaited,
         };
         let (mut answers, mut events) = (Vec::new(), Vec::new());

@@ -56,6 +56,7 @@ impl Registry {
             warnings.push("most hosts are missing; no replica moves until they are back or removed".into());
         }
         warnings.extend(self.recovery_warning().map(str::to_owned));
+        warnings.extend(self.upgrade_state());
         if self.members().any(|host| host.secured) {
             warnings.extend(self.open_hosts().map(|host| {
                 format!("host {} has no cluster secret yet, so the peer ports of all hosts are still open to anybody", host.id)

@@ -174,6 +174,7 @@ fn registry() -> Registry {
         access: Default::default(),
         note: Default::default(),
         recovery: Default::default(),
+        upgrade: Default::default(),
         cluster: ClusterId(1 << 100 | 7),
         first_instance: 11,
         name: "z4".into(),

@@ -102,6 +102,13 @@ impl Recovery<'_> {
             Refilled::Shard(bytes, name) => (read(bytes)?, Some(name), Vec::new()),
             Refilled::Keys => (Arc::clone(&own), Some(KEY_STORE), Vec::new()),
         };
+        if !own.upgrade.current.covers(&source.upgrade.current) {
+            let needed = &source.upgrade.current;
+            return Err(refusal(format!(
+                "the backup has version {needed} (z4 {} or later), and this cluster has {}; upgrade the cluster first",
+                needed.release, own.upgrade.current
+            )));
+        }
         let wanted = source
             .shards
             .iter()

@@ -1,34 +1,31 @@
 //! The values of rows with counters: those of the shard, of a bucket and of a queue. Each is written at most once
 //! for each log entry.
 
-use z4_types::{Millis, QueueName, Time, Token};
+use z4_types::{ClusterVersion, Millis, QueueName, Time, Token};
 
 use super::moves::Moves;
 use crate::codec::{Malformed, Reader, put_u32, put_u64};
 use crate::fair::TokenBucket;
 use crate::stats::QueueStats;
 
-const TIME_VERSION: u8 = 1;
 const META_VERSION: u8 = 1;
 const QUEUE_VERSION: u8 = 1;
 
-/// Returns the stored value for the time of the last applied log entry.
-pub(crate) fn write_time(time: Time) -> [u8; 17] {
-    let mut value = [TIME_VERSION; 17];
+/// Returns the stored value for the version and the time of the last applied log entry.
+pub(crate) fn write_time(version: ClusterVersion, time: Time) -> [u8; 17] {
+    let mut value = [version.number(); 17];
     value[1..9].copy_from_slice(&time.elapsed.0.to_le_bytes());
     value[9..].copy_from_slice(&time.wall.0.to_le_bytes());
     value
 }
 
-pub(crate) fn read_time(value: &[u8]) -> Result<Time, Malformed> {
+pub(crate) fn read_time(value: &[u8]) -> Result<(ClusterVersion, Time), Malformed> {
     let mut reader = Reader::new(value);
-    if reader.u8("time version")? != TIME_VERSION {
-        return Err(Malformed("unknown time version"));
-    }
+    let version = ClusterVersion::new(reader.u8("time version")?).ok_or(Malformed("unknown time version"))?;
     let elapsed = Millis(reader.u64("elapsed time")?);
     let time = Time { elapsed, wall: Millis(reader.u64("wall clock")?) };
     reader.end("trailing bytes in the time row")?;
-    Ok(time)
+    Ok((version, time))
 }
 
 /// The counters of a bucket. When the bucket moves to another shard, its counters move, too, so that no id is used

@@ -53,6 +53,25 @@ pub struct Load {
     pub seed: u64,
 }
 
+impl Load {
+    /// Returns a light load that goes on until it is stopped.
+    #[must_use]
+    pub fn light(seed: u64) -> Self {
+        let (queues, some) =
+            (["alpha", "bravo", "charlie", "delta"].map(String::from).into(), Duration::from_secs(5));
+        Self {
+            queues,
+            tasks: u64::MAX,
+            rate: 500.0,
+            batch_max: 40,
+            delay: some,
+            lease: some,
+            careless: true,
+            seed,
+        }
+    }
+}
+
 /// What all producers and consumers share.
 #[derive(Debug)]
 pub(super) struct Shared {

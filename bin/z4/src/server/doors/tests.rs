@@ -63,7 +63,7 @@ fn with_token<T>(message: T, token: Option<&str>) -> Request<T> {
 /// Returns a request that is valid enough to reach the check of rights. The names of its fields decide.
 fn example(descriptor: &MessageDescriptor) -> DynamicMessage {
     const PARTS: &str = "task tasks open settlements ack update settings policy schedule \
-        selection grace create_request success request_put leader";
+        selection grace create_request success request_put leader scaledObjectRef";
     let mut message = DynamicMessage::new(descriptor.clone());
     for field in descriptor.fields() {
         let is_nested = ["NewTask", "TaskUpdate"].contains(&descriptor.name());
@@ -83,6 +83,9 @@ fn example(descriptor: &MessageDescriptor) -> DynamicMessage {
             ) if !is_nested => Value::String("a".into()),
             (FieldKind::String, "address") => Value::String("127.0.0.1:1".into()),
             (FieldKind::String, "peerURLs") => Value::String("http://127.0.0.1:1".into()),
+            (_, "scalerMetadata") => Value::Map(
+                [(prost_reflect::MapKey::String("queue".into()), Value::String("a".into()))].into(),
+            ),
             (FieldKind::String, "cron") => Value::String("@daily".into()),
             (FieldKind::String, "statement") => Value::String("SELECT * FROM queues".into()),
             (FieldKind::Bytes, "key" | "name" | "payload") => Value::Bytes("a".into()),

@@ -1,0 +1,76 @@
+//! `upgrade status`, `hold` and `finish`, and `host can-stop`: the steps of a rolling upgrade.
+
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+use z4_proto::v1::{CanStopRequest, CanStopResponse, UpgradeRequest};
+
+use crate::args::UpgradeVerb;
+use crate::ask::confirm;
+use crate::failure::Failure;
+use crate::output::{self, Column, Table, is_person, things};
+use crate::session::Session;
+
+/// The time between two questions of `can-stop --wait`.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+pub(super) async fn run(z4: &Session, verb: UpgradeVerb) -> Result<(), Failure> {
+    let state = match verb {
+        UpgradeVerb::Status => z4.client.get_upgrade(UpgradeRequest {}).await?,
+        UpgradeVerb::Hold => z4.client.hold_upgrade(UpgradeRequest {}).await?,
+        UpgradeVerb::Finish { yes } => {
+            if !yes && is_person() {
+                confirm("Finish the upgrade? After that you cannot go back to the old release.")?;
+            }
+            z4.client.finish_upgrade(UpgradeRequest {}).await?
+        }
+    };
+    if z4.is_json() {
+        let hosts = state
+            .hosts
+            .iter()
+            .map(|it| json!({ "id": it.host, "release": it.release, "newest_version": it.newest_version }));
+        return output::json(
+            &json!({ "version": state.version, "under_way": state.under_way, "held": state.held, "hosts": Vec::from_iter(hosts) }),
+        );
+    }
+    let mut table = Table::new(
+        z4.format,
+        [Column::name("HOST"), Column::word("RELEASE"), Column::word("CAN RUN VERSION")],
+    );
+    state
+        .hosts
+        .into_iter()
+        .for_each(|it| table.row([it.host.into(), it.release.into(), it.newest_version.into()]));
+    table.print()?;
+    let under_way = match &*state.under_way {
+        "" if state.held => "the next upgrade is held until `z4t upgrade finish`",
+        "" => "no upgrade is under way",
+        text => text,
+    };
+    output::line(format_args!("the cluster has version {}; {under_way}", state.version))
+}
+
+pub(super) async fn can_stop(z4: &Session, host: String, wait: Duration) -> Result<(), Failure> {
+    let began = Instant::now();
+    let CanStopResponse { host, needed_by } = loop {
+        let answer = z4.client.can_stop(CanStopRequest { host: host.clone() }).await;
+        if began.elapsed() >= wait
+            || answer.as_ref().map_or_else(|error| !error.is_retryable(), |it| it.needed_by.is_empty())
+        {
+            break answer?;
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    };
+    if z4.is_json() {
+        output::json(&json!({ "id": host, "can_stop": needed_by.is_empty(), "needed_by": needed_by }))?;
+    }
+    match needed_by.first() {
+        None if z4.is_json() => Ok(()),
+        None => output::line(format_args!("{host} can stop")),
+        Some(first) => Err(Failure::Conflict(format!(
+            "without {host}, {} would have no majority that is up to date; see `z4t shard show {first}`",
+            things(needed_by.len() as u64, "shard")
+        ))),
+    }
+}

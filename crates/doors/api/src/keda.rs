@@ -1,0 +1,129 @@
+//! KEDA's external scaler: tells Kubernetes how many workers a queue needs.
+//!
+//! A scaler that counts only the backlog starts workers when tasks are late already, and stops those that are still busy. We know
+//! what comes due. So the metric is the tasks that are running, due, or due *soon*, including those that schedules will create.
+
+use std::collections::BTreeMap;
+
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+use z4_grpc::Door;
+use z4_proto::convert::queue_name;
+use z4_proto::keda::external_scaler_server::ExternalScaler;
+use z4_proto::keda::{self, IsActiveResponse, ScaledObjectRef};
+use z4_proto::status::FailureExt as _;
+use z4_service::{Call, Horizon};
+use z4_types::{Duration, Failure, Kind, QueueName, reason};
+
+/// How often a stream says whether there is work.
+const STREAM_EVERY: std::time::Duration = std::time::Duration::from_secs(1);
+/// Forecasts count in steps of this many seconds.
+const STEP_SECONDS: u32 = 10;
+
+pub(crate) struct Scaler(pub(crate) Door);
+
+/// The metadata of a trigger.
+struct Trigger {
+    queue: QueueName,
+    tasks_per_worker: u32,
+    look_ahead_seconds: u32,
+}
+
+z4_grpc::methods! {
+    impl ExternalScaler for Scaler, in keda {
+        is_active(ScaledObjectRef) -> IsActiveResponse = is_active;
+        get_metric_spec(ScaledObjectRef) -> GetMetricSpecResponse = metric_spec;
+        get_metrics(GetMetricsRequest) -> GetMetricsResponse = metrics;
+    }
+
+    type StreamIsActiveStream = ReceiverStream<Result<IsActiveResponse, Status>>;
+
+    async fn stream_is_active(
+        &self,
+        request: Request<ScaledObjectRef>,
+    ) -> Result<Response<Self::StreamIsActiveStream>, Status> {
+        let (session, object) = (self.0.session(&request), request.into_inner());
+        let (sender, receiver) = tokio::sync::mpsc::channel(1);
+        tokio::spawn(async move {
+            loop {
+                let answer = is_active(session.call(), object.clone()).await.map_err(|why| why.to_status());
+                let is_read = sender.send(answer).await.is_ok();
+                if !is_read || tokio::time::timeout(STREAM_EVERY, session.service().stopping()).await.is_ok() {
+                    return;
+                }
+            }
+        });
+        Ok(Response::new(receiver.into()))
+    }
+}
+
+async fn is_active(call: Call<'_>, object: ScaledObjectRef) -> Result<IsActiveResponse, Failure> {
+    Ok(IsActiveResponse { result: Trigger::read(&object.scaler_metadata)?.tasks(call).await? > 0 })
+}
+
+async fn metric_spec(_: Call<'_>, object: ScaledObjectRef) -> Result<keda::GetMetricSpecResponse, Failure> {
+    let size = Trigger::read(&object.scaler_metadata)?.tasks_per_worker;
+    let spec = keda::MetricSpec {
+        metric_name: "z4-tasks".into(),
+        target_size: size.into(),
+        target_size_float: size.into(),
+    };
+    Ok(keda::GetMetricSpecResponse { metric_specs: vec![spec] })
+}
+
+async fn metrics(
+    call: Call<'_>,
+    request: keda::GetMetricsRequest,
+) -> Result<keda::GetMetricsResponse, Failure> {
+    let tasks =
+        Trigger::read(&request.scaled_object_ref.unwrap_or_default().scaler_metadata)?.tasks(call).await?;
+    let value = keda::MetricValue {
+        metric_name: request.metric_name,
+        metric_value: tasks.cast_signed(),
+        metric_value_float: tasks as f64,
+    };
+    Ok(keda::GetMetricsResponse { metric_values: vec![value] })
+}
+
+impl Trigger {
+    fn read(metadata: &BTreeMap<String, String>) -> Result<Self, Failure> {
+        let number = |name, default, least, most| {
+            let number = metadata.get(name).map_or(Some(default), |text| text.parse().ok());
+            number.filter(|number| (least..=most).contains(number)).ok_or_else(|| {
+                Failure::invalid(
+                    name,
+                    reason::FIELD_INVALID,
+                    format!("must be a number from {least} to {most}"),
+                )
+            })
+        };
+        Ok(Self {
+            queue: queue_name(metadata.get("queue").map_or("", String::as_str), "queue")?,
+            tasks_per_worker: number("tasksPerWorker", 10, 1, 1_000_000)?,
+            look_ahead_seconds: number("lookAheadSeconds", 60, 0, 86_400)?,
+        })
+    }
+
+    async fn tasks(&self, call: Call<'_>) -> Result<u64, Failure> {
+        let counts = match call.queues().counts(&self.queue).await {
+            // Workers are often deployed before the first task.
+            Err(failure) if failure.kind == Kind::NotFound => return Ok(0),
+            counts => counts?,
+        };
+        if call.queues().setup(&self.queue).await?.config.paused.is_some() {
+            return Ok(counts.stats.leased);
+        }
+        // The first step has begun already, so we need one more.
+        let seconds = self.look_ahead_seconds.next_multiple_of(STEP_SECONDS) + STEP_SECONDS;
+        let forecast = call
+            .queues()
+            .forecast(
+                self.queue.clone(),
+                Horizon { from: None, period: Duration(u64::from(seconds) * 1_000), periods: 1 },
+            )
+            .await?;
+        Ok(counts.stats.leased
+            + forecast.due
+            + forecast.periods.iter().map(|period| period.tasks + period.from_schedules).sum::<u64>())
+    }
+}

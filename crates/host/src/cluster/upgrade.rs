@@ -1,0 +1,61 @@
+//! A host's part in an upgrade: it says what it can run, and closes its directories to older programs (ADR-0039).
+//!
+//! # Invariants
+//! - The registry hears what the directories demand only after that is on disk.
+
+use std::sync::{Arc, Weak};
+
+use z4_registry::{Command, Program, UpgradeCommand, Versions};
+use z4_types::Kind;
+
+use super::replicas::blocking;
+use super::{Cluster, PASS};
+use crate::boot::write_identity;
+use crate::error::Error;
+use crate::identity::Identity;
+use crate::registry_shard::SHARD;
+
+/// Takes the next step, again and again, until the host stops.
+pub(super) async fn follow(this: Weak<Cluster>) {
+    let mut required = Versions::default();
+    while let Some(cluster) = this.upgrade().filter(|cluster| !cluster.is_stopped()) {
+        if let Err(error) = step(cluster, &mut required).await {
+            tracing::debug!(%error, "the versions of this host could not be recorded; this is tried again");
+        }
+        tokio::time::sleep(PASS).await;
+    }
+}
+
+async fn step(cluster: Arc<Cluster>, required: &mut Versions) -> Result<(), Error> {
+    let (registry, newest, now) =
+        (cluster.registry(), cluster.config.machines.versions(), cluster.clock.wall());
+    let Some(known) = registry.host(&cluster.config.host).filter(|_| cluster.identity().is_member()) else {
+        return Ok(());
+    };
+    required.raise(&cluster.identity().required);
+    if !required.covers(&registry.upgrade.wanted) && newest.can_run(&registry.upgrade.wanted).is_ok() {
+        let (mut identity, this) =
+            (Identity { required: required.clone(), ..cluster.identity().clone() }, Arc::clone(&cluster));
+        identity.required.raise(&registry.upgrade.wanted);
+        *required = blocking(move || match write_identity(&this.config, &*this.disk, &identity) {
+            Ok(()) => Ok(identity.required),
+            Err(error) => Err(Error::Storage(Kind::Internal, error.to_string())),
+        })
+        .await?;
+    }
+    let since = if known.program.newest == newest { known.program.since } else { now };
+    let program =
+        Program { release: env!("CARGO_PKG_VERSION").into(), newest, since, required: required.clone() };
+    if known.program != program {
+        cluster
+            .router
+            .change(&Command::Upgrade(UpgradeCommand::Report { host: known.id.clone(), program }))
+            .await?;
+    } else if cluster.leads(SHARD) && registry.upgrade_due().is_some_and(|due| due <= now) {
+        // The wall clock of a single host could be a day ahead. That of the shard follows the majority.
+        let now =
+            cluster.router.local.look(|driver| driver.applied(SHARD).map(|shown| shown.now.wall)).await?;
+        cluster.change_here(&Command::Upgrade(UpgradeCommand::Tick { now: now.unwrap_or_default() })).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,112 @@
+//! The versions of formats and of state machines: what each host can run, and what the cluster uses (ADR-0039).
+//!
+//! # Not here
+//! - When they rise: `commands/upgrade.rs`.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use z4_types::{ClusterVersion, Millis, ShardKind};
+
+/// A cluster version, and a version for each kind of machine. What is missing or 0 counts as 1.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Versions {
+    /// The number of the cluster version. This program need not know it.
+    pub number: u32,
+    /// The first release that can run it.
+    pub release: String,
+    /// The versions of the state machines.
+    pub machines: BTreeMap<ShardKind, u32>,
+}
+
+/// What a host has said about its program. All is empty until then.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Program {
+    /// Its release of z4.
+    pub release: String,
+    /// The newest versions that it can run.
+    pub newest: Versions,
+    /// The wall time since which the host runs these.
+    pub since: Millis,
+    /// What the host's directories demand of any program.
+    pub required: Versions,
+}
+
+/// The versions of a cluster. Invariant: none ever falls.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Upgrade {
+    /// What shards write. Invariant: the directories of all hosts demand it.
+    pub current: Versions,
+    /// What hosts must record in their directories. Invariant: it covers `current`.
+    pub wanted: Versions,
+    /// Whether upgrades wait for an operator.
+    pub is_held: bool,
+}
+
+impl Versions {
+    /// Returns these versions.
+    #[must_use]
+    pub fn new(cluster: ClusterVersion, machines: BTreeMap<ShardKind, u32>) -> Self {
+        Self { number: cluster.number().into(), release: cluster.release().into(), machines }
+    }
+
+    /// Returns the cluster version, or the first one if this program does not know it.
+    #[must_use]
+    pub fn cluster(&self) -> ClusterVersion {
+        ClusterVersion::new(self.number).unwrap_or_default()
+    }
+
+    /// Returns the version of a machine. That of the registry is the cluster version.
+    #[must_use]
+    pub fn of(&self, kind: ShardKind) -> u32 {
+        if kind == ShardKind::REGISTRY {
+            self.number.max(1)
+        } else {
+            self.machines.get(&kind).copied().unwrap_or(1)
+        }
+    }
+
+    /// Returns whether no version of `other` is higher.
+    #[must_use]
+    pub fn covers(&self, other: &Self) -> bool {
+        self.number.max(1) >= other.number
+            && other.machines.iter().all(|(kind, version)| self.of(*kind) >= *version)
+    }
+
+    /// Checks that a program with these versions can run `required`. Machines that it does not have do not count.
+    ///
+    /// # Errors
+    /// Returns what is needed instead, such as "z4 0.2.0 or later".
+    pub fn can_run(&self, required: &Self) -> Result<(), String> {
+        if self.number.max(1) < required.number {
+            return Err(format!("z4 {} or later", required.release));
+        }
+        match self.machines.iter().find(|(kind, version)| **version < required.of(**kind)) {
+            Some((kind, _)) => {
+                Err(format!("a build with version {} of the state machine {kind}", required.of(*kind)))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Raises every version that is higher in `other`.
+    pub fn raise(&mut self, other: &Self) {
+        if self.number < other.number {
+            (self.number, self.release) = (other.number, other.release.clone());
+        }
+        for (kind, version) in &other.machines {
+            self.machines.insert(*kind, self.of(*kind).max(*version));
+        }
+    }
+}
+
+/// Shows the cluster version, and the machines that are past their first one: `2, locks 3`.
+impl fmt::Display for Versions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.number.max(1))?;
+        self.machines
+            .iter()
+            .filter(|(_, version)| **version > 1)
+            .try_for_each(|(kind, version)| write!(f, ", {kind} {version}"))
+    }
+}

@@ -1,0 +1,44 @@
+//! Which formats may be written (ADR-0039).
+
+use std::sync::Arc;
+
+/// For each cluster version from 1 on, the first release that can run it.
+const RELEASES: &[&str] = &["0.1.0"];
+
+/// A version of z4's own formats. A program reads all up to [`ClusterVersion::NEWEST`], and writes the one that its cluster has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ClusterVersion(u8);
+
+/// Returns what the leader of a shard may propose now: the cluster version, and the version of the shard's machine.
+pub type VersionGate = Arc<dyn Fn() -> (ClusterVersion, u32) + Send + Sync>;
+
+impl ClusterVersion {
+    /// The version of the first release.
+    pub const FIRST: Self = Self(1);
+    /// The newest version that this program knows.
+    pub const NEWEST: Self = Self(RELEASES.len() as u8);
+
+    /// Returns the version with this number, if this program knows it.
+    #[must_use]
+    pub fn new(number: impl TryInto<u8>) -> Option<Self> {
+        number.try_into().ok().map(Self).filter(|version| (Self::FIRST..=Self::NEWEST).contains(version))
+    }
+
+    /// Returns the number of the version.
+    #[must_use]
+    pub fn number(self) -> u8 {
+        self.0
+    }
+
+    /// Returns the first release that can run this version.
+    #[must_use]
+    pub fn release(self) -> &'static str {
+        RELEASES[usize::from(self.0) - 1]
+    }
+}
+
+impl Default for ClusterVersion {
+    fn default() -> Self {
+        Self::FIRST
+    }
+}
