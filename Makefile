@@ -1,14 +1,31 @@
-# z4 in containers. `make compose_up` needs Docker, docker-compose, the Rust toolchain and a C linker. It downloads no
+# Packages and containers. `make compose_up` needs Docker, docker-compose, the Rust toolchain and a C linker. It downloads no
 # images.
 COMPOSE := $(shell docker compose version >/dev/null 2>&1 && echo docker compose || echo docker-compose)
 
-.PHONY: sql_clients sql_corpus image compose_up compose_down
+PROGRAMS ?= $(or $(CARGO_TARGET_DIR),target)/dist
 
-## Builds the programs of this checkout, and the image z4:local with them.
-image:
-	cargo build --profile dist -p z4 -p z4t
-	deploy/rootfs.sh
-	docker build -t z4:local deploy
+.PHONY: programs packages site coverage sql_clients sql_corpus image compose_up compose_down
+
+programs:
+	cargo build --locked --profile dist -p z4 -p z4t
+
+## Makes everything that a release has in ./dist, and tries the packages. Needs Debian, Python and micromamba too.
+packages: programs
+	deploy/package.sh $(PROGRAMS) dist
+
+## Builds the guide as a site in ./dist/site. Needs mdbook.
+site:
+	mdbook build docs
+
+## Prints how many lines of each crate the tests and a short simulation run. Needs micromamba.
+coverage:
+	xtask/coverage.sh
+
+## Builds the image z4:local with the programs of this checkout.
+image: programs
+	docker/rootfs.sh $(PROGRAMS)
+	docker build --file docker/Dockerfile --target prebuilt --tag z4:local .
+	cp docker/prebuilt.yaml docker-compose.override.yml
 
 ## Starts three hosts, peer1 to peer3, with gRPC on ports 6355, 6455 and 6555, and SQL on 3306, 3307 and 3308.
 ## peer1 forms a cluster; the others wait until they are added. They are not secured, and listen on 127.0.0.1 only.

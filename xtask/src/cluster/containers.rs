@@ -9,7 +9,7 @@ use super::fleet::Fleet;
 use super::tool::Tool;
 use crate::workspace;
 
-/// The ports for clients that docker-compose.yml publishes on this machine.
+/// The ports for clients that docker/docker-compose.yaml publishes on this machine.
 const SERVICES: [u16; 3] = [6355, 6455, 6555];
 
 /// Three running containers. Dropping this removes them and their data.

@@ -1,0 +1,39 @@
+# A tag makes the packages and a draft of the release. CONTRIBUTING.md lists what comes before and after.
+name: release
+on:
+  push:
+    tags: ["v*"]
+permissions:
+  contents: read
+jobs:
+  check:
+    uses: ./.github/workflows/check.yml
+  packages:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    # The programs need the C library that they are built with. The report makes namespaces and mounts.
+    container:
+      image: rust:1-bookworm
+      options: --privileged --volume /dev:/dev
+    steps:
+      - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+      - run: git config --global safe.directory "$PWD"
+      - run: apt-get update && apt-get install --yes --no-install-recommends docker.io python3-venv
+      - run: make packages
+      - run: test "z4 ${GITHUB_REF_NAME#v}" = "$(target/dist/z4 --version)"
+      - run: cargo xtask real report --minutes 60 --programs target/dist && cp target/report.json dist
+      - uses: actions/upload-artifact@v4
+        with: { name: dist, path: dist }
+  draft:
+    needs: [check, packages]
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with: { name: dist, path: dist }
+      - run: gh release create "$GITHUB_REF_NAME" --draft --notes-file CHANGELOG.md dist/z4* dist/SHA256SUMS dist/report.json
+        env:
+          GH_TOKEN: ${{ github.token }}

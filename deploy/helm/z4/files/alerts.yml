@@ -1,0 +1,158 @@
+# Alerts for z4. docs/guide/monitoring.md says what to do about each.
+#
+# `cargo xtask real monitoring` makes each fault on real hosts, and checks that its alert fires and no other.
+groups:
+  - name: z4-queues
+    rules:
+      # The ranges in these three rules bridge the gap when a shard changes its leader.
+      - alert: Z4QueueLate
+        expr: max by (job, queue) (max_over_time(z4_queue_oldest_due_age_seconds{paused="false"}[1m])) > 300
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A task in queue {{ $labels.queue }} has been due for {{ $value | humanizeDuration }}."
+          guide: docs/guide/monitoring.md#z4queuelate
+
+      - alert: Z4QueueHasDeadTasks
+        expr: max by (job, queue) (max_over_time(z4_queue_dead_tasks[1m])) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Queue {{ $labels.queue }} has dead tasks."
+          guide: docs/guide/monitoring.md#z4queuehasdeadtasks
+
+      - alert: Z4QueuePaused
+        expr: max by (job, queue) (max_over_time(z4_queue_paused[1m])) > 0
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "Queue {{ $labels.queue }} has been paused for a long time."
+          guide: docs/guide/monitoring.md#z4queuepaused
+
+      - alert: Z4ScheduleSkipped
+        expr: sum by (job) (increase(z4_schedule_slots_late_total[15m]) + increase(z4_schedule_slots_refused_total[15m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "A schedule has not created a task that it should have."
+          guide: docs/guide/monitoring.md#z4scheduleskipped
+
+      - alert: Z4CallsRefused
+        expr: |
+          sum by (job) (rate(z4_tasks_refused_total[2m])) > 0
+          or sum by (job) (rate(z4_calls_total{code="RESOURCE_EXHAUSTED"}[2m])) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Tasks or calls are refused because a limit was reached."
+          guide: docs/guide/monitoring.md#z4callsrefused
+
+  - name: z4-cluster
+    rules:
+      - alert: Z4ShardsUnavailable
+        expr: min by (job) (z4_cluster_unavailable_shards) > 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} shards have no leader, or have failed. Their queues and keys cannot be used."
+          guide: docs/guide/monitoring.md#z4shardsunavailable
+
+      - alert: Z4ShardsDegraded
+        expr: max by (job) (z4_cluster_shards{state=~"degraded|misplaced"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Shards have fewer working replicas than they should, or have them in the wrong place."
+          guide: docs/guide/monitoring.md#z4shardsdegraded
+
+      - alert: Z4BackupOverdue
+        expr: time() - max by (job) (z4_last_backup_timestamp_seconds > 0) > 26 * 3600
+        labels:
+          severity: warning
+        annotations:
+          summary: "The last backup is {{ $value | humanizeDuration }} old."
+          guide: docs/guide/monitoring.md#z4backupoverdue
+
+      - alert: Z4HostDown
+        expr: up{job=~"z4.*"} == 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Host {{ $labels.instance }} does not answer Prometheus."
+          guide: docs/guide/monitoring.md#z4hostdown
+
+      - alert: Z4MetricsIncomplete
+        expr: |
+          (
+            sum by (job) (z4_surveyed_shards) < max by (job) (z4_cluster_task_shards)
+            unless min by (job) (z4_cluster_unavailable_shards) > 0
+          )
+          or absent(z4_surveyed_shards)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Prometheus does not see all queues, so a late one could go unnoticed."
+          guide: docs/guide/monitoring.md#z4metricsincomplete
+
+  - name: z4-hosts
+    rules:
+      - alert: Z4DiskNearlyFull
+        expr: z4_disk_nearly_full == 1 unless z4_disk_full == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is nearly full."
+          guide: docs/guide/monitoring.md#z4disknearlyfull
+
+      - alert: Z4DiskFull
+        expr: z4_disk_full == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is too full for new tasks."
+          guide: docs/guide/monitoring.md#z4diskfull
+
+      - alert: Z4DamageFound
+        expr: increase(z4_damage_found_total[1h]) > 0 or z4_replicas_damaged > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has found damaged data."
+          guide: docs/guide/monitoring.md#z4damagefound
+
+      - alert: Z4ClockWrong
+        expr: abs(z4_wall_clock_offset_seconds) > 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from the others by {{ $value | humanizeDuration }}."
+          guide: docs/guide/monitoring.md#z4clockwrong
+
+      - alert: Z4CertificateExpires
+        expr: z4_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
+          guide: docs/guide/monitoring.md#z4certificateexpires
+
+      - alert: Z4CertificateFilesBroken
+        expr: z4_tls_files_broken == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot use its files with secrets or certificates, and would not start again."
+          guide: docs/guide/monitoring.md#z4certificatefilesbroken

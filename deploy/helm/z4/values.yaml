@@ -1,0 +1,55 @@
+# docs/guide/kubernetes.md explains the chart.
+
+# At least 3. Change it only with `helm upgrade`, which moves the data away before it stops pods.
+replicas: 3
+
+image:
+  # Push the image of `make packages` to your registry, and name it here.
+  repository: z4
+  # Default: the version of the chart.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# The Secret whose key z4.secret has the cluster secret. Default: the name of the release.
+secretName: ""
+
+storage:
+  size: 20Gi
+  className: ""
+
+resources:
+  requests: { cpu: 500m, memory: 1Gi }
+  limits: { memory: 2Gi }
+
+# More settings for every host, such as `Z4_CACHE_BYTES: 256MiB`.
+settings: {}
+
+backup:
+  # Either s3://BUCKET/PREFIX, or the name of a volume claim that all pods can mount.
+  to: ""
+  claim: ""
+  schedule: "@hourly"
+  keep: 24
+  # A Secret with AWS_ACCESS_KEY_ID and so on. Not needed if the service account has the rights.
+  credentialsSecret: ""
+  # A Secret whose key backup.key encrypts the backups.
+  keySecret: ""
+
+monitoring:
+  # A Secret with the keys token and ca.pem. If set, there are a ServiceMonitor and alert rules.
+  secretName: ""
+  # The labels by which your Prometheus selects them.
+  labels: {}
+
+# DoNotSchedule or ScheduleAnyway. The first needs the label of that topology on all nodes.
+spread:
+  topology.kubernetes.io/zone: ScheduleAnyway
+  kubernetes.io/hostname: DoNotSchedule
+
+clusterDomain: cluster.local
+serviceAccountName: ""
+priorityClassName: ""
+nodeSelector: {}
+tolerations: []
+podAnnotations: {}

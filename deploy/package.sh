@@ -1,0 +1,132 @@
+#!/usr/bin/env bash
+# `package.sh PROGRAMS OUT [KIND…]` makes the files of a release in the folder OUT, from z4 and z4t in the folder PROGRAMS.
+# It consumes a task with each package. The kinds are the functions below; the default is all.
+set -euo pipefail
+umask 022
+mkdir -p "$2"
+programs=$(realpath "$1") out=$(realpath "$2") work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+cd "$(dirname "$0")/.."
+tools=${Z4_TOOLS:-${XDG_CACHE_HOME:-$HOME/.cache}/z4-tools}/real/release
+xtask/real-programs/install "$tools" release
+version=$("$programs/z4" --version | cut -d' ' -f2)
+name=z4-$version-linux-$(uname -m)
+tree=$work/$name
+glibc=$(objdump -T "$programs"/{z4,z4t} | grep -o 'GLIBC_[0-9.]*' | cut -d_ -f2 | sort -V | tail -1)
+export PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_QUIET=1
+
+# What all packages have, laid out as in /usr.
+collect() {
+  local share=$tree/share
+  mkdir -p "$tree/bin" "$share"/{man/man1,doc/z4,bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d}
+  for program in z4 z4t; do
+    install --strip "$programs/$program" "$tree/bin"
+    "$programs/$program" __manual "$share/man/man1"
+    "$programs/$program" completions bash >"$share/bash-completion/completions/$program"
+    "$programs/$program" completions zsh >"$share/zsh/vendor-completions/_$program"
+    "$programs/$program" completions fish >"$share/fish/vendor_completions.d/$program.fish"
+  done
+  rm -f "$share"/man/man1/*-help*
+  gzip -9n "$share"/man/man1/*
+  cp -r README.md CHANGELOG.md docs/guide "$share/doc/z4"
+  { cat LICENSE-MIT LICENSE-APACHE; deploy/licences.py; } >"$share/doc/z4/copyright"
+}
+
+# Starts a server from the folder $1, and consumes its first task.
+try() (
+  cd "$(mktemp -d -p "$work")"
+  exec 3< <(exec "$1/z4" server --id a --bootstrap-cluster --{service,peer,metrics,sql}-port=0 --print-ports 2>log)
+  trap 'kill $!; wait $!' EXIT
+  port=$(head -1 <&3 | sed 's/.*"service_port":\([0-9]*\).*/\1/')
+  "$1/z4t" -t "localhost:$port" --timeout 60s task push mail hello >/dev/null
+  "$1/z4t" -t "localhost:$port" consume mail --count 1 --idle 60s | grep hello >/dev/null
+)
+
+archive() {
+  tar czf "$out/$name.tar.gz" --owner 0 --group 0 -C "$work" "$name"
+  try "$tree/bin"
+}
+
+deb() {
+  local root=$work/deb architecture
+  architecture=$(dpkg --print-architecture)
+  install -D -t "$root/DEBIAN" deploy/debian/{postinst,prerm}
+  install -Dm644 -t "$root/etc/z4" deploy/debian/z4.toml
+  install -Dm644 -t "$root/lib/systemd/system" deploy/debian/z4.service
+  cp -r "$tree" "$root/usr"
+  echo /etc/z4/z4.toml >"$root/DEBIAN/conffiles"
+  cat >"$root/DEBIAN/control" <<END
+Package: z4
+Version: $version
+Architecture: $architecture
+Maintainer: ${DEBEMAIL:-The authors of z4}
+Installed-Size: $(du -sk "$root" | cut -f1)
+Depends: libc6 (>= $glibc), libgcc-s1, passwd
+Recommends: ca-certificates
+Section: database
+Priority: optional
+Description: distributed database for tasks
+ z4 stores tasks on a majority of disks, and delivers them to workers on time.
+END
+  dpkg-deb --root-owner-group -z1 --build "$root" "$out" >/dev/null
+  dpkg-deb --extract "$out/z4_${version}_$architecture.deb" "$work/unpacked"
+  try "$work/unpacked/usr/bin"
+  "$work/unpacked/usr/bin/z4" server --config "$work/unpacked/etc/z4/z4.toml" --check-config >/dev/null
+  xtask/real-programs/install "$tools" systemd
+  systemd-analyze security --offline=true --threshold=20 "$root/lib/systemd/system/z4.service" | tail -1
+}
+
+# Two wheels: pip takes the one with the programs where they can run, and the client alone elsewhere.
+wheel() {
+  local bin=$work/venv/bin root=$work/z4-$version
+  python3 -m venv "$work/venv"
+  cp -r clients/python "$work"
+  "$bin/pip" install wheel
+  "$bin/pip" wheel --no-deps --wheel-dir "$out" "$work/python"
+  "$bin/wheel" unpack --dest "$work" "$out/z4-$version-py3-none-any.whl" >/dev/null
+  install -D -t "$root/z4-$version.data/scripts" "$tree"/bin/*
+  cp "$tree/share/doc/z4/copyright" "$root/z4-$version.dist-info/LICENSE"
+  sed -i "s/-any$/-manylinux_${glibc/./_}_$(uname -m)/; s/Purelib: true/Purelib: false/" "$root"/*.dist-info/WHEEL
+  "$bin/wheel" pack --dest-dir "$out" "$root" >/dev/null
+  "$bin/pip" install "$out/z4-$version-"*manylinux*.whl
+  "$bin/python" -c 'import z4'
+  try "$bin"
+}
+
+image() {
+  docker/rootfs.sh "$programs"
+  cp "$tree/share/doc/z4/copyright" docker/rootfs/fixed
+  docker build --quiet --file docker/Dockerfile --target prebuilt --tag "z4:$version" .
+  docker run --rm "z4:$version" demo --tasks 10000 >/dev/null
+  docker save "z4:$version" | gzip >"$out/$name.image.tar.gz"
+}
+
+chart() {
+  "$tools/bin/helm" lint --quiet --strict deploy/helm/z4 --set monitoring.secretName=a,backup.claim=b,backup.keySecret=c,backup.credentialsSecret=d
+  "$tools/bin/helm" package deploy/helm/z4 --version "$version" --app-version "$version" --destination "$out" >/dev/null
+}
+
+site() {
+  "$tools/bin/mdbook" build docs --dest-dir "$out/site"
+}
+
+workflows() {
+  "$tools/bin/actionlint" .github/workflows/*
+}
+
+# The client, the library, and the crates that they need. Cargo builds each from its package.
+crates() {
+  local packages
+  mapfile -t packages < <(cargo tree -p z4-client -p z4-embed -p z4-api --edges normal --prefix none | grep -o '^z4-[a-z-]*' | sort -u)
+  cargo package --quiet --allow-dirty "${packages[@]/#/--package=}"
+  install -Dm644 -t "$out/crates" "${CARGO_TARGET_DIR:-target}"/package/*-"$version".crate
+}
+
+collect
+shift 2
+for kind in ${*:-archive deb wheel image chart site workflows crates}; do
+  echo "== $kind"
+  $kind
+done
+cd "$out"
+find . -maxdepth 1 -name 'z4*' -printf '%P\n' | sort | xargs -r sha256sum | tee SHA256SUMS

@@ -1,0 +1,32 @@
+#!/usr/bin/env bash
+# Prints how many lines of each crate the Rust tests, the guide and short simulations run. Only our own crates are built again.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+tools=${Z4_TOOLS:-${XDG_CACHE_HOME:-$HOME/.cache}/z4-tools}/real/coverage
+xtask/real-programs/install "$tools" coverage
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+work=$target/coverage
+rm -rf "$work"
+mkdir -p "$work"
+# With %c, the counters are in a mapped file. Otherwise the servers that tests kill would count for nothing.
+printf '#!/bin/sh\nexec "$@" -Cinstrument-coverage -Cllvm-args=-runtime-counter-relocation\n' >"$work/rustc"
+chmod +x "$work/rustc"
+export RUSTC_WORKSPACE_WRAPPER=$work/rustc LLVM_PROFILE_FILE=$work/%m%c.profraw CARGO_INCREMENTAL=0
+
+cargo test --workspace --no-run --message-format json | grep -o '"executable":"[^"]*' | sed 's/.*"/--object=/' >"$work/objects"
+failed=0
+cargo nextest run --workspace --no-fail-fast --status-level fail || failed=1
+cargo xtask guide >/dev/null || failed=1
+for scenario in run cluster moves workers disasters; do
+  "$target/debug/z4-sim" $scenario --seeds 16 >/dev/null || failed=1
+done
+
+"$tools/bin/llvm-profdata" merge --sparse "$work"/*.profraw --output "$work/all"
+printf '| crate | lines | run |\n|---|--:|--:|\n'
+"$tools/bin/llvm-cov" export "@$work/objects" --instr-profile "$work/all" --format lcov --summary-only --ignore-filename-regex '/tests(/|\.rs)' |
+  awk -F: -v root="$PWD/" '
+    $1 == "SF" { crate = index($2, root) == 1 ? substr($2, length(root) + 1) : ""; sub("/src/.*", "", crate) }
+    $1 == "LF" { lines[crate] += $2 }
+    $1 == "LH" { run[crate] += $2 }
+    END { for (crate in lines) if (crate ~ /^(crates|bin)\//) printf "| `%s` | %d | %.0f %% |\n", crate, lines[crate], 100 * run[crate] / lines[crate] }' | sort
+exit $failed
