@@ -153,6 +153,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
             }
         }
     }
+    if arguments.is_isolated {
+        std::process::exit(failed.len() as i32);
+    }
     ensure!(failed.is_empty(), "these trials have failed: {}", failed.join(", "));
     Ok(())
 }

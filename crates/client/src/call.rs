@@ -38,6 +38,15 @@ pub(crate) const SPAN_MAX: Duration = Duration::from_secs(24 * 3_600);
 /// run the transaction again. Hosts also repeat it until its deadline, so the deadline itself has to be earlier.
 const BRIEFLY: Duration = Duration::from_secs(15);
 
+/// How long the first attempt of a push may take if there are other hosts. A host that is cut off from them would wait for a
+/// leader until the deadline. This is longer than an election, and than [`crate::endpoints::CONNECT_TIMEOUT`].
+const FIRST_PUSH_MAX: Duration = Duration::from_millis(2_500);
+
+/// Returns how long the first attempt of a push with this `timeout` may take.
+pub(crate) fn first_push(endpoints: &Endpoints, timeout: Duration) -> Duration {
+    if endpoints.len() > 1 { timeout.min(FIRST_PUSH_MAX) } else { timeout }
+}
+
 /// After which failures a call is repeated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Again {
@@ -94,14 +103,17 @@ where
     let (mut refused, mut hops) = (0, 0);
     let mut doubt = None;
     let mut told: Option<Error> = None;
+    let mut first = (again == Again::SameId).then(|| first_push(endpoints, timeout));
     loop {
         let (address, channel) = endpoints.to(about);
+        let limit = first.take().unwrap_or(timeout);
+        let ends = until - (timeout - limit);
         let mut attempt = Request::new(request.clone());
-        attempt.set_timeout(until.saturating_duration_since(Instant::now()) + TIMER_GRACE);
-        let error = match timeout_at(until, send(channel, attempt)).await {
+        attempt.set_timeout(ends.saturating_duration_since(Instant::now()) + TIMER_GRACE);
+        let error = match timeout_at(ends, send(channel, attempt)).await {
             Ok(Ok(response)) => return Ok(response.into_inner()),
             Ok(Err(status)) => round.failed(endpoints, &address, status.into()),
-            Err(_) => late(deadline(&address, timeout, again), told.as_ref()),
+            Err(_) => late(deadline(&address, limit, again), told.as_ref()),
         };
         let led = learn(endpoints, about, &address, &error);
         if !again.allows(&error) {
@@ -147,7 +159,10 @@ pub(crate) fn learn(endpoints: &Endpoints, about: About<'_>, address: &str, erro
         endpoints.forget(about);
         return leader != address && endpoints.leads(about, leader);
     }
-    if error.blames_host() {
+    if [reason::NO_LEADER, reason::OUTCOME_UNKNOWN].contains(&error.reason()) {
+        // The host may be cut off, or it may be the next leader.
+        endpoints.pass_over(address);
+    } else if error.blames_host() {
         endpoints.failed(address);
     } else if error.kind() == Kind::Unavailable {
         endpoints.forget(about);
@@ -376,6 +391,24 @@ mod tests {
             let rules = Rules { timeout, fail_fast: false };
             let error = call(&endpoints, rules, About::Nothing, Again::SameId, (), answer).await;
             assert_eq!(error.expect_err("no leader").reason(), reason::NO_LEADER, "{timeout:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_push_leaves_a_host_that_finds_no_leader_or_takes_too_long() {
+        for is_silent in [false, true] {
+            let (mut cut_off, mut other) = (Fake::start().await, Fake::start().await);
+            let client = Client::builder([cut_off.address.as_str(), other.address.as_str()])
+                .timeout(SPAN_MAX)
+                .build()
+                .expect("address");
+            let _create = tokio::spawn(async move { client.create("q", NewTask::new("x")).await });
+            let asked = cut_off.creates.recv().await.expect("the server runs");
+            if !is_silent {
+                asked
+                    .answer(Err(Failure::new(Kind::Unavailable, reason::NO_LEADER, "no leader").to_status()));
+            }
+            other.creates.recv().await.expect("the push goes on");
         }
     }
 

@@ -293,7 +293,10 @@ impl Client {
         let request =
             v1::CreateTaskRequest { queue: queue.into(), task: Some(task), request_id: String::new() };
         let about = About::Queue(queue);
-        let (is_first, until) = (AtomicBool::new(true), Instant::now() + self.timeout());
+        let (is_first, until) = (
+            AtomicBool::new(true),
+            Instant::now() + crate::call::first_push(self.endpoints(), self.timeout()),
+        );
         let send = |c, r| together::create(c, r, is_first.swap(false, Relaxed).then_some(until));
         let reply = self.call(about, Again::SameId, request, send).await;
         let reply = reply.map_err(|error| error.of_create(&id)).inspect_err(|error| span.failed(error))?;

@@ -265,11 +265,19 @@ impl Endpoints {
     pub(crate) fn failed(&self, address: &str) {
         let mut state = self.lock();
         let now = Instant::now();
-        state.leaders.retain(|_, leader| leader != address);
-        state.look_at = state.look_at.min(now + LOOK_AGAIN);
+
         if let Some(at) = state.find(address).filter(|at| !state.list[*at].given) {
             state.list[at].alone_until = Some(now + LEFT_ALONE);
         }
+        drop(state);
+        self.pass_over(address);
+    }
+
+    /// Asks another host from now on, but comes back to `address` if that one fails too.
+    pub(crate) fn pass_over(&self, address: &str) {
+        let (mut state, now) = (self.lock(), Instant::now());
+        state.leaders.retain(|_, leader| leader != address);
+        state.look_at = state.look_at.min(now + LOOK_AGAIN);
         if state.list[state.current].text == address {
             let count = state.list.len();
             let others = (1..count).map(|step| (state.current + step) % count);

@@ -253,8 +253,14 @@ impl Clocks {
 impl Watched {
     fn take(&mut self, exchange: &Exchange, now_ns: u64) {
         (self.offset_ms, self.uncertainty_ms) = exchange.offset();
-        let half_ns = i128::try_from(exchange.took.as_nanos() / 2).unwrap_or(i128::MAX);
-        self.wall_ns = i128::from(exchange.theirs.0) * 1_000_000 - i128::from(exchange.at_ns) + half_ns;
+        // A slow exchange must not make tasks early. So we take our own time if theirs may be the same, and otherwise the
+        // earliest that theirs can be.
+        let wall = if self.offset_ms.unsigned_abs() <= self.uncertainty_ms {
+            exchange.ours
+        } else {
+            exchange.theirs
+        };
+        self.wall_ns = i128::from(wall.0) * 1_000_000 - i128::from(exchange.at_ns);
         self.heard_ns = now_ns;
         let away = self.offset_ms.unsigned_abs();
         self.off = if self.off {

@@ -34,6 +34,8 @@ FIRST_WAIT = 0.02
 LONGEST_WAIT = 2.0
 ATTEMPT_MIN = 0.01
 """No attempt begins with less time than this, in seconds: it could not be answered before the deadline."""
+FIRST_PUSH_MAX = 2.5
+"""Seconds for the first attempt of a push, if there are other hosts. One that is cut off would use up all the time."""
 LOOK_TIMEOUT = 1.0
 HOPS_MAX = 2
 """How often in a row a host may name another leader before we wait. If they do it more often, they do not agree yet."""
@@ -139,6 +141,8 @@ def attempts(endpoints: Endpoints, call: Call[T], timeout: float) -> Steps[T]:
     while True:
         address = endpoints.address(call.queue)
         left = max(until - time.monotonic(), ATTEMPT_MIN)
+        if is_first and call.request_id and endpoints.count() > 1:
+            left = min(left, FIRST_PUSH_MAX)
         answer = yield Send(address, call.method, call.request, left, is_first)
         is_first = False
         if not isinstance(answer, Error):
@@ -184,7 +188,10 @@ def learn(endpoints: Endpoints, queue: str, address: str, error: Error) -> bool:
     if leader:
         endpoints.forget(queue)
         return leader != address and endpoints.leads(queue, leader)
-    if blames_host(error):
+    if error.reason in ("NO_LEADER", "OUTCOME_UNKNOWN"):
+        # The host may be cut off, or it may be the next leader.
+        endpoints.failed(address, may_return=True)
+    elif blames_host(error):
         endpoints.failed(address)
     elif isinstance(error, TryAgain):
         endpoints.forget(queue)

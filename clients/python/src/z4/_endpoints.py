@@ -74,14 +74,14 @@ class Endpoints:
         """Returns how many addresses we know."""
         return len(self._list)
 
-    def failed(self, address: str) -> None:
+    def failed(self, address: str, may_return: bool = False) -> None:
         """Stops using `address`, unless another call has done that already."""
         with self._lock:
             now = time.monotonic()
             self._leaders = {queue: leader for queue, leader in self._leaders.items() if leader != address}
             self._look_at = min(self._look_at, now + LOOK_AGAIN)
             found = self._find(address)
-            if found and not found.given:
+            if found and not found.given and not may_return:
                 found.alone_until = now + LEFT_ALONE
             if self._current.text == address:
                 at = self._list.index(self._current)

@@ -191,3 +191,12 @@ fn hosts_with_wrong_clocks_should_not_lead() {
     bench.round(&[("b", 0, 1, 1), ("c", 0, 1, 1)]);
     assert!(unfit(&bench).is_empty());
 }
+
+#[test]
+fn slow_questions_do_not_move_the_time_ahead() {
+    let mut bench = Bench::new();
+    bench.round(&[("b", 0, 300, 0), ("c", 0, 0, 300), ("d", -HOUR_MS, 300, 0)]);
+    let ahead_ms =
+        bench.clocks.walls(bench.now_ns).into_iter().map(|wall| (wall / 1_000_000) as i64 - BEGIN_MS as i64);
+    assert_eq!(Vec::from_iter(ahead_ms), [0, 0, -HOUR_MS]);
+}

@@ -10,7 +10,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use rustix::process::Signal;
 use z4_env::{Rng as _, SeededRng};
 use z4_testkit::Servers;
@@ -55,7 +55,9 @@ pub(super) async fn start(programs: &Path, skips_fsync: bool) -> Result<Servers>
         server.set("LD_PRELOAD", std::env::join_paths(&preload)?);
         server.set("FAKETIME_TIMESTAMP_FILE", folder.join(format!("{id}.clock")));
     }
-    servers.start().await.map(|()| servers)
+    servers.start().await?;
+    ensure!(!servers[0].log().contains("cannot be preloaded"), "{preload:?} cannot be loaded");
+    Ok(servers)
 }
 
 impl Fault {
