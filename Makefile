@@ -7,7 +7,7 @@ PROGRAMS ?= $(or $(CARGO_TARGET_DIR),target)/dist
 .PHONY: programs packages site coverage sql_clients sql_corpus image compose_up compose_down
 
 programs:
-	cargo build --locked --profile dist -p z4 -p z4t
+	cargo build --locked --profile dist -p z4 -p z4t -p z4-bench
 
 ## Makes everything that a release has in ./dist, and tries the packages. Needs Debian, Python and micromamba too.
 packages: programs

@@ -13,7 +13,7 @@ jobs:
     # .ci/tools installs Debian's packages. The trials make namespaces and mounts.
     container:
       image: rust:1-bookworm
-      options: --privileged
+      options: --privileged --volume /dev:/dev
     steps:
       - uses: actions/checkout@v4
       - uses: mamba-org/setup-micromamba@v2

@@ -104,6 +104,12 @@ impl<'a> CrashTest<'a> {
         self.shared.ledger().close();
     }
 
+    /// Ends the test because the servers no longer work. All tasks without an ack count as lost.
+    #[must_use]
+    pub fn give_up(self) -> Report {
+        self.shared.ledger().report()
+    }
+
     /// Waits for at most `limit` until all tasks are pushed and acked, listens whether any comes back, and returns the
     /// result. Calls `progress` every now and then.
     ///

@@ -66,10 +66,11 @@ pub(super) async fn run(programs: &Path, minutes: u64, skips_fsync: bool) -> Res
         workers.join_all().await;
     }
     test.stop_pushing();
-    let report = if healed.is_ok() { test.finish(PATIENCE, |_| {}).await? } else { { test }.so_far() };
+    let report = if healed.is_ok() { test.finish(PATIENCE, |_| {}).await? } else { test.give_up() };
     let history = history.lock().expect("nobody panics").clone();
     let wrong = Vec::from_iter(history.iter().flat_map(|calls| keys::violations(calls)));
-    let rows = table(&report, &history.concat(), wrong.len(), tally, began.elapsed());
+    let mut rows = table(&report, &history.concat(), wrong.len(), tally, began.elapsed());
+    rows.insert(0, ("faults from which the cluster has not recovered".into(), healed.is_err().into()));
     say!("| figure | this run |\n|---|---|");
     rows.iter().for_each(|(figure, value)| say!("| {figure} | {value} |"));
     std::fs::write(

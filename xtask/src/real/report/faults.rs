@@ -57,6 +57,10 @@ pub(super) async fn start(programs: &Path, skips_fsync: bool) -> Result<Servers>
     }
     servers.start().await?;
     ensure!(!servers[0].log().contains("cannot be preloaded"), "{preload:?} cannot be loaded");
+    if skips_fsync {
+        // Otherwise the first power cut takes the whole cluster, which is too easy to notice.
+        shell(&folder, "sleep 2; sync -f peer1 peer2 peer3").await?;
+    }
     Ok(servers)
 }
 
