@@ -31,6 +31,7 @@ image: programs
 ## peer1 forms a cluster; the others wait until they are added. They are not secured, and listen on 127.0.0.1 only.
 compose_up: image
 	$(COMPOSE) up -d
+	timeout 60 sh -c 'until $(PROGRAMS)/z4t -t 127.0.0.1:6355 health >/dev/null 2>&1; do sleep 1; done'
 
 ## Removes the hosts and their data. To keep the data, use `docker-compose stop` and `docker-compose start`.
 compose_down:

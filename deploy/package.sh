@@ -27,8 +27,9 @@ collect() {
     "$programs/$program" completions fish >"$share/fish/vendor_completions.d/$program.fish"
   done
   rm -f "$share"/man/man1/*-help*
+  sed -i 's/^.SH EXTRA/.SH EXAMPLES/' "$share"/man/man1/*
   gzip -9n "$share"/man/man1/*
-  cp -r README.md CHANGELOG.md docs/guide "$share/doc/z4"
+  cp -r README.md CHANGELOG.md SECURITY.md docs "$share/doc/z4"
   { cat LICENSE-MIT LICENSE-APACHE; deploy/licences.py; } >"$share/doc/z4/copyright"
 }
 
@@ -43,7 +44,7 @@ try() (
 )
 
 archive() {
-  tar czf "$out/$name.tar.gz" --owner 0 --group 0 -C "$work" "$name"
+  tar czf "$out/$name.tar.gz" --transform s/vendor-completions/site-functions/ --owner 0 --group 0 -C "$work" "$name"
   try "$tree/bin"
 }
 

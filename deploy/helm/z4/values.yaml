@@ -39,6 +39,8 @@ backup:
 monitoring:
   # A Secret with the keys token and ca.pem. If set, there are a ServiceMonitor and alert rules.
   secretName: ""
+  # The rules cover all z4 clusters that Prometheus sees, so one release should have them.
+  alerts: true
   # The labels by which your Prometheus selects them.
   labels: {}
 

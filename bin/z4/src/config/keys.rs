@@ -171,7 +171,7 @@ pub(crate) const KEYS: &[Key] = &[
         name: "peer_advertise_addr",
         default: || Some(model().advertise),
         help: "host:port at which other hosts reach the peer port of this one. If not set: its address in \
-               Z4_INITIAL_PEERS, or 127.0.0.1 and the peer port",
+               Z4_INITIAL_PEERS, or Z4_BIND_ADDR and the peer port; for 0.0.0.0, that is 127.0.0.1",
         value_name: "ADDR",
         ..required(Kind::Address)
     },

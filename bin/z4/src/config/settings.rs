@@ -1,6 +1,6 @@
 //! The settings with their types, as the server needs them.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use z4_grpc::HostNames;
@@ -144,6 +144,9 @@ impl Settings {
                 age_ms: read.number("kv_history_seconds")? * 1_000,
             },
         };
+        if advertise_open && !settings.bind.is_unspecified() {
+            settings.host.advertise = SocketAddr::new(settings.bind, settings.peer_port).to_string();
+        }
         settings.check()?;
         settings.check_advertised_ports(resolved)?;
         settings.host.tls = settings.tls(&read)?;

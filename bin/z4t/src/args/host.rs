@@ -146,7 +146,7 @@ pub(crate) struct HostRemove {
 
 #[derive(Debug, Args)]
 pub(crate) struct HostKeep {
-    /// Names of the hosts that stay
+    /// Names of the hosts that stay. Drained ones get data again
     #[arg(required = true, value_name = "HOST")]
     pub(crate) hosts: Vec<String>,
     /// Only drain the others

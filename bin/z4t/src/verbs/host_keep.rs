@@ -14,8 +14,11 @@ pub(super) async fn run(z4: &Session, HostKeep { hosts, drain, yes }: HostKeep) 
             "this can remove several hosts, and this is not a terminal, so add --yes".into(),
         ));
     }
-    let members: BTreeSet<_> =
-        z4.client.cluster_info().await?.members.into_iter().map(|member| member.id).collect();
+    let members = z4.client.cluster_info().await?.members;
+    for kept in members.iter().filter(|member| member.draining && hosts.contains(&member.id)) {
+        host_drain::undrain(z4, &kept.id).await?;
+    }
+    let members: BTreeSet<_> = members.into_iter().map(|member| member.id).collect();
     if members.is_empty() {
         return Err(Failure::NotServing("this host belongs to no cluster yet; ask another one".into()));
     }
@@ -23,7 +26,7 @@ pub(super) async fn run(z4: &Session, HostKeep { hosts, drain, yes }: HostKeep) 
         // A misspelt name must not cost a host.
         if let Some(unknown) = hosts.iter().find(|host| !members.contains(*host)) {
             return Err(Failure::NotFound(format!(
-                "there is no host {unknown}, so {host} stays; see `z4t host list`"
+                "there is no host {unknown}, so no host is removed; see `z4t host list`"
             )));
         }
         match drain {

@@ -9,6 +9,7 @@ import json
 import os
 import shutil
 import subprocess
+import sysconfig
 import tempfile
 import threading
 from datetime import datetime, timedelta
@@ -32,11 +33,12 @@ class StartFailed(RuntimeError):
 class DevServer:
     """Starts `z4 dev` on a free port, and returns when it is ready. It ends with `close`, or with this process.
 
-    The program is `program`, or the one that the variable `Z4_BINARY` names, or `z4` on the PATH.
+    The program is `program`, or the one that the variable `Z4_BINARY` names, or that of the wheel, or `z4` on the PATH.
     """
 
     def __init__(self, program: Optional[File] = None) -> None:
-        named = os.fspath(program or os.environ.get("Z4_BINARY") or "z4")
+        beside = shutil.which("z4", path=sysconfig.get_path("scripts"))
+        named = os.fspath(program or os.environ.get("Z4_BINARY") or beside or "z4")
         found = shutil.which(named)
         if not found:
             raise StartFailed(f"cannot find the program {named}; put z4 on the PATH, or set Z4_BINARY to its path")

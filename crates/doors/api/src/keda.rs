@@ -87,6 +87,25 @@ async fn metrics(
 
 impl Trigger {
     fn read(metadata: &BTreeMap<String, String>) -> Result<Self, Failure> {
+        // KEDA has keys of its own, so only those that resemble ours are refused.
+        for (key, known) in
+            metadata.keys().flat_map(|key| ["tasksPerWorker", "lookAheadSeconds"].map(|known| (key, known)))
+        {
+            if (1..=3).contains(&z4_types::edit_distance(key, known)) {
+                return Err(Failure::invalid(
+                    key,
+                    reason::FIELD_INVALID,
+                    format!("is unknown; did you mean {known}?"),
+                ));
+            }
+        }
+        if metadata.get("queue").is_some_and(|queue| queue.contains('*')) {
+            return Err(Failure::invalid(
+                "queue",
+                reason::FIELD_INVALID,
+                "cannot be a pattern; add a trigger for each queue",
+            ));
+        }
         let number = |name, default, least, most| {
             let number = metadata.get(name).map_or(Some(default), |text| text.parse().ok());
             number.filter(|number| (least..=most).contains(number)).ok_or_else(|| {
@@ -125,5 +144,23 @@ impl Trigger {
         Ok(counts.stats.leased
             + forecast.due
             + forecast.periods.iter().map(|period| period.tasks + period.from_schedules).sum::<u64>())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_trigger_that_would_never_start_workers_is_refused() {
+        let is_read = |key: &str, value: &str| {
+            Trigger::read(&[("queue".into(), "mail".into()), (key.into(), value.into())].into()).is_ok()
+        };
+        assert!(is_read("scalerAddress", "z4:6355") && is_read("lookAheadSeconds", "5"));
+        assert!(
+            !is_read("queue", "mail/*")
+                && !is_read("lookaheadSeconds", "5")
+                && !is_read("tasksPerWorker", "0")
+        );
     }
 }

@@ -14,6 +14,7 @@ app.kubernetes.io/component: host
 
 {{- /* What the pods of hosts and of hooks share. It ends within the list of volumes. */}}
 {{- define "z4.pod" -}}
+serviceAccountName: {{ quote .Values.serviceAccountName }}
 automountServiceAccountToken: false
 enableServiceLinks: false
 imagePullSecrets: {{ toJson .Values.image.pullSecrets }}

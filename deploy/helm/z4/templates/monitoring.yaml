@@ -23,6 +23,7 @@ spec:
         # The alerts expect one job for each cluster, whose name begins with z4.
         - { targetLabel: job, replacement: z4/{{ $.Release.Namespace }}/{{ $.Release.Name }} }
         - { targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name] }
+{{- if $.Values.monitoring.alerts }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
@@ -30,4 +31,5 @@ metadata:
   name: {{ $.Release.Name }}
   labels: {{ $labels }}
 spec: {{- $.Files.Get "files/alerts.yml" | nindent 2 }}
+{{- end }}
 {{- end }}

@@ -14,6 +14,7 @@ spec:
   template:
     metadata:
       labels: {{- include "z4.labels" $ | nindent 8 }}
+      annotations: {{ toJson $.Values.podAnnotations }}
     spec:
       restartPolicy: Never
       {{- include "z4.pod" $ | nindent 6 }}

@@ -3,6 +3,8 @@
 {{- $backup := .Values.backup }}
 {{- if lt (int .Values.replicas) 3 }}{{ fail "replicas must be at least 3; for a single host, run the image with Z4_BOOTSTRAP_CLUSTER=true" }}{{ end }}
 {{- if and $backup.to $backup.claim }}{{ fail "set only one of backup.to and backup.claim" }}{{ end }}
+{{- if and $backup.to (not (hasPrefix "s3://" $backup.to)) }}{{ fail "backup.to must begin with s3://; for a volume, use backup.claim" }}{{ end }}
+{{- range keys .Values.settings }}{{ if hasSuffix "_PORT" . }}{{ fail (print "the chart has fixed ports; remove " .) }}{{ end }}{{ end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -20,7 +22,6 @@ spec:
       labels: {{- include "z4.hosts" . | nindent 8 }}
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
-      serviceAccountName: {{ quote .Values.serviceAccountName }}
       priorityClassName: {{ quote .Values.priorityClassName }}
       terminationGracePeriodSeconds: 330
       topologySpreadConstraints:
