@@ -66,7 +66,8 @@ pub(super) async fn run(programs: &Path, minutes: u64, skips_fsync: bool) -> Res
         workers.join_all().await;
     }
     test.stop_pushing();
-    let report = if healed.is_ok() { test.finish(PATIENCE, |_| {}).await? } else { test.give_up() };
+    let serves = test.servers.check().is_ok() && client.create(PROBE, NewTask::new("last")).await.is_ok();
+    let report = if serves { test.finish(PATIENCE, |_| {}).await? } else { test.give_up() };
     let history = history.lock().expect("nobody panics").clone();
     let wrong = Vec::from_iter(history.iter().flat_map(|calls| keys::violations(calls)));
     let mut rows = table(&report, &history.concat(), wrong.len(), tally, began.elapsed());

@@ -205,7 +205,18 @@ impl<M: StateMachine> Driver<M> {
             return Ok(());
         }
         match part {
-            Part::Healing { from: sender, what, .. } => {
+            Part::Healing { what: Healing::Routes(routes), .. } => {
+                routes.iter().for_each(|(replica, host)| _ = self.post.stands_on(shard, *replica, host));
+            }
+            Part::Healing { from: sender, to, what } => {
+                if matches!(what, Healing::Inquiry { is_new: true, .. }) {
+                    let routes = self
+                        .post
+                        .replicas(shard)
+                        .filter_map(|id| Some((id, self.post.host_of(shard, id)?.clone())));
+                    let what = Healing::Routes(routes.collect());
+                    self.post.put(shard, &Part::Healing { to: sender, from: to, what });
+                }
                 local.hear_healing(sender, from, what);
                 self.heal(shard);
             }

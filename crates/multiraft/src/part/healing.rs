@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use z4_consensus::{Membership, Position};
 use z4_store::{History, Keys, Row};
-use z4_types::{Index, Malformed, Reader, ShardId, Term, put_len, put_long_bytes, put_u64};
+use z4_types::{HostId, Index, Malformed, Reader, ShardId, Term, put_len, put_long_bytes, put_u64};
 use z4_wal::Fragment;
 
 /// A message about healing. Questions are repeated until they are answered, so any of these can be lost.
@@ -23,6 +23,8 @@ pub(crate) enum Healing {
     Fetch(Index, Keys),
     /// All rows with these keys, in the state with this digest. The range is empty if the sender cannot read them either.
     Rows { digest: u64, keys: Keys, rows: Vec<Row> },
+    /// Comes with the answer to an inquiry: the host of each replica. The asker may have lost that part of the registry too.
+    Routes(Vec<(u64, HostId)>),
 }
 
 /// What a replica says about its log.
@@ -74,6 +76,14 @@ impl Healing {
             }
             Self::Ask { least, most } => begin(4, &[least.0, most.0]),
             Self::Offer(index) => begin(5, &[index.0]),
+            Self::Routes(routes) => {
+                begin(8, &[]);
+                put_len(out, routes.len());
+                for (replica, host) in routes {
+                    put_u64(out, *replica);
+                    put_long_bytes(out, host.0.as_bytes());
+                }
+            }
             Self::Fetch(index, keys) => {
                 begin(6, &[index.0]);
                 put_pair(out, &keys.start, &keys.end);
@@ -107,6 +117,11 @@ impl Healing {
                     keys,
                     rows: (0..read.u32("rows")?).map(|_| pair(read)).collect::<Result<_, _>>()?,
                 }
+            }
+            8 => {
+                let routes = (0..read.u32("routes")?)
+                    .map(|_| Ok((read.u64("replica")?, HostId(read.long_text("host")?.into()))));
+                Self::Routes(routes.collect::<Result<_, _>>()?)
             }
             _ => return Err(Malformed("kind")),
         };

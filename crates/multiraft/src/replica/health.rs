@@ -223,6 +223,8 @@ impl<M: StateMachine> Replica<M> {
             Healing::Ask { least, most } => self.lend(from, least..=most),
             Healing::Fetch(index, keys) => self.read_loan(from, index, keys),
             Healing::Offer(index) => self.hear_offer(from, index),
+            // The driver keeps the routes.
+            Healing::Routes(_) => {}
             Healing::Rows { digest, keys, rows } => self.hear_rows(digest, keys, rows),
         }
     }

@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use z4_testkit::{Port, say};
 
-use super::{Cluster, QUEUES, flip, places, push, tools};
+use super::{Cluster, QUEUES, files, flip, places, push, tools};
 
 pub(in crate::real) async fn disasters(programs: &Path) -> Result<()> {
     let start = async |voters: &str| Cluster::start(programs, 3, &[("Z4_REPLICATION", voters.into())]).await;
@@ -15,7 +15,10 @@ pub(in crate::real) async fn disasters(programs: &Path) -> Result<()> {
             new_addresses(start("3").await?, true).await?;
             new_addresses(start("1").await?, false).await
         },
-        async { old_disk(start("3").await?).await },
+        async {
+            old_disk(start("3").await?).await?;
+            forgotten_member(start("3").await?).await
+        },
         async { lost_majority(start("3").await?).await },
         async { no_good_copy(start("3").await?).await },
     );
@@ -122,4 +125,20 @@ async fn no_good_copy(mut cluster: Cluster) -> Result<()> {
             .await?;
     }
     cluster.has(&confirmed).await
+}
+
+/// A host loses the part of its log in which another one got new replicas. It needs their answers, but does not know where they are.
+async fn forgotten_member(mut cluster: Cluster) -> Result<()> {
+    cluster.servers[2].kill()?;
+    std::fs::remove_dir_all(cluster.folder(2))?;
+    cluster.servers[2].start()?;
+    cluster.says("host can-stop peer2", "peer2 can stop").await?;
+    cluster.settled().await?;
+    cluster.says("shard transfer-leader 0 peer1", "peer1").await?;
+    cluster.servers[1].kill()?;
+    for file in files(&cluster.folder(1), "wal") {
+        std::fs::File::options().write(true).open(file)?.set_len(4_096)?;
+    }
+    cluster.servers[1].start()?;
+    cluster.says("host can-stop peer1", "peer1 can stop").await.map(drop)
 }
