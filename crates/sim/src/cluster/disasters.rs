@@ -13,7 +13,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 
 use z4_env::Rng as _;
 use z4_host::{Fate, HostMachine, Survivor, Takeover};
-use z4_multiraft::{Driver, IncidentKind};
+use z4_multiraft::{Condition, Driver, IncidentKind};
 use z4_registry::RecoveryCommand;
 use z4_task_shard::{RowsRef, TaskProposal, Write};
 use z4_tasks::command::NewTask;
@@ -378,7 +378,23 @@ impl Run {
         let World { nodes, swarm, net, latest, .. } = &mut self.world;
         nodes[at].disk.restart();
         nodes[at].start(swarm, net, &Digests::default(), *latest).map_err(|error| ended(at, error))?;
-        nodes[at].shell.as_mut().expect("it has started").pass().map_err(|fault| ended(at, fault))
+        // Opening a damaged log can take longer than a tick.
+        let took = self.world.rng.below(10) * STEP_NS;
+        self.world.pass_time(took);
+        self.world.nodes[at]
+            .shell
+            .as_mut()
+            .expect("it has started")
+            .pass()
+            .map_err(|fault| ended(at, fault))?;
+        let is_in_doubt =
+            self.driver(at).status().iter().any(|replica| replica.condition == Condition::InDoubt);
+        ensure!(
+            !is_in_doubt || self.driver(at).incidents(IncidentKind::Repaired) == 0,
+            "P14",
+            "a damaged log was dropped while it was needed"
+        );
+        Ok(())
     }
 
     fn until(&mut self, what: &str, mut holds: impl FnMut(&mut Self) -> bool) -> Checked {
