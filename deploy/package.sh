@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # `package.sh PROGRAMS OUT [KIND…]` makes the files of a release in the folder OUT, from z4 and z4t in the folder PROGRAMS.
-# It consumes a task with each package. The kinds are the functions below; the default is all.
+# It consumes a task with each package. The kinds are the functions below; the default is all but crates.
 set -euo pipefail
 umask 022
 mkdir -p "$2"
@@ -116,6 +116,7 @@ workflows() {
 }
 
 # The client, the library, and the crates that they need. Cargo builds each from its package.
+# This fails until we rename `z4-types`: another project has that name on crates.io, and Cargo takes theirs.
 crates() {
   local packages
   mapfile -t packages < <(cargo tree -p z4-client -p z4-embed -p z4-api --edges normal --prefix none | grep -o '^z4-[a-z-]*' | sort -u)
@@ -125,7 +126,7 @@ crates() {
 
 collect
 shift 2
-for kind in ${*:-archive deb wheel image chart site workflows crates}; do
+for kind in ${*:-archive deb wheel image chart site workflows}; do
   echo "== $kind"
   $kind
 done
