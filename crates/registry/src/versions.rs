@@ -26,16 +26,16 @@ pub struct Program {
     pub release: String,
     /// The newest versions that it can run.
     pub newest: Versions,
-    /// The wall time since which the host runs these.
+    /// When the host first reported these versions.
     pub since: Millis,
-    /// What the host's directories demand of any program.
+    /// The versions that a program must support to open the host's directories.
     pub required: Versions,
 }
 
 /// The versions of a cluster. Invariant: none ever falls.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Upgrade {
-    /// What shards write. Invariant: the directories of all hosts demand it.
+    /// What shards write. Invariant: all hosts have recorded it in their directories.
     pub current: Versions,
     /// What hosts must record in their directories. Invariant: it covers `current`.
     pub wanted: Versions,
@@ -73,10 +73,10 @@ impl Versions {
             && other.machines.iter().all(|(kind, version)| self.of(*kind) >= *version)
     }
 
-    /// Checks that a program with these versions can run `required`. Machines that it does not have do not count.
+    /// Checks that a program with these versions can run `required`. Only its own state machines are checked.
     ///
     /// # Errors
-    /// Returns what is needed instead, such as "z4 0.2.0 or later".
+    /// If the program is too old. The text says which one to use, such as "z4 0.2.0 or later".
     pub fn can_run(&self, required: &Self) -> Result<(), String> {
         if self.number.max(1) < required.number {
             return Err(format!("z4 {} or later", required.release));

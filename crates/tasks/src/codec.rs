@@ -131,7 +131,7 @@ impl EntryBuilder {
         Self { out, commands: 0 }
     }
 
-    /// Makes the shard write the formats of `version` from this entry on, unless it has a later one already.
+    /// Switches the shard to `version`, starting with this entry. A shard never goes back to an older version.
     #[must_use]
     pub fn with_version(mut self, version: ClusterVersion) -> Self {
         self.out[0] = version.number();

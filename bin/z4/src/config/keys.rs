@@ -339,7 +339,7 @@ pub(crate) const KEYS: &[Key] = &[
     Key {
         name: "backup_schedule",
         default: || Some("@hourly".into()),
-        help: "When to make them: a cron expression in UTC, or an interval such as '@every 6h'",
+        help: "When to back up: a cron expression in UTC, or an interval such as '@every 6h'",
         value_name: "CRON",
         ..required(Kind::Cron)
     },

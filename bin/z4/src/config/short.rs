@@ -11,7 +11,7 @@ use super::error::Error;
 const PORT_GAP: u16 = 1_000;
 const PORTS: [&str; 4] = ["service_port", "peer_port", "metrics_port", "sql_port"];
 
-/// The machine and the port for clients of each host, by its name.
+/// Maps each host's name to its address and client port.
 pub(crate) type Members = BTreeMap<String, (String, u16)>;
 
 #[derive(Debug, clap::Args)]
@@ -23,7 +23,7 @@ pub(crate) struct Short {
     /// Address of this host [default: 127.0.0.1]
     #[arg(long, value_name = "HOST", requires = "port")]
     address: Option<String>,
-    /// Port for clients. Hosts use the one 1000 above, the dashboard 2000 and SQL 3000. Without --remote-port, the host is alone
+    /// Port for clients. Peers use PORT+1000, the dashboard PORT+2000, and SQL PORT+3000. Without --remote-port, this starts a single host
     #[arg(long)]
     port: Option<u16>,
     /// The --address of another host; repeat it for each [default: 127.0.0.1]

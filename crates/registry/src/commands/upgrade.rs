@@ -120,7 +120,7 @@ impl Registry {
         })
     }
 
-    /// Returns the highest versions that any host can run.
+    /// Returns the highest versions that at least one host can run.
     fn newest_versions(&self) -> Versions {
         let mut newest = Versions::default();
         self.hosts_with_data().for_each(|host| newest.raise(&host.program.newest));
