@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # `package.sh PROGRAMS OUT [KIND…]` makes the files of a release in the folder OUT, from z4 and z4t in the folder PROGRAMS.
-# It consumes a task with each package. The kinds are the functions below; the default is all but crates.
+# It consumes a task with each package. The kinds are the functions below; the default is all of them.
 set -euo pipefail
 umask 022
 mkdir -p "$2"
@@ -79,17 +79,17 @@ END
 
 # Two wheels: pip takes the one with the programs where they can run, and the client alone elsewhere.
 wheel() {
-  local bin=$work/venv/bin root=$work/z4-$version
+  local bin=$work/venv/bin root=$work/z4db-$version
   python3 -m venv "$work/venv"
   cp -r clients/python "$work"
   "$bin/pip" install wheel
   "$bin/pip" wheel --no-deps --wheel-dir "$out" "$work/python"
-  "$bin/wheel" unpack --dest "$work" "$out/z4-$version-py3-none-any.whl" >/dev/null
-  install -D -t "$root/z4-$version.data/scripts" "$tree"/bin/*
-  cp "$tree/share/doc/z4/copyright" "$root/z4-$version.dist-info/LICENSE"
+  "$bin/wheel" unpack --dest "$work" "$out/z4db-$version-py3-none-any.whl" >/dev/null
+  install -D -t "$root/z4db-$version.data/scripts" "$tree"/bin/*
+  cp "$tree/share/doc/z4/copyright" "$root/z4db-$version.dist-info/LICENSE"
   sed -i "s/-any$/-manylinux_${glibc/./_}_$(uname -m)/; s/Purelib: true/Purelib: false/" "$root"/*.dist-info/WHEEL
   "$bin/wheel" pack --dest-dir "$out" "$root" >/dev/null
-  "$bin/pip" install "$out/z4-$version-"*manylinux*.whl
+  "$bin/pip" install "$out/z4db-$version-"*manylinux*.whl
   "$bin/python" -c 'import z4'
   try "$bin"
 }
@@ -116,17 +116,16 @@ workflows() {
 }
 
 # The client, the library, and the crates that they need. Cargo builds each from its package.
-# This fails until we rename `z4-types`: another project has that name on crates.io, and Cargo takes theirs.
 crates() {
   local packages
-  mapfile -t packages < <(cargo tree -p z4-client -p z4-embed -p z4-api --edges normal --prefix none | grep -o '^z4-[a-z-]*' | sort -u)
+  mapfile -t packages < <(cargo tree -p z4-client -p z4-embed -p z4-api --edges normal --prefix none | grep -o '^z4[a-z-]*' | sort -u)
   cargo package --quiet --allow-dirty "${packages[@]/#/--package=}"
   install -Dm644 -t "$out/crates" "${CARGO_TARGET_DIR:-target}"/package/*-"$version".crate
 }
 
 collect
 shift 2
-for kind in ${*:-archive deb wheel image chart site workflows}; do
+for kind in ${*:-archive deb wheel image chart site workflows crates}; do
   echo "== $kind"
   $kind
 done

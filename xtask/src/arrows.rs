@@ -24,27 +24,27 @@ use Allowed::{AnythingBut, Only};
 /// For each crate of the workspace, the other crates of the workspace that it may depend on. No crate may depend on
 /// `z4-sim`, the simulator.
 const ARROWS: &[(&str, Allowed)] = &[
-    ("z4-types", Only(&[])),
-    ("z4-env", Only(&["z4-types"])),
-    ("z4-consensus", Only(&["z4-types"])),
-    ("z4-tasks", Only(&["z4-types"])),
-    ("z4-kv", Only(&["z4-types", "z4-machine"])),
-    ("z4-filter", Only(&["z4-types"])),
+    ("z4db-types", Only(&[])),
+    ("z4-env", Only(&["z4db-types"])),
+    ("z4-consensus", Only(&["z4db-types"])),
+    ("z4-tasks", Only(&["z4db-types"])),
+    ("z4-kv", Only(&["z4db-types", "z4-machine"])),
+    ("z4-filter", Only(&["z4db-types"])),
     ("z4-sql", Only(&[])),
-    ("z4-machine", Only(&["z4-types"])),
-    ("z4-access", Only(&["z4-types"])),
-    ("z4-registry", Only(&["z4-types", "z4-access"])),
-    ("z4-cron", Only(&["z4-types"])),
-    ("z4-net", Only(&["z4-types"])),
-    ("z4-proto", Only(&["z4-types", "z4-net"])),
-    ("z4-wal", Only(&["z4-types", "z4-env"])),
-    ("z4-store", Only(&["z4-types", "z4-env"])),
-    ("z4-transport", Only(&["z4-types", "z4-env", "z4-net"])),
-    ("z4-multiraft", Only(&["z4-types", "z4-env", "z4-consensus", "z4-machine", "z4-wal", "z4-store"])),
+    ("z4-machine", Only(&["z4db-types"])),
+    ("z4-access", Only(&["z4db-types"])),
+    ("z4-registry", Only(&["z4db-types", "z4-access"])),
+    ("z4-cron", Only(&["z4db-types"])),
+    ("z4-net", Only(&["z4db-types"])),
+    ("z4-proto", Only(&["z4db-types", "z4-net"])),
+    ("z4-wal", Only(&["z4db-types", "z4-env"])),
+    ("z4-store", Only(&["z4db-types", "z4-env"])),
+    ("z4-transport", Only(&["z4db-types", "z4-env", "z4-net"])),
+    ("z4-multiraft", Only(&["z4db-types", "z4-env", "z4-consensus", "z4-machine", "z4-wal", "z4-store"])),
     (
         "z4-host",
         Only(&[
-            "z4-types",
+            "z4db-types",
             "z4-env",
             "z4-consensus",
             "z4-wal",
@@ -56,15 +56,15 @@ const ARROWS: &[(&str, Allowed)] = &[
             "z4-transport",
         ]),
     ),
-    ("z4-embed", Only(&["z4-types", "z4-machine", "z4-registry", "z4-multiraft", "z4-host"])),
+    ("z4-embed", Only(&["z4db-types", "z4-machine", "z4-registry", "z4-multiraft", "z4-host"])),
     (
         "z4-task-shard",
-        Only(&["z4-types", "z4-store", "z4-tasks", "z4-cron", "z4-registry", "z4-multiraft", "z4-host"]),
+        Only(&["z4db-types", "z4-store", "z4-tasks", "z4-cron", "z4-registry", "z4-multiraft", "z4-host"]),
     ),
     (
         "z4-service",
         Only(&[
-            "z4-types",
+            "z4db-types",
             "z4-env",
             "z4-net",
             "z4-access",
@@ -76,14 +76,14 @@ const ARROWS: &[(&str, Allowed)] = &[
             "z4-task-shard",
         ]),
     ),
-    ("z4-pool", Only(&["z4-types"])),
-    ("z4-backup", Only(&["z4-types", "z4-proto", "z4-kv", "z4-tasks"])),
-    ("z4-client", Only(&["z4-types", "z4-net", "z4-proto", "z4-pool"])),
-    ("z4-grpc", Only(&["z4-types", "z4-net", "z4-proto", "z4-host", "z4-service"])),
+    ("z4-pool", Only(&["z4db-types"])),
+    ("z4-backup", Only(&["z4db-types", "z4-proto", "z4-kv", "z4-tasks"])),
+    ("z4-client", Only(&["z4db-types", "z4-net", "z4-proto", "z4-pool"])),
+    ("z4-grpc", Only(&["z4db-types", "z4-net", "z4-proto", "z4-host", "z4-service"])),
     (
         "z4-api",
         Only(&[
-            "z4-types",
+            "z4db-types",
             "z4-access",
             "z4-net",
             "z4-proto",
@@ -97,12 +97,12 @@ const ARROWS: &[(&str, Allowed)] = &[
     ),
     (
         "z4-etcd",
-        Only(&["z4-types", "z4-access", "z4-net", "z4-proto", "z4-grpc", "z4-host", "z4-kv", "z4-service"]),
+        Only(&["z4db-types", "z4-access", "z4-net", "z4-proto", "z4-grpc", "z4-host", "z4-kv", "z4-service"]),
     ),
     (
         "z4-mysql",
         Only(&[
-            "z4-types",
+            "z4db-types",
             "z4-access",
             "z4-env",
             "z4-net",
@@ -118,18 +118,18 @@ const ARROWS: &[(&str, Allowed)] = &[
     ),
     (
         "z4-http",
-        Only(&["z4-dashboard", "z4-net", "z4-grpc", "z4-host", "z4-service", "z4-tasks", "z4-types"]),
+        Only(&["z4-dashboard", "z4-net", "z4-grpc", "z4-host", "z4-service", "z4-tasks", "z4db-types"]),
     ),
     // It gets its data from the API, so it knows neither the host nor the state machines.
     (
         "z4-dashboard",
-        Only(&["z4-types", "z4-cron", "z4-filter", "z4-kv", "z4-net", "z4-proto", "z4-grpc", "z4-service"]),
+        Only(&["z4db-types", "z4-cron", "z4-filter", "z4-kv", "z4-net", "z4-proto", "z4-grpc", "z4-service"]),
     ),
     // It knows servers only from outside, so that xtask does not have to compile one.
     ("z4-testkit", Only(&["z4-env", "z4-proto", "z4-client"])),
-    ("z4-testkit-hosts", Only(&["z4-types", "z4-access", "z4-net", "z4-host", "z4-service", "z4-testkit"])),
+    ("z4-testkit-hosts", Only(&["z4db-types", "z4-access", "z4-net", "z4-host", "z4-service", "z4-testkit"])),
     ("z4-features", Only(&[])),
-    ("z4-fuzz", Only(&["z4-types", "z4-net", "z4-proto", "z4-grpc", "z4-features"])),
+    ("z4-fuzz", Only(&["z4db-types", "z4-net", "z4-proto", "z4-grpc", "z4-features"])),
     ("z4-sim", AnythingBut(&["z4", "z4t", "xtask"])),
     ("z4", AnythingBut(&["z4-sim", "z4-features", "z4t", "xtask"])),
     ("z4-bench", AnythingBut(&["z4-sim", "z4-features", "z4", "z4t", "xtask"])),
@@ -139,7 +139,7 @@ const ARROWS: &[(&str, Allowed)] = &[
     ("ledger", Only(&["z4-embed", "z4-api"])),
     ("locks", Only(&["z4-embed", "z4-api"])),
     // No protobuf.
-    ("line-door", Only(&["z4-types", "z4-net", "z4-tasks", "z4-service"])),
+    ("line-door", Only(&["z4db-types", "z4-net", "z4-tasks", "z4-service"])),
     ("xtask", Only(&["z4-client", "z4-env", "z4-features", "z4-proto", "z4-testkit"])),
 ];
 
@@ -149,7 +149,7 @@ const SINGLE_USER: &[(&str, &str)] = &[("raft", "z4-consensus")];
 
 /// Crates that must not use async code, so that the simulator can run them in a single thread.
 const WITHOUT_TOKIO: &[&str] = &[
-    "z4-types",
+    "z4db-types",
     "z4-env",
     "z4-consensus",
     "z4-wal",
@@ -227,7 +227,7 @@ mod tests {
     }
 
     fn complaint(subject: Crate) -> String {
-        let names = ["z4-types", "z4-tasks", "z4-sim", "z4-host", "z4-env", "z4-consensus"];
+        let names = ["z4db-types", "z4-tasks", "z4-sim", "z4-host", "z4-env", "z4-consensus"];
         let mut crates: Vec<Crate> = names.iter().map(|name| with(name, &[])).collect();
         crates.retain(|other| other.name != subject.name);
         crates.push(subject);
@@ -243,10 +243,13 @@ mod tests {
 
     #[test]
     fn the_error_names_the_dependency_and_what_is_allowed() {
-        let text = complaint(with("z4-consensus", &[("z4-types", Use::Normal), ("z4-tasks", Use::Normal)]));
-        assert!(text.contains("z4-consensus → z4-tasks: z4-consensus may depend only on z4-types"), "{text}");
-        let text = complaint(with("z4-types", &[("z4-env", Use::Build)]));
-        assert!(text.contains("z4-types may not depend on any other crate"), "{text}");
+        let text = complaint(with("z4-consensus", &[("z4db-types", Use::Normal), ("z4-tasks", Use::Normal)]));
+        assert!(
+            text.contains("z4-consensus → z4-tasks: z4-consensus may depend only on z4db-types"),
+            "{text}"
+        );
+        let text = complaint(with("z4db-types", &[("z4-env", Use::Build)]));
+        assert!(text.contains("z4db-types may not depend on any other crate"), "{text}");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-"""A small Celery application on z4. It needs `pip install 'z4[celery]'`, and a server such as `z4 dev`.
+"""A small Celery application on z4. It needs the package's extra `celery`, and a server such as `z4 dev`.
 
 Start a worker in this folder, and then place an order:
 

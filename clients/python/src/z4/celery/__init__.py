@@ -1,4 +1,4 @@
-"""Celery on z4: a broker and a result backend. Install `z4[celery]`, and give Celery the address of the cluster.
+"""Celery on z4: a broker and a result backend. Install the extra `celery`, and give Celery the address of the cluster.
 
     app = Celery("shop", broker="z4://localhost:6355", backend="z4://localhost:6355")
 

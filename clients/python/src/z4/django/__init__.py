@@ -1,4 +1,4 @@
-"""A backend for `django.tasks`, with the command `manage.py z4_worker`. It needs `pip install z4[django]`.
+"""A backend for `django.tasks`, with the command `manage.py z4_worker`. It needs the package's extra `django`.
 
     INSTALLED_APPS = [..., "z4.django"]
     TASKS = {"default": {"BACKEND": "z4.django.Backend", "OPTIONS": {"URL": "localhost:6355"}}}
