@@ -32,6 +32,15 @@ pub struct PeerProgress {
 }
 
 impl PeerProgress {
+    /// Returns whether the member will have all entries up to `commit` within a moment. One that has never confirmed an entry
+    /// has not caught up, however few there are: perhaps its host is down.
+    #[must_use]
+    pub fn has_caught_up(&self, commit: Index) -> bool {
+        /// Under load a member is always a few entries behind.
+        const BEHIND_MAX: u64 = 64;
+        self.matched.0 > 0 && self.matched.0 + BEHIND_MAX >= commit.0
+    }
+
     pub(crate) fn new(replica: u64, of: &raft::Progress, learner: bool, own: bool) -> Self {
         Self {
             replica,

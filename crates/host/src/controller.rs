@@ -46,10 +46,6 @@ use crate::machine::HostMachine;
 use crate::machines::Machines;
 use crate::records::ReplicaRecords;
 
-/// A member has caught up if it lacks at most this many committed entries, because it gets these within a moment.
-/// Under load a member is always a few entries behind. But a member that has never confirmed any entry has not
-/// caught up, however few entries there are. Perhaps its host is down, and then it must not become a voter.
-const CAUGHT_UP_ENTRIES: u64 = 64;
 /// If a Raft group has not changed and its preferred leader has kept up for this many passes of the controller, the
 /// leadership goes there. That takes five seconds, so a host that keeps restarting does not cause a hand-over each time.
 const HOME_PASSES: u32 = 50;
@@ -290,8 +286,7 @@ fn lead(
     let caught_up: BTreeSet<u64> = members
         .progress
         .iter()
-        .filter(|peer| peer.recent_active && peer.matched.0 > 0)
-        .filter(|peer| peer.matched.0 + CAUGHT_UP_ENTRIES >= members.commit.0)
+        .filter(|peer| peer.recent_active && peer.has_caught_up(members.commit))
         .map(|peer| peer.replica)
         .collect();
     let step = next_step(shard, &actual, &caught_up, members.replica);

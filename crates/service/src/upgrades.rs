@@ -13,8 +13,6 @@ use z4_types::{Failure, HostId, ShardId};
 use crate::Call;
 use crate::step::Step;
 
-/// Under load a follower is always a few entries behind.
-const BEHIND_MAX: u64 = 64;
 /// Hosts need a fraction of this to record new versions.
 const FINISH_WAIT: Duration = Duration::from_secs(3);
 
@@ -35,10 +33,7 @@ pub(crate) static WORKING: Step<(), Vec<Working>> = Step::new("upgrades.working"
 
 impl Working {
     fn of(status: ReplicaStatus) -> Option<Self> {
-        let caught_up = status
-            .progress
-            .iter()
-            .filter(|peer| peer.matched.0 > 0 && peer.matched.0 + BEHIND_MAX >= status.commit.0);
+        let caught_up = status.progress.iter().filter(|peer| peer.has_caught_up(status.commit));
         (status.leader > 0 && !status.stopped && status.trouble.is_none()).then(|| Self {
             shard: status.shard,
             replica: status.replica,
