@@ -10,8 +10,9 @@
 //! - A settlement is not done when it was sent, but when it was confirmed: see [`PullStream::flush`].
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::timeout;
 use z4_proto::v1::{self, pull_reply, pull_request};
@@ -99,8 +100,18 @@ impl Pull {
             managed: self.managed,
             machine: MACHINE.clone(),
             process: std::process::id(),
+            epoch: next_epoch(),
         }))
     }
+}
+
+/// Returns a number that grows with each call. It follows the clock, so that another process can take over a consumer's id.
+#[expect(clippy::disallowed_methods, reason = "the client does not run in the simulator")]
+fn next_epoch() -> u64 {
+    static NEXT: AtomicU64 = AtomicU64::new(1);
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    NEXT.fetch_max(now.as_micros().try_into().unwrap_or(0), Ordering::Relaxed);
+    NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
 pub(crate) fn request(message: pull_request::Message) -> v1::PullRequest {

@@ -73,6 +73,7 @@ fn main() {
                 keep_leases: false,
                 held: None,
                 is_managed: true,
+                epoch: 0,
                 origin: z4_task_shard::Origin::default(),
             };
             let (consumer, mut tasks) = session.call().tasks().consume(subscription).await.expect("opens");

@@ -91,6 +91,8 @@ pub struct Subscription {
     pub id: String,
     /// The duration of the leases, or zero for that of the queue.
     pub lease: z4_types::Duration,
+    /// Grows with each connection of this id; see [`Terms::epoch`].
+    pub epoch: u64,
     /// Whether the leases stay valid when the consumer is gone.
     pub keep_leases: bool,
     /// If the consumer was connected before: the leases that it knows. Its others are given back.
@@ -176,7 +178,8 @@ impl Tasks<'_> {
     /// Opens a consumer. It gets no tasks until it has credit.
     pub async fn consume(self, subscription: Subscription) -> Result<(Consumer, Arrivals), Failure> {
         let (call, service) = (self.0, self.0.service());
-        let Subscription { queue, name, id, lease, keep_leases, held, is_managed, origin } = subscription;
+        let Subscription { queue, name, id, lease, epoch, keep_leases, held, is_managed, origin } =
+            subscription;
         call.authorize(Verb::Consume, Resource::Queue(queue.as_str()))?;
         if service.is_stopping() {
             return Err(Error::Stopping.into());
@@ -198,7 +201,7 @@ impl Tasks<'_> {
             queue,
             name: name.clone(),
             lease,
-            terms: Terms { owner, held, once: false, is_managed, origin },
+            terms: Terms { owner, epoch, held, once: false, is_managed, origin },
         };
         let open = |Attempt { shard, host }| async move {
             let unused = Arc::new(Unused::default());

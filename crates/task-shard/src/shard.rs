@@ -96,8 +96,7 @@ use z4_tasks::outcome::{Leased, Outcome, Pick};
 use z4_tasks::{EntryBuilder, Machine, encode};
 use z4_types::limits::ENTRY_BYTES_TARGET;
 use z4_types::{
-    BucketId, BucketSet, Entry, Failure, Index, Kind, Millis, QueueName, ShardId, Term, Time, VersionGate,
-    reason,
+    BucketId, BucketSet, Entry, Index, Kind, Millis, QueueName, ShardId, Term, Time, VersionGate,
 };
 
 use crate::rows::{Rows, RowsRef};
@@ -339,13 +338,16 @@ impl StateMachine for TaskShard {
             }
             Write::Propose(proposal) => self.propose(proposal),
             Write::Freeze(proposal) => self.freeze(proposal),
+            Write::Open { terms, mut sink, .. } if self.owners.has_newer(terms.owner, terms.epoch) => {
+                sink.closed(owners::replaced().into())
+            }
             Write::Open { consumer, queue, name, lease, mut terms, sink } => {
                 let renewal = terms.is_managed.then_some(lease);
                 let holds = self.outages.is_recent();
-                let before = self.owners.came(terms.owner, consumer, terms.held.take(), renewal, holds);
+                let before =
+                    self.owners.came(terms.owner, terms.epoch, consumer, terms.held.take(), renewal, holds);
                 if let Some(mut before) = before.and_then(|before| self.consumers.close(before)) {
-                    let what = "another consumer has connected to this queue with the same id; give each consumer its own id";
-                    before.sink.closed(Failure::new(Kind::Conflict, reason::CONSUMER_REPLACED, what).into());
+                    before.sink.closed(owners::replaced().into());
                 }
                 self.consumers.open(consumer, queue, name, lease, terms, sink);
             }

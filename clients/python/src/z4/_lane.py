@@ -211,6 +211,7 @@ class Lane:
         self._owner = owner
         self._endpoints = owner.endpoints
         self._id = uuid.uuid4().hex
+        self._epoch = 0
         self._lease = owner.rules.lease or LEASE_DEFAULT
         self._asked = False
         self._distrust = Distrust(self._endpoints)
@@ -532,7 +533,8 @@ class Lane:
         if has_nothing or self._is_locked_out or now < self._paused_until:
             return
         rules = self._owner.rules
-        opening = pb.PullRequest.Open(queue=self.queue, consumer=rules.name, id=self._id, managed=True)
+        self._epoch += 1
+        opening = pb.PullRequest.Open(queue=self.queue, consumer=rules.name, id=self._id, epoch=self._epoch, managed=True)
         opening.machine, opening.process = cut(socket.gethostname())[:255], os.getpid()
         if rules.lease:
             opening.lease_duration.CopyFrom(convert.duration(rules.lease))

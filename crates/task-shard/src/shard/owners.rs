@@ -10,7 +10,7 @@
 //! refused.
 //!
 //! # Invariants
-//! - A consumer has one connection. A new one replaces the old one.
+//! - A consumer has one connection. A new one replaces the old one. Its epoch says which is newer, not its arrival.
 //! - The leases of consumers that are connected, or may still come back, are not touched. But a consumer that has
 //!   come back says which leases it knows. The others were lost on their way to it, so they are given back.
 //! # Not here
@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use z4_tasks::command::{Settlement, Verdict};
 use z4_tasks::{Fault, Lease, Owner, Read};
 use z4_types::limits::{CONSUMER_ABSENCE_MS, OUTAGE_GRACE_MS};
-use z4_types::{Duration, Millis, PlantedBug, Token};
+use z4_types::{Duration, Failure, Kind, Millis, PlantedBug, Token, reason};
 
 use super::delivery::ConsumerId;
 use super::requests::Departure;
@@ -39,6 +39,7 @@ const LOOKED_PER_MS: u64 = 500;
 /// A connected consumer.
 #[derive(Debug, Clone, Copy)]
 struct Here {
+    epoch: u64,
     stream: ConsumerId,
     /// Whether the consumer may have leases.
     holds: bool,
@@ -51,6 +52,7 @@ struct Here {
 /// A consumer whose connection is lost.
 #[derive(Debug, Clone, Copy)]
 struct Away {
+    epoch: u64,
     /// Until when it can come back. `Millis::NEVER` until the time is known.
     until: Millis,
     is_managed: bool,
@@ -107,6 +109,12 @@ pub(super) struct Owners {
     rest_until: Millis,
 }
 
+/// Returns the error that ends the older of two streams with the same owner.
+pub(super) fn replaced() -> Failure {
+    let what = "another consumer has connected to this queue with the same id; give each consumer its own id";
+    Failure::new(Kind::Conflict, reason::CONSUMER_REPLACED, what)
+}
+
 impl Owners {
     /// Notes that this leader has stood still.
     pub(super) fn stalled(&mut self) {
@@ -144,12 +152,20 @@ impl Owners {
         }
     }
 
+    /// Returns whether the owner has opened another stream since the one with this epoch.
+    pub(super) fn has_newer(&self, owner: Owner, epoch: u64) -> bool {
+        let (here, away) = (self.here.get(&owner), self.away.get(&owner));
+        epoch > 0
+            && (here.is_some_and(|here| here.epoch > epoch) || away.is_some_and(|away| away.epoch > epoch))
+    }
+
     /// Adds a consumer that has connected. `held` are the leases it knows, if it was connected before. `renewal` is
     /// its lease duration, if it is managed. It `may_hold` leases that we do not know of. Returns its earlier stream, which the
     /// new one replaces.
     pub(super) fn came(
         &mut self,
         owner: Owner,
+        epoch: u64,
         stream: ConsumerId,
         held: Option<Vec<Token>>,
         renewal: Option<Duration>,
@@ -164,7 +180,7 @@ impl Owners {
             self.streams.remove(&before);
         }
         let holds = held.is_some() || was_away || before.is_some() || may_hold;
-        self.here.insert(owner, Here { stream, holds, renewal, has_seen_stall: false });
+        self.here.insert(owner, Here { epoch, stream, holds, renewal, has_seen_stall: false });
         self.streams.insert(stream, owner);
         if let Some(mut held) = held {
             held.sort_unstable();
@@ -201,6 +217,7 @@ impl Owners {
             self.away.insert(
                 owner,
                 Away {
+                    epoch: here.epoch,
                     until: Millis::NEVER,
                     is_managed: here.renewal.is_some(),
                     is_silent: how == Departure::Silent || here.has_seen_stall,

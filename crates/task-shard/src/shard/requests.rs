@@ -124,6 +124,8 @@ pub enum Write {
 pub struct Terms {
     /// The owner of the consumer's leases. If another consumer with the same owner is connected, that one is closed.
     pub owner: Owner,
+    /// Grows with each connection of the owner. One that arrives after a newer one is refused. Zero is never refused.
+    pub epoch: u64,
     /// If the consumer was connected before: the leases that it knows. Other leases of the same owner are given
     /// back. None: all leases of the owner stay.
     pub held: Option<Vec<Token>>,

@@ -280,7 +280,7 @@ class PushReply(_message.Message):
 class PullRequest(_message.Message):
     __slots__ = ("open", "credit", "settle", "drain", "detach")
     class Open(_message.Message):
-        __slots__ = ("queue", "consumer", "lease_duration", "id", "held", "keep_leases", "managed", "machine", "process")
+        __slots__ = ("queue", "consumer", "lease_duration", "id", "held", "keep_leases", "managed", "machine", "process", "epoch")
         QUEUE_FIELD_NUMBER: _ClassVar[int]
         CONSUMER_FIELD_NUMBER: _ClassVar[int]
         LEASE_DURATION_FIELD_NUMBER: _ClassVar[int]
@@ -290,6 +290,7 @@ class PullRequest(_message.Message):
         MANAGED_FIELD_NUMBER: _ClassVar[int]
         MACHINE_FIELD_NUMBER: _ClassVar[int]
         PROCESS_FIELD_NUMBER: _ClassVar[int]
+        EPOCH_FIELD_NUMBER: _ClassVar[int]
         queue: str
         consumer: str
         lease_duration: _duration_pb2.Duration
@@ -299,7 +300,8 @@ class PullRequest(_message.Message):
         managed: bool
         machine: str
         process: int
-        def __init__(self, queue: _Optional[str] = ..., consumer: _Optional[str] = ..., lease_duration: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., id: _Optional[str] = ..., held: _Optional[_Union[PullRequest.Leases, _Mapping]] = ..., keep_leases: bool = ..., managed: bool = ..., machine: _Optional[str] = ..., process: _Optional[int] = ...) -> None: ...
+        epoch: int
+        def __init__(self, queue: _Optional[str] = ..., consumer: _Optional[str] = ..., lease_duration: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., id: _Optional[str] = ..., held: _Optional[_Union[PullRequest.Leases, _Mapping]] = ..., keep_leases: bool = ..., managed: bool = ..., machine: _Optional[str] = ..., process: _Optional[int] = ..., epoch: _Optional[int] = ...) -> None: ...
     class Leases(_message.Message):
         __slots__ = ("tokens",)
         TOKENS_FIELD_NUMBER: _ClassVar[int]

@@ -282,6 +282,7 @@ impl Reader {
             keep_leases: open.keep_leases,
             held,
             is_managed: open.managed,
+            epoch: open.epoch,
             origin: Origin { machine: open.machine, process: open.process, address, ..Origin::default() },
         };
         let answerer = Answerer::default();

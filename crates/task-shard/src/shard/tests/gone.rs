@@ -169,6 +169,22 @@ fn a_new_stream_of_a_consumer_replaces_its_old_one() {
     assert_eq!(rig.counts(), []);
 }
 
+/// The old stream has waited in a frozen host, or behind a partition.
+#[test]
+fn an_old_stream_that_arrives_late_ends_neither_the_new_one_nor_its_leases() {
+    let mut rig = Rig::new(48 << 20);
+    rig.create("mail", 1, &task(10));
+    let (consumer, new, _came) = rig.get(Terms { epoch: 2, ..as_who(ALICE) }, 5);
+    let late = Terms { epoch: 1, ..back(ALICE, &[]) };
+    assert!(rig.get(late.clone(), 5).2.is_empty());
+    rig.create("mail", 1, &task(10));
+    rig.rest();
+    assert_eq!(new.try_iter().count(), 1);
+    rig.leave(consumer, Departure::Broken);
+    rig.get(late, 0);
+    assert_eq!(rig.shard.machine().totals().leased, 2);
+}
+
 #[test]
 fn many_leases_are_released_in_several_commands() {
     let mut rig = Rig::new(48 << 20);
