@@ -4,7 +4,7 @@ COMPOSE := $(shell docker compose version >/dev/null 2>&1 && echo docker compose
 
 PROGRAMS ?= $(or $(CARGO_TARGET_DIR),target)/dist
 
-.PHONY: programs packages site coverage sql_clients sql_corpus image compose_up compose_down
+.PHONY: programs packages site report coverage sql_clients sql_corpus image compose_up compose_down
 
 programs:
 	cargo build --locked --profile dist -p z4 -p z4t -p z4-bench
@@ -16,6 +16,10 @@ packages: programs
 ## Builds the guide as a site in ./dist/site. Needs mdbook.
 site:
 	mdbook build docs
+
+## Prints the report card of docs/RELIABILITY.md. Needs root on Debian, and a C++ compiler for the fuzzer.
+report: programs
+	xtask/report-card.sh $(PROGRAMS)
 
 ## Prints how many lines of each crate the tests and a short simulation run. Needs micromamba.
 coverage:

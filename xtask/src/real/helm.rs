@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use z4_client::Client;
 use z4_testkit::crash::{CrashTest, Load};
 use z4_testkit::{Process, Servers, Wait, say};
@@ -24,8 +24,9 @@ pub(super) const TOOLS: &[&str] =
     &["kubernetes", "kubelet", "coredns", "grpcurl", "busybox", "network", "containerd", "grpcio"];
 
 /// What happens under load, and how many hosts there are afterwards.
-const STEPS: [(&str, &str, usize); 5] = [
+const STEPS: [(&str, &str, usize); 6] = [
     ("a rolling upgrade", "helm upgrade z4 chart --reuse-values --set image.tag=next", 3),
+    ("a rollback", "helm rollback z4", 3),
     ("scaling to 5", "helm upgrade z4 chart --reuse-values --set replicas=5", 5),
     ("scaling to 3", "helm upgrade z4 chart --reuse-values --set replicas=3", 3),
     (
@@ -128,6 +129,20 @@ async fn scaler(shell: &impl AsyncFn(&str) -> Result<String>) -> Result<()> {
     let ask = format!(
         "grpcurl -cacert ca.pem -cert keda.crt -key keda.key -d '{request}' {SERVICE} externalscaler.ExternalScaler/GetMetrics"
     );
-    let counts = async || shell(&ask).await.map(|answer| answer.contains(r#""23""#));
-    WAIT.until("the scaler counts what is due soon", counts).await.context("KEDA's scaler")
+    let lease = format!(
+        r#"grpcurl -cacert ca.pem -cert worker.crt -key worker.key -d '{{"queue": "peak"}}' {SERVICE} z4.v1.Tasks/LeaseTasks | grep token"#
+    );
+    shell("z4t user create worker --role consumer --no-token; z4t user certificate worker --out worker")
+        .await?;
+    for (what, line, tasks) in [
+        ("what is due soon", "true", 23),
+        ("what a schedule will create", "z4t schedule create peak often --cron '@every 5m'", 25),
+        ("running tasks", &lease, 25),
+        ("only the running tasks of a paused queue", "z4t queue pause peak", 1),
+    ] {
+        shell(line).await?;
+        let counts = async || shell(&ask).await.map(|answer| answer.contains(&format!(r#""{tasks}""#)));
+        WAIT.until(&format!("the scaler counts {what}"), counts).await?;
+    }
+    Ok(())
 }
