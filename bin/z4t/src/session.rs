@@ -4,9 +4,11 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use z4_client::Client;
+use z4_types::reason;
 
 use crate::args::Everywhere;
 use crate::connection::Connection;
+use crate::contexts::Contexts;
 use crate::failure::Failure;
 use crate::output::{self, Format, Mark};
 use crate::time::Clock;
@@ -53,6 +55,23 @@ impl Session {
             .timeout(self.given_timeout.unwrap_or(PATIENCE).min(TIMEOUT_MAX))
             .fail_fast(true)
             .build()?)
+    }
+
+    /// Mentions the current context if it may explain `failure`. It is easy to forget, because it is not on the command line.
+    pub(crate) fn tell_of_context(&self, failure: &Failure) {
+        let (Failure::Api(error), named_by) = (failure, &self.connection.named_by) else { return };
+        if error.reason() == reason::UNREACHABLE && named_by.starts_with("context ") {
+            output::talk_of("note", Mark::Warn, format_args!("the addresses come from {named_by}"));
+        } else if error.reason() == reason::TLS_REQUIRED
+            && let Ok(Some(current)) = Contexts::read().and_then(|all| all.connection(None))
+            && current.named_by != *named_by
+        {
+            output::talk_of(
+                "note",
+                Mark::Warn,
+                format_args!("to use your saved login, add --{}", current.named_by),
+            );
+        }
     }
 
     pub(crate) fn is_json(&self) -> bool {

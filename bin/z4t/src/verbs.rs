@@ -107,7 +107,7 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
         return context::run(&cli.all, verb);
     }
     let z4 = Session::new(&cli.all)?;
-    match verb {
+    let done = match verb {
         Verb::Status => status::run(&z4).await,
         Verb::Sql { statement, stale } => sql::run(&z4, &statement, stale).await,
         Verb::User(verb) => user::run(&z4, verb).await,
@@ -154,7 +154,8 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
         Verb::Kv(KvVerb::Watch(watch)) => kv_watch::run(&z4, watch).await,
         Verb::Kv(KvVerb::Txn) => kv_txn::run(&z4).await,
         Verb::Completions { .. } | Verb::Context(_) => unreachable!("answered above, without a client"),
-    }
+    };
+    done.inspect_err(|failure| z4.tell_of_context(failure))
 }
 
 async fn task(z4: &Session, verb: TaskVerb) -> Result<(), Failure> {

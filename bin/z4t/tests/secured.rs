@@ -202,6 +202,7 @@ async fn a_context_keeps_a_login_for_its_own_addresses_only() {
     assert_eq!(mode(&z4.file("config/contexts")), 0o600);
     assert_eq!(json(&without_target("whoami -o json", 0))["user"]["name"], "shop");
     assert!(z4.run("whoami", 5).contains("no TLS"), "Z4_TARGET gets nothing of the context");
+    assert!(z4.run("whoami", 5).contains("add --context"));
     checked(z4.command("--context admin user list").current_dir("/"), 0);
     for line in ["context list", "context list -o json", "context show", "context show shop -o json"] {
         assert!(!z4_net::is_secret(&without_target(line, 0)), "{line}");

@@ -120,8 +120,8 @@ pub enum Error {
     NoPeerPort,
     /// This host does not belong to a cluster yet.
     #[error(
-        "this host waits to be added to a cluster: add it with `z4t -t MEMBER:PORT host add NAME ADDRESS` on a \
-         member, or set Z4_JOIN (flag --join) to a member's peer address"
+        "this host belongs to no cluster yet, and its log says what it waits for; to add it to one, run \
+         `z4t -t MEMBER:PORT host add NAME ADDRESS`, or set Z4_JOIN (flag --join) to a member's peer address"
     )]
     NotJoined,
     /// This host was removed from the cluster.

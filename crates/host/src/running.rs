@@ -105,6 +105,10 @@ impl Host {
         let started = clock.monotonic_ns();
         let absent = if network.is_some() { Absent::Wait } else { Absent::Form };
         let boot = boot_as(config, disk.clone(), Arc::clone(&clock), draw, absent)?;
+        refuse_lone_cluster(
+            config,
+            &boot.registry.read().unwrap_or_else(std::sync::PoisonError::into_inner),
+        )?;
         tracing::info!(
             host = %boot.identity.host,
             cluster = %boot.identity.cluster,
@@ -280,6 +284,21 @@ impl Drop for Host {
         }
         self.store.close();
     }
+}
+
+/// Refuses a host that was tried alone, and is now told of others. It would go on alone, and its clients would not notice.
+fn refuse_lone_cluster(config: &Config, registry: &z4_registry::Registry) -> Result<(), BootError> {
+    let was_always_alone = matches!(&registry.hosts[..], [only] if only.id == config.host);
+    let names_others = config.initial_peers.len() > 1 || !config.join.is_empty();
+    if !was_always_alone || !names_others || config.bootstrap {
+        return Ok(());
+    }
+    Err(BootError::Foreign {
+        dir: config.data_dir.clone(),
+        what: "a cluster of only this host, which cannot merge with another one".into(),
+        remedy: "to keep the data, start this host without Z4_INITIAL_PEERS and Z4_JOIN, and let empty hosts join it; \
+                 otherwise move both data directories away".into(),
+    })
 }
 
 /// Tells the registry the address of this host, if it has changed. For a host without connections to others.

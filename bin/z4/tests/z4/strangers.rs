@@ -74,3 +74,26 @@ async fn a_client_does_nothing_on_another_cluster_at_the_same_address() {
             .await;
     assert_eq!(queue.reason(), reason::QUEUE_NOT_FOUND);
 }
+
+#[tokio::test]
+async fn a_host_that_was_tried_alone_does_not_pass_for_a_member_of_a_larger_cluster() {
+    let mut servers = Servers::new(&std::env::temp_dir(), 1, || Command::new(crate::Z4)).expect("a folder");
+    servers.start().await.expect("starts");
+    let server = &mut servers[0];
+    server.kill().expect("is killed");
+    server.set("Z4_BOOTSTRAP_CLUSTER", "false");
+    server.set("Z4_PEER_PORT", server.peer.number().to_string());
+    let peers = format!("peer1={},peer2=127.0.0.1:1", server.peer.address());
+    for (variable, value) in [("Z4_INITIAL_PEERS", &*peers), ("Z4_JOIN", "127.0.0.1:1")] {
+        server.set(variable, value);
+        server.start().expect("runs");
+        assert!(!server.wait().expect("ends").success());
+        assert!(
+            server.log().lines().last().is_some_and(|line| line.contains("cannot merge")),
+            "{}",
+            server.log_tail()
+        );
+        server.set(variable, "");
+    }
+    servers.start().await.expect("starts alone again");
+}

@@ -70,7 +70,8 @@ pub(super) async fn seek(this: Weak<Cluster>) {
             cluster.join_any().await
         } else {
             Err(format!(
-                "this host waits to be added to cluster {:?}: z4t -t MEMBER:PORT host add {} {}",
+                "this host waits to be added to cluster {:?}: z4t -t MEMBER:PORT host add {} {}; to create a new cluster \
+                 instead, start it with --bootstrap-cluster",
                 cluster.config.cluster_name, cluster.config.host, cluster.config.advertise
             ))
         };
@@ -128,7 +129,7 @@ impl Cluster {
                 Ok((from, _)) if from.cluster != registry.cluster => {
                     return Decision::Wait(format!(
                         "host {host} at {address} belongs to another cluster, or forms another one, {} ({}): give all hosts the same \
-                         Z4_INITIAL_PEERS, Z4_CLUSTER_NAME and Z4_TASK_SHARDS",
+                         Z4_INITIAL_PEERS, Z4_CLUSTER_NAME and Z4_TASK_SHARDS; or to join that cluster, use Z4_JOIN instead",
                         from.cluster_name, from.cluster
                     ));
                 }
