@@ -23,7 +23,7 @@ done
 
 "$tools/bin/llvm-profdata" merge --sparse "$work"/*.profraw --output "$work/all"
 printf '| crate | lines | run |\n|---|--:|--:|\n'
-"$tools/bin/llvm-cov" export "@$work/objects" --instr-profile "$work/all" --format lcov --summary-only --ignore-filename-regex '/tests(/|\.rs)' |
+"$tools/bin/llvm-cov" export "@$work/objects" --instr-profile "$work/all" --format lcov --summary-only --ignore-filename-regex '/(tests|examples)(/|\.rs)' |
   awk -F: -v root="$PWD/" '
     $1 == "SF" { crate = index($2, root) == 1 ? substr($2, length(root) + 1) : ""; sub("/src/.*", "", crate) }
     $1 == "LF" { lines[crate] += $2 }
