@@ -106,7 +106,6 @@ impl Pull {
 }
 
 /// Returns a number that grows with each call. It follows the clock, so that another process can take over a consumer's id.
-#[expect(clippy::disallowed_methods, reason = "the client does not run in the simulator")]
 fn next_epoch() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(1);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
