@@ -47,8 +47,10 @@ z4_grpc::methods! {
         tokio::spawn(async move {
             loop {
                 let answer = is_active(session.call(), object.clone()).await.map_err(|why| why.to_status());
-                let is_read = sender.send(answer).await.is_ok();
-                if !is_read || tokio::time::timeout(STREAM_EVERY, session.service().stopping()).await.is_ok() {
+                // An error ends the stream.
+                let has_failed = answer.is_err();
+                let has_ended = sender.send(answer).await.is_err() || has_failed;
+                if has_ended || tokio::time::timeout(STREAM_EVERY, session.service().stopping()).await.is_ok() {
                     return;
                 }
             }
