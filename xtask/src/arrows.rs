@@ -76,10 +76,10 @@ const ARROWS: &[(&str, Allowed)] = &[
             "z4-task-shard",
         ]),
     ),
-    ("z4-pool", Only(&["z4db-types"])),
+    ("z4-worker", Only(&["z4db-types"])),
     ("z4-backup", Only(&["z4db-types", "z4-proto", "z4-kv", "z4-tasks"])),
-    ("z4-client", Only(&["z4db-types", "z4-net", "z4-proto", "z4-pool"])),
-    ("z4-grpc", Only(&["z4db-types", "z4-net", "z4-proto", "z4-host", "z4-service"])),
+    ("z4-client", Only(&["z4db-types", "z4-net", "z4-proto", "z4-worker"])),
+    ("z4-port", Only(&["z4db-types", "z4-net", "z4-proto", "z4-host", "z4-service"])),
     (
         "z4-api",
         Only(&[
@@ -87,7 +87,7 @@ const ARROWS: &[(&str, Allowed)] = &[
             "z4-access",
             "z4-net",
             "z4-proto",
-            "z4-grpc",
+            "z4-port",
             "z4-host",
             "z4-service",
             "z4-task-shard",
@@ -97,7 +97,7 @@ const ARROWS: &[(&str, Allowed)] = &[
     ),
     (
         "z4-etcd",
-        Only(&["z4db-types", "z4-access", "z4-net", "z4-proto", "z4-grpc", "z4-host", "z4-kv", "z4-service"]),
+        Only(&["z4db-types", "z4-access", "z4-net", "z4-proto", "z4-port", "z4-host", "z4-kv", "z4-service"]),
     ),
     (
         "z4-mysql",
@@ -107,7 +107,7 @@ const ARROWS: &[(&str, Allowed)] = &[
             "z4-env",
             "z4-net",
             "z4-proto",
-            "z4-grpc",
+            "z4-port",
             "z4-host",
             "z4-service",
             "z4-task-shard",
@@ -117,30 +117,30 @@ const ARROWS: &[(&str, Allowed)] = &[
         ]),
     ),
     (
-        "z4-http",
-        Only(&["z4-dashboard", "z4-net", "z4-grpc", "z4-host", "z4-service", "z4-tasks", "z4db-types"]),
+        "z4-ops",
+        Only(&["z4-dashboard", "z4-net", "z4-port", "z4-host", "z4-service", "z4-tasks", "z4db-types"]),
     ),
     // It gets its data from the API, so it knows neither the host nor the state machines.
     (
         "z4-dashboard",
-        Only(&["z4db-types", "z4-cron", "z4-filter", "z4-kv", "z4-net", "z4-proto", "z4-grpc", "z4-service"]),
+        Only(&["z4db-types", "z4-cron", "z4-filter", "z4-kv", "z4-net", "z4-proto", "z4-port", "z4-service"]),
     ),
     // It knows servers only from outside, so that xtask does not have to compile one.
     ("z4-testkit", Only(&["z4-env", "z4-proto", "z4-client"])),
     ("z4-testkit-hosts", Only(&["z4db-types", "z4-access", "z4-net", "z4-host", "z4-service", "z4-testkit"])),
-    ("z4-features", Only(&[])),
-    ("z4-fuzz", Only(&["z4db-types", "z4-net", "z4-proto", "z4-grpc", "z4-features"])),
+    ("z4-workspace-hack", Only(&[])),
+    ("z4-fuzz", Only(&["z4db-types", "z4-net", "z4-proto", "z4-port", "z4-workspace-hack"])),
     ("z4-sim", AnythingBut(&["z4", "z4t", "xtask"])),
-    ("z4", AnythingBut(&["z4-sim", "z4-features", "z4t", "xtask"])),
-    ("z4-bench", AnythingBut(&["z4-sim", "z4-features", "z4", "z4t", "xtask"])),
-    ("z4t", AnythingBut(&["z4-sim", "z4-features", "z4-host", "z4-tasks", "z4", "xtask"])),
+    ("z4", AnythingBut(&["z4-sim", "z4-workspace-hack", "z4t", "xtask"])),
+    ("z4-bench", AnythingBut(&["z4-sim", "z4-workspace-hack", "z4", "z4t", "xtask"])),
+    ("z4t", AnythingBut(&["z4-sim", "z4-workspace-hack", "z4-host", "z4-tasks", "z4", "xtask"])),
     // `z4-embed` and `z4-host` do not depend on `z4-tasks`, so the counter does not compile it.
     ("counter", Only(&["z4-embed"])),
     ("ledger", Only(&["z4-embed", "z4-api"])),
     ("locks", Only(&["z4-embed", "z4-api"])),
     // No protobuf.
     ("line-door", Only(&["z4db-types", "z4-net", "z4-tasks", "z4-service"])),
-    ("xtask", Only(&["z4-client", "z4-env", "z4-features", "z4-proto", "z4-testkit"])),
+    ("xtask", Only(&["z4-client", "z4-env", "z4-workspace-hack", "z4-proto", "z4-testkit"])),
 ];
 
 /// External crates that only one crate of the workspace may depend on. For each: its name, and the one crate that
@@ -161,7 +161,7 @@ const WITHOUT_TOKIO: &[&str] = &[
     "z4-filter",
     "z4-machine",
     "z4-multiraft",
-    "z4-pool",
+    "z4-worker",
 ];
 
 /// Checks all crates of the workspace.

@@ -23,7 +23,7 @@ const CIRCLE_MAX: usize = 8;
 
 /// Crates that had a larger circle of imports when this check was written, with the number of files in it. Such a
 /// circle may become smaller, but not larger.
-const LARGER: &[(&str, usize)] = &[("crates/sim", 18)];
+const LARGER: &[(&str, usize)] = &[("testing/sim", 18)];
 
 /// The path of a module without `crate`, such as `rows::key`. For the crate's root, it is empty.
 type Name = String;

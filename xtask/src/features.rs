@@ -2,7 +2,7 @@
 //!
 //! Cargo turns on only the features that the selected crates ask for. If the tests of one crate get `tokio` with fewer
 //! features than those of the whole workspace, then `tokio` and everything above it is compiled a second time.
-//! `crates/features` prevents this by asking for all of them. This check says what is missing there.
+//! `testing/workspace-hack` prevents this by asking for all of them. This check says what is missing there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
@@ -36,7 +36,7 @@ pub(crate) fn check(crates: &[&Crate]) -> Result<()> {
     ensure!(
         differing.is_empty(),
         "these dependencies would be compiled twice:\n  {}\n\
-         Add the features to crates/features/Cargo.toml, and z4-features to the [dev-dependencies] of these crates.",
+         Add the features to testing/workspace-hack/Cargo.toml, and z4-workspace-hack to the [dev-dependencies] of these crates.",
         differing.iter().map(describe).collect::<Vec<_>>().join("\n  ")
     );
     Ok(())

@@ -46,7 +46,7 @@ impl Programs {
 
 /// Builds programs exactly as the tests do, and returns their folder. After the tests, there is nothing to build.
 pub(crate) fn build(programs: &[&str]) -> Result<PathBuf> {
-    // xtask depends on `z4-features`. So with it, the dependencies get the same features as in the tests.
+    // xtask depends on `z4-workspace-hack`. So with it, the dependencies get the same features as in the tests.
     let packages = ["xtask"].iter().chain(programs).flat_map(|name| ["--package", name]);
     ensure!(
         cargo().arg("build").args(packages).status()?.success(),

@@ -107,7 +107,6 @@ pub use url::Url;
 pub use wait::Waited;
 
 pub use z4_net::{CaHash, ClientTls, Secret, Source};
-pub use z4_pool::{Care, Stop};
 pub use z4_proto::v1::shard_verdict::Result as Verified;
 pub use z4_proto::v1::{
     AccessChanged, CreateUserRequest as NewUser, Grant, Quota, Role, Target, TokenInfo, User, UserRole,
@@ -133,3 +132,4 @@ pub use z4_proto::v1::{
 };
 pub use z4_proto::v1::{OverlapPolicy, Schedule, ScheduleCounts, ScheduleStatus, SlotFate, SlotRecord};
 pub use z4_types::{Kind, Millis, TaskId, Token};
+pub use z4_worker::{Care, Stop};

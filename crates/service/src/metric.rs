@@ -5,7 +5,7 @@
 //! So a gauge cannot be declared without a [`Combine`], and its help text ends with it.
 //!
 //! # Not here
-//! - Most metrics, and their text format: `z4-http`. The types are here because other doors have metrics too.
+//! - Most metrics, and their text format: `z4-ops`. The types are here because other doors have metrics too.
 
 /// How the values that several hosts report for a gauge become one for the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -92,7 +92,7 @@ async fn build_next() -> Result<PathBuf> {
     let (copy, root) = (target.join("next-release"), workspace::root().display());
     std::fs::create_dir_all(&copy)?;
     shell(&copy, &format!("git init -q && git fetch -q --depth 1 '{root}' HEAD && git reset -q --hard FETCH_HEAD && git apply xtask/next-release.patch")).await?;
-    let arguments = "build --package z4 --package z4-features --bin z4-next --target-dir".split(' ');
+    let arguments = "build --package z4 --package z4-workspace-hack --bin z4-next --target-dir".split(' ');
     ensure!(
         workspace::cargo().current_dir(copy).args(arguments).arg(&target).status()?.success(),
         "cannot build the next release"

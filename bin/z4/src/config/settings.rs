@@ -3,11 +3,11 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use z4_grpc::HostNames;
 use z4_host::{Config, FOR_CLIENTS};
 use z4_kv::Retention;
 use z4_multiraft::LogMode;
 use z4_net::{Files, Source, Tls, TlsConfig, machine};
+use z4_port::HostNames;
 use z4_service::{with_keys, with_tasks};
 use z4_types::{HostId, QueueName};
 

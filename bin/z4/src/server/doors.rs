@@ -6,10 +6,10 @@ mod tests;
 use std::sync::Arc;
 
 use z4_dashboard::Dashboard;
-use z4_grpc::Port;
-use z4_http::MoreMetrics;
 use z4_kv::Retention;
 use z4_mysql::Sql;
+use z4_ops::MoreMetrics;
+use z4_port::Port;
 use z4_service::Service;
 
 /// The doors of a host. None of them listens yet.
@@ -33,7 +33,7 @@ pub(super) fn open(service: &Service, sql: z4_mysql::Config, retention: Retentio
         let (store, sql) = (store.clone(), measured.metrics());
         Box::pin(async move { [store.metrics().await, sql].concat() })
     });
-    port.add_routes(z4_http::metrics_route(service.clone(), Arc::clone(&more)));
+    port.add_routes(z4_ops::metrics_route(service.clone(), Arc::clone(&more)));
     let dashboard = Dashboard::new(service.clone(), port.local());
     Doors { port, sql, more, dashboard }
 }

@@ -110,7 +110,7 @@ async fn live(mut settings: Settings, purpose: Purpose, print_ports: bool) -> Re
         }
     }
     let api = tokio::spawn(port.serve(service));
-    let http = tokio::spawn(z4_http::serve(calls, more, dashboard, settings.host_names(), metrics, stopping));
+    let http = tokio::spawn(z4_ops::serve(calls, more, dashboard, settings.host_names(), metrics, stopping));
     let identity = host.handle().identity();
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),

@@ -178,7 +178,7 @@ async fn queues_are_served_by_their_order_and_weights() {
     assert_eq!(consumer.expect("a consumer").wait().await.expect("it ends").acked, 400);
     let begun = begun.lock().expect("no panic");
     let [a, b, last] = ["a", "b", "last"].map(|queue| begun.iter().filter(|name| ***name == *queue).count());
-    // A server that is slow looks empty for a moment. The exact shares are tested in `z4-pool`.
+    // A server that is slow looks empty for a moment. The exact shares are tested in `z4-worker`.
     assert!(a > b && a > last && b > 0, "{a}, {b}, {last}");
     println!("{a}, {b}, {last}");
 }

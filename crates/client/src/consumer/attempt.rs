@@ -4,8 +4,8 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::{Notify, mpsc};
-use z4_pool::{Lease, Stop};
 use z4_types::limits::PROGRESS_BYTES_MAX;
+use z4_worker::{Lease, Stop};
 
 /// One run of a handler; see [`Task::attempt`](crate::Task::attempt). Clones refer to the same run, so you can pass one
 /// to another thread.

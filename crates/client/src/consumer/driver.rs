@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, Id, JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until};
-use z4_pool::{Action, LaneId, Lease, Rules, Share, Stop};
+use z4_worker::{Action, LaneId, Lease, Rules, Share, Stop};
 
 use super::lane::Lane;
 use super::outcome::{self, Outcome};

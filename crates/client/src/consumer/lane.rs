@@ -16,11 +16,11 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::time::Instant;
-use z4_pool::{Delivery, LaneId, Lease, Stop};
 use z4_proto::reason;
 use z4_proto::v1::{self, pull_reply};
 use z4_types::limits::{CONSUMER_ABSENCE_MS, LEASE_MS_DEFAULT};
 use z4_types::{Kind, Token};
+use z4_worker::{Delivery, LaneId, Lease, Stop};
 
 use super::leases::Leases;
 use super::link::Link;

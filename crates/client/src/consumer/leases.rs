@@ -57,7 +57,7 @@ impl Leases {
     /// Adds a task that has just arrived with a payload of `bytes`.
     pub(super) fn add(&mut self, task: &Task, bytes: i64, now: Instant) {
         let begun_after =
-            if task.has_time_limit { Duration::from_millis(z4_pool::BEGUN_AFTER.0) } else { Duration::MAX };
+            if task.has_time_limit { Duration::from_millis(z4_worker::BEGUN_AFTER.0) } else { Duration::MAX };
         let extend_at = now + begun_after.min(self.duration / 2);
         self.held
             .insert(task.token, Held { id: task.id, bytes, extend_at, extending: false, progress: None });

@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use z4_pool::{Action, Pool, Process, Rules};
 use z4_types::Millis;
+use z4_worker::{Action, Pool, Process, Rules};
 
 use super::Counts;
 use crate::Task;

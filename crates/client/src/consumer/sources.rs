@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use z4_pool::Share;
 use z4_proto::{convert, reason};
 use z4_types::Kind;
 use z4_types::limits::LIST_PAGE_MAX;
+use z4_worker::Share;
 
 use crate::{Client, Error};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use z4_access::{BUILT_IN_ROLES, Command, Quota, Role, Scope, Target, User, Verb, Verbs};
-use z4_grpc::Door;
+use z4_port::Door;
 use z4_proto::v1::access_server::Access;
 use z4_proto::v1::target::Kind as TargetKind;
 use z4_proto::v1::{self, AccessChanged};
@@ -14,7 +14,7 @@ use crate::convert::timestamp;
 
 pub(crate) struct AccessService(pub(crate) Door);
 
-z4_grpc::methods! {
+z4_port::methods! {
     impl Access for AccessService, in v1 {
         who_am_i(WhoAmIRequest) -> WhoAmIResponse = who_am_i;
         create_user(CreateUserRequest) -> AccessChanged = create_user;

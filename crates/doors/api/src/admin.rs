@@ -7,7 +7,7 @@ mod members;
 use std::time::Duration;
 
 use tonic::{Request, Response, Status};
-use z4_grpc::Door;
+use z4_port::Door;
 use z4_proto::v1;
 use z4_proto::v1::admin_server::Admin;
 use z4_proto::v1::shard_verdict::Result as Verdict;
@@ -19,7 +19,7 @@ use crate::convert::timestamp;
 
 pub(crate) struct AdminService(pub(crate) Door);
 
-z4_grpc::methods! {
+z4_port::methods! {
     impl Admin for AdminService, in v1 {
         info(InfoRequest) -> InfoResponse = info::info;
         ping(PingRequest) -> PingResponse = ping;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-use z4_grpc::Door;
+use z4_port::Door;
 use z4_proto::v1::cluster_server::Cluster;
 use z4_proto::v1::{self, ShardPlacement};
 use z4_registry::Command;
@@ -27,7 +27,7 @@ impl ClusterService {
     }
 }
 
-z4_grpc::methods! {
+z4_port::methods! {
     impl Cluster for ClusterService, in v1 {
         create_shard(CreateShardRequest) -> ShardPlacement = create;
         get_shard(GetShardRequest) -> ShardPlacement = get;

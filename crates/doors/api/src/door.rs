@@ -1,6 +1,6 @@
 //! Adds the services of the task API to a port.
 
-use z4_grpc::{DoorConfig, Port, REQUEST_BYTES_MAX};
+use z4_port::{DoorConfig, Port, REQUEST_BYTES_MAX};
 use z4_proto::keda::external_scaler_server::ExternalScalerServer;
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1::access_server::AccessServer;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-use z4_grpc::Door;
+use z4_port::Door;
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1;
 use z4_proto::v1::events_server::Events as EventsApi;
@@ -27,7 +27,7 @@ impl EventsService {
     }
 }
 
-z4_grpc::methods! {
+z4_port::methods! {
     impl EventsApi for EventsService, in v1 {
         list_events(ListEventsRequest) -> ListEventsResponse => list, waits EVENTS_WAIT_MAX;
     }

@@ -1,6 +1,6 @@
 //! The task API without gRPC: JSON over HTTP, a short way to push with curl, and the OpenAPI file that describes both.
 //!
-//! The port does the work (`z4_grpc::ConnectConfig`). This module only says what is special about our API.
+//! The port does the work (`z4_port::ConnectConfig`). This module only says what is special about our API.
 
 mod push;
 
@@ -10,7 +10,7 @@ use axum::Router;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
 use serde_json::json;
-use z4_grpc::{ConnectConfig, Port};
+use z4_port::{ConnectConfig, Port};
 use z4_proto::FILE_DESCRIPTOR_SET;
 
 /// The methods with streams, and what does the same without a stream.
@@ -32,7 +32,7 @@ This file is generated from the .proto files. The guide has examples in `docs/gu
 
 /// The text of the OpenAPI file. It is made when somebody first asks for it.
 static OPENAPI: LazyLock<String> = LazyLock::new(|| {
-    let mut document = z4_grpc::openapi(FILE_DESCRIPTOR_SET);
+    let mut document = z4_port::openapi(FILE_DESCRIPTOR_SET);
     document["info"] = json!({ "title": "z4", "version": "v1", "description": ABOUT });
     document["servers"] = json!([{
         "url": "{scheme}://{host}",

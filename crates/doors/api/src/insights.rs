@@ -6,12 +6,12 @@ mod history;
 mod overview;
 mod search;
 
-use z4_grpc::Door;
+use z4_port::Door;
 use z4_proto::v1::{self, insights_server::Insights};
 
 pub(crate) struct InsightsService(pub(crate) Door);
 
-z4_grpc::methods! {
+z4_port::methods! {
     impl Insights for InsightsService, in v1 {
         get_overview(GetOverviewRequest) -> GetOverviewResponse = overview::get;
         get_history(GetHistoryRequest) -> GetHistoryResponse = history::get;

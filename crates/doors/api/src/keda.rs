@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
-use z4_grpc::Door;
+use z4_port::Door;
 use z4_proto::convert::queue_name;
 use z4_proto::keda::external_scaler_server::ExternalScaler;
 use z4_proto::keda::{self, IsActiveResponse, ScaledObjectRef};
@@ -29,7 +29,7 @@ struct Trigger {
     look_ahead_seconds: u32,
 }
 
-z4_grpc::methods! {
+z4_port::methods! {
     impl ExternalScaler for Scaler, in keda {
         is_active(ScaledObjectRef) -> IsActiveResponse = is_active;
         get_metric_spec(ScaledObjectRef) -> GetMetricSpecResponse = metric_spec;

@@ -9,7 +9,7 @@
 //! # async fn example(handle: z4_host::Handle) -> std::io::Result<()> {
 //! let listener = z4_net::Listener::bind("127.0.0.1:6355").await?;
 //! let (stop, stopping) = tokio::sync::watch::channel(false);
-//! let mut port = z4_grpc::Port::new(z4_service::Service::start(handle, stopping));
+//! let mut port = z4_port::Port::new(z4_service::Service::start(handle, stopping));
 //! z4_api::open(&mut port);
 //! let served = tokio::spawn(port.serve(listener));
 //! // Later: tells consumers to go elsewhere, and answers the calls that have begun.
@@ -20,7 +20,7 @@
 //! ```
 //!
 //! # Not here
-//! - What all gRPC services need, such as limits: `z4-grpc`. Messages and their conversions: `z4-proto`.
+//! - What all gRPC services need, such as limits: `z4-port`. Messages and their conversions: `z4-proto`.
 //! - Finding leaders, following buckets, and who may do what: `z4-service`.
 
 mod access;

@@ -4,8 +4,8 @@ use std::io;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use z4_grpc::Port;
 use z4_host::{Config, Handle};
+use z4_port::Port;
 use z4_service::{API, Service};
 
 use crate::door::open;

@@ -5,7 +5,7 @@
 
 mod groups;
 
-use z4_grpc::Door;
+use z4_port::Door;
 use z4_proto::v1;
 use z4_proto::v1::queues_server::Queues;
 use z4_service::{Call, Purged, QueueStatus};
@@ -17,7 +17,7 @@ use crate::{explain, messages};
 
 pub(crate) struct QueuesService(pub(crate) Door);
 
-z4_grpc::methods! {
+z4_port::methods! {
     impl Queues for QueuesService, in v1 {
         create_queue(CreateQueueRequest) -> CreateQueueResponse => create;
         update_queue(UpdateQueueRequest) -> UpdateQueueResponse => update;

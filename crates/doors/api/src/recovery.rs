@@ -1,7 +1,7 @@
 //! The service `z4.v1.Recovery`: scrubs, rescues, backups and restores.
 
-use z4_grpc::Door;
 use z4_host::Fate;
+use z4_port::Door;
 use z4_proto::convert::{queue_name, task_id};
 use z4_proto::v1;
 use z4_proto::v1::recovery_server::Recovery;
@@ -10,7 +10,7 @@ use z4_types::{Failure, HostId, Millis, ShardId};
 
 pub(crate) struct RecoveryService(pub(crate) Door);
 
-z4_grpc::methods! {
+z4_port::methods! {
     impl Recovery for RecoveryService, in v1 {
         scrub(ScrubRequest) -> ScrubResponse = scrub;
         rescue(RescueRequest) -> RescueResponse = rescue;

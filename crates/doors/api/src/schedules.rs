@@ -1,6 +1,6 @@
 //! The service `z4.v1.Schedules`.
 
-use z4_grpc::Door;
+use z4_port::Door;
 use z4_proto::v1;
 use z4_proto::v1::schedules_server::Schedules;
 use z4_service::{Call, bad_token};
@@ -24,7 +24,7 @@ const SLOTS_MAX: usize = 100;
 
 pub(crate) struct SchedulesService(pub(crate) Door);
 
-z4_grpc::methods! {
+z4_port::methods! {
     impl Schedules for SchedulesService, in v1 {
         create_schedule(CreateScheduleRequest) -> CreateScheduleResponse => create;
         update_schedule(UpdateScheduleRequest) -> UpdateScheduleResponse => update;

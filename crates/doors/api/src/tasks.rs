@@ -7,7 +7,7 @@ mod pull;
 mod push;
 
 use tonic::{Request, Response, Status, Streaming};
-use z4_grpc::{Door, Link, Messages};
+use z4_port::{Door, Link, Messages};
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1;
 use z4_proto::v1::tasks_server::Tasks;
@@ -21,7 +21,7 @@ use crate::{explain, messages};
 
 pub(crate) struct TasksService(pub(crate) Door);
 
-z4_grpc::methods! {
+z4_port::methods! {
     impl Tasks for TasksService, in v1 {
         create_task(CreateTaskRequest) -> CreateTaskResponse => create::one;
         batch_create_tasks(BatchCreateTasksRequest) -> BatchCreateTasksResponse => create::batch;

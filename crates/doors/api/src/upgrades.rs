@@ -1,6 +1,6 @@
 //! The service `z4.v1.Upgrades`.
 
-use z4_grpc::Door;
+use z4_port::Door;
 use z4_proto::v1::upgrades_server::Upgrades;
 use z4_proto::v1::{self, UpgradeRequest, UpgradeState};
 use z4_service::{Call, UpgradeCommand};
@@ -8,7 +8,7 @@ use z4_types::{Failure, HostId};
 
 pub(crate) struct UpgradesService(pub(crate) Door);
 
-z4_grpc::methods! {
+z4_port::methods! {
     impl Upgrades for UpgradesService, in v1 {
         can_stop(CanStopRequest) -> CanStopResponse = can_stop;
         get_upgrade(UpgradeRequest) -> UpgradeState = get;

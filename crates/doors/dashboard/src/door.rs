@@ -11,8 +11,8 @@ use axum::response::{IntoResponse, Response};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use z4_cron::Zone;
-use z4_grpc::Local;
 use z4_net::Remote;
+use z4_port::Local;
 use z4_service::Service;
 use z4_types::{Failure, Kind, reason};
 
@@ -105,7 +105,7 @@ impl Dashboard {
             "logout" if is_post => return respond(Ok(login::log_out()), None),
             _ => {}
         }
-        let token = z4_grpc::token(&head.headers).map(<[u8]>::to_vec);
+        let token = z4_port::token(&head.headers).map(<[u8]>::to_vec);
         let token = token.or_else(|| cookie(head, login::COOKIE).map(String::into_bytes));
         let session = match self.service.login(remote, token.as_deref()) {
             Ok(session) => session,

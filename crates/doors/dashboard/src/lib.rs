@@ -23,7 +23,7 @@
 //! - All links are relative and stay in one folder, so the pages work under any path prefix.
 //!
 //! # Not here
-//! - The port, TLS, and refusing the requests of foreign web pages: `z4-http`.
+//! - The port, TLS, and refusing the requests of foreign web pages: `z4-ops`.
 //!
 //! Sources: ADR-0033; Oban Web and Sidekiq's Web UI, for what to show.
 

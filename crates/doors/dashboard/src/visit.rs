@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use tonic::{Response, Status};
-use z4_grpc::{Local, LocalChannel};
+use z4_port::{Local, LocalChannel};
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1::admin_client::AdminClient;
 use z4_proto::v1::cluster_client::ClusterClient;

@@ -1,7 +1,7 @@
 //! The health checks of etcd, on the port for clients: `/version`, `/health`, `/livez` and `/readyz`.
 //!
 //! They need no login, as in etcd, and no TLS. They are about the key-value store.
-//! The checks on the metrics port are about the whole host (`z4-http`).
+//! The checks on the metrics port are about the whole host (`z4-ops`).
 //!
 //! Sources: "Monitoring etcd" in its manual, version 3.5.
 
@@ -12,9 +12,9 @@ use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde_json::json;
-use z4_grpc::{Needs, Port};
 use z4_host::HostStatus;
 use z4_kv::Question;
+use z4_port::{Needs, Port};
 
 use crate::VERSION;
 use crate::json::{not_allowed, text};

@@ -34,7 +34,7 @@ use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Status};
-use z4_grpc::{Json, JsonStyle, http_error};
+use z4_port::{Json, JsonStyle, http_error};
 
 use crate::store::Store;
 use crate::{DESCRIPTORS, failures, kv, pb};

@@ -6,8 +6,8 @@ use futures_util::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
-use z4_grpc::{Broken, Messages};
 use z4_kv::{Body, Command, Question};
+use z4_port::{Broken, Messages};
 use z4_types::Failure;
 
 use crate::pb::lease_server::Lease;

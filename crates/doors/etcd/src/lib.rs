@@ -10,7 +10,7 @@
 //! Every host accepts every call. Each host of the cluster is a *member* for etcd's clients.
 //!
 //! # Not here
-//! - Limits, deadlines, connections and the login of each call: `z4-grpc`.
+//! - Limits, deadlines, connections and the login of each call: `z4-port`.
 //! - What requests mean: `z4-kv`. Who may make them, and how they reach the leader: `z4-service`.
 
 mod answers;
@@ -41,7 +41,7 @@ mod watch;
 
 use std::sync::Arc;
 
-use z4_grpc::{DoorConfig, Needs, Port, REQUEST_BYTES_MAX};
+use z4_port::{DoorConfig, Needs, Port, REQUEST_BYTES_MAX};
 
 use crate::hub::Hub;
 use crate::proto::v3electionpb::election_server::ElectionServer;

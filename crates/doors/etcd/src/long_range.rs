@@ -11,8 +11,8 @@
 
 use futures_util::stream::{self, Stream, TryStreamExt as _};
 use prost::Message as _;
-use z4_grpc::LongAnswer;
 use z4_kv::{Body, Pair, Question, Range, Target};
+use z4_port::LongAnswer;
 use z4_types::{Failure, Kind};
 
 use crate::store::{Store, unexpected};

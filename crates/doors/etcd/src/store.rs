@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use tonic::{Request, Response, Status};
-use z4_grpc::Door;
 use z4_host::Handle;
 use z4_kv::{Body, Command, KeyRange, KvAnswer, Question};
+use z4_port::Door;
 use z4_service::{Call, Caller, Deadline, Resource, Service, Session, Verb, defect};
 use z4_types::{Failure, RequestId};
 
@@ -60,7 +60,7 @@ impl Store {
         request: Request<R>,
         method: impl FnOnce(Self, R) -> Replied,
     ) -> Result<Response<Reply>, Status> {
-        let store = Self { deadline: Some(z4_grpc::deadline(&request, Duration::ZERO)), ..self.of(&request) };
+        let store = Self { deadline: Some(z4_port::deadline(&request, Duration::ZERO)), ..self.of(&request) };
         method(store, request.into_inner()).await.map(Response::new).map_err(failures::status)
     }
 

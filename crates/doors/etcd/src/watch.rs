@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use futures_util::stream::{BoxStream, StreamExt as _};
 use tonic::{Request, Response, Status, Streaming, async_trait};
-use z4_grpc::Messages;
+use z4_port::Messages;
 
 use crate::hub::Hub;
 use crate::pb::watch_server::Watch;

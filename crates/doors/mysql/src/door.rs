@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use z4_grpc::{DoorConfig, Port};
 use z4_net::Listener;
+use z4_port::{DoorConfig, Port};
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1::sql_server::SqlServer;
 use z4_service::{Combine, Metric, Reading};

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use tonic::{Request, Response, Status, async_trait};
-use z4_grpc::Door;
+use z4_port::Door;
 use z4_proto::v1::query_response::{self, Cell, Kind, Row};
 use z4_proto::v1::{QueryRequest, QueryResponse, sql_server};
 use z4_service::Call;

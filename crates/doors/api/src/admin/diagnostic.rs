@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use serde_json::{Value, json};
-use z4_grpc::Door;
+use z4_port::Door;
 use z4_proto::v1;
 use z4_service::{Call, Snapshot};
 use z4_types::Failure;

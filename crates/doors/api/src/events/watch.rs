@@ -27,7 +27,7 @@ use z4_types::{Failure, Kind};
 use super::list;
 use crate::convert::{duration, event_filter, events_start, pb_duration, queue_name};
 
-/// How many watch streams can be open. Their memory is part of the limits that `budget.rs` in `z4-grpc` adds up.
+/// How many watch streams can be open. Their memory is part of the limits that `budget.rs` in `z4-port` adds up.
 pub(super) const WATCHES_MAX: usize = 256;
 /// How many events one message of a watch stream can have. These are usually 20 KiB, and enough for a hundred
 /// thousand events per second.

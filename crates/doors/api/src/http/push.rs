@@ -10,7 +10,7 @@ use bytes::Bytes;
 use percent_encoding::percent_decode_str;
 use prost::Message as _;
 use serde_json::{Value, json};
-use z4_grpc::{Shortcut, did_you_mean};
+use z4_port::{Shortcut, did_you_mean};
 use z4_proto::convert::{pb_duration, timestamp};
 use z4_proto::v1::new_task::Schedule;
 use z4_proto::v1::{CreateTaskRequest, KeyPolicy, NewTask, OnFailure};

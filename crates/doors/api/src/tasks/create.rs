@@ -1,6 +1,6 @@
 //! Create one task or a batch. In a batch, an invalid task fails alone.
 
-use z4_grpc::Share;
+use z4_port::Share;
 use z4_proto::v1;
 use z4_service::{Call, defect, refused};
 use z4_types::Failure;

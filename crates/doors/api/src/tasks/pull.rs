@@ -40,7 +40,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Sleep, sleep, timeout};
 use tokio_stream::Stream;
 use tonic::Status;
-use z4_grpc::{Broken, Link, Messages, protocol};
+use z4_port::{Broken, Link, Messages, protocol};
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1;
 use z4_proto::v1::pull_reply::{Draining, Message as Out, Opened, Settled, Tasks};

@@ -24,7 +24,7 @@ use std::task::{Context, Poll};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::Stream;
 use tonic::Status;
-use z4_grpc::{Broken, Link, Messages, Share, Unread};
+use z4_port::{Broken, Link, Messages, Share, Unread};
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1;
 use z4_service::{Answerer, Session};

@@ -28,7 +28,7 @@ use tonic::{Code, Status};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 use z4_client::{Client, Error, Kind};
-use z4_grpc::Port;
+use z4_port::Port;
 use z4_proto::reason;
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1::admin_client::AdminClient;

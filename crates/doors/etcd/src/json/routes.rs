@@ -6,7 +6,7 @@ use axum::Router;
 use axum::extract::DefaultBodyLimit;
 use futures_util::StreamExt as _;
 use tonic::Request;
-use z4_grpc::{Needs, Port};
+use z4_port::{Needs, Port};
 
 use super::{Gateway, converter};
 use crate::auth::AuthService;

@@ -16,7 +16,7 @@ use futures_util::stream::{self, BoxStream, Stream, StreamExt as _};
 use prost::Name;
 use serde_json::{Value, json};
 use tonic::{Request, Status};
-use z4_grpc::http_error;
+use z4_port::http_error;
 
 use super::{Gateway, Options, convert, not_allowed, request, text};
 

@@ -11,8 +11,8 @@ use tokio::time::timeout;
 use tonic::client::Grpc;
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status};
-use z4_grpc::Json;
 use z4_net::ClientTls;
+use z4_port::Json;
 use z4_proto::gather;
 use z4_testkit::PATIENCE;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use prost_reflect::MessageDescriptor;
 use serde_json::{Value, json};
 use tokio::time::sleep;
-use z4_grpc::Json;
+use z4_port::Json;
 
 use super::client::{Client, Talk};
 use super::hosts::Cluster;

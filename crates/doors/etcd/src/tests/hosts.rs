@@ -1,6 +1,6 @@
 //! Hosts in one process, each with this door.
 
-use z4_grpc::Port;
+use z4_port::Port;
 use z4_service::{KEY_STORE, with_keys};
 use z4_testkit::until;
 use z4_testkit_hosts::{Door, Hosts, TestHost};

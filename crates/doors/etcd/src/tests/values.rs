@@ -7,7 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use prost_reflect::{Kind, MessageDescriptor};
 use serde_json::{Map, Value};
-use z4_grpc::Json;
+use z4_port::Json;
 
 /// Messages whose contents depend on the server, so that they are not compared.
 const OWN_VALUES: [&str; 5] =

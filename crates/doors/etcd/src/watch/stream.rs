@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures_util::stream::{BoxStream, StreamExt as _};
 use prost::Message as _;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use z4_grpc::{Broken, Messages};
 use z4_kv::{Body, History, KeyRange, NO_WATCHER, Notice, NoticeKind, Question, Revision, Watchers};
+use z4_port::{Broken, Messages};
 use z4_proto::reason;
 use z4_types::{Failure, Kind};
 

@@ -1,8 +1,8 @@
 //! Hosts with this door, and some things that all tests say.
 
 use z4_client::NewTask;
-use z4_grpc::Port;
 use z4_net::{ClientTls, Source};
+use z4_port::Port;
 
 use z4_testkit::PATIENCE;
 use z4_testkit_hosts::{Door, Hosts, TestHost};

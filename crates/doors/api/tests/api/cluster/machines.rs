@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use z4_client::Client;
-use z4_grpc::Port;
+use z4_port::Port;
 use z4_testkit::until;
 use z4_testkit_hosts::{Door, Hosts};
 use z4_types::QueueName;

@@ -7,7 +7,7 @@ use z4_client::{
     Client, Error, Lease, ListTasks, NewTask, Pull, QueuePatch, SchedulePatch, Selection, Settlement, TaskId,
     TaskPatch, Verdict, WatchEvents,
 };
-use z4_grpc::Port;
+use z4_port::Port;
 use z4_proto::v1::tasks_client::TasksClient;
 use z4_proto::{reason, v1};
 use z4_testkit::{PATIENCE, until};

@@ -1,0 +1,111 @@
+//! Everything that gRPC doors have in common. A new door only adds its services.
+//!
+//! A *door* is an API for one kind of client: the task API, the API of etcd. All doors of a host share a [`Port`].
+//! For each of their calls, it does what must not depend on the API:
+//!
+//! - it limits memory, calls and connections, so that careless or malicious clients cannot harm others,
+//! - it ends calls in time,
+//! - it speaks TLS, logs callers in, and ends the calls of a user who is removed,
+//! - it counts calls, and serves health checks and reflection,
+//! - it serves plain HTTP on the same port, for clients without gRPC. [`Json`] converts their messages,
+//! - it lets them call any method without streams, by the Connect protocol ([`Port::offer_connect`]).
+//!
+//! # How to add a door
+//! Compile the .proto files with `tonic-prost-build`, with type names (`Config::enable_type_names`), and keep their
+//! descriptors. Write a function for each method that translates between its messages and `z4-service`, and list them in
+//! [`methods!`]. Limits, deadlines and finding the leader need no code:
+//!
+//! ```no_run
+//! use z4_port::{Door, DoorConfig, Port};
+//! use z4_proto::status::FailureExt as _;
+//! use z4_proto::v1::{self, sql_server::{Sql, SqlServer}};
+//! use z4_service::Call;
+//! use z4_types::Failure;
+//!
+//! struct Service(Door);
+//!
+//! z4_port::methods! {
+//!     impl Sql for Service, in v1 {
+//!         query(QueryRequest) -> QueryResponse = query;
+//!     }
+//! }
+//!
+//! async fn query(call: Call<'_>, _: v1::QueryRequest) -> Result<v1::QueryResponse, Failure> {
+//!     let queues = call.cluster().snapshot().await?.queues_total;
+//!     Ok(v1::QueryResponse { freshness: format!("{queues} queues"), ..Default::default() })
+//! }
+//!
+//! /// Adds the door to a port.
+//! pub fn open(port: &mut Port) {
+//!     let descriptors = z4_proto::FILE_DESCRIPTOR_SET;
+//!     let door = port.open(DoorConfig { descriptors, creates: &[], waits: &[], status: |failure| failure.to_status() });
+//!     port.add(SqlServer::new(Service(door)));
+//!     port.add_routes(axum::Router::new().route("/version", axum::routing::get(async || "1")));
+//! }
+//! ```
+//!
+//! The program makes a `Port::new(service)`, calls `open` of each door, and then `port.serve(listener)`. A method with a
+//! stream of requests reads them with [`Messages`], and gets its caller from [`Door::session`].
+//!
+//! The port is only for clients. Hosts talk to each other on the peer port, and no header says where a call comes from.
+//!
+//! # What clients cannot do
+//! | a client that | gets | see |
+//! |---|---|---|
+//! | sends or announces very much at once | a refusal when the memory for requests is used up | `budget.rs` |
+//! | sends a message slowly, or stops in the middle | the end of its call | `meter.rs` |
+//! | sends a small message that is huge once decoded | a refusal before it is decoded | `schema.rs` |
+//! | does the same with JSON or gzip | the same | `connect/convert.rs`, `connect/request.rs` |
+//! | does not read its answers | the end of its connection, if others need the memory | `answer.rs` |
+//! | opens many connections and sends nothing | the end of idle ones, if others need the place | `connections.rs` |
+//! | keeps thousands of long polls or streams open | a refusal; some places are only for short calls | `budget.rs`, `connections.rs` |
+//! | sends small messages faster than they are handled | back-pressure | `inbound.rs` |
+//! | has no login on a secured host | a refusal before its request is read | `login.rs` |
+//! | is a web page of another origin | a refusal | `origin.rs` |
+//! | wants another cluster | a refusal | `cluster.rs` |
+//!
+//! # Not here
+//! - What the methods of an API do, and which errors they have.
+
+mod answer;
+mod budget;
+mod calls;
+mod cluster;
+mod connect;
+mod connections;
+mod counts;
+mod door;
+mod frames;
+mod handed;
+mod health;
+mod http2;
+mod inbound;
+mod json;
+mod local;
+mod login;
+mod long;
+mod messages;
+mod meter;
+mod openapi;
+mod origin;
+mod plain;
+mod port;
+mod rounds;
+mod schema;
+mod socket;
+
+pub use budget::{Budget, REQUEST_BYTES_MAX, Share};
+pub use calls::Serve;
+pub use connect::{ConnectConfig, Shortcut, did_you_mean};
+pub use connections::{Link, Unread};
+pub use door::{Door, DoorConfig, Unary, deadline, session};
+pub use json::{Json, JsonStyle};
+pub use local::{Local, LocalChannel};
+pub use login::{Needs, token};
+pub use long::LongAnswer;
+pub use messages::{Messages, Next, protocol};
+pub use meter::Broken;
+pub use openapi::openapi;
+pub use origin::HostNames;
+pub use plain::http_error;
+pub use port::Port;

@@ -1,0 +1,65 @@
+//! The decisions of a worker: which task to begin, which to give back, and how many to ask for.
+//!
+//! A [`Pool`] is one handler with a number of places, which takes tasks from one or more queues. Each queue has its own
+//! stream, called a *lane*. The pool does no I/O and reads no clock. Its driver tells it what has happened, calls
+//! [`Pool::step`], and carries out the [`Action`]s. So the client library and the simulator run the same code.
+//!
+//! ```text
+//!   delivered ──> ready ──(say `alone`, wait for the answer)──> running ──finished──> settled by the driver
+//!                   └── waited for 200 ms, paused, or stopping ──> given back
+//! ```
+//!
+//! # How much to hold
+//! A worker that asks for a task only when a place is free waits for the network after every task. A worker that asks
+//! for many in advance keeps long tasks from idle workers. So a pool measures its handler, and holds beyond its places
+//! only as many tasks as it begins in 50 ms. If that guess was wrong, a task waits. After 200 ms it is given back, and
+//! the pool forgets its measurement. `lanes.rs` explains how several queues share the places.
+//!
+//! # Who has crashed the process
+//! When a worker dies, the server cannot see which of its tasks is to blame. It blames only a task of which the worker
+//! has said that it runs *alone*. Saying so costs a commit, so the server asks for it only where it matters: see [`Care`].
+//! A crash takes all pools of a process with it, so they share one [`Process`].
+//!
+//! # Leases that end early
+//! If the server ends a lease, a task that has not begun is dropped, and a running handler is told why. If the lease was
+//! only lost, the server may deliver the same task to us again while the old run goes on. This *twin* waits behind the
+//! old run. If that succeeds, its result settles the twin, and the work is done once.
+//!
+//! ```
+//! use z4_worker::{Action, Care, Delivery, Pool, Process, Rules, Share};
+//! use z4_types::{Millis, TaskId, Token};
+//!
+//! let mut process = Process::default();
+//! let mut pool = Pool::new(Rules { concurrency: 2, hold: 4, total: None }, &mut process);
+//! let lane = pool.add_lane(Share::default());
+//! pool.connected(lane);
+//! assert_eq!(pool.step(&mut process, Millis(0)), [Action::Credit { lane, tasks: 2 }]);
+//!
+//! let delivery = Delivery { id: TaskId(7), token: Token(1), care: Care::Ordinary, payload: (), task: "mail" };
+//! pool.delivered(lane, [delivery], Millis(1));
+//! let [Action::Begin { lease, task: "mail" }] = pool.step(&mut process, Millis(1))[..] else { panic!() };
+//! assert_eq!(pool.finished(lease, true, Millis(9)), Some(lease));
+//! ```
+//!
+//! # Invariants
+//! - While the server may believe that a task runs alone, no other handler of the process runs. This lasts until the
+//!   server has answered the message that takes it back, or the task's settlement. The one exception is a server that
+//!   does not answer for [`ANSWER_WAIT_MAX`]: one silent shard must not stop all other queues.
+//! - Every delivery ends in exactly one way: it is given back, it is revoked, or [`Pool::finished`] returns it.
+//! - A lane never has more credit than [`Rules::hold`].
+//!
+//! # Not here
+//! - Streams, extending leases, repeating settlements, and credit for bytes: the driver does these.
+//!
+//! Sources: ADR-0032.
+
+mod lanes;
+mod pool;
+mod process;
+#[cfg(test)]
+mod tests;
+mod words;
+
+pub use pool::{ANSWER_WAIT_MAX, BEGUN_AFTER, Pool, READY_WAIT_MAX, TIME_LIMIT_GRACE};
+pub use process::Process;
+pub use words::{Action, Care, Delivery, LaneId, Lease, Rules, Share, Stop};
