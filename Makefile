@@ -46,8 +46,8 @@ compose_down:
 CLIENTS ?= odbc_oracle odbc_mariadb django mysql mysqlshow prompt pymysql connector connector_c sqlalchemy
 sql_clients:
 	cargo build -p xtask -p z4 -p z4t
-	xtask/sql-clients/run.sh clients $(CLIENTS)
+	testing/e2e/sql-clients/run.sh clients $(CLIENTS)
 
 ## Installs and starts MySQL 8, compares the answers of SQL with its own, and records them for the tests.
 sql_corpus:
-	xtask/sql-clients/run.sh corpus
+	testing/e2e/sql-clients/run.sh corpus

@@ -8,7 +8,7 @@ programs=$(realpath "$1") out=$(realpath "$2") work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 cd "$(dirname "$0")/.."
 tools=${Z4_TOOLS:-${XDG_CACHE_HOME:-$HOME/.cache}/z4-tools}/real/release
-xtask/real-programs/install "$tools" release
+testing/e2e/real-programs/install "$tools" release
 version=$("$programs/z4" --version | cut -d' ' -f2)
 name=z4-$version-linux-$(uname -m)
 tree=$work/$name
@@ -73,7 +73,7 @@ END
   dpkg-deb --extract "$out/z4_${version}_$architecture.deb" "$work/unpacked"
   try "$work/unpacked/usr/bin"
   "$work/unpacked/usr/bin/z4" server --config "$work/unpacked/etc/z4/z4.toml" --check-config >/dev/null
-  xtask/real-programs/install "$tools" systemd
+  testing/e2e/real-programs/install "$tools" systemd
   systemd-analyze security --offline=true --threshold=20 "$root/lib/systemd/system/z4.service" | tail -1
 }
 

@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 tools=${Z4_TOOLS:-${XDG_CACHE_HOME:-$HOME/.cache}/z4-tools}/real/coverage
-xtask/real-programs/install "$tools" coverage
+testing/e2e/real-programs/install "$tools" coverage
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 work=$target/coverage
 rm -rf "$work"

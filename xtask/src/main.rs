@@ -7,20 +7,17 @@
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use z4_e2e::{cluster, crash, foreign};
 
 mod arrows;
 mod bugs;
 mod changed;
 mod check;
 mod circles;
-mod cluster;
-mod crash;
 mod essays;
 mod features;
-mod foreign;
 mod fuzz;
 mod guide;
-mod real;
 mod repeat;
 mod workspace;
 
@@ -55,7 +52,7 @@ enum Task {
     /// Use z4 with Kubernetes, Patroni and CoreDNS, and compare its JSON gateway with etcd's. Installs these programs.
     ///
     /// Example: cargo xtask real patroni
-    Real(real::Arguments),
+    Real(z4_e2e::Arguments),
     /// Run the tests with real hosts many times, to find those that fail by chance.
     ///
     /// Example: cargo xtask repeat --busy
@@ -109,7 +106,7 @@ fn run(task: Task) -> anyhow::Result<()> {
         Task::Guide(arguments) => guide::run(&arguments),
         Task::Foreign(programs) => foreign::run(&programs),
         Task::Fuzz(arguments) => fuzz::run(&arguments),
-        Task::Real(arguments) => real::run(&arguments),
+        Task::Real(arguments) => z4_e2e::run(&arguments),
         Task::Repeat(arguments) => repeat::run(&arguments),
         Task::Crash(arguments) => crash::run(&arguments),
         Task::Cluster(arguments) => cluster::run(&arguments),

@@ -1,7 +1,7 @@
 # What tools send when they connect and browse, each with a part of a row of the answer, or "nothing".
 # The tools themselves were not run. Each comment says where the lines below it come from: the tool's public source
 # files, with our tables filled in, or memory. A line with #> is a call of a JDBC method.
-# xtask/sql-clients/record.py makes these calls with each tool's real driver. recorded.sql has what the drivers sent.
+# testing/e2e/sql-clients/record.py makes these calls with each tool's real driver. recorded.sql has what the drivers sent.
 # The drivers were Debian 12's go-sql-driver 1.5 and MariaDB Connector/J 2.7, and MySQL Connector/J 9.1 without its
 # parts for the X protocol, telemetry and cloud logins.
 

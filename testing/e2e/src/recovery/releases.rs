@@ -1,0 +1,109 @@
+//! Reads the data directory and the backup that each release has recorded in `testing/e2e/releases` (P15).
+//!
+//! A recording also has the answers of that release to some questions. Later releases may add fields to them, but must not change any.
+
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+use serde_json::Value;
+use z4_testkit::say;
+
+use super::tools::shell;
+use super::{Cluster, files, push};
+use crate::workspace;
+
+/// `#` is `base` for what gets into a checkpoint, and `log` for what does not. Nothing here comes due before 2099.
+const COMMANDS: [&str; 9] = [
+    "queue set # --create --retry 5s:10m --max-attempts 5 --events-kept 100",
+    "task push # done --repeat 3",
+    "consume # --count 3",
+    "task push # keyed --key order-7 --priority 7 --meta customer=c7 --deliver-at 2099-01-01T00:00:00Z",
+    "task push # grouped --group acme --repeat 3",
+    "schedule create # yearly --cron @yearly --payload report",
+    "schedule pause # yearly",
+    "kv set #/colour blue",
+    "role create # --verbs read --queues #",
+];
+/// Spaces separate the arguments, so SQL has tabs.
+const QUESTIONS: [&str; 5] = [
+    "task export base log after alpha",
+    "kv scan -o json",
+    "role list -o json",
+    "sql SELECT\tname,cron\tFROM\tschedules -o json",
+    "sql SELECT\tname,max_attempts\tFROM\tqueues -o json",
+];
+
+/// Makes the recording of this release.
+pub(crate) async fn record(programs: &Path) -> Result<()> {
+    let mut cluster = Cluster::start(programs, 1, &[("Z4_LOG_SEGMENT_BYTES", "16MiB".into())]).await?;
+    for part in ["base", "log"] {
+        cluster.servers[0].stop()?;
+        cluster.servers.start().await?;
+        for command in COMMANDS {
+            cluster.z4t(&command.replace('#', part)).await?;
+        }
+        cluster.z4t(&format!("task push after x --after {}", push(&cluster.client()?, 50).await?[0])).await?;
+    }
+    cluster.z4t("backup create backup").await?;
+    let mut recorded = serde_json::Map::new();
+    for question in QUESTIONS {
+        recorded.insert(question.into(), answer(&cluster, question).await?.into());
+    }
+    std::fs::write(cluster.servers.folder().join("answers.json"), serde_json::to_string(&recorded)?)?;
+    cluster.servers[0].kill()?;
+    let file = workspace::root().join(concat!("testing/e2e/releases/", env!("CARGO_PKG_VERSION"), ".tar.gz"));
+    let pack = format!(
+        "tar czf '{}' --exclude '*.spare' --exclude '*.tmp' peer1 backup answers.json",
+        file.display()
+    );
+    shell(cluster.servers.folder(), &pack).await.map(drop)
+}
+
+pub(crate) async fn releases(programs: &Path) -> Result<()> {
+    let recordings = files(&workspace::root().join("testing/e2e/releases"), "gz");
+    ensure!(
+        recordings.iter().any(|file| file.ends_with(concat!(env!("CARGO_PKG_VERSION"), ".tar.gz"))),
+        "this release has no recording; run `cargo xtask real record`"
+    );
+    for file in recordings {
+        let mut cluster = Cluster::start(programs, 1, &[]).await?;
+        shell(cluster.servers.folder(), &format!("tar xzf '{}' backup answers.json", file.display())).await?;
+        cluster.z4t("restore backup").await?;
+        compare(&cluster).await?;
+        cluster.servers[0].kill()?;
+        shell(cluster.servers.folder(), &format!("rm -r peer1 && tar xzf '{}' peer1", file.display()))
+            .await?;
+        cluster.servers.start().await?;
+        compare(&cluster).await?;
+        for command in ["shard verify --deep", "consume alpha --count 100", "consume after --count 2"] {
+            cluster.z4t(command).await?;
+        }
+        say!(
+            "the backup and the directories of {} give the recorded answers",
+            file.file_name().unwrap_or_default().display()
+        );
+    }
+    Ok(())
+}
+
+async fn compare(cluster: &Cluster) -> Result<()> {
+    let recorded: std::collections::BTreeMap<String, Vec<serde_json::Map<_, _>>> =
+        serde_json::from_slice(&std::fs::read(cluster.servers.folder().join("answers.json"))?)?;
+    for (question, then) in recorded {
+        let now = answer(cluster, &question).await?;
+        let missing = then
+            .iter()
+            .find(|row| !now.iter().any(|other| row.iter().all(|(field, value)| other[field] == *value)));
+        ensure!(
+            missing.is_none() && now.len() == then.len(),
+            "`z4t {question}` has {} of {} rows, and lacks {missing:?}",
+            now.len(),
+            then.len()
+        );
+    }
+    Ok(())
+}
+
+async fn answer(cluster: &Cluster, question: &str) -> Result<Vec<Value>> {
+    Ok(cluster.z4t(question).await?.lines().map(serde_json::from_str).collect::<Result<_, _>>()?)
+}
