@@ -16,7 +16,7 @@ use crate::{Plan, sustained};
 
 const TASKS_DEFAULT: u64 = 50_000;
 /// How long single tasks are pushed without other load, to compare the latency with that during bulk changes.
-const PEACE: Duration = Duration::from_secs(5);
+const BASELINE_TIME: Duration = Duration::from_secs(5);
 /// The tasks are postponed until this long from now. That is later than any of them was due before.
 const PUT_OFF: Duration = Duration::from_secs(90 * 24 * 3_600);
 /// The filter for the bulk changes. All tasks match it, but the server has to check each of them.
@@ -34,7 +34,7 @@ pub(crate) async fn run(plan: &Plan, target: &mut Target) -> Result<Vec<Sample>>
     let other = beside(target, &client, &queue).await?;
     target.until_quiet().await;
     let peace = async {
-        tokio::time::sleep(PEACE).await;
+        tokio::time::sleep(BASELINE_TIME).await;
         Ok(total)
     };
     let (_, peaceful) = disturbed(target, &other, peace).await?;

@@ -42,7 +42,7 @@ use etcd::Etcd;
 /// How long to wait for a leader. etcd reads all its keys when it starts.
 const START_MAX: Duration = Duration::from_secs(300);
 /// Pause between two searches for the leader. It is short, because restarts are measured with it.
-const ASK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs a benchmark on z4, and on etcd if the plan names one. `program` is the build of z4 to measure.
 ///
@@ -141,7 +141,7 @@ impl Store {
             }
             self.processes().into_iter().try_for_each(Process::check).err().map(Err)
         };
-        Wait::at_most(START_MAX).every(ASK_EVERY).until("the store has a leader", find).await?
+        Wait::at_most(START_MAX).every(POLL_INTERVAL).until("the store has a leader", find).await?
     }
 
     /// Kills all servers with SIGKILL and starts them again. They may not answer yet when this returns.

@@ -26,7 +26,7 @@ const CALLS: usize = 1_000;
 /// Time between two of the pushes whose latency is measured.
 const PUSH_EVERY: Duration = Duration::from_millis(5);
 /// How long single tasks are pushed without other load, to compare the latency with that during the purge.
-pub(super) const PEACE: Duration = Duration::from_secs(10);
+pub(super) const BASELINE_TIME: Duration = Duration::from_secs(10);
 
 /// Fills a large queue and measures calls such as stats and explain for it. Then fills another queue and purges it.
 ///
@@ -79,7 +79,7 @@ async fn asked<T>(
 async fn purge(target: &Target, client: &Client, queue: &str) -> Result<Vec<Sample>> {
     let other = beside(target, client, queue).await?;
     target.until_quiet().await;
-    let ((), peaceful) = with_pushes(target, &other, tokio::time::sleep(PEACE)).await?;
+    let ((), peaceful) = with_pushes(target, &other, tokio::time::sleep(BASELINE_TIME)).await?;
     let begin = Instant::now();
     let (purged, disturbed) =
         with_pushes(target, &other, client.purge_queue(queue, &[PurgeState::Waiting])).await?;
@@ -87,7 +87,7 @@ async fn purge(target: &Target, client: &Client, queue: &str) -> Result<Vec<Samp
     let rate = purged as f64 / begin.elapsed().as_secs_f64();
     throughput::must_be_empty(target, queue).await?;
     let p99 = |times: &Micros| times.value_at_quantile(0.99) as f64;
-    let in_peace = Sample::new("single pushes in peace", per_second(&peaceful, PEACE), "calls/s");
+    let in_peace = Sample::new("single pushes in peace", per_second(&peaceful, BASELINE_TIME), "calls/s");
     let beside = Sample::new("purge, beside single pushes", rate, "tasks/s")
         .latency("intended push to OK", &disturbed)
         .detail("tasks", purged as f64)

@@ -8,7 +8,7 @@
 //!
 //! # Invariants
 //! - The queue of a producer never fills up, because it can hold more than the window.
-//! - Nothing waits longer than [`PATIENCE`] for an answer that must come.
+//! - Nothing waits longer than [`TIMEOUT`] for an answer that must come.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -36,7 +36,7 @@ use crate::report::{Micros, micros, record};
 use crate::wire::{self, Frame, ID_BYTES, Leases, PullAnswer, PushAnswer, Raw, Reply};
 
 /// How long the benchmark waits for an answer from the server before it fails.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 /// How many requests of a consumer may wait to be sent: more than two for each task that it may hold, so that the
 /// queue is never full.
 const CONSUMER_QUEUE: usize = 32_768;
@@ -158,14 +158,14 @@ impl<R: Reply + Sync> Link<R> {
         }
     }
 
-    /// Waits for the next reply like [`Link::next`], but fails if none comes within [`PATIENCE`].
+    /// Waits for the next reply like [`Link::next`], but fails if none comes within [`TIMEOUT`].
     ///
     /// # Errors
     /// As `next`, or `DEADLINE_EXCEEDED` if nothing came.
     pub(crate) async fn must_come(&mut self) -> Result<R, Status> {
-        match tokio::time::timeout(PATIENCE, self.next()).await {
+        match tokio::time::timeout(TIMEOUT, self.next()).await {
             Ok(reply) => reply,
-            Err(_) => Err(Status::deadline_exceeded(format!("the server was silent for {PATIENCE:?}"))),
+            Err(_) => Err(Status::deadline_exceeded(format!("the server was silent for {TIMEOUT:?}"))),
         }
     }
 }

@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail, ensure};
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{ChildStdin, ChildStdout};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use z4_testkit::{Port, Process};
 
 use crate::Plan;
@@ -24,14 +24,14 @@ use host::{Load, Order, Report};
 
 const HOSTS: usize = 3;
 /// How long a host has for an order, besides the time that it was told to run.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 /// The time between the last call and the measurement of idle hosts.
 const SETTLE: Duration = Duration::from_secs(5);
 
 /// The processes of a benchmark. They are killed when this is dropped, before their folder is removed.
 struct Hosts {
     all: Vec<Host>,
-    patience: Duration,
+    timeout: Duration,
     _ports: [Port; HOSTS],
     _dir: TempDir,
 }
@@ -117,8 +117,8 @@ impl Hosts {
             Host::start(Process::new(command, dir.path().join(format!("host{own}.log"))))
         };
         let all = (0..HOSTS).map(start).collect::<Result<_>>()?;
-        let patience = PATIENCE + Duration::from_secs(plan.seconds.unwrap_or(0));
-        let mut hosts = Self { all, patience, _ports: ports, _dir: dir };
+        let timeout = TIMEOUT + Duration::from_secs(plan.seconds.unwrap_or(0));
+        let mut hosts = Self { all, timeout, _ports: ports, _dir: dir };
         hosts.ask_all(&Order::Join).await?;
         Ok(hosts)
     }
@@ -133,7 +133,7 @@ impl Hosts {
 
     async fn ask(&mut self, host: usize, order: &Order) -> Result<Report> {
         self.all[host].send(order).await?;
-        self.all[host].receive(self.patience).await
+        self.all[host].receive(self.timeout).await
     }
 
     async fn ask_all(&mut self, order: &Order) -> Result<Vec<Report>> {
@@ -142,7 +142,7 @@ impl Hosts {
         }
         let mut reports = Vec::new();
         for host in &mut self.all {
-            reports.push(host.receive(self.patience).await?);
+            reports.push(host.receive(self.timeout).await?);
         }
         Ok(reports)
     }
@@ -169,8 +169,10 @@ impl Host {
         self.orders.write_all(line.as_bytes()).await.context("a host has ended")
     }
 
-    async fn receive(&mut self, patience: Duration) -> Result<Report> {
-        let line = timeout(patience, self.reports.next_line()).await.context("a host does not answer")??;
+    async fn receive(&mut self, timeout: Duration) -> Result<Report> {
+        let line = tokio::time::timeout(timeout, self.reports.next_line())
+            .await
+            .context("a host does not answer")??;
         Ok(serde_json::from_str(
             &line.with_context(|| format!("a host has ended; {}", self.process.log_tail()))?,
         )?)

@@ -41,7 +41,7 @@ const NORMAL_MS: f64 = 5.0;
 /// How long to wait for the last answers when the load ends.
 const DRAIN_MAX: Duration = Duration::from_secs(60);
 /// How often to check that the server is still running, and how much memory it uses.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Pause before a broken stream is opened again.
 const REOPEN_PAUSE: Duration = Duration::from_millis(50);
 const MIB: f64 = 1_048_576.0;
@@ -92,7 +92,7 @@ pub(crate) async fn run(plan: &Plan, target: &mut Target) -> Result<Vec<Sample>>
     let begin = Instant::now();
     let mut peak = 0;
     while begin.elapsed() < time {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         peak = peak.max(look_at(target)?);
     }
     over.store(true, Ordering::Relaxed);

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, bail, ensure};
 use tokio::task::JoinHandle;
 
-use crate::link::{Batch, Consumer, Goal, Link, PATIENCE, PUSH, Producer, now_ns, stamp_of, stamped};
+use crate::link::{Batch, Consumer, Goal, Link, PUSH, Producer, TIMEOUT, now_ns, stamp_of, stamped};
 use crate::report::{Micros, Sample, micros, record};
 use crate::schedule::Schedule;
 use crate::target::Target;
@@ -121,7 +121,7 @@ pub(crate) async fn e2e(plan: &Plan, target: &Target) -> Result<Vec<Sample>> {
         }
     }
     pacer.join().map_err(|_| anyhow::anyhow!("the pacing thread panicked"))??;
-    let times = join(running, PATIENCE).await?;
+    let times = join(running, TIMEOUT).await?;
     let cpu = target.cpu_seconds() - cpu;
     throughput::must_be_empty(target, &queue).await?;
     let sample =
@@ -193,7 +193,7 @@ pub(crate) async fn delayed(plan: &Plan, target: &Target) -> Result<Vec<Sample>>
         push_time < LEAD,
         "pushing took {push_time:?}, so the first were late when they came; use fewer --tasks"
     );
-    let times = join(running, Duration::from_millis(span_ms) + LEAD + PATIENCE).await?;
+    let times = join(running, Duration::from_millis(span_ms) + LEAD + TIMEOUT).await?;
     let cpu = target.cpu_seconds() - cpu;
     throughput::must_be_empty(target, &queue).await?;
     let sample = Sample::new("delayed", total as f64 * 1_000.0 / span_ms as f64, "tasks/s")

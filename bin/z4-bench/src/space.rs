@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use tokio::time::sleep;
 use z4_client::PurgeState;
 
-use crate::large::{PEACE, beside, with_pushes};
+use crate::large::{BASELINE_TIME, beside, with_pushes};
 use crate::report::{Micros, Sample};
 use crate::target::Target;
 use crate::usage::disk_bytes;
@@ -21,7 +21,7 @@ const SLACK_BYTES: u64 = 200 << 20;
 const RETURN_MAX: Duration = Duration::from_secs(120);
 /// How long the tasks of a deleted shard may take to move.
 const MOVE_MAX: Duration = Duration::from_secs(1_800);
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs the benchmark.
 ///
@@ -41,7 +41,7 @@ pub(crate) async fn run(plan: &Plan, target: &mut Target) -> Result<Vec<Sample>>
     }
     let (other, hosts) = (beside(target, &client, &purged).await?, client.info().await?.members.len() as u64);
     target.until_quiet().await;
-    let ((), peaceful) = with_pushes(target, &other, sleep(PEACE)).await?;
+    let ((), peaceful) = with_pushes(target, &other, sleep(BASELINE_TIME)).await?;
 
     let (mib, limit) =
         (|| (disk_bytes(&folder) / hosts) >> 20, (each * plan.payload as u64 * 3 / 2 + SLACK_BYTES) >> 20);
@@ -50,7 +50,7 @@ pub(crate) async fn run(plan: &Plan, target: &mut Target) -> Result<Vec<Sample>>
         eprintln!("{name}: {before} MiB, waiting for at most {limit} …");
         while mib() > limit {
             ensure!(begin.elapsed() < RETURN_MAX, "{name}: still {} MiB instead of {limit}", mib());
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
         let sample = Sample::new(name, begin.elapsed().as_secs_f64(), "s");
         Ok(sample.detail("before_mib", before as f64).detail("after_mib", mib() as f64))
@@ -64,7 +64,7 @@ pub(crate) async fn run(plan: &Plan, target: &mut Target) -> Result<Vec<Sample>>
         client.delete_shard(&shard.to_string()).await?;
         while client.list_shards().await?.iter().any(|listed| listed.id == shard) {
             ensure!(begin.elapsed() < MOVE_MAX, "shard {shard} is still there");
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
         returned("space of a deleted shard").await
     };

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use z4_client::Client;
-use z4_testkit::{PATIENCE, Server, Servers, leads};
+use z4_testkit::{Server, Servers, TIMEOUT, leads};
 
 use crate::cgroup::Cgroup;
 use crate::link::{Channel, connect_as};
@@ -129,7 +129,7 @@ impl Target {
         let server = &mut cluster[self.measured];
         server.kill()?;
         server.start()?;
-        server.serving(PATIENCE).await
+        server.serving(TIMEOUT).await
     }
 
     /// Returns the name of a new queue that the measured host leads, or does not lead if it should be a follower.

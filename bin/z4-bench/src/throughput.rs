@@ -17,7 +17,7 @@ use z4_client::{Kind, QueuePatch};
 use crate::Plan;
 use crate::ceilings::{PULL_ECHO, PUSH_ECHO};
 use crate::link::{
-    Batch, Channel, Consumer, Goal, PATIENCE, Producer, Pushed, body, grouped_body, now_ns, stamp_of, stamped,
+    Batch, Channel, Consumer, Goal, Producer, Pushed, TIMEOUT, body, grouped_body, now_ns, stamp_of, stamped,
 };
 use crate::report::{Micros, SERVER_CPU, Sample, micros, record};
 use crate::target::Target;
@@ -70,8 +70,7 @@ pub(crate) async fn push_frames(
 async fn join_consumers(consumers: Vec<JoinHandle<Result<Micros>>>) -> Result<Micros> {
     let mut sum = micros();
     for consumer in consumers {
-        let one =
-            tokio::time::timeout(PATIENCE * 4, consumer).await.context("the consumers do not finish")?;
+        let one = tokio::time::timeout(TIMEOUT * 4, consumer).await.context("the consumers do not finish")?;
         sum.add(one.context("a consumer panicked")??)?;
     }
     Ok(sum)

@@ -43,7 +43,7 @@ const GRACE: Duration = Duration::from_secs(5);
 const STEP_MAX: Duration = Duration::from_secs(120);
 /// A push that takes this long has waited for more than a new leader, so the benchmark fails.
 const PUSH_MAX: Duration = Duration::from_secs(10);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A part of the run, with its name.
 type Phase = (&'static str, Range<Instant>);
@@ -197,7 +197,7 @@ async fn pass(span: Duration) -> Range<Instant> {
 
 /// Waits until `holds` is true, and returns that time.
 async fn time_when(what: &str, holds: impl AsyncFnMut() -> Result<bool>) -> Result<Instant> {
-    Wait::at_most(STEP_MAX).every(LOOK_EVERY).until(what, holds).await.map(|()| Instant::now())
+    Wait::at_most(STEP_MAX).every(POLL_INTERVAL).until(what, holds).await.map(|()| Instant::now())
 }
 
 /// Pushes single tasks at a fixed rate, whether or not earlier ones were answered, until it is stopped or dropped.

@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use z4_testkit::crash::{Counts, CrashTest, Load, Report, Violation};
-use z4_testkit::{PATIENCE, Servers, run_until_signal, say};
+use z4_testkit::{Servers, TIMEOUT, run_until_signal, say};
 
 use screen::{Phase, Screen, thousands};
 
@@ -182,7 +182,7 @@ async fn lose_the_leader(
     if lone {
         screen.draw(Phase::Down, &before);
         test.servers[leader].start()?;
-        test.servers[leader].serving(PATIENCE).await?;
+        test.servers[leader].serving(TIMEOUT).await?;
         let ms = lost.elapsed().as_millis();
         screen.say(&format!("{name} is ready again after {ms} ms, with the same data and port"));
     } else {
@@ -191,8 +191,8 @@ async fn lose_the_leader(
     }
     let pushed = test.counts().pushed;
     let goes_on = |counts: &Counts| counts.pushed > pushed || counts.pushed == counts.total;
-    let works = test.watch(PATIENCE, |counts| goes_on(screen.draw(Phase::Failover, counts))).await?;
-    ensure!(works, "no push has succeeded for {PATIENCE:?} after the leader was lost\n{}", test.so_far());
+    let works = test.watch(TIMEOUT, |counts| goes_on(screen.draw(Phase::Failover, counts))).await?;
+    ensure!(works, "no push has succeeded for {TIMEOUT:?} after the leader was lost\n{}", test.so_far());
     if lone {
         return Ok(test.outage_ends());
     }
@@ -201,7 +201,7 @@ async fn lose_the_leader(
     let next = test.servers.leader_of(QUEUE).await?;
     let gap = test.outage_ends();
     test.servers[leader].start()?;
-    test.servers[leader].serving(PATIENCE).await?;
+    test.servers[leader].serving(TIMEOUT).await?;
     let (next, ms) = (&test.servers[next].id, gap.as_millis());
     screen.say(&format!(
         "{next} is the new leader, after {ms} ms without a successful push; {name} is back as a follower"

@@ -20,7 +20,7 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3_600);
 
 /// How long one call of a backup, a restore or a rescue may take without `--timeout`.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What every command needs: the client for the server, and the options that all commands share.
 pub(crate) struct Session {
@@ -52,7 +52,7 @@ impl Session {
         Ok(self
             .connection
             .builder()?
-            .timeout(self.given_timeout.unwrap_or(PATIENCE).min(TIMEOUT_MAX))
+            .timeout(self.given_timeout.unwrap_or(TIMEOUT).min(TIMEOUT_MAX))
             .fail_fast(true)
             .build()?)
     }

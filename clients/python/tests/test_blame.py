@@ -95,7 +95,7 @@ def test_a_task_outlives_a_server_that_stands_still_longer_than_its_lease(
             until(workers.begun, "the task begun")
             lease_until = client.get(id).lease_until
             server.process.send_signal(signal.SIGSTOP)
-            time.sleep(6)  # Longer than the lease, and than the worker's patience with a silent host.
+            time.sleep(6)  # Longer than the lease, and than the worker's timeout for a silent host.
             server.process.send_signal(signal.SIGCONT)
             until(lambda: [each.held for each in client.consumers("q")] == [1], "the worker back")
             until(lambda: client.get(id).lease_until != lease_until, "the lease extended")

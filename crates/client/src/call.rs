@@ -36,7 +36,7 @@ pub(crate) const SPAN_MAX: Duration = Duration::from_secs(24 * 3_600);
 
 /// How long a transaction of the key-value store may take. A busy store forgets a request id after 20 s, and would then
 /// run the transaction again. Hosts also repeat it until its deadline, so the deadline itself has to be earlier.
-const BRIEFLY: Duration = Duration::from_secs(15);
+const BRIEF_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long the first attempt of a push may take if there are other hosts. A host that is cut off from them would wait for a
 /// leader until the deadline. This is longer than an election, and than [`crate::endpoints::CONNECT_TIMEOUT`].
@@ -56,7 +56,7 @@ pub(crate) enum Again {
     /// The call is repeated after the same failures as with `Always`. This is for creates, whose request id makes
     /// sure that nothing is created twice.
     SameId,
-    /// Like `SameId`, but the call ends after [`BRIEFLY`] at the latest.
+    /// Like `SameId`, but the call ends after [`BRIEF_TIMEOUT`] at the latest.
     SameIdBriefly,
     /// The call is repeated only if the failure says that nothing was done. Otherwise the second answer could be
     /// wrong, such as "not found" after a cancel request whose first answer was lost.
@@ -97,7 +97,8 @@ where
     Send: Fn(Channel, Request<Req>) -> Answer,
     Answer: Future<Output = Result<Response<Rep>, Status>>,
 {
-    let timeout = if again == Again::SameIdBriefly { rules.timeout.min(BRIEFLY) } else { rules.timeout };
+    let timeout =
+        if again == Again::SameIdBriefly { rules.timeout.min(BRIEF_TIMEOUT) } else { rules.timeout };
     let until = Instant::now() + timeout;
     let (mut backoff, mut round) = (Backoff::default(), Round::default());
     let (mut refused, mut hops) = (0, 0);

@@ -21,7 +21,7 @@ use crate::{Client, ClusterChanges, Error};
 /// A host that sends nothing for this long has failed. That is three heartbeats.
 const SILENCE_MAX: Duration = Duration::from_secs(6);
 /// How long a watch looks for another host before it returns an error.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Client {
     /// Returns up to `limit` changes of the cluster that follow the one with the number `after`. With 0, begins with
@@ -60,7 +60,7 @@ impl ClusterWatch {
     /// As [`Client::list_cluster_changes`]. Temporary errors are returned only if they last a minute. You can call it
     /// again after any error.
     pub async fn next(&mut self) -> Result<ClusterChanges, Error> {
-        let until = Instant::now() + if self.began { PATIENCE } else { self.client.timeout() };
+        let until = Instant::now() + if self.began { TIMEOUT } else { self.client.timeout() };
         let (mut backoff, mut round) = (Backoff::default(), Round::default());
         loop {
             let (other, channel) = self.client.endpoints().to(About::Nothing);

@@ -32,9 +32,9 @@ const LEADERS_MAX: usize = 4_096;
 /// How long we do not use an address after it has failed, if we know it only from the cluster and not from the user.
 const LEFT_ALONE: Duration = Duration::from_secs(30);
 /// How often we ask the cluster for its hosts.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(60);
 /// How soon we ask the cluster for its hosts after a failure.
-const LOOK_AGAIN: Duration = Duration::from_secs(2);
+const DISCOVERY_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// If a host does not accept a connection within this time, it is considered down.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// If no message has arrived over a connection for this long, we ping the host. This is needed because a host that has
@@ -277,7 +277,7 @@ impl Endpoints {
     pub(crate) fn pass_over(&self, address: &str) {
         let (mut state, now) = (self.lock(), Instant::now());
         state.leaders.retain(|_, leader| leader != address);
-        state.look_at = state.look_at.min(now + LOOK_AGAIN);
+        state.look_at = state.look_at.min(now + DISCOVERY_RETRY_INTERVAL);
         if state.list[state.current].text == address {
             let count = state.list.len();
             let others = (1..count).map(|step| (state.current + step) % count);
@@ -340,7 +340,7 @@ impl Endpoints {
         let now = Instant::now();
         let due = state.look_at <= now;
         if due {
-            state.look_at = now + LOOK_EVERY;
+            state.look_at = now + DISCOVERY_INTERVAL;
         }
         due
     }
@@ -348,7 +348,7 @@ impl Endpoints {
     /// Asks for the hosts again in a moment, because the last answer was missing or not complete.
     pub(crate) fn look_soon(&self) {
         let mut state = self.lock();
-        state.look_at = state.look_at.min(Instant::now() + LOOK_AGAIN);
+        state.look_at = state.look_at.min(Instant::now() + DISCOVERY_RETRY_INTERVAL);
     }
 
     /// Replaces the addresses that we have learned from the cluster by `addresses`. The addresses that the user
@@ -426,7 +426,7 @@ mod tests {
         assert_eq!(endpoints.len(), 3);
         endpoints.failed("a:1");
         assert_eq!(current(), "b:2");
-        tokio::time::advance(LOOK_AGAIN).await;
+        tokio::time::advance(DISCOVERY_RETRY_INTERVAL).await;
         assert!(endpoints.look_around(), "a failure may mean that hosts have changed");
         endpoints.learn(["c:3"].into_iter());
         assert_eq!((current().as_str(), endpoints.len()), ("b:2", 3), "the address in use is kept");

@@ -56,6 +56,7 @@ pub struct WatchEvents {
     pub heartbeat: Duration,
     /// How long to try to connect again after the connection has broken. Before the first batch, the client's
     /// deadline applies if it is shorter.
+    #[doc(alias = "timeout")]
     pub patience: Duration,
 }
 

@@ -18,7 +18,7 @@ use crate::task::pb_duration;
 use crate::{Client, Error, Placement, ShardPlacement};
 
 /// The time between two questions about the progress.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long we wait for a shard that is in trouble and makes no progress. That is enough for several elections.
 const STUCK_MAX: Duration = Duration::from_secs(30);
 
@@ -90,7 +90,7 @@ impl Client {
             if moved.elapsed() > STUCK_MAX.max(self.timeout()) {
                 return Err(trouble);
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -18,7 +18,6 @@ use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
-use tokio::time::timeout;
 use tonic::codegen::http::Uri;
 use tonic::codegen::{BoxFuture, Service};
 use z4_net::{ClientTls, Stream};
@@ -119,13 +118,13 @@ pub(crate) struct Accepted {
 
 impl Accepted {
     /// Waits until the host has accepted our certificate.
-    async fn confirm(&mut self, patience: Duration) -> io::Result<()> {
+    async fn confirm(&mut self, timeout: Duration) -> io::Result<()> {
         let first = async {
             // If this fails because the host has closed the connection, the read says why.
             drop(self.stream.write_all(PREFACE).await.and(self.stream.flush().await));
             self.stream.read_u8().await
         };
-        self.read = Some(timeout(patience, first).await??);
+        self.read = Some(tokio::time::timeout(timeout, first).await??);
         self.written = PREFACE.len();
         Ok(())
     }

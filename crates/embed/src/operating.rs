@@ -84,9 +84,9 @@ impl Handle {
         self.0.move_leader(shard, to).await
     }
 
-    /// Waits until `shard` really has the replicas that the registry wants, and they have its data. When `patience` has
+    /// Waits until `shard` really has the replicas that the registry wants, and they have its data. When `timeout` has
     /// passed, the error says what is still missing, and the move goes on.
-    pub async fn wait_until_settled(&self, shard: ShardId, patience: Duration) -> Result<(), Error> {
-        self.0.wait_until_settled(shard, patience).await
+    pub async fn wait_until_settled(&self, shard: ShardId, timeout: Duration) -> Result<(), Error> {
+        self.0.wait_until_settled(shard, timeout).await
     }
 }

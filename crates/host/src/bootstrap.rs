@@ -33,9 +33,9 @@ impl Config {
             return;
         }
         let is_loopback = listener.local_addr().is_ok_and(|address| address.ip().is_loopback());
-        let patience = if is_loopback { LOOPBACK_WAIT } else { NETWORK_WAIT };
+        let timeout = if is_loopback { LOOPBACK_WAIT } else { NETWORK_WAIT };
         if let Some(member) =
-            expected_by(listener, self.tls.as_ref(), &self.host, &self.cluster_name, patience).await
+            expected_by(listener, self.tls.as_ref(), &self.host, &self.cluster_name, timeout).await
         {
             tracing::warn!(
                 "the data directory is empty, but host {} knows this host as a member of cluster {:?}; so this host forms no \

@@ -83,10 +83,10 @@ const REOPEN_PASSES: u32 = 10;
 /// Once in this many passes, the secrets and certificates are read again.
 const TLS_PASSES: u32 = 10;
 /// How long another host has for an answer that needs a change of the registry. There may be an election in between.
-const ANSWER: Duration = Duration::from_secs(8);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// How long to wait for another host's reply to a question that it can answer at once.
-const ASK: Duration = Duration::from_secs(2);
+const QUESTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The arguments of [`Cluster::new`].
 pub(crate) struct Parts {
@@ -305,11 +305,11 @@ impl Cluster {
         address: &str,
         expects: Option<&HostId>,
         question: Question,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(z4_transport::Identity, PeerAnswer), Error> {
         let failed = |error: z4_transport::Error| Error::Peer(error.kind(), error.to_string());
         let answer =
-            self.transport()?.ask(address, expects, question.into_bytes(), patience).await.map_err(failed)?;
+            self.transport()?.ask(address, expects, question.into_bytes(), timeout).await.map_err(failed)?;
         Ok((answer.from, PeerAnswer::read(answer.body)?))
     }
 
@@ -464,7 +464,9 @@ impl Cluster {
         let mut asked = tokio::task::JoinSet::new();
         for host in registry.hosts.iter().filter(|host| hosts.contains(&host.id)) {
             let (this, id, address) = (Arc::clone(self), host.id.clone(), host.address.clone());
-            asked.spawn(async move { this.ask(&address, Some(&id), Question::Leaders(()), ASK).await });
+            asked.spawn(async move {
+                this.ask(&address, Some(&id), Question::Leaders(()), QUESTION_TIMEOUT).await
+            });
         }
         let mut told = BTreeMap::new();
         while let Some(answer) = asked.join_next().await {

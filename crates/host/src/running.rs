@@ -25,7 +25,7 @@ use crate::registry_shard::{SHARD, change_registry};
 use crate::routing::Router;
 
 /// The pause between two checks while this thread waits for the host to reach some state.
-const LOOK_AGAIN: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// How long a removed host that is told to stop waits until nobody needs it. Together with the rest of stopping,
 /// this is less than ten seconds, after which container runtimes kill a process.
@@ -201,22 +201,22 @@ impl Host {
     }
 
     /// Waits until this host can answer calls: it belongs to a cluster, every shard here has a leader, and the shards
-    /// that it leads have applied all entries of the log. Returns false if this takes longer than `patience`.
+    /// that it leads have applied all entries of the log. Returns false if this takes longer than `timeout`.
     #[must_use]
-    pub fn wait_until_serving(&self, patience: Duration) -> bool {
+    pub fn wait_until_serving(&self, timeout: Duration) -> bool {
         let is_serving = |driver: &mut Driver<HostMachine>| {
             let replicas = driver.status();
             replicas.iter().all(|g| if g.leading { g.applied == g.last } else { g.leader > 0 || g.stopped })
                 && !replicas.is_empty()
         };
-        self.wait_until(patience, is_serving)
+        self.wait_until(timeout, is_serving)
     }
 
     /// Hands over the leadership of every shard to other hosts, so that stopping this host interrupts nobody.
-    /// Gives up after `patience`. If this host was removed or drained but some shards still need its vote,
+    /// Gives up after `timeout`. If this host was removed or drained but some shards still need its vote,
     /// it keeps running for up to five seconds more. Blocks the thread.
-    pub fn hand_over(&self, patience: Duration) {
-        if !self.wait_until(patience, |driver| driver.hand_over() == 0) {
+    pub fn hand_over(&self, timeout: Duration) {
+        if !self.wait_until(timeout, |driver| driver.hand_over() == 0) {
             tracing::warn!(
                 "not every shard could be handed over; the others elect a new leader when this host has stopped"
             );
@@ -242,12 +242,12 @@ impl Host {
 
     fn wait_until(
         &self,
-        patience: Duration,
+        timeout: Duration,
         holds: impl Fn(&mut Driver<HostMachine>) -> bool + Clone + Send + 'static,
     ) -> bool {
         let (sender, answers) = std::sync::mpsc::channel();
         let until =
-            self.clock.monotonic_ns().saturating_add(u64::try_from(patience.as_nanos()).unwrap_or(u64::MAX));
+            self.clock.monotonic_ns().saturating_add(u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX));
         loop {
             let left = Duration::from_nanos(until.saturating_sub(self.clock.monotonic_ns()));
             let (reply, holds) = (sender.clone(), holds.clone());
@@ -256,7 +256,7 @@ impl Host {
             });
             match answers.recv_timeout(left) {
                 Ok(true) => return true,
-                Ok(false) if !left.is_zero() => std::thread::park_timeout(LOOK_AGAIN),
+                Ok(false) if !left.is_zero() => std::thread::park_timeout(POLL_INTERVAL),
                 _ => return false,
             }
         }

@@ -18,7 +18,7 @@ use crate::machines::Machines;
 use crate::running::{Host, Network};
 
 /// How often a new host checks whether it has joined its cluster.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a host that stops tries to hand over its leaderships.
 const HAND_OVER_MAX: Duration = Duration::from_secs(3);
 
@@ -113,7 +113,7 @@ impl Host {
         while !host.is_joined() && !host.is_removed() {
             tokio::select! {
                 fault = host.failed() => return Err(fault.into()),
-                () = tokio::time::sleep(LOOK_AGAIN) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         }
         Ok(host)

@@ -74,7 +74,7 @@ impl<T> Inbox<T> {
     ///
     /// # Errors
     /// Returns the message if the inbox is closed.
-    pub fn push_patiently(&self, letter: T) -> Result<(), T> {
+    pub fn push_with_retries(&self, letter: T) -> Result<(), T> {
         self.put(letter)?;
         if self.sleep.compare_exchange(LIGHT, AWAKE, Ordering::SeqCst, Ordering::SeqCst).is_ok() {
             self.wake();
@@ -155,12 +155,12 @@ mod tests {
         let inbox = Inbox::default();
         let sleep = || inbox.sleep.load(Ordering::SeqCst);
         inbox.sleep.store(DEEP, Ordering::SeqCst);
-        inbox.push_patiently("write").expect("open");
+        inbox.push_with_retries("write").expect("open");
         assert_eq!(sleep(), DEEP);
         inbox.push("urgent").expect("open");
         assert_eq!(sleep(), AWAKE);
         inbox.sleep.store(LIGHT, Ordering::SeqCst);
-        inbox.push_patiently("another write").expect("open");
+        inbox.push_with_retries("another write").expect("open");
         assert_eq!(sleep(), AWAKE);
         let mut read = Vec::new();
         inbox.drain_into(&mut read);

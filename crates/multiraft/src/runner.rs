@@ -42,7 +42,7 @@ use crate::worker::{MachineDone, MachineJob, Pool};
 /// If nothing was written for this long, the log marks its last batch as complete.
 const SEAL_AFTER_NS: u64 = 50_000_000;
 /// How long a host that stops waits for users' state machines: once for their answers, and once for their `drop`.
-const MACHINE_PATIENCE: Duration = Duration::from_millis(500);
+const MACHINE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Which thread writes the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -198,7 +198,7 @@ impl<M: StateMachine + 'static> Runner<M> {
                 }
             }
             pool.run(last_jobs);
-            pool.close(MACHINE_PATIENCE);
+            pool.close(MACHINE_TIMEOUT);
             ended(&result);
             result
         })?;
@@ -209,7 +209,7 @@ impl<M: StateMachine + 'static> Runner<M> {
     pub fn send(&self, input: Input<M>) {
         let is_write = matches!(input, Input::Write(..));
         let letter = Letter::Input(input);
-        let put = if is_write { self.inbox.push_patiently(letter) } else { self.inbox.push(letter) };
+        let put = if is_write { self.inbox.push_with_retries(letter) } else { self.inbox.push(letter) };
         if let Err(Letter::Input(input)) = put {
             input.refuse(Refused::Stopping);
         }
@@ -370,7 +370,7 @@ impl<M: StateMachine> Shell<'_, M> {
             Letter::Failed(fault) => return Err(fault),
             Letter::Stop => {
                 self.stopping = true;
-                self.machines_until_ns = self.shared.clock.monotonic_ns() + nanoseconds(MACHINE_PATIENCE);
+                self.machines_until_ns = self.shared.clock.monotonic_ns() + nanoseconds(MACHINE_TIMEOUT);
                 self.driver.stop();
             }
         }

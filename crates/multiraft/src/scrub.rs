@@ -17,9 +17,9 @@ use crate::runner::Letter;
 use crate::threads::{Shared, Turn};
 
 /// The pause before each pass.
-const REST: Duration = Duration::from_secs(30);
+const PASS_PAUSE: Duration = Duration::from_secs(30);
 /// How often the thread looks whether a damaged segment has left the log.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Asks for a pass at full speed, and is called when that has ended.
 pub(crate) type Hurry = Box<dyn FnOnce() + Send>;
@@ -42,15 +42,15 @@ pub(crate) fn start<M: StateMachine + 'static>(
         };
         let (mut next, mut rested) = (Vec::new(), Duration::ZERO);
         loop {
-            match asked.recv_timeout(if next.is_empty() { LOOK } else { Duration::ZERO }) {
+            match asked.recv_timeout(if next.is_empty() { POLL_INTERVAL } else { Duration::ZERO }) {
                 Ok(hurry) => next.push(hurry),
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
-                Err(RecvTimeoutError::Timeout) => rested += LOOK,
+                Err(RecvTimeoutError::Timeout) => rested += POLL_INTERVAL,
             }
             if !log.is_damaged() && shared.metrics.is_log_damaged.swap(false, Relaxed) {
                 report(IncidentKind::Repaired, "the log no longer needs its damaged file".into());
             }
-            if next.is_empty() && (rested < REST || bytes_per_second == 0) {
+            if next.is_empty() && (rested < PASS_PAUSE || bytes_per_second == 0) {
                 continue;
             }
             let (waiting, mut is_whole) = (std::mem::take(&mut next), true);

@@ -47,18 +47,13 @@ impl ClientTls {
         self.config("localhost", &[]).map(drop)
     }
 
-    /// Connects to `address` for one of `protocols`, such as `h2`. Connecting may take as long as `patience`, and so may the
+    /// Connects to `address` for one of `protocols`, such as `h2`. Connecting may take as long as `timeout`, and so may the
     /// handshake. If the host refuses our certificate, the first read fails with [`std::io::ErrorKind::PermissionDenied`].
     ///
     /// # Errors
     /// As [`dial`]. `Untrusted` if the host's certificate is not accepted, or our files cannot be used.
-    pub async fn dial(
-        &self,
-        address: &str,
-        protocols: &[&[u8]],
-        patience: Duration,
-    ) -> Result<Stream, Error> {
-        self.secure(dial(address, patience).await?, address, protocols, patience).await
+    pub async fn dial(&self, address: &str, protocols: &[&[u8]], timeout: Duration) -> Result<Stream, Error> {
+        self.secure(dial(address, timeout).await?, address, protocols, timeout).await
     }
 
     /// Does the same as [`ClientTls::dial`] on a connection that is open already.
@@ -70,10 +65,10 @@ impl ClientTls {
         stream: Stream,
         address: &str,
         protocols: &[&[u8]],
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Stream, Error> {
         let config = self.config(address, protocols).map_err(|invalid| Error::Untrusted(invalid.0))?;
-        within(patience, stream.connect(config, address)).await.map_err(Error::of_handshake)
+        within(timeout, stream.connect(config, address)).await.map_err(Error::of_handshake)
     }
 
     fn config(&self, address: &str, protocols: &[&[u8]]) -> Result<Arc<ClientConfig>, Invalid> {

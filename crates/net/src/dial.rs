@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::net::{TcpStream, lookup_host};
-use tokio::time::timeout;
 
 use crate::error::Error;
 use crate::stream::Stream;
@@ -13,18 +12,18 @@ use crate::stream::Stream;
 /// How many addresses we try if a host name has several.
 const ADDRESSES_MAX: usize = 8;
 
-/// Connects to `address` (host:port). Resolving the name may take as long as `patience`, and so may connecting.
+/// Connects to `address` (host:port). Resolving the name may take as long as `timeout`, and so may connecting.
 ///
 /// # Errors
 /// If the name has no address, or none of its addresses accepts in time.
 #[expect(clippy::disallowed_methods, reason = "the one place that connects")]
-pub async fn dial(address: &str, patience: Duration) -> Result<Stream, Error> {
-    let found = within(patience, lookup_host(address)).await.map_err(Error::Unresolved)?;
+pub async fn dial(address: &str, timeout: Duration) -> Result<Stream, Error> {
+    let found = within(timeout, lookup_host(address)).await.map_err(Error::Unresolved)?;
     let targets: Vec<SocketAddr> = found.take(ADDRESSES_MAX).collect();
     let mut last = io::Error::from(ErrorKind::NotFound);
     for target in &targets {
         // Each address gets its share of the time, so that one which never answers leaves some for the next.
-        match within(patience / targets.len() as u32, TcpStream::connect(target)).await {
+        match within(timeout / targets.len() as u32, TcpStream::connect(target)).await {
             Ok(socket) => return Ok(Stream::new(socket, *target)),
             Err(error) => last = error,
         }
@@ -32,11 +31,8 @@ pub async fn dial(address: &str, patience: Duration) -> Result<Stream, Error> {
     Err(Error::Unreachable(last))
 }
 
-pub(crate) async fn within<T>(
-    patience: Duration,
-    work: impl Future<Output = io::Result<T>>,
-) -> io::Result<T> {
-    timeout(patience, work).await.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()))
+pub(crate) async fn within<T>(timeout: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    tokio::time::timeout(timeout, work).await.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()))
 }
 
 /// Returns the name or the IP address in `address` (host:port), without the brackets of IPv6.

@@ -194,17 +194,16 @@ impl Tls {
         ))
     }
 
-    /// Connects to the peer port at `address`. Connecting may take as long as `patience`, and so may the handshake.
+    /// Connects to the peer port at `address`. Connecting may take as long as `timeout`, and so may the handshake.
     ///
     /// # Errors
     /// As [`dial`]. `Untrusted` if the other side is not a host of this cluster.
-    pub async fn dial_host(&self, address: &str, patience: Duration) -> Result<Stream, Error> {
-        let handshake =
-            dial(address, patience).await?.connect(Arc::clone(&self.material().to_hosts), address);
-        let stream = match within(patience, handshake).await {
+    pub async fn dial_host(&self, address: &str, timeout: Duration) -> Result<Stream, Error> {
+        let handshake = dial(address, timeout).await?.connect(Arc::clone(&self.material().to_hosts), address);
+        let stream = match within(timeout, handshake).await {
             Ok(stream) => stream,
             Err(error) if error.kind() != ErrorKind::TimedOut && self.0.allows_plain_hosts.load(Relaxed) => {
-                dial(address, patience).await?
+                dial(address, timeout).await?
             }
             Err(error) if matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) => {
                 let what = "it has closed the connection during the TLS handshake; check that it has the cluster secret";

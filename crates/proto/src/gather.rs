@@ -160,12 +160,12 @@ impl Service<Uri> for Dial {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let (patience, tls) = (self.0.unwrap_or(Duration::MAX), self.1.clone());
+        let (timeout, tls) = (self.0.unwrap_or(Duration::MAX), self.1.clone());
         Box::pin(async move {
             let address = uri.authority().map_or("", |authority| authority.as_str());
             let stream = match tls {
-                Some(tls) => tls.dial(address, &[b"h2"], patience).await?,
-                None => z4_net::dial(address, patience).await?,
+                Some(tls) => tls.dial(address, &[b"h2"], timeout).await?,
+                None => z4_net::dial(address, timeout).await?,
             };
             Ok(TokioIo::new(Gather::new(stream)))
         })

@@ -32,7 +32,7 @@ pub use rescue::ShardFate;
 pub use restore::Refilled;
 
 /// How long a call waits for long work before it says that the work goes on.
-const POLL: Duration = Duration::from_secs(2);
+const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many scrubs and how many backups a host remembers.
 const JOBS_MAX: usize = 4;
 
@@ -54,7 +54,7 @@ static SCRUB: Step<u64, bool> = Step::new("recovery.scrub", |here, id| {
         ended
     });
     Box::pin(async move {
-        let waited = tokio::time::timeout(POLL, ended.wait_for(|ended| *ended)).await;
+        let waited = tokio::time::timeout(LONG_POLL_TIMEOUT, ended.wait_for(|ended| *ended)).await;
         waited.map_or(Ok(false), |ended| ended.map(|_| true).map_err(|_| Error::Stopping))
     })
 });
@@ -108,7 +108,7 @@ impl Recovery<'_> {
         step: &Step<A, R>,
         arguments: A,
     ) -> Vec<(HostId, Result<R, Failure>)> {
-        let call = self.0.until(self.0.deadline.sooner(2 * POLL));
+        let call = self.0.until(self.0.deadline.sooner(2 * LONG_POLL_TIMEOUT));
         let hosts: Vec<_> = call.handle().registry().members().map(|host| host.id.clone()).collect();
         let asked: Vec<_> =
             hosts.iter().map(|host| call.on_host(host, ShardId(0), step, arguments.clone())).collect();

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// How often the background work of a secured host checks whether the host has stopped.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Service {
     /// Starts the service. Every host with task shards needs one, even if it has no doors. When `stopping` becomes true, calls stop
@@ -47,7 +47,7 @@ impl Service {
 async fn guard(service: Service) {
     let stopped = async {
         while !service.handle().is_stopping() {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     tokio::select! {

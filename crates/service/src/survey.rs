@@ -84,7 +84,7 @@ impl Cluster<'_> {
 
 impl Call<'_> {
     /// Returns until when this call waits for the leader of `shard`, before it does without it.
-    fn patience(self, shard: ShardId) -> Instant {
+    fn timeout(self, shard: ShardId) -> Instant {
         let wait = if self.handle().leader(shard).is_some() { ANSWER_WAIT } else { ELECTION_WAIT };
         self.deadline.part(2).within(wait)
     }

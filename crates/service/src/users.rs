@@ -20,7 +20,7 @@ use crate::tokens::{is_token, new_password, new_token};
 /// How long a host has to confirm a change.
 const CONFIRM_MAX: Duration = Duration::from_secs(3);
 /// How often a host looks for changes of users, so that it ends the streams of those who were removed.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The calls about users and roles. See [`Call::users`].
 #[derive(Clone, Copy)]
@@ -127,14 +127,14 @@ pub(crate) async fn follow(service: &Service) {
     let (accounts, handle) = (&service.0.accounts, service.handle());
     let catch_up = async {
         while handle.newest_registry().await.is_err() {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
         accounts.has_caught_up.store(true, Relaxed);
     };
     let look = async {
         loop {
             accounts.table();
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
     tokio::join!(catch_up, look);

@@ -41,10 +41,10 @@ const RETRY: Duration = Duration::from_millis(50);
 const STEP_TIME: Duration = Duration::from_millis(6);
 const SCALE_MAX: u32 = 4;
 /// How long to wait for an answer. Every action can be repeated.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// How long clients may have to wait for the target before the buckets are thawed. Each further round adds as much
 /// again, so that slow disks cannot prevent the move.
-const FROZEN_PATIENCE: Duration = Duration::from_millis(400);
+const FROZEN_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// What a [`Mover`] wants to be done.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -200,10 +200,10 @@ impl Mover {
 
     /// Returns after how long the action counts as failed.
     #[must_use]
-    pub fn patience(&self) -> Duration {
+    pub fn timeout(&self) -> Duration {
         match self.stage {
-            Stage::Rows(_) if self.is_frozen => FROZEN_PATIENCE * (self.round + 1).min(5),
-            _ => PATIENCE,
+            Stage::Rows(_) if self.is_frozen => FROZEN_TIMEOUT * (self.round + 1).min(5),
+            _ => TIMEOUT,
         }
     }
 

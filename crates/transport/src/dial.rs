@@ -32,7 +32,7 @@ use crate::stream::Stream;
 use crate::transport::{Alive, Shared};
 
 /// If writing to a connection fails, the other host may have sent us the reason. This is how long we wait for it.
-const LAST_WORDS: Duration = Duration::from_millis(100);
+const BYE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Tells a running lane (a connection on which we send to another host) where to connect, and whether to close.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -189,7 +189,7 @@ async fn transfer(config: &Config, outgoing: &Outgoing, mut stream: Stream) -> R
     };
     match ended {
         // The other side may have sent the reason just before it closed the connection.
-        Err(broken) => Err(timeout(LAST_WORDS, read_beats(&mut frames))
+        Err(broken) => Err(timeout(BYE_TIMEOUT, read_beats(&mut frames))
             .await
             .ok()
             .filter(gives_reason)

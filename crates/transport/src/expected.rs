@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use tokio::time::timeout;
 use z4_net::{Listener, Tls};
 use z4_types::HostId;
 
@@ -16,13 +15,13 @@ use crate::stream::Stream;
 /// How long one connection has for its first message. A silent one must not use up all the time.
 const HELLO_MAX: Duration = Duration::from_millis(200);
 
-/// Returns a host that considers `host` a member of the cluster `cluster_name`, if one connects within `patience`.
+/// Returns a host that considers `host` a member of the cluster `cluster_name`, if one connects within `timeout`.
 pub async fn expected_by(
     listener: &Listener,
     tls: Option<&Tls>,
     host: &HostId,
     cluster_name: &str,
-    patience: Duration,
+    timeout: Duration,
 ) -> Option<Identity> {
     let wants_us = |hello: &Hello| {
         matches!(hello.purpose, Purpose::Lane(_))
@@ -33,10 +32,11 @@ pub async fn expected_by(
         loop {
             let Some((socket, _)) = listener.accept().await else { continue };
             let hello = async { read_hello(&mut Stream::accept(socket, tls).await.ok()?).await.ok() };
-            if let Some(hello) = timeout(HELLO_MAX, hello).await.ok().flatten().filter(wants_us) {
+            if let Some(hello) = tokio::time::timeout(HELLO_MAX, hello).await.ok().flatten().filter(wants_us)
+            {
                 return hello.identity;
             }
         }
     };
-    timeout(patience, listening).await.ok()
+    tokio::time::timeout(timeout, listening).await.ok()
 }

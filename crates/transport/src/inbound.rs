@@ -35,7 +35,7 @@ pub(crate) const FRAME_COST: usize = 128;
 /// There should never be so many, because only hosts that we accept may open lanes.
 const SLOTS_MAX: usize = 2_048;
 /// How long we may take to send the reason why we close a connection.
-const BYE: Duration = Duration::from_millis(100);
+const BYE_TIMEOUT: Duration = Duration::from_millis(100);
 /// After reading this many bytes, a connection lets other tasks on its thread run.
 const BURST_BYTES: usize = 1 << 20;
 
@@ -318,5 +318,5 @@ async fn read_frame(
 /// Tells the other host why the connection ends, if it still listens.
 pub(crate) async fn send_bye(writer: &mut (dyn AsyncWrite + Send + Unpin), refusal: &Refusal) {
     // The connection is dropped next, whether this worked or not.
-    let _ = timeout(BYE, greet::bye(writer, refusal)).await;
+    let _ = timeout(BYE_TIMEOUT, greet::bye(writer, refusal)).await;
 }

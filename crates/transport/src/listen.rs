@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
-use tokio::time::timeout;
 use z4_env::LogLimiter;
 use z4_net::Listener;
 
@@ -85,14 +84,14 @@ async fn stopped(stop: &mut watch::Receiver<bool>) {
 }
 
 async fn greet(shared: &Shared, socket: z4_net::Stream) -> Result<(Stream, Hello), Error> {
-    let patience = shared.config.timing.handshake;
+    let timeout = shared.config.timing.handshake;
     let greeting = async {
         let mut stream = Stream::accept(socket, shared.config.tls.as_ref()).await?;
         let hello = greet::accept(&mut stream, &shared.config, &shared.handler).await?;
         Ok((stream, hello))
     };
-    let late = || Error::Silent(u64::try_from(patience.as_millis()).unwrap_or(u64::MAX));
-    timeout(patience, greeting).await.unwrap_or_else(|_| Err(late()))
+    let late = || Error::Silent(u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
+    tokio::time::timeout(timeout, greeting).await.unwrap_or_else(|_| Err(late()))
 }
 
 async fn serve(shared: &Shared, stream: Stream, hello: Hello, mut stop: watch::Receiver<bool>) {

@@ -8,7 +8,7 @@ use std::process::{ChildStdin, Command};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use tempfile::TempDir;
-use z4_testkit::{PATIENCE, Port, Process, Signal};
+use z4_testkit::{Port, Process, Signal, TIMEOUT};
 
 /// How many requests wait at each host.
 const WINDOW: usize = 8;
@@ -102,7 +102,7 @@ impl Cluster {
                 host.send(&format!("add 1 {id}"), Some(id));
             }
         }
-        let (own, line) = self.printed.recv_timeout(PATIENCE).expect("a host answers");
+        let (own, line) = self.printed.recv_timeout(TIMEOUT).expect("a host answers");
         let host = self.hosts[own].as_mut().expect("it has not ended");
         let Some(line) = line else {
             assert!(host.input.is_none(), "host {own} has ended by itself; {}", host.process.log_tail());

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use tokio::time::timeout;
-use z4_testkit::{PATIENCE, Port, Process, Wait, http, until};
+use z4_testkit::{Port, Process, TIMEOUT, Wait, http, until};
 
 /// The ports of the three hosts: for each other, for clients and for z4t.
 struct Ports {
@@ -30,7 +30,7 @@ impl Ports {
         let printed = process.log().len();
         process.start().expect("starts");
         let serves = async |process: &Process| process.log()[printed..].contains("serves http");
-        process.until(Wait::at_most(PATIENCE), "it serves", serves).await.expect("serves");
+        process.until(Wait::at_most(TIMEOUT), "it serves", serves).await.expect("serves");
         process
     }
 
@@ -71,7 +71,7 @@ async fn every_transfer_is_booked_once_whichever_host_is_killed_or_loses_its_dis
     };
     let faults = async {
         for (own, name, loses_disk) in [(0, "a", false), (1, "b", true), (2, "c", false), (1, "b", false)] {
-            timeout(PATIENCE, operator.wait_for_shard("ledger", |_| {}))
+            timeout(TIMEOUT, operator.wait_for_shard("ledger", |_| {}))
                 .await
                 .expect("in time")
                 .expect("is placed");

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 use tokio::time::timeout;
-use z4_testkit::{PATIENCE, Port, Process, Wait, http};
+use z4_testkit::{Port, Process, TIMEOUT, Wait, http};
 
 /// The ports of the three hosts: for each other, for clients and for z4t.
 struct Ports {
@@ -30,7 +30,7 @@ impl Ports {
         let printed = process.log().len();
         process.start().expect("starts");
         let serves = async |process: &Process| process.log()[printed..].contains("serves http");
-        process.until(Wait::at_most(PATIENCE), "it serves", serves).await.expect("serves");
+        process.until(Wait::at_most(TIMEOUT), "it serves", serves).await.expect("serves");
         process
     }
 
@@ -59,7 +59,7 @@ async fn one_of_the_rivals_gets_the_lock_and_tokens_grow_whichever_host_is_kille
     let start = |own| at.start(own, dir.path());
     let mut hosts: [Process; 3] = tokio::join!(start(0), start(1), start(2)).into();
     let operator = z4_client::Client::connect([at.admin[0].address()]).expect("connects");
-    timeout(PATIENCE, operator.wait_for_shard("locks", |_| {})).await.expect("in time").expect("is placed");
+    timeout(TIMEOUT, operator.wait_for_shard("locks", |_| {})).await.expect("in time").expect("is placed");
     assert_eq!(at.send(0, "PUT /locks/door", 0, "{}").await.0, 400);
 
     let mut history = Vec::new();

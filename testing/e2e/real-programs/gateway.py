@@ -8,7 +8,7 @@ break, and whether the answer ends or stays open. The lines leave out what two s
 and the words of Go's JSON parser.
 
 Only silence shows that a stream has nothing more to say, and a busy machine can be silent too. So a case that differs is
-tried again with more patience before it counts.
+tried again with a longer timeout before it counts.
 """
 
 import base64
@@ -28,7 +28,7 @@ ROUNDS = [(1, 32), (4, 16), (10, 1)]
 # on which of them is first. One equal answer is enough.
 RACES = 8
 # How many seconds we wait for an answer that has to come.
-PATIENCE = 60
+TIMEOUT = 60
 # Fields whose values depend on the server or on the other cases. Only their types are compared.
 VARYING = {
     "cluster_id", "member_id", "raft_term", "revision", "create_revision", "mod_revision", "rev", "hash",
@@ -46,7 +46,7 @@ class Exchange:
         self.address, self.case, self.number = address, case, number
         self.received, self.is_closed = b"", False
         host, port = address.split(":")
-        self.socket = socket.create_connection((host, int(port)), PATIENCE)
+        self.socket = socket.create_connection((host, int(port)), TIMEOUT)
         body = self.fill_in(case.body)
         length = "Transfer-Encoding: chunked" if case.stays_open else f"Content-Length: {len(body)}"
         head = "\r\n".join([f"{case.request} HTTP/1.1", f"Host: {address}", length, *case.headers, "", ""])
@@ -88,7 +88,7 @@ def prepare(address, case, number):
     """Makes a request that has to succeed."""
     exchange = Exchange(address, case, number)
     with exchange.socket:
-        lines = exchange.read(PATIENCE)
+        lines = exchange.read(TIMEOUT)
     assert lines and lines[0].startswith("200"), f"{address} has answered {case} with {lines}"
 
 

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use z4_env::{Rng, SeededRng};
 use z4_testkit::crash::{CrashTest, Load, Report};
-use z4_testkit::{PATIENCE, Servers, run_until_signal};
+use z4_testkit::{Servers, TIMEOUT, run_until_signal};
 
 use crate::workspace::{Programs, seed_or_random};
 
@@ -86,9 +86,8 @@ async fn kill_again_and_again(servers: &mut Servers, cycles: u32, seed: u64) -> 
     let (mut test, mut rng) = (CrashTest::start(servers, load)?, SeededRng::new(seed));
     for cycle in 0..cycles {
         let before = test.counts();
-        let works =
-            test.watch(PATIENCE, |now| now.pushed > before.pushed && now.acked > before.acked).await?;
-        ensure!(works, "no task was pushed and acked for {PATIENCE:?}\n{}", test.so_far());
+        let works = test.watch(TIMEOUT, |now| now.pushed > before.pushed && now.acked > before.acked).await?;
+        ensure!(works, "no task was pushed and acked for {TIMEOUT:?}\n{}", test.so_far());
         let life = Duration::from_millis(100 + rng.below(1_400));
         test.watch(life, |_| false).await?;
 
@@ -104,7 +103,7 @@ async fn kill_again_and_again(servers: &mut Servers, cycles: u32, seed: u64) -> 
             server.start()?;
             println!("cycle {cycle}: killed {} while it was starting", server.id);
         }
-        server.serving(PATIENCE).await?;
+        server.serving(TIMEOUT).await?;
         let id = server.id.clone();
         println!(
             "cycle {cycle}: killed {id} after {} ms, {} tasks pushed so far",
@@ -114,5 +113,5 @@ async fn kill_again_and_again(servers: &mut Servers, cycles: u32, seed: u64) -> 
         test.outage_ends();
     }
     test.stop_pushing();
-    test.finish(PATIENCE, |_| {}).await
+    test.finish(TIMEOUT, |_| {}).await
 }

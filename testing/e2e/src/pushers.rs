@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use z4_client::{Client, NewTask};
 use z4_testkit::crash::CrashTest;
-use z4_testkit::{PATIENCE, say};
+use z4_testkit::{TIMEOUT, say};
 
 use super::tools;
 
@@ -57,7 +57,7 @@ impl Pushers {
     pub(super) async fn finish(self, test: CrashTest<'_>) -> Result<()> {
         self.stop.send_replace(true);
         test.stop_pushing();
-        let report = test.finish(PATIENCE, |_| {}).await?;
+        let report = test.finish(TIMEOUT, |_| {}).await?;
         ensure!(report.is_clean(), "promises were broken:\n{report}");
         let times = Result::<Vec<_>>::from_iter(self.running.join_all().await)?.concat();
         let (stored, slowest) =

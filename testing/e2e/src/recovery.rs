@@ -12,7 +12,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use z4_client::{Client, NewTask};
-use z4_testkit::{PATIENCE, Servers, isolate};
+use z4_testkit::{Servers, TIMEOUT, isolate};
 
 use super::store::WAIT;
 use super::tools;
@@ -50,7 +50,7 @@ impl Cluster {
     }
 
     fn client(&self) -> Result<Client> {
-        Ok(Client::builder(self.running()).timeout(PATIENCE).build()?)
+        Ok(Client::builder(self.running()).timeout(TIMEOUT).build()?)
     }
 
     fn folder(&self, host: usize) -> PathBuf {

@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use z4_client::{Client, NewTask};
 use z4_env::{Rng as _, SeededRng};
 use z4_testkit::crash::{CrashTest, Load, Report, Violation};
-use z4_testkit::{PATIENCE, say};
+use z4_testkit::{TIMEOUT, say};
 
 use super::store::WAIT;
 use super::tools;
@@ -45,7 +45,7 @@ pub(super) async fn run(programs: &Path, minutes: u64, skips_fsync: bool) -> Res
     for (number, server) in (0..6).zip(servers.iter().cycle()) {
         workers.spawn(keys::work(server.admin(), rng.fork(100 + number), history.clone(), end));
     }
-    let client = Client::builder(servers.addresses()).timeout(PATIENCE).build()?;
+    let client = Client::builder(servers.addresses()).timeout(TIMEOUT).build()?;
     let mut test = CrashTest::start(&mut servers, Load::light(seed))?;
     let mut healed = Ok(());
     for fault in Fault::ALL.into_iter().cycle() {
@@ -67,7 +67,7 @@ pub(super) async fn run(programs: &Path, minutes: u64, skips_fsync: bool) -> Res
     }
     test.stop_pushing();
     let serves = test.servers.check().is_ok() && client.create(PROBE, NewTask::new("last")).await.is_ok();
-    let report = if serves { test.finish(PATIENCE, |_| {}).await? } else { test.give_up() };
+    let report = if serves { test.finish(TIMEOUT, |_| {}).await? } else { test.give_up() };
     let history = history.lock().expect("nobody panics").clone();
     let wrong = Vec::from_iter(history.iter().flat_map(|calls| keys::violations(calls)));
     let mut rows = table(&report, &history.concat(), wrong.len(), tally, began.elapsed());

@@ -11,14 +11,14 @@ use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::Value;
 use tempfile::TempDir;
 use z4_client::{ClientTls, NewUser, Secret, Source, UserRole};
-use z4_testkit::{PATIENCE, Port, Process, Servers, Signal, Wait, http, https};
+use z4_testkit::{Port, Process, Servers, Signal, TIMEOUT, Wait, http, https};
 
 use super::tools;
 
 /// The number of hosts.
 pub(super) const HOSTS: usize = 3;
 /// How the trials wait. Many of their checks start a program, so they should not be repeated too often.
-pub(super) const WAIT: Wait = Wait::at_most(PATIENCE).every(Duration::from_millis(250));
+pub(super) const WAIT: Wait = Wait::at_most(TIMEOUT).every(Duration::from_millis(250));
 /// The name of the file with the CA of a secured cluster.
 const CA_FILE: &str = "ca.pem";
 

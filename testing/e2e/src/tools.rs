@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
-use z4_testkit::PATIENCE;
+use z4_testkit::TIMEOUT;
 
 use crate::workspace;
 
@@ -27,11 +27,11 @@ pub(super) fn install(name: &str) -> Result<PathBuf> {
     Ok(folder.join("bin"))
 }
 
-/// Runs a command and returns what it prints. Fails if the command fails, or takes longer than [`PATIENCE`].
+/// Runs a command and returns what it prints. Fails if the command fails, or takes longer than [`TIMEOUT`].
 pub(super) async fn output(command: Command) -> Result<String> {
     let shown = workspace::shown(&command);
     let mut command = tokio::process::Command::from(command);
-    let ended = tokio::time::timeout(PATIENCE, command.stdin(Stdio::null()).kill_on_drop(true).output());
+    let ended = tokio::time::timeout(TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output());
     let output = ended.await.with_context(|| format!("`{shown}` does not end"))?;
     let output = output.with_context(|| format!("cannot run `{shown}`"))?;
     let why = String::from_utf8_lossy(if output.stderr.is_empty() { &output.stdout } else { &output.stderr });

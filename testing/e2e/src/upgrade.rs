@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use z4_client::Client;
 use z4_testkit::crash::{CrashTest, Load};
-use z4_testkit::{PATIENCE, Servers, say};
+use z4_testkit::{Servers, TIMEOUT, say};
 
 use super::pushers::Pushers;
 use super::recovery::places;
@@ -52,7 +52,7 @@ pub(super) async fn run(programs: &Path, is_long: bool) -> Result<()> {
             );
             install(host, program)?;
             test.servers[host].start()?;
-            test.servers[host].serving(PATIENCE).await?;
+            test.servers[host].serving(TIMEOUT).await?;
             test.outage_ends();
             test.watch(MIXED, |_| false).await?;
         }

@@ -328,9 +328,9 @@ impl World {
             self.mend_at = 0;
         }
         self.move_on()?;
-        let patience = self.swarm.patience_ms * 1_000_000;
+        let timeout = self.swarm.timeout_ms * 1_000_000;
         let now = self.now();
-        self.clients.give_up(&mut self.history, now, patience, &mut self.reached);
+        self.clients.give_up(&mut self.history, now, timeout, &mut self.reached);
         Ok(())
     }
 

@@ -24,7 +24,7 @@ use z4_access::{Command, Scope, Target, User};
 use z4_host::{Config, Handle, Host, Network};
 use z4_net::{ClientTls, Secret};
 use z4_service::{API, Caller, Service, Session, with_tasks};
-use z4_testkit::{PATIENCE, Port, until, until_blocking};
+use z4_testkit::{Port, TIMEOUT, until, until_blocking};
 use z4_types::HostId;
 
 /// What a test needs to open its doors on a host. It is called inside the runtime of that host.
@@ -74,7 +74,7 @@ impl<D> TestHost<D> {
         self.config.bootstrap = true;
         self.new_runtime();
         self.attach(Host::start_alone(&self.full_config(), |_| {}).expect("starts"));
-        assert!(self.host().wait_until_serving(PATIENCE), "each shard elects its only voter");
+        assert!(self.host().wait_until_serving(TIMEOUT), "each shard elects its only voter");
     }
 
     /// Starts the host as a program does that uses the library, with [`Host::start`]. Returns when it has joined.
@@ -82,7 +82,7 @@ impl<D> TestHost<D> {
         // This waits until an earlier run has closed the port.
         drop(self.peer.listen());
         let started = self.new_runtime().spawn(Host::start(self.full_config()));
-        let host = tokio::time::timeout(PATIENCE, started).await.expect("joins");
+        let host = tokio::time::timeout(TIMEOUT, started).await.expect("joins");
         self.attach(host.expect("no panic").expect("starts"));
     }
 

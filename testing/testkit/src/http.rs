@@ -5,12 +5,12 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use z4_client::ClientTls;
 
-use crate::wait::PATIENCE;
+use crate::wait::TIMEOUT;
 
 /// Sends `request`, such as `GET /readyz`, with `headers` such as `Accept: */*`. Returns the status and the body.
 ///
 /// # Errors
-/// If the connection fails, or no complete answer comes within [`PATIENCE`].
+/// If the connection fails, or no complete answer comes within [`TIMEOUT`].
 pub async fn http(address: &str, request: &str, headers: &[&str], body: &str) -> Result<(u16, String)> {
     exchange(TcpStream::connect(address).await?, request, headers, body).await
 }
@@ -26,7 +26,7 @@ pub async fn https(
     headers: &[&str],
     body: &str,
 ) -> Result<(u16, String)> {
-    exchange(tls.dial(address, &[b"http/1.1"], PATIENCE).await?, request, headers, body).await
+    exchange(tls.dial(address, &[b"http/1.1"], TIMEOUT).await?, request, headers, body).await
 }
 
 async fn exchange(
@@ -41,7 +41,7 @@ async fn exchange(
     stream.write_all(request.as_bytes()).await?;
     stream.flush().await?;
     let mut answer = String::new();
-    tokio::time::timeout(PATIENCE, stream.read_to_string(&mut answer)).await??;
+    tokio::time::timeout(TIMEOUT, stream.read_to_string(&mut answer)).await??;
     let (head, body) = answer.split_once("\r\n\r\n").context("the answer is incomplete")?;
     Ok((head.split(' ').nth(1).context("the answer has no status")?.parse()?, body.to_owned()))
 }

@@ -32,4 +32,4 @@ pub use process::{Process, run_until_signal};
 pub use rustix::process::Signal;
 pub use say::line;
 pub use servers::{Server, Servers, isolate, leads};
-pub use wait::{Condition, PATIENCE, Wait, until, until_blocking};
+pub use wait::{Condition, TIMEOUT, Wait, until, until_blocking};

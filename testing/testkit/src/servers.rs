@@ -22,10 +22,10 @@ use z4_proto::{gather, v1};
 
 use crate::port::Port;
 use crate::process::Process;
-use crate::wait::{PATIENCE, Wait};
+use crate::wait::{TIMEOUT, Wait};
 
 /// How often we ask whether a server is ready. The pause is short, because it adds to the measured time of a restart.
-const ASK_EVERY: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How long a server has to answer one question.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -112,7 +112,7 @@ impl Server {
             client.list_queues(1, "").await?;
             anyhow::Ok(true)
         };
-        self.until(Wait::at_most(limit).every(ASK_EVERY), "it is ready", is_ready).await
+        self.until(Wait::at_most(limit).every(POLL_INTERVAL), "it is ready", is_ready).await
     }
 }
 
@@ -196,11 +196,11 @@ impl Servers {
     /// Starts all servers, and waits until each is ready.
     ///
     /// # Errors
-    /// If a server ends, or is not ready after [`PATIENCE`].
+    /// If a server ends, or is not ready after [`TIMEOUT`].
     pub async fn start(&mut self) -> Result<()> {
         self.iter_mut().try_for_each(|server| server.start())?;
         for server in self.iter_mut() {
-            server.serving(PATIENCE).await?;
+            server.serving(TIMEOUT).await?;
         }
         Ok(())
     }
@@ -219,7 +219,7 @@ impl Servers {
     /// Returns the index of the running server that leads the shard of `queue`.
     ///
     /// # Errors
-    /// If none does within [`PATIENCE`].
+    /// If none does within [`TIMEOUT`].
     pub async fn leader_of(&self, queue: &str) -> Result<usize> {
         let find = async || {
             for (at, server) in self.iter().enumerate().filter(|(_, server)| server.pid().is_some()) {
@@ -229,7 +229,7 @@ impl Servers {
             }
             None
         };
-        Wait::at_most(PATIENCE).until(&format!("a host leads the shard of queue {queue}"), find).await
+        Wait::at_most(TIMEOUT).until(&format!("a host leads the shard of queue {queue}"), find).await
     }
 
     /// Checks that no server has ended by itself.

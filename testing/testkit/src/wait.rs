@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Error, Result, anyhow};
 
 /// How long a test waits for anything before it fails. This is far more than needed, even on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(120);
+pub const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The result of one check.
 pub trait Condition {
@@ -118,18 +118,18 @@ impl Wait {
 /// Waits until `check` holds, and returns its value.
 ///
 /// # Panics
-/// Panics after [`PATIENCE`]. The message contains `what`, which should describe the condition.
+/// Panics after [`TIMEOUT`]. The message contains `what`, which should describe the condition.
 pub async fn until<C: Condition>(what: &str, check: impl AsyncFnMut() -> C) -> C::Value {
-    Wait::at_most(PATIENCE).until(what, check).await.unwrap_or_else(|error| panic!("{error}"))
+    Wait::at_most(TIMEOUT).until(what, check).await.unwrap_or_else(|error| panic!("{error}"))
 }
 
 /// Does the same as [`until`], but blocks the thread.
 ///
 /// # Panics
-/// Panics after [`PATIENCE`].
+/// Panics after [`TIMEOUT`].
 #[track_caller]
 pub fn until_blocking<C: Condition>(what: &str, check: impl FnMut() -> C) -> C::Value {
-    match Wait::at_most(PATIENCE).until_blocking(what, check) {
+    match Wait::at_most(TIMEOUT).until_blocking(what, check) {
         Ok(value) => value,
         Err(error) => panic!("{error}"),
     }
@@ -149,7 +149,7 @@ mod tests {
             Some(answer) => answer,
             None => std::future::pending().await,
         };
-        let error = Wait::at_most(PATIENCE).until("it serves", hangs).await.expect_err("it never does");
+        let error = Wait::at_most(TIMEOUT).until("it serves", hangs).await.expect_err("it never does");
         assert_eq!(error.to_string(), "waited 120s in vain until it serves; the last error was: no leader");
     }
 }

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
 use super::unary::Unary;
-use crate::link::{Link, PATIENCE, connect};
+use crate::link::{Link, TIMEOUT, connect};
 use crate::wire::{Fields, Frame, Reply, Value, bytes_field, varint_field};
 
 /// How long to wait before a request is repeated that a busy server has refused.
@@ -173,17 +173,17 @@ impl Caller {
         let mut request = Vec::new();
         varint_field(&mut request, 1, revision);
         varint_field(&mut request, 2, 1);
-        let call = self.0.call("/etcdserverpb.KV/Compact", &request, Some(2 * PATIENCE.as_secs()));
-        timeout(2 * PATIENCE, call).await.context("compact")??.context("compact").map(drop)
+        let call = self.0.call("/etcdserverpb.KV/Compact", &request, Some(2 * TIMEOUT.as_secs()));
+        timeout(2 * TIMEOUT, call).await.context("compact")??.context("compact").map(drop)
     }
 
     /// Makes a call, and repeats it while the server is too busy.
     async fn call(&mut self, method: &'static str, request: Vec<u8>) -> Result<EncodedAnswer> {
         let begin = Instant::now();
         loop {
-            let answer = timeout(PATIENCE, self.0.call(method, &request, None)).await;
+            let answer = timeout(TIMEOUT, self.0.call(method, &request, None)).await;
             match answer.context(method)?.context(method)? {
-                Err(status) if status.code() == Code::ResourceExhausted && begin.elapsed() < PATIENCE => {
+                Err(status) if status.code() == Code::ResourceExhausted && begin.elapsed() < TIMEOUT => {
                     sleep(RETRY_AFTER).await;
                 }
                 answer => return answer.map(EncodedAnswer).context(method),

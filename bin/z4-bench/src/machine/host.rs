@@ -22,7 +22,7 @@ use z4_testkit::say;
 const ONE: &[u8] = &1_u64.to_le_bytes();
 /// How many shards are called at the same time when all of them are written or read.
 const AT_ONCE: usize = 1_000;
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Options of `z4-bench host`.
 #[derive(Debug, clap::Args)]
@@ -104,7 +104,7 @@ async fn obey(host: &Handle, order: Order) -> Result<Report> {
     let count = match order {
         Order::Join => {
             while !host.newest_registry().await?.members().all(|member| member.announced) {
-                sleep(LOOK_AGAIN).await;
+                sleep(POLL_INTERVAL).await;
             }
             0
         }
@@ -162,7 +162,7 @@ async fn read_here(host: Handle, name: String) -> Result<u64> {
     let newest = shard.query("").await?.index;
     loop {
         match z4_host::Handle::from(host.clone()).query_stale(shard.id(), "", newest).await {
-            Err(error) if error.kind() == z4_embed::Kind::Unavailable => sleep(LOOK_AGAIN).await,
+            Err(error) if error.kind() == z4_embed::Kind::Unavailable => sleep(POLL_INTERVAL).await,
             answer => return Ok(number(&answer?.bytes)),
         }
     }
@@ -177,7 +177,7 @@ async fn call(shard: Shard, load: Load, batch: usize, until: Instant) -> Result<
             Load::Propose => match shard.propose_batch(items).await {
                 // A long run can fill the shard's room for remembered answers. The wait counts against the rate.
                 Err(error) if error.kind() == z4_embed::Kind::Overloaded => {
-                    sleep(LOOK_AGAIN).await;
+                    sleep(POLL_INTERVAL).await;
                     continue;
                 }
                 answers => answers?,

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use z4_mysql::client::Client;
-use z4_testkit::{PATIENCE, Port, Process, Wait};
+use z4_testkit::{Port, Process, TIMEOUT, Wait};
 
-const ASK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const TABLE: &str = "CREATE TABLE z4.tasks (
     id CHAR(26) PRIMARY KEY, namespace VARCHAR(255) NOT NULL, state VARCHAR(16) DEFAULT 'due', priority INT DEFAULT 128,
     deliver_at DATETIME(3) NOT NULL, created_at DATETIME(3) DEFAULT NOW(3), deliveries INT DEFAULT 0, failures INT DEFAULT 0,
@@ -50,7 +50,7 @@ impl MariaDb {
         let mut process = Process::new(command, dir.join("mariadb.log"));
         process.start()?;
         let connects = async |_: &Process| Client::connect(&port.address(), "root", "").map(Some);
-        process.until(Wait::at_most(PATIENCE).every(ASK_EVERY), "it accepts clients", connects).await?;
+        process.until(Wait::at_most(TIMEOUT).every(POLL_INTERVAL), "it accepts clients", connects).await?;
         Ok(Self { _process: process, port })
     }
 

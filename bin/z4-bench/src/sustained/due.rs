@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use z4_env::{Rng as _, SeededRng};
 
 use crate::Plan;
-use crate::link::PATIENCE;
+use crate::link::TIMEOUT;
 use crate::paced::{join, timed_consumers, wall_ns};
 use crate::report::Sample;
 use crate::target::Target;
@@ -68,7 +68,7 @@ impl Due {
             eprintln!("sustained: {name}, in {} s", wait_ms / 1_000);
             let total = self.chosen[phase].load(Relaxed);
             let (running, early) = timed_consumers(plan, target, queue, total).await?;
-            let times = join(running, Duration::from_millis(wait_ms + PHASE_MS) + 4 * PATIENCE).await?;
+            let times = join(running, Duration::from_millis(wait_ms + PHASE_MS) + 4 * TIMEOUT).await?;
             let sample = Sample::new(name, total as f64 * 1_000.0 / PHASE_MS as f64, "tasks/s");
             eprintln!("sustained: {name}: p99 {} µs", times.value_at_quantile(0.99));
             samples.push(

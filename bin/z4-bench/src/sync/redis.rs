@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
-use z4_testkit::{PATIENCE, Port, Process, Wait};
+use z4_testkit::{Port, Process, TIMEOUT, Wait};
 
 use super::Caller;
 use crate::usage;
@@ -48,7 +48,7 @@ impl Redis {
         let mut connections = Vec::new();
         for _ in 0..count {
             let connect = async || TcpStream::connect(self.port.address()).await.ok();
-            let socket = Wait::at_most(PATIENCE).until("Redis listens", connect).await?;
+            let socket = Wait::at_most(TIMEOUT).until("Redis listens", connect).await?;
             socket.set_nodelay(true)?;
             connections.push(Connection(BufReader::new(socket)));
         }

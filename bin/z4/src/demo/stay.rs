@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use z4_client::Client;
-use z4_testkit::{PATIENCE, Port, Server, Servers, run_until_signal, say};
+use z4_testkit::{Port, Server, Servers, TIMEOUT, run_until_signal, say};
 
 use super::shop;
 use crate::server::Signals;
@@ -63,7 +63,7 @@ async fn stay(parent: &Path, free_ports: bool) -> Result<Infallible> {
     say!("starting three hosts with the queues of a web shop; data in {}", hosts.servers.folder().display());
     hosts.start_all().await?;
     let addresses = hosts.servers.addresses();
-    let patient = Client::builder(addresses.clone()).timeout(PATIENCE).build()?;
+    let patient = Client::builder(addresses.clone()).timeout(TIMEOUT).build()?;
     shop::set_up(&patient).await.context("cannot set up the shop")?;
 
     // The setup has pushed the work of weeks in a moment. That peak would flatten the charts for a day. Their history is
@@ -105,7 +105,7 @@ impl Hosts {
     async fn start_all(&mut self) -> Result<()> {
         (0..ZONES.len()).try_for_each(|at| self.start(at))?;
         for server in self.servers.iter_mut() {
-            server.serving(PATIENCE).await?;
+            server.serving(TIMEOUT).await?;
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use z4_proto::v1::BeginBackupRequest;
 use z4_service::{CALL_MAX, Caller, Deadline, Service, Session};
 use z4_types::{Failure, Millis, ShardKind};
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
 /// The settings whose names begin with `backup_`.
@@ -52,7 +52,7 @@ impl Scheduler {
         let handle = session.service().handle();
         let began = handle.wall();
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let registry = handle.registry();
             // A new cluster may be waiting for its restore, and a held one may be a rehearsal.
             let last = Some(registry.recovery.backed_up_at).filter(|at| at.0 > 0).unwrap_or(began);

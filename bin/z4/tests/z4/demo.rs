@@ -6,7 +6,7 @@ use rustix::process::{Pid, kill_process};
 use tempfile::TempDir;
 use z4_client::{Client, ListTasks, StoredTask, TaskState, WatchEvents};
 use z4_proto::etcd::{KeyValue, RangeRequest};
-use z4_testkit::{PATIENCE, Process, Signal, Wait, until};
+use z4_testkit::{Process, Signal, TIMEOUT, Wait, until};
 
 #[test]
 fn the_demo_loses_nothing_and_leaves_nothing_behind() {
@@ -48,7 +48,7 @@ impl Staying {
         let mut process = Process::new(command, log.path().join("demo.log"));
         process.start().expect("starts");
         let is_open = async |process: &Process| process.log().contains("Ctrl-C");
-        process.until(Wait::at_most(PATIENCE), "it has printed its addresses", is_open).await.expect("runs");
+        process.until(Wait::at_most(TIMEOUT), "it has printed its addresses", is_open).await.expect("runs");
         let host = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
             [_, "zone", _, address, _, "pid", pid] => {
                 Some((address.to_owned(), Pid::from_raw(pid.parse().ok()?)?))
@@ -79,7 +79,7 @@ async fn key(client: &Client, key: &'static str) -> Option<KeyValue> {
 async fn the_demo_that_stays_shows_a_shop_survives_a_killed_host_and_leaves_nothing_behind() {
     let mut demo = Staying::start().await;
     let client =
-        Client::builder([&demo.hosts[1].0, &demo.hosts[2].0]).timeout(PATIENCE).build().expect("addresses");
+        Client::builder([&demo.hosts[1].0, &demo.hosts[2].0]).timeout(TIMEOUT).build().expect("addresses");
     let stats = async |queue| client.queue_stats(queue).await.expect("is there");
 
     let log = demo.process.log();

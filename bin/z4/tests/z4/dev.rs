@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 use z4_client::{
     Client, DevServer, HandlerError, Kind, Lease, NewTask, SchedulePatch, Task, TaskState, Verdict, Waited,
 };
-use z4_testkit::{PATIENCE, until_blocking};
+use z4_testkit::{TIMEOUT, until_blocking};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const DAY: Duration = Duration::from_secs(86_400);
 
 async fn start() -> (DevServer, Client) {
     let server = DevServer::start_program(crate::Z4).await.expect("starts");
-    let client = Client::builder([server.address()]).timeout(PATIENCE).build().expect("an address");
+    let client = Client::builder([server.address()]).timeout(TIMEOUT).build().expect("an address");
     (server, client)
 }
 
@@ -35,7 +35,7 @@ async fn remind_after_three_days() {
     client.advance_clock(3 * DAY - HOUR).await.expect("moves");
     assert_eq!(client.wait(id, Some(Duration::ZERO)).await, Ok(Waited::TimedOut(TaskState::Scheduled)));
     client.advance_clock(HOUR).await.expect("moves");
-    assert_eq!(client.wait(id, Some(PATIENCE)).await, Ok(Waited::Done("".into())));
+    assert_eq!(client.wait(id, Some(TIMEOUT)).await, Ok(Waited::Done("".into())));
     println!("first push after {pushed:?}, done after {:?}", began.elapsed());
 }
 

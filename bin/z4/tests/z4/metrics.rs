@@ -7,11 +7,11 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::{Context as _, Result, bail, ensure};
 use z4_client::{Client, HandlerError, Lease, Millis, NewTask, QueueStats, QueueStatus, Task, Verdict};
 use z4_env::{Clock as _, RealClock};
-use z4_testkit::{PATIENCE, Servers, Wait, http, until};
+use z4_testkit::{Servers, TIMEOUT, Wait, http, until};
 
 const AGE: &str = "z4_queue_oldest_due_age_seconds";
 const DAY: Duration = Duration::from_secs(86_400);
-const WAIT: Wait = Wait::at_most(PATIENCE).every(Duration::from_millis(250));
+const WAIT: Wait = Wait::at_most(TIMEOUT).every(Duration::from_millis(250));
 
 /// Reads one number of a queue.
 type Number = fn(&QueueStats) -> u64;
@@ -91,7 +91,7 @@ async fn start(always: Option<&str>) -> Result<(Servers, Client)> {
     let mut servers = Servers::new(&std::env::temp_dir(), 3, || Command::new(crate::Z4))?;
     servers.iter_mut().for_each(|server| server.set("Z4_METRICS_QUEUES", always.unwrap_or_default()));
     servers.start().await?;
-    let client = Client::builder(servers.addresses()).timeout(PATIENCE).build()?;
+    let client = Client::builder(servers.addresses()).timeout(TIMEOUT).build()?;
     Ok((servers, client))
 }
 

@@ -17,7 +17,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use z4_client::{Client, NewTask, NewUser, UserRole};
 use z4_net::{ClientTls, Secret, Source};
 
-use z4_testkit::{PATIENCE, Servers, http, https, until};
+use z4_testkit::{Servers, TIMEOUT, http, https, until};
 
 fn secured(count: usize) -> Servers {
     let mut servers =
@@ -169,8 +169,8 @@ async fn each_port_refuses_each_kind_of_wrong_client_and_says_why() {
             .find_map(|line| Some(line.split_once(r#""peers":"0.0.0.0:"#)?.1.split('"').next()?.to_owned()));
         let peers = format!("{machine}:{}", peers.expect("the port is logged"));
         let stream = match &tls {
-            Some(tls) => tls.dial(&peers, &[b"z4-peer"], PATIENCE).await,
-            None => z4_net::dial(&peers, PATIENCE).await,
+            Some(tls) => tls.dial(&peers, &[b"z4-peer"], TIMEOUT).await,
+            None => z4_net::dial(&peers, TIMEOUT).await,
         };
         if let Ok(mut stream) = stream {
             let (_, mut answer) = (stream.write_all(b"z4peer").await, Vec::new());
@@ -246,7 +246,7 @@ fn wrong_settings_are_explained_and_never_show_a_secret() {
 async fn under_load(servers: &Servers, tls: &ClientTls, token: &str, work: impl AsyncFnOnce(&AtomicU64)) {
     let (pushed, is_done) = (AtomicU64::new(0), AtomicBool::new(false));
     let connect = |address: String| {
-        Client::builder([address]).tls(tls.clone()).token(token).timeout(PATIENCE).build().expect("is valid")
+        Client::builder([address]).tls(tls.clone()).token(token).timeout(TIMEOUT).build().expect("is valid")
     };
     let load = async {
         let old: Vec<_> = servers.addresses().into_iter().map(connect).collect();
@@ -355,8 +355,7 @@ async fn certificates_and_their_ca_are_replaced_without_a_failed_push() {
         certificate: Some((Source::File(file("peer1", "CERT")), Source::File(file("peer1", "KEY")))),
         ..tls.clone()
     };
-    let admin =
-        Client::builder(servers.addresses()).tls(as_host).timeout(PATIENCE).build().expect("is valid");
+    let admin = Client::builder(servers.addresses()).tls(as_host).timeout(TIMEOUT).build().expect("is valid");
     until("the cluster is formed", async || admin.list_queues(1, "").await.map(Some)).await;
     let token = add_user(&admin, "web", "admin").await;
 
@@ -409,7 +408,7 @@ async fn thousands_of_unfinished_handshakes_and_wrong_tokens_cost_a_healthy_clie
     let mut unfinished = Vec::new();
     for round in 0..30 {
         for port in [&servers[0].service, &servers[0].metrics].into_iter().cycle().take(200) {
-            let mut socket = z4_net::dial(&port.address(), PATIENCE).await.expect("connects");
+            let mut socket = z4_net::dial(&port.address(), TIMEOUT).await.expect("connects");
             socket.write_all(&[22, 3, 1, 2, 0, 1]).await.expect("begins a handshake");
             unfinished.push(socket);
         }

@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use z4_testkit::PATIENCE;
+use z4_testkit::TIMEOUT;
 
 use crate::server;
 
@@ -13,7 +13,7 @@ async fn a_host_starts_without_the_default_port_and_says_so() {
     let mut host = server("env");
     host[0].command.env_remove("Z4_SQL_PORT").arg("--print-ports");
     host.start().await.expect("starts");
-    let client = z4_client::Client::builder(host.addresses()).timeout(PATIENCE).build().expect("a client");
+    let client = z4_client::Client::builder(host.addresses()).timeout(TIMEOUT).build().expect("a client");
     assert!(client.ping().await.expect("answers").warnings.concat().contains("Z4_SQL_PORT"));
     assert_eq!(client.sql("SELECT 1", false).await.expect("SQL over gRPC still works").rows.len(), 1);
 

@@ -17,7 +17,7 @@ use z4_proto::reason;
 
 use super::consume_print::Printer;
 use super::exec::Commands;
-use super::follow::{Signals, at, patience, reader_gone};
+use super::follow::{Signals, at, reader_gone, retry_timeout};
 use crate::args::Consume;
 use crate::failure::Failure;
 use crate::output;
@@ -75,7 +75,7 @@ async fn print(
         () = signals.stop() => Ok(()),
         failure = printer.broken() => Err(failure),
         () = reader_gone() => Ok(()),
-        ended = watch(z4, &consumer, &activity, consume.idle, Some(patience(z4.timeout))) => Ok(ended?),
+        ended = watch(z4, &consumer, &activity, consume.idle, Some(retry_timeout(z4.timeout))) => Ok(ended?),
     };
     let counts = tokio::select! {
         biased;
@@ -169,14 +169,14 @@ impl Drop for Busy {
 /// Waits until the consumer has ended, or has been connected without a task for `idle`.
 ///
 /// # Errors
-/// If it cannot connect. A host that has answered before may be restarting, so it is tried for as long as `patience` says.
+/// If it cannot connect. A host that has answered before may be restarting, so it is tried for as long as `retry_timeout` says.
 /// One that has never answered is not: nobody wants to wait for a wrong address.
 async fn watch(
     z4: &Session,
     consumer: &Consumer,
     activity: &Activity,
     idle: Option<Duration>,
-    patience: Option<Duration>,
+    retry_timeout: Option<Duration>,
 ) -> Result<(), Error> {
     let (mut connection, mut activity) = (consumer.connection(), activity.subscribe());
     // Since when the streams have been open, or not open.
@@ -200,7 +200,7 @@ async fn watch(
         let (running, changed_at) = *activity.borrow_and_update();
         let idle_until = idle.filter(|_| is_open && running == 0).map(|idle| since.max(changed_at) + idle);
         let give_up =
-            patience.filter(|_| !is_open).map(|longer| since + if known { longer } else { z4.timeout });
+            retry_timeout.filter(|_| !is_open).map(|longer| since + if known { longer } else { z4.timeout });
         tokio::select! {
             biased;
             () = consumer.ended() => return Ok(()),

@@ -18,9 +18,9 @@ use tokio::time::{Instant, sleep};
 use crate::failure::Failure;
 
 /// A host that went away is tried again for this long, or for `--timeout` if that is longer. A restart takes less time.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RETRY_TIMEOUT_MIN: Duration = Duration::from_secs(60);
 /// While there is nothing to print, we check this often whether somebody still reads our output.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// After printing a line, we check this many times in a row whether it was read. Each check takes some microseconds.
 const LINE_GLANCES: u32 = 100;
 /// If the line was not read at once, we check again at this interval, 20 ms in total. If it takes longer, the
@@ -29,14 +29,14 @@ const LINE_LOOK: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000 };
 const LINE_LOOKS_MAX: u32 = 200;
 
 /// Returns how long to try to reconnect to a host that has answered before.
-pub(super) fn patience(timeout: Duration) -> Duration {
-    timeout.max(PATIENCE)
+pub(super) fn retry_timeout(timeout: Duration) -> Duration {
+    timeout.max(RETRY_TIMEOUT_MIN)
 }
 
 /// Waits until nobody reads our output any more.
 pub(super) async fn reader_gone() {
     while !is_gone(Timespec::default()) {
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -15,7 +15,7 @@ use crate::output::{self, is_person, talk, things};
 use crate::session::Session;
 
 /// The time between two questions about the progress.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) async fn drain(z4: &Session, drain: HostDrain) -> Result<(), Failure> {
     let HostDrain { host, no_wait, yes } = drain;
@@ -25,7 +25,7 @@ pub(super) async fn drain(z4: &Session, drain: HostDrain) -> Result<(), Failure>
     let mut left = z4.client.start_draining_host(&host).await?;
     if !no_wait {
         let look = async || {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             z4.client.drain_progress(&host).await
         };
         wait_until_empty(z4, &host, left, look).await?;

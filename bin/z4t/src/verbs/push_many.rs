@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, spawn_blocking};
 use z4_client::{Client, Error, NewTask, TaskId};
 
-use super::follow::{Signals, patience};
+use super::follow::{Signals, retry_timeout};
 use super::push::{payload, template};
 use crate::args::Push;
 use crate::failure::{Failure, code_of};
@@ -158,21 +158,21 @@ impl Work<'_> {
         let request_id = format!("{}/{first}", self.request_id);
         let numbers = lines.iter().map(|(number, _)| *number).collect();
         let tasks = lines.into_iter().map(|(_, line)| self.template.clone().payload(line)).collect();
-        let patience = self.known.then(|| patience(self.z4.timeout));
-        let sending = create(self.z4.client.clone(), self.queue.clone(), tasks, request_id, patience);
+        let retry_timeout = self.known.then(|| retry_timeout(self.z4.timeout));
+        let sending = create(self.z4.client.clone(), self.queue.clone(), tasks, request_id, retry_timeout);
         Sent { end, read, numbers, answer: tokio::spawn(sending) }
     }
 }
 
-/// Creates the tasks of a batch. If the server is down or overloaded, tries again for as long as `patience` says.
+/// Creates the tasks of a batch. If the server is down or overloaded, tries again for as long as `retry_timeout` says.
 async fn create(
     client: Client,
     queue: String,
     tasks: Vec<NewTask>,
     request_id: String,
-    patience: Option<Duration>,
+    retry_timeout: Option<Duration>,
 ) -> Result<Vec<Result<TaskId, Error>>, Error> {
-    let until = Instant::now() + patience.unwrap_or_default();
+    let until = Instant::now() + retry_timeout.unwrap_or_default();
     loop {
         match client.create_batch_once(&queue, tasks.clone(), request_id.clone()).await {
             Err(error) if error.is_retryable() && Instant::now() < until => {

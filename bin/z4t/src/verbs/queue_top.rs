@@ -13,7 +13,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 use z4_client::{Error, ExplainQueueResponse, QueueStats, QueueStatus};
 
-use super::follow::{Signals, patience, reader_gone};
+use super::follow::{Signals, reader_gone, retry_timeout};
 use super::queue_explain;
 use super::queue_list::{Queues, is_late};
 use crate::args::QueueTop;
@@ -26,10 +26,10 @@ use crate::time::{Clock, format_time};
 /// The escape codes that clear the screen of the terminal.
 const CLEAR: &str = "\x1b[H\x1b[2J";
 /// Pause after a failed request, unless the next one is due sooner.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The pause between two requests is at least this many times as long as the last request took, so that `queue
 /// top` does not slow down the server.
-const REST: u32 = 4;
+const PAUSE_FACTOR: u32 = 4;
 
 /// What `queue top` shows in one update.
 struct Screen {
@@ -62,12 +62,12 @@ pub(super) async fn run(z4: &Session, top: QueueTop) -> Result<(), Failure> {
             Ok(screen) => {
                 print(z4, &screen, redraws)?;
                 left = left.map(|left| left - 1);
-                next = (next + top.interval).max(Instant::now() + begun.elapsed() * REST);
-                give_up_at = Some(next + patience(z4.timeout));
+                next = (next + top.interval).max(Instant::now() + begun.elapsed() * PAUSE_FACTOR);
+                give_up_at = Some(next + retry_timeout(z4.timeout));
             }
             Err(error) if error.is_retryable() && give_up_at.is_some_and(|end| Instant::now() < end) => {
                 output::talk(format_args!("{error}; trying again"));
-                next = Instant::now() + top.interval.min(AGAIN);
+                next = Instant::now() + top.interval.min(RETRY_PAUSE);
             }
             Err(error) => return Err(error.into()),
         }

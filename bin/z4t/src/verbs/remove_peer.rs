@@ -17,9 +17,9 @@ use crate::output::{self, is_person, talk, things};
 use crate::session::Session;
 
 /// How long the server may wait for data to move away before it answers a request.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long we try again if the cluster does not answer, unless --timeout is longer.
-const PATIENCE_MIN: Duration = Duration::from_secs(60);
+const TIMEOUT_MIN: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(z4: &Session, remove: HostRemove) -> Result<(), Failure> {
     let HostRemove { host, no_wait, yes } = remove;
@@ -39,7 +39,7 @@ pub(super) async fn run(z4: &Session, remove: HostRemove) -> Result<(), Failure>
     let mut left = z4.client.start_removing_peer(&host, Duration::ZERO).await?;
     if !no_wait {
         let look =
-            async || z4.client.start_removing_peer(&host, LOOK_EVERY.min(z4.timeout / 2)).await.map(Some);
+            async || z4.client.start_removing_peer(&host, POLL_INTERVAL.min(z4.timeout / 2)).await.map(Some);
         wait_until_empty(z4, &host, left, look).await?;
         left = 0;
     }
@@ -78,8 +78,8 @@ pub(super) async fn wait_until_empty(
                 return Err(Failure::Failed(format!("somebody has undrained {host}; keep it running")));
             }
             // There is an election, or we have asked the very host that is being removed.
-            Err(error) if may_pass(error.kind()) && heard.elapsed() < PATIENCE_MIN.max(z4.timeout) => {
-                tokio::time::sleep(LOOK_EVERY).await;
+            Err(error) if may_pass(error.kind()) && heard.elapsed() < TIMEOUT_MIN.max(z4.timeout) => {
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             Err(error) => return Err(error.into()),
         }

@@ -89,7 +89,7 @@ async fn scrub(z4: &Session, shards: &[u32]) -> Result<Vec<ShardVerdict>, Failur
             silent.join(", ")
         )));
     }
-    let until = tokio::time::Instant::now() + z4.given_timeout.unwrap_or(crate::session::PATIENCE);
+    let until = tokio::time::Instant::now() + z4.given_timeout.unwrap_or(crate::session::TIMEOUT);
     loop {
         let verdicts = z4.client.verify_shards(shards).await?;
         let needs_operator = verdicts

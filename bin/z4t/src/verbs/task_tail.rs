@@ -11,7 +11,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use z4_client::{Event, WatchEvents};
 
-use super::follow::{Signals, at, patience, reader_gone};
+use super::follow::{Signals, at, reader_gone, retry_timeout};
 use super::queue_events::{EventJson, Facts, request, what};
 use crate::args::Tail;
 use crate::failure::Failure;
@@ -24,7 +24,7 @@ pub(super) async fn run(z4: &Session, tail: Tail) -> Result<(), Failure> {
     let for_people = !z4.is_json() && (z4.format.is_some() || std::io::stdout().is_terminal());
     let name: Arc<str> = tail.queue.as_str().into();
     let request =
-        WatchEvents { patience: patience(z4.timeout), ..request(tail.queue, tail.which, tail.from) };
+        WatchEvents { patience: retry_timeout(z4.timeout), ..request(tail.queue, tail.which, tail.from) };
     let mut watch = z4.client.watch(request);
     let mut left = tail.count;
     let mut idle_since = Instant::now();

@@ -12,7 +12,7 @@ use crate::output::{self, Column, Table, is_person, things};
 use crate::session::Session;
 
 /// The time between two questions of `can-stop --wait`.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) async fn run(z4: &Session, verb: UpgradeVerb) -> Result<(), Failure> {
     let state = match verb {
@@ -60,7 +60,7 @@ pub(super) async fn can_stop(z4: &Session, host: String, wait: Duration) -> Resu
         {
             break answer?;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     };
     if z4.is_json() {
         output::json(&json!({ "id": host, "can_stop": needed_by.is_empty(), "needed_by": needed_by }))?;

@@ -20,7 +20,7 @@ from z4._lane import Held
 
 Wake = Callable[[], None]
 
-PATIENCE = 10.0
+UNMARK_TIMEOUT = 10.0
 """How many seconds we wait for the server to remove a mark. One shard that is down must not stop all other queues."""
 
 
@@ -63,7 +63,7 @@ class Process:
         if held in self.marks:
             # Its settlement removes the mark.
             self.marks[held].is_taken_back = True
-            self.marks[held].until = now + PATIENCE
+            self.marks[held].until = now + UNMARK_TIMEOUT
         self._changed()
 
     def unmark(self, held: Held) -> None:
@@ -79,7 +79,7 @@ class Process:
             if mark.until <= now:
                 self.unmark(held)
             elif not mark.is_unwanted and not mark.is_taken_back:
-                mark.is_unwanted, mark.until = True, now + PATIENCE
+                mark.is_unwanted, mark.until = True, now + UNMARK_TIMEOUT
                 mark.wake()
         return all(held is but for held in self.marks)
 

@@ -405,11 +405,11 @@ class Lane:
         """How many tasks we have asked for and not received."""
         return self.link.tasks if self.link else 0
 
-    def wet_until(self, patience: float) -> float:
-        """Returns until when the queue seems to have due tasks, if credit may be unanswered for `patience` seconds."""
+    def wet_until(self, timeout: float) -> float:
+        """Returns until when the queue seems to have due tasks, if credit may be unanswered for `timeout` seconds."""
         if not self.link or not self.link.was_full:
             return 0.0
-        return self.link.grants[0][0] + patience if self.link.grants else math.inf
+        return self.link.grants[0][0] + timeout if self.link.grants else math.inf
 
     def ask(self, tasks: int, now: float) -> None:
         """Asks for more tasks, if the number is positive, and for the bytes that they need."""

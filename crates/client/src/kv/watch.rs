@@ -26,7 +26,7 @@ use crate::{Client, Error};
 /// A stream is given up after this long without a message. The server reports its progress every five seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// How long we try to connect again before the caller gets the error.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A live stream of the changes of some keys; see [`Client::kv_watch`].
 #[derive(Debug)]
@@ -64,7 +64,7 @@ impl KeyWatch {
     /// empty. Temporary errors are returned only when they last for a minute.
     pub async fn next(&mut self) -> Result<Vec<Event>, Error> {
         loop {
-            let events = self.advance(PATIENCE).await?;
+            let events = self.advance(TIMEOUT).await?;
             if !events.is_empty() {
                 return Ok(events);
             }
@@ -72,8 +72,8 @@ impl KeyWatch {
     }
 
     /// Gets one response, from whichever host, and returns its events.
-    async fn advance(&mut self, patience: Duration) -> Result<Vec<Event>, Error> {
-        let (until, mut backoff) = (Instant::now() + patience, Backoff::default());
+    async fn advance(&mut self, timeout: Duration) -> Result<Vec<Event>, Error> {
+        let (until, mut backoff) = (Instant::now() + timeout, Backoff::default());
         let mut round = Round::default();
         loop {
             let taken = match timeout(SILENCE_MAX, self.receive()).await {

@@ -11,7 +11,7 @@ use z4_service::{API, Service};
 use crate::door::open;
 
 /// How often we check whether the host is stopping.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A port for `z4t` and the client library. It is bound before the host starts, because the host tells the others its
 /// address.
@@ -64,7 +64,7 @@ impl Listener {
         open(&mut port);
         let stop_with_host = async {
             while !handle.is_stopping() {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             stop.send_replace(true);
         };

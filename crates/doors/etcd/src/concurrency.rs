@@ -33,7 +33,7 @@ use crate::store::{Store, unexpected};
 const LEASE_SECONDS: i64 = 60;
 /// How often a client that waits for its turn checks the line again, even if it has heard of no change. Without
 /// this, it would wait forever if this host was removed.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The place of a client in the line for a lock or an election.
 #[derive(Debug, Clone)]
@@ -100,7 +100,7 @@ pub(crate) async fn wait_in_line(
             leaving.place = None;
         }
     })?;
-    let own = store.ask_patiently(&Question::Range(get)).await?;
+    let own = store.ask_with_retries(&Question::Range(get)).await?;
     let revision = own.revision;
     let has_turn = only_pair(own)?.is_some_and(|pair| pair.created == place.created);
     leaving.place = None;
@@ -131,7 +131,7 @@ async fn wait_for_those_before(
     });
     let mut changes = Changes::new(store, hub);
     loop {
-        let Some(next) = only_pair(store.ask_patiently(&before).await?)? else { return Ok(()) };
+        let Some(next) = only_pair(store.ask_with_retries(&before).await?)? else { return Ok(()) };
         // It may have been deleted before we watched it, so we look again first.
         if !changes.watch(KeyRange::key(next.key)) {
             changes.next().await?;
@@ -232,7 +232,7 @@ impl<'a> Changes<'a> {
     pub(crate) async fn next(&mut self) -> Result<(), Failure> {
         tokio::select! {
             () = self.subscription.filled() => drop(self.subscription.take()),
-            () = sleep(LOOK_EVERY) => {}
+            () = sleep(POLL_INTERVAL) => {}
             () = self.store.service().stopping() => return Err(z4_host::Error::Stopping.into()),
         }
         Ok(())

@@ -130,7 +130,7 @@ async fn send_leaders(
     changes.watch(line(name));
     let mut sent = Revision(0);
     loop {
-        let answer = store.ask_patiently(&first(name)).await?;
+        let answer = store.ask_with_retries(&first(name)).await?;
         let header = store.headers().at(answer.revision);
         if let Some(pair) = only_pair(answer)?.filter(|pair| pair.modified != sent) {
             sent = pair.modified;

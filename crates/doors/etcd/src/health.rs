@@ -21,7 +21,7 @@ use crate::json::{not_allowed, text};
 use crate::store::Store;
 
 /// How long a check waits for the store.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// The checks of each probe. A host whose data is damaged stops, so `data_corruption` passes as long as it answers.
 const PROBES: [(&str, &[&str]); 2] = [
     ("/livez", &["serializable_read"]),
@@ -79,7 +79,7 @@ async fn probe(store: Store, checks: &'static [&'static str], uri: Uri) -> Respo
 }
 
 async fn check(store: &Store, name: &str, is_liveness: bool) -> Result<(), String> {
-    let (store, handle) = (store.clone().within(PATIENCE), store.service().handle());
+    let (store, handle) = (store.clone().within(TIMEOUT), store.service().handle());
     let checked = match name {
         // A host that waits for its cluster, or has no copy of the store, must not be restarted for that.
         "serializable_read" if is_liveness => store.call().read(handle.replicas()).await.map(drop),

@@ -134,7 +134,7 @@ impl Store {
     }
 
     /// Runs a read-only query on the leader. As long as there is no leader, tries again.
-    pub(crate) async fn ask_patiently(&self, question: &Question) -> Result<KvAnswer, Failure> {
+    pub(crate) async fn ask_with_retries(&self, question: &Question) -> Result<KvAnswer, Failure> {
         loop {
             match self.ask(question).await {
                 Err(failure) if failure.kind.is_temporary() && !self.service().is_stopping() => {

@@ -18,7 +18,7 @@ use crate::wire::decode::{Reader, capability};
 use crate::wire::encode::{PAYLOAD_MAX, Packets};
 
 /// The longest wait for a packet.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The bytes of a connection. Tests put TLS here.
 pub(crate) trait Wire: Read + Write + Send {}
@@ -52,7 +52,7 @@ impl Client {
     /// Connects without logging in.
     pub(crate) fn open(address: &str) -> Result<Self> {
         let stream = TcpStream::connect(address).map_err(lost)?;
-        stream.set_nodelay(true).and_then(|()| stream.set_read_timeout(Some(PATIENCE))).map_err(lost)?;
+        stream.set_nodelay(true).and_then(|()| stream.set_read_timeout(Some(TIMEOUT))).map_err(lost)?;
         Ok(Self::over(stream, 0))
     }
 

@@ -29,14 +29,14 @@ use z4_net::{Listener, Protocol, Remote, Stream, Tls};
 pub(crate) const CONNECTIONS_MAX: usize = 128;
 /// A connection is closed if no request was answered within this time. It is longer than any answer takes; a scraper
 /// that comes less often connects again.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Limited {
     inner: Listener,
     tls: Option<Tls>,
     places: Arc<OpenConnections>,
     connections: usize,
-    patience: Duration,
+    timeout: Duration,
     /// Number of connections accepted so far.
     accepted: u64,
     /// How many connections were closed to make room for newer ones.
@@ -104,7 +104,7 @@ impl Connected<IncomingStream<'_, Limited>> for Client {
 pub(crate) struct Connection {
     state: State,
     client: Client,
-    patience: Duration,
+    timeout: Duration,
     /// When the connection is closed, unless we write something before. Reading does not extend this time, because
     /// a client could send one byte at a time.
     end: Pin<Box<Sleep>>,
@@ -112,8 +112,8 @@ pub(crate) struct Connection {
 }
 
 impl Limited {
-    pub(crate) fn new(inner: Listener, tls: Option<Tls>, connections: usize, patience: Duration) -> Self {
-        Self { inner, tls, places: Arc::default(), connections, patience, accepted: 0, closed: 0 }
+    pub(crate) fn new(inner: Listener, tls: Option<Tls>, connections: usize, timeout: Duration) -> Self {
+        Self { inner, tls, places: Arc::default(), connections, timeout, accepted: 0, closed: 0 }
     }
 
     /// Registers a connection. If there are too many, closes the oldest.
@@ -140,7 +140,7 @@ impl axum::serve::Listener for Limited {
     async fn accept(&mut self) -> (Connection, SocketAddr) {
         loop {
             let Some((stream, peer)) = self.inner.accept().await else { continue };
-            let (place, end) = (self.place(peer), Box::pin(sleep(self.patience)));
+            let (place, end) = (self.place(peer), Box::pin(sleep(self.timeout)));
             let tls = self.tls.clone();
             let state = State::Opening(Box::pin(async move {
                 if let Some(tls) = tls {
@@ -150,7 +150,7 @@ impl axum::serve::Listener for Limited {
                 }
             }));
             return (
-                Connection { state, client: Client::default(), patience: self.patience, end, place },
+                Connection { state, client: Client::default(), timeout: self.timeout, end, place },
                 peer,
             );
         }
@@ -183,7 +183,7 @@ impl Connection {
             State::Failed => return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())),
         };
         if self.end.is_elapsed() && Arc::weak_count(&self.client.answering) > 0 {
-            let end = Instant::now() + self.patience;
+            let end = Instant::now() + self.timeout;
             self.end.as_mut().reset(end);
         }
         if poll.is_pending()
@@ -210,7 +210,7 @@ impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let poll = self.in_time(cx, |stream, cx| stream.poll_write(cx, buf));
         if poll.is_ready() {
-            let end = Instant::now() + self.patience;
+            let end = Instant::now() + self.timeout;
             self.end.as_mut().reset(end);
         }
         poll
@@ -247,12 +247,12 @@ mod tests {
     }
 
     /// Starts a server with at most two connections and returns its address.
-    async fn serve(patience: Duration) -> SocketAddr {
+    async fn serve(timeout: Duration) -> SocketAddr {
         let listener = Listener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("bound");
         let router = Router::new().route("/healthz", get(async || "ok\n"));
         // Ends with the runtime of the test.
-        tokio::spawn(async move { axum::serve(Limited::new(listener, None, 2, patience), router).await });
+        tokio::spawn(async move { axum::serve(Limited::new(listener, None, 2, timeout), router).await });
         address
     }
 

@@ -20,7 +20,6 @@ mod tasks;
 
 use std::time::Duration;
 
-use tokio::time::timeout;
 use z4_service::{Reading, Resource, Session, Verb};
 use z4_types::{Failure, Kind, QueueName, reason};
 
@@ -32,17 +31,17 @@ const OTHER: &str = "_other";
 /// Returns the page with all metrics. `more` are those of other doors.
 ///
 /// # Errors
-/// If the caller lacks the verb `monitor`, or the replicas do not answer within `patience`.
+/// If the caller lacks the verb `monitor`, or the replicas do not answer within `timeout`.
 pub(crate) async fn metrics(
     session: &Session,
-    patience: Duration,
+    timeout: Duration,
     more: impl Future<Output = Vec<Reading>>,
 ) -> Result<String, Failure> {
     let (service, handle) = (session.service(), session.call().cluster().inspect()?);
     let read =
         async { Ok::<_, Failure>((session.call().cluster().surveys().await?, handle.replicas().await?)) };
     let silent = |_| Failure::new(Kind::Unavailable, reason::DEADLINE_EXCEEDED, "the replicas do not answer");
-    let (surveys, replicas) = timeout(patience, read).await.map_err(silent)??;
+    let (surveys, replicas) = tokio::time::timeout(timeout, read).await.map_err(silent)??;
     let more = more.await;
 
     // A queue that is really called `_other` would repeat a sample, and Prometheus would drop one of the two.

@@ -24,7 +24,7 @@ use z4_port::HostNames;
 use z4_service::{Reading, Service, Session};
 use z4_types::{Failure, Kind};
 
-use crate::listener::{CONNECTIONS_MAX, Client, Limited, PATIENCE};
+use crate::listener::{CONNECTIONS_MAX, Client, Limited, TIMEOUT};
 use crate::metrics::metrics;
 
 /// How long the driver, the thread that runs all shards, may take to answer. It does so between two rounds of its
@@ -69,7 +69,7 @@ pub async fn serve(
     let end = async move { while ended.changed().await.is_ok() {} };
     let (cut, cutting) = tokio::sync::oneshot::channel::<()>();
     let serving = axum::serve(
-        Limited::new(listener, tls, CONNECTIONS_MAX, PATIENCE),
+        Limited::new(listener, tls, CONNECTIONS_MAX, TIMEOUT),
         router.into_make_service_with_connect_info::<Client>(),
     )
     .with_graceful_shutdown(async move {

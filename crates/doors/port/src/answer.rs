@@ -24,7 +24,7 @@ use z4_proto::status::FailureExt as _;
 use z4_service::{Session, Waiting};
 use z4_types::Failure;
 
-use crate::connections::{Busy, LOOK_AGAIN, Link, Unread};
+use crate::connections::{Busy, Link, POLL_INTERVAL, Unread};
 use crate::counts::End;
 
 /// Answers of up to this size (in bytes) do not count towards the limit for unread answers.
@@ -140,7 +140,7 @@ impl AnswerBody {
             if !self.link.must_wait() {
                 return Poll::Ready(());
             }
-            self.pause = Some(Box::pin(sleep(LOOK_AGAIN)));
+            self.pause = Some(Box::pin(sleep(POLL_INTERVAL)));
         }
     }
 

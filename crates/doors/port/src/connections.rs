@@ -47,7 +47,7 @@ const STUCK_AFTER: Duration = Duration::from_millis(500);
 /// streams. Other calls take milliseconds.
 const LASTING_AFTER: Duration = Duration::from_secs(1);
 /// How long a stream waits before it checks again whether there is memory for its next answer.
-pub(crate) const LOOK_AGAIN: Duration = Duration::from_millis(5);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// How many calls without a login can be open on one connection.
 const STRANGER_CALLS_MAX: usize = 8;
@@ -289,7 +289,7 @@ impl Link {
     /// Waits until there is memory for more answers.
     pub async fn room(&self) {
         while self.must_wait() {
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

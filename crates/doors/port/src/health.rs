@@ -12,7 +12,7 @@ use crate::login::Needs;
 use crate::port::Port;
 
 /// How often we check whether all shards have leaders.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The largest request for health checks or reflection, bytes. Such requests are short.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 
@@ -70,7 +70,7 @@ impl Health {
             if stops {
                 return;
             }
-            drop(tokio::time::timeout(LOOK_EVERY, service.stopping()).await);
+            drop(tokio::time::timeout(POLL_INTERVAL, service.stopping()).await);
         }
     }
 

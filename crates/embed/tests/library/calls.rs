@@ -8,7 +8,7 @@ use z4_embed::{
     Apply, At, Batch, Bytes, Context, Error, Fault, Handle, HostId, Index, Json, Kind, Lead, Machines,
     Millis, Outcome, Placement, Read, RequestId, Shard, ShardId, ShardWatch, Store, Table, Time, Typed,
 };
-use z4_testkit::{PATIENCE, until};
+use z4_testkit::{TIMEOUT, until};
 use z4_testkit_hosts::Hosts;
 
 /// Counts its commands. The answer and the event are the new count; a long command is its own event.
@@ -89,11 +89,7 @@ impl Cluster {
                     hosts[at].config.clone().with_join(registry.members().map(|member| &member.address));
             }
             hosts[at].start_as_library().await;
-            hosts[at]
-                .host()
-                .wait_until_settled(ShardId(0), PATIENCE)
-                .await
-                .expect("the registry is in place");
+            hosts[at].host().wait_until_settled(ShardId(0), TIMEOUT).await.expect("the registry is in place");
             until("the registry knows the kinds of all hosts", async || {
                 hosts[0]
                     .host()
@@ -111,7 +107,7 @@ impl Cluster {
         let placement =
             hosts.iter().fold(Placement::new().voters(hosts.len() as u32), |all, host| all.pin(*host));
         let created = self.host(0).create_shard("count", "count", placement).await.expect("creates");
-        self.host(0).wait_until_settled(created.id(), PATIENCE).await.expect("is placed");
+        self.host(0).wait_until_settled(created.id(), TIMEOUT).await.expect("is placed");
         self.host(self.hosts.len() - 1).shard("count").await.expect("exists")
     }
 
@@ -126,7 +122,7 @@ fn number(bytes: &[u8]) -> u64 {
 }
 
 async fn next(watch: &mut ShardWatch) -> Vec<u64> {
-    let events = timeout(PATIENCE, watch.next()).await.expect("events arrive").expect("watches");
+    let events = timeout(TIMEOUT, watch.next()).await.expect("events arrive").expect("watches");
     events.items.iter().map(|event| number(event)).collect()
 }
 
@@ -177,7 +173,7 @@ async fn a_watcher_continues_after_the_only_replica_has_moved() {
     assert_eq!(next(&mut watch).await, [1]);
     shard.propose("add").await.expect("proposes");
     host.move_replica(shard.id(), &HostId("a".into()), &HostId("b".into())).await.expect("moves");
-    host.wait_until_settled(shard.id(), PATIENCE).await.expect("has moved");
+    host.wait_until_settled(shard.id(), TIMEOUT).await.expect("has moved");
     assert_eq!(shard.query("where").await.expect("answers").bytes, "b");
     shard.propose("add").await.expect("proposes");
     assert_eq!([next(&mut watch).await, next(&mut watch).await], [[2], [3]]);
@@ -192,7 +188,7 @@ async fn a_watcher_on_a_learner_that_is_cut_off_does_not_believe_that_nothing_ha
     let mut cluster = Cluster::start(2).await;
     let (shard, host) = (cluster.count_on(&["a"]).await, cluster.host(1));
     host.create_replica(shard.id(), &HostId("b".into()), true).await.expect("is created");
-    host.wait_until_settled(shard.id(), PATIENCE).await.expect("has its copy");
+    host.wait_until_settled(shard.id(), TIMEOUT).await.expect("has its copy");
     let index = shard.propose("add").await.expect("proposes").index;
     until("the learner has the entry", || async {
         cluster.hosts[1].host().query_stale(shard.id(), "", index).await.ok()
@@ -201,7 +197,7 @@ async fn a_watcher_on_a_learner_that_is_cut_off_does_not_believe_that_nothing_ha
     cluster.stop(b"a");
     let mut watch = shard.watch(Index(0));
     assert_eq!(next(&mut watch).await, [1], "the learner tells what it has");
-    let error = timeout(PATIENCE, watch.next()).await.expect("ends").expect_err("no voter answers");
+    let error = timeout(TIMEOUT, watch.next()).await.expect("ends").expect_err("no voter answers");
     assert!(matches!(error, Error::ShardUnavailable { .. }), "{error}");
 }
 

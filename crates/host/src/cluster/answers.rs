@@ -8,7 +8,7 @@ use z4_registry::{Command, Refusal, Registry};
 use z4_transport::{Arrival, Boxed, Handler, Identity, Purpose, Reason};
 use z4_types::{ClusterId, HostId, Kind, ShardId, ShardKind};
 
-use super::{ASK, Cluster};
+use super::{Cluster, QUESTION_TIMEOUT};
 use crate::error::Error;
 use crate::questions::{
     DiskReport, Elsewhere, Greeting, Leaders, MachineCall, OfShard, PeerAnswer, Question, read_registry,
@@ -192,7 +192,7 @@ impl Cluster {
     /// # Errors
     /// The text for the other host, with what to do.
     async fn reach(&self, host: &Identity, address: &str) -> Result<Greeting, String> {
-        let found = match self.ask(address, Some(&host.host), Question::Greet(()), ASK).await {
+        let found = match self.ask(address, Some(&host.host), Question::Greet(()), QUESTION_TIMEOUT).await {
             Ok((found, PeerAnswer::Greeting(greeting))) if found.instance == host.instance => {
                 return Ok(greeting);
             }

@@ -11,14 +11,14 @@ use z4_registry::{Command, Registry};
 use z4_transport::Identity;
 use z4_types::{HostId, Kind, ShardKind};
 
-use super::{ANSWER, ASK, Cluster};
+use super::{CHANGE_TIMEOUT, Cluster, QUESTION_TIMEOUT};
 use crate::error::Error;
 use crate::questions::{Greeting, PeerAnswer, Question};
 
 use crate::registry_shard::{self, SHARD};
 
 /// How long to wait before checking again whether a change has taken effect.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a call that changes the registry waits until this host's own copy shows the change, nanoseconds. After
 /// that, the call returns anyway.
 const SEEN_NS: u64 = 3_000_000_000;
@@ -69,7 +69,7 @@ impl Cluster {
     }
 
     /// Adds the host at `address` to the cluster. That host must have the name `host`. If it does not answer, asks
-    /// again until `patience` has passed. `signed` adds the user to the command.
+    /// again until `timeout` has passed. `signed` adds the user to the command.
     ///
     /// # Errors
     /// `Peer` if there is no such host at this address. Otherwise as [`crate::Handle::change`].
@@ -77,14 +77,14 @@ impl Cluster {
         &self,
         host: HostId,
         address: String,
-        patience: Duration,
+        timeout: Duration,
         signed: impl Fn(Command) -> Command,
     ) -> Result<(), Error> {
         if !self.identity().is_member() {
             return Err(Error::NotJoined);
         }
         let until =
-            self.clock.monotonic_ns().saturating_add(u64::try_from(patience.as_nanos()).unwrap_or(u64::MAX));
+            self.clock.monotonic_ns().saturating_add(u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX));
         let (found, greeting) = self.greet_until(&host, &address, until).await?;
         let own = self.identity();
         if greeting.member && found.cluster != own.cluster {
@@ -115,9 +115,12 @@ impl Cluster {
             Error::Peer(Kind::Unavailable, text)
         })?;
         loop {
-            match self.ask(&address, Some(&host), Question::Adopt(registry.encode().into()), ANSWER).await {
+            match self
+                .ask(&address, Some(&host), Question::Adopt(registry.encode().into()), CHANGE_TIMEOUT)
+                .await
+            {
                 Err(error) if error.kind() == Kind::Unavailable && self.clock.monotonic_ns() < until => {
-                    sleep(LOOK_AGAIN).await
+                    sleep(POLL_INTERVAL).await
                 }
                 answer => return answer.map(drop),
             }
@@ -133,8 +136,9 @@ impl Cluster {
     ) -> Result<(Identity, Greeting), Error> {
         loop {
             let left = Duration::from_nanos(until.saturating_sub(self.clock.monotonic_ns()));
-            let answer =
-                self.ask(address, Some(host), Question::Greet(()), ASK.min(left.max(LOOK_AGAIN))).await;
+            let answer = self
+                .ask(address, Some(host), Question::Greet(()), QUESTION_TIMEOUT.min(left.max(POLL_INTERVAL)))
+                .await;
             let error = match answer {
                 Ok((found, PeerAnswer::Greeting(greeting))) => return Ok((found, greeting)),
 
@@ -150,10 +154,10 @@ impl Cluster {
                 Err(error) => error,
             };
             // A greeting changes nothing. So it can also be repeated if the answer was lost.
-            if !error.kind().is_temporary() || left <= LOOK_AGAIN {
+            if !error.kind().is_temporary() || left <= POLL_INTERVAL {
                 return Err(error);
             }
-            sleep(LOOK_AGAIN).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 

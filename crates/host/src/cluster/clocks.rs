@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::task::JoinSet;
 use z4_types::{HostId, Millis};
 
-use super::{ASK, Cluster};
+use super::{Cluster, QUESTION_TIMEOUT};
 use crate::clocks::{Clocks, Exchange, News, PeerClock};
 use crate::questions::{PeerAnswer, Question};
 
@@ -87,7 +87,7 @@ impl Cluster {
 
     async fn exchange(&self, host: &HostId, address: &str) -> Option<Exchange> {
         let question = Question::Clock(()).into_bytes();
-        let answer = self.transport().ok()?.ask(address, Some(host), question, ASK).await.ok();
+        let answer = self.transport().ok()?.ask(address, Some(host), question, QUESTION_TIMEOUT).await.ok();
         // The clocks are read first, because any delay before that would look like a difference between the clocks.
         let (ours, at_ns) = (self.clock.wall(), self.clock.monotonic_ns());
         self.router.routes().measured(host, answer.as_ref().map(|answer| answer.took));

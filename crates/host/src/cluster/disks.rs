@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use z4_multiraft::Fullness;
 use z4_types::HostId;
 
-use super::{ASK, Cluster};
+use super::{Cluster, QUESTION_TIMEOUT};
 use crate::disks::{HANGING_MAX, Hanging, HostDisk, for_most, too_full};
 use crate::machine::HostMachine;
 use crate::questions::{PeerAnswer, Question};
@@ -80,7 +80,7 @@ impl Cluster {
             let this = Arc::clone(self);
             asked.spawn(async move {
                 if let Ok((_, PeerAnswer::Disk(report))) =
-                    this.ask(&address, Some(&host), Question::Disk(()), ASK).await
+                    this.ask(&address, Some(&host), Question::Disk(()), QUESTION_TIMEOUT).await
                     && let Some(fullness) = Fullness::from_number(report.fullness as u8)
                 {
                     let now = this.clock.monotonic_ns();

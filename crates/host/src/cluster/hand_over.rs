@@ -9,12 +9,12 @@ use tokio::time::{sleep, timeout};
 use z4_registry::Refusal;
 use z4_types::{HostId, Kind, ShardId};
 
-use super::{ASK, Cluster};
+use super::{Cluster, QUESTION_TIMEOUT};
 use crate::error::Error;
 use crate::questions::{PeerAnswer, Question};
 
 /// How long the new leader has to take over. This is enough for several attempts.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -33,7 +33,7 @@ impl Cluster {
                     let answer = if host.id == self.config.host {
                         self.hand_over(shard, replica)
                     } else {
-                        self.ask(&host.address, Some(&host.id), question.clone(), ASK)
+                        self.ask(&host.address, Some(&host.id), question.clone(), QUESTION_TIMEOUT)
                             .await
                             .map(|(_, answer)| answer)
                     };
@@ -44,7 +44,7 @@ impl Cluster {
                 sleep(PAUSE).await;
             }
         };
-        timeout(PATIENCE, asking).await.map_err(|_| {
+        timeout(TIMEOUT, asking).await.map_err(|_| {
             let text =
                 format!("host {to} has not taken over shard {shard}; check that it runs and has caught up");
             Error::Peer(Kind::Unavailable, text)

@@ -14,13 +14,13 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use z4_registry::{Command, Host, Registry};
 
-use super::{ASK, Cluster};
+use super::{Cluster, QUESTION_TIMEOUT};
 use crate::error::Error;
 use crate::questions::{Greeting, PeerAnswer, Question};
 use crate::registry_shard::SHARD;
 
 /// How long one attempt to add a host may take. If it fails, there will be another one.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 fn is_missed(host: &Host) -> bool {
     host.is_member() && host.instance != 0 && !host.is_up()
@@ -35,12 +35,12 @@ impl Cluster {
         }
         for invited in self.registry().invited.clone() {
             // It has probably not started yet.
-            let Ok((found, _)) = self.ask(&invited.address, None, Question::Greet(()), ASK).await else {
+            let Ok((found, _)) =
+                self.ask(&invited.address, None, Question::Greet(()), QUESTION_TIMEOUT).await
+            else {
                 continue;
             };
-            match self
-                .add_peer(found.host.clone(), invited.address.clone(), PATIENCE, |command| command)
-                .await
+            match self.add_peer(found.host.clone(), invited.address.clone(), TIMEOUT, |command| command).await
             {
                 Ok(()) => {
                     tracing::info!(host = %found.host, address = invited.address, "an invited host has joined")
@@ -66,11 +66,11 @@ impl Cluster {
     }
 
     async fn add_if_empty(self: Arc<Self>, Host { id: host, address, .. }: Host) {
-        let answer = self.ask(&address, Some(&host), Question::Greet(()), ASK).await;
+        let answer = self.ask(&address, Some(&host), Question::Greet(()), QUESTION_TIMEOUT).await;
         let is_empty = matches!(answer, Ok((_, PeerAnswer::Greeting(Greeting { member: false, .. }))));
         // An operator may have removed the host while we waited.
         if is_empty && self.registry().host(&host).is_some_and(is_missed) {
-            match self.add_peer(host.clone(), address, PATIENCE, |command| command).await {
+            match self.add_peer(host.clone(), address, TIMEOUT, |command| command).await {
                 Ok(()) => tracing::info!(%host, "a host with an empty disk has joined again"),
                 Err(error) => tracing::warn!(%host, %error, "a host with an empty disk cannot join again"),
             }

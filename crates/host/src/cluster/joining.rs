@@ -30,7 +30,7 @@ use tokio::time::sleep;
 use z4_registry::Registry;
 use z4_types::{HostId, Kind};
 
-use super::{ANSWER, ASK, Cluster};
+use super::{CHANGE_TIMEOUT, Cluster, QUESTION_TIMEOUT};
 use crate::error::Error;
 use crate::questions::{Greeting, PeerAnswer, Question, read_registry};
 
@@ -111,7 +111,7 @@ impl Cluster {
         {
             let (this, host, address) = (Arc::clone(self), host.clone(), address.clone());
             asked.spawn(async move {
-                let answer = this.ask(&address, Some(&host), Question::Greet(()), ASK).await;
+                let answer = this.ask(&address, Some(&host), Question::Greet(()), QUESTION_TIMEOUT).await;
                 (host, address, answer)
             });
         }
@@ -188,7 +188,7 @@ impl Cluster {
         let (mut address, mut expects) = (address.to_owned(), None);
         for _ in 0..HOPS_MAX {
             let question = Question::Join(self.config.advertise.clone());
-            let (from, answer) = self.ask(&address, expects.as_ref(), question, ANSWER).await?;
+            let (from, answer) = self.ask(&address, expects.as_ref(), question, CHANGE_TIMEOUT).await?;
             match answer {
                 PeerAnswer::Registry(registry) => {
                     return self.become_member(read_registry(&registry)?, false).await;

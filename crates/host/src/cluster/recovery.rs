@@ -15,7 +15,7 @@ use z4_registry::{Command, Registry};
 use z4_types::{HostId, ShardId};
 
 use super::replicas::blocking;
-use super::{ASK, Cluster};
+use super::{Cluster, QUESTION_TIMEOUT};
 use crate::questions::Question;
 use crate::records::Local;
 use crate::{Error, Fenced};
@@ -117,7 +117,7 @@ impl Cluster {
         addresses.extend(self.config.join.iter().filter(|_| peers.keys().any(is_sought)));
         for (this, address) in addresses.into_iter().map(|address| (Arc::clone(self), address.clone())) {
             greetings.spawn(async move {
-                Some((this.ask(&address, None, Question::Greet(()), ASK).await.ok()?.0, address))
+                Some((this.ask(&address, None, Question::Greet(()), QUESTION_TIMEOUT).await.ok()?.0, address))
             });
         }
         for (peer, address) in greetings.join_all().await.into_iter().flatten() {
@@ -160,7 +160,7 @@ impl Cluster {
         let Some(address) = self.registry().host(host).map(|host| self.router.address(host)) else {
             return false;
         };
-        self.ask(&address, Some(host), Question::Greet(()), ASK)
+        self.ask(&address, Some(host), Question::Greet(()), QUESTION_TIMEOUT)
             .await
             .is_ok_and(|(peer, _)| self.vet(&peer).is_ok())
     }

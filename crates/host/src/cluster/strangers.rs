@@ -28,7 +28,7 @@ use z4_registry::Registry;
 use z4_transport::{Identity, Reason, Refusal};
 use z4_types::HostId;
 
-use super::{ASK, Cluster};
+use super::{Cluster, QUESTION_TIMEOUT};
 use crate::questions::{PeerAnswer, Question, read_registry};
 
 /// How many unknown hosts are asked for their registries at the same time.
@@ -143,7 +143,8 @@ impl Cluster {
     }
 
     async fn look_at_registry_of(&self, peer: &Identity) {
-        let answer = self.ask(&peer.address, Some(&peer.host), Question::Registry(()), ASK).await;
+        let answer =
+            self.ask(&peer.address, Some(&peer.host), Question::Registry(()), QUESTION_TIMEOUT).await;
         let Ok((_, PeerAnswer::Registry(shown))) = answer else { return };
         let Ok(shown) = read_registry(&shown) else { return };
         if shown.admit(&peer.host, peer.instance).is_ok() && shown.continues(&self.registry()) {

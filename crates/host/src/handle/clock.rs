@@ -16,7 +16,7 @@ use crate::machine::HostMachine;
 /// How far a clock can be moved in all: a hundred years. Its nanoseconds would overflow after 584.
 const MOVED_MAX: Duration = Duration::from_secs(36_525 * 86_400);
 /// How often we check whether the shards have caught up.
-const LOOK_AGAIN: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Handle {
     /// Lets `span` pass at once. [`Handle::caught_up`] waits for the effects.
@@ -50,7 +50,7 @@ impl Handle {
     /// `Stopping`.
     pub async fn caught_up(&self) -> Result<(), Error> {
         while self.router().local.look(|driver| driver.is_writing() || driver.idle_ns() == 0).await? {
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

@@ -52,13 +52,13 @@ impl Handle {
     }
 
     /// Adds the host `host`, which waits at `address` (host:port for other hosts). If the host is a member
-    /// already, nothing changes. If it does not answer, asks again until `patience` has passed.
+    /// already, nothing changes. If it does not answer, asks again until `timeout` has passed.
     ///
     /// # Errors
     /// `NoPeerPort`; `Peer` if no such host answers there; otherwise as [`Handle::change`].
-    pub async fn add_peer(&self, host: HostId, address: String, patience: Duration) -> Result<(), Error> {
+    pub async fn add_peer(&self, host: HostId, address: String, timeout: Duration) -> Result<(), Error> {
         self.refuse_if_idle()?;
-        self.cluster()?.add_peer(host, address, patience, |command| self.signed(command)).await
+        self.cluster()?.add_peer(host, address, timeout, |command| self.signed(command)).await
     }
 
     /// Lets the host at `address` (host:port for other hosts) join when it starts, under whatever name it has. A `learner`

@@ -12,7 +12,7 @@ use z4_types::{ShardId, ShardKind, Term};
 use super::Handle;
 
 /// How often we check which shards this host leads, and whether the registry has changed.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What a job of [`Handle::while_leading`] gets.
 #[derive(Debug)]
@@ -67,7 +67,7 @@ impl Handle {
                 }
                 before.values().for_each(AbortHandle::abort);
                 while jobs.try_join_next().is_some() {}
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         });
     }

@@ -41,7 +41,7 @@ impl Handle {
     ///   be kept.
     /// - `Peer`: an error from the host that leads the shard.
     pub async fn propose(&self, shard: ShardId, request: impl Into<Request> + Send) -> Result<Answer, Error> {
-        self.router().propose_patiently(shard, request.into()).await
+        self.router().propose_with_retries(shard, request.into()).await
     }
 
     /// Asks the state machine of a shard. The read is linearizable: the answer includes every command that was answered
@@ -50,7 +50,7 @@ impl Handle {
     /// # Errors
     /// As [`Handle::propose`], but never `Unknown`. `Storage` if a read that takes long fails.
     pub async fn query(&self, shard: ShardId, question: impl Into<Bytes> + Send) -> Result<Answer, Error> {
-        self.router().query_patiently(shard, question.into()).await
+        self.router().query_with_retries(shard, question.into()).await
     }
 
     /// Asks the replica on this host. This works without a leader, but the answer can be old. The replica must

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use z4_registry::{Command, Placement, Refusal, Registry};
 use z4_types::{HostId, Kind, ShardId, ShardKind};
 
@@ -16,7 +16,7 @@ use super::Handle;
 use crate::error::Error;
 
 /// How often a call that waits looks at this host's registry.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a new shard waits for hosts that have not told their tags and kinds yet. In a new cluster that takes an
 /// election. A host that does not start at all is missing after ten seconds, which ends the wait too.
 const ANNOUNCE_WAIT: Duration = Duration::from_secs(5);
@@ -56,21 +56,21 @@ impl Handle {
     /// Waits until the Raft group of `shard` really has the members that the registry wants, and they have its data.
     ///
     /// # Errors
-    /// `NoSuchShard`; `Stopping`; `Peer` with what is still missing when `patience` has passed. The move goes on then.
-    pub async fn wait_until_settled(&self, shard: ShardId, patience: Duration) -> Result<(), Error> {
+    /// `NoSuchShard`; `Stopping`; `Peer` with what is still missing when `timeout` has passed. The move goes on then.
+    pub async fn wait_until_settled(&self, shard: ShardId, timeout: Duration) -> Result<(), Error> {
         // This host's copy can be far behind, and still show the shard as it was before a move began.
         let newest = self.newest_registry().await?.sequence;
         let is_over = |registry: &Registry| {
             registry.sequence >= newest && registry.shard(shard).is_none_or(|shard| registry.is_placed(shard))
         };
-        let is_over = self.wait_for_registry(patience, is_over).await?;
+        let is_over = self.wait_for_registry(timeout, is_over).await?;
         let registry = self.registry();
         let shard = registry.shard(shard).ok_or(Error::NoSuchShard(shard))?;
         if is_over {
             return Ok(());
         }
         let moving = shard.replicas.iter().filter(|replica| replica.observed != Some(replica.role));
-        let mut parts = vec![format!("{shard} has not settled after {patience:?}")];
+        let mut parts = vec![format!("{shard} has not settled after {timeout:?}")];
         parts.extend(
             moving.map(|replica| format!("the {} replica on {} is not done", replica.role, replica.host)),
         );
@@ -101,22 +101,22 @@ impl Handle {
         Ok(())
     }
 
-    /// Waits until `holds` is true for this host's registry. Returns false if `patience` passes first.
+    /// Waits until `holds` is true for this host's registry. Returns false if `timeout` passes first.
     ///
     /// # Errors
     /// `Stopping`, `Removed`.
     pub async fn wait_for_registry(
         &self,
-        patience: Duration,
+        timeout: Duration,
         holds: impl Fn(&Registry) -> bool + Sync,
     ) -> Result<bool, Error> {
         let waiting = async {
             while !holds(&self.registry()) {
                 self.refuse_if_idle()?;
-                sleep(LOOK_AGAIN).await;
+                sleep(POLL_INTERVAL).await;
             }
             Ok(true)
         };
-        timeout(patience, waiting).await.unwrap_or(Ok(false))
+        tokio::time::timeout(timeout, waiting).await.unwrap_or(Ok(false))
     }
 }

@@ -107,12 +107,12 @@ impl Router {
     /// # Errors
     /// `Registry` if the change was refused. `Unknown` if it may have been made. Otherwise nothing was changed.
     pub(crate) async fn change(self: &Arc<Self>, command: &Command) -> Result<(), Error> {
-        let answer = self.propose_patiently(SHARD, registry_shard::request(command)).await?;
+        let answer = self.propose_with_retries(SHARD, registry_shard::request(command)).await?;
         registry_shard::read_answer(&answer.bytes)
     }
 
     /// Does the work of [`crate::Handle::propose`].
-    pub(crate) async fn propose_patiently(
+    pub(crate) async fn propose_with_retries(
         self: &Arc<Self>,
         shard: ShardId,
         request: Request,
@@ -122,7 +122,7 @@ impl Router {
     }
 
     /// Does the work of [`crate::Handle::query`].
-    pub(crate) async fn query_patiently(
+    pub(crate) async fn query_with_retries(
         self: &Arc<Self>,
         shard: ShardId,
         question: Bytes,

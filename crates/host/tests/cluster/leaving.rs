@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use z4_testkit::{PATIENCE, until};
+use z4_testkit::{TIMEOUT, until};
 use z4_testkit_hosts::{Hosts, TestHost};
 use z4_types::{HostId, Kind};
 
@@ -20,7 +20,7 @@ async fn pair() -> Machines {
     let (b, at_b) = (machines.all[1].id(), machines.all[1].peer.address());
     machines.all[0]
         .handle()
-        .add_peer(b, at_b, PATIENCE)
+        .add_peer(b, at_b, TIMEOUT)
         .await
         .expect("a host can be added right after its start");
     machines.have_voters(2).await;

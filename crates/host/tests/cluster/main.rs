@@ -18,7 +18,7 @@ use z4_service::{Listing, Session, Timing};
 use z4_task_shard::{ScheduleChange, SchedulePause};
 use z4_tasks::command::{NewTask, SetMode};
 use z4_tasks::{ListFilter, Overlap, ScheduleInfo, SchedulePatch, Settings, SlotFate};
-use z4_testkit::{PATIENCE, until};
+use z4_testkit::{TIMEOUT, until};
 use z4_testkit_hosts::Hosts;
 use z4_types::{BucketId, HostId, Kind, QueueName, ShardId, ShardKind, reason};
 
@@ -222,12 +222,12 @@ async fn a_cluster_grows_from_one_host_to_three_and_shrinks_again() {
     assert!(!waiting.is_joined());
     assert_eq!(refusal(&machines.all[1]).await.as_deref(), Some(reason::NOT_JOINED));
     let wrong = first
-        .add_peer(HostId("x".into()), at_b.clone(), PATIENCE)
+        .add_peer(HostId("x".into()), at_b.clone(), TIMEOUT)
         .await
         .expect_err("the host at this address is b, not x");
     assert_eq!(wrong.kind(), Kind::Invalid, "{wrong}");
-    first.add_peer(b.clone(), at_b.clone(), PATIENCE).await.expect("is added");
-    first.add_peer(b.clone(), at_b.clone(), PATIENCE).await.expect("adding it again changes nothing");
+    first.add_peer(b.clone(), at_b.clone(), TIMEOUT).await.expect("is added");
+    first.add_peer(b.clone(), at_b.clone(), TIMEOUT).await.expect("adding it again changes nothing");
     machines.have_voters(2).await;
     assert!(waiting.is_joined());
 

@@ -108,7 +108,7 @@ async fn replicas_are_changed_by_hand_from_a_host_that_has_none() {
         machines.all.iter().partition(|each| registry.replica_on(shard, &each.id()).is_some());
     let (handle, old, new) = (with[0].handle(), with[0].id(), without[0].id());
     let has = async |voters, learners| {
-        handle.wait_until_settled(shard, PATIENCE).await.expect("settles");
+        handle.wait_until_settled(shard, TIMEOUT).await.expect("settles");
         until("the Raft group has these members", || async {
             let replicas = with[1].handle().replicas().await.ok()?;
             let members = &replicas.iter().find(|status| status.shard == shard)?.membership;
@@ -139,7 +139,7 @@ async fn replicas_are_changed_by_hand_from_a_host_that_has_none() {
         .tag_host(&new, parse_tags("reads=yes").expect("a tag"), Vec::new())
         .await
         .expect("is tagged");
-    handle.wait_until_settled(shard, PATIENCE).await.expect("settles");
+    handle.wait_until_settled(shard, TIMEOUT).await.expect("settles");
     assert!(handle.registry().replica_on(shard, &new).is_some());
     match_the_registry(&machines, shard).await;
 }

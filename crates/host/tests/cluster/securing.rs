@@ -1,7 +1,7 @@
 //! Clusters with a secret, and a cluster that is given one while it runs.
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use z4_testkit::{PATIENCE, until};
+use z4_testkit::{TIMEOUT, until};
 use z4_testkit_hosts::{Hosts, TestHost};
 use z4_transport::{Config, Identity};
 
@@ -27,7 +27,7 @@ async fn ask_as(name: &str, like: Option<&TestHost>, host: &TestHost) -> Option<
         address: "a:1".into(),
     };
     let config = Config { tls: like.and_then(|like| like.config.tls.clone()), ..Config::new(identity, 0) };
-    z4_transport::ask(&config, &host.peer.address(), None, Default::default(), PATIENCE)
+    z4_transport::ask(&config, &host.peer.address(), None, Default::default(), TIMEOUT)
         .await
         .err()
         .map(|error| error.to_string())
@@ -66,7 +66,7 @@ async fn a_host_must_use_the_name_in_its_certificate_and_idle_strangers_do_not_l
     let hosts = Hosts::new(2).secured().form();
     let mut strangers = Vec::new();
     for _ in 0..600 {
-        let mut stranger = z4_net::dial(&hosts[0].peer.address(), PATIENCE).await.expect("connects");
+        let mut stranger = z4_net::dial(&hosts[0].peer.address(), TIMEOUT).await.expect("connects");
         stranger.write_all(&[22, 3, 1]).await.expect("begins a handshake");
         strangers.push(stranger);
     }

@@ -30,7 +30,7 @@ use crate::snapshot::{RepairDone, RepairWork};
 /// How long to wait for lower offers when there is one.
 const OFFERS_TICKS: u32 = 8;
 /// A round fails after this long without progress.
-const PATIENCE_TICKS: u32 = 40;
+const TIMEOUT_TICKS: u32 = 40;
 /// The rest after the first round that has failed. It doubles, up to ten minutes, or a few seconds if the replica is stuck.
 const REST_TICKS: u32 = 20;
 const REST_TICKS_MAX: u32 = 6_000;
@@ -226,7 +226,7 @@ impl<M: StateMachine> Replica<M> {
             if std::mem::replace(&mut round.seen, applied) == applied { round.quiet + 1 } else { 0 };
         round.offers.retain(|_, index| *index == Index(0) || (least..=most).contains(index));
         round.target.take_if(|target| *target < applied);
-        let (has_all, is_late) = (round.offers.len() >= others, round.quiet > PATIENCE_TICKS);
+        let (has_all, is_late) = (round.offers.len() >= others, round.quiet > TIMEOUT_TICKS);
         match round.target {
             None if has_all || round.quiet >= OFFERS_TICKS => {
                 round.target = round.offers.values().copied().filter(|index| *index > Index(0)).min();

@@ -50,12 +50,12 @@ impl Pool {
         self.call_thread(state);
     }
 
-    /// Waits until all jobs have ended, but not longer than `patience`.
-    pub(crate) fn close(&self, patience: Duration) {
+    /// Waits until all jobs have ended, but not longer than `timeout`.
+    pub(crate) fn close(&self, timeout: Duration) {
         let mut state = self.state();
         state.is_closed = true;
         self.has_jobs.notify_all();
-        let waited = self.has_ended.wait_timeout_while(state, patience, |state| state.threads > 0);
+        let waited = self.has_ended.wait_timeout_while(state, timeout, |state| state.threads > 0);
         let threads = waited.unwrap_or_else(PoisonError::into_inner).0.threads;
         if threads > 0 {
             tracing::warn!(threads, "some state machines have not returned; the host stops without them");

@@ -8,7 +8,7 @@ use rcgen::{
 use super::*;
 use crate::{ClientTls, Files, Listener, Secret, Source};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const YEAR: u64 = 365 * 86_400;
 
 fn secrets(all: &[&Secret]) -> Source {
@@ -71,14 +71,14 @@ async fn peers(a: &Tls, b: &Tls) -> Ends {
     connect(
         "127.0.0.1",
         async |stream| a.accept_host(stream).await,
-        async |at| b.dial_host(at, PATIENCE).await,
+        async |at| b.dial_host(at, TIMEOUT).await,
     )
     .await
 }
 
 async fn client_at(machine: &str, host: &Tls, client: &ClientTls) -> Ends {
     let accept = async |stream| host.accept_client(stream, Protocol::Http).await;
-    connect(machine, accept, async |at| client.dial(at, &[b"h2"], PATIENCE).await).await
+    connect(machine, accept, async |at| client.dial(at, &[b"h2"], TIMEOUT).await).await
 }
 
 /// Returns what a client has proved, or the errors of both sides.
@@ -174,7 +174,7 @@ async fn the_certificate_of_a_client_is_never_that_of_a_host() {
         let hashes = host.ca_hashes().into_iter().chain([secret.ca_hash()]).collect();
         let client = ClientTls { hashes, certificate: Some(certificate), ..ClientTls::default() };
         assert!(matches!(outcome(client_at("localhost", host, &client).await), Ok(Proof::User(_))));
-        let dial = async |at: &str| client.dial(at, &[b"z4-peer"], PATIENCE).await;
+        let dial = async |at: &str| client.dial(at, &[b"z4-peer"], TIMEOUT).await;
         let (accepted, dialled) =
             connect("localhost", async |stream| host.accept_host(stream).await, dial).await;
         assert!(dialled.is_ok() && accepted.is_err());
@@ -257,7 +257,7 @@ async fn hosts_without_tls_are_accepted_only_while_that_is_allowed() {
     let a = Tls::open(config).expect("is valid");
     let plain = async || {
         let greet = async |at: &str| {
-            let mut stream = dial(at, PATIENCE).await?;
+            let mut stream = dial(at, TIMEOUT).await?;
             stream.write_all(b"hello").await.map(|()| stream).map_err(Error::Unreachable)
         };
         connect("127.0.0.1", async |stream| a.accept_host(stream).await, greet).await

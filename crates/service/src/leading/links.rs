@@ -20,10 +20,10 @@ use crate::session::Session;
 use crate::step::{Proposal, outcome};
 
 /// How long one step can take. After that its leader may be frozen, so the step is sent again to whoever leads then.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a create waits for its links. This is enough for an election, and less than the usual deadline of a call.
-const LINKS_PATIENCE: Duration = Duration::from_secs(3);
+const LINKS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long to wait after notices were not handled.
 const RETRY: Duration = Duration::from_millis(20);
@@ -61,7 +61,7 @@ pub(crate) async fn link(
     tasks: &BTreeSet<TaskId>,
 ) -> Result<Standings, Failure> {
     let (call, mut standings, mut pauses) =
-        (call.until(call.deadline.sooner(LINKS_PATIENCE)), Standings::new(), Pauses::default());
+        (call.until(call.deadline.sooner(LINKS_TIMEOUT)), Standings::new(), Pauses::default());
     loop {
         let missing = tasks.iter().copied().filter(|task| !standings.contains_key(task));
         let parts = by_holder(&call.handle().registry(), missing, |task| task.bucket());
@@ -102,7 +102,7 @@ async fn deliver(session: &Session, from: ShardId, to: ShardId, notices: Vec<Not
 /// Proposes a step. It takes no memory from the budget for requests: a create has reserved some for its links, and a courier
 /// has few notices on their way.
 async fn step(call: Call<'_>, shard: ShardId, step: LinkStep) -> Result<LinkAnswer, Failure> {
-    let call = call.until(call.deadline.sooner(PATIENCE));
+    let call = call.until(call.deadline.sooner(TIMEOUT));
     call.propose(shard, Repeat::Safe, Proposal::own(&Command::Link(step)), outcome!(Linked)).await
 }
 

@@ -22,7 +22,7 @@ const REGISTRY_LAG: Duration = Duration::from_millis(5);
 const WARNING_GAP: Duration = Duration::from_secs(10);
 
 /// How often a move that cannot begin yet is looked at again.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Carries out the moves whose source is this shard.
 pub(super) async fn run(session: Session, mut leadership: Leadership) {
@@ -33,7 +33,7 @@ pub(super) async fn run(session: Session, mut leadership: Leadership) {
             carry_out(&session, *order).await;
             sleep(REGISTRY_LAG).await;
         } else if let Some(next) = registry.next_move().filter(|next| next.from == shard) {
-            sleep(if begin(session.call(), next).await { REGISTRY_LAG } else { LOOK_AGAIN }).await;
+            sleep(if begin(session.call(), next).await { REGISTRY_LAG } else { POLL_INTERVAL }).await;
         } else {
             leadership.registry_changed().await;
         }
@@ -56,7 +56,7 @@ async fn carry_out(session: &Session, order: Move) {
     let (mut mover, warnings) = (Mover::new(order, STEP_ROWS), LogLimiter::new(WARNING_GAP));
     while let Some(action) = mover.action().filter(|_| session.service().handle().leads(from)) {
         let began = Instant::now();
-        let result = timeout(mover.patience(), act(session.call(), order, action)).await;
+        let result = timeout(mover.timeout(), act(session.call(), order, action)).await;
         let result = result.unwrap_or_else(|_| Err(Error::Unknown.into())).unwrap_or_else(|error| {
             if warnings.allow(started.elapsed().as_nanos() as u64).is_some() {
                 tracing::warn!(%buckets, %from, %to, %error, "a step of moving buckets has failed; it is repeated");

@@ -18,7 +18,7 @@ use crate::step::outcome;
 /// How many tasks one batch deletes. That takes the shard about a millisecond, for which others have to wait.
 const BATCH: u32 = 128;
 /// After each batch, a purge pauses this many times as long as the batch took, because it is not urgent.
-const REST: u32 = 2;
+const PAUSE_FACTOR: u32 = 2;
 
 /// How far a purge has come in one call.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -84,7 +84,7 @@ impl Queues<'_> {
                 return Ok(Purged { purged, next_page_token: String::new() });
             };
             at.after = Some(next);
-            if !batches.rest(began.elapsed() * REST).await {
+            if !batches.rest(began.elapsed() * PAUSE_FACTOR).await {
                 return Ok(at.part(purged));
             }
         }

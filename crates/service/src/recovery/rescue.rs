@@ -10,7 +10,7 @@ use z4_host::{Fate, Fenced, Pauses, Survivor, Takeover};
 use z4_registry::RecoveryCommand;
 use z4_types::{Failure, HostId, Renewal, ShardId, Term};
 
-use super::{POLL, Recovery, refusal, too_slow};
+use super::{LONG_POLL_TIMEOUT, Recovery, refusal, too_slow};
 use crate::Service;
 use crate::step::Step;
 
@@ -95,7 +95,7 @@ impl Recovery<'_> {
         let of_registry = self.census(lost, &fenced).await?.remove(0);
         self.carry_out(&of_registry, self.next_floor()).await?;
         let mut pauses = Pauses::default();
-        while self.0.until(self.0.deadline.sooner(POLL)).cluster().catch_up().await.is_err() {
+        while self.0.until(self.0.deadline.sooner(LONG_POLL_TIMEOUT)).cluster().catch_up().await.is_err() {
             self.0.pause(&mut pauses, too_slow("the registry has no leader yet")).await?;
         }
         // This host may not have known all hosts and shards until now.
@@ -112,7 +112,8 @@ impl Recovery<'_> {
 
     /// Returns the fates of all shards. The first one is the registry's.
     async fn census(self, lost: &[HostId], fenced: &Fenced) -> Result<Vec<ShardFate>, Failure> {
-        let (call, registry) = (self.0.until(self.0.deadline.sooner(2 * POLL)), self.0.handle().registry());
+        let (call, registry) =
+            (self.0.until(self.0.deadline.sooner(2 * LONG_POLL_TIMEOUT)), self.0.handle().registry());
         registry.shard(ShardId(0)).ok_or(z4_host::Error::NotJoined)?;
         let hosts: Vec<_> =
             registry.members().map(|host| &host.id).filter(|host| !lost.contains(host)).collect();

@@ -83,7 +83,7 @@ impl Queues<'_> {
                 return Err(Error::NoTaskShards.into());
             }
             let ask = |(&shard, &buckets): (&ShardId, &BucketSet)| {
-                let way = Way::until(shard, Repeat::Reads, call.patience(shard));
+                let way = Way::until(shard, Repeat::Reads, call.timeout(shard));
                 call.run(way, &PART, move || (buckets, ranges.to_vec(), selection.clone()))
             };
             let answers = join_all(shards.iter().map(ask).collect::<Vec<_>>()).await;

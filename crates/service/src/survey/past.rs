@@ -123,7 +123,7 @@ impl Call<'_> {
         step: &Step<(A, bool), R>,
         arguments: &A,
     ) -> Result<R, Failure> {
-        let way = Way::until(to, Repeat::Reads, self.patience(to.shard(&self.handle().registry())?));
+        let way = Way::until(to, Repeat::Reads, self.timeout(to.shard(&self.handle().registry())?));
         match self.run(way, step, || (arguments.clone(), false)).await {
             Err(failure) if is_unanswered(&failure) => {
                 let way = Way::until(to, Repeat::Reads, self.deadline.within(ANSWER_WAIT)).stale();

@@ -30,7 +30,7 @@ use super::table::{Surveys, Watched, locked};
 use crate::service::Service;
 
 /// How often we check whether it is time for a round, and whether the host has stopped.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long the driver's thread reads at a time.
 const SLICE: Duration = Duration::from_millis(1);
 /// For how long after a call we expect the next one.
@@ -97,7 +97,7 @@ pub(super) async fn run(service: &Service) {
         let is_missing = || replicas.iter().any(|replica| surveys.lacks(handle, replica.shard));
         let unready_rest = if is_missing() { UNREADY_REST } else { Duration::ZERO };
         sleep((pace.cost() * REST_FACTOR).max(unready_rest)).await;
-        while timeout(LOOK_EVERY, surveys.wanted.notified()).await.is_err() {
+        while timeout(POLL_INTERVAL, surveys.wanted.notified()).await.is_err() {
             if handle.is_stopping() {
                 return;
             }

@@ -6,7 +6,7 @@ use z4_env::{MemoryDisk, MovableClock};
 use z4_host::{Config, Host};
 use z4_service::{Attention, Caller, Deadline, Lease, QueueSelection, Service, Span, with_tasks};
 use z4_tasks::command::{Due, NewTask};
-use z4_testkit::PATIENCE;
+use z4_testkit::TIMEOUT;
 use z4_types::QueueName;
 
 fn queue(name: &str) -> QueueName {
@@ -42,7 +42,7 @@ async fn a_host_in_memory_keeps_a_task_over_a_restart_and_delivers_it_when_its_c
     };
     assert_eq!(lease(Duration::ZERO).await, 0);
     clock.advance(Duration::from_secs(WEEK));
-    assert_eq!(lease(PATIENCE).await, 1);
+    assert_eq!(lease(TIMEOUT).await, 1);
     assert!(!std::path::Path::new("/nowhere").exists());
 }
 

@@ -15,14 +15,14 @@ use super::{Pending, TaskProposal, TaskShard, Waiter};
 use z4_host::Error;
 
 /// How long callers wait for one chunk.
-const CHUNK_PATIENCE: Duration = Duration(250);
+const CHUNK_TIMEOUT: Duration = Duration(250);
 
 impl TaskShard {
     /// If callers have to wait for the copy, returns when to look again. Both times are elapsed times.
     pub(super) fn wait_for_copy(&mut self, now: Millis) -> Option<Millis> {
         let awaited = self.machine.awaited_chunk();
         self.awaited_chunk.take_if(|(number, _)| Some(*number) != awaited);
-        let (_, until) = *self.awaited_chunk.get_or_insert((awaited?, now + CHUNK_PATIENCE));
+        let (_, until) = *self.awaited_chunk.get_or_insert((awaited?, now + CHUNK_TIMEOUT));
         (now < until).then(|| now + Duration(1))
     }
 

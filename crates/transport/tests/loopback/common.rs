@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use z4_env::Frame;
-use z4_testkit::{PATIENCE, Port, until};
+use z4_testkit::{Port, TIMEOUT, until};
 use z4_transport::{
     Arrival, Boxed, Config, Handler, Identity, PeerStatus, Purpose, Refusal, Sizes, Timing, Transport,
 };
@@ -126,7 +126,7 @@ impl Node {
 
     /// Waits for the next frame that this host receives, and returns it with the name of the sender.
     pub(crate) async fn next(&mut self) -> (HostId, Arrival) {
-        timeout(PATIENCE, self.arrivals.recv()).await.expect("a frame arrives").expect("the transport lives")
+        timeout(TIMEOUT, self.arrivals.recv()).await.expect("a frame arrives").expect("the transport lives")
     }
 
     /// Waits for the next frame that this host receives, and returns its content.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
-use z4_testkit::{PATIENCE, until};
+use z4_testkit::{TIMEOUT, until};
 use z4_transport::{Config, Reason, Refusal, Timing};
 use z4_types::ClusterId;
 
@@ -102,7 +102,7 @@ async fn a_grpc_or_http_port_is_recognised_and_the_remedy_named() {
     let http = answering(b"HTTP/1.1 400 Bad Request\r\n\r\n").await;
     a.dial(&[("c", &http)]);
     a.fails("c", "use the peer port (6356 by default)").await;
-    let error = a.transport.ask(&http, None, "who".into(), PATIENCE).await.expect_err("HTTP answers");
+    let error = a.transport.ask(&http, None, "who".into(), TIMEOUT).await.expect_err("HTTP answers");
     assert!(error.to_string().contains("use the peer port"), "{error}");
     assert_eq!(error.kind(), z4_types::Kind::Invalid);
     let ssh = answering(b"SSH-2.0-OpenSSH_9.6\r\n").await;
@@ -118,7 +118,7 @@ async fn a_grpc_or_http_client_is_closed_and_counted() {
     {
         let mut socket = TcpStream::connect(&b.address).await.expect("b listens");
         socket.write_all(says).await.expect("a fresh connection takes a line");
-        let closed = timeout(PATIENCE, socket.read(&mut [0; 16])).await.expect("closed in time");
+        let closed = timeout(TIMEOUT, socket.read(&mut [0; 16])).await.expect("closed in time");
         // There was unread data, so closing resets the connection.
         assert!(matches!(closed, Ok(0) | Err(_)));
         until("it is counted", async || b.transport.status().listening.foreign == number as u64 + 1).await;
@@ -137,7 +137,7 @@ async fn silence_has_an_end_on_both_sides() {
     a.fails("c", "nothing was received for 50 ms").await;
     let mut socket = TcpStream::connect(&b.address).await.expect("b listens");
     socket.write_all(b"z4pe").await.expect("a fresh connection takes four bytes");
-    let closed = timeout(PATIENCE, socket.read(&mut [0; 16])).await.expect("closed in time");
+    let closed = timeout(TIMEOUT, socket.read(&mut [0; 16])).await.expect("closed in time");
     assert!(matches!(closed, Ok(0) | Err(_)));
     until("it is counted", async || b.transport.status().listening.silent == 1).await;
 }

@@ -14,7 +14,7 @@ import (
 )
 
 // The longest wait for anything. It is much longer than an election, even on a busy machine.
-const patience = time.Minute
+const timeout = time.Minute
 
 var background = context.Background()
 
@@ -45,7 +45,7 @@ func must[T any](value T, err error) T {
 
 // Waits until a condition holds.
 func until(what string, holds func() bool) {
-	for end := time.Now().Add(patience); !holds(); time.Sleep(100 * time.Millisecond) {
+	for end := time.Now().Add(timeout); !holds(); time.Sleep(100 * time.Millisecond) {
 		check(time.Now().Before(end), "this did not happen: %s", what)
 	}
 }

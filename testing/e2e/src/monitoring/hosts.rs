@@ -13,7 +13,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result};
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 use z4_client::{Client, ClientTls, Source};
-use z4_testkit::{PATIENCE, Servers};
+use z4_testkit::{Servers, TIMEOUT};
 
 use crate::store::{HOSTS, WAIT};
 use crate::tools;
@@ -88,7 +88,7 @@ impl Hosts {
         let file = |name: &str| Source::File(folder.join(name));
         let certificate = Some((file("peer3.pem"), file("host.key")));
         let tls = ClientTls { ca: Some(file("ca.pem")), certificate, ..ClientTls::default() };
-        let admin = Client::builder(servers.addresses()).tls(tls.clone()).timeout(PATIENCE).build()?;
+        let admin = Client::builder(servers.addresses()).tls(tls.clone()).timeout(TIMEOUT).build()?;
         let mut hosts = Self { servers, admin, tls };
         hosts.set_clock(0)?;
         hosts.servers.iter_mut().try_for_each(|server| server.start())?;

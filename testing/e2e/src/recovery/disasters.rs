@@ -46,7 +46,7 @@ async fn new_addresses(mut cluster: Cluster, loses_disk: bool) -> Result<()> {
         cluster.servers[2].kill()?;
         std::fs::remove_dir_all(cluster.folder(2))?;
         cluster.servers[2].start()?;
-        cluster.servers[2].serving(z4_testkit::PATIENCE).await?;
+        cluster.servers[2].serving(z4_testkit::TIMEOUT).await?;
     }
     cluster.has(&[confirmed, push(&cluster.client()?, 1).await?].concat()).await?;
     say!("all hosts have new addresses, and have found each other");
@@ -94,7 +94,7 @@ async fn lost_majority(mut cluster: Cluster) -> Result<()> {
     for host in [1, 2] {
         std::fs::remove_dir_all(cluster.folder(host))?;
         cluster.servers[host].start()?;
-        cluster.servers[host].serving(z4_testkit::PATIENCE).await?;
+        cluster.servers[host].serving(z4_testkit::TIMEOUT).await?;
     }
     cluster.settled().await?;
     cluster.servers[0].kill()?;

@@ -176,7 +176,7 @@ pub struct Swarm {
     /// Two chances in percent: that a host runs in a step, and that each of its threads that use the disk runs.
     pub runs: (u64, u64),
     /// How long a client waits for an answer, milliseconds.
-    pub patience_ms: u64,
+    pub timeout_ms: u64,
     /// How long a partition, a pause or a slow disk can last, milliseconds.
     pub trouble_ms: u64,
 }
@@ -229,7 +229,7 @@ impl Swarm {
             },
             step_ms: spread(rng, 5, 200),
             runs: (50 + rng.below(51), 20 + rng.below(81)),
-            patience_ms: spread(rng, 500, 20_000),
+            timeout_ms: spread(rng, 500, 20_000),
             trouble_ms: spread(rng, 500, 40_000),
             sizes,
             work,
@@ -405,8 +405,8 @@ impl fmt::Display for Swarm {
         writeln!(f, "  {:?}", rest.work)?;
         writeln!(
             f,
-            "  replication {}, steps of {} ms, hosts run {:?} %, patience {} ms, trouble {} ms, a fault every {}",
-            self.replication, self.step_ms, self.runs, self.patience_ms, self.trouble_ms, self.fault_every
+            "  replication {}, steps of {} ms, hosts run {:?} %, timeout {} ms, trouble {} ms, a fault every {}",
+            self.replication, self.step_ms, self.runs, self.timeout_ms, self.trouble_ms, self.fault_every
         )?;
         writeln!(f, "  {:?}", self.links)?;
         writeln!(f, "  {:?}", self.host_changes)?;

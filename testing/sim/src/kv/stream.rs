@@ -25,7 +25,7 @@ const WATCHERS: usize = 3;
 /// The most changes that are read from the history at a time. There are few, so that new events come in between.
 const HISTORY_CHANGES_MAX: u64 = 12;
 /// At the end of a simulation, a client tries another host after this many steps. Its host may have been removed.
-const CALM_PATIENCE: u32 = 20;
+const CALM_TIMEOUT: u32 = 20;
 
 /// A client with a watch stream.
 #[derive(Default)]
@@ -68,7 +68,7 @@ impl Stream {
     /// Prepares a step at the end of a simulation.
     pub(super) fn calm(&mut self) {
         (self.asleep, self.calm_steps) = (0, self.calm_steps + 1);
-        if self.calm_steps.is_multiple_of(CALM_PATIENCE) {
+        if self.calm_steps.is_multiple_of(CALM_TIMEOUT) {
             self.connection = None;
         }
     }

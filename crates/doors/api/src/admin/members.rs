@@ -12,10 +12,10 @@ use z4_types::{Failure, HostId, Kind, ShardId};
 use crate::convert::duration;
 
 /// How often we check whether there still is data on a host that is being removed.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long before the caller's deadline we stop waiting, so that there is time for an answer that says why it
 /// takes so long.
-const ANSWER: Duration = Duration::from_millis(300);
+const ANSWER_MARGIN: Duration = Duration::from_millis(300);
 
 pub(super) async fn add(call: Call<'_>, request: v1::AddPeerRequest) -> Result<v1::AddPeerResponse, Failure> {
     call.session.authorize(z4_service::Verb::Operate, z4_service::Resource::Cluster)?;
@@ -30,8 +30,8 @@ pub(super) async fn add(call: Call<'_>, request: v1::AddPeerRequest) -> Result<v
         let what = "has no port; give the peer address of the new host, as host:port";
         return Err(Failure::invalid("address", reason::FIELD_INVALID, what));
     }
-    let patience = call.deadline.earlier(ANSWER).left();
-    call.cluster().change(|handle| handle.add_peer(host, request.address, patience)).await?;
+    let timeout = call.deadline.earlier(ANSWER_MARGIN).left();
+    call.cluster().change(|handle| handle.add_peer(host, request.address, timeout)).await?;
     Ok(v1::AddPeerResponse {})
 }
 
@@ -43,11 +43,11 @@ pub(super) async fn remove(
     let wait = request.wait.map(|span| duration(span, "wait")).transpose()?;
     let until = match wait {
         Some(wait) => call.deadline.within(Duration::from_millis(wait.0)),
-        None => call.deadline.earlier(ANSWER).at(),
+        None => call.deadline.earlier(ANSWER_MARGIN).at(),
     };
     let mut left = call.cluster().change(|handle| handle.remove_peer(&host)).await?;
-    while left > 0 && Instant::now() + LOOK_AGAIN < until {
-        sleep(LOOK_AGAIN).await;
+    while left > 0 && Instant::now() + POLL_INTERVAL < until {
+        sleep(POLL_INTERVAL).await;
         // If the registry has no leader, the last number counts.
         left = call.service().handle().shards_left_on(&host).await.unwrap_or(left);
     }
@@ -56,7 +56,9 @@ pub(super) async fn remove(
             "host {host} is being removed, but the data of {left} shards still has to be moved to other hosts. Keep it running, \
              and call again to wait"
         );
-        return Err(Failure::new(Kind::Unavailable, reason::STILL_MOVING, what).with_retry_after(ANSWER));
+        return Err(
+            Failure::new(Kind::Unavailable, reason::STILL_MOVING, what).with_retry_after(ANSWER_MARGIN)
+        );
     }
     Ok(v1::RemovePeerResponse { shards_left: u32::try_from(left).unwrap_or(u32::MAX) })
 }

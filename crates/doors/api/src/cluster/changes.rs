@@ -26,7 +26,7 @@ const PAGE_CHANGES: u32 = 256;
 /// How often a watch sends a message if nothing changes.
 const HEARTBEAT: Duration = Duration::from_secs(2);
 /// How often a watch looks at the number of the newest change, which is in memory.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 type Message = Result<v1::ClusterChanges, Status>;
 
@@ -99,7 +99,7 @@ async fn wait_for_change(service: &Service, after: u64) -> Result<(), Failure> {
                 .map(drop)
                 .ok_or_else(|| z4_host::not_leader(ShardId(0), None));
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }

@@ -10,7 +10,7 @@
 //!   its token.
 //! - There are at most two pages of a watch in memory: one that is being sent, and one that waits.
 //! # Caveats
-//! - If the shard has no leader for longer than `PATIENCE`, the stream ends, and the client has to open it again.
+//! - If the shard has no leader for longer than `TIMEOUT`, the stream ends, and the client has to open it again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,7 @@ const HEARTBEAT_MAX: Duration = Duration::from_secs(60);
 /// How long one request for the next events waits for an event. This is much less than its deadline.
 const WAIT: Duration = Duration::from_secs(5);
 /// How long to wait for a leader. An election takes less, so after this time the client should try another host.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a client that was refused should wait before it tries again.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
@@ -139,7 +139,7 @@ impl Pages {
 
     /// Asks for a page until a leader of the shard has answered.
     async fn page(&self) -> Result<v1::ListEventsResponse, Failure> {
-        let (until, service) = (Instant::now() + PATIENCE, self.session.service());
+        let (until, service) = (Instant::now() + TIMEOUT, self.session.service());
         let (mut pauses, answerer) = (Pauses::default(), Answerer::default());
         loop {
             let page = list(self.session.call().noting(&answerer), self.request.clone()).await;

@@ -14,7 +14,7 @@ use tonic::{Code, Request, Status};
 use z4_net::ClientTls;
 use z4_port::Json;
 use z4_proto::gather;
-use z4_testkit::PATIENCE;
+use z4_testkit::TIMEOUT;
 
 use super::client::{Raw, path};
 use super::hosts::Member;
@@ -144,7 +144,7 @@ impl Caller {
                 Way::Json => self.json(method, requests).await,
             }
         };
-        Answers(timeout(PATIENCE, opened).await.expect("is answered"))
+        Answers(timeout(TIMEOUT, opened).await.expect("is answered"))
     }
 
     async fn grpc(&self, method: &str, requests: &[Value]) -> BoxStream<'static, Answer> {
@@ -174,7 +174,7 @@ impl Caller {
             self.token.as_ref().map(|token| format!("Authorization: {token}\r\n")).unwrap_or_default();
         // With version 1.0 the answer is not sent in chunks.
         let request = format!("POST /v3/{path} HTTP/1.0\r\n{token}Content-Length: {length}\r\n\r\n{body}");
-        let mut socket = self.tls.dial(&self.address, &[b"http/1.1"], PATIENCE).await.expect("connects");
+        let mut socket = self.tls.dial(&self.address, &[b"http/1.1"], TIMEOUT).await.expect("connects");
         socket.write_all(request.as_bytes()).await.expect("sends");
         socket.flush().await.expect("sends");
         let lines = stream::unfold(BufReader::new(socket).lines(), async |mut lines| {
@@ -188,7 +188,7 @@ impl Caller {
 impl Answers {
     /// Waits for the next answer, or for the end of the call.
     pub(super) async fn next(&mut self) -> Option<Answer> {
-        timeout(PATIENCE, self.0.next()).await.expect("something comes")
+        timeout(TIMEOUT, self.0.next()).await.expect("something comes")
     }
 
     /// Waits for the next answer, which must be a message.

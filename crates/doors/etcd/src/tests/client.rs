@@ -10,7 +10,7 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
-use z4_testkit::PATIENCE;
+use z4_testkit::TIMEOUT;
 
 /// A gRPC codec that passes on encoded messages without decoding them.
 #[derive(Default)]
@@ -90,7 +90,7 @@ impl Client {
             client.ready().await.expect("connects");
             client.unary(Request::new(request), path, Raw).await
         };
-        let answer = timeout(PATIENCE, call).await.expect("is answered");
+        let answer = timeout(TIMEOUT, call).await.expect("is answered");
         if let Err(status) = &answer {
             assert!(!status.details().is_empty(), "this does not come from the door: {status:?}");
             let details = tonic_types::Status::decode(status.details()).expect("Go clients read the details");
@@ -124,7 +124,7 @@ impl Client {
         let mut client = self.0.clone();
         client.ready().await.expect("connects");
         let sent = Request::new(UnboundedReceiverStream::new(sent));
-        let opened = timeout(PATIENCE, client.streaming(sent, path(method), Raw)).await;
+        let opened = timeout(TIMEOUT, client.streaming(sent, path(method), Raw)).await;
         Talk { requests, responses: opened.expect("is answered").expect("is opened").into_inner() }
     }
 }
@@ -132,7 +132,7 @@ impl Client {
 impl Talk {
     /// Waits for the next response.
     pub(super) async fn next(&mut self) -> Result<Bytes, Status> {
-        let next = timeout(PATIENCE, self.responses.message()).await.expect("a response comes");
+        let next = timeout(TIMEOUT, self.responses.message()).await.expect("a response comes");
         next.map(|response| response.expect("the stream is open"))
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
-use z4_testkit::{PATIENCE, until};
+use z4_testkit::{TIMEOUT, until};
 
 use super::client::{Client, Talk};
 use super::hosts::Cluster;
@@ -103,7 +103,7 @@ async fn a_watch_ends_instead_of_falling_silent_when_the_store_leaves_its_host()
     until("the host is removed", async || staying.remove_peer(name).await.ok()).await;
     let end = watcher.next().await.expect_err("the stream ends");
     assert_eq!(end.code(), tonic::Code::Unavailable, "with this code, clients watch again: {end}");
-    let ended = tokio::time::timeout(PATIENCE, async { while chatty.next().await.is_ok() {} });
+    let ended = tokio::time::timeout(TIMEOUT, async { while chatty.next().await.is_ok() {} });
     ended.await.expect("a stream also ends if its client keeps sending requests");
     cluster.stop();
 }

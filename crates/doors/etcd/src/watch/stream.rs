@@ -30,9 +30,9 @@ const PRESENT_WAIT: Duration = Duration::from_secs(1);
 /// default is ten minutes.
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 /// How often we check whether there is a leader.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the leader may be missing before the stream ends, if its client wants that.
-const LEADER_PATIENCE: Duration = Duration::from_secs(3);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Why etcd cancels a watcher whose keys the client may not read.
 const DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
 
@@ -135,7 +135,7 @@ impl Stream {
             () = self.begin() => {}
             () = responses.closed() => return Err(End::Gone),
             () = service.stopping() => return Err(Failure::from(z4_host::Error::Stopping).into()),
-            () = sleep(LEADER_PATIENCE) => return Err(failures::no_leader().into()),
+            () = sleep(LEADER_TIMEOUT) => return Err(failures::no_leader().into()),
         }
         let mut is_half_closed = false;
         loop {
@@ -318,7 +318,7 @@ impl Stream {
     /// Returns when to check for due progress reports, for the leader, and whether this host was removed.
     fn next_look(&self) -> Instant {
         let reports = self.wishes.values().filter_map(|wishes| wishes.progress_at).min();
-        let leader = self.needs_leader.then(|| self.looked + LOOK_EVERY);
+        let leader = self.needs_leader.then(|| self.looked + POLL_INTERVAL);
         reports.into_iter().chain(leader).fold(self.looked + PROGRESS_EVERY, Instant::min)
     }
 
@@ -334,7 +334,7 @@ impl Stream {
         if self.needs_leader {
             if self.store.is_led() {
                 self.led = now;
-            } else if now - self.led > LEADER_PATIENCE {
+            } else if now - self.led > LEADER_TIMEOUT {
                 return Err(failures::no_leader().into());
             }
         }

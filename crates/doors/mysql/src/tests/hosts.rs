@@ -4,7 +4,7 @@ use z4_client::NewTask;
 use z4_net::{ClientTls, Source};
 use z4_port::Port;
 
-use z4_testkit::PATIENCE;
+use z4_testkit::TIMEOUT;
 use z4_testkit_hosts::{Door, Hosts, TestHost};
 use z4_types::{Millis, TaskId};
 
@@ -26,7 +26,7 @@ pub(super) struct Member {
 }
 
 pub(super) fn patient() -> Config {
-    Config { time_limit: 2 * PATIENCE, ..Config::default() }
+    Config { time_limit: 2 * TIMEOUT, ..Config::default() }
 }
 
 pub(super) fn one() -> Member {
@@ -59,7 +59,7 @@ pub(super) fn form<const N: usize>(hosts: WithDoors) -> [Member; N] {
     let mut hosts = hosts.form();
     std::array::from_fn(|_| {
         let host = hosts.remove(0);
-        let mut api = z4_client::Client::builder([host.address()]).timeout(PATIENCE);
+        let mut api = z4_client::Client::builder([host.address()]).timeout(TIMEOUT);
         if host.config.tls.is_some() {
             api = api
                 .tls(ClientTls { secrets: Some(Source::File(host.secret_file())), ..ClientTls::default() });

@@ -5,7 +5,7 @@ use std::time::Duration;
 use z4_access::{Command, Role, Scope, Target, Verb};
 use z4_client::{KeyPolicy, Lease, NewTask, Pull, QueuePatch, Verdict};
 use z4_sql::Table;
-use z4_testkit::{PATIENCE, until_blocking};
+use z4_testkit::{TIMEOUT, until_blocking};
 use z4_types::TaskId;
 
 use super::hosts::{ENDLESS, Member, ask, begin, code, dated};
@@ -18,7 +18,7 @@ fn check(hosts: &[Member], (user, token): (&str, &str), cases: &[(&str, &str)]) 
     for host in hosts {
         let client = &mut host.log_in(user, token);
         let api = z4_client::Client::builder([host.host.address()]).tls(host.host.client_tls()).token(token);
-        let api = api.timeout(PATIENCE).build().expect("a client");
+        let api = api.timeout(TIMEOUT).build().expect("a client");
         for (statement, expected) in cases {
             assert_eq!(ask(client, statement), *expected, "{statement}");
             let text = |cell: &z4_proto::v1::query_response::Cell| {

@@ -7,7 +7,7 @@ use tokio::runtime::Runtime;
 use z4_access::{Command, Target};
 use z4_net::{ClientTls, Secret, Source, Stream};
 use z4_sql::{Error, Result};
-use z4_testkit::{PATIENCE, until_blocking};
+use z4_testkit::{TIMEOUT, until_blocking};
 
 use super::hosts::{Member, form, patient, prepare};
 use crate::client::Client;
@@ -64,11 +64,11 @@ pub(super) fn connect(
 ) -> Result<Client> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let (greeting, stream) = runtime.block_on(async {
-        let mut stream = z4_net::dial(address, PATIENCE).await.expect("connects");
+        let mut stream = z4_net::dial(address, TIMEOUT).await.expect("connects");
         let mut greeting = vec![0; stream.read_u32_le().await.expect("a header") as usize];
         stream.read_exact(&mut greeting).await.expect("a greeting");
         stream.write_all(&request_for_tls()).await.expect("sends");
-        (greeting, tls.secure(stream, address, &[], PATIENCE).await)
+        (greeting, tls.secure(stream, address, &[], TIMEOUT).await)
     });
     let stream = stream.map_err(|error| Error::new(2026, "HY000", error.to_string()))?;
     let mut client = Client::over(Blocking { stream, runtime }, 2);
@@ -82,7 +82,7 @@ struct Blocking {
 
 impl Read for Blocking {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        self.runtime.block_on(async { tokio::time::timeout(PATIENCE, self.stream.read(bytes)).await? })
+        self.runtime.block_on(async { tokio::time::timeout(TIMEOUT, self.stream.read(bytes)).await? })
     }
 }
 

@@ -3,12 +3,12 @@
 use super::*;
 
 impl Clients {
-    /// Gives up requests that have waited for more than `patience` nanoseconds. The next request goes to another host.
-    pub fn give_up(&mut self, history: &mut History, now: u64, patience: u64, reached: &mut Reached) {
-        self.hang_up(history, |waiting| now >= waiting.since + patience);
+    /// Gives up requests that have waited for more than `timeout` nanoseconds. The next request goes to another host.
+    pub fn give_up(&mut self, history: &mut History, now: u64, timeout: u64, reached: &mut Reached) {
+        self.hang_up(history, |waiting| now >= waiting.since + timeout);
         let mut lost = Vec::new();
         for waiting in self.waiting.values_mut().filter(|waiting| !waiting.given_up) {
-            if now >= waiting.since + patience {
+            if now >= waiting.since + timeout {
                 waiting.given_up = true;
                 lost.push(waiting.clone());
             }

@@ -95,8 +95,8 @@ impl Movers {
         let now = world.now();
         if let Some(awaited) = &running.result {
             let took = Duration::from_nanos(now - running.since);
-            let timeout = (took > running.mover.patience()).then_some(MoveResult::Failed);
-            let Some(result) = awaited.try_recv().ok().or(timeout) else { return true };
+            let timed_out = (took > running.mover.timeout()).then_some(MoveResult::Failed);
+            let Some(result) = awaited.try_recv().ok().or(timed_out) else { return true };
             running.since = now + running.mover.done(result, took).as_nanos() as u64;
             running.result = None;
         }

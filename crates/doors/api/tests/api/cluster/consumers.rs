@@ -11,7 +11,7 @@ use z4_proto::reason;
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1::pull_request::{Credit, Drain, Message, Open, Settle};
 use z4_proto::v1::{self, events_client::EventsClient, tasks_client::TasksClient};
-use z4_testkit::{PATIENCE, until};
+use z4_testkit::{TIMEOUT, until};
 use z4_types::{Duration, Failure, Kind};
 
 use super::machines::{Cluster, NAMES};
@@ -50,7 +50,7 @@ async fn draining(cluster: &Cluster, queue: &str) -> Stream {
 }
 
 async fn end_of(stream: &mut Stream) -> Failure {
-    let end = timeout(PATIENCE, stream.1.message()).await.expect("the stream ends");
+    let end = timeout(TIMEOUT, stream.1.message()).await.expect("the stream ends");
     Failure::from_status(&end.expect_err("says why"))
 }
 
@@ -124,7 +124,7 @@ async fn long_polls_end_although_their_bucket_moves_again_and_again() {
         }
     };
     // A poll that begins anew with each move lasts until the server's deadline of 70 seconds.
-    let polls = timeout(PATIENCE / 2, async { tokio::join!(poll(0), poll(1), poll(2)) });
+    let polls = timeout(TIMEOUT / 2, async { tokio::join!(poll(0), poll(1), poll(2)) });
     tokio::select! {
         ended = polls => assert!(ended.is_ok(), "the polls still wait"),
         () = moves => {}

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use z4_client::{Client, Health};
 use z4_host::{Fault, Handle, Machines};
 use z4_machine::{Apply, At, Outcome, Read, Store};
-use z4_testkit::{PATIENCE, until};
+use z4_testkit::{TIMEOUT, until};
 use z4_testkit_hosts::Hosts;
 use z4_types::Time;
 
@@ -47,7 +47,7 @@ async fn start(gate: &Arc<OnceLock<()>>) -> (Hosts, Client) {
         tokio::spawn(api.serve(host.handle()));
     }
     until("all hosts have joined", async || hosts.running().iter().all(Handle::is_joined)).await;
-    (hosts, Client::builder([addresses.swap_remove(0)]).timeout(PATIENCE).build().expect("an address"))
+    (hosts, Client::builder([addresses.swap_remove(0)]).timeout(TIMEOUT).build().expect("an address"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

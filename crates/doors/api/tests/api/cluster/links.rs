@@ -2,7 +2,7 @@
 
 use z4_client::{Client, Lease, NewTask, OnFailure, Task, TaskId, Verdict};
 use z4_proto::v1::{self, tasks_client::TasksClient};
-use z4_testkit::{PATIENCE, until};
+use z4_testkit::{TIMEOUT, until};
 use z4_types::Kind;
 
 use super::machines::{Cluster, NAMES, QUEUES};
@@ -10,7 +10,7 @@ use super::split::{moving_queues, settled};
 
 async fn next(client: &Client, queue: &str) -> Task {
     until("a task is due", || async {
-        client.lease(Lease { wait: PATIENCE / 10, ..Lease::one(queue) }).await.ok()?.pop()
+        client.lease(Lease { wait: TIMEOUT / 10, ..Lease::one(queue) }).await.ok()?.pop()
     })
     .await
 }

@@ -1,14 +1,14 @@
 //! Operators change shards and replicas through any host, see what is wrong, and follow the changes.
 
 use z4_client::{Client, ClusterWatch, Placement, ReplicaRole};
-use z4_testkit::{PATIENCE, until};
+use z4_testkit::{TIMEOUT, until};
 use z4_types::Kind;
 
 use super::machines::{Cluster, NAMES};
 
 /// Waits until a shard has settled, and returns its replicas: voters in upper case, learners in lower case.
 async fn replicas(client: &Client, shard: &str) -> String {
-    let settled = tokio::time::timeout(PATIENCE, client.wait_for_shard(shard, |_| {})).await;
+    let settled = tokio::time::timeout(TIMEOUT, client.wait_for_shard(shard, |_| {})).await;
     let mut replicas = settled.expect("in time").expect("settles").replicas;
     replicas.sort_by(|a, b| a.host.cmp(&b.host));
     let letters = replicas.into_iter().map(|replica| match replica.role() {
@@ -71,7 +71,7 @@ async fn read_until(watch: &mut ClusterWatch, kind: &str) -> Vec<u64> {
             changes.extend(watch.next().await.expect("goes on").changes);
         }
     };
-    tokio::time::timeout(PATIENCE, read).await.expect("the change comes");
+    tokio::time::timeout(TIMEOUT, read).await.expect("the change comes");
     changes.iter().map(|change| change.sequence).collect()
 }
 

@@ -9,7 +9,7 @@ use z4_client::{
     Verdict, WatchEvents,
 };
 use z4_proto::v1::{self, tasks_client::TasksClient};
-use z4_testkit::{PATIENCE, until};
+use z4_testkit::{TIMEOUT, until};
 use z4_types::{BucketId, Kind};
 
 use super::machines::{Cluster, NAMES};
@@ -43,7 +43,7 @@ async fn everything_about_a_queue_moves_with_it_and_comes_back_when_the_shard_is
     let (client, queue) = (cluster.client(0), &moving_queues(1)[0]);
     client.set_policy("*", QueuePatch::new().max_attempts(3)).await.expect("set");
     client
-        .create_queue(queue, QueuePatch::new().events_kept(100).lease_duration(PATIENCE * 5))
+        .create_queue(queue, QueuePatch::new().events_kept(100).lease_duration(TIMEOUT * 5))
         .await
         .expect("made");
     let schedule =
@@ -51,7 +51,7 @@ async fn everything_about_a_queue_moves_with_it_and_comes_back_when_the_shard_is
     let keyed = |request: &str| NewTask::new("first").key("k", KeyPolicy::Fail).request_id(request);
     let first = client.create(queue, keyed("one")).await.expect("created");
     let second = client.create(queue, NewTask::new("second").after([first])).await.expect("created");
-    let lease = || client.lease(Lease { wait: PATIENCE / 2, ..Lease::one(queue) });
+    let lease = || client.lease(Lease { wait: TIMEOUT / 2, ..Lease::one(queue) });
     let held = lease().await.expect("leases").remove(0);
     let mut events = client.watch(WatchEvents {
         from: EventsFrom::Earliest,
@@ -138,7 +138,7 @@ async fn a_client_that_never_retries_sees_no_error_and_every_queue_once() {
         }
     };
     let create = async { cluster.client(1).create_shard("tasks", "more", None).await.expect("created") };
-    tokio::time::timeout(PATIENCE, async { tokio::join!(work(0), work(1), work(2), create) })
+    tokio::time::timeout(TIMEOUT, async { tokio::join!(work(0), work(1), work(2), create) })
         .await
         .expect("ends");
     let listed = cluster.client(2).list_queues(0, "").await.expect("lists").items;

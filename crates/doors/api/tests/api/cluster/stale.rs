@@ -10,7 +10,7 @@ use z4_client::{Error, ListTasks, NewTask, TaskId};
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1::tasks_client::TasksClient;
 use z4_proto::{reason, v1};
-use z4_testkit::{PATIENCE, until};
+use z4_testkit::{TIMEOUT, until};
 use z4_types::{Failure, Kind, QueueName};
 
 use super::machines::{Cluster, NAMES, QUEUES};
@@ -27,7 +27,7 @@ fn door(cluster: &Cluster, at: usize) -> TasksClient<Channel> {
 async fn get(cluster: &Cluster, at: usize, id: TaskId, stale: bool) -> Result<v1::GetTaskResponse, Status> {
     let request = v1::GetTaskRequest { id: id.to_string(), stale, ..Default::default() };
     let call = async { door(cluster, at).get_task(request).await };
-    timeout(PATIENCE, call).await.expect("every call ends").map(tonic::Response::into_inner)
+    timeout(TIMEOUT, call).await.expect("every call ends").map(tonic::Response::into_inner)
 }
 
 fn wish(stale: bool) -> v1::ListTasksRequest {
@@ -40,7 +40,7 @@ async fn list(
     request: v1::ListTasksRequest,
 ) -> Result<v1::ListTasksResponse, Status> {
     let call = async { door(cluster, at).list_tasks(request).await };
-    timeout(PATIENCE, call).await.expect("every call ends").map(tonic::Response::into_inner)
+    timeout(TIMEOUT, call).await.expect("every call ends").map(tonic::Response::into_inner)
 }
 
 /// Waits until every host returns the task, from its own replica or from another host.

@@ -6,7 +6,7 @@ use z4_client::{
     Attention, Client, HistoryStep, Lease, Millis, NewTask, Overview, OverviewRequest, QueuePatch, Span,
     Verdict,
 };
-use z4_testkit::{PATIENCE, until};
+use z4_testkit::{TIMEOUT, until};
 use z4_types::Kind;
 
 use super::machines::{Cluster, NAMES};
@@ -76,7 +76,7 @@ async fn one_stuck_task_stands_out_among_larger_queues_and_nothing_is_counted_tw
     // A paused queue is not late, and a queue with a dead task comes after it.
     client.pause_queue("stuck", "", "").await.expect("pauses");
     push(&client, "later/20", 1, NewTask::new("")).await;
-    let leased = client.lease(Lease { wait: PATIENCE / 4, ..Lease::one("later/20") }).await.expect("leases");
+    let leased = client.lease(Lease { wait: TIMEOUT / 4, ..Lease::one("later/20") }).await.expect("leases");
     client.settle(&[leased[0].settle(Verdict::NackDead { reason: "no".into() })]).await.expect("settles");
     let all = overview_when(&client, "the dead task and the pause are seen", |all| {
         // Their shards may be surveyed at different times.

@@ -10,7 +10,7 @@ use z4_client::{
 use z4_port::Port;
 use z4_proto::v1::tasks_client::TasksClient;
 use z4_proto::{reason, v1};
-use z4_testkit::{PATIENCE, until};
+use z4_testkit::{TIMEOUT, until};
 use z4_testkit_hosts::{Door, Hosts};
 use z4_types::{BucketId, Kind};
 
@@ -54,7 +54,7 @@ fn client(hosts: &Hosts, at: usize, token: &str) -> Client {
     Client::builder([hosts[at].address()])
         .tls(hosts[at].client_tls())
         .token(token)
-        .timeout(PATIENCE)
+        .timeout(TIMEOUT)
         .build()
         .expect("is valid")
 }
@@ -116,7 +116,7 @@ async fn a_guessed_id_gives_nothing_and_tells_nothing() {
     denied(ann.cancel(&[own, foreign]).await);
     assert!(cluster.admin.get(foreign).await.is_ok() && ann.get(own).await.is_ok());
 
-    let leased = ann.lease(Lease { wait: PATIENCE / 4, ..Lease::one("mail/a") }).await.expect("leases");
+    let leased = ann.lease(Lease { wait: TIMEOUT / 4, ..Lease::one("mail/a") }).await.expect("leases");
     assert!(ann.settle(&[leased[0].settle(Verdict::Ack)]).await.expect("is hers")[0].is_ok());
 }
 
@@ -222,13 +222,13 @@ async fn payloads_and_schedules_need_their_own_verbs() {
     let (admin, ann) = (&cluster.admin, cluster.ann(&["support"]).await);
     let daily = || SchedulePatch::new().cron("@daily").payload("payload");
     admin
-        .update_queue("mail/a", QueuePatch::new().retention(PATIENCE, None).or_create())
+        .update_queue("mail/a", QueuePatch::new().retention(TIMEOUT, None).or_create())
         .await
         .expect("is set");
     admin.create_schedule("mail/a", "daily", daily()).await.expect("is created");
     let id = cluster.push("mail/a").await;
     let listed = ann.list(ListTasks { queue: "mail/a".into(), ..ListTasks::default() }).await.expect("lists");
-    let leased = admin.lease(Lease { wait: PATIENCE / 4, ..Lease::one("mail/a") }).await.expect("leases");
+    let leased = admin.lease(Lease { wait: TIMEOUT / 4, ..Lease::one("mail/a") }).await.expect("leases");
     admin.settle(&[leased[0].settle(Verdict::AckWith { result: "payload".into() })]).await.expect("acks");
 
     let shown = async |client: &Client| {

@@ -7,7 +7,7 @@ use z4_client::{
     Client, KeyPolicy, Kind, Lease, ListTasks, Millis, NewTask, SchedulePatch, Selection, TaskId, Verdict,
 };
 use z4_proto::reason;
-use z4_testkit::PATIENCE;
+use z4_testkit::TIMEOUT;
 use z4_types::BucketId;
 use z4_types::limits::REASON_BYTES_MAX;
 
@@ -23,7 +23,7 @@ async fn push(client: &Client, queue: &str, tasks: impl IntoIterator<Item = NewT
 
 /// Leases the next `count` tasks, and gives them the verdict, if there is one.
 async fn work(client: &Client, queue: &str, count: u32, verdict: Option<Verdict>) {
-    let lease = Lease { max_tasks: count, wait: PATIENCE / 4, lease: Some(HOUR), ..Lease::one(queue) };
+    let lease = Lease { max_tasks: count, wait: TIMEOUT / 4, lease: Some(HOUR), ..Lease::one(queue) };
     let leased = client.lease(lease).await.expect("leases");
     assert_eq!(leased.len(), count as usize);
     let Some(verdict) = verdict else { return };

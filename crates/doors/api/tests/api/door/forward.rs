@@ -23,7 +23,7 @@ async fn cluster() -> [Served; 3] {
         .configure(|config| (config.task_shards, config.sizes.segment_bytes) = (1, 16 << 20))
         .form();
     let (session, b) = (hosts[0].session(), hosts[1].id());
-    hosts[0].host().wait_until_settled(ShardId(1), z4_testkit::PATIENCE).await.expect("is placed");
+    hosts[0].host().wait_until_settled(ShardId(1), z4_testkit::TIMEOUT).await.expect("is placed");
     until("b leads", async || session.call().cluster().transfer_leader(ShardId(1), b.clone()).await.is_ok())
         .await;
     std::array::from_fn(|_| Served::new(hosts.remove(0)))
