@@ -234,7 +234,7 @@ pub(crate) struct Producer {
     pub(crate) sample: bool,
 }
 
-struct Flying {
+struct InFlight {
     since: Instant,
     count: u32,
     frame: Frame,
@@ -251,10 +251,10 @@ impl Producer {
         mut next: impl FnMut() -> Option<Batch>,
     ) -> Result<Pushed> {
         let mut link = Link::<PushAnswer>::open(self.channel.clone(), PUSH, self.window + 8);
-        let mut flying: BTreeMap<u64, Flying> = BTreeMap::new();
+        let mut in_flight: BTreeMap<u64, InFlight> = BTreeMap::new();
         let (mut pushed, mut seq, mut more) = (Pushed::default(), 0, true);
-        while more || !flying.is_empty() {
-            let room = more && flying.len() < self.window;
+        while more || !in_flight.is_empty() {
+            let room = more && in_flight.len() < self.window;
             tokio::select! {
                 biased;
                 () = self.pass(frame_tasks), if room => {
@@ -265,16 +265,16 @@ impl Producer {
                     seq += 1;
                     let frame = wire::push_frame(seq, &z4_client::request_id(), &batch.fresh, &batch.body);
                     link.send(frame.clone())?;
-                    flying.insert(seq, Flying { since: Instant::now(), count: batch.count, frame });
+                    in_flight.insert(seq, InFlight { since: Instant::now(), count: batch.count, frame });
                 }
-                answer = link.must_come(), if !flying.is_empty() => {
+                answer = link.must_come(), if !in_flight.is_empty() => {
                     let answer = answer.context("push stream")?;
-                    let sent = flying.remove(&answer.seq).context("an answer to a frame nobody sent")?;
+                    let sent = in_flight.remove(&answer.seq).context("an answer to a frame nobody sent")?;
                     if let Some(failure) = &answer.failure {
                         tokio::time::sleep(delay_of(failure)?).await;
                         pushed.refusals += 1;
                         link.send(sent.frame.clone())?;
-                        flying.insert(answer.seq, sent);
+                        in_flight.insert(answer.seq, sent);
                         continue;
                     }
                     if let Some(failure) = answer.refused.first() {
@@ -375,7 +375,7 @@ impl Consumer {
         link.send(request(Message::Open(open)))?;
         link.send(request(Message::Credit(Credit { tasks: self.credit, bytes: CREDIT_BYTES })))?;
         let mut reached = self.goal.reached.subscribe();
-        let mut flying: BTreeMap<u64, (Instant, u32)> = BTreeMap::new();
+        let mut in_flight: BTreeMap<u64, (Instant, u32)> = BTreeMap::new();
         let (mut latency, mut next_seq, mut used, mut used_bytes) = (micros(), 0, 0, 0);
         loop {
             let answer = tokio::select! {
@@ -394,7 +394,7 @@ impl Consumer {
                         tokio::time::sleep(self.work * count).await;
                     }
                     link.send(frame)?;
-                    flying.insert(next_seq, (Instant::now(), count));
+                    in_flight.insert(next_seq, (Instant::now(), count));
                     used += count;
                     used_bytes += bytes;
                     // Renew a quarter at a time. This needs few messages, and the server never waits for credit.
@@ -404,7 +404,7 @@ impl Consumer {
                     }
                 }
                 PullAnswer::Settled { seq, errors, failure } => {
-                    let (since, count) = flying.remove(&seq).context("an answer to acks nobody sent")?;
+                    let (since, count) = in_flight.remove(&seq).context("an answer to acks nobody sent")?;
                     let failure =
                         failure.or_else(|| errors.into_iter().next().and_then(|error| error.failure));
                     if let Some(failure) = failure {

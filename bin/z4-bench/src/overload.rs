@@ -174,35 +174,35 @@ async fn produce(
     over: Arc<AtomicBool>,
 ) -> Result<()> {
     // Requests without an answer: sequence number and request id.
-    let mut flying: BTreeMap<u64, String> = BTreeMap::new();
+    let mut in_flight: BTreeMap<u64, String> = BTreeMap::new();
     let mut seq = 0;
     loop {
         let mut link = Link::<PushAnswer>::open(channel.clone(), PUSH, window * 2);
         let turn = async {
-            for (seq, request_id) in &flying {
+            for (seq, request_id) in &in_flight {
                 link.send(push_frame(*seq, request_id, &[], &frame))?;
             }
             loop {
-                while flying.len() < window && !over.load(Ordering::Relaxed) {
+                while in_flight.len() < window && !over.load(Ordering::Relaxed) {
                     seq += 1;
                     let request_id = z4_client::request_id();
                     link.send(push_frame(seq, &request_id, &[], &frame))?;
-                    flying.insert(seq, request_id);
+                    in_flight.insert(seq, request_id);
                 }
-                if flying.is_empty() {
+                if in_flight.is_empty() {
                     return Ok(());
                 }
                 let answer = link.must_come().await?;
                 counts.accepted.fetch_add(u64::from(answer.created), Ordering::Relaxed);
                 let refused = answer.failure.iter().chain(&answer.refused);
                 refused.for_each(|failure| counts.refused(&Failure::from_pb(failure.clone())));
-                let request_id = flying.remove(&answer.seq);
+                let request_id = in_flight.remove(&answer.seq);
                 // Ignore the delay and repeat it at once.
                 if let (Some(request_id), Some(_), false) =
                     (request_id, &answer.failure, over.load(Ordering::Relaxed))
                 {
                     link.send(push_frame(answer.seq, &request_id, &[], &frame))?;
-                    flying.insert(answer.seq, request_id);
+                    in_flight.insert(answer.seq, request_id);
                 }
             }
         };

@@ -9,9 +9,9 @@
 use z4_proto::v1::access_client::AccessClient;
 use z4_proto::{MESSAGE_BYTES_MAX, v1};
 
-use crate::call::Again;
+use crate::call::Idempotency;
 use crate::channel::Channel;
-use crate::endpoints::About;
+use crate::endpoints::RouteKey;
 use crate::{AccessChanged, Client, Error, Grant, NewUser, Quota, Role, User, UserRole, WhoAmI};
 
 fn access(channel: Channel) -> AccessClient<Channel> {
@@ -26,7 +26,7 @@ impl Client {
     pub async fn who_am_i(&self) -> Result<WhoAmI, Error> {
         let request = v1::WhoAmIRequest {};
         let send = |c, r| async move { access(c).who_am_i(r).await };
-        self.call(About::Nothing, Again::Always, request, send).await
+        self.call(RouteKey::Nothing, Idempotency::Always, request, send).await
     }
 
     /// Creates a user. The answer has its first token, which cannot be shown again.
@@ -35,7 +35,7 @@ impl Client {
     /// `AlreadyExists`; `NotFound` if a role does not exist; any other kind.
     pub async fn create_user(&self, user: NewUser) -> Result<AccessChanged, Error> {
         let send = |c, r| async move { access(c).create_user(r).await };
-        self.call(About::Nothing, Again::IfNotDone, user, send).await
+        self.call(RouteKey::Nothing, Idempotency::IfNotDone, user, send).await
     }
 
     /// Returns all users, by name.
@@ -45,7 +45,7 @@ impl Client {
     pub async fn list_users(&self) -> Result<Vec<User>, Error> {
         let request = v1::ListUsersRequest {};
         let send = |c, r| async move { access(c).list_users(r).await };
-        Ok(self.call(About::Nothing, Again::Always, request, send).await?.users)
+        Ok(self.call(RouteKey::Nothing, Idempotency::Always, request, send).await?.users)
     }
 
     /// Removes a user. Its open calls end.
@@ -55,7 +55,7 @@ impl Client {
     pub async fn remove_user(&self, name: &str) -> Result<AccessChanged, Error> {
         let request = v1::RemoveUserRequest { name: name.into() };
         let send = |c, r| async move { access(c).remove_user(r).await };
-        self.call(About::Nothing, Again::IfNotDone, request, send).await
+        self.call(RouteKey::Nothing, Idempotency::IfNotDone, request, send).await
     }
 
     /// Gives a user a role. If the user has it already, its scope is replaced.
@@ -65,7 +65,7 @@ impl Client {
     pub async fn grant_role(&self, user: &str, role: UserRole) -> Result<AccessChanged, Error> {
         let request = v1::GrantRoleRequest { user: user.into(), role: Some(role) };
         let send = |c, r| async move { access(c).grant_role(r).await };
-        self.call(About::Nothing, Again::Always, request, send).await
+        self.call(RouteKey::Nothing, Idempotency::Always, request, send).await
     }
 
     /// Takes a role from a user.
@@ -75,7 +75,7 @@ impl Client {
     pub async fn revoke_role(&self, user: &str, role: &str) -> Result<AccessChanged, Error> {
         let request = v1::RevokeRoleRequest { user: user.into(), role: role.into() };
         let send = |c, r| async move { access(c).revoke_role(r).await };
-        self.call(About::Nothing, Again::IfNotDone, request, send).await
+        self.call(RouteKey::Nothing, Idempotency::IfNotDone, request, send).await
     }
 
     /// Makes another token for a user, who can have two. The answer has it.
@@ -85,7 +85,7 @@ impl Client {
     pub async fn create_token(&self, user: &str) -> Result<AccessChanged, Error> {
         let request = v1::CreateTokenRequest { user: user.into() };
         let send = |c, r| async move { access(c).create_token(r).await };
-        self.call(About::Nothing, Again::IfNotDone, request, send).await
+        self.call(RouteKey::Nothing, Idempotency::IfNotDone, request, send).await
     }
 
     /// Makes a token invalid, and ends the calls that use it. [`Client::list_users`] shows the ids of tokens.
@@ -95,7 +95,7 @@ impl Client {
     pub async fn revoke_token(&self, user: &str, token_id: &str) -> Result<AccessChanged, Error> {
         let request = v1::RevokeTokenRequest { user: user.into(), token_id: token_id.into() };
         let send = |c, r| async move { access(c).revoke_token(r).await };
-        self.call(About::Nothing, Again::IfNotDone, request, send).await
+        self.call(RouteKey::Nothing, Idempotency::IfNotDone, request, send).await
     }
 
     /// Replaces the whole quota of a user.
@@ -105,7 +105,7 @@ impl Client {
     pub async fn set_quota(&self, user: &str, quota: Quota) -> Result<AccessChanged, Error> {
         let request = v1::SetQuotaRequest { user: user.into(), quota: Some(quota) };
         let send = |c, r| async move { access(c).set_quota(r).await };
-        self.call(About::Nothing, Again::Always, request, send).await
+        self.call(RouteKey::Nothing, Idempotency::Always, request, send).await
     }
 
     /// Creates a role.
@@ -116,7 +116,7 @@ impl Client {
         let request =
             v1::CreateRoleRequest { role: Some(Role { name: name.into(), grants, built_in: false }) };
         let send = |c, r| async move { access(c).create_role(r).await };
-        self.call(About::Nothing, Again::IfNotDone, request, send).await
+        self.call(RouteKey::Nothing, Idempotency::IfNotDone, request, send).await
     }
 
     /// Returns all roles: first the built-in ones, then the others by name.
@@ -126,7 +126,7 @@ impl Client {
     pub async fn list_roles(&self) -> Result<Vec<Role>, Error> {
         let request = v1::ListRolesRequest {};
         let send = |c, r| async move { access(c).list_roles(r).await };
-        Ok(self.call(About::Nothing, Again::Always, request, send).await?.roles)
+        Ok(self.call(RouteKey::Nothing, Idempotency::Always, request, send).await?.roles)
     }
 
     /// Removes a role, also from the users who have it.
@@ -136,7 +136,7 @@ impl Client {
     pub async fn remove_role(&self, name: &str) -> Result<AccessChanged, Error> {
         let request = v1::RemoveRoleRequest { name: name.into() };
         let send = |c, r| async move { access(c).remove_role(r).await };
-        self.call(About::Nothing, Again::IfNotDone, request, send).await
+        self.call(RouteKey::Nothing, Idempotency::IfNotDone, request, send).await
     }
 
     /// Replaces the verbs that a role allows on a target. With no verbs, the target is removed from the role.
@@ -146,6 +146,6 @@ impl Client {
     pub async fn set_grant(&self, role: &str, grant: Grant) -> Result<AccessChanged, Error> {
         let request = v1::SetGrantRequest { role: role.into(), grant: Some(grant) };
         let send = |c, r| async move { access(c).set_grant(r).await };
-        self.call(About::Nothing, Again::IfNotDone, request, send).await
+        self.call(RouteKey::Nothing, Idempotency::IfNotDone, request, send).await
     }
 }

@@ -1,4 +1,4 @@
-//! The creates that wait to share a request. A channel keeps them, and `together.rs` sends them.
+//! The creates that wait to share a request. A channel keeps them, and `batching.rs` sends them.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

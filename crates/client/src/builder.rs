@@ -206,7 +206,7 @@ mod tests {
     async fn nothing_shows_the_token() {
         let builder = Client::builder([format!("z4://z4token_x@a?ca={}", "0".repeat(64))]);
         let client = builder.clone().build().expect("is valid");
-        let channel = client.endpoints().to(crate::endpoints::About::Nothing);
+        let channel = client.endpoints().to(crate::endpoints::RouteKey::Nothing);
         let errors = ["z4token_x@a", "z4token_x", "z4:/z4token_x@a"]
             .map(|text| Client::connect([text]).expect_err(text));
         let shown = format!("{builder:?} {client:?} {channel:?} {errors:?}");

@@ -19,7 +19,7 @@ use z4_types::Kind;
 use crate::Error;
 use crate::backoff::Backoff;
 use crate::channel::{Channel, TIMER_GRACE};
-use crate::endpoints::{About, Endpoints};
+use crate::endpoints::{Endpoints, RouteKey};
 use crate::tls::{Round, TLS_FAILED};
 
 /// If less time than this is left, the call is not repeated. The answer would come after the deadline, and turn a
@@ -49,7 +49,7 @@ pub(crate) fn first_push(endpoints: &Endpoints, timeout: Duration) -> Duration {
 
 /// After which failures a call is repeated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Again {
+pub(crate) enum Idempotency {
     /// The call is repeated after all temporary failures. This is for reads, and for writes that change nothing the
     /// second time.
     Always,
@@ -63,7 +63,7 @@ pub(crate) enum Again {
     IfNotDone,
 }
 
-impl Again {
+impl Idempotency {
     fn allows(self, error: &Error) -> bool {
         match error.kind() {
             Kind::Unavailable | Kind::Overloaded => true,
@@ -87,8 +87,8 @@ pub(crate) struct Rules {
 pub(crate) async fn call<Req, Rep, Send, Answer>(
     endpoints: &Endpoints,
     rules: Rules,
-    about: About<'_>,
-    again: Again,
+    route_key: RouteKey<'_>,
+    idempotency: Idempotency,
     request: Req,
     send: Send,
 ) -> Result<Rep, Error>
@@ -97,16 +97,19 @@ where
     Send: Fn(Channel, Request<Req>) -> Answer,
     Answer: Future<Output = Result<Response<Rep>, Status>>,
 {
-    let timeout =
-        if again == Again::SameIdBriefly { rules.timeout.min(BRIEF_TIMEOUT) } else { rules.timeout };
+    let timeout = if idempotency == Idempotency::SameIdBriefly {
+        rules.timeout.min(BRIEF_TIMEOUT)
+    } else {
+        rules.timeout
+    };
     let until = Instant::now() + timeout;
     let (mut backoff, mut round) = (Backoff::default(), Round::default());
     let (mut refused, mut hops) = (0, 0);
     let mut doubt = None;
     let mut told: Option<Error> = None;
-    let mut first = (again == Again::SameId).then(|| first_push(endpoints, timeout));
+    let mut first = (idempotency == Idempotency::SameId).then(|| first_push(endpoints, timeout));
     loop {
-        let (address, channel) = endpoints.to(about);
+        let (address, channel) = endpoints.to(route_key);
         let limit = first.take().unwrap_or(timeout);
         let ends = until - (timeout - limit);
         let mut attempt = Request::new(request.clone());
@@ -114,11 +117,11 @@ where
         let error = match timeout_at(ends, send(channel, attempt)).await {
             Ok(Ok(response)) => return Ok(response.into_inner()),
             Ok(Err(status)) => round.failed(endpoints, &address, status.into()),
-            Err(_) => late(deadline(&address, limit, again), told.as_ref()),
+            Err(_) => late(deadline(&address, limit, idempotency), told.as_ref()),
         };
-        let led = learn(endpoints, about, &address, &error);
+        let led = learn(endpoints, route_key, &address, &error);
         if !again.allows(&error) {
-            let is_in_doubt = error.is_refusal() && doubt.is_some() && again != Again::Always;
+            let is_in_doubt = error.is_refusal() && doubt.is_some() && idempotency != Idempotency::Always;
             return Err(if is_in_doubt { error.after_doubt() } else { error });
         }
         let error = match &doubt {
@@ -155,10 +158,10 @@ where
 }
 
 /// Remembers what an error says about the leader. Returns whether we have just learned that another host leads.
-pub(crate) fn learn(endpoints: &Endpoints, about: About<'_>, address: &str, error: &Error) -> bool {
+pub(crate) fn learn(endpoints: &Endpoints, route_key: RouteKey<'_>, address: &str, error: &Error) -> bool {
     if let Some(leader) = error.leader() {
-        endpoints.forget(about);
-        return leader != address && endpoints.leads(about, leader);
+        endpoints.forget(route_key);
+        return leader != address && endpoints.leads(route_key, leader);
     }
     if [reason::NO_LEADER, reason::OUTCOME_UNKNOWN].contains(&error.reason()) {
         // The host may be cut off, or it may be the next leader.
@@ -166,15 +169,15 @@ pub(crate) fn learn(endpoints: &Endpoints, about: About<'_>, address: &str, erro
     } else if error.blames_host() {
         endpoints.failed(address);
     } else if error.kind() == Kind::Unavailable {
-        endpoints.forget(about);
+        endpoints.forget(route_key);
     }
     false
 }
 
 /// Returns the error of a call that `address` did not answer in time.
-pub(crate) fn deadline(address: &str, timeout: Duration, again: Again) -> Error {
+pub(crate) fn deadline(address: &str, timeout: Duration, idempotency: Idempotency) -> Error {
     // For a read, this makes no difference.
-    let doubt = if again == Again::Always { "" } else { "; it may have done it" };
+    let doubt = if idempotency == Idempotency::Always { "" } else { "; it may have done it" };
     let what = format!("{address} did not answer within {timeout:?}{doubt}");
     Error::new(Kind::OutcomeUnknown, reason::DEADLINE_EXCEEDED, what)
 }
@@ -292,7 +295,7 @@ mod tests {
         let forwarded = v1::CreateTaskResponse { forwarded_to: leader.address.clone(), ..done() };
         follower.creates.recv().await.expect("its leader is not known").answer(Ok(forwarded));
         assert_eq!(other.await.expect("no panic"), Ok(TaskId(7)));
-        let again = create("sms");
+        let idempotency = create("sms");
         leader.creates.recv().await.expect("the reply has named this leader").answer(Ok(done()));
         assert_eq!(again.await.expect("no panic"), Ok(TaskId(7)));
     }
@@ -311,7 +314,7 @@ mod tests {
                     Failure::new(Kind::Unavailable, reason::NO_LEADER, "election").to_status(),
                 )
             };
-            let error = call(&endpoints, rules, About::Nothing, Again::Always, (), refuse)
+            let error = call(&endpoints, rules, RouteKey::Nothing, Idempotency::Always, (), refuse)
                 .await
                 .expect_err("refused");
             assert_eq!(
@@ -340,8 +343,9 @@ mod tests {
                 Err::<Response<()>, _>(failure.to_status())
             }
         };
-        let error =
-            call(&endpoints, rules, About::Nothing, Again::Always, (), answer).await.expect_err("refused");
+        let error = call(&endpoints, rules, RouteKey::Nothing, Idempotency::Always, (), answer)
+            .await
+            .expect_err("refused");
         assert_eq!((error.kind(), error.reason()), (Kind::OutcomeUnknown, reason::OUTCOME_UNKNOWN));
         assert!(error.message().contains("the leader has changed") && error.message().contains("election"));
         assert!(attempts.into_inner() > 1);
@@ -362,8 +366,9 @@ mod tests {
                 Err::<Response<()>, _>(failure.to_status())
             }
         };
-        let error =
-            call(&endpoints, rules, About::Nothing, Again::Always, (), answer).await.expect_err("no answer");
+        let error = call(&endpoints, rules, RouteKey::Nothing, Idempotency::Always, (), answer)
+            .await
+            .expect_err("no answer");
         assert_eq!((error.kind(), error.reason()), (Kind::OutcomeUnknown, reason::DEADLINE_EXCEEDED));
         assert!(error.message().contains("the attempt before that failed: nobody speaks there"), "{error}");
     }
@@ -390,7 +395,7 @@ mod tests {
                 Err::<Response<()>, _>(failure.with_retry_after(Duration::from_millis(200)).to_status())
             };
             let rules = Rules { timeout, fail_fast: false };
-            let error = call(&endpoints, rules, About::Nothing, Again::SameId, (), answer).await;
+            let error = call(&endpoints, rules, RouteKey::Nothing, Idempotency::SameId, (), answer).await;
             assert_eq!(error.expect_err("no leader").reason(), reason::NO_LEADER, "{timeout:?}");
         }
     }
@@ -431,7 +436,9 @@ mod tests {
             }
         };
         let begin = Instant::now();
-        call(&endpoints, rules, About::Nothing, Again::Always, (), answer).await.expect("the other serves");
+        call(&endpoints, rules, RouteKey::Nothing, Idempotency::Always, (), answer)
+            .await
+            .expect("the other serves");
         assert!(begin.elapsed() < Duration::from_millis(100), "{:?}", begin.elapsed());
     }
 

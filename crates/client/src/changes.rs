@@ -8,9 +8,9 @@ use z4_proto::convert::timestamp;
 use z4_proto::v1;
 use z4_types::{Millis, TaskId};
 
-use crate::call::Again;
+use crate::call::Idempotency;
 use crate::client::{about, incomplete, per_item, tasks};
-use crate::endpoints::About;
+use crate::endpoints::RouteKey;
 use crate::task::pb_duration;
 use crate::{Client, Error};
 
@@ -152,8 +152,8 @@ fn names(targets: &[(TaskId, Option<&str>)]) -> (Vec<String>, Vec<String>) {
     (ids, if any { Vec::new() } else { etags.collect() })
 }
 
-fn about_first(targets: &[(TaskId, Option<&str>)]) -> About<'static> {
-    targets.first().map_or(About::Nothing, |(id, _)| about(*id))
+fn about_first(targets: &[(TaskId, Option<&str>)]) -> RouteKey<'static> {
+    targets.first().map_or(RouteKey::Nothing, |(id, _)| about(*id))
 }
 
 impl Client {
@@ -173,12 +173,16 @@ impl Client {
     /// As [`Client::update`].
     pub async fn update_by_key(&self, queue: &str, key: &str, patch: TaskPatch) -> Result<Updated, Error> {
         let request = v1::UpdateTaskRequest { queue: queue.into(), key: key.into(), ..patch.into_pb() };
-        self.update_one(About::Queue(queue), request).await
+        self.update_one(RouteKey::Queue(queue), request).await
     }
 
-    async fn update_one(&self, about: About<'_>, request: v1::UpdateTaskRequest) -> Result<Updated, Error> {
+    async fn update_one(
+        &self,
+        about: RouteKey<'_>,
+        request: v1::UpdateTaskRequest,
+    ) -> Result<Updated, Error> {
         let send = |c, r| async move { tasks(c).update_task(r).await };
-        let reply = self.call(about, Again::IfNotDone, request, send).await?;
+        let reply = self.call(about, Idempotency::IfNotDone, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         let next_try = reply.next_try.ok_or_else(|| incomplete("time"))?;
         let next_try = z4_proto::convert::millis(next_try, "next_try")?;
@@ -198,9 +202,9 @@ impl Client {
             update: Some(update),
             update_mask: Some(z4_proto::FieldMask { paths }),
         };
-        let about = About::Queue(&selection.queue);
+        let about = RouteKey::Queue(&selection.queue);
         let send = |c, r| async move { tasks(c).update_tasks(r).await };
-        let reply = self.call(about, Again::IfNotDone, request, send).await?;
+        let reply = self.call(about, Idempotency::IfNotDone, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         Matched::from_pb(reply.matched)
     }
@@ -218,7 +222,7 @@ impl Client {
         let request = v1::CancelTasksRequest { ids, etags, ..Default::default() };
         let about = about_first(targets);
         let send = |c, r| async move { tasks(c).cancel_tasks(r).await };
-        let reply = self.call(about, Again::IfNotDone, request, send).await?;
+        let reply = self.call(about, Idempotency::IfNotDone, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         Ok(per_item(std::iter::repeat_n((), targets.len()), reply.errors))
     }
@@ -229,9 +233,9 @@ impl Client {
     /// As [`Client::update_all`].
     pub async fn cancel_all(&self, selection: &Selection) -> Result<Matched, Error> {
         let request = v1::CancelTasksRequest { selection: Some(selection.to_pb()), ..Default::default() };
-        let about = About::Queue(&selection.queue);
+        let about = RouteKey::Queue(&selection.queue);
         let send = |c, r| async move { tasks(c).cancel_tasks(r).await };
-        let reply = self.call(about, Again::IfNotDone, request, send).await?;
+        let reply = self.call(about, Idempotency::IfNotDone, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         Matched::from_pb(reply.matched)
     }
@@ -245,7 +249,7 @@ impl Client {
         let request = v1::RunTasksRequest { ids, etags, ..Default::default() };
         let about = about_first(targets);
         let send = |c, r| async move { tasks(c).run_tasks(r).await };
-        let reply = self.call(about, Again::IfNotDone, request, send).await?;
+        let reply = self.call(about, Idempotency::IfNotDone, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         Ok(per_item(std::iter::repeat_n((), targets.len()), reply.errors))
     }
@@ -256,9 +260,9 @@ impl Client {
     /// As [`Client::update_all`].
     pub async fn run_all(&self, selection: &Selection) -> Result<Matched, Error> {
         let request = v1::RunTasksRequest { selection: Some(selection.to_pb()), ..Default::default() };
-        let about = About::Queue(&selection.queue);
+        let about = RouteKey::Queue(&selection.queue);
         let send = |c, r| async move { tasks(c).run_tasks(r).await };
-        let reply = self.call(about, Again::IfNotDone, request, send).await?;
+        let reply = self.call(about, Idempotency::IfNotDone, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         Matched::from_pb(reply.matched)
     }
@@ -278,7 +282,7 @@ impl Client {
         let request = v1::RedriveTasksRequest { ids, etags, rate, ..Default::default() };
         let about = about_first(targets);
         let send = |c, r| async move { tasks(c).redrive_tasks(r).await };
-        let reply = self.call(about, Again::IfNotDone, request, send).await?;
+        let reply = self.call(about, Idempotency::IfNotDone, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         Ok(per_item(std::iter::repeat_n((), targets.len()), reply.errors))
     }
@@ -295,9 +299,9 @@ impl Client {
     ) -> Result<Matched, Error> {
         let (selected, rate) = (Some(selection.to_pb()), per_second.unwrap_or(0.0));
         let request = v1::RedriveTasksRequest { selection: selected, rate, ..Default::default() };
-        let about = About::Queue(&selection.queue);
+        let about = RouteKey::Queue(&selection.queue);
         let send = |c, r| async move { tasks(c).redrive_tasks(r).await };
-        let reply = self.call(about, Again::IfNotDone, request, send).await?;
+        let reply = self.call(about, Idempotency::IfNotDone, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         Matched::from_pb(reply.matched)
     }
@@ -313,11 +317,11 @@ impl Client {
 
     pub(crate) async fn explain_one(
         &self,
-        about: About<'_>,
+        about: RouteKey<'_>,
         request: v1::ExplainTaskRequest,
     ) -> Result<v1::Explanation, Error> {
         let send = |c, r| async move { tasks(c).explain_task(r).await };
-        let reply = self.call(about, Again::Always, request, send).await?;
+        let reply = self.call(about, Idempotency::Always, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         reply.explanation.ok_or_else(|| incomplete("explanation"))
     }

@@ -17,15 +17,15 @@ use z4_proto::v1::admin_client::AdminClient;
 use z4_proto::{reason, v1};
 use z4_types::{Kind, Millis, TaskId};
 
-use crate::call::{Again, Rules, SPAN_MAX, call};
+use crate::call::{Idempotency, Rules, SPAN_MAX, call};
 use crate::channel::Channel;
 pub(crate) use crate::channel::tasks;
-use crate::endpoints::{About, Endpoints};
+use crate::endpoints::{Endpoints, RouteKey};
 use crate::task::pb_duration;
 use crate::trace::Sending;
 use crate::{
     ConsumerBuilder, Created, Error, Freshness, Info, NewTask, ProducerBuilder, Pull, PullStream, Queue,
-    Settlement, StoredTask, Task, TaskState, random, together,
+    Settlement, StoredTask, Task, TaskState, batching, random,
 };
 
 /// The deadline when we ask for the hosts of the cluster. This happens in the background.
@@ -162,9 +162,9 @@ pub(crate) fn per_item<T>(
     results
 }
 
-/// Returns the [`About`] for a call that concerns one task. With it, the client finds the leader of the task's shard.
-pub(crate) fn about(id: TaskId) -> About<'static> {
-    About::Task(id)
+/// Returns the [`RouteKey`] for a call that concerns one task. With it, the client finds the leader of the task's shard.
+pub(crate) fn about(id: TaskId) -> RouteKey<'static> {
+    RouteKey::Task(id)
 }
 
 /// Converts the answer to a create request into an id or an error for each task.
@@ -218,8 +218,8 @@ impl Client {
 
     pub(crate) async fn call<Req, Rep, Send, Answer>(
         &self,
-        about: About<'_>,
-        again: Again,
+        about: RouteKey<'_>,
+        again: Idempotency,
         request: Req,
         send: Send,
     ) -> Result<Rep, Error>
@@ -254,7 +254,9 @@ impl Client {
             let rules = Rules { timeout: LOOK_TIMEOUT, fail_fast: true };
             let send = |c, r| async move { admin(c).info(r).await };
             let request = v1::InfoRequest { without_shards: true, addresses_only: true };
-            let info = call(client.endpoints(), rules, About::Nothing, Again::IfNotDone, request, send).await;
+            let info =
+                call(client.endpoints(), rules, RouteKey::Nothing, Idempotency::IfNotDone, request, send)
+                    .await;
             if let Ok(info) = &info {
                 client.endpoints().learn(services(info));
             }
@@ -292,13 +294,13 @@ impl Client {
         let id = task.request_id.clone();
         let request =
             v1::CreateTaskRequest { queue: queue.into(), task: Some(task), request_id: String::new() };
-        let about = About::Queue(queue);
+        let about = RouteKey::Queue(queue);
         let (is_first, until) = (
             AtomicBool::new(true),
             Instant::now() + crate::call::first_push(self.endpoints(), self.timeout()),
         );
-        let send = |c, r| together::create(c, r, is_first.swap(false, Relaxed).then_some(until));
-        let reply = self.call(about, Again::SameId, request, send).await;
+        let send = |c, r| batching::create(c, r, is_first.swap(false, Relaxed).then_some(until));
+        let reply = self.call(about, Idempotency::SameId, request, send).await;
         let reply = reply.map_err(|error| error.of_create(&id)).inspect_err(|error| span.failed(error))?;
         self.endpoints().leads(about, &reply.forwarded_to);
         Ok(Created { id: convert::task_id(&reply.id, "id")?, existed: reply.existed })
@@ -332,10 +334,12 @@ impl Client {
         let asked = new.len();
         let tasks_of = new.into_iter().map(|task| task.0).collect();
         let request = v1::BatchCreateTasksRequest { queue: queue.into(), tasks: tasks_of, request_id };
-        let about = About::Queue(queue);
+        let about = RouteKey::Queue(queue);
         let send = |c, r| async move { tasks(c).batch_create_tasks(r).await };
-        let reply =
-            self.call(about, Again::SameId, request, send).await.inspect_err(|error| span.failed(error))?;
+        let reply = self
+            .call(about, Idempotency::SameId, request, send)
+            .await
+            .inspect_err(|error| span.failed(error))?;
         self.endpoints().leads(about, &reply.forwarded_to);
         created(asked, reply.ids, reply.errors)
     }
@@ -359,8 +363,8 @@ impl Client {
         let timeout = self.timeout().max(wait.saturating_add(LEASE_WAIT_MARGIN));
         let rules = Rules { timeout, ..self.inner.rules };
         let send = |c, r| async move { tasks(c).lease_tasks(r).await };
-        let about = About::Queue(&queue);
-        let reply = call(self.endpoints(), rules, about, Again::IfNotDone, request, send).await?;
+        let about = RouteKey::Queue(&queue);
+        let reply = call(self.endpoints(), rules, about, Idempotency::IfNotDone, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         reply.tasks.into_iter().map(|task| Task::from_pb(task, &queue)).collect()
     }
@@ -381,10 +385,10 @@ impl Client {
     ) -> Result<Vec<Result<(), Error>>, Error> {
         let asked = settlements.len();
         let first = settlements.first().and_then(|word| word.id.parse().ok());
-        let about = first.map_or(About::Nothing, about);
+        let about = first.map_or(RouteKey::Nothing, about);
         let request = v1::SettleRequest { settlements };
         let send = |c, r| async move { tasks(c).settle(r).await };
-        let reply = self.call(about, Again::IfNotDone, request, send).await?;
+        let reply = self.call(about, Idempotency::IfNotDone, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         Ok(per_item(std::iter::repeat_n((), asked), reply.errors))
     }
@@ -396,7 +400,7 @@ impl Client {
     pub async fn get(&self, id: TaskId) -> Result<StoredTask, Error> {
         let request = v1::GetTaskRequest { id: id.to_string(), ..Default::default() };
         let send = |c, r| async move { tasks(c).get_task(r).await };
-        let reply = self.call(about(id), Again::Always, request, send).await?;
+        let reply = self.call(about(id), Idempotency::Always, request, send).await?;
         self.endpoints().leads(about(id), &reply.forwarded_to);
         StoredTask::from_pb(reply.task.ok_or_else(|| incomplete("task"))?)
     }
@@ -411,7 +415,7 @@ impl Client {
         let request = v1::GetTaskRequest { id: id.to_string(), stale: true, ..Default::default() };
         let send = |c, r| async move { tasks(c).get_task(r).await };
         // Any host can answer this, so the answer does not tell us who the leader is.
-        let reply = self.call(About::Nothing, Again::Always, request, send).await?;
+        let reply = self.call(RouteKey::Nothing, Idempotency::Always, request, send).await?;
         let freshness = reply.freshness.map(Freshness::from_pb).transpose()?;
         Ok((StoredTask::from_pb(reply.task.ok_or_else(|| incomplete("task"))?)?, freshness))
     }
@@ -431,9 +435,9 @@ impl Client {
             stale: list.stale,
             filter: list.filter,
         };
-        let about = if list.stale { About::Nothing } else { About::Queue(&list.queue) };
+        let about = if list.stale { RouteKey::Nothing } else { RouteKey::Queue(&list.queue) };
         let send = |c, r| async move { tasks(c).list_tasks(r).await };
-        let reply = self.call(about, Again::Always, request, send).await?;
+        let reply = self.call(about, Idempotency::Always, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         let items = reply.tasks.into_iter().map(StoredTask::from_pb).collect::<Result<_, _>>()?;
         let freshness = reply.freshness.map(Freshness::from_pb).transpose()?;
@@ -469,7 +473,7 @@ impl Client {
         let (prefix, page_token) = (prefix.into(), page_token.into());
         let request = v1::ListQueuesRequest { prefix, page_size, page_token, ..Default::default() };
         let send = |c, r| async move { tasks(c).list_queues(r).await };
-        let reply = self.call(About::Nothing, Again::Always, request, send).await?;
+        let reply = self.call(RouteKey::Nothing, Idempotency::Always, request, send).await?;
         let items = reply.queues.into_iter().map(Queue::from_pb).collect::<Result<_, _>>()?;
         let next = Some(reply.next_page_token).filter(|token| !token.is_empty());
         Ok(Page { items, next, freshness: None })
@@ -481,9 +485,9 @@ impl Client {
     /// `NotFound` if there is no such queue; any other kind.
     pub async fn get_queue(&self, queue: &str) -> Result<Queue, Error> {
         let request = v1::GetQueueRequest { queue: queue.into() };
-        let about = About::Queue(queue);
+        let about = RouteKey::Queue(queue);
         let send = |c, r| async move { tasks(c).get_queue(r).await };
-        let reply = self.call(about, Again::Always, request, send).await?;
+        let reply = self.call(about, Idempotency::Always, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         Queue::from_pb(reply.queue.ok_or_else(|| incomplete("queue"))?)
     }
@@ -494,7 +498,7 @@ impl Client {
     /// An error of any kind.
     pub async fn info(&self) -> Result<Info, Error> {
         let send = |c, r| async move { admin(c).info(r).await };
-        self.call(About::Nothing, Again::Always, v1::InfoRequest::default(), send).await
+        self.call(RouteKey::Nothing, Idempotency::Always, v1::InfoRequest::default(), send).await
     }
 
     /// Checks that a host answers.
@@ -503,8 +507,8 @@ impl Client {
     /// An error of any kind.
     pub async fn ping(&self) -> Result<Ping, Error> {
         let start = Instant::now();
-        let reply =
-            self.call(About::Nothing, Again::Always, v1::PingRequest {}, |c, r| async move {
+        let reply = self
+            .call(RouteKey::Nothing, Idempotency::Always, v1::PingRequest {}, |c, r| async move {
                 admin(c).ping(r).await
             })
             .await?;
@@ -519,7 +523,7 @@ impl Client {
     pub async fn diagnostic(&self) -> Result<String, Error> {
         let request = v1::DiagnosticRequest {};
         let send = |c, r| async move { admin(c).diagnostic(r).await };
-        Ok(self.call(About::Nothing, Again::Always, request, send).await?.json)
+        Ok(self.call(RouteKey::Nothing, Idempotency::Always, request, send).await?.json)
     }
 
     /// Asks the health service of gRPC whether a host can serve calls to `service`. An empty name means the host as a
@@ -530,7 +534,7 @@ impl Client {
     pub async fn health(&self, service: &str) -> Result<Health, Error> {
         let request = HealthCheckRequest { service: service.into() };
         let send = |c, r| async move { HealthClient::new(c).check(r).await };
-        match self.call(About::Nothing, Again::Always, request, send).await {
+        match self.call(RouteKey::Nothing, Idempotency::Always, request, send).await {
             Ok(reply) => Ok(match reply.status() {
                 ServingStatus::Serving => Health::Serving,
                 ServingStatus::NotServing => Health::NotServing,

@@ -11,9 +11,9 @@ use z4_proto::{reason, v1};
 use z4_types::Kind;
 
 use crate::backoff::Backoff;
-use crate::call::{Again, deadline};
+use crate::call::{Idempotency, deadline};
 use crate::channel::Channel;
-use crate::endpoints::About;
+use crate::endpoints::RouteKey;
 use crate::shards::cluster;
 use crate::tls::Round;
 use crate::{Client, ClusterChanges, Error};
@@ -31,8 +31,13 @@ impl Client {
     /// `NotFound` if the next change is no longer kept; `Invalid` if there is no change `after` yet; any other kind.
     pub async fn list_cluster_changes(&self, after: u64, limit: u32) -> Result<ClusterChanges, Error> {
         let send = |c, r| async move { cluster(c).list_changes(r).await };
-        self.call(About::Nothing, Again::Always, v1::ListChangesRequest { after, page_size: limit }, send)
-            .await
+        self.call(
+            RouteKey::Nothing,
+            Idempotency::Always,
+            v1::ListChangesRequest { after, page_size: limit },
+            send,
+        )
+        .await
     }
 
     /// Returns a live stream of the changes after `after`. With `None`, it begins when you ask for the first batch.
@@ -63,12 +68,12 @@ impl ClusterWatch {
         let until = Instant::now() + if self.began { TIMEOUT } else { self.client.timeout() };
         let (mut backoff, mut round) = (Backoff::default(), Round::default());
         loop {
-            let (other, channel) = self.client.endpoints().to(About::Nothing);
+            let (other, channel) = self.client.endpoints().to(RouteKey::Nothing);
             let address = self.open.as_ref().map_or(other, |(address, _)| address.clone());
             let error = match timeout(SILENCE_MAX, self.receive(&address, channel)).await {
                 Ok(Ok(batch)) => return Ok(batch),
                 Ok(Err(error)) => round.failed(self.client.endpoints(), &address, error),
-                Err(_) => deadline(&address, SILENCE_MAX, Again::Always),
+                Err(_) => deadline(&address, SILENCE_MAX, Idempotency::Always),
             };
             self.open = None;
             if !error.is_retryable() || Instant::now() >= until {

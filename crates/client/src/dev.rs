@@ -10,9 +10,9 @@ use tokio::process::{Child, Command};
 use z4_proto::v1;
 use z4_types::Millis;
 
-use crate::call::Again;
+use crate::call::Idempotency;
 use crate::client::admin;
-use crate::endpoints::About;
+use crate::endpoints::RouteKey;
 use crate::stored::time;
 use crate::task::pb_duration;
 use crate::{Client, Error};
@@ -106,6 +106,6 @@ impl Client {
     pub async fn advance_clock(&self, by: Duration) -> Result<Millis, Error> {
         let request = v1::AdvanceClockRequest { by: Some(pb_duration(by)) };
         let send = |c, r| async move { admin(c).advance_clock(r).await };
-        time(self.call(About::Nothing, Again::IfNotDone, request, send).await?.time, "time")
+        time(self.call(RouteKey::Nothing, Idempotency::IfNotDone, request, send).await?.time, "time")
     }
 }

@@ -66,7 +66,7 @@ pub(crate) struct Endpoints {
 
 /// What a call is about. This tells us which host is the leader for it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum About<'a> {
+pub(crate) enum RouteKey<'a> {
     /// The call does not need a certain leader, so any host can answer it.
     Nothing,
     /// The call is about this queue.
@@ -85,7 +85,7 @@ enum LeaderKey {
     Shard(ShardId),
 }
 
-impl About<'_> {
+impl RouteKey<'_> {
     fn place(self) -> Option<LeaderKey> {
         match self {
             Self::Nothing => None,
@@ -178,8 +178,8 @@ impl State {
     }
 
     /// Returns which address belongs to the leader for a call, if we know the leader and it has not just failed.
-    fn leader(&self, about: About<'_>, now: Instant) -> Option<usize> {
-        let text = self.leaders.get(&about.place()?)?;
+    fn leader(&self, route_key: RouteKey<'_>, now: Instant) -> Option<usize> {
+        let text = self.leaders.get(&route_key.place()?)?;
         self.find(text).filter(|at| self.usable(*at, now))
     }
 
@@ -238,21 +238,21 @@ impl Endpoints {
     }
 
     /// Returns the address of the host to which a call should go, and a gRPC channel to it.
-    pub(crate) fn to(&self, about: About<'_>) -> (String, Channel) {
-        self.channel_to(about, false)
+    pub(crate) fn to(&self, route_key: RouteKey<'_>) -> (String, Channel) {
+        self.channel_to(route_key, false)
     }
 
     /// Does the same as [`Endpoints::to`], but the connection is served by a thread of its own. So it sends and answers pings
     /// even while the program blocks its runtime.
-    pub(crate) fn steady_to(&self, about: About<'_>) -> (String, Channel) {
+    pub(crate) fn steady_to(&self, route_key: RouteKey<'_>) -> (String, Channel) {
         // A channel and all its connections stay in the runtime in which it was created.
         let _inside = STEADY.as_ref().map(Handle::enter);
-        self.channel_to(about, true)
+        self.channel_to(route_key, true)
     }
 
-    fn channel_to(&self, about: About<'_>, steady: bool) -> (String, Channel) {
+    fn channel_to(&self, route_key: RouteKey<'_>, steady: bool) -> (String, Channel) {
         let mut state = self.lock();
-        let at = state.leader(about, Instant::now()).unwrap_or(state.current);
+        let at = state.leader(route_key, Instant::now()).unwrap_or(state.current);
         let address = &mut state.list[at];
         let connect = || Channel::new(&address.endpoint, self.cluster.clone(), self.login.as_ref());
         let channel = if steady { &mut address.steady } else { &mut address.channel };
@@ -304,17 +304,17 @@ impl Endpoints {
         next.is_some()
     }
 
-    /// Remembers that the host at `address` leads the queue, task or shard in `about`. `address` is empty if the
+    /// Remembers that the host at `address` leads the queue, task or shard in `route_key`. `address` is empty if the
     /// server did not name a leader. Returns whether this is new, so that calls go to another host from now on.
-    pub(crate) fn leads(&self, about: About<'_>, address: &str) -> bool {
+    pub(crate) fn leads(&self, route_key: RouteKey<'_>, address: &str) -> bool {
         if address.is_empty() {
             return false;
         }
-        let Some(place) = about.place() else { return false };
+        let Some(place) = route_key.place() else { return false };
         let mut state = self.lock();
         let now = Instant::now();
         let Some(at) = state.add(address).filter(|at| state.usable(*at, now)) else { return false };
-        if state.leader(about, now) == Some(at) {
+        if state.leader(route_key, now) == Some(at) {
             return false;
         }
         if state.leaders.len() >= LEADERS_MAX {
@@ -325,10 +325,10 @@ impl Endpoints {
         true
     }
 
-    /// Forgets who leads the queue, task or shard in `about`, because that was wrong. The next call for it goes to
+    /// Forgets who leads the queue, task or shard in `route_key`, because that was wrong. The next call for it goes to
     /// any host.
-    pub(crate) fn forget(&self, about: About<'_>) {
-        if let Some(place) = about.place() {
+    pub(crate) fn forget(&self, route_key: RouteKey<'_>) {
+        if let Some(place) = route_key.place() {
             self.lock().leaders.remove(&place);
         }
     }
@@ -388,7 +388,7 @@ mod tests {
     #[tokio::test]
     async fn two_failures_of_one_address_skip_only_one_address() {
         let endpoints = endpoints(&["a:1", "b:2"]);
-        let current = || endpoints.to(About::Nothing).0;
+        let current = || endpoints.to(RouteKey::Nothing).0;
         assert_eq!(current(), "a:1");
         endpoints.failed("a:1");
         endpoints.failed("a:1");
@@ -400,12 +400,12 @@ mod tests {
     #[tokio::test]
     async fn each_queue_and_shard_goes_to_its_leader_until_that_fails() {
         let endpoints = endpoints(&["a:1", "b:2"]);
-        let to = |about| endpoints.to(about).0;
-        let (mail, shard) = (About::Queue("mail"), About::Shard(ShardId(3)));
+        let to = |about| endpoints.to(route_key).0;
+        let (mail, shard) = (RouteKey::Queue("mail"), RouteKey::Shard(ShardId(3)));
         assert!(endpoints.leads(mail, "c:3") && endpoints.leads(shard, "b:2"));
         assert!(!endpoints.leads(mail, "c:3"), "known already");
         assert!(!endpoints.leads(mail, ""), "nobody was named");
-        assert_eq!([to(mail), to(shard), to(About::Queue("sms"))], ["c:3", "b:2", "a:1"]);
+        assert_eq!([to(mail), to(shard), to(RouteKey::Queue("sms"))], ["c:3", "b:2", "a:1"]);
         endpoints.failed("c:3");
         assert_eq!([to(mail), to(shard)], ["a:1", "b:2"]);
         assert!(
@@ -419,7 +419,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn hosts_are_learned_used_after_failures_and_forgotten_when_they_are_removed() {
         let endpoints = endpoints(&["a:1"]);
-        let current = || endpoints.to(About::Nothing).0;
+        let current = || endpoints.to(RouteKey::Nothing).0;
         assert!(endpoints.look_around());
         assert!(!endpoints.look_around(), "once");
         endpoints.learn(["a:1", "b:2", "c:3", "not an address", ""].into_iter());

@@ -18,10 +18,10 @@ use z4_proto::{reason, v1};
 use z4_types::{Kind, Millis, TaskId, Token};
 
 use crate::backoff::Backoff;
-use crate::call::{Again, deadline, learn};
+use crate::call::{Idempotency, deadline, learn};
 use crate::channel::Channel;
 use crate::client::incomplete;
-use crate::endpoints::About;
+use crate::endpoints::RouteKey;
 use crate::task::pb_duration;
 use crate::tls::Round;
 use crate::{Client, Error, EventType};
@@ -184,9 +184,9 @@ impl Client {
             page_size: limit,
             wait: None,
         };
-        let about = About::Queue(&wish.queue);
+        let about = RouteKey::Queue(&wish.queue);
         let send = |c, r| async move { events(c).list_events(r).await };
-        let reply = self.call(about, Again::Always, request, send).await?;
+        let reply = self.call(about, Idempotency::Always, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         EventBatch::new(reply.events, reply.resume_token, reply.more)
     }
@@ -265,7 +265,7 @@ impl EventStream {
             self.open = None;
             let endpoints = self.client.endpoints();
             let error = round.failed(endpoints, &address, error);
-            let led = learn(endpoints, About::Queue(&self.wish.queue), &address, &error);
+            let led = learn(endpoints, RouteKey::Queue(&self.wish.queue), &address, &error);
             refused += usize::from(error.reason() == reason::UNREACHABLE);
             let nobody = !self.began && self.client.fails_fast() && refused >= endpoints.len();
             if !error.is_retryable() || nobody {
@@ -295,9 +295,9 @@ impl EventStream {
                 return Err(failed(Error::new(Kind::Unavailable, reason::DRAINING, what)));
             }
             Ok(Err(status)) => return Err(failed(status.into())),
-            Err(_) => return Err(failed(deadline(&address, silence, Again::Always))),
+            Err(_) => return Err(failed(deadline(&address, silence, Idempotency::Always))),
         };
-        self.client.endpoints().leads(About::Queue(&self.wish.queue), &message.forwarded_to);
+        self.client.endpoints().leads(RouteKey::Queue(&self.wish.queue), &message.forwarded_to);
         let batch = EventBatch::new(message.events, message.resume_token, false).map_err(failed)?;
         self.wish.from = EventsFrom::Token(batch.resume_token.clone());
         self.began = true;
@@ -315,7 +315,7 @@ async fn open(client: &Client, wish: &WatchEvents) -> Result<Open, (String, Erro
         task_id: wish.task.map(|task| task.to_string()).unwrap_or_default(),
         heartbeat: Some(pb_duration(wish.heartbeat)),
     };
-    let (address, channel) = client.endpoints().to(About::Queue(&wish.queue));
+    let (address, channel) = client.endpoints().to(RouteKey::Queue(&wish.queue));
     let opened = timeout(client.timeout(), async { events(channel).watch(request).await }).await;
     match opened {
         Ok(Ok(response)) => {
@@ -324,7 +324,7 @@ async fn open(client: &Client, wish: &WatchEvents) -> Result<Open, (String, Erro
         }
         Ok(Err(status)) => Err((address, status.into())),
         Err(_) => {
-            let error = deadline(&address, client.timeout(), Again::Always);
+            let error = deadline(&address, client.timeout(), Idempotency::Always);
             Err((address, error))
         }
     }

@@ -2,9 +2,9 @@
 
 use z4_proto::v1;
 
-use crate::call::Again;
+use crate::call::Idempotency;
 use crate::client::incomplete;
-use crate::endpoints::About;
+use crate::endpoints::RouteKey;
 use crate::queues::queues;
 use crate::{Client, Error, Page};
 
@@ -81,9 +81,9 @@ impl Client {
             settings: Some(patch.settings),
             update_mask: Some(z4_proto::FieldMask { paths: patch.paths }),
         };
-        let about = About::Queue(queue);
+        let about = RouteKey::Queue(queue);
         let send = |c, r| async move { queues(c).set_group(r).await };
-        let reply = self.call(about, Again::Always, request, send).await?;
+        let reply = self.call(about, Idempotency::Always, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         reply.group.ok_or_else(|| incomplete("group"))
     }
@@ -95,9 +95,9 @@ impl Client {
     /// `NotFound` if there is no such queue; any other kind.
     pub async fn get_group(&self, queue: &str, group: &str) -> Result<v1::Group, Error> {
         let request = v1::GetGroupRequest { queue: queue.into(), group: group.into() };
-        let about = About::Queue(queue);
+        let about = RouteKey::Queue(queue);
         let send = |c, r| async move { queues(c).get_group(r).await };
-        let reply = self.call(about, Again::Always, request, send).await?;
+        let reply = self.call(about, Idempotency::Always, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         reply.group.ok_or_else(|| incomplete("group"))
     }
@@ -114,9 +114,9 @@ impl Client {
         page_token: &str,
     ) -> Result<Page<v1::Group>, Error> {
         let request = v1::ListGroupsRequest { queue: queue.into(), page_size, page_token: page_token.into() };
-        let about = About::Queue(queue);
+        let about = RouteKey::Queue(queue);
         let send = |c, r| async move { queues(c).list_groups(r).await };
-        let reply = self.call(about, Again::Always, request, send).await?;
+        let reply = self.call(about, Idempotency::Always, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         let next = Some(reply.next_page_token).filter(|token| !token.is_empty());
         Ok(Page { items: reply.groups, next, freshness: None })
@@ -129,9 +129,9 @@ impl Client {
     /// As [`Client::get_group`].
     pub async fn explain_queue(&self, queue: &str) -> Result<v1::ExplainQueueResponse, Error> {
         let request = v1::ExplainQueueRequest { queue: queue.into() };
-        let about = About::Queue(queue);
+        let about = RouteKey::Queue(queue);
         let send = |c, r| async move { queues(c).explain_queue(r).await };
-        let reply = self.call(about, Again::Always, request, send).await?;
+        let reply = self.call(about, Idempotency::Always, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         Ok(reply)
     }

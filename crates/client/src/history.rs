@@ -2,8 +2,8 @@
 
 use z4_proto::v1;
 
-use crate::call::Again;
-use crate::endpoints::About;
+use crate::call::Idempotency;
+use crate::endpoints::RouteKey;
 use crate::insights::insights;
 use crate::{Client, Error, History, Overview, OverviewRequest, Span};
 
@@ -15,7 +15,7 @@ impl Client {
     /// `Invalid`, which names the wrong field; any other kind.
     pub async fn overview(&self, request: OverviewRequest) -> Result<Overview, Error> {
         let send = |c, r| async move { insights(c).get_overview(r).await };
-        self.call(About::Nothing, Again::Always, request, send).await
+        self.call(RouteKey::Nothing, Idempotency::Always, request, send).await
     }
 
     /// Returns what happened in a queue in the last hour or day. Without a queue, returns the sums of all that the user may
@@ -26,6 +26,6 @@ impl Client {
     pub async fn history(&self, queue: Option<&str>, span: Span) -> Result<History, Error> {
         let request = v1::GetHistoryRequest { queue: queue.unwrap_or_default().into(), span: span.into() };
         let send = |c, r| async move { insights(c).get_history(r).await };
-        self.call(queue.map_or(About::Nothing, About::Queue), Again::Always, request, send).await
+        self.call(queue.map_or(RouteKey::Nothing, RouteKey::Queue), Idempotency::Always, request, send).await
     }
 }

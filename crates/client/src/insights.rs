@@ -6,9 +6,9 @@ use z4_proto::convert::timestamp;
 use z4_proto::v1::{self, insights_client::InsightsClient};
 use z4_types::Millis;
 
-use crate::call::Again;
+use crate::call::Idempotency;
 use crate::channel::Channel;
-use crate::endpoints::About;
+use crate::endpoints::RouteKey;
 use crate::task::pb_duration;
 use crate::{Client, Error, Failures, Forecast, Page, StoredTask};
 
@@ -28,7 +28,7 @@ impl Client {
         let (from, period) = (from.map(timestamp), Some(pb_duration(period)));
         let request = v1::GetForecastRequest { queue: queue.into(), from, period, periods };
         let send = |c, r| async move { insights(c).get_forecast(r).await };
-        self.call(About::Queue(queue), Again::Always, request, send).await
+        self.call(RouteKey::Queue(queue), Idempotency::Always, request, send).await
     }
 
     /// Counts the dead tasks of a queue, and those that wait for another try, by the text of their last error.
@@ -38,7 +38,7 @@ impl Client {
     pub async fn failures(&self, queue: &str) -> Result<Failures, Error> {
         let request = v1::ListFailuresRequest { queue: queue.into() };
         let send = |c, r| async move { insights(c).list_failures(r).await };
-        self.call(About::Queue(queue), Again::Always, request, send).await
+        self.call(RouteKey::Queue(queue), Idempotency::Always, request, send).await
     }
 
     /// Returns a page of the tasks that match a filter, from all queues. `page_size` 0 means 100. The token of the first page
@@ -57,7 +57,7 @@ impl Client {
         let request =
             v1::SearchTasksRequest { filter: filter.into(), page_size, page_token: page_token.into() };
         let send = |c, r| async move { insights(c).search_tasks(r).await };
-        let reply = self.call(About::Nothing, Again::Always, request, send).await?;
+        let reply = self.call(RouteKey::Nothing, Idempotency::Always, request, send).await?;
         let items = reply.tasks.into_iter().map(StoredTask::from_pb).collect::<Result<_, _>>()?;
         Ok(Page {
             items,

@@ -2,9 +2,9 @@
 
 use z4_proto::v1;
 
-use crate::call::Again;
+use crate::call::Idempotency;
 use crate::client::{incomplete, per_item, tasks};
-use crate::endpoints::About;
+use crate::endpoints::RouteKey;
 use crate::{Client, Error, StoredTask};
 
 impl Client {
@@ -17,8 +17,8 @@ impl Client {
         let request =
             v1::GetTaskRequest { queue: queue.to_owned(), key: key.to_owned(), ..Default::default() };
         let send = |c, r| async move { tasks(c).get_task(r).await };
-        let reply = self.call(About::Queue(queue), Again::Always, request, send).await?;
-        self.endpoints().leads(About::Queue(queue), &reply.forwarded_to);
+        let reply = self.call(RouteKey::Queue(queue), Idempotency::Always, request, send).await?;
+        self.endpoints().leads(RouteKey::Queue(queue), &reply.forwarded_to);
         StoredTask::from_pb(reply.task.ok_or_else(|| incomplete("task"))?)
     }
 
@@ -29,8 +29,8 @@ impl Client {
     pub async fn free_key(&self, queue: &str, key: &str) -> Result<(), Error> {
         let request = v1::FreeKeyRequest { queue: queue.to_owned(), key: key.to_owned() };
         let send = |c, r| async move { tasks(c).free_key(r).await };
-        let reply = self.call(About::Queue(queue), Again::IfNotDone, request, send).await?;
-        self.endpoints().leads(About::Queue(queue), &reply.forwarded_to);
+        let reply = self.call(RouteKey::Queue(queue), Idempotency::IfNotDone, request, send).await?;
+        self.endpoints().leads(RouteKey::Queue(queue), &reply.forwarded_to);
         Ok(())
     }
 
@@ -41,9 +41,9 @@ impl Client {
     pub async fn cancel_by_key(&self, queue: &str, keys: &[String]) -> Result<Vec<Result<(), Error>>, Error> {
         let request =
             v1::CancelTasksRequest { queue: queue.to_owned(), keys: keys.to_vec(), ..Default::default() };
-        let about = About::Queue(queue);
+        let about = RouteKey::Queue(queue);
         let send = |c, r| async move { tasks(c).cancel_tasks(r).await };
-        let reply = self.call(about, Again::IfNotDone, request, send).await?;
+        let reply = self.call(about, Idempotency::IfNotDone, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         Ok(per_item(std::iter::repeat_n((), keys.len()), reply.errors))
     }
@@ -56,9 +56,9 @@ impl Client {
     pub async fn run_by_key(&self, queue: &str, keys: &[String]) -> Result<Vec<Result<(), Error>>, Error> {
         let request =
             v1::RunTasksRequest { queue: queue.to_owned(), keys: keys.to_vec(), ..Default::default() };
-        let about = About::Queue(queue);
+        let about = RouteKey::Queue(queue);
         let send = |c, r| async move { tasks(c).run_tasks(r).await };
-        let reply = self.call(about, Again::IfNotDone, request, send).await?;
+        let reply = self.call(about, Idempotency::IfNotDone, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         Ok(per_item(std::iter::repeat_n((), keys.len()), reply.errors))
     }
@@ -77,9 +77,9 @@ impl Client {
         let (of, keys_of) = (queue.to_owned(), keys.to_vec());
         let rate = per_second.unwrap_or(0.0);
         let request = v1::RedriveTasksRequest { queue: of, keys: keys_of, rate, ..Default::default() };
-        let about = About::Queue(queue);
+        let about = RouteKey::Queue(queue);
         let send = |c, r| async move { tasks(c).redrive_tasks(r).await };
-        let reply = self.call(about, Again::IfNotDone, request, send).await?;
+        let reply = self.call(about, Idempotency::IfNotDone, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         Ok(per_item(std::iter::repeat_n((), keys.len()), reply.errors))
     }
@@ -91,6 +91,6 @@ impl Client {
     pub async fn explain_by_key(&self, queue: &str, key: &str) -> Result<v1::Explanation, Error> {
         let request =
             v1::ExplainTaskRequest { queue: queue.to_owned(), key: key.to_owned(), ..Default::default() };
-        self.explain_one(About::Queue(queue), request).await
+        self.explain_one(RouteKey::Queue(queue), request).await
     }
 }

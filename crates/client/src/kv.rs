@@ -21,9 +21,9 @@ use z4_proto::status::FailureExt as _;
 use z4_proto::{KV_REQUEST_ID, reason};
 use z4_types::{Failure, Kind};
 
-use crate::call::Again;
+use crate::call::Idempotency;
 use crate::channel::Channel;
-use crate::endpoints::About;
+use crate::endpoints::RouteKey;
 use crate::{Client, Error, request_id};
 
 pub use watch::KeyWatch;
@@ -36,7 +36,7 @@ impl Client {
     /// `BATCH_TOO_LARGE` if the answer would be larger than 2 GiB; any other kind.
     pub async fn kv_range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
         let send = |c, r| async move { kv(c).range(r).await.map_err(translated) };
-        self.call(About::Nothing, Again::Always, request, send).await
+        self.call(RouteKey::Nothing, Idempotency::Always, request, send).await
     }
 
     /// Runs a transaction of the key-value store. Retries cannot run it twice. To set or delete a key, use a transaction
@@ -52,7 +52,7 @@ impl Client {
                 .insert(KV_REQUEST_ID, id.parse().expect("hexadecimal digits are valid metadata"));
             async move { kv(c).txn(r).await.map_err(translated) }
         };
-        self.call(About::Nothing, Again::SameIdBriefly, request, send).await
+        self.call(RouteKey::Nothing, Idempotency::SameIdBriefly, request, send).await
     }
 
     /// Adds a host like [`Client::add_peer`], but as a learner: it serves clients and gets a copy of the key-value
@@ -65,13 +65,13 @@ impl Client {
         let invite =
             etcd::MemberAddRequest { peer_ur_ls: vec![format!("http://{address}")], is_learner: true };
         let send = |c, r| async move { ClusterClient::new(c).member_add(r).await.map_err(translated) };
-        let invited = self.call(About::Nothing, Again::IfNotDone, invite, send).await?;
+        let invited = self.call(RouteKey::Nothing, Idempotency::IfNotDone, invite, send).await?;
         let added = self.add_peer(id, address).await;
         if let (Err(_), Some(member)) = (&added, invited.member.filter(|member| member.name.is_empty())) {
             let send = |c, r| async move { ClusterClient::new(c).member_remove(r).await.map_err(translated) };
             let withdraw = etcd::MemberRemoveRequest { id: member.id };
             // If this fails too, the first error is the one that helps.
-            drop(self.call(About::Nothing, Again::Always, withdraw, send).await);
+            drop(self.call(RouteKey::Nothing, Idempotency::Always, withdraw, send).await);
         }
         added
     }

@@ -48,6 +48,7 @@
 mod access;
 mod backoff;
 mod batches;
+mod batching;
 mod builder;
 mod call;
 mod changes;
@@ -80,7 +81,6 @@ mod sql;
 mod stored;
 mod task;
 mod tls;
-mod together;
 mod trace;
 mod url;
 mod wait;

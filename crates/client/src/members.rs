@@ -5,9 +5,9 @@ use std::time::Duration;
 use z4_proto::v1;
 use z4_types::ShardId;
 
-use crate::call::Again;
+use crate::call::Idempotency;
 use crate::client::admin;
-use crate::endpoints::About;
+use crate::endpoints::RouteKey;
 use crate::task::pb_duration;
 use crate::{Client, Error, Info, ShardPlacement, ShardVerdict};
 
@@ -19,8 +19,8 @@ impl Client {
     pub async fn cluster_info(&self) -> Result<Info, Error> {
         let send = |c, r| async move { admin(c).info(r).await };
         self.call(
-            About::Nothing,
-            Again::Always,
+            RouteKey::Nothing,
+            Idempotency::Always,
             v1::InfoRequest { without_shards: true, addresses_only: false },
             send,
         )
@@ -31,7 +31,7 @@ impl Client {
     pub(crate) async fn addresses(&self) -> Result<Info, Error> {
         let request = v1::InfoRequest { without_shards: true, addresses_only: true };
         let send = |c, r| async move { admin(c).info(r).await };
-        self.call(About::Nothing, Again::Always, request, send).await
+        self.call(RouteKey::Nothing, Idempotency::Always, request, send).await
     }
 
     /// Adds a host to the cluster. The host must be running and waiting to be added. `id` is its name, and
@@ -43,7 +43,7 @@ impl Client {
     pub async fn add_peer(&self, id: &str, address: &str) -> Result<(), Error> {
         let request = v1::AddPeerRequest { id: id.into(), address: address.into() };
         let send = |c, r| async move { admin(c).add_peer(r).await };
-        self.call(About::Nothing, Again::IfNotDone, request, send).await.map(drop)
+        self.call(RouteKey::Nothing, Idempotency::IfNotDone, request, send).await.map(drop)
     }
 
     /// Removes a host from the cluster for good. When this returns, nothing is left on the host and it can be stopped.
@@ -69,7 +69,7 @@ impl Client {
 
     async fn remove(&self, request: v1::RemovePeerRequest) -> Result<u32, Error> {
         let send = |c, r| async move { admin(c).remove_peer(r).await };
-        Ok(self.call(About::Nothing, Again::Always, request, send).await?.shards_left)
+        Ok(self.call(RouteKey::Nothing, Idempotency::Always, request, send).await?.shards_left)
     }
 
     /// Begins to move all data away from a host, which stays a member. Returns how many shards still need the host.
@@ -92,7 +92,7 @@ impl Client {
 
     async fn drain(&self, request: v1::DrainHostRequest) -> Result<v1::DrainHostResponse, Error> {
         let send = |c, r| async move { admin(c).drain_host(r).await };
-        self.call(About::Nothing, Again::Always, request, send).await
+        self.call(RouteKey::Nothing, Idempotency::Always, request, send).await
     }
 
     /// Lets a drained host hold data again. The cluster then moves replicas to it by itself.
@@ -102,7 +102,7 @@ impl Client {
     pub async fn undrain_host(&self, id: &str) -> Result<(), Error> {
         let request = v1::UndrainHostRequest { id: id.into() };
         let send = |c, r| async move { admin(c).undrain_host(r).await };
-        self.call(About::Nothing, Again::Always, request, send).await.map(drop)
+        self.call(RouteKey::Nothing, Idempotency::Always, request, send).await.map(drop)
     }
 
     /// Returns all shards: who leads each, and which hosts have a replica.
@@ -111,7 +111,7 @@ impl Client {
     /// An error of any kind.
     pub async fn list_shards(&self) -> Result<Vec<ShardPlacement>, Error> {
         let send = |c, r| async move { admin(c).list_shards(r).await };
-        let reply = self.call(About::Nothing, Again::Always, v1::ListShardsRequest {}, send).await?;
+        let reply = self.call(RouteKey::Nothing, Idempotency::Always, v1::ListShardsRequest {}, send).await?;
         Ok(reply.shards)
     }
 
@@ -122,10 +122,10 @@ impl Client {
     /// `Invalid` if the host has no voting replica of the shard; `OutcomeUnknown` if it did not take over in time; any
     /// other kind.
     pub async fn transfer_leader(&self, shard: u32, host: &str) -> Result<(), Error> {
-        let about = About::Shard(ShardId(shard));
+        let about = RouteKey::Shard(ShardId(shard));
         let request = v1::TransferLeaderRequest { shard, host: host.into() };
         let send = |c, r| async move { admin(c).transfer_leader(r).await };
-        self.call(about, Again::IfNotDone, request, send).await.map(drop)
+        self.call(about, Idempotency::IfNotDone, request, send).await.map(drop)
     }
 
     /// Compares the replicas of `shards`, or of all shards if the list is empty, by digests of their data.
@@ -135,6 +135,6 @@ impl Client {
     pub async fn verify_shards(&self, shards: &[u32]) -> Result<Vec<ShardVerdict>, Error> {
         let request = v1::VerifyShardsRequest { shards: shards.to_vec() };
         let send = |c, r| async move { admin(c).verify_shards(r).await };
-        Ok(self.call(About::Nothing, Again::Always, request, send).await?.shards)
+        Ok(self.call(RouteKey::Nothing, Idempotency::Always, request, send).await?.shards)
     }
 }

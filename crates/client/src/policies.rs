@@ -2,9 +2,9 @@
 
 use z4_proto::v1;
 
-use crate::call::Again;
+use crate::call::Idempotency;
 use crate::client::incomplete;
-use crate::endpoints::About;
+use crate::endpoints::RouteKey;
 use crate::queues::queues;
 use crate::{Client, Error, QueuePatch};
 
@@ -19,7 +19,7 @@ impl Client {
         let policy = v1::Policy { pattern: pattern.into(), settings: Some(patch.into_settings()) };
         let request = v1::SetPolicyRequest { policy: Some(policy) };
         let send = |c, r| async move { queues(c).set_policy(r).await };
-        let reply = self.call(About::Nothing, Again::Always, request, send).await?;
+        let reply = self.call(RouteKey::Nothing, Idempotency::Always, request, send).await?;
         reply.policy.ok_or_else(|| incomplete("policy"))
     }
 
@@ -30,7 +30,7 @@ impl Client {
     pub async fn delete_policy(&self, pattern: &str) -> Result<(), Error> {
         let request = v1::DeletePolicyRequest { pattern: pattern.into() };
         let send = |c, r| async move { queues(c).delete_policy(r).await };
-        self.call(About::Nothing, Again::IfNotDone, request, send).await.map(drop)
+        self.call(RouteKey::Nothing, Idempotency::IfNotDone, request, send).await.map(drop)
     }
 
     /// Returns all policies. Changes that were made a moment ago may be missing.
@@ -39,7 +39,8 @@ impl Client {
     /// An error of any kind.
     pub async fn list_policies(&self) -> Result<Vec<v1::Policy>, Error> {
         let send = |c, r| async move { queues(c).list_policies(r).await };
-        let reply = self.call(About::Nothing, Again::Always, v1::ListPoliciesRequest {}, send).await?;
+        let reply =
+            self.call(RouteKey::Nothing, Idempotency::Always, v1::ListPoliciesRequest {}, send).await?;
         Ok(reply.policies)
     }
 }

@@ -15,7 +15,7 @@
 //! that are too large for any frame.
 //!
 //! # Invariants
-//! - Each task is in exactly one place until it is answered: in `buffer`, or in a frame of `flying` or `again`.
+//! - Each task is in exactly one place until it is answered: in `buffer`, or in a frame of `in_flight` or `again`.
 //! - A frame has at most `FRAME_BYTES`, or is a single task of at most `BATCH_BYTES_MAX`, so that the server can read
 //!   it.
 //! - All unanswered tasks together stay within the budget: each job holds its permits until it is answered.

@@ -20,10 +20,10 @@ use z4_proto::{convert, reason};
 use z4_types::limits::CONSUMER_NAME_BYTES_MAX;
 use z4_types::{Kind, TaskId, Token};
 
-use crate::call::{Again, HOPS_MAX, deadline, learn};
+use crate::call::{HOPS_MAX, Idempotency, deadline, learn};
 use crate::client::tasks;
 use crate::duplex::Duplex;
-use crate::endpoints::About;
+use crate::endpoints::RouteKey;
 use crate::task::pb_duration;
 use crate::tls::Round;
 use crate::{Client, Error, Settlement, Stop, Task, Verdict, random};
@@ -167,7 +167,7 @@ impl PullStream {
     /// Opens a stream at the leader, if we can reach it. If the first host would only forward the stream to the
     /// leader, we close it and open one at the leader instead.
     pub(crate) async fn open(client: &Client, pull: Pull) -> Result<Self, Error> {
-        let (endpoints, about) = (client.endpoints(), About::Queue(&pull.queue));
+        let (endpoints, about) = (client.endpoints(), RouteKey::Queue(&pull.queue));
         let (mut hops, mut round) = (0, Round::default());
         loop {
             let (mut stream, opened) = Self::open_once(client, &pull).await;
@@ -203,7 +203,7 @@ impl PullStream {
 
     /// Opens a stream at the host that probably is the leader. Does not ask for tasks yet.
     async fn open_once(client: &Client, pull: &Pull) -> (Self, Result<pull_reply::Opened, Error>) {
-        let (endpoints, about) = (client.endpoints(), About::Queue(&pull.queue));
+        let (endpoints, about) = (client.endpoints(), RouteKey::Queue(&pull.queue));
         let (address, channel) = if pull.managed { endpoints.steady_to(about) } else { endpoints.to(about) };
         let link = Duplex::new(REQUESTS_QUEUED_MAX, Some(detach()), |requests| async move {
             tasks(channel).pull(requests).await
@@ -236,7 +236,7 @@ impl PullStream {
         };
         let opened = timeout(client.timeout(), opened).await;
         let opened =
-            opened.unwrap_or_else(|_| Err(deadline(&stream.address, client.timeout(), Again::Always)));
+            opened.unwrap_or_else(|_| Err(deadline(&stream.address, client.timeout(), Idempotency::Always)));
         (stream, opened)
     }
 
@@ -352,7 +352,7 @@ impl PullStream {
         };
         match timeout(limit, answered).await {
             Ok(result) => result,
-            Err(_) => Err(deadline(&self.address, limit, Again::IfNotDone)),
+            Err(_) => Err(deadline(&self.address, limit, Idempotency::IfNotDone)),
         }
     }
 
@@ -370,7 +370,7 @@ impl PullStream {
             Ok::<(), Error>(())
         };
         let Ok(result) = timeout(limit, ended).await else {
-            return Err(deadline(&self.address, limit, Again::IfNotDone));
+            return Err(deadline(&self.address, limit, Idempotency::IfNotDone));
         };
         result?;
         Ok(self.arrived.into_iter().flatten().collect())

@@ -5,10 +5,10 @@ use std::time::Duration;
 use z4_proto::v1;
 use z4_proto::v1::queues_client::QueuesClient;
 
-use crate::call::Again;
+use crate::call::Idempotency;
 use crate::channel::Channel;
 use crate::client::{incomplete, tasks};
-use crate::endpoints::About;
+use crate::endpoints::RouteKey;
 use crate::task::{RetryPolicy, pb_duration};
 use crate::{Client, Error};
 
@@ -214,9 +214,9 @@ impl Client {
     /// `AlreadyExists` with reason `QUEUE_EXISTS`; `Invalid`, which names the wrong field; any other kind.
     pub async fn create_queue(&self, queue: &str, patch: QueuePatch) -> Result<v1::QueueConfig, Error> {
         let request = v1::CreateQueueRequest { queue: queue.into(), settings: Some(patch.settings) };
-        let about = About::Queue(queue);
+        let about = RouteKey::Queue(queue);
         let send = |c, r| async move { queues(c).create_queue(r).await };
-        let reply = self.call(about, Again::IfNotDone, request, send).await?;
+        let reply = self.call(about, Idempotency::IfNotDone, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         config(reply.config)
     }
@@ -234,9 +234,9 @@ impl Client {
             etag: patch.etag,
             allow_missing: patch.allow_missing,
         };
-        let about = About::Queue(queue);
+        let about = RouteKey::Queue(queue);
         let send = |c, r| async move { queues(c).update_queue(r).await };
-        let reply = self.call(about, Again::IfNotDone, request, send).await?;
+        let reply = self.call(about, Idempotency::IfNotDone, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         config(reply.config)
     }
@@ -247,9 +247,9 @@ impl Client {
     /// `Conflict` with reason `QUEUE_NOT_EMPTY` or `ETAG_MISMATCH`; `NotFound`; any other kind.
     pub async fn delete_queue(&self, queue: &str, etag: Option<&str>) -> Result<(), Error> {
         let request = v1::DeleteQueueRequest { queue: queue.into(), etag: etag.unwrap_or_default().into() };
-        let about = About::Queue(queue);
+        let about = RouteKey::Queue(queue);
         let send = |c, r| async move { queues(c).delete_queue(r).await };
-        let reply = self.call(about, Again::IfNotDone, request, send).await?;
+        let reply = self.call(about, Idempotency::IfNotDone, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         Ok(())
     }
@@ -260,9 +260,9 @@ impl Client {
     /// `NotFound` if there is no such queue; any other kind.
     pub async fn queue_config(&self, queue: &str) -> Result<v1::QueueConfig, Error> {
         let request = v1::GetQueueSettingsRequest { queue: queue.into() };
-        let about = About::Queue(queue);
+        let about = RouteKey::Queue(queue);
         let send = |c, r| async move { queues(c).get_queue_settings(r).await };
-        let reply = self.call(about, Again::Always, request, send).await?;
+        let reply = self.call(about, Idempotency::Always, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         config(reply.config)
     }
@@ -273,9 +273,9 @@ impl Client {
     /// `NotFound` if there is no such queue; any other kind.
     pub async fn pause_queue(&self, queue: &str, note: &str, author: &str) -> Result<(), Error> {
         let request = v1::PauseQueueRequest { queue: queue.into(), note: note.into(), author: author.into() };
-        let about = About::Queue(queue);
+        let about = RouteKey::Queue(queue);
         let send = |c, r| async move { queues(c).pause_queue(r).await };
-        let reply = self.call(about, Again::Always, request, send).await?;
+        let reply = self.call(about, Idempotency::Always, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         Ok(())
     }
@@ -286,9 +286,9 @@ impl Client {
     /// As [`Client::pause_queue`].
     pub async fn resume_queue(&self, queue: &str) -> Result<(), Error> {
         let request = v1::ResumeQueueRequest { queue: queue.into() };
-        let about = About::Queue(queue);
+        let about = RouteKey::Queue(queue);
         let send = |c, r| async move { queues(c).resume_queue(r).await };
-        let reply = self.call(about, Again::Always, request, send).await?;
+        let reply = self.call(about, Idempotency::Always, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         Ok(())
     }
@@ -330,9 +330,9 @@ impl Client {
             states: states.iter().map(|state| *state as i32).collect(),
             page_token: token.unwrap_or_default().into(),
         };
-        let about = About::Queue(queue);
+        let about = RouteKey::Queue(queue);
         let send = |c, r| async move { queues(c).purge_queue(r).await };
-        let again = if token.is_some() { Again::Always } else { Again::IfNotDone };
+        let again = if token.is_some() { Idempotency::Always } else { Idempotency::IfNotDone };
         let reply = self.call(about, again, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         let next = Some(reply.next_page_token).filter(|token| !token.is_empty());
@@ -345,9 +345,9 @@ impl Client {
     /// `NotFound` if there is no such queue; any other kind.
     pub async fn queue_stats(&self, queue: &str) -> Result<v1::QueueStats, Error> {
         let request = v1::GetQueueStatsRequest { queue: queue.into() };
-        let about = About::Queue(queue);
+        let about = RouteKey::Queue(queue);
         let send = |c, r| async move { queues(c).get_queue_stats(r).await };
-        let reply = self.call(about, Again::Always, request, send).await?;
+        let reply = self.call(about, Idempotency::Always, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         reply.stats.ok_or_else(|| incomplete("stats"))
     }
@@ -360,7 +360,7 @@ impl Client {
     pub async fn consumers(&self, queue: Option<&str>) -> Result<v1::ListConsumersResponse, Error> {
         let request = v1::ListConsumersRequest { queue: queue.unwrap_or_default().into() };
         let send = |c, r| async move { tasks(c).list_consumers(r).await };
-        self.call(queue.map_or(About::Nothing, About::Queue), Again::Always, request, send).await
+        self.call(queue.map_or(RouteKey::Nothing, RouteKey::Queue), Idempotency::Always, request, send).await
     }
 
     /// Returns a page of queues with their statistics, and why they are paused. `page_size` 0 means 100. The first
@@ -372,7 +372,7 @@ impl Client {
         let page_token = page_token.into();
         let request = v1::ListQueueStatsRequest { page_size, page_token, ..Default::default() };
         let send = |c, r| async move { queues(c).list_queue_stats(r).await };
-        let reply = self.call(About::Nothing, Again::Always, request, send).await?;
+        let reply = self.call(RouteKey::Nothing, Idempotency::Always, request, send).await?;
         Ok(QueueStatsPage {
             queues: reply.queues,
             next: Some(reply.next_page_token).filter(|token| !token.is_empty()),

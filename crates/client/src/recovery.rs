@@ -4,8 +4,8 @@ use z4_proto::v1::recovery_client::RecoveryClient;
 use z4_proto::v1::upgrades_client::UpgradesClient;
 use z4_proto::{MESSAGE_BYTES_MAX, v1};
 
-use crate::call::Again;
-use crate::endpoints::About;
+use crate::call::Idempotency;
+use crate::endpoints::RouteKey;
 use crate::{Client, Error};
 
 macro_rules! calls {
@@ -16,7 +16,7 @@ macro_rules! calls {
                 let send = |channel, request| async move {
                     $service::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).$name(request).await
                 };
-                self.call(About::Nothing, Again::Always, request, send).await
+                self.call(RouteKey::Nothing, Idempotency::Always, request, send).await
             }
         )*}
     };

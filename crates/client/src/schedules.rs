@@ -8,10 +8,10 @@ use z4_proto::v1;
 use z4_proto::v1::schedules_client::SchedulesClient;
 use z4_types::{Millis, TaskId};
 
-use crate::call::Again;
+use crate::call::Idempotency;
 use crate::channel::Channel;
 use crate::client::incomplete;
-use crate::endpoints::About;
+use crate::endpoints::RouteKey;
 use crate::task::{NewTask, RetryPolicy, pb_duration};
 use crate::{Client, Error, random};
 
@@ -205,9 +205,9 @@ impl Client {
     ) -> Result<v1::ScheduleStatus, Error> {
         let schedule = Some(patch.schedule);
         let request = v1::CreateScheduleRequest { queue: queue.into(), name: name.into(), schedule };
-        let about = About::Queue(queue);
+        let about = RouteKey::Queue(queue);
         let send = |c, r| async move { schedules(c).create_schedule(r).await };
-        let reply = self.call(about, Again::IfNotDone, request, send).await?;
+        let reply = self.call(about, Idempotency::IfNotDone, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         status(reply.schedule)
     }
@@ -231,9 +231,9 @@ impl Client {
             etag: patch.etag,
             allow_missing: patch.allow_missing,
         };
-        let about = About::Queue(queue);
+        let about = RouteKey::Queue(queue);
         let send = |c, r| async move { schedules(c).update_schedule(r).await };
-        let reply = self.call(about, Again::IfNotDone, request, send).await?;
+        let reply = self.call(about, Idempotency::IfNotDone, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         status(reply.schedule)
     }
@@ -244,9 +244,9 @@ impl Client {
     /// `NotFound` with reason `SCHEDULE_NOT_FOUND`; any other kind.
     pub async fn schedule(&self, queue: &str, name: &str) -> Result<v1::ScheduleStatus, Error> {
         let request = v1::GetScheduleRequest { queue: queue.into(), name: name.into() };
-        let about = About::Queue(queue);
+        let about = RouteKey::Queue(queue);
         let send = |c, r| async move { schedules(c).get_schedule(r).await };
-        let reply = self.call(about, Again::Always, request, send).await?;
+        let reply = self.call(about, Idempotency::Always, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         status(reply.schedule)
     }
@@ -263,9 +263,9 @@ impl Client {
     ) -> Result<(Vec<v1::ScheduleStatus>, Option<String>), Error> {
         let page_token = token.unwrap_or_default().into();
         let request = v1::ListSchedulesRequest { queue: queue.into(), page_size: 0, page_token };
-        let about = About::Queue(queue);
+        let about = RouteKey::Queue(queue);
         let send = |c, r| async move { schedules(c).list_schedules(r).await };
-        let reply = self.call(about, Again::Always, request, send).await?;
+        let reply = self.call(about, Idempotency::Always, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         Ok((reply.schedules, Some(reply.next_page_token).filter(|token| !token.is_empty())))
     }
@@ -283,7 +283,7 @@ impl Client {
         let page_token = token.unwrap_or_default().into();
         let request = v1::ListSchedulesRequest { queue: String::new(), page_size, page_token };
         let send = |c, r| async move { schedules(c).list_schedules(r).await };
-        let reply = self.call(About::Nothing, Again::Always, request, send).await?;
+        let reply = self.call(RouteKey::Nothing, Idempotency::Always, request, send).await?;
         Ok((reply.schedules, Some(reply.next_page_token).filter(|token| !token.is_empty())))
     }
 
@@ -305,9 +305,9 @@ impl Client {
             author: author.into(),
             etag: String::new(),
         };
-        let about = About::Queue(queue);
+        let about = RouteKey::Queue(queue);
         let send = |c, r| async move { schedules(c).pause_schedule(r).await };
-        let reply = self.call(about, Again::Always, request, send).await?;
+        let reply = self.call(about, Idempotency::Always, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         Ok(reply.etag)
     }
@@ -319,9 +319,9 @@ impl Client {
     pub async fn resume_schedule(&self, queue: &str, name: &str) -> Result<String, Error> {
         let request =
             v1::ResumeScheduleRequest { queue: queue.into(), name: name.into(), etag: String::new() };
-        let about = About::Queue(queue);
+        let about = RouteKey::Queue(queue);
         let send = |c, r| async move { schedules(c).resume_schedule(r).await };
-        let reply = self.call(about, Again::Always, request, send).await?;
+        let reply = self.call(about, Idempotency::Always, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         Ok(reply.etag)
     }
@@ -334,11 +334,11 @@ impl Client {
     pub async fn run_schedule(&self, queue: &str, name: &str) -> Result<ScheduleRun, Error> {
         let request_id = random::request_id();
         let request = v1::RunScheduleRequest { queue: queue.into(), name: name.into(), request_id };
-        let about = About::Queue(queue);
+        let about = RouteKey::Queue(queue);
         // This call is not repeated if it may have been done. If the first attempt only planned a later task, a
         // second one would be refused.
         let send = |c, r| async move { schedules(c).run_schedule(r).await };
-        let reply = self.call(about, Again::IfNotDone, request, send).await?;
+        let reply = self.call(about, Idempotency::IfNotDone, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         Ok(match reply.task_id.as_str() {
             "" => ScheduleRun::Waits(convert::task_id(&reply.open_task_id, "open_task_id")?),
@@ -354,9 +354,9 @@ impl Client {
     pub async fn delete_schedule(&self, queue: &str, name: &str, etag: Option<&str>) -> Result<(), Error> {
         let etag = etag.unwrap_or_default().into();
         let request = v1::DeleteScheduleRequest { queue: queue.into(), name: name.into(), etag };
-        let about = About::Queue(queue);
+        let about = RouteKey::Queue(queue);
         let send = |c, r| async move { schedules(c).delete_schedule(r).await };
-        let reply = self.call(about, Again::IfNotDone, request, send).await?;
+        let reply = self.call(about, Idempotency::IfNotDone, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         Ok(())
     }
@@ -368,9 +368,9 @@ impl Client {
     pub async fn next_slots(&self, queue: &str, name: &str, count: u32) -> Result<Vec<Millis>, Error> {
         let request =
             v1::ListSlotsRequest { queue: queue.into(), name: name.into(), count, ..Default::default() };
-        let about = About::Queue(queue);
+        let about = RouteKey::Queue(queue);
         let send = |c, r| async move { schedules(c).list_slots(r).await };
-        let reply = self.call(about, Again::Always, request, send).await?;
+        let reply = self.call(about, Idempotency::Always, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         times(reply.slots)
     }
@@ -383,7 +383,7 @@ impl Client {
         let request =
             v1::ListSlotsRequest { cron: cron.into(), time_zone: zone.into(), count, ..Default::default() };
         let send = |c, r| async move { schedules(c).list_slots(r).await };
-        let reply = self.call(About::Nothing, Again::Always, request, send).await?;
+        let reply = self.call(RouteKey::Nothing, Idempotency::Always, request, send).await?;
         times(reply.slots)
     }
 
@@ -399,9 +399,9 @@ impl Client {
         limit: u32,
     ) -> Result<Vec<v1::SlotRecord>, Error> {
         let request = v1::ListScheduleHistoryRequest { queue: queue.into(), name: name.into(), limit };
-        let about = About::Queue(queue);
+        let about = RouteKey::Queue(queue);
         let send = |c, r| async move { schedules(c).list_schedule_history(r).await };
-        let reply = self.call(about, Again::Always, request, send).await?;
+        let reply = self.call(about, Idempotency::Always, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         Ok(reply.slots)
     }

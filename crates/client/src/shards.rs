@@ -11,9 +11,9 @@ use z4_proto::v1::cluster_client::ClusterClient;
 use z4_proto::{MESSAGE_BYTES_MAX, reason, v1};
 use z4_types::Kind;
 
-use crate::call::Again;
+use crate::call::Idempotency;
 use crate::channel::Channel;
-use crate::endpoints::About;
+use crate::endpoints::RouteKey;
 use crate::task::pb_duration;
 use crate::{Client, Error, Placement, ShardPlacement};
 
@@ -35,7 +35,7 @@ impl Client {
     ) -> Result<ShardPlacement, Error> {
         let request = v1::CreateShardRequest { kind: kind.into(), name: name.into(), placement };
         let send = |c, r| async move { cluster(c).create_shard(r).await };
-        self.call(About::Nothing, Again::Always, request, send).await
+        self.call(RouteKey::Nothing, Idempotency::Always, request, send).await
     }
 
     /// Returns a shard. Without a majority of the hosts, the answer is what one host knows.
@@ -56,8 +56,13 @@ impl Client {
 
     async fn read_shard(&self, shard: &str, newest: bool) -> Result<ShardPlacement, Error> {
         let send = |c, r| async move { cluster(c).get_shard(r).await };
-        self.call(About::Nothing, Again::Always, v1::GetShardRequest { shard: shard.into(), newest }, send)
-            .await
+        self.call(
+            RouteKey::Nothing,
+            Idempotency::Always,
+            v1::GetShardRequest { shard: shard.into(), newest },
+            send,
+        )
+        .await
     }
 
     /// Waits until a shard has a leader and its replicas and buckets are where they belong, however long the copying
@@ -101,7 +106,7 @@ impl Client {
     pub async fn update_shard(&self, shard: &str, placement: Placement) -> Result<ShardPlacement, Error> {
         let request = v1::UpdateShardRequest { shard: shard.into(), placement: Some(placement) };
         let send = |c, r| async move { cluster(c).update_shard(r).await };
-        self.call(About::Nothing, Again::Always, request, send).await
+        self.call(RouteKey::Nothing, Idempotency::Always, request, send).await
     }
 
     /// Sets how many voters the shards have whose placement names no number. Replicas follow in the background.
@@ -110,7 +115,9 @@ impl Client {
     /// `Invalid` if the number is not 1 to 7; any other kind.
     pub async fn set_replication(&self, voters: u32) -> Result<(), Error> {
         let send = |c, r| async move { cluster(c).set_replication(r).await };
-        self.call(About::Nothing, Again::Always, v1::SetReplicationRequest { voters }, send).await.map(drop)
+        self.call(RouteKey::Nothing, Idempotency::Always, v1::SetReplicationRequest { voters }, send)
+            .await
+            .map(drop)
     }
 
     /// Creates the task shard `name`, which gets half of the buckets of `shard`. Returns the new shard.
@@ -120,7 +127,7 @@ impl Client {
     pub async fn split_shard(&self, shard: &str, name: &str) -> Result<ShardPlacement, Error> {
         let request = v1::SplitShardRequest { shard: shard.into(), name: name.into() };
         let send = |c, r| async move { cluster(c).split_shard(r).await };
-        self.call(About::Nothing, Again::Always, request, send).await
+        self.call(RouteKey::Nothing, Idempotency::Always, request, send).await
     }
 
     /// Deletes a shard and its data. A task shard first gives its queues to the other task shards.
@@ -130,7 +137,7 @@ impl Client {
     pub async fn delete_shard(&self, shard: &str) -> Result<(), Error> {
         let request = v1::DeleteShardRequest { shard: shard.into() };
         let send = |c, r| async move { cluster(c).delete_shard(r).await };
-        self.call(About::Nothing, Again::IfNotDone, request, send).await.map(drop)
+        self.call(RouteKey::Nothing, Idempotency::IfNotDone, request, send).await.map(drop)
     }
 
     /// Moves the replica on host `from` to host `to`.
@@ -140,7 +147,7 @@ impl Client {
     pub async fn move_replica(&self, shard: &str, from: &str, to: &str) -> Result<ShardPlacement, Error> {
         let request = v1::MoveReplicaRequest { shard: shard.into(), from: from.into(), to: to.into() };
         let send = |c, r| async move { cluster(c).move_replica(r).await };
-        self.call(About::Nothing, Again::IfNotDone, request, send).await
+        self.call(RouteKey::Nothing, Idempotency::IfNotDone, request, send).await
     }
 
     /// Adds a replica on `host`. A `learner` gets the data, but does not vote.
@@ -155,7 +162,7 @@ impl Client {
     ) -> Result<ShardPlacement, Error> {
         let request = v1::CreateReplicaRequest { shard: shard.into(), host: host.into(), learner };
         let send = |c, r| async move { cluster(c).create_replica(r).await };
-        self.call(About::Nothing, Again::IfNotDone, request, send).await
+        self.call(RouteKey::Nothing, Idempotency::IfNotDone, request, send).await
     }
 
     /// Removes the replica on `host`.
@@ -165,7 +172,7 @@ impl Client {
     pub async fn delete_replica(&self, shard: &str, host: &str) -> Result<ShardPlacement, Error> {
         let request = v1::ReplicaRequest { shard: shard.into(), host: host.into() };
         let send = |c, r| async move { cluster(c).delete_replica(r).await };
-        self.call(About::Nothing, Again::IfNotDone, request, send).await
+        self.call(RouteKey::Nothing, Idempotency::IfNotDone, request, send).await
     }
 
     /// Makes the learner on `host` a voter.
@@ -175,7 +182,7 @@ impl Client {
     pub async fn promote_replica(&self, shard: &str, host: &str) -> Result<ShardPlacement, Error> {
         let request = v1::ReplicaRequest { shard: shard.into(), host: host.into() };
         let send = |c, r| async move { cluster(c).promote_replica(r).await };
-        self.call(About::Nothing, Again::IfNotDone, request, send).await
+        self.call(RouteKey::Nothing, Idempotency::IfNotDone, request, send).await
     }
 
     /// Makes the voter on `host` a learner.
@@ -185,7 +192,7 @@ impl Client {
     pub async fn demote_replica(&self, shard: &str, host: &str) -> Result<ShardPlacement, Error> {
         let request = v1::ReplicaRequest { shard: shard.into(), host: host.into() };
         let send = |c, r| async move { cluster(c).demote_replica(r).await };
-        self.call(About::Nothing, Again::IfNotDone, request, send).await
+        self.call(RouteKey::Nothing, Idempotency::IfNotDone, request, send).await
     }
 
     /// Sets and removes tags of a host, and returns all its tags.
@@ -200,7 +207,7 @@ impl Client {
     ) -> Result<BTreeMap<String, String>, Error> {
         let request = v1::TagHostRequest { host: host.into(), set, remove };
         let send = |c, r| async move { cluster(c).tag_host(r).await };
-        self.call(About::Nothing, Again::Always, request, send).await.map(|reply| reply.tags)
+        self.call(RouteKey::Nothing, Idempotency::Always, request, send).await.map(|reply| reply.tags)
     }
 
     /// Sets how long a host may be missing before its replicas are created again on other hosts.
@@ -210,7 +217,7 @@ impl Client {
     pub async fn set_grace(&self, grace: Duration) -> Result<(), Error> {
         let request = v1::SetGraceRequest { grace: Some(pb_duration(grace)) };
         let send = |c, r| async move { cluster(c).set_grace(r).await };
-        self.call(About::Nothing, Again::Always, request, send).await.map(drop)
+        self.call(RouteKey::Nothing, Idempotency::Always, request, send).await.map(drop)
     }
 
     /// Returns what each host says about its disk, its version and its warnings, by name. Hosts that do not answer at once
@@ -220,7 +227,8 @@ impl Client {
     /// An error of any kind.
     pub async fn host_reports(&self) -> Result<Vec<v1::HostReport>, Error> {
         let send = |c, r| async move { cluster(c).list_host_reports(r).await };
-        let reply = self.call(About::Nothing, Again::Always, v1::ListHostReportsRequest {}, send).await?;
+        let reply =
+            self.call(RouteKey::Nothing, Idempotency::Always, v1::ListHostReportsRequest {}, send).await?;
         Ok(reply.reports)
     }
 }

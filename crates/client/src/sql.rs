@@ -3,8 +3,8 @@
 use z4_proto::v1::sql_client::SqlClient;
 use z4_proto::{MESSAGE_BYTES_MAX, v1};
 
-use crate::call::Again;
-use crate::endpoints::About;
+use crate::call::Idempotency;
+use crate::endpoints::RouteKey;
 use crate::{Client, Error};
 
 impl Client {
@@ -18,6 +18,6 @@ impl Client {
         let send = |c, r| async move {
             SqlClient::new(c).max_decoding_message_size(MESSAGE_BYTES_MAX).query(r).await
         };
-        self.call(About::Nothing, Again::Always, request, send).await
+        self.call(RouteKey::Nothing, Idempotency::Always, request, send).await
     }
 }

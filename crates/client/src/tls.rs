@@ -174,7 +174,7 @@ impl AsyncWrite for Accepted {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::endpoints::About;
+    use crate::endpoints::RouteKey;
 
     #[tokio::test]
     async fn a_failure_of_tls_is_final_when_every_address_has_failed_once() {
@@ -183,7 +183,7 @@ mod tests {
         endpoints.failed("c:3");
         let mut round = Round::default();
         let mut fail = |kind, reason| {
-            let address = endpoints.to(About::Nothing).0;
+            let address = endpoints.to(RouteKey::Nothing).0;
             let error = round.failed(&endpoints, &address, Error::new(kind, reason, "why"));
             (address, error.kind(), error.message().to_owned())
         };

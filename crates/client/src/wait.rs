@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use z4_proto::v1::{self, TaskState};
 use z4_types::TaskId;
 
-use crate::call::{Again, Rules, call};
+use crate::call::{Idempotency, Rules, call};
 use crate::client::{about, tasks};
 use crate::task::pb_duration;
 use crate::{Client, Error};
@@ -102,7 +102,7 @@ impl Client {
             if !fail_fast {
                 self.look_around();
             }
-            match call(self.endpoints(), rules, about(id), Again::Always, request, send).await {
+            match call(self.endpoints(), rules, about(id), Idempotency::Always, request, send).await {
                 Ok(reply) => {
                     self.endpoints().leads(about(id), &reply.forwarded_to);
                     match Waited::from(reply) {

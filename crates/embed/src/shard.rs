@@ -14,7 +14,7 @@ use z4_types::{HostId, Index, Kind, RequestId, ShardId, ShardKind};
 
 use crate::host::Handle;
 use crate::watch::ShardWatch;
-use z4_host::{Answered, Error, Repeat, Request, Way};
+use z4_host::{Answered, Error, Repeat, Request, Route};
 
 /// The largest command, question or batch, bytes.
 const CALL_BYTES_MAX: usize = 4 << 20;
@@ -181,7 +181,7 @@ impl Shard {
 
     async fn send(&self, mode: Mode, request: Request) -> Result<Answer, Error> {
         check_size(request.command.len())?;
-        let answered = self.handle.0.router().propose(Way::new(self.id, Repeat::Safe), request, mode).await;
+        let answered = self.handle.0.router().propose(Route::new(self.id, Repeat::Safe), request, mode).await;
         answered.map_err(|error| self.handle.simplified(error, self.id))?.into_only()
     }
 
@@ -198,7 +198,8 @@ impl Shard {
 
     async fn read(&self, stale: Option<Index>, questions: Vec<Bytes>) -> Result<Answered, Error> {
         check_size(questions.iter().map(|question| question.len() + size_of::<u32>()).sum())?;
-        let answered = self.handle.0.router().query(Way::new(self.id, Repeat::Reads), questions, stale).await;
+        let answered =
+            self.handle.0.router().query(Route::new(self.id, Repeat::Reads), questions, stale).await;
         answered.map_err(|error| self.handle.simplified(error, self.id))
     }
 }

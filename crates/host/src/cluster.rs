@@ -7,7 +7,7 @@
 //!
 //! answers.rs    answers questions of other hosts          changes.rs   changes the registry
 //! joining.rs    finds a cluster for a new host            clocks.rs    compares clocks
-//! strangers.rs  decides which hosts may connect           replicas.rs  creates and removes replicas
+//! unknown_peers.rs  decides which hosts may connect           replicas.rs  creates and removes replicas
 //! invited.rs    adds invited and emptied hosts            recovery.rs  finds hosts that have moved
 //! ```
 //! # Invariants
@@ -30,7 +30,7 @@ mod leaving;
 
 mod recovery;
 mod replicas;
-mod strangers;
+mod unknown_peers;
 mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,7 +58,7 @@ use crate::records::{self, FirstState, NewReplica, ReplicaRecords};
 use crate::routing::Router;
 
 pub(crate) use answers::Answers;
-use strangers::Strangers;
+use unknown_peers::UnknownPeers;
 
 /// The time between two passes of the controller.
 const PASS: Duration = Duration::from_millis(100);
@@ -122,7 +122,7 @@ pub(crate) struct Cluster {
     speaks: z4_transport::Config,
     router: Arc<Router>,
     /// Unknown hosts that are being asked for their registries, and the newest registry that one of them has sent.
-    strangers: Strangers,
+    unknown_peers: UnknownPeers,
     /// The hosts that the transport connects to, with their addresses.
     peers: Mutex<BTreeMap<HostId, String>>,
     /// The registries from which `peers` was computed.
@@ -187,7 +187,7 @@ impl Cluster {
 
             speaks,
             router,
-            strangers: Strangers::default(),
+            unknown_peers: UnknownPeers::default(),
             peers: Mutex::default(),
             peers_of: Mutex::default(),
 
@@ -415,7 +415,7 @@ impl Cluster {
     /// Connections to all others are closed.
     fn set_peers(&self) {
         let registry = self.registry();
-        let shown = self.strangers.shown(&registry);
+        let shown = self.unknown_peers.shown(&registry);
         let mut peers_of = self.peers_of.lock().unwrap_or_else(PoisonError::into_inner);
         let is_told = peers_of.as_ref().is_some_and(|(own, newer)| {
             Arc::ptr_eq(own, &registry) && newer.as_ref().map(Arc::as_ptr) == shown.as_ref().map(Arc::as_ptr)

@@ -8,7 +8,7 @@
 //! tasks either, because the others could not store them ([`for_most`]).
 //!
 //! # Not here
-//! - How full the disk of this host is: `room.rs` in `z4-multiraft`. Asking other hosts: `cluster/disks.rs`.
+//! - How full the disk of this host is: `disk_space.rs` in `z4-multiraft`. Asking other hosts: `cluster/disks.rs`.
 //!   Handing over: `controller.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -63,7 +63,7 @@ pub use registry_shard::{Published, change_registry};
 pub use request::Request;
 pub use rescue::{Fate, Survivor};
 pub use routing::{
-    Answered, Attempt, Destination, Pauses, Repeat, Retries, Router, Waiting, WaitingRoom, Way,
+    Answered, Attempt, Destination, Pauses, Repeat, Retries, Route, Router, Waiting, WaitingRoom,
 };
 pub use running::{Host, Network};
 pub use z4_consensus::Takeover;

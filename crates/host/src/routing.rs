@@ -60,7 +60,7 @@ pub enum Destination {
 
 /// Where a call has to go, and for how long it is tried.
 #[derive(Debug, Clone, Copy)]
-pub struct Way<'a> {
+pub struct Route<'a> {
     /// What the call is about.
     pub to: Destination,
     /// What happens if the call is made twice.
@@ -135,7 +135,7 @@ impl Destination {
     }
 }
 
-impl Way<'_> {
+impl Route<'_> {
     /// Returns the way to the leader, for a call that is tried for ten seconds.
     pub fn new(to: impl Into<Destination>, repeat: Repeat) -> Self {
         Self::until(to, repeat, Instant::now() + retries::DOUBT_MAX)
@@ -176,14 +176,15 @@ impl Router {
     /// nothing was done.
     pub async fn route<T, Tried: Future<Output = Result<T, Error>>>(
         self: &Arc<Self>,
-        way: Way<'_>,
+        route: Route<'_>,
         mut attempt: impl FnMut(Attempt) -> Tried,
     ) -> Result<(T, Attempt), Error> {
-        let (mut retries, mut pauses, began) = (Retries::new(way.repeat), Pauses::default(), Instant::now());
+        let (mut retries, mut pauses, began) =
+            (Retries::new(route.repeat), Pauses::default(), Instant::now());
         // The hosts that have failed in this round, and the last error.
         let (mut tried, mut last) = (Vec::new(), None);
         let error = loop {
-            let (shard, next) = match self.next_attempt(way, &tried) {
+            let (shard, next) = match self.next_attempt(route, &tried) {
                 Ok(next) => next,
                 Err(error) => break error,
             };
@@ -191,30 +192,30 @@ impl Router {
                 let attempted = {
                     // Every future around the attempt would copy it, unless it is pinned.
                     let attempt = pin!(attempt(at.clone()));
-                    timeout_at(until, self.unless_replaced(way, &at, attempt)).await
+                    timeout_at(until, self.unless_replaced(route, &at, attempt)).await
                 };
                 let error = match attempted {
                     Ok(Ok(answer)) => return Ok((answer, at)),
                     Ok(Err(error)) => error,
                     // The earlier failure says more than that the time is over.
-                    Err(_) if way.repeat == Repeat::Reads => last.take().unwrap_or(Error::Expired),
+                    Err(_) if route.repeat == Repeat::Reads => last.take().unwrap_or(Error::Expired),
                     Err(_) => at.host.clone().map_or(Error::Unknown, Error::Unanswered),
                 };
-                let is_busy = way.who != Who::Leader && error.kind() == Kind::Overloaded;
-                let has_left = matches!((way.to, &error), (Destination::Shard(_), Error::BucketMoved(_)));
+                let is_busy = route.who != Who::Leader && error.kind() == Kind::Overloaded;
+                let has_left = matches!((route.to, &error), (Destination::Shard(_), Error::BucketMoved(_)));
                 if !(retries.failed(&error, began.elapsed()) || is_busy) || has_left {
                     break error;
                 }
-                tried.push(self.note_failure(way, at, &error));
+                tried.push(self.note_failure(route, at, &error));
                 last = Some(error);
-                if Instant::now() < way.deadline {
+                if Instant::now() < route.deadline {
                     continue;
                 }
             }
             tried.clear();
-            match Box::pin(self.end_round(way, shard, &mut pauses)).await {
+            match Box::pin(self.end_round(route, shard, &mut pauses)).await {
                 Ok(true) => {}
-                Ok(false) => break self.unanswered(way, shard, last),
+                Ok(false) => break self.unanswered(route, shard, last),
                 Err(error) => break error,
             }
         };
@@ -224,19 +225,19 @@ impl Router {
     /// Returns the shard of a call. Also returns where to try next and until when, unless the round is over.
     fn next_attempt(
         &self,
-        way: Way<'_>,
+        route: Route<'_>,
         tried: &[HostId],
     ) -> Result<(ShardId, Option<(Attempt, Instant)>), Error> {
         self.refuse_if_idle()?;
         let registry = self.local.registry();
-        let shard = way.to.shard(&registry)?;
+        let shard = route.to.shard(&registry)?;
         let is_new = |host: &&HostId| !tried.contains(host);
         let at =
             |host: &HostId| Attempt { shard, host: Some(host).filter(|host| **host != self.own).cloned() };
-        let wait = match way.who {
+        let wait = match route.who {
             Who::AnyReplica(wait) | Who::AnyVoter(wait) => wait,
             Who::Leader if tried.is_empty() && self.local.leads(shard) => {
-                return Ok((shard, Some((at(&self.own), way.deadline))));
+                return Ok((shard, Some((at(&self.own), route.deadline))));
             }
             Who::Leader => {
                 let (elected, reported, routes) =
@@ -245,21 +246,21 @@ impl Router {
                 let named = [elected.and_then(host), routes.leader(shard), reported.and_then(host)];
                 return Ok((
                     shard,
-                    named.into_iter().flatten().find(is_new).map(|host| (at(host), way.deadline)),
+                    named.into_iter().flatten().find(is_new).map(|host| (at(host), route.deadline)),
                 ));
             }
         };
         let all = registry.replicas_of(shard).iter();
         let fit = all.filter(|replica| {
-            is_new(&&replica.host) && (way.who == Who::AnyReplica(wait) || !is_learner(replica))
+            is_new(&&replica.host) && (route.who == Who::AnyReplica(wait) || !is_learner(replica))
         });
         // A host that has lost its power must not use up the time of the next ones. The last one gets all that is left,
         // because a question can be slow on every replica.
         let until = match fit.clone().count() as u32 {
-            0 | 1 => way.deadline,
+            0 | 1 => route.deadline,
             hosts => {
                 let now = Instant::now();
-                way.deadline.min(now + wait + STALE_ANSWER.min(way.deadline.duration_since(now) / hosts))
+                route.deadline.min(now + wait + STALE_ANSWER.min(route.deadline.duration_since(now) / hosts))
             }
         };
         let fit = fit.map(|replica| (&replica.host, is_healthy(&registry, replica)));
@@ -271,11 +272,11 @@ impl Router {
     /// power does not close its connections, and the election is over before they time out.
     async fn unless_replaced<T>(
         &self,
-        way: Way<'_>,
+        route: Route<'_>,
         at: &Attempt,
         attempt: Pin<&mut impl Future<Output = Result<T, Error>>>,
     ) -> Result<T, Error> {
-        let asked = at.host.as_ref().filter(|_| way.who == Who::Leader && way.repeat != Repeat::Unsafe);
+        let asked = at.host.as_ref().filter(|_| route.who == Who::Leader && route.repeat != Repeat::Unsafe);
         // `select!` may yield before it polls anything. Calls to this host rely on their first poll for their order.
         let Some(asked) = asked else { return attempt.await };
         let replaced = Box::pin(async {
@@ -296,9 +297,9 @@ impl Router {
     }
 
     /// Remembers that a host has failed, for later calls. Returns its name.
-    fn note_failure(&self, way: Way<'_>, at: Attempt, error: &Error) -> HostId {
+    fn note_failure(&self, route: Route<'_>, at: Attempt, error: &Error) -> HostId {
         let host = at.host.unwrap_or_else(|| self.own.clone());
-        match way.who {
+        match route.who {
             Who::Leader if matches!(error, Error::BucketMoved(_)) => {}
             Who::Leader => self.routes().doubt_leader(at.shard, &host),
             // Asking again costs nothing if the answer comes at once.
@@ -311,7 +312,7 @@ impl Router {
     /// Pauses after a round, and lets the other hosts tell who leads. Returns false if the call should give up.
     async fn end_round(
         self: &Arc<Self>,
-        way: Way<'_>,
+        route: Route<'_>,
         shard: ShardId,
         pauses: &mut Pauses,
     ) -> Result<bool, Error> {
@@ -320,16 +321,16 @@ impl Router {
             return Ok(false);
         }
         let has_replica = registry.replica_on(shard, &self.own).is_some_and(|own| is_healthy(&registry, own));
-        if way.who == Who::Leader && (!has_replica || pauses.total >= TRUST_OWN_REPLICA) {
+        if route.who == Who::Leader && (!has_replica || pauses.total >= TRUST_OWN_REPLICA) {
             self.search_leader(&registry, shard);
         }
-        Ok(pauses.wait(way.deadline, way.room).await?)
+        Ok(pauses.wait(route.deadline, route.room).await?)
     }
 
     /// Returns the error of a call that has found nobody to answer it. `last` is that of its last attempt.
-    fn unanswered(&self, way: Way<'_>, shard: ShardId, last: Option<Error>) -> Error {
+    fn unanswered(&self, route: Route<'_>, shard: ShardId, last: Option<Error>) -> Error {
         let exists = self.local.registry().shard(shard).is_some();
-        match (last, way.who) {
+        match (last, route.who) {
             _ if !exists => Error::NoSuchShard(shard),
             (
                 Some(Error::Unreachable(host, _) | Error::Unanswered(host)),

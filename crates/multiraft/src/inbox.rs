@@ -62,8 +62,8 @@ impl<T> Inbox<T> {
     ///
     /// # Errors
     /// Returns the message if the inbox is closed.
-    pub fn push(&self, letter: T) -> Result<(), T> {
-        self.put(letter)?;
+    pub fn push(&self, message: T) -> Result<(), T> {
+        self.put(message)?;
         if self.sleep.swap(AWAKE, Ordering::SeqCst) != AWAKE {
             self.wake();
         }
@@ -74,18 +74,18 @@ impl<T> Inbox<T> {
     ///
     /// # Errors
     /// Returns the message if the inbox is closed.
-    pub fn push_with_retries(&self, letter: T) -> Result<(), T> {
-        self.put(letter)?;
+    pub fn push_with_retries(&self, message: T) -> Result<(), T> {
+        self.put(message)?;
         if self.sleep.compare_exchange(LIGHT, AWAKE, Ordering::SeqCst, Ordering::SeqCst).is_ok() {
             self.wake();
         }
         Ok(())
     }
 
-    fn put(&self, letter: T) -> Result<(), T> {
+    fn put(&self, message: T) -> Result<(), T> {
         match &mut *self.waiting.lock().unwrap_or_else(PoisonError::into_inner) {
-            Some(waiting) => waiting.push(letter),
-            None => return Err(letter),
+            Some(waiting) => waiting.push(message),
+            None => return Err(message),
         }
         Ok(())
     }
@@ -143,7 +143,7 @@ mod tests {
         inbox.attach();
         inbox.sleep.store(LIGHT, Ordering::SeqCst);
         wake_afterwards(|| {
-            (0..3).for_each(|letter| inbox.push(letter).expect("open"));
+            (0..3).for_each(|message| inbox.push(message).expect("open"));
             assert_eq!(TO_WAKE.with_borrow(|readers| readers.as_ref().map(Vec::len)), Some(1));
         });
         // This would never return if the thread had not been woken.

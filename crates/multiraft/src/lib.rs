@@ -23,6 +23,7 @@
 mod clock;
 mod deadlines;
 mod digests;
+mod disk_space;
 mod driver;
 mod idle;
 mod inbox;
@@ -33,7 +34,6 @@ mod part;
 mod post;
 mod replica;
 mod replicated;
-mod room;
 mod runner;
 mod scrub;
 mod snapshot;
@@ -41,6 +41,7 @@ mod threads;
 mod worker;
 
 pub use clock::WallClock;
+pub use disk_space::{Disks, Fullness, Holding, Reserve, Room};
 pub use driver::{DigestWatch, Driver, Input, LogOrder, Settings, loaded_meta};
 pub use inbox::Inbox;
 pub use inbox::wake_afterwards;
@@ -52,7 +53,6 @@ pub use replicated::{
     Answer, Answers, Commands, Feed, FeedCursor, Logged, MachineRows, Mode, News, Proposal, Replicated,
     Unanswered, Unasked, machine_key, pack, unpack,
 };
-pub use room::{Disks, Fullness, Holding, Reserve, Room};
 pub use runner::{LogMode, NoNet, Runner, RunnerConfig};
 pub use snapshot::{RepairWork, SnapshotDone, SnapshotWork};
 pub use worker::{Factory, MachineDone, MachineJob, MachineSetup};

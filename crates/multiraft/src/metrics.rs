@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use crate::room::Fullness;
+use crate::disk_space::Fullness;
 
 /// Number of buckets of a [`Histogram`]. They are powers of two, from 1 µs to about 36 minutes.
 const BUCKETS: usize = 32;

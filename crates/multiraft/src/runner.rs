@@ -27,13 +27,13 @@ use z4_store::{Done, Frozen};
 use z4_types::{Fault, HostId, Kind};
 use z4_wal::{Batch, Wal};
 
+use crate::disk_space::{Disks, Fullness, Reserve, Room};
 use crate::driver::{Driver, Input};
 use crate::inbox::Inbox;
 use crate::leaders::Leaders;
 use crate::machine::{Refused, StateMachine};
 use crate::metrics::Metrics;
 use crate::replica::ReplicaStatus;
-use crate::room::{Disks, Fullness, Reserve, Room};
 use crate::scrub::Hurry;
 use crate::snapshot::{SnapshotDone, SnapshotWork};
 use crate::threads::{self, CheckpointJob, FULL_RETRY, LogJob, Shared, Turn};
@@ -85,7 +85,7 @@ impl Net for NoNet {
 type Look<M> = Box<dyn FnOnce(&mut Driver<M>) + Send>;
 
 /// A message to the thread of the driver.
-pub(crate) enum Letter<M: StateMachine> {
+pub(crate) enum Message<M: StateMachine> {
     Input(Input<M>),
     /// The batch is on disk.
     Persisted,
@@ -105,7 +105,7 @@ pub(crate) enum Letter<M: StateMachine> {
 
 /// A running driver with its threads. Dropping it stops them.
 pub struct Runner<M: StateMachine + 'static> {
-    inbox: Arc<Inbox<Letter<M>>>,
+    inbox: Arc<Inbox<Message<M>>>,
     metrics: Arc<Metrics>,
     leaders: Arc<Leaders>,
     threads: Mutex<Option<Threads>>,
@@ -156,7 +156,7 @@ impl<M: StateMachine + 'static> Runner<M> {
         };
         let room = Room::new(config.reserve);
         let results = Arc::clone(&inbox);
-        let pool = Pool::new(move |done| drop(results.push(Letter::Machine(done))));
+        let pool = Pool::new(move |done| drop(results.push(Message::Machine(done))));
         let driver = std::thread::Builder::new().name("z4-driver".into()).spawn(move || {
             let mut shell = Shell {
                 driver: &mut driver,
@@ -190,10 +190,10 @@ impl<M: StateMachine + 'static> Runner<M> {
                 Err(Fault { kind: Kind::Internal, what: "the driver panicked; see its message above".into() })
             });
             let mut last_jobs = shell.driver.close_machines();
-            for letter in shared.inbox.close() {
-                match letter {
-                    Letter::Input(input) => input.refuse(Refused::Stopping),
-                    Letter::Machine(done) => last_jobs.push(MachineJob::dispose(done.shard, done, None)),
+            for message in shared.inbox.close() {
+                match message {
+                    Message::Input(input) => input.refuse(Refused::Stopping),
+                    Message::Machine(done) => last_jobs.push(MachineJob::dispose(done.shard, done, None)),
                     _ => {}
                 }
             }
@@ -208,9 +208,9 @@ impl<M: StateMachine + 'static> Runner<M> {
     /// Sends an input to the driver, or refuses it if the driver has ended. Callers limit how many inputs they send.
     pub fn send(&self, input: Input<M>) {
         let is_write = matches!(input, Input::Write(..));
-        let letter = Letter::Input(input);
-        let put = if is_write { self.inbox.push_with_retries(letter) } else { self.inbox.push(letter) };
-        if let Err(Letter::Input(input)) = put {
+        let message = Message::Input(input);
+        let put = if is_write { self.inbox.push_with_retries(message) } else { self.inbox.push(message) };
+        if let Err(Message::Input(input)) = put {
             input.refuse(Refused::Stopping);
         }
     }
@@ -218,7 +218,7 @@ impl<M: StateMachine + 'static> Runner<M> {
     /// Passes a frame of another host to the driver. `hold` is dropped when the frame has been read, and gives back
     /// the memory that was reserved for it.
     pub fn receive(&self, from: HostId, body: Bytes, hold: Box<dyn Send>) {
-        drop(self.inbox.push(Letter::Frame(from, body, hold)));
+        drop(self.inbox.push(Message::Frame(from, body, hold)));
     }
 
     /// Returns the leader of each shard, as the replicas on this host know it.
@@ -230,7 +230,7 @@ impl<M: StateMachine + 'static> Runner<M> {
     /// Calls `look` with the driver between two passes, on the driver's thread. If the driver has ended, `look` is
     /// dropped.
     pub fn look(&self, look: impl FnOnce(&mut Driver<M>) + Send + 'static) {
-        drop(self.inbox.push(Letter::Look(Box::new(look))));
+        drop(self.inbox.push(Message::Look(Box::new(look))));
     }
 
     /// Asks for the state of every replica. `reply` is called on the driver's thread.
@@ -240,7 +240,7 @@ impl<M: StateMachine + 'static> Runner<M> {
 
     /// Reads all data from the disk at full speed, and then calls `done`. If the host stops first, `done` is dropped.
     pub fn scrub(&self, done: impl FnOnce() + Send + 'static) {
-        drop(self.inbox.push(Letter::Scrub(Box::new(done))));
+        drop(self.inbox.push(Message::Scrub(Box::new(done))));
     }
 
     /// Returns the counters.
@@ -255,7 +255,7 @@ impl<M: StateMachine + 'static> Runner<M> {
     /// # Errors
     /// If the driver had failed before.
     pub fn stop(&self) -> Result<(), Fault> {
-        drop(self.inbox.push(Letter::Stop));
+        drop(self.inbox.push(Message::Stop));
         // The lock is held while waiting, so that a second caller waits as well.
         let mut threads = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(Threads { driver, others }) = threads.take() else { return Ok(()) };
@@ -330,11 +330,11 @@ impl<M: StateMachine> Shell<'_, M> {
         // A shard with a single voter has a leader after the first pass. So requests that are already waiting find
         // one.
         self.passes()?;
-        let mut letters = Vec::new();
+        let mut messages = Vec::new();
         loop {
-            self.shared.inbox.drain_into(&mut letters);
-            for letter in letters.drain(..) {
-                self.read(letter)?;
+            self.shared.inbox.drain_into(&mut messages);
+            for message in messages.drain(..) {
+                self.read(message)?;
             }
             self.retry_held()?;
             let idle = self.passes()?;
@@ -356,19 +356,19 @@ impl<M: StateMachine> Shell<'_, M> {
         self.shared.clock.monotonic_ns() < self.machines_until_ns && self.driver.awaits_machines()
     }
 
-    fn read(&mut self, letter: Letter<M>) -> Result<(), Fault> {
-        match letter {
-            Letter::Input(input) => self.driver.input(input),
-            Letter::Persisted => self.persisted()?,
-            Letter::Frame(from, body, _hold) => self.driver.receive(&from, body)?,
-            Letter::Snapshot(done) => self.driver.snapshot_done(*done)?,
-            Letter::Machine(done) => self.driver.machine_done(done)?,
-            Letter::LogFull => self.log_full(),
-            Letter::Scrub(done) => drop(self.scrub.send(done)),
-            Letter::Look(look) => look(self.driver),
-            Letter::Checkpointed(frozen, result) => self.checkpointed(frozen, result)?,
-            Letter::Failed(fault) => return Err(fault),
-            Letter::Stop => {
+    fn read(&mut self, message: Message<M>) -> Result<(), Fault> {
+        match message {
+            Message::Input(input) => self.driver.input(input),
+            Message::Persisted => self.persisted()?,
+            Message::Frame(from, body, _hold) => self.driver.receive(&from, body)?,
+            Message::Snapshot(done) => self.driver.snapshot_done(*done)?,
+            Message::Machine(done) => self.driver.machine_done(done)?,
+            Message::LogFull => self.log_full(),
+            Message::Scrub(done) => drop(self.scrub.send(done)),
+            Message::Look(look) => look(self.driver),
+            Message::Checkpointed(frozen, result) => self.checkpointed(frozen, result)?,
+            Message::Failed(fault) => return Err(fault),
+            Message::Stop => {
                 self.stopping = true;
                 self.machines_until_ns = self.shared.clock.monotonic_ns() + nanoseconds(MACHINE_TIMEOUT);
                 self.driver.stop();

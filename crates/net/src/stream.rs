@@ -32,7 +32,7 @@ pub type Writer = Box<dyn AsyncWrite + Send + Unpin>;
 pub struct Stream {
     wire: Wire,
     remote: Remote,
-    voucher: Option<Voucher>,
+    trust_check: Option<TrustCheck>,
 }
 
 enum Wire {
@@ -66,7 +66,7 @@ pub enum Proof {
 }
 
 /// Who has accepted the other side's proof, and how often it had lost trust in something by then.
-pub(crate) struct Voucher {
+pub(crate) struct TrustCheck {
     pub(crate) tls: Tls,
     pub(crate) checked: u64,
 }
@@ -88,7 +88,11 @@ impl Stream {
         if let Err(error) = socket.set_nodelay(true) {
             tracing::debug!(%error, "cannot set TCP_NODELAY");
         }
-        Self { wire: Wire::Plain(socket), remote: Remote { address, proof: Proof::Plaintext }, voucher: None }
+        Self {
+            wire: Wire::Plain(socket),
+            remote: Remote { address, proof: Proof::Plaintext },
+            trust_check: None,
+        }
     }
 
     /// Returns the other side.
@@ -102,7 +106,7 @@ impl Stream {
     pub fn split(self) -> (Reader, Writer) {
         match self {
             // These halves need no lock.
-            Self { wire: Wire::Plain(socket), voucher: None, .. } => {
+            Self { wire: Wire::Plain(socket), trust_check: None, .. } => {
                 let (reader, writer) = socket.into_split();
                 (Box::new(reader), Box::new(writer))
             }
@@ -146,7 +150,7 @@ impl Stream {
         Self {
             wire: Wire::Encrypted(Box::new(socket)),
             remote: Remote { address, proof: Proof::Nothing },
-            voucher: None,
+            trust_check: None,
         }
     }
 
@@ -158,19 +162,19 @@ impl Stream {
         }
     }
 
-    pub(crate) fn vouched(self, proof: Proof, voucher: Voucher) -> Self {
-        Self { remote: Remote { proof, ..self.remote }, voucher: Some(voucher), ..self }
+    pub(crate) fn vouched(self, proof: Proof, trust_check: TrustCheck) -> Self {
+        Self { remote: Remote { proof, ..self.remote }, trust_check: Some(trust_check), ..self }
     }
 
     /// Fails if the other side is no longer what it has proved to be.
     fn check_trust(&mut self) -> io::Result<()> {
-        let Some(voucher) = &self.voucher else { return Ok(()) };
-        let distrusts = voucher.tls.distrusts();
-        if distrusts != voucher.checked {
-            if voucher.tls.proof(self.certificates())? != self.remote.proof {
+        let Some(trust_check) = &self.trust_check else { return Ok(()) };
+        let distrusts = trust_check.tls.distrusts();
+        if distrusts != trust_check.checked {
+            if trust_check.tls.proof(self.certificates())? != self.remote.proof {
                 return Err(ErrorKind::PermissionDenied.into());
             }
-            self.voucher.iter_mut().for_each(|voucher| voucher.checked = distrusts);
+            self.trust_check.iter_mut().for_each(|trust_check| trust_check.checked = distrusts);
         }
         Ok(())
     }

@@ -19,7 +19,7 @@ use crate::certificate::{CaHash, Certificate, pem};
 use crate::dial::{dial, within};
 use crate::error::{Error, Invalid, explain};
 use crate::material::{Contents, Material, TlsConfig};
-use crate::stream::{Proof, Stream, Voucher};
+use crate::stream::{Proof, Stream, TrustCheck};
 
 /// How long a client may take for its handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
@@ -227,7 +227,7 @@ impl Tls {
     fn vouch(&self, stream: Stream) -> io::Result<Stream> {
         let checked = self.distrusts();
         let proof = self.proof(stream.certificates())?;
-        Ok(stream.vouched(proof, Voucher { tls: self.clone(), checked }))
+        Ok(stream.vouched(proof, TrustCheck { tls: self.clone(), checked }))
     }
 
     /// Returns what `chain` proves now. It is empty for a host without TLS.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::timeout_at;
 use z4_access::{Resource, Verb};
-use z4_host::{Destination, Error, Handle, Pauses, Repeat, Waiting, Way};
+use z4_host::{Destination, Error, Handle, Pauses, Repeat, Route, Waiting};
 use z4_types::{Failure, HostId, QueueName};
 
 use crate::deadline::Deadline;
@@ -104,10 +104,10 @@ impl<'a> Call<'a> {
     }
 
     /// Returns the way to the leader of `to`, for a part of this call.
-    pub fn way(self, to: impl Into<Destination>, repeat: Repeat) -> Way<'a> {
-        let mut way = Way::until(to, repeat, self.deadline.at());
-        way.room = Some(self.service().room());
-        way
+    pub fn route(self, to: impl Into<Destination>, repeat: Repeat) -> Route<'a> {
+        let mut route = Route::until(to, repeat, self.deadline.at());
+        route.room = Some(self.service().room());
+        route
     }
 
     pub(crate) fn handle(self) -> &'a Handle {

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use z4_host::{Attempt, Destination, Error, LocalReplicas, Permit, Repeat, View, Way, reply};
+use z4_host::{Attempt, Destination, Error, LocalReplicas, Permit, Repeat, Route, View, reply};
 use z4_task_shard::{TaskProposal, TasksShown, ViewRows, Write, read_tasks};
 use z4_tasks::command::Command;
 use z4_tasks::outcome::Outcome;
@@ -119,15 +119,15 @@ fn read<T: DeserializeOwned>(bytes: Bytes) -> Result<T, Error> {
 }
 
 impl Call<'_> {
-    /// Runs a step wherever `way` leads. `arguments` is called for each attempt.
+    /// Runs a step wherever `route` leads. `arguments` is called for each attempt.
     pub(crate) async fn run<A: Sent, R: Sent>(
         self,
-        way: Way<'_>,
+        route: Route<'_>,
         step: &Step<A, R>,
         arguments: impl Fn() -> A,
     ) -> Result<R, Failure> {
         let routed =
-            self.handle().router().route(way, |at| step.run_at(self.service(), at, arguments())).await;
+            self.handle().router().route(route, |at| step.run_at(self.service(), at, arguments())).await;
         let (answer, at) = routed.map_err(|error| self.service().failure(error))?;
         self.note(at.host);
         Ok(answer)
@@ -153,7 +153,7 @@ impl Call<'_> {
         step: &Step<A, R>,
         arguments: A,
     ) -> Result<R, Failure> {
-        self.run(self.way(bucket, Repeat::Reads), step, move || arguments.clone()).await
+        self.run(self.route(bucket, Repeat::Reads), step, move || arguments.clone()).await
     }
 
     /// Proposes a command to a task shard. `take` extracts the answer from its outcome.
@@ -164,7 +164,7 @@ impl Call<'_> {
         proposal: Proposal,
         take: fn(Outcome) -> Option<T>,
     ) -> Result<T, Failure> {
-        let outcome = self.run(self.way(to, repeat), &PROPOSE, || proposal.clone()).await?;
+        let outcome = self.run(self.route(to, repeat), &PROPOSE, || proposal.clone()).await?;
         take(outcome).ok_or_else(|| defect("a shard has given the answer to another command"))
     }
 

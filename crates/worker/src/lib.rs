@@ -58,8 +58,8 @@ mod pool;
 mod process;
 #[cfg(test)]
 mod tests;
-mod words;
+mod types;
 
 pub use pool::{ANSWER_WAIT_MAX, BEGUN_AFTER, Pool, READY_WAIT_MAX, TIME_LIMIT_GRACE};
 pub use process::Process;
-pub use words::{Action, Care, Delivery, LaneId, Lease, Rules, Share, Stop};
+pub use types::{Action, Care, Delivery, LaneId, Lease, Rules, Share, Stop};

@@ -34,7 +34,7 @@ use z4_multiraft::{DigestWatch, Driver, ReplicaStatus};
 use z4_task_shard::RowsRef;
 use z4_types::{Index, ShardId, Term};
 
-use crate::lively::Tap;
+use crate::full_api::Tap;
 
 /// A promise of z4 that was broken in a simulation.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -46,7 +46,7 @@ pub(crate) fn ids(answer: All<Made>) -> All<TaskId> {
 }
 
 /// An answer or a delivery from the host.
-pub enum Letter {
+pub enum Message {
     /// The answer to a create request.
     Created(Call, All<TaskId>),
     /// The answer to a settle request.
@@ -67,9 +67,9 @@ pub enum Letter {
 
 /// The answers and deliveries that have arrived. Clones share them.
 #[derive(Clone, Default)]
-pub struct Letters(Arc<Mutex<Vec<Letter>>>);
+pub struct Messages(Arc<Mutex<Vec<Message>>>);
 
-impl Letter {
+impl Message {
     /// Returns the message that tells a client the answer to a get request.
     #[must_use]
     pub fn got(call: Call, answer: Result<(Millis, Option<TaskInfo>), Error>) -> Self {
@@ -77,23 +77,23 @@ impl Letter {
     }
 }
 
-impl Letters {
-    fn put(&self, letter: Letter) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(letter);
+impl Messages {
+    fn put(&self, message: Message) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(message);
     }
 
     /// Returns everything that has arrived since the last call.
     #[must_use]
-    pub fn take(&self) -> Vec<Letter> {
+    pub fn take(&self) -> Vec<Message> {
         std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn reply<T: Send + 'static>(
         &self,
-        letter: impl FnOnce(Result<T, Error>) -> Letter + Send + 'static,
+        message: impl FnOnce(Result<T, Error>) -> Message + Send + 'static,
     ) -> Reply<T> {
-        let letters = self.clone();
-        Box::new(move |answer| letters.put(letter(answer)))
+        let messages = self.clone();
+        Box::new(move |answer| messages.put(message(answer)))
     }
 }
 
@@ -148,7 +148,7 @@ struct Sink {
     id: ConsumerId,
     queue: usize,
     lease: Duration,
-    letters: Letters,
+    messages: Messages,
     alive: Arc<AtomicBool>,
 }
 
@@ -156,20 +156,20 @@ impl Deliver for Sink {
     fn deliver(&mut self, tasks: Vec<Delivery>) -> bool {
         let alive = self.alive.load(Ordering::Relaxed);
         if alive {
-            self.letters.put(Letter::Delivered(self.queue, self.lease, tasks));
+            self.messages.put(Message::Delivered(self.queue, self.lease, tasks));
         }
         alive
     }
 
     fn closed(&mut self, _why: Error) {
-        self.letters.put(Letter::Closed(self.id));
+        self.messages.put(Message::Closed(self.id));
     }
 }
 
 /// All clients of plain queues, which have no groups, limits or other settings. See the module documentation.
 pub struct Clients {
     /// Answers and deliveries that were not read yet.
-    pub letters: Letters,
+    pub messages: Messages,
     /// Calls without an answer.
     pub waiting: BTreeMap<Call, Waiting>,
     /// Create requests that got no answer. They should be sent again.
@@ -201,7 +201,7 @@ impl Clients {
             .map(|n| QueueName::new(&format!("team-{n}/mail")).expect("a valid name"))
             .collect();
         Self {
-            letters: Letters::default(),
+            messages: Messages::default(),
             waiting: BTreeMap::new(),
             unfinished: Vec::new(),
             finished: Vec::new(),
@@ -271,7 +271,7 @@ impl Clients {
         let encoded = encode_create(&queue, create.request, &create.tasks);
         let shard = shell.registry.shard_of(&queue);
         let call = self.call(Waiting::Create(create));
-        let reply = self.letters.reply(move |answer| Letter::Created(call, ids(answer.map(made))));
+        let reply = self.messages.reply(move |answer| Message::Created(call, ids(answer.map(made))));
         shell.write(shard, create_tasks(queue, encoded, due_now, reply, permit));
     }
 
@@ -294,7 +294,7 @@ impl Clients {
             (ConsumerId(self.next_consumer), self.some_lease(), Arc::new(AtomicBool::new(true)));
         self.next_consumer += 1;
         let sink =
-            Box::new(Sink { id, queue, lease, letters: self.letters.clone(), alive: Arc::clone(&alive) });
+            Box::new(Sink { id, queue, lease, messages: self.messages.clone(), alive: Arc::clone(&alive) });
         let name = self.queues[queue].clone();
         let shard = shell.registry.shard_of(&name);
         self.consumers.insert(id, Consumer { shard, alive });
@@ -386,7 +386,7 @@ impl Clients {
                 continue;
             };
             let call = self.call(Waiting::Settle(settlements.clone()));
-            let reply = self.letters.reply(move |answer| Letter::Settled(call, answer.map(settled)));
+            let reply = self.messages.reply(move |answer| Message::Settled(call, answer.map(settled)));
             shell.write(
                 shard,
                 Write::Propose(TaskProposal::new(&Command::Settle(settlements), reply, Some(permit.into()))),
@@ -404,7 +404,7 @@ impl Clients {
         let Some(id) = self.some_task(model) else { return };
         let Some(permit) = shell.budget.take_freeing(REQUEST_OVERHEAD + ITEM_OVERHEAD) else { return };
         let call = self.call(Waiting::Cancel(vec![id]));
-        let reply = self.letters.reply(move |answer| Letter::Cancelled(call, answer.map(cancelled)));
+        let reply = self.messages.reply(move |answer| Message::Cancelled(call, answer.map(cancelled)));
         let proposal = TaskProposal::new(&Command::Cancel(vec![id]), reply, Some(permit.into()));
         shell.write(shell.registry.shard_of_task(id), Write::Propose(proposal));
     }
@@ -413,7 +413,7 @@ impl Clients {
     pub fn get(&mut self, shell: &mut Shell, model: &Model, id: Option<TaskId>) {
         let Some(id) = id.or_else(|| self.some_task(model)) else { return };
         let call = self.call(Waiting::Get(id));
-        let reply = self.letters.reply(move |answer| Letter::got(call, answer));
+        let reply = self.messages.reply(move |answer| Message::got(call, answer));
         let shard = shell.registry.shard_of_task(id);
         shell.read(shard, get_task(shard, id, reply));
     }
@@ -423,7 +423,7 @@ impl Clients {
         let queue = queue.unwrap_or_else(|| self.some_queue());
         let shard = shell.registry.shard_of(&self.queues[queue]);
         let call = self.call(Waiting::List(queue));
-        let reply = self.letters.reply(move |answer| Letter::Viewed(call, answer));
+        let reply = self.messages.reply(move |answer| Message::Viewed(call, answer));
         shell.read(shard, read_view(shard, reply));
     }
 
@@ -432,7 +432,7 @@ impl Clients {
         let shards: Vec<ShardId> = shell.registry.task_shards().map(|shard| shard.id).collect();
         for shard in shards {
             let call = self.call(Waiting::Count);
-            let reply = self.letters.reply(move |answer| Letter::Counted(call, answer));
+            let reply = self.messages.reply(move |answer| Message::Counted(call, answer));
             shell.read(shard, read_stats(shard, reply));
         }
     }

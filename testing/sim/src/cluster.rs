@@ -8,7 +8,7 @@
 //! ```text
 //! seed ──> Swarm ──> World ──step──> Node × 1…7 (Shell, Controller) ──frames──> SimNet ──> Node
 //!                      │               ├──records, status──> Consensus (C1…C10)
-//!                      │               └──letters, with places in the log──> Clients, History ──> Model: fine, or Violation
+//!                      │               └──messages, with places in the log──> Clients, History ──> Model: fine, or Violation
 //!                      ├──faults──> SimNet, MemoryDisk, SimClock, the registry
 //!                      └──host changes──> hosts join, lose their disks, are removed, added again, stop
 //! ```
@@ -43,8 +43,8 @@ use z4_types::{Kind, Millis, ShardId};
 use crate::checks::{Checked, Digests, Violation, check_machines, ensure};
 use crate::clock::SimClock;
 use crate::faults as disk_faults;
+use crate::full_api::FullApi;
 use crate::kv::{self, KvClients};
-use crate::lively::Lively;
 use crate::net::SimNet;
 use crate::report::Reached;
 
@@ -55,15 +55,15 @@ pub mod consensus;
 pub mod counter;
 pub mod disasters;
 mod faults;
+mod full_api;
 mod hibernation;
 pub mod history;
 mod hosts;
 mod joining;
-pub mod letters;
-mod lively;
 mod losses;
 mod mail;
 pub mod many;
+pub mod messages;
 pub mod moving;
 pub mod node;
 mod operator;
@@ -111,7 +111,7 @@ pub struct World {
     nodes: Vec<Node>,
     clients: Clients,
     history: History,
-    lively: Lively,
+    full_api: FullApi,
     /// The clients of the counter. None if this seed has no counter.
     counter: Option<CounterClients>,
     /// The clients of the key-value store. None if this seed has no store.
@@ -182,11 +182,11 @@ impl World {
         let clients = Clients::new(&swarm, rng.fork(13), |queue| first_registry.shard_of(queue));
         let digests = Digests::default();
         let counter = first_registry.shard_named(counter::KIND).map(|shard| shard.id);
-        let mut lively = Lively::new(swarm.seed, &swarm.work, &digests.tap);
+        let mut full_api = FullApi::new(swarm.seed, &swarm.work, &digests.tap);
         let kv = first_registry.shard_named(kv::KIND).map(|shard| shard.id);
-        lively.other_entries = counter.into_iter().chain(kv).map(|shard| (shard, Vec::new())).collect();
-        lively.last_shard = ShardId(swarm.sizes.task_shards);
-        lively.place(|queue| first_registry.shard_of(queue));
+        full_api.other_entries = counter.into_iter().chain(kv).map(|shard| (shard, Vec::new())).collect();
+        full_api.last_shard = ShardId(swarm.sizes.task_shards);
+        full_api.place(|queue| first_registry.shard_of(queue));
         let hosts = swarm.hosts + swarm.host_changes.more;
         let nodes: Vec<Node> = (0..hosts).map(|at| Node::new(&swarm, at, &rng)).collect();
         for node in &nodes {
@@ -207,7 +207,7 @@ impl World {
             nodes,
             clients,
             history: History::default(),
-            lively,
+            full_api,
             counter: counter.map(|shard| CounterClients::new(shard, rng.fork(16))),
             registers: RegisterClients::new(rng.fork(18)),
             operator_rng: rng.fork(19),
@@ -250,9 +250,9 @@ impl World {
             net: self.net.counters(),
             simulated_ms,
             hosts: self.nodes.iter().filter(|node| node.lives > 0).count() as u64,
-            calls: self.clients.calls + self.lively.counts().0,
-            facts: self.history.facts_told + self.lively.counts().1,
-            tasks: self.tasks + self.lively.counts().2,
+            calls: self.clients.calls + self.full_api.counts().0,
+            facts: self.history.facts_told + self.full_api.counts().1,
+            tasks: self.tasks + self.full_api.counts().2,
             entries: (self.digests.entries(), self.digests.repeated()),
             boots: self.nodes.iter().map(|node| node.lives).sum(),
             converged_ms: self.converged_ms,
@@ -282,7 +282,7 @@ impl World {
             for _ in 0..rng.below(swarm.calls_max + 1) {
                 clients.act(&mut context);
             }
-            self.act_lively();
+            self.act_full_api();
             self.act_counter();
             self.registers.act(&mut self.nodes, &mut self.reached);
             self.with_kv(KvClients::act)?;
@@ -303,10 +303,11 @@ impl World {
         act: impl FnOnce(&mut KvClients, &mut [kv::Host<'_>], &mut Reached) -> Result<T, Violation>,
     ) -> Result<Option<T>, Violation> {
         let now = self.now();
-        let Self { kv: Some(clients), lively, digests, nodes, reached, .. } = self else { return Ok(None) };
-        lively.follow(reached)?;
+        let Self { kv: Some(clients), full_api, digests, nodes, reached, .. } = self else { return Ok(None) };
+        full_api.follow(reached)?;
         let (shard, is_reached) = (clients.shard, |host: usize| now >= nodes[host].cut_off_until);
-        let lines = clients.follow(&lively.take_entries(shard), digests.last(shard), is_reached, reached)?;
+        let lines =
+            clients.follow(&full_api.take_entries(shard), digests.last(shard), is_reached, reached)?;
         let mut hosts: Vec<_> = nodes.iter_mut().filter_map(|node| node.kv_host(shard, now)).collect();
         let result = act(clients, &mut hosts, reached);
         lines.iter().for_each(|line| self.note(format_args!("{line}")));
@@ -453,8 +454,8 @@ impl World {
         // The replica may have been removed right after it had written and confirmed these records.
         self.consensus
             .synced(&records, |shard| local.get(&shard).map(|record| record.replica.max(record.removed)));
-        self.read_letters(at)?;
-        self.follow_lively()?;
+        self.read_messages(at)?;
+        self.follow_full_api()?;
         self.follow_counter()?;
         self.follow_registry(at)?;
         self.digests.check()?;
@@ -506,7 +507,7 @@ impl World {
             Err(_) if !self.nodes[at].disk.is_up() || self.nodes[at].has_eio() => return Ok(()),
             result => result.map_err(|what| Violation::new("STATE", what))?,
         }
-        self.compare_lively(at)
+        self.compare_full_api(at)
     }
 
     /// Cleans up after a host that has died.
@@ -534,7 +535,7 @@ impl World {
         let name = node.name.clone();
         self.net.forget(&name);
         self.clients.host_died(&mut self.history, at);
-        self.lively.host_died(at);
+        self.full_api.host_died(at);
         let trouble = if self.healed || self.rng.chance(1, 3) { 0 } else { self.swarm.trouble_ms };
         self.nodes[at].down_until = self.now() + self.rng.below(trouble + 1) * 1_000_000;
         self.note(format_args!("host {at} is down"));

@@ -51,7 +51,7 @@ const REQUESTS: u64 = 300;
 const STREAMS: usize = 3;
 
 /// An answer on its way to a client, with the numbers of the host and of the request.
-type Letter = (usize, usize, Result<Answer, Unanswered>);
+type Message = (usize, usize, Result<Answer, Unanswered>);
 
 /// The clients of the key-value store, and everything they know.
 pub(crate) struct KvClients {
@@ -61,8 +61,8 @@ pub(crate) struct KvClients {
     steps: u64,
     history: History,
     streams: [Stream; STREAMS],
-    outbox: Sender<Letter>,
-    inbox: Receiver<Letter>,
+    outbox: Sender<Message>,
+    inbox: Receiver<Message>,
 }
 
 impl KvClients {

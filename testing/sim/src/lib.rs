@@ -7,11 +7,11 @@
 //! clients see is compared with what they must see (`model`, `checks`).
 //!
 //! ```text
-//! seed ──> Swarm ──> World ──events──> Shell (driver, log, base) ──letters──> Clients ──facts──> Model: fine, or Violation
+//! seed ──> Swarm ──> World ──events──> Shell (driver, log, base) ──messages──> Clients ──facts──> Model: fine, or Violation
 //!                      └──faults──> MemoryDisk, SimClock
 //! ```
 //!
-//! [`lively`] adds queues on which clients use every command. [`cluster`] does the same with one to seven hosts
+//! [`full_api`] adds queues on which clients use every command. [`cluster`] does the same with one to seven hosts
 //! and a network, and adds a key-value store with its own clients and model (`kv`).
 //!
 //! # Invariants
@@ -24,9 +24,9 @@ pub mod client;
 mod clock;
 pub mod cluster;
 pub mod faults;
+pub mod full_api;
 mod kv;
 mod linearizability;
-pub mod lively;
 pub mod model;
 mod net;
 pub mod report;

@@ -11,7 +11,7 @@ use std::fmt::Write as _;
 use z4_env::disk::Counters;
 
 use crate::checks::Violation;
-use crate::lively::draw::Features;
+use crate::full_api::draw::Features;
 
 /// States and events, each of which must have been reached at least once in a batch of seeds. Otherwise the
 /// simulation tests too little.
@@ -86,7 +86,7 @@ pub struct Reached(BTreeMap<&'static str, u64>);
 
 impl Reached {
     /// Notes that `state` was reached once more. It must be in [`REACHED`], or in the list of [`crate::cluster`] or
-    /// [`crate::lively`].
+    /// [`crate::full_api`].
     pub fn reach(&mut self, state: &'static str) {
         let lists = [
             REACHED,
@@ -94,7 +94,7 @@ impl Reached {
             crate::cluster::moving::REACHED,
             REACHED_BY_DISASTERS,
             REACHED_BY_WORKERS,
-            crate::lively::REACHED,
+            crate::full_api::REACHED,
         ];
         let listed = lists.iter().any(|list| list.contains(&state));
         debug_assert!(listed, "{state} is not listed");
@@ -252,7 +252,7 @@ impl Tally<Outcome> for Totals {
     }
 
     fn missing(&self) -> Vec<&'static str> {
-        let all = REACHED.iter().chain(crate::lively::REACHED).copied();
+        let all = REACHED.iter().chain(crate::full_api::REACHED).copied();
         all.filter(|state| self.reached.count(state) == 0).collect()
     }
 
@@ -283,7 +283,7 @@ impl Tally<Outcome> for Totals {
         }
         line(format!("disk:{row}"));
         line("reached:".into());
-        for pair in REACHED.chunks(2).chain(crate::lively::REACHED.chunks(2)) {
+        for pair in REACHED.chunks(2).chain(crate::full_api::REACHED.chunks(2)) {
             let cells: Vec<String> =
                 pair.iter().map(|state| format!("  {state:<44}{:>9}", self.reached.count(state))).collect();
             line(cells.concat());

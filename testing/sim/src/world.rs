@@ -25,15 +25,15 @@ use crate::checks::{Checked, Digests, Progress, Violation, check_machines, ensur
 use crate::client::Clients;
 use crate::clock::SimClock;
 use crate::faults::{self, Stopped};
-use crate::lively::Lively;
+use crate::full_api::FullApi;
 use crate::model::Model;
 use crate::report::{Outcome, Reached};
 use crate::shell::{Shell, Stage, Step};
 use crate::swarm::Swarm;
 
 mod drain;
-mod letters;
-mod lively;
+mod full_api;
+mod messages;
 
 /// After this many failed starts in a row, the next starts of the host get no more faults.
 const BAD_STARTS_MAX: u32 = 6;
@@ -89,7 +89,7 @@ pub struct World {
     shell: Option<Shell>,
     clients: Clients,
     model: Model,
-    lively: Lively,
+    full_api: FullApi,
     digests: Digests,
     progress: Progress,
     reached: Reached,
@@ -133,10 +133,10 @@ impl World {
         });
         let config = swarm.config("sim".as_ref());
         let digests = Digests::default();
-        let lively = Lively::new(swarm.seed, &swarm.work, &digests.tap);
+        let full_api = FullApi::new(swarm.seed, &swarm.work, &digests.tap);
         Self {
             config,
-            lively,
+            full_api,
             clients: Clients::new(&swarm.work, rng.fork(3), &clock),
             rng: rng.fork(4),
             swarm,
@@ -179,8 +179,8 @@ impl World {
             reached: self.reached,
             disk,
             simulated_ms: self.clock.monotonic_ns() / 1_000_000,
-            calls: self.clients.calls + self.lively.counts().0,
-            tasks: self.model.created() + self.lively.counts().2,
+            calls: self.clients.calls + self.full_api.counts().0,
+            tasks: self.model.created() + self.full_api.counts().2,
             entries: (self.digests.entries(), self.digests.repeated()),
             boots: self.life,
         }
@@ -204,13 +204,13 @@ impl World {
     fn live(&mut self) -> Checked {
         self.start()?;
         let registry = self.shell().registry();
-        self.lively.place(|queue| registry.shard_of(queue));
+        self.full_api.place(|queue| registry.shard_of(queue));
         for _ in 0..self.swarm.events {
             let event = self.draw_event();
             self.note(format_args!("{event:?}"));
             let result = self.act(event);
             self.after(result)?;
-            self.act_lively();
+            self.act_full_api();
             if self.rng.chance(self.swarm.work.eager, 100) {
                 let result = self.shell().pass();
                 self.after(result)?;
@@ -312,7 +312,7 @@ impl World {
 
     /// Reads the answers after an event. If the host has died, checks that there was a reason, and starts it again.
     fn after(&mut self, result: Result<(), Fault>) -> Checked {
-        self.read_letters()?;
+        self.read_messages()?;
         self.digests.check()?;
         match result {
             Ok(()) if self.disk.is_up() => return self.look(),
@@ -356,7 +356,7 @@ impl World {
             Err(_) if !self.disk.is_up() || self.has_eio() => return Ok(()),
             result => result.map_err(|what| Violation::new("STATE", what))?,
         }
-        self.compare_lively()
+        self.compare_full_api()
     }
 
     /// Returns whether the disk has failed since the last start, other than by being full.
@@ -386,7 +386,7 @@ impl World {
         self.last_death = Death { sealed: shell.is_sealed(), torn: lost_power && shell.stage().is_some() };
         drop(shell);
         self.clients.host_died(&mut self.model);
-        self.lively.host_died(0);
+        self.full_api.host_died(0);
     }
 
     /// Starts the host. If the start fails because of a fault, repeats it until it succeeds.

@@ -24,7 +24,7 @@ from z4 import _forking as forking
 from z4._channels import Channel, Channels
 from z4._endpoints import Endpoints
 from z4._target import Target
-from z4._together import AsyncTogether, Together, may_share
+from z4._batching import AsyncBatcher, Batcher, may_share
 from z4.errors import CheckFirst, Error, TryAgain, Untrusted, blames_host, unreachable
 from z4.v1 import admin_pb2
 
@@ -213,7 +213,7 @@ def look_around(endpoints: Endpoints, address: str) -> Steps[None]:
 class Hosts:
     """What `Cluster` and `AsyncCluster` have in common."""
 
-    _together: Union[Together, AsyncTogether]
+    _batching: Union[Batcher, AsyncBatcher]
 
     def __init__(self, target: Target, timeout: float, library: Any) -> None:
         self.endpoints = Endpoints(target.addresses)
@@ -265,16 +265,16 @@ def _forked() -> None:
     for hosts in _all:
         hosts.endpoints.forked()
         hosts._channels.forked()
-        hosts._together.reset()
+        hosts._batching.reset()
 
 
 class Cluster(Hosts):
     """Makes calls and waits for their answers. Several threads may use it."""
 
-    _together: Together
+    _batching: Batcher
 
     def __init__(self, target: Target, timeout: float) -> None:
-        self._together = Together()
+        self._batching = Batcher()
         super().__init__(target, timeout, grpc)
 
     def call(self, call: Call[T]) -> T:
@@ -293,7 +293,7 @@ class Cluster(Hosts):
             if isinstance(step, Pause):
                 time.sleep(step.seconds)
             elif may_share(step):
-                answer = self._together.send(step, self.send)
+                answer = self._batching.send(step, self.send)
             else:
                 answer = self.send(step)
 
@@ -308,10 +308,10 @@ class Cluster(Hosts):
 class AsyncCluster(Hosts):
     """The same for asyncio. All calls must come from one event loop."""
 
-    _together: AsyncTogether
+    _batching: AsyncBatcher
 
     def __init__(self, target: Target, timeout: float) -> None:
-        self._together = AsyncTogether()
+        self._batching = AsyncBatcher()
         super().__init__(target, timeout, grpc.aio)
 
     async def call(self, call: Call[T]) -> T:
@@ -330,7 +330,7 @@ class AsyncCluster(Hosts):
             if isinstance(step, Pause):
                 await asyncio.sleep(step.seconds)
             elif may_share(step):
-                answer = await self._together.send(step, self.send)
+                answer = await self._batching.send(step, self.send)
             else:
                 answer = await self.send(step)
 

@@ -228,7 +228,7 @@ class Lane:
         #: The tokens of tasks with a time limit, oldest first, and when to say that they have begun.
         self._limited: Deque[Tuple[float, int]] = deque()
         self._waiting: Deque[_Word] = deque()
-        self._flying: Dict[int, Tuple[float, List[_Word]]] = {}
+        self._in_flight: Dict[int, Tuple[float, List[_Word]]] = {}
         self._next_seq = 0
         #: The server's time to answer counts from here at the earliest.
         self._awake_since = 0.0
@@ -324,7 +324,7 @@ class Lane:
             self._owner.delivered(held)
 
     def _settled(self, settled: pb.PullReply.Settled, now: float) -> None:
-        _, words = self._flying.pop(settled.seq, (0.0, []))
+        _, words = self._in_flight.pop(settled.seq, (0.0, []))
         errors = {item.index: from_failure(item.failure) for item in settled.errors}
         if settled.HasField("failure"):
             error = from_failure(settled.failure)
@@ -443,7 +443,7 @@ class Lane:
         link = self.link
         if link and self._answer_by(link) <= now:
             self.ended(CheckFirst(f"{link.address} did not answer in time", "DEADLINE_EXCEEDED"), now)
-        elif link and link.draining and not self._held and not self._waiting and not self._flying:
+        elif link and link.draining and not self._held and not self._waiting and not self._in_flight:
             self.drop_link(sent=True)
         if not self.link:
             self._open(now)
@@ -456,7 +456,7 @@ class Lane:
             return False
         if self._is_locked_out:
             return True
-        if self._held or self._waiting or self._flying:
+        if self._held or self._waiting or self._in_flight:
             return False
         if not self.link or not self.link.opened:
             return True
@@ -493,9 +493,9 @@ class Lane:
         link, self.link = self.link, None
         assert link, "only called with a link"
         link.stream.cancel()
-        for _, words in reversed(list(self._flying.values())):
+        for _, words in reversed(list(self._in_flight.values())):
             self._back(words, in_doubt=sent)
-        self._flying.clear()
+        self._in_flight.clear()
 
     def _forget(self, held: Held) -> None:
         if self._held.pop(held.token, None):
@@ -525,7 +525,7 @@ class Lane:
 
     def _answer_by(self, link: _Link) -> float:
         """Returns when the server must have given the oldest answer that it owes us."""
-        since = next(iter(self._flying.values()), (math.inf,))[0] if link.opened else link.since
+        since = next(iter(self._in_flight.values()), (math.inf,))[0] if link.opened else link.since
         return max(since, self._awake_since) + self._owner.rules.timeout
 
     def _open(self, now: float) -> None:
@@ -548,8 +548,8 @@ class Lane:
         if self.is_leaving and not link.told:
             self._send(link, pb.PullRequest(drain=pb.PullRequest.Drain()), now)
             link.told = True
-        while self._waiting and len(self._flying) < FRAMES_MAX:
-            if len(self._flying) >= 2 and len(self._waiting) < FRAME_MAX:
+        while self._waiting and len(self._in_flight) < FRAMES_MAX:
+            if len(self._in_flight) >= 2 and len(self._waiting) < FRAME_MAX:
                 break
             words: List[_Word] = []
             request, size = pb.PullRequest(), 0
@@ -561,7 +561,7 @@ class Lane:
             self._next_seq += 1
             request.settle.seq = self._next_seq
             request.settle.settlements.extend([word.settlement for word in words])
-            self._flying[self._next_seq] = (now, words)
+            self._in_flight[self._next_seq] = (now, words)
             self._send(link, request, now)
         if link.sent_at + QUIET_MAX <= now:
             self._send(link, pb.PullRequest(credit=pb.PullRequest.Credit()), now)

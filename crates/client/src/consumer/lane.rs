@@ -28,8 +28,8 @@ use super::outbox::{Answer, Outbox};
 use super::process::Books;
 use super::{Connection, ConsumerBuilder, Counts};
 use crate::backoff::Backoff;
-use crate::call::{Again, HOPS_MAX, deadline, learn};
-use crate::endpoints::About;
+use crate::call::{HOPS_MAX, Idempotency, deadline, learn};
+use crate::endpoints::RouteKey;
 use crate::pull::{Pull, lease_of, over, revocations};
 use crate::tls::Round;
 use crate::{Client, Error, Settlement, Task, Verdict};
@@ -213,7 +213,7 @@ impl Lane {
         let (is_settled, is_stalled) = (self.is_settled(), self.stalled_at().is_some_and(|at| at <= now));
         match &mut self.link {
             Some(link) if is_stalled => {
-                let error = deadline(&link.address, self.client.timeout(), Again::Always);
+                let error = deadline(&link.address, self.client.timeout(), Idempotency::Always);
                 return self.link_failed(Some(error), books);
             }
             Some(link) if is_settled && self.leaving && link.opened => link.close(now),
@@ -253,7 +253,7 @@ impl Lane {
         // new one each time.
         self.round = Round::default();
         self.leases.duration = lease_of(opened, self.leases.duration);
-        let (endpoints, about) = (self.client.endpoints(), About::Queue(&self.queue));
+        let (endpoints, about) = (self.client.endpoints(), RouteKey::Queue(&self.queue));
         self.client.look_around();
         endpoints.leads(about, &opened.forwarded_to);
         if !opened.forwarded_to.is_empty() && self.hops < HOPS_MAX && endpoints.to(about).0 != link.address {
@@ -351,7 +351,7 @@ impl Lane {
         if link.is_closed() && error.is_none() {
             return Ok(());
         }
-        let (endpoints, about, now) = (self.client.endpoints(), About::Queue(&self.queue), Instant::now());
+        let (endpoints, about, now) = (self.client.endpoints(), RouteKey::Queue(&self.queue), Instant::now());
         let error = error.map(|error| self.round.failed(endpoints, &link.address, error));
         if let Some(error) = &error
             && (error.is_refusal() || matches!(error.kind(), Kind::Invalid | Kind::Unsupported))

@@ -8,7 +8,7 @@ use z4_proto::v1;
 use super::outbox::Outbox;
 use crate::client::tasks;
 use crate::duplex::Duplex;
-use crate::endpoints::About;
+use crate::endpoints::RouteKey;
 use crate::pull::{credit, detach, drain, settle};
 use crate::{Client, Pull};
 
@@ -51,7 +51,7 @@ pub(super) struct Link {
 impl Link {
     /// Begins to open a stream, at the leader if we know it.
     pub(super) fn open(client: &Client, pull: &Pull, now: Instant) -> Self {
-        let (address, channel) = client.endpoints().steady_to(About::Queue(&pull.queue));
+        let (address, channel) = client.endpoints().steady_to(RouteKey::Queue(&pull.queue));
         let open = |requests| async move { tasks(channel).pull(requests).await };
         let stream = Duplex::new(REQUESTS_QUEUED_MAX, Some(detach()), open);
         stream.try_send(pull.open_request()).expect("the queue of a new stream is empty");

@@ -4,7 +4,7 @@
 //! sent again, before all others.
 //!
 //! # Invariants
-//! - Each settlement is in `waiting` or in exactly one frame of `flying`, until the server answers it.
+//! - Each settlement is in `waiting` or in exactly one frame of `in_flight`, until the server answers it.
 //! - Settlements in doubt go first and keep their order: an extension must not come after the acknowledgement of the
 //!   same lease.
 //! - A frame has at most 1,000 settlements and about 1 MiB of results. So the server can always read it; otherwise it
@@ -100,7 +100,7 @@ pub(super) struct Outbox {
     /// How many settlements in `waiting` end a lease. They were not sent yet, so the server still counts these
     /// tasks as held by us.
     ending: u32,
-    flying: BTreeMap<u64, Frame>,
+    in_flight: BTreeMap<u64, Frame>,
     next_seq: u64,
 }
 
@@ -118,19 +118,19 @@ impl Outbox {
 
     /// Returns the leases that end with settlements which were not answered. They may still be valid.
     pub(super) fn ending_tokens(&self) -> impl Iterator<Item = Token> {
-        let flying = self.flying.values().flat_map(|frame| &frame.words);
-        let ending = self.waiting.iter().chain(flying).filter(|word| word.ends() > 0);
+        let in_flight = self.in_flight.values().flat_map(|frame| &frame.words);
+        let ending = self.waiting.iter().chain(in_flight).filter(|word| word.ends() > 0);
         ending.map(|word| word.settlement.token)
     }
 
     /// Returns how many settlements that end a lease were not answered.
     pub(super) fn unsettled(&self) -> u64 {
-        let flying = self.flying.values().flat_map(|frame| &frame.words);
-        self.waiting.iter().chain(flying).map(|word| u64::from(word.ends())).sum()
+        let in_flight = self.in_flight.values().flat_map(|frame| &frame.words);
+        self.waiting.iter().chain(in_flight).map(|word| u64::from(word.ends())).sum()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.waiting.is_empty() && self.flying.is_empty()
+        self.waiting.is_empty() && self.in_flight.is_empty()
     }
 
     /// Returns the next frame to send, if there is one. If `partial_max` frames are on their way already, returns
@@ -141,9 +141,9 @@ impl Outbox {
         window: usize,
         now: Instant,
     ) -> Option<(u64, Vec<v1::Settlement>)> {
-        let flying = self.flying.len();
+        let in_flight = self.in_flight.len();
         let full = self.waiting.len() >= FRAME_WORDS_MAX;
-        if self.waiting.is_empty() || flying >= window || (flying >= partial_max && !full) {
+        if self.waiting.is_empty() || in_flight >= window || (in_flight >= partial_max && !full) {
             return None;
         }
         self.next_seq += 1;
@@ -158,7 +158,7 @@ impl Outbox {
         let words: Vec<Word> = self.waiting.drain(..fitting.count()).collect();
         self.ending -= words.iter().map(Word::ends).sum::<u32>();
         let settlements = words.iter().map(|word| word.settlement.to_pb()).collect();
-        self.flying.insert(self.next_seq, Frame { words, sent_at: now });
+        self.in_flight.insert(self.next_seq, Frame { words, sent_at: now });
         Some((self.next_seq, settlements))
     }
 
@@ -175,14 +175,14 @@ impl Outbox {
     /// Puts the settlements of all frames back into the queue, because the stream has ended. `in_doubt` says whether
     /// the server may have handled them. If the stream was never opened, it has not.
     pub(super) fn all_back(&mut self, in_doubt: bool) {
-        let seqs: Vec<u64> = self.flying.keys().rev().copied().collect();
+        let seqs: Vec<u64> = self.in_flight.keys().rev().copied().collect();
         for seq in seqs {
             self.back(seq, in_doubt);
         }
     }
 
     fn back(&mut self, seq: u64, in_doubt: bool) {
-        let Some(frame) = self.flying.remove(&seq) else { return };
+        let Some(frame) = self.in_flight.remove(&seq) else { return };
         self.requeue(frame.words, in_doubt);
     }
 
@@ -196,12 +196,12 @@ impl Outbox {
 
     /// Returns when a frame without an answer was sent.
     pub(super) fn sent_at(&self, seq: u64) -> Option<Instant> {
-        self.flying.get(&seq).map(|frame| frame.sent_at)
+        self.in_flight.get(&seq).map(|frame| frame.sent_at)
     }
 
     /// Returns when the oldest frame without an answer was sent.
     pub(super) fn oldest(&self) -> Option<Instant> {
-        self.flying.values().map(|frame| frame.sent_at).min()
+        self.in_flight.values().map(|frame| frame.sent_at).min()
     }
 
     /// Handles the answer to a frame and updates the counts. `failure` returns the error of the settlement at a
@@ -212,7 +212,7 @@ impl Outbox {
         mut failure: impl FnMut(usize) -> Option<Error>,
         counts: &mut Counts,
     ) -> Vec<Answer> {
-        let Some(frame) = self.flying.remove(&seq) else { return Vec::new() };
+        let Some(frame) = self.in_flight.remove(&seq) else { return Vec::new() };
         let (mut answers, mut again) = (Vec::with_capacity(frame.words.len()), Vec::new());
         for (index, mut word) in frame.words.into_iter().enumerate() {
             let failure = failure(index).filter(|error| !word.was_done(error));

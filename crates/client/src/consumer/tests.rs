@@ -206,7 +206,7 @@ async fn an_ack_that_could_not_be_sent_was_certainly_not_done() {
     opened(&mut session).await;
     deliver(&session, [1]).await;
     session.fail(Status::unavailable("the host died")).await;
-    while client.endpoints().to(crate::endpoints::About::Nothing).0 == first.address {
+    while client.endpoints().to(crate::endpoints::RouteKey::Nothing).0 == first.address {
         tokio::task::yield_now().await;
     }
     // Now the ack goes to the dead address, or directly to the second host. In both cases it was never sent before.

@@ -18,8 +18,8 @@ use z4_types::Kind;
 
 use super::translated;
 use crate::backoff::Backoff;
-use crate::call::{Again, deadline};
-use crate::endpoints::About;
+use crate::call::{Idempotency, deadline};
+use crate::endpoints::RouteKey;
 use crate::tls::Round;
 use crate::{Client, Error};
 
@@ -81,7 +81,7 @@ impl KeyWatch {
                 Ok(Err(status)) => {
                     Err(round.failed(self.client.endpoints(), &self.address, translated(status).into()))
                 }
-                Err(_) => Err(deadline(&self.address, SILENCE_MAX, Again::Always)),
+                Err(_) => Err(deadline(&self.address, SILENCE_MAX, Idempotency::Always)),
             };
             let Err(error) = taken else { return taken };
             self.stream = None;
@@ -98,7 +98,7 @@ impl KeyWatch {
         let stream = match &mut self.stream {
             Some(stream) => stream,
             none => {
-                let (address, channel) = self.client.endpoints().to(About::Nothing);
+                let (address, channel) = self.client.endpoints().to(RouteKey::Nothing);
                 self.address = address;
                 let create =
                     WatchRequest { request_union: Some(RequestUnion::CreateRequest(self.request.clone())) };

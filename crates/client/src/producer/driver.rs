@@ -17,7 +17,7 @@ use crate::backoff::Backoff;
 use crate::call::{ATTEMPT_MIN, HOPS_MAX, learn};
 use crate::client::{created, tasks};
 use crate::duplex::{Duplex, NotSent};
-use crate::endpoints::About;
+use crate::endpoints::RouteKey;
 use crate::tls::Round;
 use crate::{Error, random};
 
@@ -34,7 +34,7 @@ pub(super) struct Driver {
     /// How many single tasks are in the buffer. Their number and their size tell whether they fill a frame.
     buffered: usize,
     buffered_bytes: usize,
-    flying: BTreeMap<u64, Frame>,
+    in_flight: BTreeMap<u64, Frame>,
     again: VecDeque<Frame>,
     link: Option<Link>,
     backoff: Backoff,
@@ -65,7 +65,7 @@ impl Driver {
             buffer: VecDeque::new(),
             buffered: 0,
             buffered_bytes: 0,
-            flying: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             again: VecDeque::new(),
             link: None,
             backoff: Backoff::default(),
@@ -86,7 +86,7 @@ impl Driver {
             let now = Instant::now();
             self.expire(now);
             self.send(now);
-            if !open && self.buffer.is_empty() && self.flying.is_empty() && self.again.is_empty() {
+            if !open && self.buffer.is_empty() && self.in_flight.is_empty() && self.again.is_empty() {
                 return;
             }
             let timer = self.timer(now);
@@ -119,7 +119,7 @@ impl Driver {
 
     /// Returns when the driver has to wake up even if no message comes: at a deadline, or at the end of a pause.
     fn timer(&self, now: Instant) -> Option<Instant> {
-        let frames = self.flying.values().chain(&self.again).map(|frame| frame.deadline);
+        let frames = self.in_flight.values().chain(&self.again).map(|frame| frame.deadline);
         let waiting = self.buffer.front().map(|job| job.since() + self.rules.timeout);
         let pause = (self.paused_until > now && !(self.again.is_empty() && self.buffer.is_empty()))
             .then_some(self.paused_until);
@@ -128,9 +128,9 @@ impl Driver {
 
     /// Answers the pushes whose deadline has passed.
     fn expire(&mut self, now: Instant) {
-        let late: Vec<u64> = self.flying.values().filter(|f| f.deadline <= now).map(|f| f.seq).collect();
+        let late: Vec<u64> = self.in_flight.values().filter(|f| f.deadline <= now).map(|f| f.seq).collect();
         for seq in late {
-            let frame = self.flying.remove(&seq).expect("just listed");
+            let frame = self.in_flight.remove(&seq).expect("just listed");
             let error = self.too_late(true, frame.last.as_ref());
             frame.fail(&error);
         }
@@ -178,16 +178,16 @@ impl Driver {
         if now < self.paused_until {
             return;
         }
-        while self.flying.len() < self.rules.window {
+        while self.in_flight.len() < self.rules.window {
             if self.link.as_ref().is_some_and(|link| link.leaving) {
-                if !self.flying.is_empty() {
+                if !self.in_flight.is_empty() {
                     return;
                 }
                 self.link = None;
             }
             let frame = match self.again.pop_front() {
                 Some(frame) => Some(frame),
-                None if self.flying.len() < PARTIAL_FRAMES_MAX || self.full() => self.form(),
+                None if self.in_flight.len() < PARTIAL_FRAMES_MAX || self.full() => self.form(),
                 None => None,
             };
             let Some(frame) = frame else { return };
@@ -204,7 +204,7 @@ impl Driver {
                 request_id: frame.request_id.clone(),
             };
             match link.stream.try_send(request) {
-                Ok(()) => drop(self.flying.insert(frame.seq, frame)),
+                Ok(()) => drop(self.in_flight.insert(frame.seq, frame)),
                 // Either the stream has ended, and `recv` will say why. Or an older frame is still waiting to be sent.
                 Err(NotSent::Closed(_) | NotSent::Full(_)) => {
                     self.paused_until = now + QUEUE_FULL_PAUSE;
@@ -276,7 +276,7 @@ impl Driver {
         self.round = Round::default();
         self.link.iter_mut().for_each(|link| link.answered = true);
         // If the frame is not there any more, its deadline had passed before this answer came.
-        let Some(mut frame) = self.flying.remove(&reply.seq) else { return };
+        let Some(mut frame) = self.in_flight.remove(&reply.seq) else { return };
         let Some(failure) = reply.failure else {
             self.backoff.reset();
             self.trouble = None;
@@ -316,7 +316,7 @@ impl Driver {
     /// stream goes to another host.
     fn follow(&mut self, leader: &str) -> bool {
         let Some(link) = self.link.as_mut().filter(|_| !leader.is_empty()) else { return false };
-        let (endpoints, about) = (self.rules.client.endpoints(), About::Queue(&self.rules.queue));
+        let (endpoints, about) = (self.rules.client.endpoints(), RouteKey::Queue(&self.rules.queue));
         endpoints.leads(about, leader);
         let elsewhere = endpoints.to(about).0 != link.address;
         if elsewhere && !link.leaving {
@@ -337,15 +337,16 @@ impl Driver {
     fn link_failed(&mut self, error: Error) {
         let Some(link) = self.link.take() else { return };
         let error = self.round.failed(self.rules.client.endpoints(), &link.address, error);
-        let (client, about) = (&self.rules.client, About::Queue(&self.rules.queue));
+        let (client, about) = (&self.rules.client, RouteKey::Queue(&self.rules.queue));
         let led = learn(client.endpoints(), about, &link.address, &error);
         if !led && !error.blames_host() {
             client.endpoints().failed(&link.address);
         }
         if !error.is_retryable() {
             // The server refuses the whole stream, so none of these pushes can succeed.
-            self.flying.values_mut().for_each(|frame| frame.in_doubt |= link.answered);
-            for frame in std::mem::take(&mut self.flying).into_values().chain(std::mem::take(&mut self.again))
+            self.in_flight.values_mut().for_each(|frame| frame.in_doubt |= link.answered);
+            for frame in
+                std::mem::take(&mut self.in_flight).into_values().chain(std::mem::take(&mut self.again))
             {
                 let is_in_doubt = frame.in_doubt && error.is_refusal();
                 frame.fail(&if is_in_doubt { error.clone().after_doubt() } else { error.clone() });
@@ -358,7 +359,7 @@ impl Driver {
         }
         tracing::debug!(%error, address = link.address, "push stream failed");
         let sent = error.reason() != reason::UNREACHABLE;
-        for (_, mut frame) in std::mem::take(&mut self.flying).into_iter().rev() {
+        for (_, mut frame) in std::mem::take(&mut self.in_flight).into_iter().rev() {
             frame.in_doubt |= sent;
             frame.last = Some(error.clone());
             self.again.push_front(frame);
@@ -369,7 +370,7 @@ impl Driver {
 }
 
 fn open(rules: &ProducerBuilder) -> Link {
-    let (address, channel) = rules.client.endpoints().to(About::Queue(&rules.queue));
+    let (address, channel) = rules.client.endpoints().to(RouteKey::Queue(&rules.queue));
     Link {
         address,
         leaving: false,

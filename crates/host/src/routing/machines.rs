@@ -10,7 +10,7 @@ use z4_multiraft::{Answer, Mode, News};
 use z4_registry::Command;
 use z4_types::{HostId, Index, Kind, ShardId, Term};
 
-use super::{Attempt, Repeat, Router, Way, Who, is_learner};
+use super::{Attempt, Repeat, Route, Router, Who, is_learner};
 use crate::error::Error;
 use crate::local::EVENTS_WAIT;
 use crate::questions::{MachineAnswer, MachineCall, PeerAnswer, Propose, Query, Question, Wanted};
@@ -51,7 +51,7 @@ impl Router {
     /// As [`Router::route`]. `AnswerNotKept` if the request id was used before, and the answer was too long to be kept.
     pub async fn propose(
         self: &Arc<Self>,
-        way: Way<'_>,
+        route: Route<'_>,
         request: Request,
         mode: Mode,
     ) -> Result<Answered, Error> {
@@ -59,7 +59,7 @@ impl Router {
         let id = id.unwrap_or_else(|| self.local.request_id()).0;
         let propose =
             Propose { command, grows, id_high: (id >> 64) as u64, id_low: id as u64, batch, at_commit };
-        self.call_machine(way, Wanted::Propose(propose)).await.map(Answered::new)
+        self.call_machine(route, Wanted::Propose(propose)).await.map(Answered::new)
     }
 
     /// Asks questions about one state. The read is linearizable, unless `stale` names an entry: then any replica that has
@@ -69,13 +69,13 @@ impl Router {
     /// As [`Router::route`].
     pub async fn query(
         self: &Arc<Self>,
-        way: Way<'_>,
+        route: Route<'_>,
         questions: Vec<Bytes>,
         stale: Option<Index>,
     ) -> Result<Answered, Error> {
-        let way = if stale.is_some() { way.stale() } else { way };
+        let route = if stale.is_some() { route.stale() } else { route };
         let query = Query { questions, stale: stale.map(|index| index.0) };
-        self.call_machine(way, Wanted::Query(query)).await.map(Answered::new)
+        self.call_machine(route, Wanted::Query(query)).await.map(Answered::new)
     }
 
     /// Returns some events that follow the entry `after`, and the entry to ask with next. If nothing happens for some
@@ -84,8 +84,9 @@ impl Router {
     /// # Errors
     /// As [`Router::route`].
     pub async fn events(self: &Arc<Self>, shard: ShardId, after: Index) -> Result<(Index, Vec<News>), Error> {
-        let ask =
-            |who| self.call_machine(Way { who, ..Way::new(shard, Repeat::Reads) }, Wanted::Events(after.0));
+        let ask = |who| {
+            self.call_machine(Route { who, ..Route::new(shard, Repeat::Reads) }, Wanted::Events(after.0))
+        };
         let (mut answer, at) = ask(Who::AnyReplica(EVENTS_WAIT)).await?;
         // A quiet learner proves nothing. It has no election timeout, so it does not notice when it is cut off.
         let host = at.host.as_ref().unwrap_or(&self.own);
@@ -117,7 +118,7 @@ impl Router {
         shard: ShardId,
         request: Request,
     ) -> Result<Answer, Error> {
-        let answered = self.propose(Way::new(shard, Repeat::Safe), request, Mode::default()).await;
+        let answered = self.propose(Route::new(shard, Repeat::Safe), request, Mode::default()).await;
         answered.map_err(|error| without_hosts(error, shard))?.into_only()
     }
 
@@ -127,18 +128,18 @@ impl Router {
         shard: ShardId,
         question: Bytes,
     ) -> Result<Answer, Error> {
-        let answered = self.query(Way::new(shard, Repeat::Reads), vec![question], None).await;
+        let answered = self.query(Route::new(shard, Repeat::Reads), vec![question], None).await;
         answered.map_err(|error| without_hosts(error, shard))?.into_only()
     }
 
     async fn call_machine(
         self: &Arc<Self>,
-        way: Way<'_>,
+        route: Route<'_>,
         wanted: Wanted,
     ) -> Result<(MachineAnswer, Attempt), Error> {
         self.refuse_if_idle()?;
         let (wanted, held) =
-            (&wanted, &self.local.reserve_for(way.to.shard(&self.local.registry())?, &wanted)?);
+            (&wanted, &self.local.reserve_for(route.to.shard(&self.local.registry())?, &wanted)?);
         let attempt = |Attempt { shard, host }| async move {
             let Some(host) = host else { return self.local.serve(shard, wanted.clone(), held.clone()).await };
             if let Wanted::Propose(propose) = wanted {
@@ -150,7 +151,7 @@ impl Router {
             };
             Ok(answer)
         };
-        self.route(way, attempt).await
+        self.route(route, attempt).await
     }
 }
 

@@ -8,7 +8,7 @@ mod leaving;
 
 mod placing;
 mod securing;
-mod strangers;
+mod unknown_peers;
 
 use std::time::Duration;
 

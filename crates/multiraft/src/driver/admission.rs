@@ -13,7 +13,7 @@
 //! - If the others have no majority without it, the follower takes entries again, with whatever space is left.
 //!
 //! # Not here
-//! - How full a disk is: `room.rs`. How full the disks of other hosts are: `z4-host` asks them.
+//! - How full a disk is: `disk_space.rs`. How full the disks of other hosts are: `z4-host` asks them.
 
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;

@@ -1,5 +1,5 @@
 //! Watches the free space of the disks, warns when it runs out, and lets the log give space back.
-//! `room.rs` decides how full a disk is.
+//! `disk_space.rs` decides how full a disk is.
 
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;
@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use z4_types::Fault;
 
 use super::{Log, Shell};
+use crate::disk_space::{Fullness, Holding};
 use crate::machine::StateMachine;
-use crate::room::{Fullness, Holding};
 use crate::threads::{self, LogJob};
 
 /// How often the disks are checked while the driver has work. The reserve of a small disk can be written in a tenth

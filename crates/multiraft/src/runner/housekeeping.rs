@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::{RunnerConfig, Shell};
 use crate::IncidentKind;
+use crate::disk_space::Fullness;
 use crate::machine::StateMachine;
-use crate::room::Fullness;
 
 /// How often metrics are updated.
 const HOUSEKEEPING_NS: u64 = 500_000_000;

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use z4_host::{Error, News, Repeat, Watch, Way};
+use z4_host::{Error, News, Repeat, Route, Watch};
 use z4_kv::{Question, Revision, decode_answer};
 use z4_types::{Failure, Index, ShardId};
 
@@ -85,7 +85,7 @@ impl KeyFeed {
             Source::Elsewhere(after, _) => {
                 let answered = handle
                     .router()
-                    .query(Way::new(self.shard, Repeat::Reads), vec![status()], Some(missed))
+                    .query(Route::new(self.shard, Repeat::Reads), vec![status()], Some(missed))
                     .await?;
                 answered.into_only().inspect(|state| *after = state.index)?
             }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use z4_access::{Names, Realm, Verb};
-use z4_host::{Error, Pauses, Repeat, Way};
+use z4_host::{Error, Pauses, Repeat, Route};
 use z4_types::{BucketId, BucketSet, Failure, Millis, ShardId};
 
 use super::numbers::{Attention, Numbers, Survey, SurveyedQueue};
@@ -83,8 +83,8 @@ impl Queues<'_> {
                 return Err(Error::NoTaskShards.into());
             }
             let ask = |(&shard, &buckets): (&ShardId, &BucketSet)| {
-                let way = Way::until(shard, Repeat::Reads, call.timeout(shard));
-                call.run(way, &PART, move || (buckets, ranges.to_vec(), selection.clone()))
+                let route = Route::until(shard, Repeat::Reads, call.timeout(shard));
+                call.run(route, &PART, move || (buckets, ranges.to_vec(), selection.clone()))
             };
             let answers = join_all(shards.iter().map(ask).collect::<Vec<_>>()).await;
             for ((shard, buckets), answer) in shards.iter().zip(answers) {

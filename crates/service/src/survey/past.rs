@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use tokio::time::{sleep, timeout};
 use z4_access::{Names, Realm, Resource, Verb};
-use z4_host::{Destination, Error, Repeat, Way, applied};
+use z4_host::{Destination, Error, Repeat, Route, applied};
 use z4_task_shard::TaskShard;
 use z4_types::{BucketId, Duration, Failure, Index, Millis, QueueName, ShardId};
 
@@ -123,11 +123,11 @@ impl Call<'_> {
         step: &Step<(A, bool), R>,
         arguments: &A,
     ) -> Result<R, Failure> {
-        let way = Way::until(to, Repeat::Reads, self.timeout(to.shard(&self.handle().registry())?));
-        match self.run(way, step, || (arguments.clone(), false)).await {
+        let route = Route::until(to, Repeat::Reads, self.timeout(to.shard(&self.handle().registry())?));
+        match self.run(route, step, || (arguments.clone(), false)).await {
             Err(failure) if is_unanswered(&failure) => {
-                let way = Way::until(to, Repeat::Reads, self.deadline.within(ANSWER_WAIT)).stale();
-                self.run(way, step, || (arguments.clone(), true)).await
+                let route = Route::until(to, Repeat::Reads, self.deadline.within(ANSWER_WAIT)).stale();
+                self.run(route, step, || (arguments.clone(), true)).await
             }
             answer => answer,
         }

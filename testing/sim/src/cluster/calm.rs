@@ -57,7 +57,7 @@ impl World {
         self.mend_programs()?;
         // As long as consumers ask for tasks, there are always new entries.
         self.with_clients(super::Clients::close_all);
-        self.close_lively();
+        self.close_full_api();
         self.converge()?;
         self.converged_ms = self.now() / 1_000_000 - self.converged_ms;
         self.reached.reach("converged");
@@ -81,7 +81,7 @@ impl World {
         self.calm_kv(KvClients::calm)?;
         self.ask_again()?;
         self.deliver_all()?;
-        self.calm_lively()?;
+        self.calm_full_api()?;
         self.calm_counter()?;
         self.write_all_registers()?;
         self.scan()?;

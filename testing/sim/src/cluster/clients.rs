@@ -24,7 +24,7 @@ use z4_tasks::encode_create;
 use z4_types::{BucketId, Duration, Index, QueueName, RequestId, ShardId, TaskId};
 
 use super::history::{History, Unanswered};
-use super::letters::{CallId, Letter, Sink};
+use super::messages::{CallId, Message, Sink};
 use super::node::Node;
 use super::swarm::{Call, Swarm, choose};
 use crate::calls::{cancelled, create_tasks, get_task, made, read_stats, settled};
@@ -300,8 +300,8 @@ impl Clients {
         let encoded = encode_create(&queue, create.request, &create.tasks);
         let call = self.call(context, node, shard, Asked::Create(create.clone()));
         context.history.creating(shard, call, create.queue, &create.tasks, create.named);
-        let letters = context.nodes[node].letters.clone();
-        let reply = letters.reply(move |answer| Letter::Created(call, ids(answer.map(made))));
+        let messages = context.nodes[node].messages.clone();
+        let reply = messages.reply(move |answer| Message::Created(call, ids(answer.map(made))));
         let write = create_tasks(queue, encoded, due_now, reply, permit);
         context.write(node, shard, write);
     }
@@ -340,8 +340,8 @@ impl Clients {
         self.next_consumer += 1;
         let lease = draw_lease(&mut self.rng, &self.work);
         let alive = Arc::new(AtomicBool::new(true));
-        let letters = context.nodes[node].letters.clone();
-        let sink = Box::new(Sink { id, letters, alive: Arc::clone(&alive) });
+        let messages = context.nodes[node].messages.clone();
+        let sink = Box::new(Sink { id, messages, alive: Arc::clone(&alive) });
         self.consumers.insert(id, Consumer { node, shard, queue, lease, alive });
         let shell = running(context.nodes, node);
         let write = Write::Open {
@@ -447,8 +447,8 @@ impl Clients {
                 continue;
             };
             let call = self.call(context, node, shard, Asked::Settle(settlements.clone()));
-            let letters = context.nodes[node].letters.clone();
-            let reply = letters.reply(move |answer| Letter::Settled(call, answer.map(settled)));
+            let messages = context.nodes[node].messages.clone();
+            let reply = messages.reply(move |answer| Message::Settled(call, answer.map(settled)));
             let proposal = TaskProposal::new(&Command::Settle(settlements), reply, Some(permit.into()));
             context.write(node, shard, Write::Propose(proposal));
         }
@@ -487,8 +487,8 @@ impl Clients {
         let bytes = REQUEST_OVERHEAD + ITEM_OVERHEAD;
         let Some(permit) = running(context.nodes, node).budget.take_freeing(bytes) else { return };
         let call = self.call(context, node, shard, Asked::Cancel(vec![id]));
-        let letters = context.nodes[node].letters.clone();
-        let reply = letters.reply(move |answer| Letter::Cancelled(call, answer.map(cancelled)));
+        let messages = context.nodes[node].messages.clone();
+        let reply = messages.reply(move |answer| Message::Cancelled(call, answer.map(cancelled)));
         let proposal = TaskProposal::new(&Command::Cancel(vec![id]), reply, Some(permit.into()));
         context.write(node, shard, Write::Propose(proposal));
     }
@@ -508,8 +508,8 @@ impl Clients {
         let shard = self.shard_of(id);
         let Some(node) = self.route_read(context.nodes, shard) else { return };
         let call = self.call(context, node, shard, Asked::Get(id));
-        let letters = context.nodes[node].letters.clone();
-        let reply = letters.reply(move |answer| Letter::got(call, answer));
+        let messages = context.nodes[node].messages.clone();
+        let reply = messages.reply(move |answer| Message::got(call, answer));
         context.read(node, shard, get_task(shard, id, reply));
     }
 
@@ -518,8 +518,8 @@ impl Clients {
         let shard = self.queues[queue].1;
         let Some(node) = self.route_read(context.nodes, shard) else { return };
         let call = self.call(context, node, shard, Asked::List(queue));
-        let letters = context.nodes[node].letters.clone();
-        let reply = letters.reply(move |answer| Letter::Viewed(call, answer));
+        let messages = context.nodes[node].messages.clone();
+        let reply = messages.reply(move |answer| Message::Viewed(call, answer));
         context.read(node, shard, read_view(shard, reply));
     }
 
@@ -527,8 +527,8 @@ impl Clients {
     pub fn count(&mut self, context: &mut Context<'_>, shard: ShardId) {
         let Some(node) = self.route(context.nodes, shard) else { return };
         let call = self.call(context, node, shard, Asked::Count);
-        let letters = context.nodes[node].letters.clone();
-        let reply = letters.reply(move |answer| Letter::Counted(call, answer));
+        let messages = context.nodes[node].messages.clone();
+        let reply = messages.reply(move |answer| Message::Counted(call, answer));
         context.read(node, shard, read_stats(shard, reply));
     }
 }

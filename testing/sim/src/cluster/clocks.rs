@@ -22,7 +22,7 @@ use z4_tasks::encode_create;
 use z4_types::{Duration, Millis, QueueName, ShardId, TaskId};
 
 use super::World;
-use super::letters::{Letter, Letters, Sink};
+use super::messages::{Message, Messages, Sink};
 use super::swarm::Swarm;
 use crate::calls::{create_tasks, made};
 use crate::checks::{Checked, Violation, ensure};
@@ -81,7 +81,7 @@ pub fn upset(seed: u64, hosts: usize, upsets: &[Upset]) -> Result<usize, Violati
 struct Watch {
     world: World,
     queue: QueueName,
-    letters: Letters,
+    messages: Messages,
     /// The tasks that have not come yet: their dates, and since when they are due, in real time.
     awaited: BTreeMap<TaskId, (Millis, Option<u64>)>,
     /// The host that the consumer is connected to.
@@ -97,7 +97,7 @@ impl Watch {
         Self {
             world,
             queue: QueueName::new("dates").expect("a valid name"),
-            letters: Letters::default(),
+            messages: Messages::default(),
             awaited: BTreeMap::new(),
             connected: None,
             consumer: ConsumerId(0),
@@ -184,7 +184,7 @@ impl Watch {
             let encoded =
                 encode_create(&self.queue, None, &[NewTask { due: Due::At(date), ..NewTask::default() }]);
             // The date serves as the number of the request.
-            let reply = self.letters.reply(move |answer| Letter::Created(date.0, ids(answer.map(made))));
+            let reply = self.messages.reply(move |answer| Message::Created(date.0, ids(answer.map(made))));
             let permit = self.shell(leader).budget.take(REQUEST_OVERHEAD).expect("the host is idle");
             let write = create_tasks(self.queue.clone(), encoded, 0, reply, permit);
             self.shell(leader).write(SHARD, write);
@@ -196,7 +196,7 @@ impl Watch {
         for _ in 0..ns / MOMENT_NS {
             self.connect();
             self.world.moment(MOMENT_NS)?;
-            self.read_letters()?;
+            self.read_messages()?;
             let (wall, now) = (self.world.time.wall(), self.world.now());
             for (id, (date, due_since)) in &mut self.awaited {
                 *due_since = (*date <= wall).then(|| due_since.unwrap_or(now));
@@ -224,20 +224,20 @@ impl Watch {
             // A delivery can be lost when the leader changes. Then it is repeated soon.
             lease: Duration::from_secs(1),
             terms: Terms::default(),
-            sink: Box::new(Sink { id: consumer, letters: self.letters.clone(), alive }),
+            sink: Box::new(Sink { id: consumer, messages: self.messages.clone(), alive }),
         };
         self.shell(at).write(SHARD, open);
         self.shell(at).write(SHARD, Write::Credit { consumer, tasks: 1_000, bytes: CREDIT_BYTES });
     }
 
-    fn read_letters(&mut self) -> Checked {
-        for letter in self.letters.take() {
-            match letter {
-                Letter::Created(date, Ok(ids)) => {
+    fn read_messages(&mut self) -> Checked {
+        for message in self.messages.take() {
+            match message {
+                Message::Created(date, Ok(ids)) => {
                     self.awaited.extend(ids.into_iter().flatten().map(|id| (id, (Millis(date), None))));
                 }
-                Letter::Closed(consumer) if consumer == self.consumer => self.connected = None,
-                Letter::Delivered(_, tasks) => {
+                Message::Closed(consumer) if consumer == self.consumer => self.connected = None,
+                Message::Delivered(_, tasks) => {
                     let mut acks = Vec::new();
                     for task in tasks {
                         self.came(task.pick.id)?;

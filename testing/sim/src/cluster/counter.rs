@@ -69,7 +69,7 @@ enum Asked {
 }
 
 /// Answers on their way to clients, each with the number of the host that sent it.
-type Letters = Arc<Mutex<Vec<(usize, Asked, Result<Answer, Unanswered>)>>>;
+type Messages = Arc<Mutex<Vec<(usize, Asked, Result<Answer, Unanswered>)>>>;
 
 /// A client that watches the counter on a host.
 #[derive(Default)]
@@ -87,7 +87,7 @@ pub struct CounterClients {
     shard: ShardId,
     rng: SeededRng,
     additions: Vec<Addition>,
-    letters: Letters,
+    messages: Messages,
     /// The elapsed time of the counter's shard, according to its log.
     elapsed: Millis,
     /// The largest sum that a client was told.
@@ -109,7 +109,7 @@ impl CounterClients {
             shard,
             rng,
             additions: Vec::new(),
-            letters: Letters::default(),
+            messages: Messages::default(),
             elapsed: Millis(0),
             known: 0,
             read: None,
@@ -149,9 +149,9 @@ impl CounterClients {
             return;
         }
         let host = hosts[self.rng.below(hosts.len() as u64) as usize];
-        let letters = Arc::clone(&self.letters);
+        let messages = Arc::clone(&self.messages);
         let reply = move |answer| {
-            letters.lock().unwrap_or_else(PoisonError::into_inner).push((host, asked, answer));
+            messages.lock().unwrap_or_else(PoisonError::into_inner).push((host, asked, answer));
         };
         let input = match asked {
             Asked::Add(number) => {
@@ -198,8 +198,8 @@ impl CounterClients {
 
     /// Checks the answers that have arrived at clients. Answers from hosts that clients cannot reach are lost.
     fn receive(&mut self, is_reached: impl Fn(usize) -> bool, reached: &mut Reached) -> Checked {
-        let letters = std::mem::take(&mut *self.letters.lock().unwrap_or_else(PoisonError::into_inner));
-        for (_, asked, answer) in letters.into_iter().filter(|(host, ..)| is_reached(*host)) {
+        let messages = std::mem::take(&mut *self.messages.lock().unwrap_or_else(PoisonError::into_inner));
+        for (_, asked, answer) in messages.into_iter().filter(|(host, ..)| is_reached(*host)) {
             let answer = match answer {
                 Ok(answer) => answer,
                 Err(Unanswered::Unknown) => {
@@ -345,9 +345,9 @@ impl World {
 
     /// Checks the answers and events that the clients of the counter have received.
     pub(super) fn follow_counter(&mut self) -> Checked {
-        let Self { counter, lively, nodes, time, reached, .. } = self;
+        let Self { counter, full_api, nodes, time, reached, .. } = self;
         let Some(clients) = counter else { return Ok(()) };
-        let read = clients.read_log(lively.take_entries(clients.shard));
+        let read = clients.read_log(full_api.take_entries(clients.shard));
         read.map_err(|fault| Violation::new("STATE", fault.what))?;
         let now = time.monotonic_ns();
         clients.receive(|host| now >= nodes[host].cut_off_until, reached)?;

@@ -24,7 +24,7 @@ use z4_tasks::{QueueStats, TaskInfo};
 use z4_types::{Duration, Index, Millis, ShardId, TaskId};
 
 use crate::checks::{Checked, Violation, ensure};
-use crate::lively::Tap;
+use crate::full_api::Tap;
 use crate::model::Model;
 use crate::report::Reached;
 

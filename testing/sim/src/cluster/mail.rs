@@ -15,10 +15,10 @@ use z4_types::{Index, Kind, QueueName, ShardId};
 use super::World;
 use super::clients::{Asked, Waiting};
 use super::history::Told;
-use super::letters::{CallId, Letter};
+use super::messages::{CallId, Message};
 use crate::checks::{Checked, Violation, ensure};
 use crate::client::Held;
-use crate::lively::Lively;
+use crate::full_api::FullApi;
 
 /// How many tasks a page of a list has. There are few, so that most lists have several pages.
 const PAGE: u32 = 7;
@@ -27,31 +27,31 @@ const FINISHED_MAX: usize = 16;
 
 impl World {
     /// Handles all answers and deliveries that host `at` has sent to clients.
-    pub(super) fn read_letters(&mut self, at: usize) -> Checked {
-        let letters = self.nodes[at].letters.take();
+    pub(super) fn read_messages(&mut self, at: usize) -> Checked {
+        let messages = self.nodes[at].messages.take();
         if self.now() < self.nodes[at].cut_off_until {
-            self.lose_letters(at, letters);
+            self.lose_messages(at, messages);
             return Ok(());
         }
         // The place of an answer that was caused by an entry is the next mark of its shard.
         let mut unplaced = Vec::new();
-        for letter in letters {
-            match letter {
-                Letter::Applied(shard, index) => {
+        for message in messages {
+            match message {
+                Message::Applied(shard, index) => {
                     self.nodes[at].placed.insert(shard, index);
-                    for letter in std::mem::take(&mut unplaced) {
-                        self.read_letter(at, letter, Some((shard, index)))?;
+                    for message in std::mem::take(&mut unplaced) {
+                        self.read_message(at, message, Some((shard, index)))?;
                     }
                 }
-                letter if letter.tells_of_an_entry() => unplaced.push(letter),
-                letter => self.read_letter(at, letter, None)?,
+                message if message.tells_of_an_entry() => unplaced.push(message),
+                message => self.read_message(at, message, None)?,
             }
         }
         // The host died while it applied an entry, after it had sent some of the answers.
-        for letter in unplaced {
-            let call = letter.call().unwrap_or(0);
-            let consumer = match &letter {
-                Letter::Delivered(id, _) => self.clients.consumers.get(id).map(|consumer| consumer.shard),
+        for message in unplaced {
+            let call = message.call().unwrap_or(0);
+            let consumer = match &message {
+                Message::Delivered(id, _) => self.clients.consumers.get(id).map(|consumer| consumer.shard),
                 _ => None,
             };
             let Some(shard) = self.clients.waiting.get(&call).map(|waiting| waiting.shard).or(consumer)
@@ -59,17 +59,17 @@ impl World {
                 continue;
             };
             let index = self.place(at, shard).next();
-            self.read_letter(at, letter, Some((shard, index)))?;
+            self.read_message(at, message, Some((shard, index)))?;
         }
         Ok(())
     }
 
     /// Drops the messages from host `at` to clients, because the network between them is cut.
-    fn lose_letters(&mut self, at: usize, letters: Vec<Letter>) {
-        for letter in letters {
-            if let Letter::Applied(shard, index) = letter {
+    fn lose_messages(&mut self, at: usize, messages: Vec<Message>) {
+        for message in messages {
+            if let Message::Applied(shard, index) = message {
                 self.nodes[at].placed.insert(shard, index);
-            } else if let Some(call) = letter.call() {
+            } else if let Some(call) = message.call() {
                 self.clients.answer_lost(call);
                 self.reached.reach("answer lost on its way to a client");
             }
@@ -86,10 +86,10 @@ impl World {
         self.nodes[at].placed.get(&shard).copied().unwrap_or_default()
     }
 
-    fn read_letter(&mut self, at: usize, letter: Letter, place: Option<(ShardId, Index)>) -> Checked {
-        match letter {
-            Letter::Applied(..) => unreachable!("marks are not read"),
-            Letter::Created(call, answer) => {
+    fn read_message(&mut self, at: usize, message: Message, place: Option<(ShardId, Index)>) -> Checked {
+        match message {
+            Message::Applied(..) => unreachable!("marks are not read"),
+            Message::Created(call, answer) => {
                 let Some(waiting) = self.answered(call) else { return Ok(()) };
                 self.note(format_args!("created {call} by {at} at {place:?}: {answer:?}"));
                 let Asked::Create(create) = &waiting.asked else { unreachable!("call {call} is a create") };
@@ -114,7 +114,7 @@ impl World {
                     }
                 }
             }
-            Letter::Settled(call, answer) => {
+            Message::Settled(call, answer) => {
                 let Some(waiting) = self.answered(call) else { return Ok(()) };
                 self.note(format_args!("settled {call} by {at} at {place:?}: {answer:?}"));
                 let Asked::Settle(asked) = &waiting.asked else { unreachable!("call {call} is a settle") };
@@ -136,7 +136,7 @@ impl World {
                     }
                 }
             }
-            Letter::Cancelled(call, answer) => {
+            Message::Cancelled(call, answer) => {
                 let Some(waiting) = self.answered(call) else { return Ok(()) };
                 self.note(format_args!("cancelled {call} by {at} at {place:?}: {answer:?}"));
                 let Asked::Cancel(asked) = &waiting.asked else { unreachable!("call {call} is a cancel") };
@@ -149,7 +149,7 @@ impl World {
                     }
                 }
             }
-            Letter::Got(call, answer) => {
+            Message::Got(call, answer) => {
                 let Some(waiting) = self.answered(call) else { return Ok(()) };
                 self.note(format_args!("got {call} by {at}: {answer:?}"));
                 let Asked::Get(id) = waiting.asked else { unreachable!("call {call} is a get") };
@@ -164,7 +164,7 @@ impl World {
                     }
                 }
             }
-            Letter::Viewed(call, answer) => {
+            Message::Viewed(call, answer) => {
                 let Some(waiting) = self.answered(call) else { return Ok(()) };
                 let Asked::List(queue) = waiting.asked else { unreachable!("call {call} is a list") };
                 match answer {
@@ -183,12 +183,12 @@ impl World {
                     }
                 }
             }
-            Letter::Counted(call, answer) => {
+            Message::Counted(call, answer) => {
                 let Some(waiting) = self.answered(call) else { return Ok(()) };
                 match answer {
                     Ok(stats) => {
                         let none = QueueStats::default();
-                        let plain = stats.iter().filter(|(queue, _)| !Lively::owns(queue));
+                        let plain = stats.iter().filter(|(queue, _)| !FullApi::owns(queue));
                         let sum = plain.fold(none, |sum, (_, stats)| sum.plus(stats));
                         self.note(format_args!("counted {} by {at}: {sum:?}", waiting.shard));
                         self.counted.insert(waiting.shard, sum);
@@ -203,7 +203,7 @@ impl World {
                     }
                 }
             }
-            Letter::Delivered(id, tasks) => {
+            Message::Delivered(id, tasks) => {
                 let Some((shard, index)) = place else { unreachable!("it tells of an entry") };
                 for task in &tasks {
                     self.note(format_args!(
@@ -220,7 +220,7 @@ impl World {
                 let latest = self.latest;
                 self.history.told(shard, index, Index(0), latest, told)?;
             }
-            Letter::Closed(id) => {
+            Message::Closed(id) => {
                 if let Some(consumer) = self.clients.consumers.remove(&id) {
                     self.clients.not_leader(consumer.shard, consumer.node);
                 }
@@ -308,9 +308,9 @@ impl World {
     }
 }
 
-impl Letter {
+impl Message {
     /// Returns whether this message was caused by a log entry. If so, the mark of that entry follows it (see
-    /// `letters.rs`).
+    /// `messages.rs`).
     fn tells_of_an_entry(&self) -> bool {
         match self {
             Self::Created(_, answer) => answer.is_ok(),

@@ -31,7 +31,7 @@ use super::World;
 use super::scenario;
 use super::swarm::{Swarm, choose};
 use crate::checks::{Checked, Violation};
-use crate::lively::{Lively, Tap};
+use crate::full_api::{FullApi, Tap};
 use judge::Judge;
 use links::Links;
 use movers::Movers;
@@ -84,7 +84,7 @@ fn swarm(seed: u64) -> Swarm {
 fn run(seed: u64, trace: bool) -> super::Outcome {
     let mut world = World::new(swarm(seed), trace);
     // The other judges expect queues to stay in their shards, so they get no entries.
-    world.lively = Lively::new(seed, &world.swarm.work, &Tap::default());
+    world.full_api = FullApi::new(seed, &world.swarm.work, &Tap::default());
     let first = Arc::new(world.swarm.config(0).first_registry().expect("the peers can form a cluster"));
     let queues = (0..QUEUES).map(|n| QueueName::new(&format!("q{seed}-{n}")).expect("valid")).collect();
     let (judge, movers) = (Judge::new(&first), Movers::new(1 << (seed % 5)));

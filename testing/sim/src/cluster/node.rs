@@ -14,7 +14,7 @@ use z4_registry::{Command, Registry};
 use z4_types::{HostId, Index, Kind, Millis, ShardId, Term};
 
 use super::consensus::DiskId;
-use super::letters::{Letter, Letters};
+use super::messages::{Message, Messages};
 use super::register::Defect;
 use super::swarm::Swarm;
 use crate::checks::Digests;
@@ -83,7 +83,7 @@ pub struct Node {
     /// The running host, or `None` while it is down.
     pub shell: Option<Shell>,
     /// What the host has sent to clients since it was last started.
-    pub letters: Letters,
+    pub messages: Messages,
     /// How often the host was started so far.
     pub lives: u64,
     /// Until when the whole process is frozen, real time in nanoseconds.
@@ -131,7 +131,7 @@ impl Node {
             rate_ppm: 0,
             clocks_heard: None,
             shell: None,
-            letters: Letters::default(),
+            messages: Messages::default(),
             lives: 0,
             paused_until: 0,
             slow_until: 0,
@@ -175,12 +175,12 @@ impl Node {
         let mut boot = boot(&self.config, disk, Arc::new(self.clock.clone()), draw)?;
         self.instance = boot.identity.instance;
         (self.stop, self.clocks_heard) = (None, None);
-        self.letters = Letters::default();
+        self.messages = Messages::default();
         let mut compare = digests.watch(true);
-        let letters = self.letters.clone();
+        let messages = self.messages.clone();
         boot.driver.watch_digests(Box::new(move |shard, entry, digest| {
             compare(shard, entry, digest);
-            letters.put(Letter::Applied(shard, entry.index));
+            messages.put(Message::Applied(shard, entry.index));
         }));
         self.controller =
             Some(Controller::new(self.announcement(&boot.identity), self.config.machines.clone()));

@@ -10,7 +10,7 @@ use std::fmt::Write as _;
 use z4_env::disk::Counters;
 
 use crate::checks::Violation;
-use crate::lively::draw::Features;
+use crate::full_api::draw::Features;
 use crate::net::NetCounters;
 use crate::report::{Reached, Seeded, Tally};
 
@@ -248,7 +248,7 @@ impl Tally<Outcome> for Totals {
     }
 
     fn missing(&self) -> Vec<&'static str> {
-        let all = REACHED.iter().chain(crate::lively::REACHED).copied();
+        let all = REACHED.iter().chain(crate::full_api::REACHED).copied();
         all.filter(|state| self.sum.reached.count(state) == 0).collect()
     }
 
@@ -284,7 +284,7 @@ impl Tally<Outcome> for Totals {
         line(format!("disks:{row}"));
         line(format!("slowest to agree: {} ms (seed {})", self.slowest.0, self.slowest.1));
         line("reached:".into());
-        for pair in REACHED.chunks(2).chain(crate::lively::REACHED.chunks(2)) {
+        for pair in REACHED.chunks(2).chain(crate::full_api::REACHED.chunks(2)) {
             let cells: Vec<String> = pair
                 .iter()
                 .map(|state| format!("  {state:<44}{:>9}", self.sum.reached.count(state)))

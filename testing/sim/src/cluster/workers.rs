@@ -24,7 +24,7 @@ use super::swarm::{Swarm, choose};
 use crate::calls::{create_tasks, get_task, made};
 use crate::checks::{Checked, Violation, ensure};
 use crate::client::REQUEST_OVERHEAD;
-use crate::lively::{Lively, Tap};
+use crate::full_api::{FullApi, Tap};
 use truth::{Job, Nature, Truth};
 use worker::{Inbox, Worker};
 
@@ -71,7 +71,7 @@ impl Scenario for Workers {
     fn run(seed: u64, trace: bool) -> super::Outcome {
         let mut world = World::new(Self::swarm(seed), trace);
         // The other judges know nothing of managed consumers, so they get no entries.
-        world.lively = Lively::new(seed, &world.swarm.work, &Tap::default());
+        world.full_api = FullApi::new(seed, &world.swarm.work, &Tap::default());
         let queues = ["first", "second"].map(|name| QueueName::new(name).expect("a valid name"));
         let workers =
             (0..=world.rng.below(3)).map(|number| Worker::new(number, &queues, &mut world.rng)).collect();

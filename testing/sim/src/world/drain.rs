@@ -35,7 +35,7 @@ impl World {
         self.disk.set_faults(Faults::default());
         self.disk.set_capacity(None);
         self.disk.disarm();
-        self.close_lively();
+        self.close_full_api();
         if self.rng.chance(1, 2) {
             let result = self.act(Event::PowerLoss);
             self.after(result)?;
@@ -50,7 +50,7 @@ impl World {
         self.verify()?;
         self.ask_again()?;
         self.deliver_all()?;
-        self.calm_lively()?;
+        self.calm_full_api()?;
         self.scan()?;
         self.reached.reach("drained");
         Ok(())

@@ -86,7 +86,7 @@ struct Link {
     inbox: Inbox<Mail>,
     heard_at: Millis,
     /// How many of the worker's settlements are on their way.
-    flying: usize,
+    in_flight: usize,
 }
 
 struct Running {
@@ -265,7 +265,7 @@ impl Worker {
             life.pool.connected(lane);
         }
         life.link =
-            Some(Link { host, life: world.nodes[host].lives, streams, inbox, heard_at: now, flying: 0 });
+            Some(Link { host, life: world.nodes[host].lives, streams, inbox, heard_at: now, in_flight: 0 });
         life.extensions.values_mut().for_each(|at| *at = now);
         self.read_at = now;
     }
@@ -348,7 +348,7 @@ impl Worker {
     }
 
     fn answered(&mut self, outcome: Outcome, now: Millis) {
-        let count = std::mem::take(&mut self.life.link.as_mut().expect("the answer came over it").flying);
+        let count = std::mem::take(&mut self.life.link.as_mut().expect("the answer came over it").in_flight);
         let sent: Vec<_> = self.life.outbox.drain(..count).collect();
         for ((lease, verdict), answer) in sent.into_iter().zip(settled(outcome)) {
             match (verdict, answer) {
@@ -426,7 +426,7 @@ impl Worker {
 
     fn send(&mut self, world: &mut World, now: Millis) {
         let life = &mut self.life;
-        let Some(link) = life.link.as_mut().filter(|link| link.flying == 0) else { return };
+        let Some(link) = life.link.as_mut().filter(|link| link.in_flight == 0) else { return };
         life.extensions.retain(|lease, _| life.held.contains(lease));
         for (lease, at) in life.extensions.iter_mut().filter(|(_, at)| **at <= now) {
             *at = now + Duration(self.lease.0 / 2);
@@ -434,14 +434,14 @@ impl Worker {
                 life.outbox.push((*lease, Verdict::Extend { ttl: self.lease }));
             }
         }
-        link.flying = life.outbox.len();
+        link.in_flight = life.outbox.len();
         let word = |(lease, verdict): &(Lease, Verdict)| Settlement {
             id: lease.id,
             token: lease.token,
             verdict: verdict.clone(),
         };
         let command = Command::Settle(life.outbox.iter().map(word).collect());
-        if link.flying > 0 {
+        if link.in_flight > 0 {
             let proposal = TaskProposal::new(&command, link.inbox.reply(Mail::Settled), None);
             self.write(world, Write::Propose(proposal));
         }

@@ -77,7 +77,7 @@ impl Judge {
         self.change(id, |task| task.state = State::Ended("its cancel"));
         self.queue_of(id).stats.cancelled += 1;
         self.expect_event(id, EventKind::Cancelled);
-        reached.reach(if target.etag.is_some() { "cancelled by etag" } else { "lively task cancelled" });
+        reached.reach(if target.etag.is_some() { "cancelled by etag" } else { "full-API task cancelled" });
         Ok(())
     }
 

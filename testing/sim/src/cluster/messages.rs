@@ -20,7 +20,7 @@ type All<T> = Result<Vec<Result<T, Refusal>>, Error>;
 
 /// A message from a host to a client. Between these messages there are marks that show which log entries were
 /// applied.
-pub enum Letter {
+pub enum Message {
     /// Not a message but a mark: this entry of this shard was applied. It follows the messages that the entry
     /// caused.
     Applied(ShardId, Index),
@@ -44,27 +44,27 @@ pub enum Letter {
 
 /// Everything that a host has sent and nobody has read yet.
 #[derive(Clone, Default)]
-pub struct Letters(Arc<Mutex<Vec<Letter>>>);
+pub struct Messages(Arc<Mutex<Vec<Message>>>);
 
-impl Letters {
+impl Messages {
     /// Adds a message to clients, or a mark.
-    pub fn put(&self, letter: Letter) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(letter);
+    pub fn put(&self, message: Message) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(message);
     }
 
     /// Returns everything that has arrived since the last call.
     #[must_use]
-    pub fn take(&self) -> Vec<Letter> {
+    pub fn take(&self) -> Vec<Message> {
         std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Returns the callback that receives the answer to a request.
     pub fn reply<T: Send + 'static>(
         &self,
-        letter: impl FnOnce(Result<T, Error>) -> Letter + Send + 'static,
+        message: impl FnOnce(Result<T, Error>) -> Message + Send + 'static,
     ) -> Reply<T> {
-        let letters = self.clone();
-        Box::new(move |answer| letters.put(letter(answer)))
+        let messages = self.clone();
+        Box::new(move |answer| messages.put(message(answer)))
     }
 }
 
@@ -73,7 +73,7 @@ pub struct Sink {
     /// The id of the consumer that gets the deliveries.
     pub id: ConsumerId,
     /// Where the deliveries are put.
-    pub letters: Letters,
+    pub messages: Messages,
     /// False if the consumer has vanished without a goodbye.
     pub alive: Arc<AtomicBool>,
 }
@@ -82,17 +82,17 @@ impl Deliver for Sink {
     fn deliver(&mut self, tasks: Vec<Delivery>) -> bool {
         let alive = self.alive.load(Ordering::Relaxed);
         if alive {
-            self.letters.put(Letter::Delivered(self.id, tasks));
+            self.messages.put(Message::Delivered(self.id, tasks));
         }
         alive
     }
 
     fn closed(&mut self, _why: Error) {
-        self.letters.put(Letter::Closed(self.id));
+        self.messages.put(Message::Closed(self.id));
     }
 }
 
-impl Letter {
+impl Message {
     /// Returns the message that tells a client the answer to a get request.
     #[must_use]
     pub fn got(call: CallId, answer: Result<(Millis, Option<TaskInfo>), Error>) -> Self {

@@ -1,4 +1,4 @@
-//! Connects the lively queues (see [`crate::lively`]) to the simulation of one host.
+//! Connects the full-API queues (see [`crate::full_api`]) to the simulation of one host.
 
 use z4_env::{Clock, SeededRng};
 use z4_host::Permit;
@@ -7,7 +7,7 @@ use z4_types::{Millis, ShardId};
 
 use super::{Checked, Violation, World, ensure};
 use crate::clock::SimClock;
-use crate::lively::Hosts;
+use crate::full_api::Hosts;
 use crate::shell::Shell;
 
 /// At the end of a simulation, how many rounds can pass without any progress. The time steps grow from round to
@@ -19,7 +19,7 @@ const STEP_MS: (u64, u64) = (500, 12 * 3_600_000);
 /// milliseconds.
 const OUTBOX_MS: u64 = 12;
 
-/// The only host of this simulation, in the form in which the clients of `lively.rs` use it.
+/// The only host of this simulation, in the form in which the clients of `full_api.rs` use it.
 struct One<'a> {
     shell: &'a mut Shell,
     clock: &'a SimClock,
@@ -46,17 +46,17 @@ impl Hosts for One<'_> {
 }
 
 impl World {
-    /// Lets the clients of `lively.rs` act. They use every kind of command.
-    pub(super) fn act_lively(&mut self) {
-        let Self { lively, shell, clock, .. } = self;
+    /// Lets the clients of `full_api.rs` act. They use every kind of command.
+    pub(super) fn act_full_api(&mut self) {
+        let Self { full_api, shell, clock, .. } = self;
         let shell = shell.as_mut().expect("a host that died was started again");
-        lively.act(&mut One { shell, clock });
+        full_api.act(&mut One { shell, clock });
     }
 
-    /// Checks the new entries of the log, and the answers that the clients of `lively.rs` have received.
-    pub(super) fn follow_lively(&mut self) -> Checked {
-        self.lively.follow(&mut self.reached)?;
-        for line in self.lively.listen(|_| true)? {
+    /// Checks the new entries of the log, and the answers that the clients of `full_api.rs` have received.
+    pub(super) fn follow_full_api(&mut self) -> Checked {
+        self.full_api.follow(&mut self.reached)?;
+        for line in self.full_api.listen(|_| true)? {
             self.note(format_args!("{line}"));
         }
         Ok(())
@@ -64,9 +64,9 @@ impl World {
 
     /// Compares the rows of the host with those of reference copies, which applied the same log entries but were
     /// never restarted.
-    pub(super) fn compare_lively(&mut self) -> Checked {
+    pub(super) fn compare_full_api(&mut self) -> Checked {
         let shell = self.shell.as_mut().expect("it runs");
-        match self.lively.compare(&mut shell.driver) {
+        match self.full_api.compare(&mut shell.driver) {
             Ok(seen) => seen,
             Err(_) if !self.disk.is_up() || self.has_eio() => Ok(()),
             Err(what) => Err(Violation::new(
@@ -76,33 +76,33 @@ impl World {
         }
     }
 
-    /// Disconnects the consumers of the queues that `lively.rs` uses.
-    pub(super) fn close_lively(&mut self) {
-        let Self { lively, shell, clock, .. } = self;
+    /// Disconnects the consumers of the queues that `full_api.rs` uses.
+    pub(super) fn close_full_api(&mut self) {
+        let Self { full_api, shell, clock, .. } = self;
         let shell = shell.as_mut().expect("a host that died was started again");
-        lively.close_all(&mut One { shell, clock });
+        full_api.close_all(&mut One { shell, clock });
     }
 
-    /// At the end of a simulation: removes all limits and pauses on the queues of `lively.rs`, and delivers their
+    /// At the end of a simulation: removes all limits and pauses on the queues of `full_api.rs`, and delivers their
     /// tasks.
-    pub(super) fn calm_lively(&mut self) -> Checked {
-        if !self.lively.is_on() {
+    pub(super) fn calm_full_api(&mut self) -> Checked {
+        if !self.full_api.is_on() {
             return Ok(());
         }
         let (mut idle, mut step) = (0, STEP_MS.0);
         while idle < IDLE_ROUNDS_MAX {
-            let before = self.lively.progress();
+            let before = self.full_api.progress();
             self.clock.step_ms(OUTBOX_MS);
             self.through(|world| {
-                let World { lively, shell, clock, .. } = world;
+                let World { full_api, shell, clock, .. } = world;
                 let shell = shell.as_mut().expect("a host that died was started again");
-                lively.calm(&mut One { shell, clock: &*clock });
+                full_api.calm(&mut One { shell, clock: &*clock });
                 Ok(())
             })?;
-            if self.lively.open() == 0 && self.lively.waiting() == 0 {
-                return self.lively.end(&mut self.reached);
+            if self.full_api.open() == 0 && self.full_api.waiting() == 0 {
+                return self.full_api.end(&mut self.reached);
             }
-            if self.lively.progress() == before {
+            if self.full_api.progress() == before {
                 idle += 1;
                 self.clock.step_ms(step);
                 step = (step * 2).min(STEP_MS.1);
@@ -113,8 +113,8 @@ impl World {
                 (idle, step) = (0, STEP_MS.0);
             }
         }
-        let left = self.lively.open();
-        ensure!(false, "LIVE", "{left} tasks of lively queues are left: {}", self.lively.left());
+        let left = self.full_api.open();
+        ensure!(false, "LIVE", "{left} tasks of full-API queues are left: {}", self.full_api.left());
         Ok(())
     }
 }

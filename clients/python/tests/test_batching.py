@@ -8,9 +8,9 @@ from typing import Any, List
 import pytest
 from servers import Server, until
 
-from z4 import AlreadyExists, AsyncClient, CheckFirst, Client, FixRequest, SlowDown, TryAgain, _together
+from z4 import AlreadyExists, AsyncClient, CheckFirst, Client, FixRequest, SlowDown, TryAgain, _batching
 from z4._calls import Method, Send
-from z4._together import AsyncTogether, Together, may_share
+from z4._batching import AsyncBatcher, Batcher, may_share
 from z4.v1 import tasks_pb2 as pb
 
 CREATE = Method("/z4.v1.Tasks/CreateTask", pb.CreateTaskResponse)
@@ -19,7 +19,7 @@ CREATE = Method("/z4.v1.Tasks/CreateTask", pb.CreateTaskResponse)
 @pytest.fixture
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """A batch leaves only when the request before it is answered."""
-    monkeypatch.setattr(_together, "WAIT_MAX", 600)
+    monkeypatch.setattr(_batching, "WAIT_MAX", 600)
 
 
 def push(name: str, **more: Any) -> Send:
@@ -46,7 +46,7 @@ class Host:
 
 def from_threads(host: Host) -> List[Any]:
     """Pushes b and c while a is under way. Returns what they get or raise."""
-    together = Together()
+    together = Batcher()
     with ThreadPoolExecutor(2) as pool:
         calls = []
 
@@ -84,7 +84,7 @@ def test_if_the_sending_thread_is_interrupted_the_others_learn_that_their_outcom
 
 
 def test_a_push_does_not_wait_for_a_request_that_hangs() -> None:
-    together, host = Together(), Host()
+    together, host = Batcher(), Host()
     answer = together.send(push("a"), lambda _: together.send(push("b"), host.send))
     assert answer.id == "b"
 
@@ -92,7 +92,7 @@ def test_a_push_does_not_wait_for_a_request_that_hangs() -> None:
 @pytest.mark.usefixtures("patient")
 def test_a_cancelled_push_is_not_sent_and_does_not_harm_the_others() -> None:
     async def main() -> None:
-        together, host, arrived, answered = AsyncTogether(), Host(), asyncio.Event(), asyncio.Event()
+        together, host, arrived, answered = AsyncBatcher(), Host(), asyncio.Event(), asyncio.Event()
 
         async def send(step: Send) -> Any:
             answer = host.send(step)

@@ -115,7 +115,7 @@ class _Lane:
 
 
 class _Lanes:
-    """What `Together` and `AsyncTogether` have in common."""
+    """What `Batcher` and `AsyncBatcher` have in common."""
 
     def __init__(self, event: Callable[[], Any]) -> None:
         self._event = event
@@ -166,7 +166,7 @@ class _Lanes:
             following.released.set()
 
 
-class Together(_Lanes):
+class Batcher(_Lanes):
     """For threads. The first thread in a batch sends it."""
 
     def __init__(self) -> None:
@@ -199,7 +199,7 @@ class Together(_Lanes):
         return send(member.alone()) if member.answer is None else member.answer
 
 
-class AsyncTogether(_Lanes):
+class AsyncBatcher(_Lanes):
     """For asyncio. A batch has an asyncio task of its own, so that no caller's cancellation affects the others."""
 
     def __init__(self) -> None:

@@ -1,4 +1,4 @@
-//! The clients of lively queues. They send commands to the host that they believe to be the leader, remember the calls
+//! The clients of full-API queues. They send commands to the host that they believe to be the leader, remember the calls
 //! that wait for an answer, and consume tasks.
 //!
 //! # Not here
@@ -35,14 +35,14 @@ const WAITING_MAX: usize = 64;
 const KEPT_MAX: usize = 64;
 
 /// A message from a host to a client.
-enum Letter {
+enum Message {
     Answer(u64, Result<Outcome, Error>),
     Delivered(ConsumerId, Vec<Delivery>),
     Closed(ConsumerId),
 }
 
 /// Messages to clients in order, each with the number of the host that sent it.
-type Letters = Arc<Mutex<Vec<(usize, Letter)>>>;
+type Messages = Arc<Mutex<Vec<(usize, Message)>>>;
 
 /// A call that waits for its answer.
 struct Call {
@@ -64,25 +64,25 @@ struct Consumer {
 struct Sink {
     host: usize,
     id: ConsumerId,
-    letters: Letters,
+    messages: Messages,
     alive: Arc<AtomicBool>,
 }
 
-fn put(letters: &Letters, host: usize, letter: Letter) {
-    letters.lock().unwrap_or_else(PoisonError::into_inner).push((host, letter));
+fn put(messages: &Messages, host: usize, message: Message) {
+    messages.lock().unwrap_or_else(PoisonError::into_inner).push((host, message));
 }
 
 impl Deliver for Sink {
     fn deliver(&mut self, tasks: Vec<Delivery>) -> bool {
         let alive = self.alive.load(Ordering::Relaxed);
         if alive {
-            put(&self.letters, self.host, Letter::Delivered(self.id, tasks));
+            put(&self.messages, self.host, Message::Delivered(self.id, tasks));
         }
         alive
     }
 
     fn closed(&mut self, _why: Error) {
-        put(&self.letters, self.host, Letter::Closed(self.id));
+        put(&self.messages, self.host, Message::Closed(self.id));
     }
 }
 
@@ -93,10 +93,10 @@ pub(super) struct Context<'a> {
     pub(super) ledger: &'a mut Ledger,
 }
 
-/// All clients of the lively queues, on which they use every kind of command. See the module documentation.
+/// All clients of the full-API queues, on which they use every kind of command. See the module documentation.
 pub struct Clients {
     pub(super) queues: Vec<(QueueName, ShardId)>,
-    letters: Letters,
+    messages: Messages,
     waiting: BTreeMap<u64, Call>,
     consumers: BTreeMap<ConsumerId, Consumer>,
     pub(super) held: Vec<Held>,
@@ -119,7 +119,7 @@ impl Clients {
     pub(super) fn new(queues: Vec<(QueueName, ShardId)>, work: &Work, rng: SeededRng) -> Self {
         Self {
             queues,
-            letters: Letters::default(),
+            messages: Messages::default(),
             waiting: BTreeMap::new(),
             consumers: BTreeMap::new(),
             held: Vec::new(),
@@ -222,8 +222,8 @@ impl Clients {
             }
             _ => None,
         };
-        let letters = Arc::clone(&self.letters);
-        let reply = Box::new(move |answer| put(&letters, host, Letter::Answer(id, answer)));
+        let messages = Arc::clone(&self.messages);
+        let reply = Box::new(move |answer| put(&messages, host, Message::Answer(id, answer)));
         let (encoded_here, grows) = (encoded.clone(), command.grows());
         let write = Write::Propose(TaskProposal {
             encoded: encoded_here,
@@ -275,7 +275,7 @@ impl Clients {
         let id = ConsumerId(self.next_consumer);
         self.next_consumer += 1;
         let alive = Arc::new(AtomicBool::new(true));
-        let sink = Sink { host, id, letters: Arc::clone(&self.letters), alive: Arc::clone(&alive) };
+        let sink = Sink { host, id, messages: Arc::clone(&self.messages), alive: Arc::clone(&alive) };
         let of_queue = self.rng.chance(1, 2);
         let (low, high) = self.work.lease_ms;
         let lease = if of_queue { Duration(0) } else { Duration(low + self.rng.below(high - low + 1)) };
@@ -404,23 +404,29 @@ impl Clients {
         ledger: &mut Ledger,
         heard: impl Fn(usize) -> bool,
     ) -> Result<Vec<String>, Violation> {
-        let letters = std::mem::take(&mut *self.letters.lock().unwrap_or_else(PoisonError::into_inner));
+        let messages = std::mem::take(&mut *self.messages.lock().unwrap_or_else(PoisonError::into_inner));
         let mut said = Vec::new();
-        for (host, letter) in letters {
+        for (host, message) in messages {
             if heard(host) {
-                self.read(ledger, host, letter, &mut said)?;
-            } else if let Letter::Answer(id, _) = letter {
+                self.read(ledger, host, message, &mut said)?;
+            } else if let Message::Answer(id, _) = message {
                 self.waiting.remove(&id);
             }
         }
         Ok(said)
     }
 
-    fn read(&mut self, ledger: &mut Ledger, host: usize, letter: Letter, said: &mut Vec<String>) -> Checked {
-        match letter {
-            Letter::Answer(id, answer) => {
+    fn read(
+        &mut self,
+        ledger: &mut Ledger,
+        host: usize,
+        message: Message,
+        said: &mut Vec<String>,
+    ) -> Checked {
+        match message {
+            Message::Answer(id, answer) => {
                 let Some(call) = self.waiting.remove(&id) else { return Ok(()) };
-                said.push(format!("lively {id} by {host}: {answer:?} to {:?}", call.command));
+                said.push(format!("full-API {id} by {host}: {answer:?} to {:?}", call.command));
                 match answer {
                     _ if !is_own(&call.command) => {}
                     Ok(outcome) => {
@@ -437,10 +443,13 @@ impl Clients {
                     }
                 }
             }
-            Letter::Delivered(consumer, tasks) => {
+            Message::Delivered(consumer, tasks) => {
                 for task in tasks {
                     let (id, token) = (task.pick.id, task.pick.token);
-                    said.push(format!("lively {consumer:?} by {host}: {:?} until {}", task.pick, task.until));
+                    said.push(format!(
+                        "full-API {consumer:?} by {host}: {:?} until {}",
+                        task.pick, task.until
+                    ));
                     ensure!(
                         read_tag(&task.body.payload).is_some(),
                         "T1",
@@ -451,7 +460,7 @@ impl Clients {
                     self.held.push(Held { id, token });
                 }
             }
-            Letter::Closed(id) => drop(self.consumers.remove(&id)),
+            Message::Closed(id) => drop(self.consumers.remove(&id)),
         }
         Ok(())
     }

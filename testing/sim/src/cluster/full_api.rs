@@ -1,4 +1,4 @@
-//! Connects the lively queues (see [`crate::lively`]) to the simulation of a cluster. Their clients go to any host that
+//! Connects the full-API queues (see [`crate::full_api`]) to the simulation of a cluster. Their clients go to any host that
 //! claims to be the leader, and are cut off from hosts like all other clients.
 
 use z4_env::{Clock, Rng, SeededRng};
@@ -9,7 +9,7 @@ use z4_types::{Millis, ShardId};
 use super::World;
 use super::node::Node;
 use crate::checks::{Checked, Violation, ensure};
-use crate::lively::Hosts;
+use crate::full_api::Hosts;
 
 /// At the end of a simulation, how many rounds can pass without any progress. The time steps grow from round to
 /// round, so these are years of simulated time.
@@ -23,7 +23,7 @@ const STEP_NS: u64 = 1_000_000;
 /// How many time steps a round has after a long jump in time, because new leaders may have to be elected.
 const LEAP_STEPS: u32 = 30;
 
-/// The running hosts, in the form in which the clients of `lively.rs` use them.
+/// The running hosts, in the form in which the clients of `full_api.rs` use them.
 struct Reach<'a> {
     nodes: &'a mut [Node],
     now: u64,
@@ -60,18 +60,18 @@ impl Hosts for Reach<'_> {
 }
 
 impl World {
-    /// Lets the clients of `lively.rs` act. They use every kind of command.
-    pub(super) fn act_lively(&mut self) {
-        let Self { lively, nodes, time, .. } = self;
-        lively.act(&mut Reach { nodes, now: time.monotonic_ns() });
+    /// Lets the clients of `full_api.rs` act. They use every kind of command.
+    pub(super) fn act_full_api(&mut self) {
+        let Self { full_api, nodes, time, .. } = self;
+        full_api.act(&mut Reach { nodes, now: time.monotonic_ns() });
     }
 
-    /// Checks the new entries of all logs, and the answers that the clients of `lively.rs` have received.
-    pub(super) fn follow_lively(&mut self) -> Checked {
-        self.lively.follow(&mut self.reached)?;
-        let Self { lively, nodes, time, .. } = self;
+    /// Checks the new entries of all logs, and the answers that the clients of `full_api.rs` have received.
+    pub(super) fn follow_full_api(&mut self) -> Checked {
+        self.full_api.follow(&mut self.reached)?;
+        let Self { full_api, nodes, time, .. } = self;
         let now = time.monotonic_ns();
-        for line in lively.listen(|host| now >= nodes[host].cut_off_until)? {
+        for line in full_api.listen(|host| now >= nodes[host].cut_off_until)? {
             self.note(format_args!("{line}"));
         }
         Ok(())
@@ -79,40 +79,40 @@ impl World {
 
     /// Compares the rows of a host with those of reference copies, which applied the same log entries but were never
     /// restarted.
-    pub(super) fn compare_lively(&mut self, at: usize) -> Checked {
+    pub(super) fn compare_full_api(&mut self, at: usize) -> Checked {
         let Some(shell) = self.nodes[at].shell.as_mut() else { return Ok(()) };
-        match self.lively.compare(&mut shell.driver) {
+        match self.full_api.compare(&mut shell.driver) {
             Ok(seen) => seen,
             Err(_) if !self.nodes[at].disk.is_up() || self.nodes[at].has_errors() => Ok(()),
             Err(what) => Err(Violation::new("FAULT", format!("rows cannot be read for no reason: {what}"))),
         }
     }
 
-    /// Disconnects the consumers of the queues that `lively.rs` uses.
-    pub(super) fn close_lively(&mut self) {
-        let Self { lively, nodes, time, .. } = self;
-        lively.close_all(&mut Reach { nodes, now: time.monotonic_ns() });
+    /// Disconnects the consumers of the queues that `full_api.rs` uses.
+    pub(super) fn close_full_api(&mut self) {
+        let Self { full_api, nodes, time, .. } = self;
+        full_api.close_all(&mut Reach { nodes, now: time.monotonic_ns() });
     }
 
-    /// At the end of a simulation: removes all limits and pauses on the queues of `lively.rs`, and delivers their
+    /// At the end of a simulation: removes all limits and pauses on the queues of `full_api.rs`, and delivers their
     /// tasks.
-    pub(super) fn calm_lively(&mut self) -> Checked {
-        if !self.lively.is_on() {
+    pub(super) fn calm_full_api(&mut self) -> Checked {
+        if !self.full_api.is_on() {
             return Ok(());
         }
         let (mut idle, mut leap) = (0, LEAP_MS.0);
         while idle < IDLE_ROUNDS_MAX {
-            let before = self.lively.progress();
-            let Self { lively, nodes, time, .. } = self;
-            lively.calm(&mut Reach { nodes, now: time.monotonic_ns() });
+            let before = self.full_api.progress();
+            let Self { full_api, nodes, time, .. } = self;
+            full_api.calm(&mut Reach { nodes, now: time.monotonic_ns() });
             for _ in 0..ROUND_STEPS {
                 self.moment(STEP_NS)?;
             }
-            self.follow_lively()?;
-            if self.lively.open() == 0 && self.lively.waiting() == 0 {
-                return self.lively.end(&mut self.reached);
+            self.follow_full_api()?;
+            if self.full_api.open() == 0 && self.full_api.waiting() == 0 {
+                return self.full_api.end(&mut self.reached);
             }
-            if self.lively.progress() == before {
+            if self.full_api.progress() == before {
                 idle += 1;
                 self.pass_time(leap * 1_000_000);
                 leap = (leap * 2).min(LEAP_MS.1);
@@ -126,8 +126,8 @@ impl World {
                 (idle, leap) = (0, LEAP_MS.0);
             }
         }
-        let left = self.lively.open();
-        ensure!(false, "LIVE", "{left} tasks of lively queues are left: {}", self.lively.left());
+        let left = self.full_api.open();
+        ensure!(false, "LIVE", "{left} tasks of full-API queues are left: {}", self.full_api.left());
         Ok(())
     }
 }

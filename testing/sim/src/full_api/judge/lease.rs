@@ -129,7 +129,7 @@ impl Judge {
         let stats = &mut self.queue_of(id).stats;
         stats.deliveries += 1;
         stats.redelivered += u64::from(pick.deliveries > 1);
-        reached.reach("lively task delivered");
+        reached.reach("full-API task delivered");
         Ok(())
     }
 

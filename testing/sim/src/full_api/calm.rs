@@ -1,9 +1,9 @@
-//! The end of a simulation with lively queues. All settings and pauses are removed and dead tasks are redriven.
+//! The end of a simulation with full-API queues. All settings and pauses are removed and dead tasks are redriven.
 //! Schedules fire what they were waiting for, and are then paused. Once all tasks are delivered and acked, the queues
 //! are deleted if possible.
 //!
 //! # Not here
-//! - Time, and starting hosts: the simulations do that. They call [`Lively::calm`] until nothing is left to do.
+//! - Time, and starting hosts: the simulations do that. They call [`FullApi::calm`] until nothing is left to do.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use super::judge::Judge;
 use super::judge::schedules::Scheduled;
 use super::judge::state::{self, Queue, State};
 use super::twin::Twin;
-use super::{Hosts, Lively};
+use super::{FullApi, Hosts};
 use crate::checks::{Checked, ensure};
 use crate::report::Reached;
 
@@ -30,8 +30,8 @@ const REDRIVEN_MAX: usize = 20;
 /// When each schedule must create its next task before it is paused, by its queue and its name.
 pub(super) type PendingSlots = BTreeMap<(QueueName, String), Millis>;
 
-impl Lively {
-    /// Disconnects all consumers of lively queues, on which clients use every kind of command.
+impl FullApi {
+    /// Disconnects all consumers of full-API queues, on which clients use every kind of command.
     pub fn close_all(&mut self, hosts: &mut dyn Hosts) {
         let Self { clients, twins, ledger, .. } = self;
         clients.close_all(&mut Context { hosts, twins, ledger });
@@ -122,7 +122,7 @@ impl Lively {
                 ensure!(left == 0, "LIVE", "queue {name} still has {left} tasks at the end");
             }
         }
-        reached.reach("lively queues drained");
+        reached.reach("full-API queues drained");
         Ok(())
     }
 }

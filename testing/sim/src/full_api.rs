@@ -1,9 +1,9 @@
-//! *Lively* queues: queues on which clients use every command, such as settings, policies, limits, groups, pauses,
+//! *Full-API* queues: queues on which clients use every command, such as settings, policies, limits, groups, pauses,
 //! purges, redrives, updates, etags, keys, schedules, and tasks that wait for others.
 //!
 //! A simulation has two kinds of queues in the same shards. The *plain* queues of `model.rs` are checked only against
 //! what their clients know. That is hard, because a client whose call got no answer does not know whether it had an
-//! effect. For lively queues this would be too hard, but the simulator can also read the log. So each committed entry
+//! effect. For full-API queues this would be too hard, but the simulator can also read the log. So each committed entry
 //! is applied once to a reference copy of the shard in memory, which is never restarted ([`twin`]). This gives three
 //! checks:
 //!
@@ -19,7 +19,7 @@
 //! let its clients act, and let them read their answers.
 //!
 //! # Invariants
-//! - Lively queues have random numbers of their own. So they influence what the plain clients do only through time and
+//! - Full-API queues have random numbers of their own. So they influence what the plain clients do only through time and
 //!   load.
 //! # Not here
 //! - Reads: they are checked on the plain queues.
@@ -81,18 +81,18 @@ pub const REACHED: &[&str] = &[
     "key of an ended task refused",
     "key taken",
     "lease took all due tasks",
-    "lively consumer lost",
-    "lively create repeated",
-    "lively lease expired",
-    "lively queues drained",
-    "lively settlement refused",
-    "lively task acked",
-    "lively task cancelled",
-    "lively task created",
-    "lively task dead",
-    "lively task delivered",
-    "lively task expired",
-    "lively task not sent",
+    "full-API consumer lost",
+    "full-API create repeated",
+    "full-API lease expired",
+    "full-API queues drained",
+    "full-API settlement refused",
+    "full-API task acked",
+    "full-API task cancelled",
+    "full-API task created",
+    "full-API task dead",
+    "full-API task delivered",
+    "full-API task expired",
+    "full-API task not sent",
     "nacked as dead",
     "no such queue",
     "no such schedule",
@@ -165,14 +165,14 @@ pub trait Hosts {
     fn wall(&self) -> Millis;
 }
 
-/// The lively queues of a simulation, on which clients use every kind of command. See the module documentation.
-pub struct Lively {
+/// The full-API queues of a simulation, on which clients use every kind of command. See the module documentation.
+pub struct FullApi {
     /// Collects all log entries that are applied.
     tap: Tap,
     twins: BTreeMap<ShardId, Twin>,
     /// The new entries of the shards that hold no tasks and are not the registry. Other parts of the simulator check them.
     pub other_entries: BTreeMap<ShardId, Vec<Entry>>,
-    /// The last shard that can have lively queues.
+    /// The last shard that can have full-API queues.
     pub last_shard: ShardId,
     ledger: Ledger,
     clients: Clients,
@@ -185,8 +185,8 @@ pub struct Lively {
     rng: SeededRng,
 }
 
-impl Lively {
-    /// Returns the lively queues, on which clients use every kind of command, for the random seed `seed`. Some seeds
+impl FullApi {
+    /// Returns the full-API queues, on which clients use every kind of command, for the random seed `seed`. Some seeds
     /// have none. `tap` collects the log entries.
     #[must_use]
     pub fn new(seed: u64, work: &Work, tap: &Tap) -> Self {
@@ -218,7 +218,7 @@ impl Lively {
         }
     }
 
-    /// Returns whether the simulation has lively queues, on which clients use every kind of command.
+    /// Returns whether the simulation has full-API queues, on which clients use every kind of command.
     #[must_use]
     pub fn is_on(&self) -> bool {
         self.features.queues > 0
@@ -230,7 +230,7 @@ impl Lively {
         &self.features
     }
 
-    /// Returns whether `queue` is one of the lively queues, on which clients use every kind of command.
+    /// Returns whether `queue` is one of the full-API queues, on which clients use every kind of command.
     #[must_use]
     pub fn owns(queue: &QueueName) -> bool {
         queue.as_str().starts_with(judge::PREFIX)

@@ -22,7 +22,7 @@ use crate::model::Tag;
 use crate::swarm::{Work, half};
 
 /// The number of the random stream that chooses the [`Features`] of a simulation. This number was chosen so that old
-/// seeds in the regression files, from before there were lively queues, still have none.
+/// seeds in the regression files, from before there were full-API queues, still have none.
 const FEATURES_STREAM: u64 = 25_047;
 
 /// An action that a client can choose.
@@ -59,7 +59,7 @@ pub enum Action {
 /// Which features of queues a simulation uses, and how often.
 #[derive(Debug, Clone, Default)]
 pub struct Features {
-    /// The number of lively queues, on which clients use every kind of command. 0 if the simulation has none.
+    /// The number of full-API queues, on which clients use every kind of command. 0 if the simulation has none.
     pub queues: u64,
     /// Number of groups in a queue.
     pub groups: u64,
@@ -81,7 +81,7 @@ pub struct Features {
 
 impl Features {
     /// Chooses the features for the random seed `seed`. This uses a random stream of its own, so that old seeds
-    /// without lively queues still behave as before.
+    /// without full-API queues still behave as before.
     #[must_use]
     pub fn of(seed: u64) -> Self {
         use Action as W;

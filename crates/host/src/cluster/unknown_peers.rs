@@ -38,19 +38,19 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// Unknown hosts that are being asked, and the newest registry that one of them has shown. See the documentation
 /// of the module.
-pub(super) struct Strangers {
+pub(super) struct UnknownPeers {
     places: Arc<Semaphore>,
     /// A later state of our registry, which another host has shown. None once ours has caught up.
     shown: RwLock<Option<Arc<Registry>>>,
 }
 
-impl Default for Strangers {
+impl Default for UnknownPeers {
     fn default() -> Self {
         Self { places: Arc::new(Semaphore::new(ASKED_MAX)), shown: RwLock::default() }
     }
 }
 
-impl Strangers {
+impl UnknownPeers {
     /// Returns the registry that another host has shown, unless `own` has caught up with it.
     pub(super) fn shown(&self, own: &Registry) -> Option<Arc<Registry>> {
         let shown = self.shown.read().unwrap_or_else(PoisonError::into_inner).clone()?;
@@ -104,7 +104,7 @@ impl Cluster {
             let lost = || Refusal::new(Reason::Removed, format!("a rescue has given up host {}", peer.host));
             return if self.is_fenced(&registry, &peer.host) { Err(lost()) } else { Ok(()) };
         };
-        let shown = self.strangers.shown(&registry);
+        let shown = self.unknown_peers.shown(&registry);
         if shown.is_some_and(|shown| shown.admit(&peer.host, peer.instance).is_ok()) {
             return Ok(());
         }
@@ -127,11 +127,11 @@ impl Cluster {
                 && !self.is_fenced(registry, host)
         };
         let registry = self.registry();
-        speaks(&registry) || self.strangers.shown(&registry).is_some_and(|shown| speaks(&shown))
+        speaks(&registry) || self.unknown_peers.shown(&registry).is_some_and(|shown| speaks(&shown))
     }
 
     fn ask_for_registry(self: &Arc<Self>, peer: &Identity) {
-        let Ok(place) = Arc::clone(&self.strangers.places).try_acquire_owned() else { return };
+        let Ok(place) = Arc::clone(&self.unknown_peers.places).try_acquire_owned() else { return };
         let (this, peer) = (Arc::downgrade(self), peer.clone());
         tokio::spawn(async move {
             if let Some(cluster) = this.upgrade() {
@@ -149,7 +149,7 @@ impl Cluster {
         let Ok(shown) = read_registry(&shown) else { return };
         if shown.admit(&peer.host, peer.instance).is_ok() && shown.continues(&self.registry()) {
             tracing::info!(host = %peer.host, "an unknown host has shown a newer registry, which lists it as a member");
-            *self.strangers.shown.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(shown));
+            *self.unknown_peers.shown.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(shown));
         }
     }
 }

@@ -9,8 +9,8 @@ use z4_tasks::ListFilter;
 use z4_types::{Duration, Millis, ShardId};
 
 use super::{Checked, Error, Settled, Violation, World, ensure};
-use crate::client::{Held, Letter, Waiting};
-use crate::lively::Lively;
+use crate::client::{Held, Message, Waiting};
+use crate::full_api::FullApi;
 
 /// How many tasks a page of a list has. There are few, so that most lists have several pages.
 const PAGE: u32 = 7;
@@ -18,25 +18,25 @@ const PAGE: u32 = 7;
 const FINISHED_MAX: usize = 16;
 
 impl World {
-    pub(super) fn read_letters(&mut self) -> Checked {
-        let shell = self.shell.as_ref().expect("letters come from a host that ran");
+    pub(super) fn read_messages(&mut self) -> Checked {
+        let shell = self.shell.as_ref().expect("messages come from a host that ran");
         self.model.not_later_than(shell.latest());
         if (1..=self.swarm.host.task_shards).any(|shard| self.digests.tap.has_stepped(ShardId(shard))) {
             self.model.clock_was_set();
         }
-        for letter in self.clients.letters.take() {
-            self.read_letter(letter)?;
+        for message in self.clients.messages.take() {
+            self.read_message(message)?;
         }
-        self.follow_lively()
+        self.follow_full_api()
     }
 
     fn answered(&mut self, call: u64) -> Waiting {
         self.clients.waiting.remove(&call).expect("a call is answered once")
     }
 
-    fn read_letter(&mut self, letter: Letter) -> Checked {
-        match letter {
-            Letter::Created(call, answer) => {
+    fn read_message(&mut self, message: Message) -> Checked {
+        match message {
+            Message::Created(call, answer) => {
                 let Waiting::Create(create) = self.answered(call) else {
                     unreachable!("call {call} is a create")
                 };
@@ -65,7 +65,7 @@ impl World {
                     }
                 }
             }
-            Letter::Settled(call, answer) => {
+            Message::Settled(call, answer) => {
                 let Waiting::Settle(asked) = self.answered(call) else {
                     unreachable!("call {call} is a settle")
                 };
@@ -90,7 +90,7 @@ impl World {
                     }
                 }
             }
-            Letter::Cancelled(call, answer) => {
+            Message::Cancelled(call, answer) => {
                 let Waiting::Cancel(ids) = self.answered(call) else {
                     unreachable!("call {call} is a cancel")
                 };
@@ -105,7 +105,7 @@ impl World {
                     Err(_) => {}
                 }
             }
-            Letter::Got(call, answer) => {
+            Message::Got(call, answer) => {
                 let Waiting::Get(id) = self.answered(call) else { unreachable!("call {call} is a get") };
                 self.note(format_args!("got {call}: {answer:?}"));
                 match answer {
@@ -114,23 +114,23 @@ impl World {
                     Err(_) => {}
                 }
             }
-            Letter::Viewed(call, answer) => {
+            Message::Viewed(call, answer) => {
                 let Waiting::List(queue) = self.answered(call) else { unreachable!("call {call} is a list") };
                 self.note(format_args!("viewed {call}"));
                 if let Ok((now, view)) = answer {
                     self.read_list(queue, now, &view)?;
                 }
             }
-            Letter::Counted(call, answer) => {
+            Message::Counted(call, answer) => {
                 self.answered(call);
                 self.note(format_args!("counted {call}: {answer:?}"));
-                let plain = answer.into_iter().flatten().filter(|(queue, _)| !Lively::owns(queue));
+                let plain = answer.into_iter().flatten().filter(|(queue, _)| !FullApi::owns(queue));
                 for (_, stats) in plain {
                     self.counted = self.counted.plus(&stats);
                 }
             }
-            Letter::Delivered(queue, lease, tasks) => self.read_deliveries(queue, lease, &tasks)?,
-            Letter::Closed(consumer) => {
+            Message::Delivered(queue, lease, tasks) => self.read_deliveries(queue, lease, &tasks)?,
+            Message::Closed(consumer) => {
                 self.note(format_args!("closed {consumer:?}"));
                 self.clients.consumers.remove(&consumer);
             }

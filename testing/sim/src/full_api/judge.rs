@@ -56,6 +56,8 @@ use state::{LateAck, Pause, Queue, State, Task, row, state_of};
 const PURGE: &str = "a purge";
 
 /// The names of all queues that the judge checks begin with this.
+///
+/// Queues are placed by the hash of their names, so another prefix would change what the recorded seeds do.
 pub const PREFIX: &str = "lively/";
 
 /// The expected state of all queues and tasks of a shard. See the module documentation.

@@ -50,7 +50,7 @@ struct Turn {
 }
 
 /// How a task is sent.
-enum Way {
+enum Route {
     Alone(Turn),
     InBatch(oneshot::Receiver<Answer>),
 }
@@ -66,8 +66,8 @@ pub(crate) async fn create(
     let task = task.as_ref().filter(|task| task.after.is_empty() && task_bytes(task) <= TASK_BYTES_MAX);
     let _turn =
         match task.zip(until).map(|(task, until)| channel.together.enter(&channel, queue, task, until)) {
-            Some(Way::Alone(turn)) => Some(turn),
-            Some(Way::InBatch(answer)) => match answer.await {
+            Some(Route::Alone(turn)) => Some(turn),
+            Some(Route::InBatch(answer)) => match answer.await {
                 Ok(Some(answer)) => return answer.map(Response::new),
                 Ok(None) => None,
                 Err(_) => return Err(Status::cancelled("the batch with this task has got no answer")),
@@ -79,12 +79,12 @@ pub(crate) async fn create(
 }
 
 impl Together {
-    fn enter(&self, channel: &Channel, queue: &str, task: &v1::NewTask, until: Instant) -> Way {
+    fn enter(&self, channel: &Channel, queue: &str, task: &v1::NewTask, until: Instant) -> Route {
         let turn = |batch| Turn { together: self.clone(), queue: queue.to_owned(), batch };
         let mut lanes = lock(&self.lanes);
         let Some(lane) = lanes.get_mut(queue) else {
             lanes.insert(queue.to_owned(), Lane { turns: 1, ..Lane::default() });
-            return Way::Alone(turn(None));
+            return Route::Alone(turn(None));
         };
         let (caller, answer) = oneshot::channel();
         let member = Member { task: task.clone(), until, caller };
@@ -94,7 +94,7 @@ impl Together {
             if lane.turns <= 2 && members.len() >= TASKS_ENOUGH {
                 lane.hold = None;
             }
-            return Way::InBatch(answer);
+            return Route::InBatch(answer);
         }
         let (batch, (hold, released)) = (Arc::new(Mutex::new(vec![member])), oneshot::channel());
         *lane = Lane { turns: lane.turns + 1, open: Some(Arc::clone(&batch)), hold: Some(hold) };
@@ -102,7 +102,7 @@ impl Together {
         drop(lanes);
         // The batch has a tokio task of its own, so that no caller's cancellation affects the others.
         tokio::spawn(send(channel.clone(), turn(Some(batch)), released));
-        Way::InBatch(answer)
+        Route::InBatch(answer)
     }
 }
 

@@ -63,7 +63,7 @@ impl Judge {
                 "task {id} belongs to tag {}, but a create with tag {tag} got it as well",
                 known.tag
             );
-            reached.reach("lively create repeated");
+            reached.reach("full-API create repeated");
             return Ok(());
         }
         ensure!(
@@ -142,7 +142,7 @@ impl Judge {
             self.doubt(id);
         }
         self.expect_event(id, EventKind::Created);
-        reached.reach("lively task created");
+        reached.reach("full-API task created");
         Ok(())
     }
 

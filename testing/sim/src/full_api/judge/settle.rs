@@ -52,7 +52,7 @@ impl Judge {
             one.id
         );
         if self.tasks.contains_key(&one.id) {
-            reached.reach("lively settlement refused");
+            reached.reach("full-API settlement refused");
         }
         Ok(())
     }
@@ -88,7 +88,7 @@ impl Judge {
                     reached.reach("late ack counted");
                 }
                 reached.reach(match one.verdict {
-                    Verdict::Ack => "lively task acked",
+                    Verdict::Ack => "full-API task acked",
                     _ => "acked with a result",
                 });
             }
@@ -156,7 +156,7 @@ impl Judge {
                     self.change(id, |task| (task.state, task.due) = (State::Waiting, at));
                 }
                 self.expect_event(id, EventKind::Released);
-                reached.reach("lively task not sent");
+                reached.reach("full-API task not sent");
             }
             (Verdict::Lost | Verdict::Silent | Verdict::Overdue, Settled::Retried(at)) => {
                 self.had_time(one, leased_until)?;
@@ -169,7 +169,7 @@ impl Judge {
                 self.queue_of(id).stats.lease_expired += 1;
                 self.put_back(id, at, true, reached);
                 self.expect_event(id, EventKind::Failed);
-                reached.reach("lively consumer lost");
+                reached.reach("full-API consumer lost");
             }
             (Verdict::Lost | Verdict::Silent | Verdict::Overdue, Settled::Dead) => {
                 self.had_time(one, leased_until)?;
@@ -308,7 +308,7 @@ impl Judge {
             task.expires = None;
         });
         self.expect_event(id, EventKind::Dead);
-        reached.reach("lively task dead");
+        reached.reach("full-API task dead");
     }
 
     /// Notes that the delivery of a task has ended. So the circuit breaker of its queue may have opened or closed,
@@ -346,7 +346,7 @@ impl Judge {
                 self.change(id, |task| task.state = State::Ended("its TTL"));
                 self.queue_of(id).stats.expired += 1;
                 self.expect_event(id, EventKind::Expired);
-                reached.reach("lively task expired");
+                reached.reach("full-API task expired");
                 continue;
             }
             let is_last = task.failures + 1 >= task.max_attempts;
@@ -361,7 +361,7 @@ impl Judge {
                 self.expect_event(id, EventKind::Failed);
             }
             self.breaker_may_open(id);
-            reached.reach("lively lease expired");
+            reached.reach("full-API lease expired");
         }
         self.release_groups(more, reached);
         if more {

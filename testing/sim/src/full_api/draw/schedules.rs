@@ -10,8 +10,8 @@ use z4_types::limits::{CATCH_UP_MS_MAX, CATCH_UP_MS_MIN};
 use z4_types::{Duration, Millis, QueueName};
 
 use super::{Action, Generator};
-use crate::lively::clients::request;
-use crate::lively::judge::slots::{CRONS, EVERY};
+use crate::full_api::clients::request;
+use crate::full_api::judge::slots::{CRONS, EVERY};
 use crate::model::Tag;
 
 impl Generator<'_> {
