@@ -1,7 +1,7 @@
 //! Checks that every source file starts with a module comment (its essay) and is short enough to read in one go.
 //!
 //! The check covers the files that git tracks. The first line must be a `//!` comment; only blank lines and crate
-//! attributes may come before it. A file may have at most 600 lines before its inline tests. Test files may be longer:
+//! attributes may come before it. A file may have at most 600 lines of code before its inline tests. Test files may be longer:
 //! they are listed, but the check passes.
 
 use std::fs;
@@ -63,12 +63,16 @@ fn opens_with_essay(text: &str) -> bool {
     first.and_then(|line| line.strip_prefix("//!")).is_some_and(|rest| !rest.trim().is_empty())
 }
 
-/// Returns how many lines a file has before its inline tests. If it has none, all its lines count.
+/// Returns how many lines of code a file has before its inline tests. If it has none, all its lines count.
 fn lines_before_tests(text: &str) -> usize {
     let lines: Vec<&str> = text.lines().collect();
     let tests_begin =
         |pair: &[&str]| pair[0] == "#[cfg(test)]" && pair[1].starts_with("mod ") && pair[1].ends_with('{');
-    lines.windows(2).position(tests_begin).unwrap_or(lines.len())
+    let end = lines.windows(2).position(tests_begin).unwrap_or(lines.len());
+
+    // Comments and paragraphs make a file easier to read, so they are free.
+    let is_code = |line: &&str| !line.is_empty() && !line.starts_with("//");
+    lines[..end].iter().map(|line| line.trim()).filter(is_code).count()
 }
 
 fn is_test_file(path: &Path) -> bool {
@@ -100,8 +104,8 @@ mod tests {
 
     #[test]
     fn inline_tests_do_not_count_and_test_files_are_recognized_by_name() {
-        assert_eq!(lines_before_tests("//! A.\nfn a() {}\n#[cfg(test)]\nmod tests {\n}\n"), 2);
-        assert_eq!(lines_before_tests("//! A.\n#[cfg(test)]\nmod tests;\nfn a() {}\n"), 4);
+        assert_eq!(lines_before_tests("//! A.\nfn a() {}\n#[cfg(test)]\nmod tests {\n}\n"), 1);
+        assert_eq!(lines_before_tests("//! A.\n#[cfg(test)]\nmod tests;\nfn a() {}\n"), 3);
         assert!(is_test_file(Path::new("crates/x/src/disk/tests.rs")));
         assert!(is_test_file(Path::new("crates/x/tests/door.rs")));
         assert!(!is_test_file(Path::new("crates/x/src/contests.rs")));
