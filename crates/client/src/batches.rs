@@ -1,8 +1,9 @@
 //! The creates that wait to share a request. A channel keeps them, and `batching.rs` sends them.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tonic::Status;
@@ -37,8 +38,4 @@ pub(crate) struct Member {
     pub(crate) task: v1::NewTask,
     pub(crate) until: Instant,
     pub(crate) caller: oneshot::Sender<Answer>,
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

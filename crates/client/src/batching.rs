@@ -17,9 +17,10 @@
 //!
 //! Sources: ADR-0035.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Request, Response, Status};
@@ -28,7 +29,7 @@ use z4_proto::status::FailureExt as _;
 use z4_proto::{reason, v1};
 use z4_types::{Failure, Kind};
 
-use crate::batches::{Answer, Batch, Lane, Member, Together, lock};
+use crate::batches::{Answer, Batch, Lane, Member, Together};
 use crate::channel::{Channel, TIMER_GRACE, tasks};
 
 /// How long a task waits at most for the request before it. So a host that is far away or slow does not double the
@@ -81,7 +82,7 @@ pub(crate) async fn create(
 impl Together {
     fn enter(&self, channel: &Channel, queue: &str, task: &v1::NewTask, until: Instant) -> Route {
         let turn = |batch| Turn { together: self.clone(), queue: queue.to_owned(), batch };
-        let mut lanes = lock(&self.lanes);
+        let mut lanes = self.lanes.lock();
         let Some(lane) = lanes.get_mut(queue) else {
             lanes.insert(queue.to_owned(), Lane { turns: 1, ..Lane::default() });
             return Route::Alone(turn(None));
@@ -110,17 +111,17 @@ impl Turn {
     /// Closes the batch, and returns its tasks.
     fn close(&mut self) -> Vec<Member> {
         let Some(batch) = self.batch.take() else { return Vec::new() };
-        if let Some(lane) = lock(&self.together.lanes).get_mut(&self.queue) {
+        if let Some(lane) = self.together.lanes.lock().get_mut(&self.queue) {
             lane.open.take_if(|open| Arc::ptr_eq(open, &batch));
         }
-        std::mem::take(&mut lock(&batch))
+        std::mem::take(&mut batch.lock())
     }
 }
 
 impl Drop for Turn {
     fn drop(&mut self) {
         drop(self.close());
-        let mut lanes = lock(&self.together.lanes);
+        let mut lanes = self.together.lanes.lock();
         let Some(lane) = lanes.get_mut(&self.queue) else { return };
         (lane.turns, lane.hold) = (lane.turns - 1, None);
         if lane.turns == 0 {

@@ -10,10 +10,11 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -50,7 +51,7 @@ impl<Req> Stream for Outgoing<Req> {
 }
 
 fn take<Req>(farewell: &Farewell<Req>) -> Option<Req> {
-    farewell.lock().unwrap_or_else(PoisonError::into_inner).take()
+    farewell.lock().take()
 }
 
 /// How long a dropped stream is kept, so that its last request can arrive. HTTP/2 throws away requests that are on
@@ -118,7 +119,7 @@ impl<Req: Send + 'static, Rep: Send + 'static> Duplex<Req, Rep> {
 impl<Req: Send + 'static, Rep: Send + 'static> Drop for Duplex<Req, Rep> {
     fn drop(&mut self) {
         self.sender = None;
-        let is_given_up = self.farewell.lock().unwrap_or_else(PoisonError::into_inner).is_some();
+        let is_given_up = self.farewell.lock().is_some();
         let mut inbound = std::mem::replace(&mut self.inbound, Inbound::Ended);
         if let (true, Ok(runtime)) = (is_given_up, Handle::try_current()) {
             let ended = async move { while matches!(inbound.recv().await, Ok(Some(_))) {} };

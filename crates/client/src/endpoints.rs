@@ -11,9 +11,10 @@
 //! - `current < list.len()`. The list is never empty, because addresses of the caller stay in it.
 
 use std::collections::HashMap;
-use std::sync::{LazyLock, Mutex, MutexGuard};
+use std::sync::LazyLock;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle};
 use tokio::time::Instant;
 use tonic::transport::Endpoint;
@@ -221,13 +222,9 @@ impl Endpoints {
         Self { login, ..self }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-    }
-
     /// Returns how many addresses of hosts we know.
     pub(crate) fn len(&self) -> usize {
-        self.lock().list.len()
+        self.state.lock().list.len()
     }
 
     /// Returns how long the server asks us to wait after `error`. If only that host has a problem, for example
@@ -251,7 +248,7 @@ impl Endpoints {
     }
 
     fn channel_to(&self, route_key: RouteKey<'_>, steady: bool) -> (String, Channel) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let at = state.leader(route_key, Instant::now()).unwrap_or(state.current);
         let address = &mut state.list[at];
         let connect = || Channel::new(&address.endpoint, self.cluster.clone(), self.login.as_ref());
@@ -263,7 +260,7 @@ impl Endpoints {
     /// Stops using `address`, because it has failed. Does nothing if another call has already switched to another
     /// address.
     pub(crate) fn failed(&self, address: &str) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let now = Instant::now();
 
         if let Some(at) = state.find(address).filter(|at| !state.list[*at].given) {
@@ -275,7 +272,7 @@ impl Endpoints {
 
     /// Asks another host from now on, but comes back to `address` if that one fails too.
     pub(crate) fn pass_over(&self, address: &str) {
-        let (mut state, now) = (self.lock(), Instant::now());
+        let (mut state, now) = (self.state.lock(), Instant::now());
         state.leaders.retain(|_, leader| leader != address);
         state.look_at = state.look_at.min(now + DISCOVERY_RETRY_INTERVAL);
         if state.list[state.current].text == address {
@@ -289,7 +286,7 @@ impl Endpoints {
 
     /// Leaves `address` alone for a while, even if the user has given it, because TLS has failed there.
     pub(crate) fn shun(&self, address: &str) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if let Some(at) = state.find(address) {
             state.list[at].alone_until = Some(Instant::now() + LEFT_ALONE);
         }
@@ -297,7 +294,7 @@ impl Endpoints {
 
     /// Makes calls go to an address that is not among `tried`. Returns whether there is one.
     pub(crate) fn turn_from(&self, tried: &[String]) -> bool {
-        let (mut state, now) = (self.lock(), Instant::now());
+        let (mut state, now) = (self.state.lock(), Instant::now());
         let others = (0..state.list.len()).filter(|at| !tried.contains(&state.list[*at].text));
         let next = others.min_by_key(|at| (!state.usable(*at, now), *at != state.current));
         state.current = next.unwrap_or(state.current);
@@ -311,7 +308,7 @@ impl Endpoints {
             return false;
         }
         let Some(place) = route_key.place() else { return false };
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let now = Instant::now();
         let Some(at) = state.add(address).filter(|at| state.usable(*at, now)) else { return false };
         if state.leader(route_key, now) == Some(at) {
@@ -329,14 +326,14 @@ impl Endpoints {
     /// any host.
     pub(crate) fn forget(&self, route_key: RouteKey<'_>) {
         if let Some(place) = route_key.place() {
-            self.lock().leaders.remove(&place);
+            self.state.lock().leaders.remove(&place);
         }
     }
 
     /// Returns whether it is time to ask the cluster for its hosts. If so, the caller must do it, because this
     /// returns false for a while after that.
     pub(crate) fn look_around(&self) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let now = Instant::now();
         let due = state.look_at <= now;
         if due {
@@ -347,14 +344,14 @@ impl Endpoints {
 
     /// Asks for the hosts again in a moment, because the last answer was missing or not complete.
     pub(crate) fn look_soon(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.look_at = state.look_at.min(Instant::now() + DISCOVERY_RETRY_INTERVAL);
     }
 
     /// Replaces the addresses that we have learned from the cluster by `addresses`. The addresses that the user
     /// has given stay, and so does the one in use.
     pub(crate) fn learn<'a>(&self, addresses: impl Iterator<Item = &'a str>) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let kept: Vec<usize> = addresses.filter_map(|address| state.add(address)).collect();
         let kept: Vec<String> = kept.into_iter().map(|at| state.list[at].text.clone()).collect();
         let current = state.list[state.current].text.clone();

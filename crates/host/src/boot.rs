@@ -15,8 +15,9 @@ pub use form::erase;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use z4_env::{Clock, DirLock, Disk, Rng, SeededRng};
 use z4_multiraft::Driver;
 use z4_registry::Registry;
@@ -140,7 +141,7 @@ pub(crate) fn boot_as(
     }
     check_registry(config, &identity, &records, &metas, &published)?;
     // A single voter elects itself at once, so it has to know now that there are other clocks to wait for.
-    let hosts = published.read().unwrap_or_else(PoisonError::into_inner).members().count();
+    let hosts = published.read().members().count();
     driver.hear_clocks(Vec::new(), hosts);
 
     Ok(Boot { driver, wal, registry: published, identity, records, replayed, locks, opener })
@@ -262,7 +263,7 @@ fn check_registry(
     metas: &BTreeMap<ShardId, Meta>,
     published: &Published,
 ) -> Result<(), BootError> {
-    let registry = Arc::clone(&published.read().unwrap_or_else(PoisonError::into_inner));
+    let registry = Arc::clone(&published.read());
     // A registry without rows was sent to this host when it was about to join. It may not have finished that.
     let has_rows = metas.get(&ShardId(0)).is_some_and(|meta| meta.applied > Index(0));
     if has_rows && registry.cluster != identity.cluster {

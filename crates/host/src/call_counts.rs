@@ -5,7 +5,8 @@
 //! - At most `METHODS_MAX` methods have counters of their own. All others share one.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 /// How many gRPC methods can have counters of their own. There are fewer methods than this.
 const METHODS_MAX: usize = 256;
@@ -19,7 +20,7 @@ pub struct CallCounts(Mutex<BTreeMap<Box<str>, BTreeMap<&'static str, u64>>>);
 impl CallCounts {
     /// Counts a call that was answered. `method` is None if there is no such method, because callers can send any name.
     pub fn count(&self, method: Option<&str>, code: &'static str) {
-        let mut methods = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut methods = self.0.lock();
         let method = method.filter(|method| methods.len() < METHODS_MAX || methods.contains_key(*method));
         let method = method.unwrap_or(OTHER);
         let codes = match methods.get_mut(method) {
@@ -32,7 +33,7 @@ impl CallCounts {
     /// Returns how many calls each method has answered with each status code.
     #[must_use]
     pub fn all(&self) -> Vec<(String, &'static str, u64)> {
-        let methods = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let methods = self.0.lock();
         let codes = methods.iter().flat_map(|(method, codes)| {
             codes.iter().map(|(code, count)| (method.to_string(), *code, *count))
         });

@@ -35,9 +35,10 @@ mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use parking_lot::{Mutex, RwLock};
 use tokio::task::JoinHandle;
 use z4_env::{Clock, Disk, LogLimiter};
 use z4_multiraft::Runner;
@@ -287,7 +288,7 @@ impl Cluster {
     }
 
     pub(crate) fn registry(&self) -> Arc<Registry> {
-        Arc::clone(&self.opener.published.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.opener.published.read())
     }
 
     fn transport(&self) -> Result<Arc<Transport>, Error> {
@@ -319,7 +320,7 @@ impl Cluster {
         let this = Arc::clone(self);
         let answer = self.router.local.look(move |driver| {
             let (registry, records) = (this.registry(), this.records());
-            let mut controller = this.controller.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut controller = this.controller.lock();
             let mut unfit = this.hosts_with_wrong_clocks();
             unfit.extend(this.apply_disk_limits(driver));
             controller.set_unfit_leaders(unfit);
@@ -354,7 +355,7 @@ impl Cluster {
     }
 
     fn records(&self) -> ReplicaRecords {
-        self.records.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.records.read().clone()
     }
 
     /// Makes this host a member of the cluster with this `registry`. Either it `forms` the cluster together with
@@ -398,7 +399,7 @@ impl Cluster {
         let cluster = registry.cluster;
         self.add_first_replicas(replicas, Some(registry.clone()), identity.clone()).await?;
         if !forms {
-            let mut published = self.opener.published.write().unwrap_or_else(PoisonError::into_inner);
+            let mut published = self.opener.published.write();
             if !published.is_known() {
                 *published = Arc::new(registry);
             }
@@ -416,7 +417,7 @@ impl Cluster {
     fn set_peers(&self) {
         let registry = self.registry();
         let shown = self.unknown_peers.shown(&registry);
-        let mut peers_of = self.peers_of.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut peers_of = self.peers_of.lock();
         let is_told = peers_of.as_ref().is_some_and(|(own, newer)| {
             Arc::ptr_eq(own, &registry) && newer.as_ref().map(Arc::as_ptr) == shown.as_ref().map(Arc::as_ptr)
         });
@@ -441,7 +442,7 @@ impl Cluster {
             }
         }
         transport.set_peers(&wanted);
-        *self.peers.lock().unwrap_or_else(PoisonError::into_inner) = wanted;
+        *self.peers.lock() = wanted;
         *peers_of = Some((registry, shown));
     }
 
@@ -478,9 +479,9 @@ impl Cluster {
                         .filter(|(shard, id)| *id > 0 && !lives(shard)),
                 );
                 // Calls can use this answer while we wait for a host that is down.
-                self.router.reported_leaders.write().unwrap_or_else(PoisonError::into_inner).extend(&told);
+                self.router.reported_leaders.write().extend(&told);
             }
         }
-        *self.router.reported_leaders.write().unwrap_or_else(PoisonError::into_inner) = told;
+        *self.router.reported_leaders.write() = told;
     }
 }

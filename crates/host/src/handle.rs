@@ -15,9 +15,10 @@ mod operating;
 mod overview;
 mod recovery;
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, RwLock};
 
+use parking_lot::RwLock;
 use tokio::sync::Semaphore;
 use z4_multiraft::{Metrics, ReplicaStatus};
 use z4_net::Tls;

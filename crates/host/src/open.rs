@@ -5,7 +5,7 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use z4_consensus::{Fit, ReadBack};
 use z4_multiraft::{Fault, MachineSetup, Replica, ReplicaConfig, Replicated};
@@ -61,7 +61,7 @@ impl Opener {
         let mut setup = None;
         let published = Arc::clone(&self.published);
         let gate: VersionGate = Arc::new(move || {
-            let current = &published.read().unwrap_or_else(PoisonError::into_inner).upgrade.current;
+            let current = &published.read().upgrade.current;
             (current.cluster(), current.of(record.kind))
         });
         let other = |machine: Replicated| HostMachine::Other(Box::new(machine.with_gate(Arc::clone(&gate))));
@@ -138,7 +138,7 @@ impl Opener {
         records: &mut ReplicaRecords,
         replicas: &[(ShardId, u64)],
     ) -> Result<Vec<Replica<HostMachine>>, Fault> {
-        let registry = Arc::clone(&self.published.read().unwrap_or_else(PoisonError::into_inner));
+        let registry = Arc::clone(&self.published.read());
         let describe = |&(shard, replica)| {
             records::new_replica(&registry, shard, replica).ok_or_else(|| Fault {
                 kind: Kind::Internal,

@@ -7,9 +7,10 @@
 //! A replica that has just joined has no rows yet. Until its first snapshot arrives, the host uses the registry that
 //! it was sent when it was admitted.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 use z4_machine::{Apply, At, Outcome, Read, Store};
 use z4_multiraft::{Fault, Mode, Proposal};
 use z4_registry::{Change, Command, Refusal, Registry, Shard};
@@ -144,7 +145,7 @@ impl RegistryMachine {
     }
 
     fn publish(&self) {
-        *self.published.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(self.registry.clone());
+        *self.published.write() = Arc::new(self.registry.clone());
     }
 }
 

@@ -21,10 +21,11 @@ mod waiting;
 
 use std::collections::BTreeMap;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::time::{Instant, sleep, timeout_at};
 use z4_registry::{Host, Liveness, Registry, Replica, Role};
 use z4_transport::Transport;
@@ -366,7 +367,7 @@ impl Router {
     /// Returns the leader of a shard that has no replica on this host, as another host has reported it. It is given as a
     /// replica id.
     pub(crate) fn reported_leader(&self, shard: ShardId) -> Option<u64> {
-        self.reported_leaders.read().unwrap_or_else(PoisonError::into_inner).get(&shard).copied()
+        self.reported_leaders.read().get(&shard).copied()
     }
 
     /// Returns the host that leads a shard. None if the leader is this host or is not known.
@@ -377,21 +378,16 @@ impl Router {
 
     /// Returns the address of a member's peer port.
     pub(crate) fn address(&self, host: &Host) -> String {
-        self.found
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(&host.id)
-            .unwrap_or(&host.address)
-            .clone()
+        self.found.read().get(&host.id).unwrap_or(&host.address).clone()
     }
 
     pub(crate) fn found(&self) -> BTreeMap<HostId, String> {
-        self.found.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.found.read().clone()
     }
 
     /// Returns what this host knows about the way to replicas.
     pub(crate) fn routes(&self) -> MutexGuard<'_, Routes> {
-        self.routes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.routes.lock()
     }
 }
 

@@ -105,10 +105,7 @@ impl Host {
         let started = clock.monotonic_ns();
         let absent = if network.is_some() { Absent::Wait } else { Absent::Form };
         let boot = boot_as(config, disk.clone(), Arc::clone(&clock), draw, absent)?;
-        refuse_lone_cluster(
-            config,
-            &boot.registry.read().unwrap_or_else(std::sync::PoisonError::into_inner),
-        )?;
+        refuse_lone_cluster(config, &boot.registry.read())?;
         tracing::info!(
             host = %boot.identity.host,
             cluster = %boot.identity.cluster,

@@ -6,10 +6,12 @@
 //! The inbox has no limit of its own. Callers reserve memory for every request before they send it (`z4-host`).
 
 use std::cell::RefCell;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Mutex, OnceLock, PoisonError};
 use std::thread::Thread;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 /// Number of messages for which memory is kept while the inbox is empty.
 const CAPACITY_KEPT: usize = 1_024;
@@ -83,7 +85,7 @@ impl<T> Inbox<T> {
     }
 
     fn put(&self, message: T) -> Result<(), T> {
-        match &mut *self.waiting.lock().unwrap_or_else(PoisonError::into_inner) {
+        match &mut *self.waiting.lock() {
             Some(waiting) => waiting.push(message),
             None => return Err(message),
         }
@@ -101,7 +103,7 @@ impl<T> Inbox<T> {
 
     /// Moves all messages to `out`, in the order in which they arrived.
     pub fn drain_into(&self, out: &mut Vec<T>) {
-        if let Some(waiting) = &mut *self.waiting.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(waiting) = &mut *self.waiting.lock() {
             out.append(waiting);
             // After a burst, most of the memory is given back.
             waiting.shrink_to(CAPACITY_KEPT);
@@ -110,7 +112,7 @@ impl<T> Inbox<T> {
 
     /// Closes the inbox, and returns the messages that nobody has read.
     pub fn close(&self) -> Vec<T> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner).take().unwrap_or_default()
+        self.waiting.lock().take().unwrap_or_default()
     }
 
     /// Makes the calling thread the reader. This function must be called exactly once.
@@ -124,8 +126,7 @@ impl<T> Inbox<T> {
         self.sleep.store(if patient { DEEP } else { LIGHT }, Ordering::SeqCst);
         // `sleep` is set before this check. So a message that arrives now is either seen here, or it wakes this
         // thread.
-        let empty =
-            self.waiting.lock().unwrap_or_else(PoisonError::into_inner).as_ref().is_none_or(Vec::is_empty);
+        let empty = self.waiting.lock().as_ref().is_none_or(Vec::is_empty);
         if empty {
             std::thread::park_timeout(timeout);
         }

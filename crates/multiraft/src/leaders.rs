@@ -2,8 +2,8 @@
 //! driver.
 
 use std::collections::BTreeMap;
-use std::sync::{PoisonError, RwLock};
 
+use parking_lot::RwLock;
 use z4_types::{ShardId, Term};
 
 /// The leader of a shard, as a replica knows it.
@@ -25,20 +25,20 @@ impl Leaders {
     /// Returns the leader of `shard`, or None if the shard has no replica here.
     #[must_use]
     pub fn of(&self, shard: ShardId) -> Option<Leader> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).get(&shard).copied()
+        self.0.read().get(&shard).copied()
     }
 
     /// Returns the leaders of all shards that have a replica here.
     #[must_use]
     pub fn all(&self) -> BTreeMap<ShardId, Leader> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.read().clone()
     }
 
     pub(crate) fn set(&self, shard: ShardId, leader: Leader) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).insert(shard, leader);
+        self.0.write().insert(shard, leader);
     }
 
     pub(crate) fn remove(&self, shard: ShardId) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).remove(&shard);
+        self.0.write().remove(&shard);
     }
 }

@@ -39,9 +39,9 @@ impl Histogram {
 #[derive(Debug, Default)]
 pub struct Metrics {
     /// The shards whose state machines are slow, each with the seconds that work has waited for it.
-    pub slow_machines: std::sync::Mutex<Vec<(z4_types::ShardId, u64)>>,
+    pub slow_machines: parking_lot::Mutex<Vec<(z4_types::ShardId, u64)>>,
     /// The replicas that are damaged or differ from others, each with a text for people.
-    pub troubles: std::sync::Mutex<Vec<(z4_types::ShardId, String)>>,
+    pub troubles: parking_lot::Mutex<Vec<(z4_types::ShardId, String)>>,
     /// Whether the log still has a file in which the scrub has found damage.
     pub is_log_damaged: std::sync::atomic::AtomicBool,
     /// How often damage was found.
@@ -85,7 +85,7 @@ pub struct Metrics {
     /// The size of the file system with the database, bytes. Zero until it was looked at.
     pub disk_size_bytes: AtomicU64,
     /// The fuller one of the file systems with the log and with the database. None until they were looked at.
-    pub fuller_disk: std::sync::Mutex<Option<z4_env::Space>>,
+    pub fuller_disk: parking_lot::Mutex<Option<z4_env::Space>>,
     /// Size of the log's files on disk, bytes. Spare files are included.
     pub log_files_bytes: AtomicU64,
     /// Bytes that the log can write into files that exist already.

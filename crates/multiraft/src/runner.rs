@@ -15,13 +15,14 @@ mod disks;
 mod housekeeping;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::Sender;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use z4_env::{Clock, Frame, Net, Urgency};
 use z4_store::{Done, Frozen};
 use z4_types::{Fault, HostId, Kind};
@@ -257,7 +258,7 @@ impl<M: StateMachine + 'static> Runner<M> {
     pub fn stop(&self) -> Result<(), Fault> {
         drop(self.inbox.push(Message::Stop));
         // The lock is held while waiting, so that a second caller waits as well.
-        let mut threads = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut threads = self.threads.lock();
         let Some(Threads { driver, others }) = threads.take() else { return Ok(()) };
         let result = driver.join().unwrap_or(Ok(()));
         for thread in others {

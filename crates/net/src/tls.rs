@@ -7,10 +7,11 @@
 
 use std::fmt;
 use std::io::{self, ErrorKind};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
+use parking_lot::{Mutex, RwLock};
 use rustls::ServerConfig;
 use rustls::pki_types::UnixTime;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -85,12 +86,12 @@ impl Tls {
             contents.check(now)?;
             old.check_successor(&contents).map(|()| contents)
         });
-        let mut problem = self.0.problem.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut problem = self.0.problem.lock();
         match read {
             Ok(contents) if old.is_current(&contents, now) => *problem = None,
             Ok(contents) => {
                 let new = Arc::new(Material::new(&self.0.config, contents, now));
-                *self.0.material.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&new);
+                *self.0.material.write() = Arc::clone(&new);
                 self.0.distrusts.fetch_add((!new.keeps_trust_of(&old)).into(), Relaxed);
                 tracing::info!(trusted_cas = new.trust.all.len(), "a new certificate is in use");
                 *problem = None;
@@ -106,7 +107,7 @@ impl Tls {
     /// Returns why the last [`Tls::refresh`] could not use the secrets or files.
     #[must_use]
     pub fn problem(&self) -> Option<Invalid> {
-        self.0.problem.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.problem.lock().clone()
     }
 
     /// Returns [`TlsConfig::allows_anonymous`].
@@ -256,7 +257,7 @@ impl Tls {
     }
 
     fn material(&self) -> Arc<Material> {
-        Arc::clone(&self.0.material.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.0.material.read())
     }
 }
 

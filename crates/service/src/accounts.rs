@@ -6,9 +6,10 @@
 //! - A host that is cut off from the registry goes on with the users that it knows.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, PoisonError, RwLock};
 
+use parking_lot::RwLock;
 use tokio::sync::Notify;
 use z4_access::{Rights, User};
 use z4_host::Handle;
@@ -98,11 +99,11 @@ impl Accounts {
 
     /// Returns the accounts for this host's registry, after replacing those whose users have changed.
     pub(crate) fn table(&self) -> Arc<Table> {
-        let known = Arc::clone(&self.table.read().unwrap_or_else(PoisonError::into_inner));
+        let known = Arc::clone(&self.table.read());
         if known.version == self.handle.registry().access.version {
             return known;
         }
-        let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.table.write();
         let access = Arc::clone(&self.handle.registry().access);
         if table.version != access.version {
             let mut next = Table { version: access.version, ..Table::default() };

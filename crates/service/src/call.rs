@@ -1,8 +1,8 @@
 //! One call of a client: who makes it, and by when it must be answered.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::timeout_at;
 use z4_access::{Resource, Verb};
 use z4_host::{Destination, Error, Handle, Pauses, Repeat, Route, Waiting};
@@ -44,7 +44,7 @@ impl Answerer {
     /// Returns the address for clients of the other host. Empty if this host has answered, or if several have.
     #[must_use]
     pub fn address(&self, service: &Service) -> String {
-        let host = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let host = self.0.lock().take();
         host.map(|host| service.address_of(&host)).unwrap_or_default()
     }
 }
@@ -131,7 +131,7 @@ impl<'a> Call<'a> {
 
     pub(crate) fn note(self, host: Option<HostId>) {
         if let Some(answerer) = self.answerer {
-            *answerer.0.lock().unwrap_or_else(PoisonError::into_inner) = host;
+            *answerer.0.lock() = host;
         }
     }
 }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use z4_access::{Realm, Verb};
 use z4_env::LogLimiter;
 
@@ -58,7 +58,7 @@ impl Denials {
         }
     }
 
-    pub(crate) fn counts(&self) -> std::sync::MutexGuard<'_, DenialCounts> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn counts(&self) -> parking_lot::MutexGuard<'_, DenialCounts> {
+        self.counts.lock()
     }
 }

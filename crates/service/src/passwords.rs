@@ -4,9 +4,10 @@
 //! that was right is remembered, and never has to wait again.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until, timeout};
 use z4_host::{Error, RETRY_AFTER};
@@ -45,7 +46,7 @@ impl Passwords {
             }));
         };
         let key = digest_of(&[&stored.salt, password.as_bytes()].concat());
-        let remembered = || lock(&self.remembered).get(&key).cloned();
+        let remembered = || self.remembered.lock().get(&key).cloned();
         if let Some(token) = remembered() {
             return Ok(Some(token));
         }
@@ -61,7 +62,7 @@ impl Passwords {
         self.hash(move || {
             let token = token_of_password(&password, &stored.salt, stored.iterations);
             (stored.token.sha256 == digest_of(token.as_bytes())).then(|| {
-                let mut remembered = lock(&remembered);
+                let mut remembered = remembered.lock();
                 if remembered.len() >= REMEMBERED_MAX {
                     remembered.clear();
                 }
@@ -81,8 +82,4 @@ impl Passwords {
         let hashed = tokio::task::spawn_blocking(move || (hash(), turn)).await;
         hashed.map(|hashed| hashed.0).map_err(|error| defect(&error.to_string()))
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

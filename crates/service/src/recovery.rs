@@ -13,7 +13,6 @@ mod rescue;
 mod restore;
 mod settle;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -42,7 +41,7 @@ pub struct Recovery<'a>(Call<'a>);
 
 /// Begins the scrub with this id unless it is known, and returns whether it has ended.
 static SCRUB: Step<u64, bool> = Step::new("recovery.scrub", |here, id| {
-    let mut scrubs = lock(&here.service.0.jobs.scrubs);
+    let mut scrubs = here.service.0.jobs.scrubs.lock();
     let known = scrubs.iter().find(|scrub| scrub.0 == id).map(|scrub| scrub.1.clone());
     let mut ended = known.unwrap_or_else(|| {
         let (handle, (end, ended)) = (here.service.handle().clone(), watch::channel(false));
@@ -131,10 +130,6 @@ fn refusal(text: impl Into<String>) -> Failure {
 
 fn too_slow(what: &str) -> Failure {
     Failure::new(Kind::Unavailable, reason::NO_LEADER, format!("{what}; give the same command again"))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 async fn blocking<T: Send + 'static>(

@@ -11,9 +11,10 @@
 //! - Rights. An answer is the same for everybody who may ask the question, and callers check that first.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout_at};
 use z4_host::Error;
 use z4_types::{Failure, QueueName};
@@ -77,7 +78,7 @@ impl<Q: Ord, A: Clone> Reuse<Q, A> {
     }
 
     fn slots(&self) -> MutexGuard<'_, BTreeMap<(QueueName, Q), Slot<A>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

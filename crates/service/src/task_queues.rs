@@ -5,8 +5,8 @@
 //! with the number and a lower counter is in that queue, or is gone. Deliveries give us such facts for free, so acks need no lookup.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use z4_task_shard::Delivery;
 use z4_types::{QueueName, TaskId};
 
@@ -29,20 +29,16 @@ impl TaskQueues {
 
     /// Returns the queue of `id` and the first counter about which nothing is known, if that is above the counter of `id`.
     pub(crate) fn fact(&self, id: TaskId) -> Option<(QueueName, u64)> {
-        self.lock().get(&id.queue()).filter(|fact| id.counter() < fact.1).cloned()
+        self.0.lock().get(&id.queue()).filter(|fact| id.counter() < fact.1).cloned()
     }
 
     pub(crate) fn learn(&self, number: u32, queue: &QueueName, next: u64) {
-        let mut facts = self.lock();
+        let mut facts = self.0.lock();
         if facts.len() >= FACTS_MAX {
             facts.clear();
         }
         if facts.get(&number).is_none_or(|known| known.1 < next) {
             facts.insert(number, (queue.clone(), next));
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Facts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

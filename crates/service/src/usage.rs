@@ -3,10 +3,11 @@
 //! The rate of pushes is a token bucket that holds one second. A batch may overdraw it, and the next one then waits until the debt is paid.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use z4_access::Quota;
@@ -107,7 +108,7 @@ impl Pushes {
 
 impl Usage {
     pub(crate) fn pushes(&self) -> MutexGuard<'_, Pushes> {
-        self.pushes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pushes.lock()
     }
 }
 

@@ -16,12 +16,13 @@
 //! - Answers that wait for a slow connection take at most [`UNSENT_BYTES`]. Further long ones are lost.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
+use parking_lot::Mutex;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, WeakUnboundedSender, unbounded_channel};
@@ -115,7 +116,7 @@ impl Calls {
         host: &HostId,
         address: &str,
     ) -> UnboundedSender<Outgoing> {
-        let mut open = lock(&self.open);
+        let mut open = self.open.lock();
         if open.get(host).is_none_or(|(known, queue)| known != address || queue.is_closed()) {
             let (queue, calls) = unbounded_channel();
             runtime.spawn(connect(config.clone(), host.clone(), address.to_owned(), calls));
@@ -126,7 +127,7 @@ impl Calls {
 
     /// Closes the connections to all hosts for which `keep` returns false.
     pub(crate) fn retain(&self, keep: impl Fn(&HostId) -> bool) {
-        lock(&self.open).retain(|host, _| keep(host));
+        self.open.lock().retain(|host, _| keep(host));
     }
 }
 
@@ -161,18 +162,18 @@ async fn send_calls(
     let waiting = Mutex::new(BTreeMap::<u64, Reply>::new());
     let writing = write(&mut *stream.writer, calls, config.timing.calls_silence, |outgoing| match outgoing {
         Outgoing::Call(number, question, reply) if !reply.is_closed() => {
-            lock(&waiting).insert(number, reply);
+            waiting.lock().insert(number, reply);
             Some(question)
         }
         Outgoing::Call(..) => None,
-        Outgoing::Cancel(number) => lock(&waiting).remove(&number).map(|_| message(number, CANCEL, &[])),
+        Outgoing::Cancel(number) => waiting.lock().remove(&number).map(|_| message(number, CANCEL, &[])),
     });
     let mut frames = FrameReader::new(&mut *stream.reader, config.timing.calls_silence, None);
     let reading = async {
         loop {
             let (number, status, body) = read(&mut frames).await?;
             // The answer can cross a cancellation.
-            let Some(reply) = lock(&waiting).remove(&number) else { continue };
+            let Some(reply) = waiting.lock().remove(&number) else { continue };
             drop(reply.send(match status {
                 OK => Ok(body),
                 BUSY => Err(Error::Refused(Refusal::new(Reason::Busy, "too many calls; try again later"))),
@@ -271,8 +272,4 @@ async fn read(frames: &mut FrameReader<'_>) -> Result<(u64, u8, Bytes), Error> {
 
 fn message(number: u64, status: u8, body: &[u8]) -> Bytes {
     [&number.to_le_bytes()[..], &[status], body].concat().into()
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,8 +1,9 @@
 //! Settings of a transport: its identity, time limits and sizes.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use z4_env::{Clock, RealClock};
 use z4_net::Tls;
 use z4_types::ClusterId;
@@ -158,14 +159,14 @@ impl Config {
     /// Sets the cluster id of a host that started without one, for all clones of this configuration. Has no effect on a
     /// host that started as a member.
     pub fn set_cluster(&self, cluster: ClusterId) {
-        *self.cluster.lock().unwrap_or_else(PoisonError::into_inner) = Some(cluster);
+        *self.cluster.lock() = Some(cluster);
     }
 
     /// Returns the current identity of this host.
     pub(crate) fn own(&self) -> Identity {
         let mut own = self.identity.clone();
         if own.cluster == ClusterId(0)
-            && let Some(cluster) = &*self.cluster.lock().unwrap_or_else(PoisonError::into_inner)
+            && let Some(cluster) = &*self.cluster.lock()
         {
             own.cluster = *cluster;
         }

@@ -7,11 +7,12 @@
 //! The memory limit belongs to the host and lane, not to the connection. So a host cannot get more by reconnecting.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::AsyncWrite;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{interval, timeout};
@@ -86,7 +87,7 @@ struct Entered {
 
 impl Inbound {
     fn slots(&self) -> MutexGuard<'_, Slots> {
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+        self.slots.lock()
     }
 
     fn enter(&self, config: &Config, identity: Identity, lane: Lane) -> Result<Entered, Refusal> {
@@ -167,7 +168,7 @@ impl Slot {
     }
 
     fn current(&self) -> MutexGuard<'_, Option<Current>> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current.lock()
     }
 
     fn status(&self) -> IncomingStatus {

@@ -1,9 +1,10 @@
 //! Counters and states of all connections, for metrics and diagnosis.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use z4_env::Clock;
 use z4_types::HostId;
 
@@ -163,7 +164,7 @@ pub(crate) struct LinkState {
 
 impl Link {
     fn change<T>(&self, change: impl FnOnce(&mut LinkState) -> T) -> T {
-        change(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        change(&mut self.0.lock())
     }
 
     pub(crate) fn up(&self) {

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use z4_env::{Frame, Net};
@@ -109,11 +110,11 @@ impl Transport {
         let own = &self.shared.config.identity.host;
         let wanted = || addresses.iter().filter(|(host, _)| *host != own);
         let removed: Vec<HostId> = {
-            let mut peers = self.peers.0.write().unwrap_or_else(PoisonError::into_inner);
+            let mut peers = self.peers.0.write();
             let removed: Vec<HostId> =
                 peers.keys().filter(|host| !addresses.contains_key(*host)).cloned().collect();
             removed.iter().filter_map(|host| peers.remove(host)).for_each(|peer| peer.close());
-            let alive = self.alive.lock().unwrap_or_else(PoisonError::into_inner);
+            let alive = self.alive.lock();
             let Some(alive) = &*alive else { return };
             for (host, address) in wanted() {
                 match peers.get(host) {
@@ -197,7 +198,7 @@ impl Transport {
     #[must_use]
     pub fn status(&self) -> Status {
         let mut status = Status { listening: self.shared.listening.status(), ..Status::default() };
-        for (host, peer) in &*self.peers.0.read().unwrap_or_else(PoisonError::into_inner) {
+        for (host, peer) in &*self.peers.0.read() {
             let of = status.peers.entry(host.clone()).or_default();
             of.address = peer.control.borrow().address.clone();
             (of.urgent, of.bulk) = (peer.urgent.status(), peer.bulk.status());
@@ -223,11 +224,11 @@ impl Transport {
     }
 
     fn stop(&self) {
-        self.alive.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.alive.lock().take();
         self.stop.send_replace(true);
         self.calls.retain(|_| false);
         self.shared.inbound.close();
-        let peers = std::mem::take(&mut *self.peers.0.write().unwrap_or_else(PoisonError::into_inner));
+        let peers = std::mem::take(&mut *self.peers.0.write());
         peers.into_values().for_each(|peer| peer.close());
     }
 }
@@ -273,7 +274,7 @@ impl Outgoing {
 
 impl Peers {
     fn send(&self, to: &HostId, frame: Frame) -> bool {
-        let peers = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let peers = self.0.read();
         let Some(peer) = peers.get(to) else { return false };
         let lane = if frame.urgent { &peer.urgent } else { &peer.bulk };
         lane.queue.push(Bytes::from(frame.body))

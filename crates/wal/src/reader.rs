@@ -5,9 +5,10 @@
 //! then tells a recycled entry from a damaged one.
 
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{RwLock, RwLockReadGuard};
 use z4_env::File;
 use z4_types::{Entry, Index, ShardId, Term};
 
@@ -76,8 +77,7 @@ impl Reader {
     }
 
     pub(crate) fn lock(&self) -> RwLockReadGuard<'_, Log> {
-        // If another thread panicked, the index is at worst incomplete, and the checksums would notice.
-        self.log.read().unwrap_or_else(PoisonError::into_inner)
+        self.log.read()
     }
 
     fn plan(&self, shard: ShardId, from: Index, to: Index, max_bytes: usize) -> Result<Vec<Run>, Error> {

@@ -13,7 +13,6 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::PoisonError;
 
 use z4_env::{Disk, OpenMode};
 use z4_types::{Entry, HardState, Index, ShardId, Term};
@@ -182,7 +181,7 @@ impl Reader {
             let missing = matches!(self.disk.exists(&file), Ok(false)).then_some((0, "the file is missing"));
             let Some((offset, why)) = missing.or_else(|| first_damage(&bytes, sequence)) else { continue };
             // A segment that is being recycled has lost its name, but is still listed.
-            let mut log = self.log.write().unwrap_or_else(PoisonError::into_inner);
+            let mut log = self.log.write();
             if log.recycling < sequence && log.damaged < sequence {
                 log.damaged = sequence;
                 return Some(Error::Corrupt { file, offset: offset as u64, why: why.into() });

@@ -11,8 +11,9 @@
 use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use z4_env::{Disk, OpenMode};
 
 /// How many bytes of zeros are written at once when a spare file is created. After each such write there is a
@@ -52,7 +53,7 @@ impl Spares {
     }
 
     pub(crate) fn take(&self) -> Option<u64> {
-        let mut pool = self.lock();
+        let mut pool = self.pool.lock();
         let name = pool.ready.pop_front();
         pool.unused = pool.unused.min(pool.ready.len());
         name
@@ -60,7 +61,7 @@ impl Spares {
 
     /// Takes the files beyond the target that nobody has needed since the last call.
     pub(crate) fn take_unneeded(&self) -> Vec<u64> {
-        let mut pool = self.lock();
+        let mut pool = self.pool.lock();
         let count = pool.unused.saturating_sub(self.target);
         let names = pool.ready.drain(..count).collect();
         pool.unused = pool.ready.len();
@@ -68,17 +69,17 @@ impl Spares {
     }
 
     pub(crate) fn put(&self, name: u64) {
-        self.lock().ready.push_back(name);
+        self.pool.lock().ready.push_back(name);
     }
 
     pub(crate) fn new_name(&self) -> u64 {
-        let mut pool = self.lock();
+        let mut pool = self.pool.lock();
         pool.next += 1;
         pool.next - 1
     }
 
     pub(crate) fn ready(&self) -> usize {
-        self.lock().ready.len()
+        self.pool.lock().ready.len()
     }
 
     pub(crate) fn wanted(&self) -> bool {
@@ -89,10 +90,6 @@ impl Spares {
     /// need them again soon.
     pub(crate) fn has_room(&self) -> bool {
         self.ready() < self.target * KEPT_PER_TARGET
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Pool> {
-        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

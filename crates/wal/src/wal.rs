@@ -17,8 +17,9 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use z4_env::{Disk, File, OpenMode};
 use z4_types::{Entry, HardState, Index, ShardId};
 
@@ -301,8 +302,7 @@ impl Wal {
             encoder.forget(*shard);
         }
         // Copied records go first, so that new ones override them.
-        let (log, mut earlier) =
-            (self.log.read().unwrap_or_else(PoisonError::into_inner), BTreeMap::<_, Vec<&[Entry]>>::new());
+        let (log, mut earlier) = (self.log.read(), BTreeMap::<_, Vec<&[Entry]>>::new());
         for record in self.to_copy.iter().chain(&batch.records) {
             let Record { shard, hard_state, truncate, entries } = record;
             let term_before = entries.first().and_then(|first| {
@@ -441,7 +441,7 @@ impl Wal {
     /// Adds the records that were just written to the index.
     fn add_record(&mut self) {
         let Active { sequence, end, allocated, .. } = self.active;
-        let mut log = self.log.write().unwrap_or_else(PoisonError::into_inner);
+        let mut log = self.log.write();
         let mut at = 0;
         while at < self.buffer.len() {
             let view = View::parse(&self.buffer, at, sequence, false).expect("it was encoded a moment ago");
@@ -458,7 +458,7 @@ impl Wal {
 
     /// Writes the mark, without the shards whose entries are all in the base.
     pub(crate) fn mark_released(&mut self) {
-        let log = self.log.read().unwrap_or_else(PoisonError::into_inner);
+        let log = self.log.read();
         self.mark.keep(log.shards.iter().filter_map(|(shard, index)| index.unreleased().and(Some(*shard))));
         self.mark.write(self.mark_file.as_ref());
     }
@@ -481,11 +481,11 @@ impl Wal {
     }
 
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Log> {
-        self.log.read().unwrap_or_else(PoisonError::into_inner)
+        self.log.read()
     }
 
     pub(crate) fn write_log(&self) -> RwLockWriteGuard<'_, Log> {
-        self.log.write().unwrap_or_else(PoisonError::into_inner)
+        self.log.write()
     }
 
     fn active_path(&self) -> PathBuf {
@@ -551,6 +551,6 @@ fn create_segment(
     disk.rename(&from, &to).map_err(|e| give_back("rename", e))?;
     disk.sync_dir(dir).map_err(fatal("sync", dir))?;
     let segment = Segment { file: file.clone(), bytes: allocated, end: 0 };
-    log.write().unwrap_or_else(PoisonError::into_inner).segments.insert(sequence, segment);
+    log.write().segments.insert(sequence, segment);
     Ok(Active { sequence, file, end: SEGMENT_HEADER as u64, allocated })
 }

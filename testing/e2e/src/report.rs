@@ -68,7 +68,7 @@ pub(super) async fn run(programs: &Path, minutes: u64, skips_fsync: bool) -> Res
     test.stop_pushing();
     let serves = test.servers.check().is_ok() && client.create(PROBE, NewTask::new("last")).await.is_ok();
     let report = if serves { test.finish(TIMEOUT, |_| {}).await? } else { test.give_up() };
-    let history = history.lock().expect("nobody panics").clone();
+    let history = history.lock().clone();
     let wrong = Vec::from_iter(history.iter().flat_map(|calls| keys::violations(calls)));
     let mut rows = table(&report, &history.concat(), wrong.len(), tally, began.elapsed());
     rows.insert(0, ("faults from which the cluster has not recovered".into(), healed.is_err().into()));

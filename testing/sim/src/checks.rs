@@ -27,8 +27,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use z4_host::HostMachine;
 use z4_multiraft::{DigestWatch, Driver, ReplicaStatus};
 use z4_task_shard::RowsRef;
@@ -89,7 +90,7 @@ struct Seen {
 
 impl Digests {
     fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+        self.seen.lock()
     }
 
     /// Returns a function that the host's driver calls after each applied entry. It compares the digest with the one

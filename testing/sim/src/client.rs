@@ -6,10 +6,11 @@
 //! over.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use z4_env::{Clock, Rng, SeededRng};
 use z4_host::{Error, Reply, read_view};
 use z4_store::View;
@@ -79,13 +80,13 @@ impl Message {
 
 impl Messages {
     fn put(&self, message: Message) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(message);
+        self.0.lock().push(message);
     }
 
     /// Returns everything that has arrived since the last call.
     #[must_use]
     pub fn take(&self) -> Vec<Message> {
-        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.0.lock())
     }
 
     fn reply<T: Send + 'static>(

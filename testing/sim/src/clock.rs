@@ -3,8 +3,9 @@
 //! Monotonic time is the sum of all [`SimClock::step`]s. Wall time starts at a fixed date and advances by the same
 //! steps, but can run faster or slower and can jump. In a simulation of several hosts, each has its own clock.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use z4_env::{Clock, MemoryDisk};
 use z4_types::Millis;
 
@@ -32,7 +33,7 @@ impl SimClock {
     }
 
     fn face(&self) -> MutexGuard<'_, Face> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Lets `ns` nanoseconds pass.

@@ -13,9 +13,9 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::{Command, ExitCode};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use clap::{Parser, Subcommand};
+use parking_lot::Mutex;
 use z4_env::{Clock, RealClock};
 use z4_sim::checks::Violation;
 use z4_sim::cluster;
@@ -169,15 +169,12 @@ fn run_all<S: Seeded>(
                     if enough(&outcome) {
                         done.store(true, Ordering::Relaxed);
                     }
-                    outcomes
-                        .lock()
-                        .unwrap_or_else(PoisonError::into_inner)
-                        .insert(at, (seed, outcome, again));
+                    outcomes.lock().insert(at, (seed, outcome, again));
                 }
             });
         }
     });
-    outcomes.into_inner().unwrap_or_else(PoisonError::into_inner)
+    outcomes.into_inner()
 }
 
 fn run<S: Seeded>(old: &str, seeds: u64, start: u64, jobs: usize, quiet: bool) -> bool {

@@ -5,8 +5,9 @@
 //! one direction only.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use z4_env::{Clock, Frame, Net, Rng, SeededRng};
 use z4_types::HostId;
 
@@ -122,7 +123,7 @@ impl SimNet {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Returns the connection of host `from`.

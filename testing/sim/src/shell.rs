@@ -20,7 +20,7 @@ mod views;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 use z4_env::{Clock, DirLock, Disk, MemoryDisk, Net};
@@ -161,7 +161,7 @@ impl Shell {
         latest: Millis,
     ) -> Self {
         let Boot { driver, wal, registry: published, replayed, locks, records, opener, .. } = boot;
-        let registry = Arc::clone(&published.read().unwrap_or_else(PoisonError::into_inner));
+        let registry = Arc::clone(&published.read());
         Self {
             driver,
             registry,
@@ -214,7 +214,7 @@ impl Shell {
     /// Returns the newest registry that the host knows.
     #[must_use]
     pub fn registry(&self) -> Arc<Registry> {
-        Arc::clone(&self.published.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.published.read())
     }
 
     /// Creates replicas on this host and starts them.

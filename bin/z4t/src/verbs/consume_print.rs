@@ -10,10 +10,11 @@
 //! - If a reader is busy for more than a moment, several lines wait in its pipe. If it goes away then, their tasks were
 //!   acknowledged all the same. `--count` never takes more tasks than it says, whatever the reader does.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -66,7 +67,7 @@ impl Printer {
     /// Waits until the output has failed.
     pub(super) async fn broken(&self) -> Failure {
         self.failed.notified().await;
-        self.failure.lock().unwrap_or_else(PoisonError::into_inner).take().unwrap_or(Failure::Closed)
+        self.failure.lock().take().unwrap_or(Failure::Closed)
     }
 
     pub(super) async fn print(self: Arc<Self>, task: Task) -> Result<(), HandlerError> {
@@ -100,7 +101,7 @@ impl Printer {
             }
             Ok(false) => {}
             Err(failure) => {
-                *self.failure.lock().unwrap_or_else(PoisonError::into_inner) = Some(failure);
+                *self.failure.lock() = Some(failure);
                 self.failed.notify_one();
                 // We keep our place until the consumer drains, so that no other task begins.
                 drop(timeout(LINE_GRACE, attempt.stopped()).await);

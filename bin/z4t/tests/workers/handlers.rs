@@ -1,7 +1,8 @@
 //! The consumer of the Rust client, with handlers that behave well and badly.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use z4_client::{HandlerError, QueuePatch, Stop, Task};
 
@@ -168,7 +169,7 @@ async fn queues_are_served_by_their_order_and_weights() {
     let noted = Arc::clone(&begun);
     let builder = cluster.client.consumer("a").weight(3).and("b").then("last").concurrency(8).total(400);
     let consumer = builder.run(move |task: Task| {
-        noted.lock().expect("no panic").push(task.queue);
+        noted.lock().push(task.queue);
         async {
             // This stands for work, so that the queues compete for places.
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -176,7 +177,7 @@ async fn queues_are_served_by_their_order_and_weights() {
         }
     });
     assert_eq!(consumer.expect("a consumer").wait().await.expect("it ends").acked, 400);
-    let begun = begun.lock().expect("no panic");
+    let begun = begun.lock();
     let [a, b, last] = ["a", "b", "last"].map(|queue| begun.iter().filter(|name| ***name == *queue).count());
     // A server that is slow looks empty for a moment. The exact shares are tested in `z4-worker`.
     assert!(a > b && a > last && b > 0, "{a}, {b}, {last}");

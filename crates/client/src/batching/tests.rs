@@ -99,14 +99,14 @@ async fn a_create_is_sent_alone_if_no_other_is_under_way_for_its_queue() {
     call.answer(done(2));
     assert!(other.await.expect("no panic").is_ok() && first.await.expect("no panic").is_ok());
     let (_, channel) = client.endpoints().to(crate::endpoints::RouteKey::Nothing);
-    assert!(lock(&channel.together.lanes).is_empty());
+    assert!(channel.together.lanes.lock().is_empty());
 }
 
 #[tokio::test]
 async fn a_batch_with_enough_tasks_waits_for_two_requests_but_not_for_one() {
     let (mut fake, client, _first) = busy().await;
     let (_, channel) = client.endpoints().to(crate::endpoints::RouteKey::Nothing);
-    let is_held = || lock(&channel.together.lanes)["q"].hold.is_some();
+    let is_held = || channel.together.lanes.lock()["q"].hold.is_some();
     let begin_many = |count| (0..count).map(|_| begin(&client, "q", "a")).collect::<Vec<_>>();
     let _few = begin_many(TASKS_ENOUGH - 1);
     assert!(is_held());

@@ -1,8 +1,9 @@
 //! The connection between a running handler and its consumer: the signal to stop, and reports of progress.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 use z4_types::limits::PROGRESS_BYTES_MAX;
 use z4_worker::{Lease, Stop};
@@ -43,12 +44,6 @@ struct State {
     progress: Option<String>,
 }
 
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl Attempt {
     pub(super) fn new(lease: Lease, reports: mpsc::UnboundedSender<Lease>) -> Self {
         Self(Some(Arc::new(Shared { lease, state: Mutex::default(), told: Notify::new(), reports })))
@@ -57,7 +52,7 @@ impl Attempt {
     /// Returns why the handler should stop, or `None` if it should go on. This is cheap enough for a loop.
     #[must_use]
     pub fn stop_reason(&self) -> Option<Stop> {
-        self.0.as_ref()?.lock().stop
+        self.0.as_ref()?.state.lock().stop
     }
 
     /// Waits until the handler should stop, for any reason. It is cancel safe.
@@ -76,7 +71,7 @@ impl Attempt {
     pub fn progress(&self, text: impl fmt::Display) {
         let Some(shared) = &self.0 else { return };
         let text = z4_types::cut(&text.to_string(), PROGRESS_BYTES_MAX).to_owned();
-        if shared.lock().progress.replace(text).is_none() {
+        if shared.state.lock().progress.replace(text).is_none() {
             // If the consumer has ended, the lease is gone as well.
             let _ = shared.reports.send(shared.lease);
         }
@@ -84,13 +79,13 @@ impl Attempt {
 
     pub(super) fn tell(&self, stop: Stop) {
         if let Some(shared) = &self.0 {
-            shared.lock().stop = Some(stop);
+            shared.state.lock().stop = Some(stop);
             shared.told.notify_waiters();
         }
     }
 
     pub(super) fn take_progress(&self) -> Option<String> {
-        self.0.as_ref()?.lock().progress.take()
+        self.0.as_ref()?.state.lock().progress.take()
     }
 
     async fn wait(&self, counts: impl Fn(Stop) -> bool) -> Stop {

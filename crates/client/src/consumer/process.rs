@@ -1,10 +1,11 @@
 //! A consumer's pool as a member of this process. All consumers of a program share one [`Process`], because one crash
 //! ends them all.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use z4_types::Millis;
@@ -35,7 +36,7 @@ impl Shared {
     }
 
     fn with<R>(&self, change: impl FnOnce(&mut Process) -> R) -> R {
-        let mut process = self.process.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut process = self.process.lock();
         let result = change(&mut process);
         if process.take_changed() {
             self.changed.send_replace(());

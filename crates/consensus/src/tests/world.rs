@@ -4,9 +4,10 @@
 //! cut the log. The scenario decides when each of these happens.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use z4_types::{Entry, EntryKind, HardState, Index, ShardId, Term};
 
 use super::checks::Checks;
@@ -45,14 +46,14 @@ struct Log(Arc<Mutex<Vec<Entry>>>);
 
 impl ReadBack for Log {
     fn entries(&self, _: ShardId, from: Index, to: Index, _: usize) -> Option<Vec<Entry>> {
-        let log = self.0.lock().expect("not poisoned");
+        let log = self.0.lock();
         let found: Vec<Entry> =
             log.iter().filter(|e| e.index >= from && e.index < to).take(2).cloned().collect();
         found.first().is_some_and(|e| e.index == from).then_some(found)
     }
 
     fn term(&self, _: ShardId, index: Index) -> Option<Term> {
-        self.0.lock().expect("not poisoned").iter().find(|e| e.index == index).map(|e| e.term)
+        self.0.lock().iter().find(|e| e.index == index).map(|e| e.term)
     }
 }
 
@@ -66,7 +67,7 @@ impl Disk {
     }
 
     pub(super) fn has(&self, index: Index, term: u64) -> bool {
-        let log = self.log.lock().expect("not poisoned");
+        let log = self.log.lock();
         self.base.mark.index >= index || log.iter().any(|e| e.index == index && e.term.0 == term)
     }
 
@@ -80,7 +81,7 @@ impl Disk {
 
     /// Writes the entries and the hard state to the log.
     fn append(&mut self, write: &Write) {
-        let mut log = self.log.lock().expect("not poisoned");
+        let mut log = self.log.lock();
         if let Some(from) = self.forget_from.take() {
             log.retain(|e| e.index < from);
         }
@@ -187,7 +188,7 @@ impl World {
     pub(super) fn start(&mut self, id: u64) {
         let disk = self.disks.get_mut(&id).expect("known");
         let mark = disk.base.mark.clone();
-        let found = disk.log.lock().expect("not poisoned").clone();
+        let found = disk.log.lock().clone();
         let fit = Fit::new((mark.index, mark.term), found);
         disk.forget_from = fit.forget_from.or(disk.forget_from);
         let config = Config { shard: SHARD, replica: id, election_seed: self.seed };
@@ -344,7 +345,7 @@ impl World {
         if cut {
             let mark = &disk.base.mark;
             live.node.compact(mark.index, mark.term);
-            disk.log.lock().expect("not poisoned").retain(|e| e.index > mark.index);
+            disk.log.lock().retain(|e| e.index > mark.index);
         }
     }
 

@@ -14,8 +14,9 @@
 //! - A stream gets all events that it wants up to the revision that [`Hub::take`] returns, or learns that some are missing.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use z4_kv::{Events, KeyRange, Revision};
 
@@ -82,7 +83,7 @@ pub(crate) struct Subscription {
 impl Hub {
     /// Puts the events of a revision into the inboxes of all streams that watch one of its keys.
     pub(crate) fn distribute(&self, events: Events) {
-        let (revision, mut state) = (events.revision, self.lock());
+        let (revision, mut state) = (events.revision, self.state.lock());
         // After a change of the source, the new one can be behind the old one.
         if revision > state.revision {
             state.distribute(events);
@@ -93,7 +94,7 @@ impl Hub {
 
     /// Skips the events up to this revision if there are no streams, and returns whether it did.
     pub(crate) fn skip_unwatched(&self, revision: Revision) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if !state.inboxes.is_empty() {
             return false;
         }
@@ -104,7 +105,7 @@ impl Hub {
 
     /// Forgets the current revision if there are no streams, and returns whether it did. Then no events need to be read.
     pub(crate) fn rest(&self) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.inboxes.is_empty() {
             state.revision = Revision(0);
             self.reached.send_replace(Revision(0));
@@ -119,7 +120,7 @@ impl Hub {
 
     /// Tells all streams that events up to this revision are missing, so that they have to read the history.
     pub(crate) fn miss(&self, revision: Revision) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.revision = state.revision.max(revision);
         state.inboxes.values_mut().for_each(Inbox::miss);
         let revision = state.revision;
@@ -145,7 +146,7 @@ impl Hub {
 
     /// Adds a watch stream, which watches nothing yet.
     pub(crate) fn subscribe(self: &Arc<Self>) -> Subscription {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.next += 1;
         let (stream, inbox) = (state.next, Inbox::default());
         let filled = Arc::clone(&inbox.filled);
@@ -156,13 +157,9 @@ impl Hub {
 
     /// Returns the numbers of streams, of their watchers, and of the streams that have missed events.
     pub(crate) fn counts(&self) -> (u64, u64, u64) {
-        self.lock().inboxes.values().fold((0, 0, 0), |(streams, watchers, behind), inbox| {
+        self.state.lock().inboxes.values().fold((0, 0, 0), |(streams, watchers, behind), inbox| {
             (streams + 1, watchers + inbox.watchers, behind + u64::from(inbox.missed))
         })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -223,13 +220,13 @@ impl Inbox {
 impl Subscription {
     /// Returns the events that have arrived since the last call, and empties the inbox.
     pub(crate) fn take(&self) -> Taken {
-        self.hub.lock().take(self.stream)
+        self.hub.state.lock().take(self.stream)
     }
 
     /// Starts to watch a range. Returns the events that have arrived for the other ranges so far. The events of
     /// the new range come after these.
     pub(crate) fn watch(&mut self, range: KeyRange) -> Taken {
-        let mut state = self.hub.lock();
+        let mut state = self.hub.state.lock();
         state.interest.add(self.stream, &range);
         state.inboxes.entry(self.stream).and_modify(|inbox| inbox.watchers += 1);
         let taken = state.take(self.stream);
@@ -242,9 +239,9 @@ impl Subscription {
     pub(crate) fn unwatch(&mut self, range: &KeyRange) {
         if let Some(at) = self.ranges.iter().position(|known| known == range) {
             self.ranges.swap_remove(at);
-            self.hub.lock().inboxes.entry(self.stream).and_modify(|inbox| inbox.watchers -= 1);
+            self.hub.state.lock().inboxes.entry(self.stream).and_modify(|inbox| inbox.watchers -= 1);
             if !self.ranges.contains(range) {
-                self.hub.lock().interest.remove(self.stream, range);
+                self.hub.state.lock().interest.remove(self.stream, range);
             }
         }
     }
@@ -257,7 +254,7 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        let mut state = self.hub.lock();
+        let mut state = self.hub.state.lock();
         self.ranges.iter().for_each(|range| state.interest.remove(self.stream, range));
         state.inboxes.remove(&self.stream);
     }
@@ -301,7 +298,7 @@ mod tests {
         hub.distribute(events(6, "a", 1));
         assert_eq!(revisions(&stream.take()), (vec![], false, 6));
         drop(stream);
-        assert!(hub.lock().inboxes.is_empty());
+        assert!(hub.state.lock().inboxes.is_empty());
     }
 
     #[test]

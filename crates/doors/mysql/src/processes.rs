@@ -10,9 +10,10 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use z4_service::{Resource, Verb};
 use z4_sql::{Error, Result, Session};
 
@@ -67,13 +68,13 @@ pub(crate) struct Process {
 impl Processes {
     /// Adds a call over gRPC, whose caller is logged in already.
     pub(crate) fn add(&self, caller: z4_service::Session) -> Result<Process> {
-        let process = self.insert(&mut self.lock(), None, caller.clone());
+        let process = self.insert(&mut self.0.lock(), None, caller.clone());
         process.log_in(caller).map(|()| process)
     }
 
     /// Adds a new connection, and ends that of another stranger if there are too many.
     pub(crate) fn add_stranger(&self, peer: SocketAddr, anonymous: z4_service::Session) -> Process {
-        let mut list = self.lock();
+        let mut list = self.0.lock();
         if list.strangers.values().map(BTreeSet::len).sum::<usize>() >= STRANGERS_MAX {
             let most = list.strangers.values().max_by_key(|ids| (ids.len(), Reverse(ids.first())));
             let oldest = *most.and_then(BTreeSet::first).expect("there are strangers");
@@ -109,7 +110,7 @@ impl Processes {
 
     /// Ends a statement or a connection. Those that `caller` may not see are unknown.
     pub(crate) fn kill(&self, caller: &z4_service::Session, id: u64, query_only: bool) -> Result<()> {
-        let list = self.lock();
+        let list = self.0.lock();
         let entry = u32::try_from(id)
             .ok()
             .and_then(|id| list.entries.get(&id))
@@ -124,17 +125,17 @@ impl Processes {
     }
 
     pub(crate) fn count(&self) -> usize {
-        self.lock().entries.len()
+        self.0.lock().entries.len()
     }
 
     /// Counts the connections that `caller` may see.
     pub(crate) fn count_for(&self, caller: &z4_service::Session) -> usize {
-        self.lock().entries.values().filter(|entry| entry.is_shown_to(caller)).count()
+        self.0.lock().entries.values().filter(|entry| entry.is_shown_to(caller)).count()
     }
 
     /// Adds a row for each connection that `caller` may see.
     pub(crate) fn list(&self, caller: &z4_service::Session, page: &mut Builder<'_>) {
-        for (id, entry) in self.lock().entries.iter().filter(|(_, entry)| entry.is_shown_to(caller)) {
+        for (id, entry) in self.0.lock().entries.iter().filter(|(_, entry)| entry.is_shown_to(caller)) {
             let statement = entry.running.as_ref().map(|(statement, _)| statement.as_str());
             page.row(&[
                 ("ID", id),
@@ -147,10 +148,6 @@ impl Processes {
                 ("INFO", &statement),
             ]);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, List> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -177,12 +174,12 @@ impl Entry {
 
 impl Process {
     pub(crate) fn caller(&self) -> z4_service::Session {
-        self.caller.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.caller.lock().clone()
     }
 
     /// Makes this a connection of `caller`.
     pub(crate) fn log_in(&self, caller: z4_service::Session) -> Result<()> {
-        let mut list = self.all.lock();
+        let mut list = self.all.0.lock();
         if list.entries[&self.id].owner.is_none() {
             if list.logged_in >= CONNECTIONS_MAX {
                 return Err(errno::too_many("close some, or use another host"));
@@ -191,7 +188,7 @@ impl Process {
             list.forget_stranger(self.id);
         }
         list.entries.entry(self.id).and_modify(|entry| entry.owner = Some(caller.name().to_owned()));
-        *self.caller.lock().unwrap_or_else(PoisonError::into_inner) = caller;
+        *self.caller.lock() = caller;
         Ok(())
     }
 
@@ -214,7 +211,7 @@ impl Process {
     }
 
     fn change(&self, change: impl FnOnce(&mut Entry)) {
-        if let Some(entry) = self.all.lock().entries.get_mut(&self.id) {
+        if let Some(entry) = self.all.0.lock().entries.get_mut(&self.id) {
             entry.since = Instant::now();
             change(entry);
         }
@@ -223,7 +220,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        let mut list = self.all.lock();
+        let mut list = self.all.0.lock();
         list.forget_stranger(self.id);
         if let Some(entry) = list.entries.remove(&self.id) {
             list.logged_in -= usize::from(entry.owner.is_some());

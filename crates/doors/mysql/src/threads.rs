@@ -7,9 +7,10 @@
 //! a time slice of some milliseconds while a push waits. So long work also offers its core to others, in [`offer_core`].
 
 use std::cell::Cell;
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 use z4_sql::Result;
 
@@ -50,14 +51,14 @@ impl<S: Default + 'static> Threads<S> {
         work: impl FnOnce(&mut S) -> T + Send + 'static,
     ) -> Result<T> {
         let turn = Arc::clone(&self.turns).acquire_owned().await.map_err(errno::internal)?;
-        let thread = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let thread = self.idle.lock().pop();
         let thread = thread.map_or_else(|| self.start(), Ok)?;
         let (idle, itself) = (Arc::clone(&self.idle), thread.clone());
         let (reply, answer) = oneshot::channel();
         let job = move |state: &mut S| {
             NEXT_OFFER.set(Some(Instant::now() + SLICE_MAX));
             let done = work(state);
-            idle.lock().unwrap_or_else(PoisonError::into_inner).push(itself);
+            idle.lock().push(itself);
             drop(turn);
             drop(reply.send(done));
         };

@@ -5,10 +5,11 @@
 //! threads all wait for each other's pages would get stuck.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
@@ -79,14 +80,14 @@ impl Views {
     }
 
     pub(crate) fn count(&self) -> usize {
-        self.lock().len()
+        self.lent.lock().len()
     }
 
     pub(crate) async fn lend(&self, shard: ShardId, request: OpenRequest) -> Result<Opened, Error> {
         let view = ShardView::take(self.service.handle(), shard, request, Arc::default()).await?;
         let id = self.service.handle().router().local.request_id().0.to_be_bytes().to_vec();
         let opened = Opened { view: id.clone(), ..view.describe() };
-        let mut lent = self.lock();
+        let mut lent = self.lent.lock();
         if lent.len() >= VIEWS_MAX {
             let what = "too many SQL statements are reading from this host; try again later";
             return Err(Failure::new(Kind::Overloaded, reason::OVERLOADED, what).into());
@@ -94,7 +95,7 @@ impl Views {
         let (views, keep) = (self.clone(), Duration::from_millis(request.keep_ms).min(self.keep_max));
         let expiry = tokio::spawn(async move {
             drop(timeout(keep.min(UNREAD_MAX), views.service.stopping()).await);
-            let was_read = views.lock().get(&id).is_some_and(|loan| loan.was_read);
+            let was_read = views.lent.lock().get(&id).is_some_and(|loan| loan.was_read);
             if was_read {
                 drop(timeout(keep.saturating_sub(UNREAD_MAX), views.service.stopping()).await);
             }
@@ -108,7 +109,7 @@ impl Views {
     }
 
     async fn page(&self, request: ReadRequest) -> Result<Page, Failure> {
-        let view = self.lock().get_mut(&request.view).map(|loan| {
+        let view = self.lent.lock().get_mut(&request.view).map(|loan| {
             loan.was_read = true;
             Arc::clone(&loan.view)
         });
@@ -118,16 +119,12 @@ impl Views {
     }
 
     fn take_back(&self, id: &[u8]) {
-        if let Some(Loan { view, expiry, .. }) = self.lock().remove(id) {
+        if let Some(Loan { view, expiry, .. }) = self.lent.lock().remove(id) {
             expiry.abort();
             view.stop.stop(z4_sql::Error::interrupted());
             // The view may be the last owner of a working set, and freeing one takes many milliseconds.
             tokio::task::spawn_blocking(move || drop(view));
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Lent> {
-        self.lent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

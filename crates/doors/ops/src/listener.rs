@@ -14,12 +14,13 @@ use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::extract::connect_info::Connected;
 use axum::serve::IncomingStream;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep};
@@ -56,15 +57,9 @@ struct Registration {
     taken: oneshot::Receiver<()>,
 }
 
-impl OpenConnections {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, oneshot::Sender<()>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.places.lock().remove(&self.number);
+        self.places.0.lock().remove(&self.number);
     }
 }
 
@@ -120,7 +115,7 @@ impl Limited {
     fn place(&mut self, peer: SocketAddr) -> Registration {
         let (number, (sender, taken)) = (self.accepted, oneshot::channel());
         self.accepted += 1;
-        let mut open = self.places.lock();
+        let mut open = self.places.0.lock();
         if open.len() >= self.connections && open.pop_first().is_some() {
             self.closed += 1;
             if self.closed.is_power_of_two() {

@@ -23,9 +23,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
 use z4_net::Remote;
@@ -126,7 +127,7 @@ impl Connections {
     /// Adds a new connection. If there are too many, another one is closed for it; if none can be closed, returns
     /// None. The receiver ends when the new connection itself has to be closed.
     pub(crate) fn enter(&self) -> Option<(Link, oneshot::Receiver<()>)> {
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         if table.open.len() >= self.max {
             let id = table.idle().or_else(|| table.lasting(self.now(), self.max / 4 * 3))?;
             self.close(&mut table, id);
@@ -177,10 +178,6 @@ impl Connections {
     /// Returns the milliseconds since the port was opened, at least 1.
     fn now(&self) -> u64 {
         u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX).max(1)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -246,7 +243,7 @@ impl Link {
 
     /// Counts the connection against the quota of a user, unless that was done before.
     pub(crate) fn count_for(&self, session: &Session) -> Result<(), Failure> {
-        session.count_connection(&mut self.0.counted.lock().unwrap_or_else(PoisonError::into_inner))
+        session.count_connection(&mut self.0.counted.lock())
     }
 
     /// Takes a place for a call without a login.
@@ -270,7 +267,7 @@ impl Link {
     /// be closed.
     pub(crate) fn answer(&self, bytes: usize) -> Result<Unread, Failure> {
         let connections = &self.0.connections;
-        let mut table = connections.lock();
+        let mut table = connections.table.lock();
         if connections.is_full_for(&mut table, bytes) {
             let what = "this host has no memory left for answers, because clients are slow to read them; read the answers \
                         to your other calls, then try again";
@@ -283,7 +280,7 @@ impl Link {
     /// Counts `bytes` of a stream's answers. They cannot be refused, because the work that they report is already done.
     #[must_use]
     pub fn stream(&self, bytes: usize) -> Unread {
-        self.count(&mut self.0.connections.lock(), bytes)
+        self.count(&mut self.0.connections.table.lock(), bytes)
     }
 
     /// Waits until there is memory for more answers.
@@ -298,7 +295,7 @@ impl Link {
         let connections = &self.0.connections;
         // This is checked without the lock first, because there usually is room.
         connections.unread.load(Relaxed) >= UNREAD_BYTES_MAX
-            && connections.is_full_for(&mut connections.lock(), 1)
+            && connections.is_full_for(&mut connections.table.lock(), 1)
     }
 
     fn count(&self, table: &mut Table, bytes: usize) -> Unread {
@@ -317,7 +314,7 @@ impl Link {
     /// Removes the connection from the table.
     pub(crate) fn closed(&self) {
         let connections = &self.0.connections;
-        connections.close(&mut connections.lock(), self.0.id);
+        connections.close(&mut connections.table.lock(), self.0.id);
     }
 }
 
@@ -344,7 +341,7 @@ impl Drop for Unread {
             return;
         }
         let linked = &self.link.0;
-        let mut table = linked.connections.lock();
+        let mut table = linked.connections.table.lock();
         if let Some(open) = table.open.get_mut(&linked.id) {
             open.unread -= self.bytes;
             open.moved = Instant::now();

@@ -2,11 +2,12 @@
 //! instead of tonic.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use http_body::Frame;
+use parking_lot::Mutex;
 use tonic::Status;
 
 use crate::meter::Meter;
@@ -22,11 +23,7 @@ impl Handed {
 
     /// Takes the body. Returns None if it was taken before.
     pub(crate) fn take(&self) -> Option<Meter> {
-        self.lock().take()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Meter>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().take()
     }
 }
 
@@ -35,7 +32,7 @@ impl http_body::Body for Handed {
     type Error = Status;
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let mut body = self.lock();
+        let mut body = self.0.lock();
         let Some(meter) = body.as_mut() else { return Poll::Ready(None) };
         // tonic asks for more when it has decoded the previous message. So the memory of that one is free again.
         while meter.next_share().is_some() {}

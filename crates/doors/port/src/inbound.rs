@@ -15,12 +15,13 @@
 use std::collections::VecDeque;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Bytes, BytesMut};
 use h2::{FlowControl, Reason, RecvStream};
 use http_body::Frame;
+use parking_lot::Mutex;
 use tonic::Status;
 
 /// Shorter frames are copied together if they have to wait.
@@ -69,7 +70,7 @@ impl http_body::Body for Inbound {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let mut arrived = lock(&self.arrived);
+        let mut arrived = self.arrived.lock();
         let Some(data) = arrived.pop() else {
             if arrived.has_ended {
                 return Poll::Ready(arrived.error.take().map(Err));
@@ -86,7 +87,7 @@ impl http_body::Body for Inbound {
 
 impl Drop for Inbound {
     fn drop(&mut self) {
-        let mut arrived = lock(&self.arrived);
+        let mut arrived = self.arrived.lock();
         let unread: usize = std::iter::from_fn(|| arrived.pop()).map(|data| data.len()).sum();
         arrived.has_ended = true;
         arrived.filler.take().into_iter().for_each(Waker::wake);
@@ -103,7 +104,7 @@ impl Future for Filling {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let Self { frames, arrived } = self.get_mut();
-        let mut arrived = lock(arrived);
+        let mut arrived = arrived.lock();
         arrived.filler = Some(cx.waker().clone());
         while !arrived.has_ended {
             match ready!(frames.poll_data(cx)) {
@@ -122,7 +123,7 @@ impl Future for Filling {
 
 impl Drop for Filling {
     fn drop(&mut self) {
-        let mut arrived = lock(&self.arrived);
+        let mut arrived = self.arrived.lock();
         if !arrived.has_ended {
             arrived.end(Some(Status::unknown("the connection was closed")));
             arrived.reader.take().into_iter().for_each(Waker::wake);
@@ -149,8 +150,4 @@ impl Arrived {
     fn end(&mut self, error: Option<Status>) {
         (self.has_ended, self.error) = (true, error);
     }
-}
-
-fn lock(arrived: &Mutex<Arrived>) -> MutexGuard<'_, Arrived> {
-    arrived.lock().unwrap_or_else(PoisonError::into_inner)
 }

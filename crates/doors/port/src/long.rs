@@ -5,12 +5,13 @@
 //! count as unread like the messages of a stream (`answer.rs`).
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures_util::stream::{BoxStream, Stream, StreamExt as _};
 use http_body::Frame;
+use parking_lot::Mutex;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::HeaderMap;
@@ -31,7 +32,7 @@ impl LongAnswer {
     }
 
     pub(crate) fn into_body(self) -> Body {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take().map_or_else(Body::empty, Body::new)
+        self.0.lock().take().map_or_else(Body::empty, Body::new)
     }
 }
 

@@ -22,12 +22,13 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use http_body::{Body as _, Frame, SizeHint};
+use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep, sleep_until};
 use tonic::Status;
 use tonic::body::Body;
@@ -129,7 +130,7 @@ impl Meter {
 
     /// Takes over the memory that is counted for the earliest message.
     pub(crate) fn next_share(&self) -> Option<Share> {
-        self.shares.lock().unwrap_or_else(PoisonError::into_inner).pop_front()
+        self.shares.lock().pop_front()
     }
 
     /// Waits for a frame. `None` at the end of the body.
@@ -229,7 +230,7 @@ impl Meter {
                 break;
             }
             if let Some(Arriving { share, .. }) = self.message.take() {
-                self.shares.lock().unwrap_or_else(PoisonError::into_inner).push_back(share);
+                self.shares.lock().push_back(share);
             }
         }
         // Most messages arrive in one piece and need no timer.

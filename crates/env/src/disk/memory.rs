@@ -34,8 +34,9 @@
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::{DirLock, Disk, File, OpenMode, Rng, Space};
@@ -84,8 +85,7 @@ impl MemoryDisk {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // After a panic, a test may still want to read the counters.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Cuts the power. Sectors, file lengths and names that were not synced may be lost. All open handles and locks

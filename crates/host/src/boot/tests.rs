@@ -47,7 +47,7 @@ fn a_waiting_host_keeps_its_instance_id_and_forms_a_cluster_when_told_to() {
     let instance = waiting.identity.instance;
     assert!(!waiting.identity.is_member() && instance != 0);
     assert!(waiting.records.is_empty() && waiting.driver.shards().next().is_none());
-    assert!(!waiting.registry.read().expect("nobody writes").is_known());
+    assert!(!waiting.registry.read().is_known());
     drop(waiting);
     let again = start(&config, Absent::Wait).expect("waits");
     assert_eq!(again.identity.instance, instance);

@@ -4,8 +4,9 @@
 //! - Deciding which clocks are wrong: `crate::clocks`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use z4_types::{HostId, Millis};
 
@@ -19,19 +20,19 @@ const BUILT_AFTER: Millis = Millis(1_767_225_600_000);
 impl Cluster {
     /// Returns how far the wall clocks of other hosts differ from ours, for those that have answered lately.
     pub(crate) fn peer_clocks(&self) -> BTreeMap<HostId, PeerClock> {
-        self.clocks.lock().unwrap_or_else(PoisonError::into_inner).known(self.clock.monotonic_ns())
+        self.clocks.lock().known(self.clock.monotonic_ns())
     }
 
     /// Returns whether some clocks are not known, and those that agree with ours are no majority without them.
     pub(super) fn lacks_clocks(&self) -> bool {
         let known = self.peer_clocks();
-        let hosts = self.peers.lock().unwrap_or_else(PoisonError::into_inner).len();
+        let hosts = self.peers.lock().len();
         known.len() + 1 < hosts && known.values().filter(|clock| !clock.off).count() < hosts / 2
     }
 
     /// Returns a warning for each wrong clock. It tells the operator what to do.
     pub(crate) fn clock_warnings(&self) -> Vec<String> {
-        let clocks = self.clocks.lock().unwrap_or_else(PoisonError::into_inner);
+        let clocks = self.clocks.lock();
         let wall = self.clock.wall();
         let unset = (wall < BUILT_AFTER).then(|| {
             format!(
@@ -45,23 +46,23 @@ impl Cluster {
 
     /// Returns the wall clocks of the other hosts, each minus our monotonic clock, in nanoseconds.
     pub(super) fn walls(&self) -> Vec<i128> {
-        self.clocks.lock().unwrap_or_else(PoisonError::into_inner).walls(self.clock.monotonic_ns())
+        self.clocks.lock().walls(self.clock.monotonic_ns())
     }
 
     /// Returns whether the wall clock of `host` differs from most others.
     pub(crate) fn has_wrong_clock(&self, host: &HostId) -> bool {
-        let clocks = self.clocks.lock().unwrap_or_else(PoisonError::into_inner);
+        let clocks = self.clocks.lock();
         clocks.disagrees(host, self.clock.monotonic_ns())
     }
 
     /// Returns the hosts that should not lead because their clocks are wrong.
     pub(super) fn hosts_with_wrong_clocks(&self) -> BTreeSet<HostId> {
-        self.clocks.lock().unwrap_or_else(PoisonError::into_inner).unfit(self.clock.monotonic_ns())
+        self.clocks.lock().unfit(self.clock.monotonic_ns())
     }
 
     /// Asks all other hosts at the same time what their clocks show.
     pub(super) async fn compare_clocks(self: &Arc<Self>) {
-        let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut peers = self.peers.lock().clone();
         peers.remove(&self.config.host);
         let mut asked = JoinSet::new();
         for (host, address) in peers.clone() {
@@ -71,7 +72,7 @@ impl Cluster {
         // Hosts that do not answer are left out. The transport has logged a warning about them already.
         let heard = hear_all(&self.clocks, asked).await;
         let news = {
-            let mut clocks = self.clocks.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut clocks = self.clocks.lock();
             clocks.keep(&peers);
             clocks.round(heard, self.clock.monotonic_ns())
         };
@@ -110,7 +111,7 @@ async fn hear_all(
     let mut heard = Vec::new();
     while let Some(answered) = asked.join_next().await {
         if let Ok(Some((host, exchange))) = answered {
-            clocks.lock().unwrap_or_else(PoisonError::into_inner).hear(&host, &exchange);
+            clocks.lock().hear(&host, &exchange);
             heard.push((host, exchange));
         }
     }

@@ -4,7 +4,7 @@
 //! - What happens because of the answers: `crate::disks`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use tokio::task::JoinSet;
 use z4_multiraft::Fullness;
@@ -24,31 +24,27 @@ impl Cluster {
     /// Returns how full the disks of all hosts are, including this one, as far as that is known.
     pub(crate) fn all_disks(&self) -> BTreeMap<HostId, HostDisk> {
         let now = self.clock.monotonic_ns();
-        let mut disks = self.disks.lock().unwrap_or_else(PoisonError::into_inner).known(now);
+        let mut disks = self.disks.lock().known(now);
         disks.insert(self.config.host.clone(), self.own_disk());
         disks
     }
 
     /// Returns the state machines that hang on each host, as far as that is known.
     pub(crate) fn all_hanging(&self) -> BTreeMap<HostId, Hanging> {
-        self.disks.lock().unwrap_or_else(PoisonError::into_inner).hanging.clone()
+        self.disks.lock().hanging.clone()
     }
 
     /// Notes which state machines hang on this host.
     pub(super) fn note_hanging(&self, driver: &z4_multiraft::Driver<HostMachine>) {
         let own = driver.slow().take(HANGING_MAX).collect();
-        self.disks
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .hanging
-            .insert(self.config.host.clone(), own);
+        self.disks.lock().hanging.insert(self.config.host.clone(), own);
     }
 
     /// Returns the hosts to which the connection is lost in both directions, and those that have not answered for half
     /// a minute.
     pub(crate) fn silent_hosts(&self) -> BTreeSet<HostId> {
         let now = self.clock.monotonic_ns();
-        let mut silent = self.disks.lock().unwrap_or_else(PoisonError::into_inner).silent(now);
+        let mut silent = self.disks.lock().silent(now);
         let peers = self.transport().map(|transport| transport.status().peers).unwrap_or_default();
         // One failure is a broken connection, or a first attempt that came too early. The second one confirms it.
         let lost = peers.into_iter().filter(|(_, peer)| {
@@ -71,10 +67,10 @@ impl Cluster {
 
     /// Asks all other hosts at the same time how full their disks are. Hosts that do not answer are left out.
     pub(super) async fn ask_disks(self: &Arc<Self>) {
-        let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut peers = self.peers.lock().clone();
         peers.remove(&self.config.host);
         let now = self.clock.monotonic_ns();
-        self.disks.lock().unwrap_or_else(PoisonError::into_inner).asking(peers.keys(), now);
+        self.disks.lock().asking(peers.keys(), now);
         let mut asked = JoinSet::new();
         for (host, address) in peers {
             let this = Arc::clone(self);
@@ -84,7 +80,7 @@ impl Cluster {
                     && let Some(fullness) = Fullness::from_number(report.fullness as u8)
                 {
                     let now = this.clock.monotonic_ns();
-                    let mut disks = this.disks.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut disks = this.disks.lock();
                     disks.hanging.insert(host.clone(), report.hanging.into_iter().map(Into::into).collect());
                     disks.heard(host, HostDisk { fullness, left: report.left_bytes }, now);
                 }

@@ -22,7 +22,7 @@
 //!   leader.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::task::JoinSet;
@@ -97,7 +97,7 @@ impl Cluster {
         let registry = self.config.first_registry().map_err(|error| error.to_string())?;
         match self.look_around(&registry, most_are_enough).await {
             Decision::Begin(instances) => {
-                *self.first_instances.lock().unwrap_or_else(PoisonError::into_inner) = instances;
+                *self.first_instances.lock() = instances;
                 self.become_member(registry, true).await.map_err(|error| error.to_string())
             }
             Decision::Lives(address) => self.join(&address).await.map_err(|error| error.to_string()),
@@ -162,7 +162,7 @@ impl Cluster {
 
     /// Returns whether `host` had the directory `instance` already when this host formed the cluster.
     pub(super) fn is_first_instance(&self, host: &HostId, instance: u64) -> bool {
-        self.first_instances.lock().unwrap_or_else(PoisonError::into_inner).get(host) == Some(&instance)
+        self.first_instances.lock().get(host) == Some(&instance)
     }
 
     /// Asks the configured members, one after the other, to let this host join.

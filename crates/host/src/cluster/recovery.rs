@@ -6,7 +6,7 @@
 //! callers have named. Where the right data directory answers, we connect, until the registry says the same.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::task::JoinSet;
@@ -97,8 +97,7 @@ impl Cluster {
             peers.get(host).is_some_and(|peer| !peer.urgent.connected && peer.urgent.failures > 0)
         };
         let (before, mut greetings) = (self.router.found(), JoinSet::new());
-        let (mut found, named) =
-            (before.clone(), self.named.lock().unwrap_or_else(PoisonError::into_inner).clone());
+        let (mut found, named) = (before.clone(), self.named.lock().clone());
         let listed = registry.members().map(|host| (&host.id, &host.address));
         let known = self
             .config
@@ -151,8 +150,8 @@ impl Cluster {
             }
         }
         if found != before {
-            *self.router.found.write().unwrap_or_else(PoisonError::into_inner) = found;
-            *self.peers_of.lock().unwrap_or_else(PoisonError::into_inner) = None;
+            *self.router.found.write() = found;
+            *self.peers_of.lock() = None;
         }
     }
 
@@ -169,8 +168,8 @@ impl Cluster {
         let this = Arc::clone(self);
         blocking(move || {
             this.change_records(|_, _| this.opener.fence(&lost))?;
-            this.fenced.write().unwrap_or_else(PoisonError::into_inner).extend(lost);
-            *this.peers_of.lock().unwrap_or_else(PoisonError::into_inner) = None;
+            this.fenced.write().extend(lost);
+            *this.peers_of.lock() = None;
             Ok(())
         })
         .await
@@ -178,7 +177,7 @@ impl Cluster {
 
     /// Returns whether a rescue has given up the data directory that `registry` has for `host`.
     pub(super) fn is_fenced(&self, registry: &Registry, host: &HostId) -> bool {
-        let fenced = self.fenced.read().unwrap_or_else(PoisonError::into_inner);
+        let fenced = self.fenced.read();
         fenced
             .get(host)
             .is_some_and(|lost| registry.host(host).is_some_and(|known| [0, *lost].contains(&known.instance)))

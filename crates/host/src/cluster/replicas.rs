@@ -4,8 +4,9 @@
 //! again if opening fails. This module remembers such replicas and tries again. The others start without them.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::MutexGuard;
 use tokio::sync::oneshot;
 use z4_multiraft::{Fault, Replica};
 use z4_registry::Registry;
@@ -81,7 +82,7 @@ impl Cluster {
     }
 
     pub(super) fn unopened(&self) -> MutexGuard<'_, BTreeSet<ShardId>> {
-        self.unopened.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unopened.lock()
     }
 
     /// Returns those of the waiting replicas that can be opened now. Blocks the thread.
@@ -128,10 +129,10 @@ impl Cluster {
         &self,
         change: impl FnOnce(&z4_store::Store, &mut ReplicaRecords) -> Result<(), z4_store::Error>,
     ) -> Result<(), Error> {
-        let _turn = self.changing_records.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.changing_records.lock();
         let mut records = self.records();
         change(&self.opener.store, &mut records).map_err(storage)?;
-        *self.records.write().unwrap_or_else(PoisonError::into_inner) = records;
+        *self.records.write() = records;
         Ok(())
     }
 }

@@ -19,9 +19,10 @@
 //!   matters if no other host can tell us about it.
 //! - Hosts are identified by what they say. Without certificates, an attacker can use the name of a member.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::RwLock;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 use z4_registry::Registry;
@@ -53,9 +54,9 @@ impl Default for UnknownPeers {
 impl UnknownPeers {
     /// Returns the registry that another host has shown, unless `own` has caught up with it.
     pub(super) fn shown(&self, own: &Registry) -> Option<Arc<Registry>> {
-        let shown = self.shown.read().unwrap_or_else(PoisonError::into_inner).clone()?;
+        let shown = self.shown.read().clone()?;
         if own.continues(&shown) {
-            *self.shown.write().unwrap_or_else(PoisonError::into_inner) = None;
+            *self.shown.write() = None;
             return None;
         }
         Some(shown)
@@ -73,10 +74,7 @@ impl Cluster {
             Err(refusal) if refusal.reason != Reason::Removed => refusal,
             Err(refusal) => return Err(refusal),
             Ok(()) => {
-                self.named
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .insert(peer.host.clone(), peer.address.clone());
+                self.named.lock().insert(peer.host.clone(), peer.address.clone());
                 return Ok(());
             }
         };
@@ -149,7 +147,7 @@ impl Cluster {
         let Ok(shown) = read_registry(&shown) else { return };
         if shown.admit(&peer.host, peer.instance).is_ok() && shown.continues(&self.registry()) {
             tracing::info!(host = %peer.host, "an unknown host has shown a newer registry, which lists it as a member");
-            *self.unknown_peers.shown.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(shown));
+            *self.unknown_peers.shown.write() = Some(Arc::new(shown));
         }
     }
 }

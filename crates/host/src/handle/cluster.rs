@@ -1,7 +1,6 @@
 //! Calls about the cluster: who leads a shard, changes of the registry, the clocks of other hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use z4_registry::{Command, Refusal, Registry};
@@ -186,7 +185,7 @@ impl Handle {
         }
         warnings.extend(self.registry().warnings());
         let (registry, host) = (self.registry(), &self.identity().host);
-        let slow = self.runner_metrics().slow_machines.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let slow = self.runner_metrics().slow_machines.lock().clone();
         warnings.extend(slow.into_iter().filter_map(|(shard, seconds)| {
             let name = &registry.shard(shard)?.name;
             Some(format!(
@@ -203,13 +202,13 @@ impl Handle {
             };
             warnings.extend(tls.allows_anonymous().then(anonymous));
         }
-        warnings.extend_from_slice(&self.shared.warnings.read().unwrap_or_else(PoisonError::into_inner));
+        warnings.extend_from_slice(&self.shared.warnings.read());
         warnings
     }
 
     /// Adds a warning that stays until the host stops, for example about a port that could not be opened.
     pub fn add_warning(&self, warning: String) {
-        self.shared.warnings.write().unwrap_or_else(PoisonError::into_inner).push(warning);
+        self.shared.warnings.write().push(warning);
     }
 
     /// Returns how full the disk of each host is. Hosts that do not answer are left out.

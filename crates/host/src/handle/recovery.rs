@@ -1,7 +1,5 @@
 //! What a host does for scrubs, rescues and restores. None of it needs a majority.
 
-use std::sync::PoisonError;
-
 use z4_store::Loader;
 use z4_types::{HostId, Index, ShardId};
 
@@ -64,7 +62,7 @@ impl Handle {
 
     pub(super) fn damage_warnings(&self) -> Vec<String> {
         let (registry, host) = (self.registry(), &self.identity().host);
-        let troubles = self.runner_metrics().troubles.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let troubles = self.runner_metrics().troubles.lock().clone();
         // The registry has its own warning about a replica that has stopped.
         let is_told =
             |shard| registry.replica_on(shard, host).is_some_and(|replica| replica.stopped.is_some());

@@ -1,6 +1,6 @@
 //! Calls between members, over the connection that all calls to a host share.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -27,7 +27,7 @@ impl Router {
         function: impl Fn(ShardId, Bytes) -> Called + Send + Sync + 'static,
     ) {
         let function: Offered = Arc::new(move |shard, arguments| Box::pin(function(shard, arguments)));
-        self.offered.write().unwrap_or_else(PoisonError::into_inner).insert(name, function);
+        self.offered.write().insert(name, function);
     }
 
     /// Calls a function that another member has offered, once. The call is queued before this returns, and has no time limit.
@@ -52,7 +52,7 @@ impl Router {
     /// Answers another member's call to a function.
     pub(crate) async fn answer(&self, call: ServiceCall) -> Result<Bytes, Error> {
         self.refuse_if_idle()?;
-        let function = self.offered.read().unwrap_or_else(PoisonError::into_inner).get(&*call.name).cloned();
+        let function = self.offered.read().get(&*call.name).cloned();
         let function = function.ok_or_else(|| {
             let what = format!(
                 "host {} cannot answer {} yet: it is starting, or runs another program",
@@ -115,12 +115,12 @@ impl Router {
     }
 
     pub(crate) fn transport(&self) -> Result<Arc<Transport>, Error> {
-        self.transport.read().unwrap_or_else(PoisonError::into_inner).clone().ok_or(Error::Stopping)
+        self.transport.read().clone().ok_or(Error::Stopping)
     }
 
     /// Closes all connections, and drops the offered functions, which may hold the host alive.
     pub(crate) fn close(&self) {
-        drop(self.transport.write().unwrap_or_else(PoisonError::into_inner).take());
-        drop(std::mem::take(&mut *self.offered.write().unwrap_or_else(PoisonError::into_inner)));
+        drop(self.transport.write().take());
+        drop(std::mem::take(&mut *self.offered.write()));
     }
 }

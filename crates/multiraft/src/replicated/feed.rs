@@ -17,10 +17,11 @@
 //! - Adding events never waits for a watcher.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use z4_types::Index;
 
 /// How many bytes of events are kept for a shard. The events of the last entry are kept even if they are larger.
@@ -124,7 +125,7 @@ impl Feed {
     }
 
     fn list(&self) -> MutexGuard<'_, List> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

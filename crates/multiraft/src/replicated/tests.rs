@@ -1,7 +1,6 @@
 //! Tests without a driver: entries are proposed, "committed" and applied by hand.
 
-use std::sync::{Mutex, PoisonError};
-
+use parking_lot::Mutex;
 use tempfile::TempDir;
 use z4_env::RealDisk;
 use z4_machine::{At, Outcome, Read, Store as _};
@@ -85,7 +84,7 @@ impl Shard {
             request: request.map(RequestId),
             mode: Mode::default(),
             reply: Box::new(move |answer| {
-                let mut answers = answers.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut answers = answers.lock();
                 answers.push(answer.map(|answer| answer.bytes));
             }),
         });
@@ -128,7 +127,7 @@ impl Shard {
     }
 
     fn answers(&mut self) -> Vec<Result<Bytes, Unanswered>> {
-        std::mem::take(&mut *self.answers.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.answers.lock())
     }
 
     fn sum(&self) -> Bytes {

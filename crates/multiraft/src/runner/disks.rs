@@ -1,7 +1,6 @@
 //! Watches the free space of the disks, warns when it runs out, and lets the log give space back.
 //! `disk_space.rs` decides how full a disk is.
 
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;
 
 use z4_types::Fault;
@@ -38,7 +37,7 @@ impl<M: StateMachine> Shell<'_, M> {
         );
         metrics.set_disk(self.room.fullness(), self.room.left());
         metrics.disk_size_bytes.store(disks.base.total, Relaxed);
-        *metrics.fuller_disk.lock().unwrap_or_else(PoisonError::into_inner) = Some(disks.fuller());
+        *metrics.fuller_disk.lock() = Some(disks.fuller());
         self.driver.admit(self.room.fullness().admission());
         self.driver.admit_snapshots(self.room.snapshot_bytes_max());
     }

@@ -1,6 +1,5 @@
 //! What the driver's thread does twice a second: it updates metrics, and asks for checkpoints and log files.
 
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::{RunnerConfig, Shell};
@@ -42,8 +41,8 @@ impl<M: StateMachine> Shell<'_, M> {
         if metrics.log_segments.load(Relaxed) > self.driver.keeps_log_for().map_or(usual, kept) {
             self.driver.want_checkpoint();
         }
-        *metrics.slow_machines.lock().unwrap_or_else(PoisonError::into_inner) = self.driver.slow().collect();
-        *metrics.troubles.lock().unwrap_or_else(PoisonError::into_inner) = self.driver.troubles();
+        *metrics.slow_machines.lock() = self.driver.slow().collect();
+        *metrics.troubles.lock() = self.driver.troubles();
         metrics.damage_found.store(self.driver.incidents(IncidentKind::Damaged), Relaxed);
         metrics.damage_repaired.store(self.driver.incidents(IncidentKind::Repaired), Relaxed);
         let fullness = self.room.fullness();

@@ -9,8 +9,10 @@
 //! - A thread that hangs cannot be ended. It stays until the process ends.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::job::{MachineDone, MachineJob};
 
@@ -55,8 +57,8 @@ impl Pool {
         let mut state = self.state();
         state.is_closed = true;
         self.has_jobs.notify_all();
-        let waited = self.has_ended.wait_timeout_while(state, timeout, |state| state.threads > 0);
-        let threads = waited.unwrap_or_else(PoisonError::into_inner).0.threads;
+        self.has_ended.wait_while_for(&mut state, |state| state.threads > 0, timeout);
+        let threads = state.threads;
         if threads > 0 {
             tracing::warn!(threads, "some state machines have not returned; the host stops without them");
         }
@@ -85,8 +87,7 @@ impl Pool {
             |state: &mut State| state.jobs.is_empty() && !state.is_closed && state.idle <= IDLE_THREADS_MAX;
         let mut state = self.state();
         loop {
-            let waited = self.has_jobs.wait_timeout_while(state, IDLE_MAX, must_wait);
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+            self.has_jobs.wait_while_for(&mut state, must_wait, IDLE_MAX);
             let Some(job) = state.jobs.pop_front() else { return self.end_thread(state) };
             state.idle -= 1;
             self.call_thread(state);
@@ -102,6 +103,6 @@ impl Pool {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }

@@ -3,10 +3,11 @@
 //! # Not here
 //! - How a host follows its wall clock: unit tests of `clock.rs`.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use z4_consensus::{Membership, ReadBack};
 use z4_env::{Clock, RealDisk};
 use z4_multiraft::{Driver, Fault, Input, Refuse, Refused, Replica, ReplicaConfig, Settings, StateMachine};
@@ -50,7 +51,7 @@ impl StateMachine for Stamps {
     }
     fn entry(&mut self, _: &ShardStore, now: Time) -> Result<Option<Bytes>, Fault> {
         let Some(pretended) = self.waiting.pop() else { return Ok(None) };
-        self.stamped.lock().expect("one thread").push(now);
+        self.stamped.lock().push(now);
         Ok(Some(Bytes::copy_from_slice(&pretended.to_le_bytes())))
     }
     fn proposed(&mut self, _: Index, _: Term) {}
@@ -135,7 +136,7 @@ fn p12_a_log_that_is_ahead_moves_the_time_of_its_own_shard_and_of_no_other() {
         driver.input(Input::Write(shard, Pretend(0)));
     }
     pass(&mut driver, &hands, 1_000);
-    let last = |shard: usize| *stamps[shard].lock().expect("one thread").last().expect("it proposed");
+    let last = |shard: usize| *stamps[shard].lock().last().expect("it proposed");
     let wall = Millis(START + 11_000);
     assert_eq!(last(1), Time::from(wall), "the other shard's time is this host's");
     assert_eq!(last(0), Time { wall, elapsed: Millis(ahead + 1_000) }, "its own goes on from there");

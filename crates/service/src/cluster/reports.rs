@@ -4,7 +4,6 @@
 //! counters that it keeps anyway, all hosts are asked at the same time, and nobody waits long for one that does not answer.
 //! It needs no leader and no majority.
 
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -61,7 +60,7 @@ impl Cluster<'_> {
 
 fn own(service: &Service) -> HostReport {
     let (handle, metrics) = (service.handle(), service.handle().runner_metrics());
-    let disk = *metrics.fuller_disk.lock().unwrap_or_else(PoisonError::into_inner);
+    let disk = *metrics.fuller_disk.lock();
     let uptime_ms = u64::try_from(service.uptime().as_millis()).unwrap_or(u64::MAX);
     HostReport {
         host: handle.identity().host.clone(),

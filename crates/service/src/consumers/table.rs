@@ -1,9 +1,10 @@
 //! The consumers of a host: how many there are, and names and ids for those that do not choose their own.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use z4_host::{Error, Handle, RETRY_AFTER};
 use z4_types::limits::CONSUMERS_MAX;
@@ -35,7 +36,7 @@ impl ConsumerTable {
     }
 
     pub(super) fn guests(&self) -> MutexGuard<'_, BTreeMap<RequestId, Arc<Guest>>> {
-        self.guests.lock().unwrap_or_else(PoisonError::into_inner)
+        self.guests.lock()
     }
 
     /// Returns the name of a consumer: `given`, or a new one that says where it is connected.

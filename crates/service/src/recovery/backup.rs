@@ -4,11 +4,12 @@
 //! `holds.rs` in `z4-task-shard` says why the views of task shards fit together.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use z4_host::{Error, Fault, Pauses, Registry, Repeat};
@@ -17,7 +18,7 @@ use z4_tasks::command::Command;
 use z4_types::{Failure, HostId, Kind, Millis, ShardId, ShardKind};
 
 use super::jobs::Views;
-use super::{JOBS_MAX, Recovery, blocking, lock, refusal, too_slow};
+use super::{JOBS_MAX, Recovery, blocking, refusal, too_slow};
 use crate::Service;
 use crate::step::{Here, Proposal, Step};
 
@@ -69,7 +70,7 @@ static FREEZE: Step<u64, BackupShard> = Step::new("backup.freeze", |here, id| Bo
 
 static READ: Step<(u64, u32), (Bytes, bool)> = Step::new("backup.read", |here, (id, part)| {
     let reader =
-        lock(&here.service.0.jobs.backups).get(&id).and_then(|views| views.readers.get(&here.shard).cloned());
+        here.service.0.jobs.backups.lock().get(&id).and_then(|views| views.readers.get(&here.shard).cloned());
     Box::pin(blocking(move || {
         let gone = || {
             Error::Peer(
@@ -77,14 +78,14 @@ static READ: Step<(u64, u32), (Bytes, bool)> = Step::new("backup.read", |here, (
                 "a host has restarted during the backup, or has given up waiting; begin a new backup".into(),
             )
         };
-        let (rows, is_last) = lock(&*reader.ok_or_else(gone)?).plain_rows(part).map_err(Fault::from)?;
+        let (rows, is_last) = reader.ok_or_else(gone)?.lock().plain_rows(part).map_err(Fault::from)?;
         Ok((rows.into(), is_last))
     }))
 });
 
 /// The arguments are the backup, and whether it goes on.
 static KEEP: Step<(u64, bool), ()> = Step::new("backup.keep", |here, (id, goes_on)| {
-    let mut backups = lock(&here.service.0.jobs.backups);
+    let mut backups = here.service.0.jobs.backups.lock();
     if let Some(views) = backups.remove(&id).filter(|_| goes_on) {
         backups.insert(id, Views { used_at: Instant::now(), ..views });
     }
@@ -105,7 +106,7 @@ async fn freeze(here: Here<'_>, id: u64) -> Result<BackupShard, Error> {
     here.local().read_view(shard, None, |_, _| Ok(())).await?;
     here.local().look(move |driver| driver.export(shard, move |reader| drop(take.send(reader)))).await?;
     let reader = taken.await.map_err(|_| Error::NotLeader(shard))?;
-    let (bytes, mut backups) = (reader.bytes_about(), lock(&here.service.0.jobs.backups));
+    let (bytes, mut backups) = (reader.bytes_about(), here.service.0.jobs.backups.lock());
     let views = backups.entry(id).or_insert_with(|| {
         tokio::spawn(expire(here.service.clone(), id));
         Views { readers: BTreeMap::new(), used_at: Instant::now() }
@@ -120,11 +121,11 @@ async fn freeze(here: Here<'_>, id: u64) -> Result<BackupShard, Error> {
 
 async fn expire(service: Service, id: u64) {
     let is_used =
-        || lock(&service.0.jobs.backups).get(&id).is_some_and(|views| views.used_at.elapsed() < IDLE_MAX);
+        || service.0.jobs.backups.lock().get(&id).is_some_and(|views| views.used_at.elapsed() < IDLE_MAX);
     while is_used() && !service.is_stopping() {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    lock(&service.0.jobs.backups).remove(&id);
+    service.0.jobs.backups.lock().remove(&id);
 }
 
 impl Recovery<'_> {

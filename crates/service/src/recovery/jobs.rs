@@ -1,8 +1,9 @@
 //! What a host keeps in memory between the calls of scrubs, backups and restores.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use z4_host::{Loader, SnapshotReader};

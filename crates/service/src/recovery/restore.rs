@@ -10,7 +10,7 @@ use z4_host::{Error, Fault, Fenced, Pauses, Registry, Repeat};
 use z4_registry::{RecoveryCommand, Refill};
 use z4_types::{Failure, Index, Kind, Renewal, ShardKind};
 
-use super::{Recovery, blocking, lock, refusal, rescue, settle, too_slow};
+use super::{Recovery, blocking, refusal, rescue, settle, too_slow};
 use crate::step::{Here, Step};
 use crate::{KEY_STORE, Service};
 
@@ -48,13 +48,13 @@ async fn write(here: Here<'_>, (floor, replica, part, rows): Part) -> Result<boo
         return Ok(false);
     }
     let load = {
-        let mut loads = lock(&here.service.0.jobs.loads);
+        let mut loads = here.service.0.jobs.loads.lock();
         loads.retain(|(other, _), _| *other >= floor);
         Arc::clone(loads.entry((floor, shard)).or_default())
     };
     // This goes on if the caller hangs up. So a part counts either completely or not at all.
     blocking(move || {
-        let mut load = lock(&load);
+        let mut load = load.lock();
         if part < load.parts {
             return Ok(true);
         }

@@ -20,7 +20,7 @@ use z4_types::{BucketId, Duration, Failure, Index, Millis, QueueName, ShardId};
 use super::history::{Contribution, ShardHistory, add_up};
 use super::overview::Ranges;
 use super::ring::{HistoryStep, Span};
-use super::table::{Watched, locked};
+use super::table::Watched;
 use super::{ANSWER_WAIT, is_unanswered};
 use crate::call::Call;
 use crate::queues::Queues;
@@ -150,7 +150,7 @@ impl Here<'_> {
         watched: Arc<Watched>,
         read: impl FnOnce(&ShardHistory) -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let reading = tokio::task::spawn_blocking(move || read(&locked(&watched.history)));
+        let reading = tokio::task::spawn_blocking(move || read(&watched.history.lock()));
         reading.await.map_err(|_| Error::Stopping)
     }
 
@@ -175,7 +175,9 @@ pub(super) async fn fetch(service: &Service) {
     let surveys = &service.0.surveys;
     let mut rounds = surveys.pace.subscribe();
     loop {
-        let wanting: Vec<(ShardId, Arc<Watched>)> = locked(&surveys.shards)
+        let wanting: Vec<(ShardId, Arc<Watched>)> = surveys
+            .shards
+            .lock()
             .iter()
             .filter(|(_, watched)| watched.asks_left.load(Relaxed) > 0)
             .map(|(shard, watched)| (*shard, Arc::clone(watched)))
@@ -200,9 +202,9 @@ async fn fetch_one(service: &Service, shard: ShardId, watched: Arc<Watched>) {
     let (mut has_failed, mut has_past) = (false, false);
     for host in hosts {
         let now = handle.wall();
-        let known = locked(&watched.history).known(now);
+        let known = watched.history.lock().known(now);
         match timeout(ANSWER_WAIT, COPY.send(service, &host, shard, &(now, known))).await {
-            Ok(Ok(Some(history))) => (*locked(&watched.history), has_past) = (history, true),
+            Ok(Ok(Some(history))) => (*watched.history.lock(), has_past) = (history, true),
             Ok(Ok(None)) => {}
             _ => has_failed = true,
         }

@@ -26,7 +26,7 @@ use super::holders;
 use super::numbers::{Origin, Survey};
 use super::pace::Need;
 use super::past::ASKS_MAX;
-use super::table::{Surveys, Watched, locked};
+use super::table::{Surveys, Watched};
 use crate::service::Service;
 
 /// How often we check whether it is time for a round, and whether the host has stopped.
@@ -101,7 +101,7 @@ pub(super) async fn run(service: &Service) {
             if handle.is_stopping() {
                 return;
             }
-            let is_watched = locked(&surveys.asked_at).is_some_and(|at| at.elapsed() < WATCHED_FOR);
+            let is_watched = surveys.asked_at.lock().is_some_and(|at| at.elapsed() < WATCHED_FOR);
             // A new replica should fetch the past at once, before the other hosts are restarted too.
             let need = Need {
                 is_watched,
@@ -141,7 +141,7 @@ fn plan(service: &Service, registry: &Registry, before: Vec<Replica>) -> Vec<Rep
     };
     let replicas: Vec<_> =
         shards.filter(|shard| registry.replica_on(*shard, own).is_some()).map(plan).collect();
-    *locked(&service.0.surveys.shards) =
+    *service.0.surveys.shards.lock() =
         replicas.iter().map(|replica| (replica.shard, Arc::clone(&replica.watched))).collect();
     replicas
 }
@@ -247,13 +247,13 @@ impl Replica {
     fn record(&mut self, began: Instant, clock: Millis, points_max: usize) -> Option<()> {
         let (before, watched) = (self.before.take(), &self.watched);
         let Visit::Reading(progress) = std::mem::take(&mut self.visit) else {
-            *locked(&watched.survey) = None;
+            *watched.survey.lock() = None;
             return None;
         };
         let Progress { mut reading, term, leads, freshness, .. } = *progress;
         self.before = Some(freshness);
         if !leads {
-            *locked(&watched.survey) = None;
+            *watched.survey.lock() = None;
             before.filter(|before| {
                 freshness.applied == before.applied || freshness.time + BEHIND >= before.now
             })?;
@@ -262,7 +262,7 @@ impl Replica {
             // A bucket may have been closed after it was read, or opened before.
             reading.queues.retain(|(queue, _)| reading.buckets.contains(BucketId::of_queue(queue.number)));
         }
-        let mut history = locked(&watched.history);
+        let mut history = watched.history.lock();
         match history.record(&reading, points_max) {
             Recorded::Continued => {}
             Recorded::Began => watched.asks_left.store(ASKS_MAX, Relaxed),
@@ -270,10 +270,10 @@ impl Replica {
         }
         if leads {
             let (about, when) = ((self.shard, reading.buckets), (reading.at, Origin { term, began, clock }));
-            let (queues, last) = (history.judge(reading), locked(&watched.survey).clone());
+            let (queues, last) = (history.judge(reading), watched.survey.lock().clone());
             drop(history);
             let survey = Survey::new(about, when, queues, last.as_deref());
-            *locked(&watched.survey) = Some(Arc::new(survey));
+            *watched.survey.lock() = Some(Arc::new(survey));
         }
         Some(())
     }

@@ -1,10 +1,11 @@
 //! Where a host keeps its surveys and histories. The rounds fill it, and calls read it or wait for the next round.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use z4_host::{Error, Handle};
@@ -47,7 +48,7 @@ impl Surveys {
         expected: Option<BucketSet>,
     ) -> Result<Arc<Survey>, Error> {
         let (called, mut rounds) = (Instant::now(), self.pace.subscribe());
-        *locked(&self.asked_at) = Some(called);
+        *self.asked_at.lock() = Some(called);
         while handle.leads(shard) {
             let age_max = rounds.borrow_and_update().age_max();
             let is_recent = |survey: &Survey| {
@@ -67,15 +68,11 @@ impl Surveys {
 
     /// Returns the last survey of a shard, unless there was an election since.
     pub(super) fn last(&self, handle: &Handle, shard: ShardId) -> Option<Arc<Survey>> {
-        let survey = locked(&self.watched(shard)?.survey).clone();
+        let survey = self.watched(shard)?.survey.lock().clone();
         survey.filter(|survey| handle.term(shard) == Some(survey.origin.term))
     }
 
     pub(super) fn watched(&self, shard: ShardId) -> Option<Arc<Watched>> {
-        locked(&self.shards).get(&shard).cloned()
+        self.shards.lock().get(&shard).cloned()
     }
-}
-
-pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

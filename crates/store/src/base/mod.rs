@@ -50,8 +50,9 @@ mod write;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use z4_env::Disk;
 use z4_types::{Kind, PlantedBug, ShardId};
 
@@ -112,17 +113,13 @@ pub(crate) struct Generation {
 impl Generation {
     /// Returns the shard as of the last commit.
     pub(crate) fn stored(&self) -> Arc<Stored> {
-        Arc::clone(&self.stored.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.stored.read())
     }
 }
 
 /// Returns the path of the manifest below a data directory.
 pub(crate) fn manifest_path(data_dir: &Path) -> PathBuf {
     data_dir.join(DIR).join(manifest::NAME)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Base {
@@ -146,7 +143,7 @@ impl Base {
         let published = Mutex::new(Published { manifest, generations: BTreeMap::new(), next_generation: 0 });
         let base = Self { directory, writing: Mutex::default(), published };
         if is_stale {
-            base.commit(&mut lock(&base.writing), Writer::new(&base.directory), Changes::new(), false)
+            base.commit(&mut base.writing.lock(), Writer::new(&base.directory), Changes::new(), false)
                 .or_else(
                     |error| if !is_new && error.kind() == Kind::Overloaded { Ok(()) } else { Err(error) },
                 )?;
@@ -157,7 +154,7 @@ impl Base {
     /// Waits for the current commit, and refuses all later ones.
     pub(crate) fn close(&self) {
         let closed = Error::io(&self.directory.path, &std::io::Error::other("the store is closed"));
-        lock(&self.writing).ended.get_or_insert(closed);
+        self.writing.lock().ended.get_or_insert(closed);
     }
 
     pub(crate) fn disk(&self) -> &Arc<dyn Disk> {
@@ -175,7 +172,7 @@ impl Base {
 
     /// Returns the present generation of a shard, which has no rows if the shard does not exist.
     pub(crate) fn generation(&self, shard: ShardId) -> Arc<Generation> {
-        let Published { manifest, generations, next_generation } = &mut *lock(&self.published);
+        let Published { manifest, generations, next_generation } = &mut *self.published.lock();
         Arc::clone(generations.entry(shard).or_insert_with(|| {
             *next_generation += 1;
             let stored = manifest.shards.get(&shard).cloned().unwrap_or_default();
@@ -270,11 +267,11 @@ impl Base {
     }
 
     fn manifest(&self) -> Arc<Manifest> {
-        Arc::clone(&lock(&self.published).manifest)
+        Arc::clone(&self.published.lock().manifest)
     }
 
     fn writing(&self) -> Result<MutexGuard<'_, Writing>, Error> {
-        let mut writing = lock(&self.writing);
+        let mut writing = self.writing.lock();
         sharing_cpu(writing.removed.extract_if(.., |file| Arc::strong_count(file) == 1))
             .for_each(|removed| removed.file.free_slowly());
         writing.ended.clone().map_or(Ok(writing), Err)
@@ -301,12 +298,12 @@ impl Base {
             writing.ended = (error.kind() != Kind::Overloaded).then(|| error.clone());
             return Err(error);
         }
-        let mut published = lock(&self.published);
+        let mut published = self.published.lock();
         for (shard, stored) in changes {
             if is_replacement {
                 published.generations.remove(&shard);
             } else if let (Some(generation), Some(stored)) = (published.generations.get(&shard), stored) {
-                *generation.stored.write().unwrap_or_else(PoisonError::into_inner) = stored;
+                *generation.stored.write() = stored;
             }
         }
         published.manifest = Arc::clone(&new);

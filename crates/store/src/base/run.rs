@@ -12,8 +12,10 @@
 mod writer;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI8, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::block::{Block, Value};
 use super::files::{Output, RunFile};
@@ -96,7 +98,7 @@ impl Run {
 
     /// Returns the pinned rows (`pinned.rs`) by the hash of their key, each as a block of its own.
     pub(super) fn pinned(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Block>>> {
-        self.pinned.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pinned.lock()
     }
 
     /// Returns whether `key` lies between the first and the last key.

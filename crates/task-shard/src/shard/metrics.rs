@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use z4_multiraft::Histogram;
 use z4_tasks::Tally;
 use z4_tasks::outcome::{Fired, Pick, Refusal, Settled};
@@ -71,7 +71,7 @@ impl TaskMetrics {
     }
 
     fn queues(&self) -> MutexGuard<'_, Queues> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queues.lock()
     }
 
     /// Gives these queues counters of their own from now on, however many other queues there are.

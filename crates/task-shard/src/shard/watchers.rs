@@ -10,8 +10,9 @@
 //! - Reading events: `z4_tasks::events`. Limits for the number of watchers: the handle.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use z4_types::{BucketId, BucketSet, QueueName};
 
@@ -36,7 +37,7 @@ impl Bell {
 
     /// Tells the watcher that there will be no more wake-ups, and why.
     pub(crate) fn close(&self, why: Error) {
-        *self.closed.lock().unwrap_or_else(PoisonError::into_inner) = Some(why);
+        *self.closed.lock() = Some(why);
         self.rung.notify_one();
     }
 
@@ -46,7 +47,7 @@ impl Bell {
     /// The reason, if there will be no more wake-ups.
     pub async fn rung(&self) -> Result<(), Error> {
         self.rung.notified().await;
-        match &*self.closed.lock().unwrap_or_else(PoisonError::into_inner) {
+        match &*self.closed.lock() {
             Some(why) => Err(why.clone()),
             None => Ok(()),
         }

@@ -1,10 +1,11 @@
 //! What all tests here use: a transport with a handler that records everything, and ways to wait for a condition.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use z4_env::Frame;
@@ -27,7 +28,7 @@ pub(crate) struct Recorder {
 
 impl Handler for Recorder {
     fn admit(&self, peer: &Identity, _purpose: Purpose) -> Result<(), Refusal> {
-        self.refuse.lock().expect("no test panics with it").get(&peer.host).cloned().map_or(Ok(()), Err)
+        self.refuse.lock().get(&peer.host).cloned().map_or(Ok(()), Err)
     }
 
     fn frame(&self, _from: &HostId, arrival: Arrival) {
@@ -50,7 +51,7 @@ impl Handler for Recorder {
     }
 
     fn refused(&self, by: &HostId, refusal: &Refusal) {
-        self.refused.lock().expect("no test panics with it").push((by.clone(), refusal.clone()));
+        self.refused.lock().push((by.clone(), refusal.clone()));
     }
 }
 

@@ -210,7 +210,6 @@ async fn a_removed_host_loses_its_lanes_in_both_directions() {
         b.recorder
             .refused
             .lock()
-            .expect("not poisoned")
             .iter()
             .any(|(by, refusal)| *by == host("a") && refusal.reason == z4_transport::Reason::Removed)
     })

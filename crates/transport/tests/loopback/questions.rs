@@ -39,7 +39,7 @@ async fn a_question_that_cannot_be_answered_says_why_and_whether_it_was_sent() {
     let error = a.transport.ask("no-such-host.invalid:1", None, "who".into(), TIMEOUT).await;
     assert!(error.expect_err("no such name").to_string().contains("no-such-host.invalid:1"));
     let refusal = Refusal::new(Reason::UnknownHost, "host a was never added");
-    b.recorder.refuse.lock().expect("not poisoned").insert(host("a"), refusal.clone());
+    b.recorder.refuse.lock().insert(host("a"), refusal.clone());
     let error = a.transport.ask(&b.address, None, "who".into(), TIMEOUT).await.expect_err("refused");
     assert_eq!(error.refusal(), Some(&refusal));
     let address = b.address.clone();

@@ -13,7 +13,7 @@ use crate::common::{Node, config, host, start, start_with};
 
 async fn told(node: &Node, by: &str, reason: Reason) {
     until("the host was told that it is refused", async || {
-        let refused = node.recorder.refused.lock().expect("not poisoned");
+        let refused = node.recorder.refused.lock();
         refused.iter().any(|(who, refusal)| *who == host(by) && refusal.reason == reason)
     })
     .await;
@@ -49,16 +49,16 @@ async fn an_address_that_has_changed_hands_is_named() {
 async fn whom_the_handler_refuses_is_told_and_admitted_once_it_changes_its_mind() {
     let (a, mut b) = (start("a"), start("b"));
     let refusal = Refusal::new(Reason::WrongInstance, "host a has another disk; admit it as a replacement");
-    b.recorder.refuse.lock().expect("not poisoned").insert(host("a"), refusal);
+    b.recorder.refuse.lock().insert(host("a"), refusal);
     a.dial(&[("b", &b.address)]);
     a.fails("b", "wrong instance: host a has another disk").await;
-    b.recorder.refuse.lock().expect("not poisoned").clear();
+    b.recorder.refuse.lock().clear();
     a.connected("b").await;
     a.send("b", true, b"in").await;
     assert_eq!(b.body().await, b"in");
     // The other direction: a host with open lanes is refused from now on.
     let refusal = Refusal::new(Reason::Removed, "host a was removed");
-    b.recorder.refuse.lock().expect("not poisoned").insert(host("a"), refusal);
+    b.recorder.refuse.lock().insert(host("a"), refusal);
     b.dial(&[]);
     until("its lanes are closed", async || !b.status_of("a").from_urgent.connected).await;
     told(&a, "b", Reason::Removed).await;
@@ -68,7 +68,7 @@ async fn whom_the_handler_refuses_is_told_and_admitted_once_it_changes_its_mind(
 async fn a_dialer_refuses_who_answers_and_says_so() {
     let (a, b) = (start("a"), start("b"));
     let refusal = Refusal::new(Reason::WrongInstance, "host b has another disk");
-    a.recorder.refuse.lock().expect("not poisoned").insert(host("b"), refusal);
+    a.recorder.refuse.lock().insert(host("b"), refusal);
     a.dial(&[("b", &b.address)]);
     a.fails("b", "refused by this host: wrong instance: host b has another disk").await;
     until("b had a lane and lost it", async || {

@@ -7,9 +7,10 @@
 //! - Of a write without an answer that nobody has read, nothing is checked.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use z4_client::Client;
 use z4_env::{Rng as _, SeededRng};
 use z4_proto::etcd::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest, compare, request_op};
@@ -49,13 +50,7 @@ pub(super) async fn work(client: Client, mut rng: SeededRng, history: History, e
             [Action::Read, Action::Read, Action::Write, Action::Swap(seen[key])][rng.below(4) as usize];
         if let Some((value, revision)) = call(&client, key, action, rng.next_u64()).await {
             seen[key] = revision.unwrap_or(0);
-            history.lock().expect("nobody panics")[key].push(Call {
-                began,
-                ended: Instant::now(),
-                action,
-                value,
-                revision,
-            });
+            history.lock()[key].push(Call { began, ended: Instant::now(), action, value, revision });
         }
     }
 }

@@ -12,10 +12,11 @@
 //! - `LIVE`: in the end every request is answered, and everything was added.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::{Buf as _, Bytes};
+use parking_lot::Mutex;
 use z4_env::{Clock as _, Rng, SeededRng};
 use z4_host::{Answer, Fault, HostMachine, HostWrite, News};
 use z4_multiraft::{Applied, Commands, FeedCursor, Input, Mode, Proposal, Refused, Replicated, Unanswered};
@@ -151,7 +152,7 @@ impl CounterClients {
         let host = hosts[self.rng.below(hosts.len() as u64) as usize];
         let messages = Arc::clone(&self.messages);
         let reply = move |answer| {
-            messages.lock().unwrap_or_else(PoisonError::into_inner).push((host, asked, answer));
+            messages.lock().push((host, asked, answer));
         };
         let input = match asked {
             Asked::Add(number) => {
@@ -198,7 +199,7 @@ impl CounterClients {
 
     /// Checks the answers that have arrived at clients. Answers from hosts that clients cannot reach are lost.
     fn receive(&mut self, is_reached: impl Fn(usize) -> bool, reached: &mut Reached) -> Checked {
-        let messages = std::mem::take(&mut *self.messages.lock().unwrap_or_else(PoisonError::into_inner));
+        let messages = std::mem::take(&mut *self.messages.lock());
         for (_, asked, answer) in messages.into_iter().filter(|(host, ..)| is_reached(*host)) {
             let answer = match answer {
                 Ok(answer) => answer,

@@ -16,8 +16,9 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use z4_consensus::Membership;
 use z4_env::disk::Faults as DiskFaults;
 use z4_env::{Disk, Rng};
@@ -245,7 +246,7 @@ impl World {
 }
 
 fn put(given: &Mutex<Vec<RegistryReply>>, answer: RegistryReply) {
-    given.lock().unwrap_or_else(PoisonError::into_inner).push(answer);
+    given.lock().push(answer);
 }
 
 impl Answers {
@@ -261,7 +262,7 @@ impl Answers {
     }
 
     fn take(&self) -> Vec<RegistryReply> {
-        std::mem::take(&mut *self.given.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.given.lock())
     }
 }
 

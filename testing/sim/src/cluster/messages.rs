@@ -3,9 +3,10 @@
 //! The driver calls a function after each entry that it has applied. This function puts a mark into the same list as
 //! the answers. So every answer before a mark was caused by that entry, unless it is the answer to a read or a refusal.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use z4_host::{Error, Reply};
 use z4_store::View;
 use z4_task_shard::{ConsumerId, Deliver, Delivery};
@@ -49,13 +50,13 @@ pub struct Messages(Arc<Mutex<Vec<Message>>>);
 impl Messages {
     /// Adds a message to clients, or a mark.
     pub fn put(&self, message: Message) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(message);
+        self.0.lock().push(message);
     }
 
     /// Returns everything that has arrived since the last call.
     #[must_use]
     pub fn take(&self) -> Vec<Message> {
-        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.0.lock())
     }
 
     /// Returns the callback that receives the answer to a request.

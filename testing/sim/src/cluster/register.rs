@@ -17,9 +17,10 @@ mod files;
 mod machine;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
+use parking_lot::Mutex;
 use z4_env::{Rng, SeededRng};
 use z4_host::{HostMachine, HostRead, HostWrite};
 use z4_multiraft::{Driver, Input, Mode, Proposal, Unanswered};
@@ -88,7 +89,8 @@ impl RegisterClients {
         if shell.driver.is_hibernating(shard) {
             reached.reach("call to a hibernating register");
         }
-        let (kind, expected) = (self.rng.below(3), self.seen.lock().last_sent(shard, self.rng.chance(1, 4)));
+        let (kind, expected) =
+            (self.rng.below(3), self.seen.0.lock().last_sent(shard, self.rng.chance(1, 4)));
         self.call(&mut shell.driver, shard, |new| match kind {
             0 => Call::Read,
             1 => Call::Write(new),
@@ -98,14 +100,15 @@ impl RegisterClients {
 
     /// Sends a call to a host. `make` gets a value that was never written.
     fn call(&self, driver: &mut Driver<HostMachine>, shard: ShardId, make: impl FnOnce(u64) -> Call) {
-        let Operation { call, began, .. } = self.seen.lock().begin(shard, make);
+        let Operation { call, began, .. } = self.seen.0.lock().begin(shard, make);
         let seen = self.seen.clone();
         let Some(command) = machine::command(call) else {
-            return driver.input(Input::Read(shard, read(move |found| seen.lock().end(shard, began, found))));
+            return driver
+                .input(Input::Read(shard, read(move |found| seen.0.lock().end(shard, began, found))));
         };
         let reply = Box::new(move |answer: Result<z4_host::Answer, Unanswered>| match answer {
-            Ok(answer) => seen.lock().end(shard, began, &answer.bytes),
-            Err(Unanswered::Refused(_)) => drop(seen.lock().history(shard).remove(&began)),
+            Ok(answer) => seen.0.lock().end(shard, began, &answer.bytes),
+            Err(Unanswered::Refused(_)) => drop(seen.0.lock().history(shard).remove(&began)),
             Err(_) => {}
         });
         let proposal = Proposal { command, grows: false, request: None, mode: Mode::default(), reply };
@@ -114,7 +117,7 @@ impl RegisterClients {
 
     /// Checks that the history of every register is linearizable.
     pub(super) fn judge(&self, reached: &mut Reached) -> Checked {
-        for (shard, history) in &self.seen.lock().histories {
+        for (shard, history) in &self.seen.0.lock().histories {
             let history: Vec<Operation> = history.values().copied().collect();
             linearizability::check(&history).map_err(|operation| {
                 Violation::new(
@@ -125,12 +128,6 @@ impl RegisterClients {
             count_cases(&history, reached);
         }
         Ok(())
-    }
-}
-
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Seen> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -168,11 +165,11 @@ impl World {
     /// had, so it shows whether an earlier write was lost.
     pub(super) fn write_all_registers(&mut self) -> Checked {
         let mut open = self.newest_registry().map_or_else(Vec::new, |registry| registers(&registry));
-        let first = self.registers.seen.lock().events + 1;
+        let first = self.registers.seen.0.lock().events + 1;
         for tick in 0..WRITE_TICKS {
             for shard in &open {
                 // A refused write is repeated at once, and one without an answer after a while.
-                let is_sent = self.registers.seen.lock().history(*shard).range(first..).next().is_some();
+                let is_sent = self.registers.seen.0.lock().history(*shard).range(first..).next().is_some();
                 let leader = self.nodes.iter_mut().find(|node| node.leads(*shard));
                 if let Some(shell) = leader.and_then(|node| node.shell.as_mut())
                     && (!is_sent || tick.is_multiple_of(10))
@@ -181,7 +178,7 @@ impl World {
                 }
             }
             self.tick()?;
-            let mut seen = self.registers.seen.lock();
+            let mut seen = self.registers.seen.0.lock();
             open.retain(|shard| seen.history(*shard).range(first..).all(|(_, each)| each.answer.is_none()));
             if open.is_empty() {
                 return Ok(());

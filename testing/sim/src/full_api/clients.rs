@@ -5,10 +5,11 @@
 //! - Checks: the ledger and the judge do them. The choice of commands: see `draw.rs`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use z4_env::{Rng, SeededRng};
 use z4_host::Error;
 use z4_task_shard::{ConsumerId, Deliver, Delivery, TaskProposal, Terms, Write};
@@ -69,7 +70,7 @@ struct Sink {
 }
 
 fn put(messages: &Messages, host: usize, message: Message) {
-    messages.lock().unwrap_or_else(PoisonError::into_inner).push((host, message));
+    messages.lock().push((host, message));
 }
 
 impl Deliver for Sink {
@@ -404,7 +405,7 @@ impl Clients {
         ledger: &mut Ledger,
         heard: impl Fn(usize) -> bool,
     ) -> Result<Vec<String>, Violation> {
-        let messages = std::mem::take(&mut *self.messages.lock().unwrap_or_else(PoisonError::into_inner));
+        let messages = std::mem::take(&mut *self.messages.lock());
         let mut said = Vec::new();
         for (host, message) in messages {
             if heard(host) {

@@ -4,8 +4,9 @@
 //! replicas apply the same entry later; equal digests show that it is the same (P11).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use z4_tasks::entry_time;
 use z4_types::{Entry, EntryKind, Index, ShardId};
 
@@ -27,7 +28,7 @@ struct Tapped {
 
 impl Tap {
     fn tapped(&self) -> MutexGuard<'_, Tapped> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Notes that a replica has applied `entry`.

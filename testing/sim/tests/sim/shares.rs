@@ -1,9 +1,10 @@
 //! Groups with different weights share a queue fairly: of ten thousand leases of a real host, with a power failure in
 //! the middle, each group gets its share to within a tenth.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use z4_env::{Clock, MemoryDisk};
 use z4_host::Error;
 use z4_sim::SimClock;
@@ -36,7 +37,7 @@ struct Sink(ConsumerId, Inbox);
 impl Deliver for Sink {
     fn deliver(&mut self, tasks: Vec<Delivery>) -> bool {
         let named = tasks.into_iter().map(|task| (self.0, task));
-        self.1.0.lock().expect("one thread").extend(named);
+        self.1.0.lock().extend(named);
         true
     }
 
@@ -126,7 +127,7 @@ impl Rig {
     fn work(&mut self) -> Vec<String> {
         self.clock.step_ms(1);
         self.rest();
-        let tasks = std::mem::take(&mut *self.inbox.0.lock().expect("one thread"));
+        let tasks = std::mem::take(&mut *self.inbox.0.lock());
         let mut groups = Vec::new();
         let mut acks = Vec::new();
         for (consumer, task) in tasks {
@@ -148,7 +149,7 @@ impl Rig {
         self.shell = start(&self.swarm, &self.disk, &self.clock, &self.digests);
         self.rest();
         assert!(self.shell.is_recovered());
-        self.inbox.0.lock().expect("one thread").clear();
+        self.inbox.0.lock().clear();
         self.open();
     }
 }

@@ -4,10 +4,11 @@
 //! consumer records what it gets, acks it, and waits for the OK. If its stream breaks before that, it repeats the acks
 //! at the next server. For tasks that were already acked, the answer is then `TASK_NOT_FOUND`.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use z4_client::{Client, Error, Kind, Millis, NewTask, Producer, Pull, Settlement, Task, Token, Verdict};
@@ -88,7 +89,7 @@ impl Shared {
     }
 
     pub(super) fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.ledger.lock().expect("no worker panics while it has the ledger")
+        self.ledger.lock()
     }
 
     pub(super) fn now(&self) -> Millis {

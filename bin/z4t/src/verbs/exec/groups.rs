@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::{ChildStdin, Command, Stdio};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::Child;
 
@@ -43,7 +43,7 @@ impl Guard {
     }
 
     fn change(&self, change: impl FnOnce(&mut BTreeSet<u32>)) {
-        let (input, groups) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (input, groups) = &mut *self.0.lock();
         change(groups);
         let line = groups.iter().map(u32::to_string).collect::<Vec<_>>().join(" ") + "\n";
         // If somebody has killed the guard, we go on without it.

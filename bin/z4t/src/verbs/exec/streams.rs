@@ -4,8 +4,9 @@
 //! lines that begin with `z4-progress:`. These become the progress of the task.
 
 use std::io::Write as _;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::Child;
 use tokio::task::JoinSet;
@@ -51,13 +52,13 @@ impl Streams {
 
     /// Returns stdout, or its length if that is too much for a result.
     pub(super) fn result(&self) -> Result<Vec<u8>, usize> {
-        let mut kept = lock(&self.kept);
+        let mut kept = self.kept.lock();
         if kept.printed > RESULT_BYTES_MAX { Err(kept.printed) } else { Ok(std::mem::take(&mut kept.result)) }
     }
 
     /// Returns the last lines of stderr, if there are any. If it was cut within a line, that line is left out.
     pub(super) fn last_lines(&self) -> Option<String> {
-        let kept = lock(&self.kept);
+        let kept = self.kept.lock();
         let text = String::from_utf8_lossy(&kept.said);
         let text = match text.trim().split_once('\n') {
             Some((_, rest)) if kept.said.len() >= REASON_BYTES_MAX => rest,
@@ -99,10 +100,6 @@ impl Kept {
     }
 }
 
-fn lock(kept: &Mutex<Kept>) -> MutexGuard<'_, Kept> {
-    kept.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 async fn read(
     output: Option<impl AsyncRead + Unpin>,
     kept: Arc<Mutex<Kept>>,
@@ -111,9 +108,9 @@ async fn read(
     let Some(mut output) = output else { return };
     let mut buffer = vec![0; 8 << 10];
     while let Ok(count @ 1..) = output.read(&mut buffer).await {
-        take(&mut lock(&kept), &buffer[..count]);
+        take(&mut kept.lock(), &buffer[..count]);
     }
-    take(&mut lock(&kept), &[]);
+    take(&mut kept.lock(), &[]);
 }
 
 #[cfg(test)]

@@ -1,12 +1,12 @@
 //! A trace from a push to a handler, with a tracer that only records.
 
 use std::borrow::Cow;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
 use opentelemetry::InstrumentationScope;
 use opentelemetry::trace::{Span, Tracer, TracerProvider};
+use parking_lot::Mutex;
 use z4_proto::v1::{self, pull_reply};
 use z4_types::TaskId;
 
@@ -76,7 +76,7 @@ impl Span for Recording {
 impl Drop for Recording {
     fn drop(&mut self) {
         if self.0.is_valid() {
-            ENDED.lock().expect("no panic").push(self.1.clone());
+            ENDED.lock().push(self.1.clone());
         }
     }
 }
@@ -124,7 +124,7 @@ async fn the_span_of_a_handler_is_current_and_a_child_of_the_push() {
     while !matches!(session.next().await.expect("open").message, Some(v1::pull_request::Message::Settle(_))) {
     }
 
-    let mut ended = ENDED.lock().expect("no panic").clone();
+    let mut ended = ENDED.lock().clone();
     ended.retain(|span| span.0.ends_with("traced"));
     let (send, process) = (ended[0].3, ended[1].3);
     assert_eq!(metadata[PARENT], format!("00-{:032x}-{send}-01", 9));

@@ -16,9 +16,10 @@ mod survey;
 mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use z4_client::{Lease, ListTasks, NewTask, Task, TaskId, Verdict, Verified};
 use z4_types::{HostId, Kind, QueueName, ShardId};
 
@@ -140,7 +141,7 @@ async fn p6_no_task_is_lost_or_created_twice_when_the_leader_dies() {
     let handler = move |task: Task| {
         let handled = Arc::clone(&handled);
         async move {
-            let mut handled = handled.lock().expect("no panic");
+            let mut handled = handled.lock();
             handled.entry(task.payload.to_vec()).or_default().insert(task.id);
             Ok(())
         }
@@ -151,10 +152,7 @@ async fn p6_no_task_is_lost_or_created_twice_when_the_leader_dies() {
         receipts.push(producer.enqueue(NewTask::new(number.to_string())).await.expect("room"));
         if number == TASKS / 2 {
             // Some tasks must be done before the leader dies, so that an ack could be lost.
-            until("the consumer has begun", || async {
-                (!seen.lock().expect("no panic").is_empty()).then_some(())
-            })
-            .await;
+            until("the consumer has begun", || async { (!seen.lock().is_empty()).then_some(()) }).await;
             cluster.kill(leader);
         }
     }
@@ -170,7 +168,7 @@ async fn p6_no_task_is_lost_or_created_twice_when_the_leader_dies() {
     })
     .await;
     consumer.drain().await.expect("drains");
-    let seen = seen.lock().expect("no panic");
+    let seen = seen.lock();
     assert_eq!(seen.len(), TASKS, "none is lost");
     for (payload, tasks) in seen.iter() {
         assert_eq!(tasks.len(), 1, "{payload:?} was made once");

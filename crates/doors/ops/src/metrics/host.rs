@@ -52,10 +52,7 @@ fn recovery(page: &mut Page, handle: &Handle) {
         page.single(Metric::counter(name, meaning), count.load(Relaxed));
     }
     let meaning = "Replicas of this host that are damaged, or that differ from others.";
-    page.single(
-        Metric::gauge("z4_replicas_damaged", Sum, meaning),
-        threads.troubles.lock().map_or(0, |troubles| troubles.len()),
-    );
+    page.single(Metric::gauge("z4_replicas_damaged", Sum, meaning), threads.troubles.lock().len());
     let meaning = "When this host had last read all its data, or 0.";
     page.single(
         Metric::gauge("z4_last_scrub_timestamp_seconds", Min, meaning),

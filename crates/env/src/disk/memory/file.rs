@@ -1,7 +1,8 @@
 //! An open file of the disk in memory. It stops working at the next crash.
 
 use std::io;
-use std::sync::MutexGuard;
+
+use parking_lot::MutexGuard;
 
 use super::MemoryDisk;
 use super::faults::Op;

@@ -160,7 +160,7 @@ async fn a_silent_host_does_not_hold_back_the_clocks_of_the_others() {
     let mut asked = JoinSet::new();
     asked.spawn(std::future::pending());
     asked.spawn(async move { Some((HostId("b".into()), exchange)) });
-    let is_known = async || clocks.lock().expect("no panic").walls(0) == [5_000_000];
+    let is_known = async || clocks.lock().walls(0) == [5_000_000];
     tokio::select! {
         _ = hear_all(&clocks, asked) => panic!("one host never answers"),
         () = until("the clock of b is known", is_known) => {}

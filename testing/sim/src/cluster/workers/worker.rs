@@ -4,8 +4,9 @@
 //! time, and all leases are extended together. It leaves a silent host after four seconds, and starts again after a crash.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use z4_env::SeededRng;
 use z4_host::{Error, Reply};
 use z4_task_shard::{ConsumerId, Deliver, Delivery, Recall, TaskProposal, Terms, Write};
@@ -38,11 +39,11 @@ impl<T> Default for Inbox<T> {
 
 impl<T> Inbox<T> {
     fn put(&self, mail: T) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(mail);
+        self.0.lock().push(mail);
     }
 
     pub(super) fn take(&self) -> Vec<T> {
-        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.0.lock())
     }
 }
 

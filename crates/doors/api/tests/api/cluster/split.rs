@@ -1,8 +1,9 @@
 //! Task shards are split, added and deleted while clients use them.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use z4_client::{
     Client, EventType, EventsFrom, KeyPolicy, Lease, ListTasks, NewTask, QueuePatch, SchedulePatch, Task,
@@ -156,7 +157,7 @@ async fn streams_go_on_and_a_consumer_keeps_the_tasks_that_it_holds() {
     let (seen, (finish, may_finish)) = (Arc::new(Mutex::new(Vec::new())), watch::channel(false));
     let noted = Arc::clone(&seen);
     let consumer = client.consumer(queue).concurrency(8).run(move |task: Task| {
-        noted.lock().expect("no panic").push(task.id);
+        noted.lock().push(task.id);
         let mut may_finish = may_finish.clone();
         async move {
             may_finish.wait_for(|may| *may || task.payload != "slow").await?;
@@ -169,20 +170,17 @@ async fn streams_go_on_and_a_consumer_keeps_the_tasks_that_it_holds() {
     until("all buckets have moved", || async {
         let is_last = is_settled(&cluster, 0, 3);
         let ids = producer.push_batch(vec![NewTask::new("quick"); 5]).await;
-        pushed.lock().expect("no panic").extend(ids.into_iter().map(|id| id.expect("pushed")));
+        pushed.lock().extend(ids.into_iter().map(|id| id.expect("pushed")));
         is_last.then_some(())
     })
     .await;
-    let pushed: Vec<_> = pushed.into_inner().expect("no panic").into_iter().collect();
-    until("all are delivered", || async {
-        (seen.lock().expect("no panic").len() >= pushed.len()).then_some(())
-    })
-    .await;
+    let pushed: Vec<_> = pushed.into_inner().into_iter().collect();
+    until("all are delivered", || async { (seen.lock().len() >= pushed.len()).then_some(()) }).await;
     finish.send_replace(true);
     let counts = consumer.expect("runs").drain().await.expect("ends");
     assert_eq!((counts.acked, counts.lost, shard_of(&client, queue).await), (pushed.len() as u64, 0, 3));
-    seen.lock().expect("no panic").sort();
-    assert_eq!(*seen.lock().expect("no panic"), pushed);
+    seen.lock().sort();
+    assert_eq!(*seen.lock(), pushed);
     cluster.stop();
 }
 
