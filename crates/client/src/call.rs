@@ -120,7 +120,7 @@ where
             Err(_) => late(deadline(&address, limit, idempotency), told.as_ref()),
         };
         let led = learn(endpoints, route_key, &address, &error);
-        if !again.allows(&error) {
+        if !idempotency.allows(&error) {
             let is_in_doubt = error.is_refusal() && doubt.is_some() && idempotency != Idempotency::Always;
             return Err(if is_in_doubt { error.after_doubt() } else { error });
         }
@@ -295,7 +295,7 @@ mod tests {
         let forwarded = v1::CreateTaskResponse { forwarded_to: leader.address.clone(), ..done() };
         follower.creates.recv().await.expect("its leader is not known").answer(Ok(forwarded));
         assert_eq!(other.await.expect("no panic"), Ok(TaskId(7)));
-        let idempotency = create("sms");
+        let again = create("sms");
         leader.creates.recv().await.expect("the reply has named this leader").answer(Ok(done()));
         assert_eq!(again.await.expect("no panic"), Ok(TaskId(7)));
     }

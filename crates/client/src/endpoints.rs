@@ -397,7 +397,7 @@ mod tests {
     #[tokio::test]
     async fn each_queue_and_shard_goes_to_its_leader_until_that_fails() {
         let endpoints = endpoints(&["a:1", "b:2"]);
-        let to = |about| endpoints.to(route_key).0;
+        let to = |route_key| endpoints.to(route_key).0;
         let (mail, shard) = (RouteKey::Queue("mail"), RouteKey::Shard(ShardId(3)));
         assert!(endpoints.leads(mail, "c:3") && endpoints.leads(shard, "b:2"));
         assert!(!endpoints.leads(mail, "c:3"), "known already");

@@ -86,7 +86,7 @@ impl Net for NoNet {
 type Look<M> = Box<dyn FnOnce(&mut Driver<M>) + Send>;
 
 /// A message to the thread of the driver.
-pub(crate) enum Message<M: StateMachine> {
+pub(crate) enum DriverMessage<M: StateMachine> {
     Input(Input<M>),
     /// The batch is on disk.
     Persisted,
@@ -106,7 +106,7 @@ pub(crate) enum Message<M: StateMachine> {
 
 /// A running driver with its threads. Dropping it stops them.
 pub struct Runner<M: StateMachine + 'static> {
-    inbox: Arc<Inbox<Message<M>>>,
+    inbox: Arc<Inbox<DriverMessage<M>>>,
     metrics: Arc<Metrics>,
     leaders: Arc<Leaders>,
     threads: Mutex<Option<Threads>>,
@@ -157,7 +157,7 @@ impl<M: StateMachine + 'static> Runner<M> {
         };
         let room = Room::new(config.reserve);
         let results = Arc::clone(&inbox);
-        let pool = Pool::new(move |done| drop(results.push(Message::Machine(done))));
+        let pool = Pool::new(move |done| drop(results.push(DriverMessage::Machine(done))));
         let driver = std::thread::Builder::new().name("z4-driver".into()).spawn(move || {
             let mut shell = Shell {
                 driver: &mut driver,
@@ -193,8 +193,10 @@ impl<M: StateMachine + 'static> Runner<M> {
             let mut last_jobs = shell.driver.close_machines();
             for message in shared.inbox.close() {
                 match message {
-                    Message::Input(input) => input.refuse(Refused::Stopping),
-                    Message::Machine(done) => last_jobs.push(MachineJob::dispose(done.shard, done, None)),
+                    DriverMessage::Input(input) => input.refuse(Refused::Stopping),
+                    DriverMessage::Machine(done) => {
+                        last_jobs.push(MachineJob::dispose(done.shard, done, None))
+                    }
                     _ => {}
                 }
             }
@@ -209,9 +211,9 @@ impl<M: StateMachine + 'static> Runner<M> {
     /// Sends an input to the driver, or refuses it if the driver has ended. Callers limit how many inputs they send.
     pub fn send(&self, input: Input<M>) {
         let is_write = matches!(input, Input::Write(..));
-        let message = Message::Input(input);
+        let message = DriverMessage::Input(input);
         let put = if is_write { self.inbox.push_with_retries(message) } else { self.inbox.push(message) };
-        if let Err(Message::Input(input)) = put {
+        if let Err(DriverMessage::Input(input)) = put {
             input.refuse(Refused::Stopping);
         }
     }
@@ -219,7 +221,7 @@ impl<M: StateMachine + 'static> Runner<M> {
     /// Passes a frame of another host to the driver. `hold` is dropped when the frame has been read, and gives back
     /// the memory that was reserved for it.
     pub fn receive(&self, from: HostId, body: Bytes, hold: Box<dyn Send>) {
-        drop(self.inbox.push(Message::Frame(from, body, hold)));
+        drop(self.inbox.push(DriverMessage::Frame(from, body, hold)));
     }
 
     /// Returns the leader of each shard, as the replicas on this host know it.
@@ -231,7 +233,7 @@ impl<M: StateMachine + 'static> Runner<M> {
     /// Calls `look` with the driver between two passes, on the driver's thread. If the driver has ended, `look` is
     /// dropped.
     pub fn look(&self, look: impl FnOnce(&mut Driver<M>) + Send + 'static) {
-        drop(self.inbox.push(Message::Look(Box::new(look))));
+        drop(self.inbox.push(DriverMessage::Look(Box::new(look))));
     }
 
     /// Asks for the state of every replica. `reply` is called on the driver's thread.
@@ -241,7 +243,7 @@ impl<M: StateMachine + 'static> Runner<M> {
 
     /// Reads all data from the disk at full speed, and then calls `done`. If the host stops first, `done` is dropped.
     pub fn scrub(&self, done: impl FnOnce() + Send + 'static) {
-        drop(self.inbox.push(Message::Scrub(Box::new(done))));
+        drop(self.inbox.push(DriverMessage::Scrub(Box::new(done))));
     }
 
     /// Returns the counters.
@@ -256,7 +258,7 @@ impl<M: StateMachine + 'static> Runner<M> {
     /// # Errors
     /// If the driver had failed before.
     pub fn stop(&self) -> Result<(), Fault> {
-        drop(self.inbox.push(Message::Stop));
+        drop(self.inbox.push(DriverMessage::Stop));
         // The lock is held while waiting, so that a second caller waits as well.
         let mut threads = self.threads.lock();
         let Some(Threads { driver, others }) = threads.take() else { return Ok(()) };
@@ -357,19 +359,19 @@ impl<M: StateMachine> Shell<'_, M> {
         self.shared.clock.monotonic_ns() < self.machines_until_ns && self.driver.awaits_machines()
     }
 
-    fn read(&mut self, message: Message<M>) -> Result<(), Fault> {
+    fn read(&mut self, message: DriverMessage<M>) -> Result<(), Fault> {
         match message {
-            Message::Input(input) => self.driver.input(input),
-            Message::Persisted => self.persisted()?,
-            Message::Frame(from, body, _hold) => self.driver.receive(&from, body)?,
-            Message::Snapshot(done) => self.driver.snapshot_done(*done)?,
-            Message::Machine(done) => self.driver.machine_done(done)?,
-            Message::LogFull => self.log_full(),
-            Message::Scrub(done) => drop(self.scrub.send(done)),
-            Message::Look(look) => look(self.driver),
-            Message::Checkpointed(frozen, result) => self.checkpointed(frozen, result)?,
-            Message::Failed(fault) => return Err(fault),
-            Message::Stop => {
+            DriverMessage::Input(input) => self.driver.input(input),
+            DriverMessage::Persisted => self.persisted()?,
+            DriverMessage::Frame(from, body, _hold) => self.driver.receive(&from, body)?,
+            DriverMessage::Snapshot(done) => self.driver.snapshot_done(*done)?,
+            DriverMessage::Machine(done) => self.driver.machine_done(done)?,
+            DriverMessage::LogFull => self.log_full(),
+            DriverMessage::Scrub(done) => drop(self.scrub.send(done)),
+            DriverMessage::Look(look) => look(self.driver),
+            DriverMessage::Checkpointed(frozen, result) => self.checkpointed(frozen, result)?,
+            DriverMessage::Failed(fault) => return Err(fault),
+            DriverMessage::Stop => {
                 self.stopping = true;
                 self.machines_until_ns = self.shared.clock.monotonic_ns() + nanoseconds(MACHINE_TIMEOUT);
                 self.driver.stop();

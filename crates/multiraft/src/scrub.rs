@@ -13,7 +13,7 @@ use z4_store::Store;
 use crate::Driver;
 use crate::machine::StateMachine;
 use crate::replica::{Incident, IncidentKind};
-use crate::runner::Message;
+use crate::runner::DriverMessage;
 use crate::threads::{Shared, Turn};
 
 /// The pause before each pass.
@@ -35,7 +35,7 @@ pub(crate) fn start<M: StateMachine + 'static>(
     let thread = shared.spawn("z4-scrub", move |shared| {
         Turn::default().begin(Urgency::Last);
         let report = |kind, text| {
-            shared.tell(Message::Look(Box::new(move |driver: &mut Driver<M>| {
+            shared.tell(DriverMessage::Look(Box::new(move |driver: &mut Driver<M>| {
                 driver.report(Incident { shard: None, kind, text });
                 driver.want_checkpoint();
             })))

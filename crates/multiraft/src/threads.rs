@@ -20,7 +20,7 @@ use crate::driver::LogOrder;
 use crate::inbox::Inbox;
 use crate::machine::StateMachine;
 use crate::metrics::Metrics;
-use crate::runner::Message;
+use crate::runner::DriverMessage;
 use crate::snapshot::SnapshotWork;
 
 /// The pause before a batch that found the disk full is tried again.
@@ -55,7 +55,7 @@ pub(crate) enum CheckpointJob {
 
 /// What the threads of a runner share.
 pub(crate) struct Shared<M: StateMachine> {
-    pub(crate) inbox: Arc<Inbox<Message<M>>>,
+    pub(crate) inbox: Arc<Inbox<DriverMessage<M>>>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) clock: Arc<dyn Clock>,
 }
@@ -72,7 +72,7 @@ impl<M: StateMachine> Clone for Shared<M> {
 
 impl<M: StateMachine> Shared<M> {
     /// Sends a message to the driver. Does nothing if the driver has ended.
-    pub(crate) fn tell(&self, message: Message<M>) {
+    pub(crate) fn tell(&self, message: DriverMessage<M>) {
         drop(self.inbox.push(message));
     }
 
@@ -95,7 +95,7 @@ impl<M: StateMachine> Shared<M> {
                     what: format!("thread {name} panicked; see its message above"),
                 },
             };
-            self.tell(Message::Failed(fault));
+            self.tell(DriverMessage::Failed(fault));
         })
     }
 }
@@ -203,11 +203,11 @@ pub(crate) fn start_log<M: StateMachine + 'static>(
             match job {
                 LogJob::Write(batch) => {
                     match write_and_sync(&mut wal, &batch, &shared.metrics, &*shared.clock) {
-                        Ok(()) => shared.tell(Message::Persisted),
+                        Ok(()) => shared.tell(DriverMessage::Persisted),
                         Err(error) if error.kind() == Kind::Overloaded => {
                             tracing::warn!(%error, "the log cannot grow; requests wait until there is disk space");
                             held = Some(batch);
-                            shared.tell(Message::LogFull);
+                            shared.tell(DriverMessage::LogFull);
                         }
                         Err(error) => return Err(log_fault(&error)),
                     }
@@ -264,7 +264,7 @@ pub(crate) fn start_checkpoints<M: StateMachine + 'static>(
                     let result = store.checkpoint(&frozen);
                     shared.metrics.checkpoint.record_ns(shared.clock.monotonic_ns() - started);
                     measure_base(&store, &shared.metrics);
-                    shared.tell(Message::Checkpointed(frozen, result));
+                    shared.tell(DriverMessage::Checkpointed(frozen, result));
                 }
             }
         }
@@ -285,7 +285,7 @@ pub(crate) fn start_snapshots<M: StateMachine + 'static>(
             work.count(&shared.metrics);
             let done = work.run(&store);
             done.count(&shared.metrics);
-            shared.tell(Message::Snapshot(Box::new(done)));
+            shared.tell(DriverMessage::Snapshot(Box::new(done)));
         }
         Ok(())
     })?;
