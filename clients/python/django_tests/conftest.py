@@ -6,17 +6,12 @@ The project is the app `jobs` next to this file. Each test has a `z4 dev` of its
 import os
 import tempfile
 import time
-from collections.abc import Callable
-from pathlib import Path
 
 import django
 import pytest
 from django.conf import settings
 from django.core.management import call_command
-
-REPOSITORY = Path(__file__).resolve().parents[3]
-WITHIN = 30.0
-"""How many seconds anything in these tests may take."""
+from servers import REPOSITORY
 
 os.environ.setdefault("Z4_BINARY", str(REPOSITORY / "target/debug/z4"))
 _folder = tempfile.TemporaryDirectory()
@@ -46,14 +41,6 @@ def pytest_unconfigure() -> None:
 def work(total: int = 1, *more: str) -> None:
     """Runs the worker for so many tasks."""
     call_command("z4_worker", "--total", str(total), "--name", "w1", "--concurrency", "1", *more, verbosity=0)
-
-
-def until(condition: Callable[[], object], what: str) -> None:
-    """Asks until the condition holds."""
-    end = time.monotonic() + WITHIN
-    while not condition():
-        assert time.monotonic() < end, f"still waiting for: {what}"
-        time.sleep(0.02)
 
 
 @pytest.fixture(autouse=True)

@@ -8,7 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
 import pytest
-from conftest import WITHIN, backends, until, work
+from conftest import backends, work
+from servers import WITHIN, until
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError

@@ -9,7 +9,7 @@ import sys
 from contextlib import contextmanager
 
 import pytest
-from conftest import REPOSITORY, WITHIN, until
+from servers import REPOSITORY, WITHIN, until
 
 SLOW = """
 import sys

@@ -1,4 +1,4 @@
-"""Starts a real server. The tests of the dashboard use this too."""
+"""Starts a real server. The tests of Django, the dashboard and the SQL clients use this too."""
 
 from __future__ import annotations
 
@@ -57,6 +57,7 @@ class Server:
         self.port: int = ports["service_port"]
         self.peer_port: int = ports["peer_port"]
         self.metrics_port: int = ports["metrics_port"]
+        self.sql_port: int = ports["sql_port"]
         self.address = f"127.0.0.1:{self.port}"
 
     def kill(self) -> None:

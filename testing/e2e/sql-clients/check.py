@@ -1,7 +1,7 @@
 """Uses the SQL port with unchanged clients. It starts its own servers: an open one, and a secured one for the clients
 that are also in secured.py.
 
-    make sql_clients [CLIENTS='CLIENT ...']
+    cargo xtask e2e sql-clients [-- CLIENT ...]
 
 That installs the clients with run.sh, and then calls `check.py target/debug [CLIENT ...]`.
 """
@@ -23,10 +23,12 @@ import sys
 import tempfile
 import traceback
 
-sys.dont_write_bytecode = True
-import secured  # noqa: E402
-
 HERE = pathlib.Path(__file__).parent
+sys.dont_write_bytecode = True
+sys.path.append(str(HERE / "../../../clients/python/tests"))
+import secured  # noqa: E402
+from servers import Server  # noqa: E402
+
 PROGRAMS = pathlib.Path(sys.argv[1]).resolve()
 LOGIN = {"host": "127.0.0.1", "user": "ann", "password": "secret", "database": "z4"}
 DAY = datetime.datetime(2022, 4, 16)
@@ -39,14 +41,6 @@ BOUNDS = ("welcome_emails", DAY, datetime.date(2022, 4, 17), 5)
 
 def run(*command, **options):
     return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True, **options).stdout
-
-
-def start(folder, **settings):
-    settings = {"PEER_ID": "one", "BOOTSTRAP_CLUSTER": "true", "SERVICE_PORT": 0, "PEER_PORT": 0, "METRICS_PORT": 0, **settings}
-    variables = {f"Z4_{name}": str(value) for name, value in settings.items()}
-    with open(f"{folder}/log", "w") as log:
-        command = [PROGRAMS / "z4", "server", "--print-ports"]
-        return subprocess.Popen(command, cwd=folder, env=variables, stdout=subprocess.PIPE, stderr=log)
 
 
 def check_task(cursor):
@@ -183,16 +177,15 @@ def check(clients, is_secured):
         if is_secured:
             secret = pathlib.Path(folder, "secret")
             secret.write_text(run(PROGRAMS / "z4", "secret", "new"))
-            settings, z4t = {"CLUSTER_SECRET_FILE": secret}, [*z4t, "--secret-file", secret]
-        server = start(folder, SQL_PORT=0, **settings)
+            settings, z4t = {"Z4_CLUSTER_SECRET_FILE": str(secret)}, [*z4t, "--secret-file", secret]
+        server = Server(PROGRAMS / "z4", pathlib.Path(folder, "host"), "one", **settings)
         try:
-            ports = json.loads(server.stdout.readline())
-            z4t += ["-t", f"127.0.0.1:{ports['service_port']}"]
+            z4t += ["-t", server.address]
             task = ["welcome_emails", f"@{folder}/payload", "--priority", "7", "--meta", "user_id=newuser@example.com"]
             run(*z4t, "set", "colour", "blue")
             run(*z4t, "task", "push", *task)
             run(*z4t, "task", "push", *task, "--deliver-at", "2022-04-16T08:00:00.250Z")
-            target = secured.Login.create(z4t, folder, ports["sql_port"]) if is_secured else ports["sql_port"]
+            target = secured.Login.create(z4t, folder, server.sql_port) if is_secured else server.sql_port
             for client in clients:
                 if sys.argv[2:] and client.__name__ not in sys.argv[2:]:
                     continue
@@ -205,7 +198,6 @@ def check(clients, is_secured):
                     failed.append(name)
         finally:
             server.kill()
-            server.wait()
     return failed
 
 
