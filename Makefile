@@ -4,7 +4,7 @@ COMPOSE := $(shell docker compose version >/dev/null 2>&1 && echo docker compose
 
 PROGRAMS ?= $(or $(CARGO_TARGET_DIR),target)/dist
 
-.PHONY: programs packages site report coverage sql_clients sql_corpus image compose_up compose_down
+.PHONY: programs packages site report coverage image compose_up compose_down
 
 programs:
 	cargo build --locked --profile dist -p z4 -p z4t -p z4-bench
@@ -40,14 +40,3 @@ compose_up: image
 ## Removes the hosts and their data. To keep the data, use `docker-compose stop` and `docker-compose start`.
 compose_down:
 	$(COMPOSE) down -v
-
-## Uses the SQL port with both ODBC drivers, Django, mysqlshow and other clients, which it installs first.
-## `make sql_clients CLIENTS=` also runs the clients in Java and Rust.
-CLIENTS ?= odbc_oracle odbc_mariadb django mysql mysqlshow prompt pymysql connector connector_c sqlalchemy
-sql_clients:
-	cargo build -p xtask -p z4 -p z4t
-	testing/e2e/sql-clients/run.sh clients $(CLIENTS)
-
-## Installs and starts MySQL 8, compares the answers of SQL with its own, and records them for the tests.
-sql_corpus:
-	testing/e2e/sql-clients/run.sh corpus

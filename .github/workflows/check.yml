@@ -10,7 +10,7 @@ jobs:
   check:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
-    # .ci/tools installs Debian's packages. The trials make namespaces and mounts.
+    # .ci/tools installs Debian's packages. The tests make namespaces and mounts.
     container:
       image: rust:1-bookworm
       options: --privileged --volume /dev:/dev

@@ -22,7 +22,7 @@ jobs:
       - run: apt-get update && apt-get install --yes --no-install-recommends docker.io python3-venv
       - run: make packages
       - run: test "z4 ${GITHUB_REF_NAME#v}" = "$(target/dist/z4 --version)"
-      - run: cargo xtask real report --minutes 60 --programs target/dist && cp target/report.json dist
+      - run: cargo xtask e2e report --minutes 60 --programs target/dist && cp target/report.json dist
       - uses: actions/upload-artifact@v4
         with: { name: dist, path: dist }
   draft:

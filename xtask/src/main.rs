@@ -1,13 +1,12 @@
 //! Development tasks of the project, as Rust programs.
 //!
 //! `check` runs everything that must pass before a change is shared; `arrows`, `essays`, `circles` and `guide` are parts of
-//! it. `repeat`, `crash`, `cluster` and `bugs` are longer tests that it leaves out, and `foreign`, `fuzz` and `real` need
+//! it. `repeat` and `bugs` are longer tests that it leaves out, and `fuzz` and `e2e` need
 //! other programs.
 
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use z4_e2e::{cluster, crash, foreign};
 
 mod arrows;
 mod bugs;
@@ -43,28 +42,18 @@ enum Task {
     Circles,
     /// Run the examples in docs/guide against a real server and compare their output.
     Guide(guide::Arguments),
-    /// Use z4 with etcdctl, mariadb and PyMySQL, which have to be installed.
-    Foreign(workspace::Programs),
     /// Run libFuzzer on the parsers that come before a login. Needs a C++ compiler.
     ///
     /// Example: cargo xtask fuzz --seconds 600 mysql
     Fuzz(fuzz::Arguments),
-    /// Use z4 with Kubernetes, Patroni and CoreDNS, and compare its JSON gateway with etcd's. Installs these programs.
+    /// List or run the end-to-end tests, which use real processes and install other programs.
     ///
-    /// Example: cargo xtask real patroni
-    Real(z4_e2e::Arguments),
+    /// Example: cargo xtask e2e patroni
+    E2e(z4_e2e::Arguments),
     /// Run the tests with real hosts many times, to find those that fail by chance.
     ///
     /// Example: cargo xtask repeat --busy
     Repeat(repeat::Arguments),
-    /// Kill a real server at random moments under load, and check that no task was lost or came twice.
-    ///
-    /// Example: cargo xtask crash --cycles 50
-    Crash(crash::Arguments),
-    /// Start several hosts, as processes or containers, use them as a new user would, and check the results.
-    ///
-    /// Example: cargo xtask cluster walk --hosts 5
-    Cluster(cluster::Arguments),
     /// Activate bugs that were built in on purpose, check that the simulator finds each of them, and print how many
     /// random seeds it needs.
     ///
@@ -104,12 +93,9 @@ fn run(task: Task) -> anyhow::Result<()> {
             Ok(())
         }
         Task::Guide(arguments) => guide::run(&arguments),
-        Task::Foreign(programs) => foreign::run(&programs),
         Task::Fuzz(arguments) => fuzz::run(&arguments),
-        Task::Real(arguments) => z4_e2e::run(&arguments),
+        Task::E2e(arguments) => z4_e2e::run(&arguments),
         Task::Repeat(arguments) => repeat::run(&arguments),
-        Task::Crash(arguments) => crash::run(&arguments),
-        Task::Cluster(arguments) => cluster::run(&arguments),
         Task::Bugs { names } => bugs::run(&names),
     }
 }

@@ -1,6 +1,6 @@
 """Uses z4 through the package `connectrpc`, with its default settings: `connect_client.py URL [CA_FILE TOKEN]`.
 
-`cargo xtask real json` runs this. The messages are those that are generated for our Python client, but none of its other code is used.
+`cargo xtask e2e json` runs this. The messages are those that are generated for our Python client, but none of its other code is used.
 """
 
 import sys

@@ -1,4 +1,4 @@
-"""Sends the same HTTP requests to etcd and to z4, and compares the answers. `cargo xtask real gateway` runs this.
+"""Sends the same HTTP requests to etcd and to z4, and compares the answers. `cargo xtask e2e gateway` runs this.
 
     gateway.py with-leader|without-leader ETCD_HOST:PORT Z4_HOST:PORT
 

@@ -1,4 +1,4 @@
-"""Hooks for schemathesis, which `cargo xtask real json` runs against the OpenAPI file.
+"""Hooks for schemathesis, which `cargo xtask e2e json` runs against the OpenAPI file.
 
 Random requests name queues and tasks that do not exist, so nearly all of them would end with "not found". These hooks put
 names and ids that do exist into most requests, and leave everything else as random as it is.

@@ -24,7 +24,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(6);
 /// The response code of DNS for a name that does not exist.
 const NXDOMAIN: u8 = 3;
 
-/// Runs the trial. Both programs are tried, even if the first one fails.
+/// Runs the test. Both programs are tried, even if the first one fails.
 pub(super) async fn run(store: &mut Store) -> Result<()> {
     match (status_by_url(store).await, serve_names(store).await) {
         (Err(first), Err(second)) => Err(anyhow!("{first:#}\n{second:#}")),

@@ -1,4 +1,4 @@
-//! `cargo xtask crash`: kills a real server under load at random moments, again and again, and then checks that it kept
+//! Kills a real server under load at random moments, again and again, and then checks that it kept
 //! its promises.
 //!
 //! Each cycle lets producers and consumers work, and kills a server: mostly in the middle of the load, sometimes while it
@@ -8,6 +8,7 @@
 //! - The load and the check: [`z4_testkit::crash`], which `z4 demo` uses too.
 //! - Power cuts and network faults: the simulator tests these.
 
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -16,46 +17,28 @@ use z4_env::{Rng, SeededRng};
 use z4_testkit::crash::{CrashTest, Load, Report};
 use z4_testkit::{Servers, TIMEOUT, run_until_signal};
 
-use crate::workspace::{Programs, seed_or_random};
+use crate::workspace::seed_or_random;
 
 /// The server has four shards, and six queues usually use several of them.
 const QUEUES: [&str; 6] = ["crash/a", "crash/b", "crash/c", "crash/d", "crash/e", "crash/f"];
-
-/// Options of `crash`.
-#[derive(clap::Args)]
-pub struct Arguments {
-    /// How many times to kill a server.
-    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
-    cycles: u32,
-    /// Number of hosts. Each cycle kills a random one.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=7))]
-    hosts: u8,
-    /// Seed for the random load, and for the moments at which a server is killed. Default: a random seed.
-    #[arg(long)]
-    seed: Option<u64>,
-    /// Keep the data directory. After a failure it is always kept.
-    #[arg(long)]
-    keep: bool,
-    #[command(flatten)]
-    programs: Programs,
-}
 
 /// Kills and restarts servers many times. Then empties the queues, checks that no task was lost or came twice, and
 /// prints a summary.
 ///
 /// # Errors
 /// If a server broke a promise, or did not start or respond.
-pub fn run(arguments: &Arguments) -> Result<()> {
-    let (seed, z4) = (seed_or_random(arguments.seed)?, arguments.programs.folder()?.join("z4"));
-    let mut servers = Servers::new(&std::env::temp_dir(), arguments.hosts.into(), || Command::new(&z4))?;
-    println!("crash: seed {seed}, {} cycles, data in {}", arguments.cycles, servers.folder().display());
+pub(crate) fn run(programs: &Path, hosts: u8, cycles: u32, seed: Option<u64>) -> Result<()> {
+    let seed = seed_or_random(seed)?;
+    let z4 = programs.join("z4");
+    let mut servers = Servers::new(&std::env::temp_dir(), hosts.into(), || Command::new(&z4))?;
+    println!("crash: seed {seed}, {} cycles, data in {}", cycles, servers.folder().display());
+
     let begin = Instant::now();
-    let ended = run_until_signal(kill_again_and_again(&mut servers, arguments.cycles, seed));
-    if arguments.keep
-        || ended.as_ref().map_or(true, |report| report.as_ref().is_some_and(|it| !it.is_clean()))
-    {
+    let ended = run_until_signal(kill_again_and_again(&mut servers, cycles, seed));
+    if ended.as_ref().map_or(true, |report| report.as_ref().is_some_and(|it| !it.is_clean())) {
         println!("crash: the data is kept in {}", servers.keep().display());
     }
+
     let report =
         ended.with_context(|| format!("the crash test failed with --seed {seed}"))?.context("interrupted")?;
     ensure!(

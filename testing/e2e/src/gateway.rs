@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use super::store::{Store, WAIT, ask};
 use super::tools;
 
-/// Runs the trial.
+/// Runs the test.
 pub(super) async fn run(store: &mut Store) -> Result<()> {
     let mut etcd = Store::etcd().await?;
     let same_with_leader = compare("with-leader", &etcd, store).await?;

@@ -55,7 +55,7 @@ pub(super) async fn run(programs: &Path) -> Result<()> {
     for tool in TOOLS {
         path += &format!(":{}", tools::install(tool)?.display());
     }
-    // To look around while the trial runs, enter its namespaces and read this file with `.`.
+    // To look around while the test runs, enter its namespaces and read this file with `.`.
     let variables = format!(
         "export PATH='{path}':$PATH HOME=$PWD KUBECONFIG=$PWD/kubeconfig Z4_TARGET={SERVICE} Z4_SECRET_FILE=z4.secret"
     );

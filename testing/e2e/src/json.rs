@@ -35,7 +35,7 @@ struct Target {
     login: Option<[String; 2]>,
 }
 
-/// Runs the trial.
+/// Runs the test.
 pub(super) async fn run(store: &mut Store, is_long: bool) -> Result<()> {
     let python = tools::install("connect")?;
     let login = match store.is_secured() {

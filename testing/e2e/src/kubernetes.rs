@@ -80,7 +80,7 @@ pub(super) async fn migrate(programs: &std::path::Path) -> Result<()> {
     apiserver.check()
 }
 
-/// Runs the trial.
+/// Runs the test.
 pub(super) async fn run(store: &mut Store) -> Result<()> {
     let kubectl = prepare(store).await?;
     if store.is_secured() {
@@ -218,7 +218,7 @@ fn resource(kind: &str) -> String {
     format!("{}s", kind.to_lowercase())
 }
 
-/// Runs `kubectl` against the apiserver of this trial, whatever the user's own settings say.
+/// Runs `kubectl` against the apiserver of this test, whatever the user's own settings say.
 struct Kubectl {
     programs: PathBuf,
     folder: PathBuf,

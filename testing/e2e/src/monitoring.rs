@@ -1,13 +1,13 @@
 //! Lets a real Prometheus watch three hosts under load, with the files in `deploy/`, and makes the fault of each alert.
 //!
 //! Each step makes or ends faults, and names the alerts that must then fire. It waits until exactly those do. Meanwhile, no
-//! alert may fire that belongs neither to this step nor to the one before. So the trial also finds false alarms. Faults that
+//! alert may fire that belongs neither to this step nor to the one before. So the test also finds false alarms. Faults that
 //! have nothing to do with each other share a step, because each step takes about ten seconds.
 //!
 //! # Not here
 //! - Whether the numbers are right: `bin/z4/tests/z4/metrics.rs` holds them against those of the API.
 //! # Caveats
-//! - Grafana itself is not run. The trial checks the expressions of its dashboard, but not the layout.
+//! - Grafana itself is not run. The test checks the expressions of its dashboard, but not the layout.
 
 mod hosts;
 mod prometheus;
@@ -33,7 +33,7 @@ const HEALTHY_FOR: Duration = Duration::from_secs(10);
 /// The pause between two pushes of the load.
 const PUSH_EVERY: Duration = Duration::from_millis(50);
 
-/// Runs the trial with the programs in this folder.
+/// Runs the test with the programs in this folder.
 pub(super) async fn run(programs: &Path) -> Result<()> {
     let mut hosts = Hosts::start(programs).await?;
     let mut prometheus = Prometheus::start(&hosts).await?;

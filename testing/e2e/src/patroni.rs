@@ -35,7 +35,7 @@ const NOT_ROOT: [&str; 6] = [
     "--ambient-caps=+dac_override",
 ];
 
-/// Runs the trial.
+/// Runs the test.
 pub(super) async fn run(store: &mut Store) -> Result<()> {
     for _ in 0..ELECTIONS {
         let killed = store.kill_leader().await?;

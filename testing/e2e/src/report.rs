@@ -3,7 +3,7 @@
 //! The ledger of `z4-testkit` judges the tasks, and `keys.rs` the keys. After each fault, the replicas must agree again without help.
 //!
 //! # Not here
-//! - Faults that overlap: the simulator, and the trial `damage`.
+//! - Faults that overlap: the simulator, and the test `damage`.
 
 mod faults;
 mod keys;

@@ -11,7 +11,7 @@ use z4_testkit::{Port, Process, say};
 use super::store::{Store, WAIT, ask};
 use super::tools;
 
-/// Runs the trial.
+/// Runs the test.
 pub(super) async fn run(store: &mut Store) -> Result<()> {
     // Prometheus needs some seconds to find its targets, so it starts first.
     let (mut prometheus, port) = start_prometheus(store).await?;

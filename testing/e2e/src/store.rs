@@ -1,7 +1,7 @@
-//! The key-value store of a trial: three hosts of z4, or three members of etcd.
+//! The key-value store of a test: three hosts of z4, or three members of etcd.
 //!
-//! Both are asked only through etcd's JSON gateway, so a trial cannot treat them differently. The hosts of z4 can
-//! be secured. A trial then creates the users that its programs need.
+//! Both are asked only through etcd's JSON gateway, so a test cannot treat them differently. The hosts of z4 can
+//! be secured. A test then creates the users that its programs need.
 
 use std::path::Path;
 use std::process::Command;
@@ -17,7 +17,7 @@ use super::tools;
 
 /// The number of hosts.
 pub(super) const HOSTS: usize = 3;
-/// How the trials wait. Many of their checks start a program, so they should not be repeated too often.
+/// How the tests wait. Many of their checks start a program, so they should not be repeated too often.
 pub(super) const WAIT: Wait = Wait::at_most(TIMEOUT).every(Duration::from_millis(250));
 /// The name of the file with the CA of a secured cluster.
 const CA_FILE: &str = "ca.pem";
@@ -137,7 +137,7 @@ impl Store {
         Some(ClientTls { secrets, ..ClientTls::default() })
     }
 
-    /// Returns a temporary folder, in which a trial can keep its own files too.
+    /// Returns a temporary folder, in which a test can keep its own files too.
     pub(super) fn folder(&self) -> &Path {
         self.folder.path()
     }
@@ -192,7 +192,7 @@ impl Store {
         }
     }
 
-    /// Reads a key instead of the status, because the trial with Patroni depends on who has asked for the status.
+    /// Reads a key instead of the status, because the test with Patroni depends on who has asked for the status.
     async fn serving(&mut self, at: usize) -> Result<()> {
         let (tls, address) = (self.admin_tls(), self.addresses[at].clone());
         let reads = async |_: &Process| {

@@ -11,7 +11,7 @@ use z4_testkit::TIMEOUT;
 
 use crate::workspace;
 
-/// Returns the folder with the scripts of the trials.
+/// Returns the folder with the scripts of the tests.
 pub(super) fn scripts() -> PathBuf {
     workspace::root().join("testing/e2e/real-programs")
 }

@@ -1,6 +1,6 @@
 //! Upgrades three hosts under load, goes back, and upgrades them for good (P15).
 //!
-//! The long trial builds the next release from `testing/e2e/next-release.patch`. The short one takes the same steps with a single program.
+//! The long test builds the next release from `testing/e2e/next-release.patch`. The short one takes the same steps with a single program.
 
 use std::cell::Cell;
 use std::os::unix::fs::symlink;

@@ -4,9 +4,6 @@
 //! When it holds its locks, it prints `kill the leader`. We then make sure that the first host leads the store, kill it
 //! with SIGKILL, and answer with a line on the program's standard input. The program checks what it sees, and its exit
 //! code is the result. At the end the host is started again, and all replicas must agree.
-//!
-//! # Not here
-//! - Installing the libraries. If one is missing, the error says how to get it.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
@@ -15,10 +12,11 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use clap::ValueEnum;
 
 use super::fleet::{Fleet, FleetExt};
 use super::processes::Processes;
-use crate::workspace;
+use crate::{tools, workspace};
 
 const HOSTS: usize = 3;
 /// Longest wait for the cluster, and for a program.
@@ -29,8 +27,8 @@ const KILL: &str = "kill the leader";
 const DEBIAN_GOPATH: &str = "/usr/share/gocode";
 
 /// A client of the key-value store.
-#[derive(Debug, Clone, Copy, clap::ValueEnum)]
-pub(crate) enum Library {
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Library {
     /// clientv3 and its concurrency package.
     Go,
     /// The crate etcd-client.
@@ -43,16 +41,28 @@ pub(crate) enum Library {
     Z4t,
 }
 
+/// Tries the libraries with these names, or all if there are none.
+pub(crate) fn libraries(binaries: &Path, names: &[String]) -> Result<()> {
+    let named = |name: &String| {
+        Library::from_str(name, true)
+            .ok()
+            .with_context(|| format!("{name} is none of {:?}", Library::value_variants()))
+    };
+    let chosen: Vec<Library> = names.iter().map(named).collect::<Result<_>>()?;
+    let chosen = if chosen.is_empty() { Library::value_variants() } else { &chosen };
+    chosen.iter().try_for_each(|each| library(binaries, *each))
+}
+
 /// Checks that the locks, elections and watches of a library hold when the leader is killed.
 ///
 /// # Errors
-/// If the library is not installed, or a check fails.
-pub(crate) fn library(binaries: &Path, library: Library) -> Result<()> {
+/// If the library cannot be installed, or a check fails.
+fn library(binaries: &Path, library: Library) -> Result<()> {
     let name = format!("{library:?}").to_lowercase();
     let program = match library {
         Library::Go => go()?,
         Library::Rust => rust()?,
-        Library::Etcd3 | Library::Etcd3gw => python(&name)?,
+        Library::Etcd3 | Library::Etcd3gw => python()?,
         Library::Z4t => {
             let mut shell = Command::new("sh");
             shell.arg(sources().join("z4t.sh")).env("Z4T", binaries.join("z4t"));
@@ -78,28 +88,26 @@ fn go() -> Result<Command> {
     build.current_dir(sources().join("go"));
     build.envs([("GO111MODULE", "off"), ("GOPATH", DEBIAN_GOPATH), ("CGO_ENABLED", "0")]);
     build.args(["build", "-o"]).arg(&program).args(["harness.go", "concurrency.go"]);
-    prepare(&mut build, "apt-get install golang-go golang-etcd-server-dev")?;
+    prepare(&mut build, "etcd-go")?;
     Ok(Command::new(program))
 }
 
 fn rust() -> Result<Command> {
     let mut build = Command::new("cargo");
     build.current_dir(sources().join("rust")).args(["build", "--quiet", "--target-dir"]).arg(target());
-    prepare(&mut build, "apt-get install protobuf-compiler")?;
+    prepare(&mut build, "protoc")?;
     Ok(Command::new(target().join("debug/etcd-client-check")))
 }
 
-fn python(package: &str) -> Result<Command> {
-    let install = "pip install -r testing/e2e/etcd-clients/requirements.txt";
-    prepare(Command::new("python3").args(["-c", &format!("import {package}")]), install)?;
-    let mut program = Command::new("python3");
+fn python() -> Result<Command> {
+    let mut program = Command::new(tools::install("etcd-python")?.join("python"));
     program.arg(sources().join("python.py"));
     Ok(program)
 }
 
-fn prepare(command: &mut Command, install: &str) -> Result<()> {
-    let works = command.status().is_ok_and(|status| status.success());
-    ensure!(works, "{command:?} failed. If something is not installed, run: {install}");
+fn prepare(build: &mut Command, tool: &str) -> Result<()> {
+    tools::install(tool)?;
+    ensure!(build.status()?.success(), "{build:?} failed");
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! Three hosts whose certificates, disks and clocks a trial can spoil.
+//! Three hosts whose certificates, disks and clocks a test can spoil.
 //!
 //! z4 does not know that it is being tested. All hosts have certificates from `openssl`. `peer2` reads its clock through
 //! libfaketime. `peer3` has its data on a small file system that only it can see.
@@ -52,7 +52,7 @@ impl Hosts {
         probe.args(["--map-root-user", "--mount", "true"]);
         tools::output(probe)
             .await
-            .context("this trial needs user namespaces, for a disk that it can fill")?;
+            .context("this test needs user namespaces, for a disk that it can fill")?;
         let made = std::cell::Cell::new(0);
         let program = || {
             let mut command = Command::new("env");

@@ -1,4 +1,4 @@
-//! A Prometheus with the settings and rules from `deploy/`, changed only so that a trial need not wait for hours.
+//! A Prometheus with the settings and rules from `deploy/`, changed only so that a test need not wait for hours.
 //!
 //! Every `for:` becomes eight seconds, and every range six. The rules keep their thresholds and everything else.
 
@@ -175,7 +175,7 @@ impl Prometheus {
             ("scrape_interval: 15s", "scrape_interval: 2s"),
             ("evaluation_interval: 15s", "evaluation_interval: 1s"),
         ] {
-            ensure!(settings.contains(real), "prometheus.yml no longer has `{real}`; adapt the trial");
+            ensure!(settings.contains(real), "prometheus.yml no longer has `{real}`; adapt the test");
             settings = settings.replace(real, ours);
         }
         Ok(std::fs::write(self.folder.join("prometheus.yml"), settings)?)

@@ -63,7 +63,7 @@ pub(crate) async fn releases(programs: &Path) -> Result<()> {
     let recordings = files(&workspace::root().join("testing/e2e/releases"), "gz");
     ensure!(
         recordings.iter().any(|file| file.ends_with(concat!(env!("CARGO_PKG_VERSION"), ".tar.gz"))),
-        "this release has no recording; run `cargo xtask real record`"
+        "this release has no recording; run `cargo xtask e2e record`"
     );
     for file in recordings {
         let mut cluster = Cluster::start(programs, 1, &[]).await?;

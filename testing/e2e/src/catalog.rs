@@ -1,0 +1,139 @@
+//! The names of the end-to-end tests, and when each of them runs.
+
+use std::fmt;
+
+use clap::ValueEnum;
+use z4_testkit::say;
+
+/// An end-to-end test. A suite starts its tests in this order, so the slowest ones come first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Test {
+    /// Test the Python client and Celery.
+    Python,
+    /// Use the dashboard in Chromium, and check each page with axe-core.
+    Browser,
+    /// Let Prometheus watch a cluster, and make the fault of each alert.
+    Monitoring,
+    /// Move all hosts, start one from an old disk, destroy all copies of a task, and lose a majority.
+    Disasters,
+    /// The report card: check tasks and keys under all kinds of faults. Needs root.
+    Report,
+    /// Damage the files of one, two or three hosts, again and again.
+    Damage,
+    /// Use JSON over HTTP with connectrpc, schemathesis and the workers of the guide.
+    Json,
+    /// Back up to MinIO beside pushes and a split, and restore into one host and into five.
+    Backup,
+    /// Make the archive, the .deb, the wheels, the chart and the site, and try them.
+    Packages,
+    /// Run every command of etcdctl.
+    Etcdctl,
+    /// Send the same HTTP requests to z4 and to etcd, and compare the answers.
+    Gateway,
+    /// Use a secured cluster with etcdctl, grpcurl and Prometheus, and scan its TLS with sslyze.
+    Secured,
+    /// Upgrade three hosts under load.
+    Upgrade,
+    /// Test the backend for Django's tasks.
+    Django,
+    /// Use old Go clients: CoreDNS 1.8.4 and Debian's etcdctl.
+    Coredns,
+    /// Kill a host at random moments under load, and check that no task is lost.
+    Crash,
+    /// Read the recorded data and backups of all releases.
+    Releases,
+    /// Use the SQL port with mariadb and PyMySQL.
+    Sql,
+
+    /// Give kube-apiserver many large objects, kill the leader meanwhile, and restart the apiserver.
+    Kubernetes,
+    /// Move a kube-apiserver from etcd to z4 by a snapshot.
+    Migration,
+    /// Restart one host after the other under a PostgreSQL that Patroni manages.
+    Patroni,
+    /// Use the SQL port with ODBC, Django, Oracle's programs, and drivers for Python, Java and Rust.
+    SqlClients,
+    /// Compare the answers of SQL with those of MySQL 8, and record them for the unit tests.
+    SqlCorpus,
+    /// Use etcd's libraries for Go, Rust and Python while the leader is killed.
+    EtcdClients,
+    /// Run 10,000 Celery tasks on three hosts while workers and leaders are killed.
+    CeleryFaults,
+    /// Grow and shrink a cluster by hand, as a new user would.
+    Walk,
+    /// Form clusters of hosts that start in random order.
+    Starts,
+
+    /// Install, upgrade and scale the Helm chart on a real kubelet. Needs root and Docker.
+    Helm,
+    /// The same as walk, with the containers of `make compose_up`. Needs Docker.
+    Compose,
+    /// Measure what the scrub costs pushes. Use it with a release build.
+    Scrub,
+    /// Record the data and a backup of this release.
+    Record,
+}
+
+/// Tests that run together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Suite {
+    /// What `.ci/run` runs for each change.
+    Quick,
+    /// What `.ci/long` adds to that.
+    Slow,
+}
+
+impl Test {
+    /// Returns the tests of a suite. For `None`, returns those that run only if they are named.
+    pub(crate) fn of(suite: Option<Suite>) -> impl Iterator<Item = Self> {
+        Self::value_variants().iter().copied().filter(move |test| test.suite() == suite)
+    }
+
+    fn suite(self) -> Option<Suite> {
+        use Test::*;
+        match self {
+            Python | Browser | Monitoring | Disasters | Report | Damage | Json | Backup | Packages
+            | Etcdctl | Gateway | Secured | Upgrade | Django | Coredns | Crash | Releases | Sql => {
+                Some(Suite::Quick)
+            }
+            Kubernetes | Migration | Patroni | SqlClients | SqlCorpus | EtcdClients | CeleryFaults | Walk
+            | Starts => Some(Suite::Slow),
+            Helm | Compose | Scrub | Record => None,
+        }
+    }
+
+    /// Returns whether the test can run against etcd.
+    pub(crate) fn takes_etcd(self) -> bool {
+        matches!(self, Self::Gateway | Self::Coredns | Self::Patroni | Self::Kubernetes)
+    }
+
+    /// Returns whether the test can run against both an open and a secured cluster.
+    pub(crate) fn takes_secured(self) -> bool {
+        matches!(self, Self::Json | Self::Patroni | Self::Kubernetes)
+    }
+
+    fn value(self) -> clap::builder::PossibleValue {
+        self.to_possible_value().expect("no test is hidden")
+    }
+}
+
+impl fmt::Display for Test {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.pad(self.value().get_name())
+    }
+}
+
+/// Prints all tests.
+pub(crate) fn list() {
+    for (suite, title) in [
+        (Some(Suite::Quick), "--suite quick, which .ci/run runs"),
+        (Some(Suite::Slow), "--suite slow, which .ci/long runs"),
+        (None, "only by name"),
+    ] {
+        say!("{title}:");
+        for test in Test::of(suite) {
+            say!("  {test:<15}{}", test.value().get_help().expect("each test has a comment"));
+        }
+    }
+    say!("Run some with `cargo xtask e2e NAME…`. --help lists the options.");
+}

@@ -1,0 +1,71 @@
+//! Runs several tests side by side, each in a child process, and prints a table of their times.
+//!
+//! A test spends most of its time waiting for elections, leases and scrapes. Tests share no ports and no folders, so
+//! they can wait together. The output of a test is printed in one piece when it ends.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc;
+use std::time::Instant;
+
+use anyhow::{Result, ensure};
+use z4_testkit::say;
+
+use crate::catalog::Test;
+use crate::options::Arguments;
+use crate::workspace;
+
+struct Outcome {
+    test: Test,
+    has_passed: bool,
+    seconds: u64,
+}
+
+/// Runs all `tests`, and fails if any of them has failed.
+pub(crate) fn run(tests: &[Test], programs: &Path, arguments: &Arguments) -> Result<()> {
+    let logs = workspace::target_dir()?.join("e2e");
+    fs::create_dir_all(&logs)?;
+    say!("running {} tests, {} at a time; their logs are in {}", tests.len(), arguments.jobs, logs.display());
+
+    // A test may run cargo, which may replace this program. Its path cannot be asked for after that.
+    let xtask = std::env::current_exe()?;
+    let next = AtomicUsize::new(0);
+    let (sender, outcomes) = mpsc::channel();
+    std::thread::scope(|scope| {
+        for _ in 0..arguments.jobs.get() {
+            scope.spawn(|| {
+                while let Some(&test) = tests.get(next.fetch_add(1, Ordering::Relaxed)) {
+                    let mut child = Command::new(&xtask);
+                    child.arg("e2e").args(arguments.for_child(test, programs));
+                    sender.send(run_child(test, child, &logs)).expect("the receiver outlives the threads");
+                }
+            });
+        }
+    });
+
+    let mut failed = Vec::new();
+    for outcome in outcomes.try_iter() {
+        let Outcome { test, has_passed, seconds } = outcome?;
+        say!("{seconds:>6} s  {test:<15}{}", if has_passed { "passed" } else { "FAILED" });
+        if !has_passed {
+            failed.push(test.to_string());
+        }
+    }
+    ensure!(failed.is_empty(), "these tests have failed: {}", failed.join(" "));
+    Ok(())
+}
+
+fn run_child(test: Test, mut child: Command, logs: &Path) -> Result<Outcome> {
+    say!("── {test} begins");
+    let began = Instant::now();
+
+    // With a pipe, we would wait for every process that the test has left behind.
+    let path = logs.join(format!("{test}.log"));
+    let log = File::create(&path)?;
+    let status = child.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).status()?;
+
+    say!("── {test} has ended:\n{}", String::from_utf8_lossy(&fs::read(path)?));
+    Ok(Outcome { test, has_passed: status.success(), seconds: began.elapsed().as_secs() })
+}

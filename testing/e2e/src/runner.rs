@@ -1,0 +1,130 @@
+//! Starts the tests that the command line has chosen.
+
+use std::path::Path;
+use std::time::Instant;
+
+use anyhow::{Context as _, Result, ensure};
+use z4_testkit::{run_until_signal, say};
+
+use crate::catalog::{self, Test};
+use crate::options::Arguments;
+use crate::store::Store;
+use crate::{
+    cluster, coredns, crash, gateway, helm, json, kubernetes, monitoring, parallel, patroni, recovery,
+    report, scripts, secured, tools, upgrade,
+};
+
+/// Runs the chosen tests, each with a new cluster, or lists all. A failed test does not stop the others.
+///
+/// # Errors
+/// If a test has failed.
+pub fn run(arguments: &Arguments) -> Result<()> {
+    let tests = arguments.tests()?;
+    if tests.is_empty() {
+        catalog::list();
+        return Ok(());
+    }
+
+    let programs = arguments.programs.folder()?;
+    let [test] = tests[..] else {
+        return parallel::run(&tests, &programs, arguments);
+    };
+
+    let began = Instant::now();
+    run_one(test, &programs, arguments).with_context(|| format!("{test} has failed"))?;
+    if !arguments.is_isolated {
+        say!("{test}: passed in {} s", began.elapsed().as_secs());
+    }
+    Ok(())
+}
+
+fn run_one(test: Test, programs: &Path, arguments: &Arguments) -> Result<()> {
+    let &Arguments { long, rounds, hosts, seed, ref more, .. } = arguments;
+    let store = async || {
+        if arguments.etcd { Store::etcd().await } else { Store::z4(programs, arguments.secured).await }
+    };
+
+    match test {
+        // Other people's programs.
+        Test::Gateway => with_store(store(), gateway::run),
+        Test::Coredns => with_store(store(), coredns::run),
+        Test::Secured => with_store(Store::z4(programs, true), secured::run),
+        Test::Json => with_store(store(), async |store| json::run(store, long).await),
+        Test::Patroni => with_store(store(), patroni::run),
+        Test::Kubernetes => with_store(store(), kubernetes::run),
+        Test::Migration => block_on(kubernetes::migrate(programs)),
+        Test::Monitoring => block_on(monitoring::run(programs)),
+        Test::Etcdctl => cluster::etcdctl::run(&tools::install("etcdctl")?.join("etcdctl"), programs),
+        Test::EtcdClients => cluster::clients::libraries(programs, more),
+
+        // Faults and operations.
+        Test::Crash => crash::run(programs, hosts.unwrap_or(1), rounds.get(), seed),
+        Test::Walk => cluster::walk_processes(programs, hosts.unwrap_or(3)),
+        Test::Compose => cluster::walk_containers(programs),
+        Test::Starts => cluster::starts::run(programs, rounds.get(), seed),
+        Test::Damage => block_on(recovery::damage(programs, long)),
+        Test::Disasters => block_on(recovery::disasters(programs)),
+        Test::Backup => block_on(recovery::backup(programs, long)),
+        Test::Scrub => block_on(recovery::scrub(programs)),
+        Test::Upgrade => block_on(upgrade::run(programs, long)),
+        Test::Releases => block_on(recovery::releases(programs)),
+        Test::Record => block_on(recovery::record(programs)),
+
+        // These change mounts and the network.
+        Test::Helm if !arguments.is_isolated => in_namespaces(test, helm::TOOLS, programs, arguments),
+        Test::Report if !arguments.is_isolated => in_namespaces(test, report::TOOLS, programs, arguments),
+        Test::Helm => block_on(helm::run(programs)),
+        Test::Report => block_on(report::run(programs, arguments.minutes, arguments.skip_fsync)),
+
+        // These are written in other languages.
+        Test::Python => scripts::run(scripts::PYTHON, programs, more),
+        Test::Django => scripts::run(scripts::DJANGO, programs, more),
+        Test::CeleryFaults => scripts::run(scripts::CELERY_FAULTS, programs, more),
+        Test::Browser => scripts::run(scripts::BROWSER, programs, more),
+        Test::Packages => scripts::run(scripts::PACKAGES, programs, more),
+        Test::Sql => scripts::run(scripts::SQL, programs, more),
+        Test::SqlClients => scripts::run(scripts::SQL_CLIENTS, programs, more),
+        Test::SqlCorpus => scripts::run(scripts::SQL_CORPUS, programs, more),
+    }
+}
+
+fn block_on(test: impl Future<Output = Result<()>>) -> Result<()> {
+    run_until_signal(test)?.context("interrupted")
+}
+
+/// Runs a test that gets three running hosts, and checks that they still run afterwards.
+fn with_store(
+    start: impl Future<Output = Result<Store>>,
+    test: impl AsyncFnOnce(&mut Store) -> Result<()>,
+) -> Result<()> {
+    block_on(async {
+        let mut store = start.await?;
+        test(&mut store).await?;
+        store.check()
+    })
+}
+
+/// Runs a test with a network, mounts and processes of its own, which all end with it.
+fn in_namespaces(test: Test, needed: &[&str], programs: &Path, arguments: &Arguments) -> Result<()> {
+    ensure!(rustix::process::geteuid().is_root(), "{test} mounts file systems, so run it as root");
+
+    // Nothing can be downloaded from inside.
+    for tool in needed {
+        tools::install(tool)?;
+    }
+
+    let folder = tempfile::tempdir()?;
+    let mut command = tokio::process::Command::new("unshare");
+    command
+        .args("--net --mount --uts --pid --fork --kill-child --mount-proc sh -ec".split(' '))
+        .args([r#"ip link set lo up; mount -t tmpfs z4 /dev/shm; "$@"; exit"#, "sh"])
+        .arg(std::env::current_exe()?)
+        .args(["e2e", "--is-isolated"])
+        .args(arguments.for_child(test, programs))
+        .env("TMPDIR", folder.path())
+        .kill_on_drop(true);
+    block_on(async {
+        ensure!(command.status().await?.success(), "see above");
+        Ok(())
+    })
+}

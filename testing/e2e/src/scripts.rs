@@ -1,0 +1,35 @@
+//! The tests that are written in Python or for the shell.
+//!
+//! Each is a line of bash that runs in the root of the repository, with the programs of `.ci/tools` on the PATH.
+//! `$PROGRAMS` is the folder with `z4` and `z4t`, and `$@` is what the user has typed after `--`.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result, ensure};
+
+use crate::workspace;
+
+pub(crate) const PYTHON: &str = r#"pytest --quiet clients/python "$@""#;
+pub(crate) const DJANGO: &str = r#""$DJANGO_PYTHON" -m pytest --quiet clients/python/django_tests "$@""#;
+pub(crate) const CELERY_FAULTS: &str = r#"python clients/python/tests/celery_faults.py "$@""#;
+pub(crate) const BROWSER: &str = r#"pytest --quiet crates/doors/dashboard/tests/browser "$@""#;
+pub(crate) const PACKAGES: &str =
+    r#"deploy/package.sh "$PROGRAMS" "$SCRATCH" archive deb wheel chart site workflows"#;
+pub(crate) const SQL: &str = r#"python testing/e2e/sql-clients/check.py "$PROGRAMS" prompt pymysql"#;
+pub(crate) const SQL_CLIENTS: &str = r#"testing/e2e/sql-clients/run.sh clients "$@""#;
+pub(crate) const SQL_CORPUS: &str = "testing/e2e/sql-clients/run.sh corpus";
+
+/// Runs one of the lines above. `$SCRATCH` is a folder that is removed afterwards.
+pub(crate) fn run(line: &str, programs: &Path, arguments: &[String]) -> Result<()> {
+    let scratch = tempfile::tempdir()?;
+    let status = workspace::command("bash")
+        .args(["-ec", &format!(". .ci/tools; {line}"), "bash"])
+        .args(arguments)
+        .env("PROGRAMS", programs)
+        .env("SCRATCH", scratch.path())
+        .env("Z4_BINARY", programs.join("z4"))
+        .status()
+        .context("cannot run bash")?;
+    ensure!(status.success(), "see above ({status})");
+    Ok(())
+}
