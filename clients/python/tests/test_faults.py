@@ -3,13 +3,14 @@
 import asyncio
 import contextlib
 import functools
+import signal
 from concurrent.futures import Future
 from pathlib import Path
 from typing import Any, Callable, Iterator, List
 
 import grpc
 import pytest
-from servers import Server, until
+from servers import WITHIN, Server, until
 
 from z4 import AsyncClient, Client, DistributedDict, FixRequest, Task, TryAgain
 from z4.v1 import tasks_pb2 as pb
@@ -118,8 +119,18 @@ def test_hosts_tell_clients_the_address_that_is_for_them(program: Path, tmp_path
 
 
 def test_a_stock_client_can_push_small_requests_without_waiting(server: Server) -> None:
-    requests = (pb.PushRequest(seq=seq, queue="stock", tasks=[pb.NewTask(payload=b"x")]) for seq in range(10_000))
+    def requests() -> Iterator[pb.PushRequest]:
+        for seq in range(3_000):
+            # Python sends so slowly that a running server never has many unread frames. So it stands still for a
+            # thousand requests, which all fit into the window of the stream.
+            if seq in (1, 1_000):
+                server.process.send_signal(signal.SIGSTOP if seq == 1 else signal.SIGCONT)
+            yield pb.PushRequest(seq=seq, queue="stock", tasks=[pb.NewTask(payload=b"x")])
+
     with grpc.insecure_channel(server.address) as channel:
         push = channel.stream_stream("/z4.v1.Tasks/Push", pb.PushRequest.SerializeToString, pb.PushReply.FromString)
-        ids: List[str] = [id for reply in push(requests) for id in reply.ids]
-    assert len(set(ids)) == 10_000
+        try:
+            ids: List[str] = [id for reply in push(requests(), timeout=2 * WITHIN) for id in reply.ids]
+        finally:
+            server.process.send_signal(signal.SIGCONT)
+    assert len(set(ids)) == 3_000
