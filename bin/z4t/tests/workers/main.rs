@@ -1,4 +1,4 @@
-//! Workers against real servers: `z4t consume --exec`, and the consumer of the Rust client (promise P13, SPEC §12).
+//! Workers against real servers: `z4t consume --exec`, and the consumer of the Rust client (promise P13, ADR-0032).
 //!
 //! `z4` is expected beside `z4t`, where the tests of `z4` and `cargo build -p z4` leave it.
 
