@@ -13,7 +13,7 @@ logged() {
 }
 
 faults() {
-  cargo xtask real report --minutes "${MINUTES:-60}" --programs "$programs"
+  cargo xtask e2e report --minutes "${MINUTES:-60}" --programs "$programs"
 }
 
 simulation() {

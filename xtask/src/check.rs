@@ -18,7 +18,7 @@ use crate::{arrows, changed, circles, essays, features, guide};
 const LEFT_OUT: &str = "\
 left out, because they need other programs (.ci/run installs those, and runs everything):
   cargo xtask foreign     etcdctl, mariadb and PyMySQL
-  cargo xtask real gateway coredns secured json monitoring
+  cargo xtask e2e gateway coredns secured json monitoring
   cargo deny check licenses bans sources
   pytest clients/python   the Python client
   pytest crates/doors/dashboard/tests/browser";

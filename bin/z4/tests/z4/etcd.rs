@@ -1,4 +1,4 @@
-//! What Patroni and other users of etcd's JSON need from a cluster. `cargo xtask real` runs the programs themselves.
+//! What Patroni and other users of etcd's JSON need from a cluster. `cargo xtask e2e` runs the programs themselves.
 
 use std::process::Command;
 

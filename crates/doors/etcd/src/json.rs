@@ -7,7 +7,7 @@
 //! ```text
 //!   POST /v3/kv/range {"key":"Zm9v"} ──► RangeRequest ──► KV.Range ──► RangeResponse ──► {"header":{…},"kvs":[…]}
 //! ```
-//! Where a program can tell, this acts as the gateway of etcd 3.5 does. `cargo xtask real gateway` compares the two.
+//! Where a program can tell, this acts as the gateway of etcd 3.5 does. `cargo xtask e2e gateway` compares the two.
 //!
 //! # Not here
 //! - Streams: `json/streams.rs`. How etcd's JSON differs from the standard: `json/dialect.rs`.

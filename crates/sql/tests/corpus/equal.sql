@@ -1,4 +1,4 @@
-# Statements whose answers equal MySQL's, one a line. After a change, run `make sql_corpus`.
+# Statements whose answers equal MySQL's, one a line. After a change, run `cargo xtask e2e sql-corpus`.
 # $MAIL, $ALL and $APRIL stand for the bounds that a query on tasks needs: see `expand` in ../sql/fixture.rs.
 
 # Filters

@@ -1,6 +1,6 @@
 //! Compares our answers with MySQL's: the names of the columns, and every cell as text. Doubles count as numbers.
 //!
-//! The statements are in `tests/corpus`, and MySQL's answers are recorded beside them. `make sql_corpus` asks a running
+//! The statements are in `tests/corpus`, and MySQL's answers are recorded beside them. `cargo xtask e2e sql-corpus` asks a running
 //! MySQL instead, records its answers anew, and also compares tens of thousands of generated statements.
 
 use std::collections::BTreeMap;
@@ -65,7 +65,7 @@ fn same_names(ours: &ResultSet, theirs: &str) -> bool {
 fn compare(recorded: &str) {
     let answers: BTreeMap<_, _> = recorded.split(">>> ").filter_map(|entry| entry.split_once('\n')).collect();
     let theirs =
-        |sql: &str| *answers.get(sql).unwrap_or_else(|| panic!("run `make sql_corpus` to record {sql}"));
+        |sql: &str| *answers.get(sql).unwrap_or_else(|| panic!("run `cargo xtask e2e sql-corpus` to record {sql}"));
     let (mut client, mut wrong) = (Client::new(), Vec::new());
     let equal = corpus("equal.sql");
     assert!(lines(&equal).count() >= 400);
@@ -137,7 +137,7 @@ fn what_grafana_metabase_and_dbeaver_send_is_answered() {
 }
 
 #[test]
-#[ignore = "needs a running MySQL: make sql_corpus"]
+#[ignore = "needs a running MySQL: cargo xtask e2e sql-corpus"]
 fn answers_equal_those_of_a_live_mysql() {
     let (equal, different) = (corpus("equal.sql"), corpus("different.sql"));
     let statements: Vec<_> = lines(&equal).chain(remarked(&different).map(|line| line.0)).collect();
@@ -148,13 +148,13 @@ fn answers_equal_those_of_a_live_mysql() {
 }
 
 #[test]
-#[ignore = "needs a running MySQL: make sql_corpus"]
+#[ignore = "needs a running MySQL: cargo xtask e2e sql-corpus"]
 fn every_form_with_every_type_is_refused_or_equals_a_live_mysql() {
     combine("forms", "values", |form| format!("SELECT {form} AS v FROM tasks WHERE id = 't05'"));
 }
 
 #[test]
-#[ignore = "needs a running MySQL: make sql_corpus"]
+#[ignore = "needs a running MySQL: cargo xtask e2e sql-corpus"]
 fn every_query_with_every_condition_is_refused_or_equals_a_live_mysql() {
     combine("queries", "conditions", expand);
 }

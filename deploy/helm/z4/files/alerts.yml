@@ -1,6 +1,6 @@
 # Alerts for z4. docs/guide/monitoring.md says what to do about each.
 #
-# `cargo xtask real monitoring` makes each fault on real hosts, and checks that its alert fires and no other.
+# `cargo xtask e2e monitoring` makes each fault on real hosts, and checks that its alert fires and no other.
 groups:
   - name: z4-queues
     rules:

@@ -1,4 +1,4 @@
-//! The service `Auth`, over gRPC and over the JSON gateway. `cargo xtask real secured` uses it with `etcdctl`.
+//! The service `Auth`, over gRPC and over the JSON gateway. `cargo xtask e2e secured` uses it with `etcdctl`.
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use serde_json::json;

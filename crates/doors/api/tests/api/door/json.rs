@@ -1,4 +1,4 @@
-//! JSON over HTTP: the Connect protocol, and the short route for pushes. `cargo xtask real json` adds real clients.
+//! JSON over HTTP: the Connect protocol, and the short route for pushes. `cargo xtask e2e json` adds real clients.
 
 use std::io::Write as _;
 use std::pin::Pin;
