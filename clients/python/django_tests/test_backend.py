@@ -9,7 +9,6 @@ from datetime import timedelta
 
 import pytest
 from conftest import backends, work
-from servers import WITHIN, until
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError
@@ -18,6 +17,7 @@ from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist, TaskRes
 from django.test import override_settings
 from django.utils import timezone
 from jobs import tasks
+from servers import WITHIN, until
 
 import z4
 from z4.django import Backend

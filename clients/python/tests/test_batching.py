@@ -9,8 +9,8 @@ import pytest
 from servers import Server, until
 
 from z4 import AlreadyExists, AsyncClient, CheckFirst, Client, FixRequest, SlowDown, TryAgain, _batching
-from z4._calls import Method, Send
 from z4._batching import AsyncBatcher, Batcher, may_share
+from z4._calls import Method, Send
 from z4.v1 import tasks_pb2 as pb
 
 CREATE = Method("/z4.v1.Tasks/CreateTask", pb.CreateTaskResponse)

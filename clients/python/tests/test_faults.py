@@ -33,7 +33,9 @@ class AsyncCallable:
         pass
 
 
-@pytest.mark.parametrize("function", [coroutine, generator, async_generator, functools.partial(coroutine), AsyncCallable()])
+@pytest.mark.parametrize(
+    "function", [coroutine, generator, async_generator, functools.partial(coroutine), AsyncCallable()]
+)
 def test_a_function_whose_body_would_not_run_is_refused(function: Any) -> None:
     with pytest.raises(TypeError, match="would not run it"):
         Client().consumer("q")(function)
@@ -65,7 +67,8 @@ def test_work_that_is_still_to_be_done_is_never_acknowledged(server: Server, laz
 
     with Client(server.address) as client:
         client.push_many(queue, ["a", "b", "c"])
-        client.consumer(queue)(lambda task: lazy(task))
+        # The lambda hides what kind of function it is.
+        client.consumer(queue)(lambda task: lazy(task))  # noqa: PLW0108
         for run in (lambda: client.start().wait(), lambda: asyncio.run(main())):
             with pytest.raises(FixRequest, match="given back"):
                 run()

@@ -1,8 +1,8 @@
 """Uses the key-value store with `etcd3` (gRPC) or `etcd3gw` (JSON), while the leader is killed.
 
-Arguments: the addresses of the hosts, and the name of the library. testing/e2e/src/cluster/clients.rs explains the rules.
-Both libraries take a single address, so each client uses one of the two hosts that survive. Neither has elections of
-its own. Their users elect as Patroni does: the leader is whoever creates a key with its lease.
+Arguments: the addresses of the hosts, and the name of the library. testing/e2e/src/cluster/clients.rs explains the
+rules. Both libraries take a single address, so each client uses one of the two hosts that survive. Neither has
+elections of its own. Their users elect as Patroni does: the leader is whoever creates a key with its lease.
 """
 
 import sys

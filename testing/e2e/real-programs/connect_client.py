@@ -1,6 +1,7 @@
 """Uses z4 through the package `connectrpc`, with its default settings: `connect_client.py URL [CA_FILE TOKEN]`.
 
-`cargo xtask e2e json` runs this. The messages are those that are generated for our Python client, but none of its other code is used.
+`cargo xtask e2e json` runs this. The messages are those that are generated for our Python client, but none of its other
+code is used.
 """
 
 import sys
@@ -19,7 +20,7 @@ from google.rpc.error_details_pb2 import BadRequest, ErrorInfo
 
 sys.modules["z4"] = types.ModuleType("z4")
 sys.modules["z4"].__path__ = [str(Path(__file__).parents[3] / "clients/python/src/z4")]
-from z4.v1 import tasks_pb2 as pb
+from z4.v1 import tasks_pb2 as pb  # noqa: E402
 
 URL, CA_FILE, TOKEN = (*sys.argv[1:], None, None)[:3]
 

@@ -2,16 +2,17 @@
 
     gateway.py with-leader|without-leader ETCD_HOST:PORT Z4_HOST:PORT
 
-It uses plain sockets, because an HTTP library would hide what we want to see. Each answer is written down as some lines of
-text, and these must be equal: the status, the content type, whether the body comes in chunks, each message with its line
-break, and whether the answer ends or stays open. The lines leave out what two servers cannot share, such as ids, revisions
-and the words of Go's JSON parser.
+It uses plain sockets, because an HTTP library would hide what we want to see. Each answer is written down as some lines
+of text, and these must be equal: the status, the content type, whether the body comes in chunks, each message with its
+line break, and whether the answer ends or stays open. The lines leave out what two servers cannot share, such as ids,
+revisions and the words of Go's JSON parser.
 
-Only silence shows that a stream has nothing more to say, and a busy machine can be silent too. So a case that differs is
-tried again with a longer timeout before it counts.
+Only silence shows that a stream has nothing more to say, and a busy machine can be silent too. So a case that differs
+is tried again with a longer timeout before it counts.
 """
 
 import base64
+import contextlib
 import itertools
 import json
 import re
@@ -31,8 +32,21 @@ RACES = 8
 TIMEOUT = 60
 # Fields whose values depend on the server or on the other cases. Only their types are compared.
 VARYING = {
-    "cluster_id", "member_id", "raft_term", "revision", "create_revision", "mod_revision", "rev", "hash",
-    "etcdserver", "dbSize", "dbSizeInUse", "leader", "raftIndex", "raftTerm", "raftAppliedIndex",
+    "cluster_id",
+    "member_id",
+    "raft_term",
+    "revision",
+    "create_revision",
+    "mod_revision",
+    "rev",
+    "hash",
+    "etcdserver",
+    "dbSize",
+    "dbSizeInUse",
+    "leader",
+    "raftIndex",
+    "raftTerm",
+    "raftAppliedIndex",
 }
 # Clients recognise these errors by their text.
 KNOWN_TEXT = re.compile("etcdserver:|election:|mvcc:|context deadline exceeded")
@@ -59,10 +73,9 @@ class Exchange:
     def do(self, step):
         """Sends more of the body, or makes another request and waits for its answer."""
         if isinstance(step, str):
-            try:
+            # The server has hung up, which `read` will notice.
+            with contextlib.suppress(ConnectionError):
                 self.socket.sendall(chunk(self.fill_in(step)))
-            except ConnectionError:
-                pass  # The server has hung up, which `read` will notice.
         else:
             prepare(self.address, step, self.number)
 
@@ -186,7 +199,10 @@ def main(which, etcd, z4):
                 ]
                 for case in different
             }
-        same = lambda pair: pair[0].result() == pair[1].result()
+
+        def same(pair):
+            return pair[0].result() == pair[1].result()
+
         different = [case for case, pairs in runs.items() if not any(map(same, pairs))]
     for case in different:
         print(case.request, repr(case.body), *case.headers, *["(the body stays open)"] * case.stays_open)

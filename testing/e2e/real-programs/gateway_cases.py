@@ -1,7 +1,8 @@
 """The requests that gateway.py sends to etcd and to z4.
 
-Each case gets a key and a lease of its own, so all cases can run at the same time. In a body, `$K` is that key in base64
-and `$L` is the id of that lease. Before the case starts, the lease is granted and the key is set, if there is a leader.
+Each case gets a key and a lease of its own, so all cases can run at the same time. In a body, `$K` is that key in
+base64 and `$L` is the id of that lease. Before the case starts, the lease is granted and the key is set, if there is a
+leader.
 
 These are left out, because z4 differs on purpose:
 - `OPTIONS`, foreign origins and WebSockets. z4 does not let web pages use the store.
@@ -42,13 +43,34 @@ CAMPAIGN = post("election/campaign", '{"name":"$K","lease":$L,"value":"bWU="}')
 STREAMS = {"watch": WATCH, "lease/keepalive": LEASE, "election/observe": NAME, "maintenance/snapshot": "{}"}
 
 PATHS = [
-    *(Case(f"POST {path}", KEY) for path in [
-        "/v3/kv/range", "/v3beta/kv/range", "/v3alpha/kv/range", "/v3/kv/range/", "/v3/kv/range?limit=x", "/v3/kv/Range",
-        "/v3/kv/nothing", "/v3beta/kv/nothing", "/v3/kv", "/v3/", "/nothing", "/", "/version", "/health",
-    ]),
-    *(Case(f"{method} {path}") for method in ["GET", "PUT", "DELETE", "HEAD"] for path in [
-        "/v3/kv/range", "/v3/watch", "/v3/nothing",
-    ]),
+    *(
+        Case(f"POST {path}", KEY)
+        for path in [
+            "/v3/kv/range",
+            "/v3beta/kv/range",
+            "/v3alpha/kv/range",
+            "/v3/kv/range/",
+            "/v3/kv/range?limit=x",
+            "/v3/kv/Range",
+            "/v3/kv/nothing",
+            "/v3beta/kv/nothing",
+            "/v3/kv",
+            "/v3/",
+            "/nothing",
+            "/",
+            "/version",
+            "/health",
+        ]
+    ),
+    *(
+        Case(f"{method} {path}")
+        for method in ["GET", "PUT", "DELETE", "HEAD"]
+        for path in [
+            "/v3/kv/range",
+            "/v3/watch",
+            "/v3/nothing",
+        ]
+    ),
     *(Case(f"GET {path}") for path in ["/v3beta/kv/range", "/version", "/health", "/v2/keys", "/nothing"]),
     Case("POST /v3beta/watch", WATCH, then=(PUT,)),
     Case("POST /v3beta/lease/keepalive", LEASE),
@@ -65,10 +87,14 @@ METHODS = [
     post("kv/range", '{"key":"$K","revision":99999999}'),
     post("kv/deleterange", '{"key":"$K","prev_kv":true}'),
     post("kv/txn", "{}"),
-    post("kv/txn", '{"compare":[{"key":"$K","target":"VERSION","version":"1"}],'
-                   '"success":[{"request_range":{"key":"$K"}}]}'),
-    post("kv/txn", '{"compare":[{"key":"$K","target":"CREATE","createRevision":0}],'
-                   '"failure":[{"requestPut":{"key":"$K"}}]}'),
+    post(
+        "kv/txn",
+        '{"compare":[{"key":"$K","target":"VERSION","version":"1"}],"success":[{"request_range":{"key":"$K"}}]}',
+    ),
+    post(
+        "kv/txn",
+        '{"compare":[{"key":"$K","target":"CREATE","createRevision":0}],"failure":[{"requestPut":{"key":"$K"}}]}',
+    ),
     post("kv/txn", '{"success":[{"request_delete_range":{"key":"$K"}},{"request_txn":{}}]}'),
     post("kv/txn", '{"success":[{"request_put":{"key":"$K"}},{"request_put":{"key":"$K"}}]}'),
     post("kv/txn", '{"success":[{}]}'),
@@ -103,54 +129,132 @@ METHODS = [
     post("auth/user/list"),
 ]
 
-BODIES = [post("kv/range", body) for body in [
-    # Not one JSON object.
-    "", " \n", "{}", "null", "[]", "7", '"text"', "{", '{"key":"$K"', '{"key":"$K",}', "{key:1}", "key=$K", "\ufeff" + KEY,
-    KEY + " trailing", KEY + "{}", KEY + "\n\n",
-    # Names.
-    '{"key":"$K","unknown":{"a":[1]}}', '{"Key":"$K"}', '{"key":"$K","keysOnly":true}', '{"key":"bm9uZQ==","key":"$K"}',
-    '{"key":"$K","keys_only":true,"keysOnly":false}', '{"key":"$K","keysOnly":true,"keys_only":false}',
-    # Bytes.
-    *(f'{{"key":{value}}}' for value in [
-        '"YQ"', '"YQ="', '"YQ=="', '"YR=="', '"YQ==YQ=="', '"-_-_"', '"+/+/"', '"YW\\nJj\\r\\n"', '"YW Jj"', '"!!!!"', '""',
-        "null", "7", "true", "[97]", "[256]", "{}",
-    ]),
-    # Numbers, booleans and enums.
-    *(f'{{"key":"$K","limit":{value}}}' for value in [
-        "1", '"1"', "-1", "1.0", "1.5", "1e2", '"1e2"', '" 1"', '"+1"', '"01"', '"0x1"', '""', "null", '"null"',
-        "true", "[]", "9223372036854775807", "9223372036854775808",
-    ]),
-    *(f'{{"key":"$K","keys_only":{value}}}' for value in ['"true"', "1", "null"]),
-    *(f'{{"key":"$K","sort_order":{value}}}' for value in ['"DESCEND"', '"descend"', "2", '"2"', "null", "true", '""']),
-]]
+BODIES = [
+    post("kv/range", body)
+    for body in [
+        # Not one JSON object.
+        "",
+        " \n",
+        "{}",
+        "null",
+        "[]",
+        "7",
+        '"text"',
+        "{",
+        '{"key":"$K"',
+        '{"key":"$K",}',
+        "{key:1}",
+        "key=$K",
+        "\ufeff" + KEY,
+        KEY + " trailing",
+        KEY + "{}",
+        KEY + "\n\n",
+        # Names.
+        '{"key":"$K","unknown":{"a":[1]}}',
+        '{"Key":"$K"}',
+        '{"key":"$K","keysOnly":true}',
+        '{"key":"bm9uZQ==","key":"$K"}',
+        '{"key":"$K","keys_only":true,"keysOnly":false}',
+        '{"key":"$K","keysOnly":true,"keys_only":false}',
+        # Bytes.
+        *(
+            f'{{"key":{value}}}'
+            for value in [
+                '"YQ"',
+                '"YQ="',
+                '"YQ=="',
+                '"YR=="',
+                '"YQ==YQ=="',
+                '"-_-_"',
+                '"+/+/"',
+                '"YW\\nJj\\r\\n"',
+                '"YW Jj"',
+                '"!!!!"',
+                '""',
+                "null",
+                "7",
+                "true",
+                "[97]",
+                "[256]",
+                "{}",
+            ]
+        ),
+        # Numbers, booleans and enums.
+        *(
+            f'{{"key":"$K","limit":{value}}}'
+            for value in [
+                "1",
+                '"1"',
+                "-1",
+                "1.0",
+                "1.5",
+                "1e2",
+                '"1e2"',
+                '" 1"',
+                '"+1"',
+                '"01"',
+                '"0x1"',
+                '""',
+                "null",
+                '"null"',
+                "true",
+                "[]",
+                "9223372036854775807",
+                "9223372036854775808",
+            ]
+        ),
+        *(f'{{"key":"$K","keys_only":{value}}}' for value in ['"true"', "1", "null"]),
+        *(
+            f'{{"key":"$K","sort_order":{value}}}'
+            for value in ['"DESCEND"', '"descend"', "2", '"2"', "null", "true", '""']
+        ),
+    ]
+]
 
 HEADERS = [
-    *(post("kv/range", KEY, header) for header in [
-        "Content-Type: application/json", "Content-Type: text/plain", "Content-Type: application/x-www-form-urlencoded",
-        "Accept: text/html", "Expect: 100-continue", LEADER,
-        *(f"Grpc-Timeout: {time}" for time in ["10S", "1n", "0S", "10", "10s", "S", "-1S", "1000000000S"]),
-    ]),
+    *(
+        post("kv/range", KEY, header)
+        for header in [
+            "Content-Type: application/json",
+            "Content-Type: text/plain",
+            "Content-Type: application/x-www-form-urlencoded",
+            "Accept: text/html",
+            "Expect: 100-continue",
+            LEADER,
+            *(f"Grpc-Timeout: {time}" for time in ["10S", "1n", "0S", "10", "10s", "S", "-1S", "1000000000S"]),
+        ]
+    ),
     post("kv/range", '{"key":', stays_open=True, then=('"$K"}', ""), is_timed=False),
-    post("lock/lock", '{"name":"$K","lease":2$L}', "Grpc-Timeout: 300m", given=(
-        post("lock/lock", '{"name":"$K","lease":$L}'), post("lease/grant", '{"ID":2$L,"TTL":600}'),
-    )),
+    post(
+        "lock/lock",
+        '{"name":"$K","lease":2$L}',
+        "Grpc-Timeout: 300m",
+        given=(
+            post("lock/lock", '{"name":"$K","lease":$L}'),
+            post("lease/grant", '{"ID":2$L,"TTL":600}'),
+        ),
+    ),
 ]
 
 STREAMED = [
-    *(case for path, request in STREAMS.items() for case in [
-        post(path, request),
-        post(path),
-        post(path, "{}"),
-        post(path, "{"),
-        post(path, "[]"),
-        post(path, request + request),
-        post(path, f"{request}\n{request}\n"),
-        post(path, request + " trailing"),
-        post(path, request, LEADER),
-        post(path, request, "Grpc-Timeout: 1n"),
-        post(path, request, "Grpc-Timeout: soon"),
-        post(path, request, stays_open=True, then=(request, ""), is_timed=False),
-    ]),
+    *(
+        case
+        for path, request in STREAMS.items()
+        for case in [
+            post(path, request),
+            post(path),
+            post(path, "{}"),
+            post(path, "{"),
+            post(path, "[]"),
+            post(path, request + request),
+            post(path, f"{request}\n{request}\n"),
+            post(path, request + " trailing"),
+            post(path, request, LEADER),
+            post(path, request, "Grpc-Timeout: 1n"),
+            post(path, request, "Grpc-Timeout: soon"),
+            post(path, request, stays_open=True, then=(request, ""), is_timed=False),
+        ]
+    ),
     post("watch", WATCH, then=(PUT, post("kv/deleterange", KEY))),
     post("watch", WATCH, "Grpc-Timeout: 500m"),
     post("watch", WATCH + " trailing", then=(PUT,)),

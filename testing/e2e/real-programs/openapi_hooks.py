@@ -1,7 +1,7 @@
 """Hooks for schemathesis, which `cargo xtask e2e json` runs against the OpenAPI file.
 
-Random requests name queues and tasks that do not exist, so nearly all of them would end with "not found". These hooks put
-names and ids that do exist into most requests, and leave everything else as random as it is.
+Random requests name queues and tasks that do not exist, so nearly all of them would end with "not found". These hooks
+put names and ids that do exist into most requests, and leave everything else as random as it is.
 """
 
 import atexit
@@ -21,7 +21,13 @@ NAMES = {
     "key": ["one", "two"],
     "cron": ["@daily", "*/5 * * * *"],
     "timeZone": ["Europe/Berlin"],
-    "statement": ["SELECT * FROM tasks", "SELECT * FROM queues", "SHOW TABLES", "DELETE FROM tasks", "SELECT 1/0, x'ff'"],
+    "statement": [
+        "SELECT * FROM tasks",
+        "SELECT * FROM queues",
+        "SHOW TABLES",
+        "DELETE FROM tasks",
+        "SELECT 1/0, x'ff'",
+    ],
     "filter": ["", "failures > 0", 'metadata.a = "b"'],
     "pattern": ["fuzz/*"],
     # A random text is never valid in these fields.
@@ -38,7 +44,7 @@ statuses = collections.Counter()
 succeeded = set()
 
 
-def known(name, value, has_tasks, dice):
+def known(name, value, has_tasks, dice):  # noqa: PLR0911
     """Returns a value in which most names and ids are replaced by ones that exist."""
     if isinstance(value, dict):
         return {key: known(key, item, has_tasks, dice) for key, item in value.items()}
@@ -64,7 +70,9 @@ def before_call(context, case, kwargs):
     dice = random.Random(repr((case.body, case.query)))
     if isinstance(case.body, dict):
         schema = case.operation.definition.raw["requestBody"]["content"]["application/json"]["schema"]
-        fields = case.operation.schema.raw_schema["components"]["schemas"][schema["$ref"].rsplit("/", 1)[1]]["properties"]
+        fields = case.operation.schema.raw_schema["components"]["schemas"][schema["$ref"].rsplit("/", 1)[1]][
+            "properties"
+        ]
         # OpenAPI does not know which fields are required, because the .proto files do not say.
         needed = {name: "" for name in ("queue", "name", "user", "statement") if name in fields and "id" not in fields}
         case.body = known(None, needed | case.body, "/z4.v1.Admin/" not in case.path, dice)
@@ -82,4 +90,7 @@ def after_call(context, case, response):
 
 @atexit.register
 def report():
-    print(f"{statuses.total()} requests, by status: {dict(sorted(statuses.items()))}; {len(succeeded)} methods have answered 200")
+    print(
+        f"{statuses.total()} requests, by status: {dict(sorted(statuses.items()))}; "
+        f"{len(succeeded)} methods have answered 200"
+    )

@@ -61,7 +61,7 @@ def prompt(port):
         assert str(day) in row and "0xFF006869" in row, row
     for condition in [f"{queue} AND {user}", user]:
         command = ["mariadb", *login, "z4", "-e", f"SELECT * FROM tasks WHERE {condition};"]
-        said = subprocess.run(command, capture_output=True, text=True).stderr
+        said = subprocess.run(command, check=False, capture_output=True, text=True).stderr
         assert "ERROR 1235" in said and "deliver_at" in said, said
     for method in ["mysql_native_password", "caching_sha2_password"]:
         assert "tasks" in run("mariadb", *login, f"--default-auth={method}", "-e", r"USE z4; SHOW TABLES; \s")

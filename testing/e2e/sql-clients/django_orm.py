@@ -1,6 +1,6 @@
 """Lets Django make models of all tables with `inspectdb`, and asks through them. check.py runs this.
 
-    python3 testing/e2e/sql-clients/django_orm.py PORT
+python3 testing/e2e/sql-clients/django_orm.py PORT
 """
 
 import datetime

@@ -1,6 +1,6 @@
 """Makes every catalog call of ODBC, and reads some tasks. A driver can crash, so this is a process of its own.
 
-    python3 testing/e2e/sql-clients/odbc.py PATH_OF_THE_DRIVER PORT
+python3 testing/e2e/sql-clients/odbc.py PATH_OF_THE_DRIVER PORT
 """
 
 import ctypes

@@ -18,7 +18,7 @@ import threading
 HERE = pathlib.Path(__file__).resolve().parent
 CORPUS = HERE / "../../../crates/sql/tests/corpus"
 MAIL = "FROM tasks WHERE queue = 'mail' AND deliver_at BETWEEN '2022-04-01' AND '2022-05-01'"
-HEAD = """# Written by testing/e2e/sql-clients/record.py: the statements that real drivers sent to z4, with the kind of each answer.
+HEAD = """# Written by testing/e2e/sql-clients/record.py: what real drivers sent to z4, with the kind of each answer.
 # The tools themselves were not run. Their drivers made the calls in tools.sql, which says where these come from.
 """
 # The options are those in Grafana's mysql.go, Metabase's mysql.clj and DBeaver's MySQLDataSource.java.
@@ -77,7 +77,9 @@ def record(tool, command, address):
     with socket.create_server(("127.0.0.1", 0)) as listener:
         threading.Thread(target=proxy, args=(listener, lines), daemon=True).start()
         command = [*command, address.format(f"127.0.0.1:{listener.getsockname()[1]}")]
-        done = subprocess.run(command, input=calls(tool), stdout=subprocess.PIPE, text=True, env=variables, timeout=600)
+        done = subprocess.run(
+            command, check=False, input=calls(tool), stdout=subprocess.PIPE, text=True, env=variables, timeout=600
+        )
     return None if done.returncode else f"\n# {tool}: {done.stdout}" + "".join(line + "\n" for line in lines)
 
 

@@ -38,7 +38,9 @@ class Login:
 def check_prompt(program, login, verify, without_tls):
     def says(*options, password=login.token, statement=STATEMENT):
         command = [*program, "-h127.0.0.1", f"-P{login.port}", "-uann", *options, "-N", "z4", "-e", statement]
-        done = subprocess.run(command, capture_output=True, text=True, env={**os.environ, "MYSQL_PWD": password})
+        done = subprocess.run(
+            command, check=False, capture_output=True, text=True, env={**os.environ, "MYSQL_PWD": password}
+        )
         return done.stdout + done.stderr
 
     tls = [f"--ssl-ca={login.ca}", verify]

@@ -21,10 +21,10 @@ import grpc
 import grpc.aio
 
 from z4 import _forking as forking
+from z4._batching import AsyncBatcher, Batcher, may_share
 from z4._channels import Channel, Channels
 from z4._endpoints import Endpoints
 from z4._target import Target
-from z4._batching import AsyncBatcher, Batcher, may_share
 from z4.errors import CheckFirst, Error, TryAgain, Untrusted, blames_host, unreachable
 from z4.v1 import admin_pb2
 

@@ -534,7 +534,9 @@ class Lane:
             return
         rules = self._owner.rules
         self._epoch += 1
-        opening = pb.PullRequest.Open(queue=self.queue, consumer=rules.name, id=self._id, epoch=self._epoch, managed=True)
+        opening = pb.PullRequest.Open(
+            queue=self.queue, consumer=rules.name, id=self._id, epoch=self._epoch, managed=True
+        )
         opening.machine, opening.process = cut(socket.gethostname())[:255], os.getpid()
         if rules.lease:
             opening.lease_duration.CopyFrom(convert.duration(rules.lease))

@@ -55,8 +55,11 @@ CHANGES = [  # zone, an instant near the change, what happens
 
 AROUND = timedelta(hours=27)
 MINUTE = timedelta(minutes=1)
-NAMES = {name: str(i + 1) for i, name in enumerate("JAN FEB MAR APR MAY JUN JUL AUG SEP OCT NOV DEC".split())}
-NAMES |= {name: str(i) for i, name in enumerate("SUN MON TUE WED THU FRI SAT".split())}
+NAMES = {
+    name: str(i + 1)
+    for i, name in enumerate(["JAN", "FEB", "MAR", "APR", "MAY", "JUN", "JUL", "AUG", "SEP", "OCT", "NOV", "DEC"])
+}
+NAMES |= {name: str(i) for i, name in enumerate(["SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT"])}
 
 
 def values(field, low, high):
@@ -125,8 +128,8 @@ def walk(expression, zone, begin, end):
 def main():
     print(f"# Written by dst.py with Python {sys.version.split()[0]}, croniter {version('croniter')},")
     print(f"# tzdata {tzdata.__version__} (IANA {tzdata.IANA_VERSION}). Instants are UTC.")
-    for zone, near, what in CHANGES:
-        near = datetime.fromisoformat(near).replace(tzinfo=timezone.utc)
+    for zone, instant, what in CHANGES:
+        near = datetime.fromisoformat(instant).replace(tzinfo=timezone.utc)
         begin, end = near - AROUND, near + AROUND
         info = ZoneInfo(zone)
         before, after = ((near + d).astimezone(info).utcoffset() for d in (-MINUTE, timedelta(0)))

@@ -1,4 +1,4 @@
-# Written by testing/e2e/sql-clients/record.py: the statements that real drivers sent to z4, with the kind of each answer.
+# Written by testing/e2e/sql-clients/record.py: what real drivers sent to z4, with the kind of each answer.
 # The tools themselves were not run. Their drivers made the calls in tools.sql, which says where these come from.
 
 # Grafana: go-sql-driver/mysql

@@ -17,9 +17,8 @@ from collections.abc import Iterator
 from typing import Any, Callable
 
 import pytest
-from playwright.sync_api import Browser, ConsoleMessage, Page, Request, expect, sync_playwright
-
 from clusters import WITHIN, Cluster
+from playwright.sync_api import Browser, ConsoleMessage, Page, Request, expect, sync_playwright
 from visitors import chromium
 
 expect.set_options(timeout=WITHIN * 500)

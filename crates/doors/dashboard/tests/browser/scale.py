@@ -33,12 +33,11 @@ from statistics import mean, median, stdev
 
 sys.path.append(str(Path(__file__).resolve().parents[5] / "clients/python/tests"))
 
+from clusters import MONTH, WITHIN, Cluster, batch
 from playwright.sync_api import sync_playwright
 from servers import until
-from z4 import NewTask
-
-from clusters import MONTH, WITHIN, Cluster, batch
 from visitors import CRATE, chromium, link, request
+from z4 import NewTask
 
 QUEUE = "orders"
 FEW_QUEUES, FEW_TASKS = 10, 10_000

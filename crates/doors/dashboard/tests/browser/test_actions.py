@@ -8,11 +8,10 @@ from datetime import timedelta
 from typing import Callable
 
 import pytest
-from playwright.sync_api import Page, expect
-from servers import until
-
 from cases import Case, prepare, prepare_in_all_queues
 from clusters import Cluster
+from playwright.sync_api import Page, expect
+from servers import until
 from visitors import ACTIONS, ACTIONS_IN_ORDER, command, link, main, offer, rows, submit, title
 
 

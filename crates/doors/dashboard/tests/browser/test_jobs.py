@@ -5,9 +5,8 @@ from __future__ import annotations
 import re
 from typing import Callable
 
-from playwright.sync_api import Page, expect
-
 from clusters import Cluster, output
+from playwright.sync_api import Page, expect
 from visitors import command, link, main, name_of, offer, refresh, rows, search, submit, title
 
 

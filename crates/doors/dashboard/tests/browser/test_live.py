@@ -6,9 +6,8 @@ import re
 from pathlib import Path
 from typing import Callable
 
-from playwright.sync_api import Page, expect
-
 from clusters import Cluster
+from playwright.sync_api import Page, expect
 from visitors import command, link, main, offer, refresh, rows, search, title
 
 

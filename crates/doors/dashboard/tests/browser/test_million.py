@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from playwright.sync_api import Page, expect
-
 from clusters import MONTH, Cluster, batch
+from playwright.sync_api import Page, expect
 from visitors import link, main, offer, rows, search, submit, title
 
 QUEUE = "orders"

@@ -15,13 +15,12 @@ from typing import Callable
 
 import pytest
 from axe_playwright_python.base import AXE_SCRIPT
-from playwright.sync_api import Page
-from servers import until
-from z4 import Client
-
 from clusters import WITHIN, Cluster, environment, program
+from playwright.sync_api import Page
 from proxy import proxy
+from servers import until
 from visitors import ACTIONS, crawl, link, name_of, names_in, offer, request, submit
+from z4 import Client
 
 #: The name of a screenshot, and the page. The fixture `demo` finds the ids.
 PAGES = [

@@ -10,12 +10,11 @@ import threading
 from collections.abc import Iterator
 
 import pytest
+from clusters import WITHIN, Cluster
 from playwright.sync_api import Page, expect
 from servers import until
-from z4 import Reject, Task
-
-from clusters import WITHIN, Cluster
 from visitors import crawl, link, main, refresh, request, search
+from z4 import Reject, Task
 
 
 def evil(place: str) -> str:

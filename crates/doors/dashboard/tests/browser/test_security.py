@@ -9,12 +9,11 @@ from pathlib import Path
 from typing import Callable
 
 import pytest
-from playwright.sync_api import Page, expect
-from servers import until
-
 from cases import prepare, prepare_in_all_queues
 from clusters import Cluster
+from playwright.sync_api import Page, expect
 from proxy import serve
+from servers import until
 from visitors import (
     ACTIONS,
     ACTIONS_IN_ORDER,

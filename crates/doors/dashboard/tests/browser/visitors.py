@@ -10,9 +10,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import parse_qs, urlencode, urlsplit
 
-from playwright.sync_api import Browser, Locator, Page, Playwright
-
 from clusters import WITHIN
+from playwright.sync_api import Browser, Locator, Page, Playwright
 
 CRATE = Path(__file__).resolve().parents[2]
 
