@@ -13,7 +13,7 @@ use anyhow::{Context, Result, ensure};
 use clap::builder::ArgPredicate;
 
 use crate::workspace::{self, Crate, cargo};
-use crate::{arrows, changed, circles, essays, features, guide};
+use crate::{arrows, changed, circles, essays, features, guide, wrap};
 
 const LEFT_OUT: &str = "\
 left out, because they need other programs (.ci/run installs those, and runs everything):
@@ -58,6 +58,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     println!("arrows: every dependency points inward");
     println!("{}", essays::check()?);
     println!("{}", circles::check()?);
+    wrap::check()?;
     if !crates.is_empty() {
         features::check(&crates)?;
         println!("features: every dependency is compiled once");

@@ -19,6 +19,7 @@ mod fuzz;
 mod guide;
 mod repeat;
 mod workspace;
+mod wrap;
 
 /// Development tasks of the z4 workspace.
 #[derive(Parser)]
@@ -36,10 +37,12 @@ enum Task {
     Check(check::Arguments),
     /// Check that each crate depends only on the crates that docs/ARCHITECTURE.md allows.
     Arrows,
-    /// Check that every source file starts with a module comment and has at most 600 lines.
+    /// Check that every source file starts with a module comment and has at most 600 lines of code.
     Essays,
     /// Check that no large group of source files import each other in a circle.
     Circles,
+    /// Wrap prose and comments at 120 columns.
+    Wrap,
     /// Run the examples in docs/guide against a real server and compare their output.
     Guide(guide::Arguments),
     /// Run libFuzzer on the parsers that come before a login. Needs a C++ compiler.
@@ -92,6 +95,7 @@ fn run(task: Task) -> anyhow::Result<()> {
             println!("{}", circles::check()?);
             Ok(())
         }
+        Task::Wrap => wrap::run(),
         Task::Guide(arguments) => guide::run(&arguments),
         Task::Fuzz(arguments) => fuzz::run(&arguments),
         Task::E2e(arguments) => z4_e2e::run(&arguments),
