@@ -3,19 +3,14 @@
 //! It may hold other things too. So we look only at folders with our kind of name, and remove only our kind of files.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use object_store::aws::AmazonS3Builder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt as _, RetryConfig};
+use object_store::{ObjectStore, ObjectStoreExt as _};
 use z4_types::{Failure, Kind, Millis, reason};
 
 use crate::manifest::{FILE_BYTES_MAX, MANIFEST, is_part};
 use crate::{Manifest, damaged, invalid};
-
-/// How long a request to S3 is repeated. The hosts wait longer than that for the next read.
-const RETRY_MAX: Duration = Duration::from_secs(60);
 
 /// Where backups are kept.
 #[derive(Clone)]
@@ -43,15 +38,8 @@ impl Place {
         let (store, path): (Arc<dyn ObjectStore>, _) = match text.split_once("://") {
             Some(("s3", rest)) => {
                 let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-                // An error only means that the program has chosen its cryptography already.
-                #[allow(deprecated, reason = "as in z4-net")]
-                drop(rustls::crypto::ring::default_provider().install_default());
-                let s3 = AmazonS3Builder::from_env()
-                    .with_bucket_name(bucket)
-                    .with_allow_http(true)
-                    .with_retry(RetryConfig { retry_timeout: RETRY_MAX, ..RetryConfig::default() });
                 (
-                    Arc::new(s3.build().map_err(|why| unusable(&why))?),
+                    open_s3(bucket).map_err(|why| unusable(&why))?,
                     Path::parse(prefix).map_err(|why| unusable(&why))?,
                 )
             }
@@ -165,6 +153,27 @@ impl Place {
         };
         Failure::new(Kind::Unavailable, reason::RECOVERY_REFUSED, format!("{self}: {error}{advice}"))
     }
+}
+
+#[cfg(feature = "s3")]
+fn open_s3(bucket: &str) -> object_store::Result<Arc<dyn ObjectStore>> {
+    /// How long a request is repeated. The hosts wait longer than that for the next read.
+    const RETRY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
+
+    // An error only means that the program has chosen its cryptography already.
+    #[allow(deprecated, reason = "as in z4-net")]
+    drop(rustls::crypto::ring::default_provider().install_default());
+
+    let s3 = object_store::aws::AmazonS3Builder::from_env()
+        .with_bucket_name(bucket)
+        .with_allow_http(true)
+        .with_retry(object_store::RetryConfig { retry_timeout: RETRY_TIMEOUT, ..Default::default() });
+    Ok(Arc::new(s3.build()?))
+}
+
+#[cfg(not(feature = "s3"))]
+fn open_s3(_bucket: &str) -> Result<Arc<dyn ObjectStore>, &'static str> {
+    Err("this program was built without S3; give a folder, use a package, or build it with `--features s3`")
 }
 
 fn suffix(cluster: &str) -> String {
