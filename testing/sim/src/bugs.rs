@@ -11,20 +11,17 @@ use crate::run_all;
 
 /// How many seeds to simulate in order to find a planted bug.
 struct Effort {
-    /// How many seeds run in any case, even if the first one finds the bug. The more of them find the bug, the easier
-    /// it is to find.
-    few: u64,
     /// After how many seeds without success the search for the bug ends.
     most: u64,
     /// Only violations of promises whose names begin with this count.
     promises: &'static str,
 }
 
-const ONE_HOST: Effort = Effort { few: 100, most: 2_000, promises: "" };
+const ONE_HOST: Effort = Effort { most: 2_000, promises: "" };
 /// The effort for bugs that only show in a cluster. Its simulation takes longer than that of one host.
-const CLUSTER: Effort = Effort { few: 50, most: 3_000, promises: "" };
+const CLUSTER: Effort = Effort { most: 3_000, promises: "" };
 /// The effort for bugs that the checks of the key-value store must find themselves, even if other checks can.
-const KV: Effort = Effort { few: 20, most: 3_000, promises: "KV-" };
+const KV: Effort = Effort { most: 3_000, promises: "KV-" };
 /// The same for the linearizability checker of the registers, and for the checks of hibernation.
 const REGISTER: Effort = Effort { promises: "REG-", ..KV };
 const HIBERNATION: Effort = Effort { promises: "SLEEP", ..KV };
@@ -84,20 +81,14 @@ pub(crate) fn run(names: &[String], jobs: usize) -> bool {
 }
 
 fn find<S: Seeded>(bug: PlantedBug, effort: &Effort, jobs: usize) -> bool {
-    let &Effort { few, most, promises } = effort;
+    let &Effort { most, promises } = effort;
     let counts = |outcome: &S| outcome.violation().is_some_and(|found| found.promise.starts_with(promises));
-    let sample: Vec<u64> = (1..=few).collect();
-    let mut found = found_by(run_all::<S>(&sample, jobs, false, |_| false), counts);
-    let share = found.len();
-    if found.is_empty() {
-        let rest: Vec<u64> = (few + 1..=most).collect();
-        found = found_by(run_all::<S>(&rest, jobs, false, counts), counts);
-    }
+    let seeds: Vec<u64> = (1..=most).collect();
+    let found = found_by(run_all::<S>(&seeds, jobs, false, counts), counts);
+
     let name = bug.name();
     match found.first() {
-        Some((seed, violation)) => {
-            println!("{name}: found after {seed} seeds, by {share} of the first {few}; first as {violation}");
-        }
+        Some((seed, violation)) => println!("{name}: found after {seed} seeds, as {violation}"),
         None => println!("{name}: NOT found in {most} seeds"),
     }
     !found.is_empty()
