@@ -11,8 +11,8 @@
 //! - How a snapshot gets to this host: `snapshot/`. Sending messages: `post.rs`.
 
 mod agreement;
-mod doubt;
 mod health;
+mod log_recovery;
 mod repair;
 mod status;
 mod threaded;
@@ -163,7 +163,7 @@ impl<M: StateMachine> Replica<M> {
             health,
         };
         if let Some(remains) = config.remains {
-            this.begin_doubt(remains);
+            this.begin_log_recovery(remains);
         }
         Ok(this)
     }
@@ -179,7 +179,7 @@ impl<M: StateMachine> Replica<M> {
             // A follower that has committed more than its leader has is on the other side of a fork, and will find that out.
             Err(Error::Inconsistent(..)) if is_answer => Ok(()),
             Err(Error::Inconsistent(_, why)) => {
-                self.doubt_log(&why);
+                self.recover_log(&why);
                 Ok(())
             }
             Err(error @ (Error::NotMine { .. } | Error::Refused(..))) => {

@@ -1,6 +1,6 @@
 //! Handles two cases that Raft does not cover: a replica has lost part of its log, or a shard has lost its majority.
 //!
-//! These methods change the engine's log and votes from outside. `replica/doubt.rs` in `z4-multiraft` decides when that is safe.
+//! These methods change the engine's log and votes from outside. `replica/log_recovery.rs` in `z4-multiraft` decides when that is safe.
 //!
 //! Sources: ADR-0037, ADR-0038.
 

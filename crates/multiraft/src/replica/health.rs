@@ -3,7 +3,7 @@
 //! | trouble | the replica | until |
 //! |---|---|---|
 //! | rows are damaged (`repair.rs`) | is *paused*: it stores entries and votes, but serves nothing | others have sent the rows |
-//! | a part of the log is lost (`doubt.rs`) | votes with care, or not at all | it has the entries again |
+//! | a part of the log is lost (`log_recovery.rs`) | votes with care, or not at all | it has the entries again |
 //! | it differs from another replica | is silent, and keeps what it has | an operator has chosen a copy |
 //!
 //! None of this concerns the other shards of the host. Nothing here does I/O: what must be done goes into [`Effects`].
@@ -15,7 +15,7 @@ use z4_store::History;
 use z4_types::{Entry, Fault, HostId, Index, PlantedBug, ShardId};
 
 use super::Replica;
-use super::doubt::Doubt;
+use super::log_recovery::LogRecovery;
 use super::repair::{Loan, Repair};
 use crate::machine::StateMachine;
 use crate::part::Healing;
@@ -65,7 +65,7 @@ pub(crate) struct Health {
     pub(crate) history: History,
     pub(crate) effects: Effects,
     pub(super) repair: Option<Box<Repair>>,
-    pub(super) doubt: Option<Box<Doubt>>,
+    pub(super) log_recovery: Option<Box<LogRecovery>>,
     /// The checkpoints that are kept for the repairs of others.
     pub(super) loans: BTreeMap<u64, Loan>,
     /// Where and how this replica differs from another one.
@@ -90,7 +90,7 @@ impl Health {
         self.difference
             .as_ref()
             .or_else(|| self.repair.as_ref()?.stop())
-            .or_else(|| self.doubt.as_ref()?.lost.as_ref())
+            .or_else(|| self.log_recovery.as_ref()?.lost.as_ref())
     }
 
     pub(crate) fn is_silent(&self) -> bool {
@@ -101,7 +101,7 @@ impl Health {
     #[inline]
     pub(crate) fn is_quiet(&self) -> bool {
         self.repair.is_none()
-            && self.doubt.is_none()
+            && self.log_recovery.is_none()
             && self.difference.is_none()
             && !self.was_paused
             && self.loans.is_empty()
@@ -109,7 +109,7 @@ impl Health {
     }
 
     pub(crate) fn is_in_doubt(&self) -> bool {
-        self.doubt.is_some()
+        self.log_recovery.is_some()
     }
 
     pub(crate) fn is_damaged(&self) -> bool {
@@ -120,7 +120,7 @@ impl Health {
     pub(crate) fn trouble(&self) -> Option<String> {
         let stop = self.stop().map(|(_, why)| why.clone());
         stop.or_else(|| Some(self.repair.as_ref()?.trouble()))
-            .or_else(|| Some(self.doubt.as_ref()?.trouble().to_owned()))
+            .or_else(|| Some(self.log_recovery.as_ref()?.trouble().to_owned()))
     }
 
     pub(super) fn send(&mut self, to: impl Into<Option<u64>>, what: Healing) {
@@ -166,7 +166,7 @@ impl<M: StateMachine> Replica<M> {
         self.health.ticks = self.health.ticks.wrapping_add(1);
         self.health.loans.retain(|_, loan| loan.tick());
         if !self.installing && !self.consensus.has_snapshot() {
-            self.tick_doubt(others);
+            self.tick_log_recovery(others);
             if !gets_snapshot {
                 self.tick_repair(others)?;
             }
@@ -256,7 +256,7 @@ impl<M: StateMachine> Replica<M> {
     /// Goes on after a difference, and elects nobody who has not seen `term`. If the other copy is still there, it is noticed again.
     pub(crate) fn follow_takeover(&mut self, term: z4_types::Term) {
         self.health.difference = None;
-        if term.0 > 0 && self.health.doubt.is_none() {
+        if term.0 > 0 && self.health.log_recovery.is_none() {
             self.consensus.set_least_log((term, Index(0)));
         }
     }
@@ -265,7 +265,7 @@ impl<M: StateMachine> Replica<M> {
     pub(crate) fn take_over(&mut self, takeover: &Takeover) -> bool {
         let is_done = !self.installing && self.consensus.take_over(takeover);
         if is_done {
-            (self.health.doubt, self.health.difference) = (None, None);
+            (self.health.log_recovery, self.health.difference) = (None, None);
             self.follow_role();
         }
         is_done

@@ -435,7 +435,7 @@ impl<M: StateMachine> Replica<M> {
         };
         self.is_silent()
             || is_append && is_full
-            || self.health.doubt.as_ref().is_some_and(|doubt| !doubt.is_informed)
+            || self.health.log_recovery.as_ref().is_some_and(|recovery| !recovery.is_informed)
     }
 
     /// Returns why the replica takes no more reads, if so.

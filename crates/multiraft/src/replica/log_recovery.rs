@@ -44,7 +44,7 @@ const UNREACHABLE: Position = (Term(u64::MAX), Index(0));
 
 /// See the documentation of the module.
 #[derive(Default)]
-pub(super) struct Doubt {
+pub(super) struct LogRecovery {
     remains: Remains,
     /// The last answer of each replica, and how many it has given since any log has grown.
     reports: BTreeMap<u64, (LogReport, u32)>,
@@ -55,7 +55,7 @@ pub(super) struct Doubt {
     ticks: u32,
 }
 
-impl Doubt {
+impl LogRecovery {
     pub(super) fn trouble(&self) -> &'static str {
         match self.is_informed {
             true => "it has lost a part of its log, and is getting it from the other replicas",
@@ -83,39 +83,43 @@ impl Doubt {
 
 impl<M: StateMachine> Replica<M> {
     /// Puts the replica in doubt. `remains` is what is left of its log.
-    pub(super) fn begin_doubt(&mut self, remains: Remains) {
+    pub(super) fn begin_log_recovery(&mut self, remains: Remains) {
         self.consensus.abstain(remains.hard_state.term);
         self.consensus.set_least_log(UNREACHABLE);
-        self.health.doubt = Some(Box::new(Doubt { remains, ..Doubt::default() }));
+        self.health.log_recovery = Some(Box::new(LogRecovery { remains, ..LogRecovery::default() }));
         self.adopt_own();
         if PlantedBug::VotesInDoubt.is_on() {
-            self.end_doubt(Index(0));
+            self.end_log_recovery(Index(0));
         }
     }
 
     /// Called when a leader counts on entries that are not in the log.
-    pub(super) fn doubt_log(&mut self, why: &str) {
-        match &mut self.health.doubt {
-            Some(doubt) => {
-                (doubt.is_informed, doubt.reports) = Default::default();
+    pub(super) fn recover_log(&mut self, why: &str) {
+        match &mut self.health.log_recovery {
+            Some(recovery) => {
+                (recovery.is_informed, recovery.reports) = Default::default();
                 self.consensus.set_least_log(UNREACHABLE);
             }
             None => {
                 self.health.report(IncidentKind::Damaged, format!("{why}; they are copied again"));
-                self.begin_doubt(Remains::default());
+                self.begin_log_recovery(Remains::default());
             }
         }
     }
 
     fn adopt_own(&mut self) {
-        let Some(doubt) = &self.health.doubt else { return };
-        while doubt.remains.fragments.iter().any(|each| self.consensus.adopt(each.term_before, &each.entries))
-        {
-        }
+        let Some(recovery) = &self.health.log_recovery else { return };
+        while recovery
+            .remains
+            .fragments
+            .iter()
+            .any(|each| self.consensus.adopt(each.term_before, &each.entries))
+        {}
     }
 
     fn log_report(&self) -> LogReport {
-        let (node, remains) = (&self.consensus, self.health.doubt.as_ref().map(|doubt| &doubt.remains));
+        let (node, remains) =
+            (&self.consensus, self.health.log_recovery.as_ref().map(|recovery| &recovery.remains));
         let ends =
             remains.iter().flat_map(|remains| &remains.fragments).filter_map(|each| each.entries.last());
         LogReport {
@@ -139,7 +143,7 @@ impl<M: StateMachine> Replica<M> {
             |entries: &Vec<Entry>| entries.last().is_some_and(|last| (last.term, last.index) > known[0]);
         let after = |at: Position| {
             let logged = self.consensus.entries_after(at, ANSWER_BYTES as u64).filter(helps);
-            let entries = logged.or_else(|| self.health.doubt.as_ref()?.after(at).filter(helps))?;
+            let entries = logged.or_else(|| self.health.log_recovery.as_ref()?.after(at).filter(helps))?;
             Some(Fragment { term_before: at.0, entries })
         };
         // A leader sends them anyway.
@@ -148,13 +152,13 @@ impl<M: StateMachine> Replica<M> {
     }
 
     pub(super) fn hear_log(&mut self, from: u64, report: LogReport, fragment: Option<Fragment>) {
-        let Some(doubt) = &mut self.health.doubt else { return };
+        let Some(recovery) = &mut self.health.log_recovery else { return };
         let has_grown = fragment.is_some_and(|each| self.consensus.adopt(each.term_before, &each.entries));
-        if has_grown || doubt.reports.get(&from).is_none_or(|(before, _)| before.end != report.end) {
-            doubt.reports.values_mut().for_each(|(_, same)| *same = 0);
+        if has_grown || recovery.reports.get(&from).is_none_or(|(before, _)| before.end != report.end) {
+            recovery.reports.values_mut().for_each(|(_, same)| *same = 0);
         }
-        let same = doubt.reports.get(&from).map_or(0, |(_, same)| same.saturating_add(1));
-        doubt.reports.insert(from, (report, same));
+        let same = recovery.reports.get(&from).map_or(0, |(_, same)| same.saturating_add(1));
+        recovery.reports.insert(from, (report, same));
         if has_grown {
             self.adopt_own();
             self.inquire(Some(from));
@@ -162,17 +166,17 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn inquire(&mut self, of: Option<u64>) {
-        let is_new = self.health.doubt.as_ref().is_some_and(|doubt| !doubt.is_informed);
+        let is_new = self.health.log_recovery.as_ref().is_some_and(|recovery| !recovery.is_informed);
         self.health.send(
             of,
             Healing::Inquiry { end: self.consensus.end(), committed: self.consensus.committed(), is_new },
         );
     }
 
-    pub(super) fn tick_doubt(&mut self, others: usize) {
-        let Some(doubt) = &mut self.health.doubt else { return };
-        doubt.ticks = doubt.ticks.wrapping_add(1);
-        let (ticks, answers) = (doubt.ticks, doubt.reports.len());
+    pub(super) fn tick_log_recovery(&mut self, others: usize) {
+        let Some(recovery) = &mut self.health.log_recovery else { return };
+        recovery.ticks = recovery.ticks.wrapping_add(1);
+        let (ticks, answers) = (recovery.ticks, recovery.reports.len());
         if ticks % INQUIRY_TICKS == 1 {
             self.inquire(None);
         }
@@ -184,16 +188,17 @@ impl<M: StateMachine> Replica<M> {
     /// Draws the conclusions from the answers so far.
     fn judge_log(&mut self) {
         let own = self.log_report();
-        let (Some(doubt), node) = (&mut self.health.doubt, &mut self.consensus) else { return };
-        let newer = doubt
+        let (Some(recovery), node) = (&mut self.health.log_recovery, &mut self.consensus) else { return };
+        let newer = recovery
             .reports
             .values()
             .map(|(report, _)| &report.members)
             .filter(|members| members.0 > own.members.0);
         let (_, members) = newer.max_by_key(|members| members.0).unwrap_or(&own.members);
-        let heard = || doubt.reports.iter().filter(|(id, _)| members.is_voter(**id)).map(|(_, heard)| heard);
+        let heard =
+            || recovery.reports.iter().filter(|(id, _)| members.is_voter(**id)).map(|(_, heard)| heard);
         let all = || heard().map(|(report, _)| report).chain([&own]);
-        let has_answered = |id: &u64| *id == node.replica() || doubt.reports.contains_key(id);
+        let has_answered = |id: &u64| *id == node.replica() || recovery.reports.contains_key(id);
         let has_all = !members.voters.is_empty()
             && members.voters.iter().chain(&members.voters_outgoing).all(has_answered);
         // So many voters have a member of every majority among them.
@@ -203,7 +208,7 @@ impl<M: StateMachine> Replica<M> {
             all().map(|each| each.commit).max().unwrap_or_default(),
         );
         let is_alone = has_all && heard().next().is_none();
-        if !doubt.is_informed {
+        if !recovery.is_informed {
             let is_led = all().any(|each| each.is_leader && each.term == term) && !members.is_joint();
             if !(has_all || is_led && all().filter(|each| !each.is_in_doubt).count() >= witnesses) {
                 return;
@@ -215,13 +220,13 @@ impl<M: StateMachine> Replica<M> {
                 .max()
                 .filter(|reach| reach.1 >= commit && (own.has_end || !is_alone));
             node.set_least_log(reach.unwrap_or((Term(term.0 + 1), Index(0))));
-            doubt.is_informed = true;
+            recovery.is_informed = true;
         }
         let best = all().map(|each| each.end).max().unwrap_or_default();
         let is_final = has_all && heard().all(|(_, same)| *same >= SAME_ANSWERS);
         let is_certain = all().filter(|each| each.has_end && each.reach <= best).count() >= witnesses;
         if !node.lacks_log() {
-            let commit = doubt.remains.hard_state.commit;
+            let commit = recovery.remains.hard_state.commit;
             if !is_certain {
                 let text = format!(
                     "most voters have lost the end of their logs; if they had entries after {}, those are lost",
@@ -229,19 +234,19 @@ impl<M: StateMachine> Replica<M> {
                 );
                 self.health.report(IncidentKind::Lost, text);
             }
-            self.end_doubt(commit);
+            self.end_log_recovery(commit);
         } else if is_final && best.1 >= commit && !is_alone {
             node.set_least_log(best);
-        } else if is_final && doubt.lost.is_none() {
+        } else if is_final && recovery.lost.is_none() {
             let at = best.1.next();
             let why = format!("the log is damaged, and no replica has its entries from {at} on; {ADVICE}");
-            doubt.lost = Some((best.1, why.clone()));
+            recovery.lost = Some((best.1, why.clone()));
             self.health.report(IncidentKind::Lost, why);
         }
     }
 
-    fn end_doubt(&mut self, commit: Index) {
-        self.health.doubt = None;
+    fn end_log_recovery(&mut self, commit: Index) {
+        self.health.log_recovery = None;
         self.consensus.trust_log(commit);
     }
 }
