@@ -188,6 +188,8 @@ impl Change {
     }
 
     fn apply_to(self, before: &Membership) -> (Membership, Vec<ConfChangeV2>) {
+        // The entry is committed, so it cannot be refused any more. Every replica drops the same parts that do not
+        // apply.
         let Self { mut add_learners, mut promote, mut demote, mut remove } = self;
         add_learners.retain(|id| *id != 0 && !before.is_member(*id));
         promote.retain(|id| before.is_learner(*id));
@@ -197,6 +199,8 @@ impl Change {
             list.sort_unstable();
             list.dedup();
         }
+
+        // A shard without voters could never change again.
         let ceases = |id: &u64| remove.contains(id) || demote.contains(id);
         let voters = sorted(before.voters.iter().chain(&promote).filter(|id| !ceases(id)));
         if voters.is_empty() {
@@ -205,6 +209,8 @@ impl Change {
         let learners = before.learners.iter().filter(|id| !promote.contains(id) && !remove.contains(id));
         let mut after =
             Membership { voters, learners: sorted(learners.chain(&add_learners)), ..Membership::default() };
+
+        // The engine keeps its own list of members, and needs the same change in its terms.
         let mut singles = Vec::new();
         for (ids, kind) in [
             (&add_learners, ConfChangeType::AddLearnerNode),
@@ -214,6 +220,9 @@ impl Change {
         ] {
             singles.extend(ids.iter().map(|id| single(*id, kind)));
         }
+
+        // If several voters change, an old and a new majority may have no member in common. So both must agree for a
+        // while (joint consensus).
         let voters_changed =
             promote.len() + demote.len() + remove.iter().filter(|id| before.is_voter(**id)).count();
         if voters_changed > 1 {
@@ -226,6 +235,7 @@ impl Change {
             joint.set_changes(singles.into());
             return (after, vec![joint]);
         }
+
         after.learners = sorted(after.learners.iter().chain(&demote));
         // Only one voter changes, so any majority before and any majority after have a member in common. The engine
         // accepts such changes only one at a time.

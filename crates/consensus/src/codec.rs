@@ -100,6 +100,8 @@ impl Message {
     pub fn encode(&self, out: &mut Vec<u8>) {
         let m = &self.0;
         out.reserve(self.encoded_len());
+
+        // The header has a bit for each field that follows. We know those bits only at the end.
         let kind =
             KINDS.iter().find(|(_, k)| *k == m.get_msg_type()).expect("only these kinds become messages").0;
         out.extend_from_slice(&[VERSION, kind]);
@@ -108,6 +110,8 @@ impl Message {
         for number in [m.to, m.from, m.term] {
             put_u64(out, number);
         }
+
+        // Most numbers are zero in most messages, and are left out.
         let mut fields = 0;
         for (field, number) in [
             (LOG_TERM, m.log_term),
@@ -126,6 +130,7 @@ impl Message {
         if m.reject {
             fields |= REJECT;
         }
+
         if !m.context.is_empty() {
             fields |= CONTEXT;
             let len = u16::try_from(m.context.len()).expect("the engine's contexts are short");
@@ -141,8 +146,11 @@ impl Message {
         if !m.entries.is_empty() {
             fields |= ENTRIES;
             put_len(out, m.entries.len());
-            m.entries.iter().for_each(|entry| encode_entry(entry, out));
+            for entry in &m.entries {
+                encode_entry(entry, out);
+            }
         }
+
         out[fields_at..fields_at + 2].copy_from_slice(&u16::to_le_bytes(fields));
     }
 
@@ -160,6 +168,8 @@ impl Message {
         }
         let kind = KINDS.iter().find(|(k, _)| *k == kind).ok_or(Malformed("unknown kind"))?.1;
         let fields = reader.u16("fields")?;
+
+        // The engine takes zero for "nobody", and a message without a term for one of its own.
         let mut m = RaftMessage::default();
         m.set_msg_type(kind);
         m.to = reader.u64("receiver")?;
@@ -168,6 +178,8 @@ impl Message {
         if m.to == 0 || m.from == 0 || m.term == 0 {
             return Err(Malformed("an address or the term is zero"));
         }
+
+        // The encoder leaves out what is zero or empty. Refusing such fields gives each message exactly one encoding.
         let optional = |field: u16, reader: &mut Reader<'_>| -> Result<u64, Malformed> {
             if fields & field == 0 {
                 return Ok(0);
@@ -197,6 +209,8 @@ impl Message {
             }
             m.context = frame.slice_ref(reader.bytes(len.into(), "context")?);
         }
+
+        // The engine trusts that the content of a message fits its kind.
         if (fields & SNAPSHOT != 0) != (kind == MessageType::MsgSnapshot) {
             return Err(Malformed("only a snapshot has a mark, and it must have one"));
         }
@@ -209,6 +223,8 @@ impl Message {
             }
             m.set_entries(decode_entries(&frame, reader, m.index, m.log_term..=m.term)?.into());
         }
+
+        // Ignoring what we do not understand could change the meaning of the rest.
         if fields >= ENTRIES << 1 {
             return Err(Malformed("unknown fields"));
         }

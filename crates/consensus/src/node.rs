@@ -123,6 +123,9 @@ impl Node {
             recovered.entries,
             recovered.read_back,
         );
+
+        // With `pre_vote` and `check_quorum`, a replica that is cut off neither deposes a working leader nor goes on
+        // leading.
         let settings = raft::Config {
             id: config.replica,
             election_tick: ELECTION_TICKS,
@@ -144,6 +147,7 @@ impl Node {
         };
         let silent = slog::Logger::root(slog::Discard, slog::o!());
         let engine = RawNode::new(&settings, tail, &silent).map_err(|e| Error::Engine(id, e.to_string()))?;
+
         Ok(Self {
             id,
             replica: config.replica,
@@ -219,6 +223,7 @@ impl Node {
         if message.to != self.replica {
             return Err(Error::NotMine { shard: self.id, to: message.to, replica: self.replica });
         }
+
         let kind = message.get_msg_type();
         // The engine would treat a message without a term as one of its own.
         if message.from == 0
@@ -231,9 +236,13 @@ impl Node {
         if message.term > self.engine.raft.term.saturating_add(TERM_JUMP_MAX) {
             return Err(Error::Refused(self.id, "the message has an impossibly high term"));
         }
+
+        // A replica that is recovering its log must not vote by what is left of it.
         if !self.screen(&mut message) {
             return Ok(());
         }
+
+        // The sender counts on entries that we do not have. The engine cannot handle that, so the caller must.
         let current = message.term == self.engine.raft.term;
         let last = self.last().0;
         let lost = match kind {
@@ -252,14 +261,18 @@ impl Node {
             );
             return Err(Error::Inconsistent(self.id, what));
         }
+
         // The engine would install this older snapshot too, and drop entries that it has confirmed.
         let requested = self.engine.raft.pending_request_snapshot;
         if kind == MessageType::MsgSnapshot && message.get_snapshot().get_metadata().index < requested {
             return Ok(());
         }
+
+        // A hand-over starts an election without a tick, so it would get around the check in `tick`.
         if kind == MessageType::MsgTimeoutNow && (self.is_reluctant || self.must_not_campaign()) {
             return Ok(());
         }
+
         match self.engine.step(message) {
             // The message comes from a replica that was removed in the meantime.
             Ok(()) | Err(raft::Error::StepPeerNotFound) => Ok(()),
@@ -462,6 +475,8 @@ impl Node {
             let (index, _) = self.engine.raft.mut_prs().maximal_committed_index();
             self.engine.raft.raft_log.commit_to(index);
         }
+
+        // A finished write can release messages even if the engine has nothing new.
         let mut out = Ready::default();
         if !self.engine.has_ready() {
             if !self.outbox.has_released() {
@@ -470,10 +485,13 @@ impl Node {
             self.outbox.route(&mut out, false, Vec::new(), Vec::new());
             return Some(out);
         }
+
         let mut ready = self.engine.ready();
         let number = ready.number();
         out.reads = ready.take_read_states().iter().filter_map(read_state).collect();
         out.committed = ready.take_committed_entries().iter().map(from_raft).collect();
+
+        // A new term or vote is a promise, which must be on disk before anybody hears of it.
         let mut promises = false;
         if let Some(hs) = ready.hs() {
             let hs = hs.clone();
@@ -482,6 +500,8 @@ impl Node {
             self.engine.mut_store().set_hard_state(&hs);
             self.unwritten = Some(HardState { term: Term(hs.term), vote: hs.vote, commit: Index(hs.commit) });
         }
+
+        // A new commit index alone is not worth a sync. It waits in `unwritten` for the next record.
         if ready.must_sync() {
             out.number = Some(number);
             out.hard_state = self.unwritten.take();
@@ -495,10 +515,14 @@ impl Node {
             let entries = ready.take_entries();
             self.engine.mut_store().append(&entries);
         }
-        let (mut messages, mut after_persist) = (ready.take_messages(), ready.take_persisted_messages());
+
+        let mut messages = ready.take_messages();
+        let mut after_persist = ready.take_persisted_messages();
         messages.retain(is_contiguous);
         after_persist.retain(is_contiguous);
         self.outbox.route(&mut out, promises, messages, after_persist);
+
+        // The engine goes on while the driver writes.
         self.engine.advance_append_async(ready);
         if self.outbox.is_persisted() {
             // Nothing here needs the disk and no earlier write is pending, so the engine can forget this number at

@@ -118,6 +118,7 @@ impl<'a> View<'a> {
         sequence: u64,
         verify: bool,
     ) -> Result<Self, &'static str> {
+        // The length says what the checksum covers, so we must use it before we can trust it.
         let rest = segment.get(at..).unwrap_or_default();
         if rest.len() < RECORD_HEADER {
             return Err("the file ends before a record");
@@ -130,6 +131,8 @@ impl<'a> View<'a> {
         if verify && u32_at(record, 4) != checksum(record, sequence, at as u64) {
             return Err("a record's checksum does not match");
         }
+
+        // An unknown kind or flag could change the meaning of all that follows.
         let kind = match record[20] {
             1 => RecordKind::Log,
             2 => RecordKind::Forget,
@@ -140,6 +143,8 @@ impl<'a> View<'a> {
         if flags & !(LAST | HARD_STATE | TRUNCATE | BODY | TERM_BEFORE) != 0 || record[22..24] != [0; 2] {
             return Err("a record uses reserved bits");
         }
+
+        // The optional parts have no tags. They come in this order.
         let mut parts = Parts { record, at: RECORD_HEADER };
         let hard_state = if flags & HARD_STATE != 0 {
             Some(HardState { term: Term(parts.u64()?), vote: parts.u64()?, commit: Index(parts.u64()?) })
@@ -150,7 +155,9 @@ impl<'a> View<'a> {
         let term_before = if flags & TERM_BEFORE != 0 { Some(Term(parts.u64()?)) } else { None };
         let entries = if flags & BODY != 0 { Some(body::views(&record[parts.at..])?) } else { None };
         let entries_at = parts.at + body::HEADER;
-        let (batch, shard) = (u64_at(record, 8), ShardId(u32_at(record, 16)));
+
+        let batch = u64_at(record, 8);
+        let shard = ShardId(u32_at(record, 16));
         let last = flags & LAST != 0;
         Ok(Self { length, batch, shard, kind, last, hard_state, truncate, term_before, entries, entries_at })
     }

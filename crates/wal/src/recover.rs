@@ -229,6 +229,8 @@ impl Replay<'_> {
         let stop = self
             .batches(bytes, sequence, verify, None)
             .expect("without `until`, reading ends at an invalid record");
+
+        // Valid records behind the stop tell a torn write from damage (see the module's essay).
         let mut damage = None;
         let mut leftover = stop.at;
         search(bytes, stop.batch_at, sequence, self.batch, |at, view| {
@@ -239,6 +241,8 @@ impl Replay<'_> {
             leftover = leftover.max(at + view.length);
             ControlFlow::Continue(())
         });
+
+        // A later batch or the mark proves that this batch was synced. It may be acknowledged, so we must not drop it.
         let OpenSegment { path, file, .. } = segment;
         if let Some(later) = damage {
             let why = format!("{} in batch {}, yet batch {later} follows it", stop.why, self.batch);
@@ -248,6 +252,8 @@ impl Replay<'_> {
             let why = format!("{} in batch {}, yet batch {synced} was synced", stop.why, self.batch);
             return Err(Error::Corrupt { file: path.clone(), offset: stop.at as u64, why });
         }
+
+        // The next batch gets the number of the torn one, whose leftovers could then pass for a part of it.
         let end = stop.batch_at;
         let grows = (bytes.len() as u64) < config.segment_bytes;
         if grows {
@@ -255,11 +261,14 @@ impl Replay<'_> {
         } else {
             bytes[end..leftover].fill(0);
         }
+
+        // The last complete batch may be only in the page cache, so it is written again too.
         let dirty = stop.last_batch_at..if grows { end } else { leftover };
         if !dirty.is_empty() {
             file.write_all_at(&bytes[dirty.clone()], dirty.start as u64).map_err(io_error("write", path))?;
         }
         file.sync_data().map_err(io_error("sync", path))?;
+
         let allocated = if grows { end } else { bytes.len() } as u64;
         self.log.segments.get_mut(&sequence).expect("inserted before").bytes = allocated;
         Ok(Active { sequence, file: file.clone(), end: end as u64, allocated })

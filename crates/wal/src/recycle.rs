@@ -173,16 +173,21 @@ impl Wal {
 
     fn pick_records_to_copy(&mut self, after_segments: u64) -> Result<(), Error> {
         self.to_copy.clear();
+
+        // Segments before this one should go. A damaged one is among them, however young it is.
         let behind = self.active.sequence.saturating_sub(after_segments).max(self.read().damaged + 1);
         let tail_max = COPY_TAIL_BYTES_MAX.min(self.config.segment_bytes / 4);
         let oldest = self.oldest_pin();
         let is_mostly_garbage = oldest < behind && self.is_mostly_garbage(oldest);
+
         let mut picked = Vec::new();
         let mut total = 0;
         for (shard, index) in &self.read().shards {
             if self.to_forget.contains_key(shard) || oldest_pin(index).is_none_or(|pin| pin >= behind) {
                 continue;
             }
+
+            // A long tail is better left to a checkpoint, unless it keeps a log alive that is mostly garbage.
             let from = index.unreleased().filter(|from| index.get(*from).is_some_and(|l| l.segment < behind));
             let blocks_the_log = is_mostly_garbage && oldest_pin(index) == Some(oldest);
             let tail_max = if blocks_the_log { LONG_TAIL_BYTES_MAX } else { tail_max };
@@ -190,6 +195,8 @@ impl Wal {
             if bytes > tail_max {
                 continue;
             }
+
+            // The copies go out with the next batch, for which callers are waiting.
             if total >= COPY_BYTES_MAX {
                 break;
             }
@@ -197,6 +204,8 @@ impl Wal {
             let to = index.last().unwrap_or_default().next();
             picked.push((*shard, index.hard_state.map(|(state, _)| state), from, to));
         }
+
+        // The reader locks the index itself, so the entries are read in a second pass.
         let reader = self.reader();
         for (shard, hard_state, from, to) in picked {
             let entries = match from {

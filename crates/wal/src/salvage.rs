@@ -57,13 +57,14 @@ impl Remains {
             let newest = if found.term >= self.hard_state.term { found } else { self.hard_state };
             self.hard_state = HardState { commit: found.commit.max(self.hard_state.commit), ..newest };
         }
+
         let mut before = view.term_before;
         for entry in view.entries.into_iter().flatten() {
-            let term_before = before.replace(entry.term).unwrap_or(if entry.index == floor.next() {
-                floor_term
-            } else {
-                entry.term
-            });
+            // A record names the term before its entries only if that differs, and if the log still had that entry.
+            let implied = if entry.index == floor.next() { floor_term } else { entry.term };
+            let term_before = before.replace(entry.term).unwrap_or(implied);
+
+            // After a hole, or where a new leader has overwritten entries, another fragment begins.
             let precedes = |last: &Entry| (last.index.next(), last.term) == (entry.index, term_before);
             match self.fragments.last_mut() {
                 _ if entry.index <= floor => {}
@@ -73,6 +74,43 @@ impl Remains {
                 _ => self.fragments.push(Fragment { term_before, entries: vec![entry.to_entry()] }),
             }
         }
+    }
+}
+
+/// Which batches of a damaged log could be read.
+struct Coverage {
+    /// The last batch in which entries of each shard were found.
+    last_entries: BTreeMap<ShardId, u64>,
+    /// The batch that the next record belongs to, if none is missing.
+    next_batch: u64,
+    /// The batch of the first record behind the last hole, or 0.
+    last_hole: u64,
+}
+
+impl Coverage {
+    fn add(&mut self, view: &View<'_>, has_skipped_bytes: bool) {
+        // If the end of a segment or a whole one is missing, only the numbers show it.
+        if has_skipped_bytes || view.batch != self.next_batch {
+            self.last_hole = view.batch;
+        }
+        if view.entries.is_some() {
+            self.last_entries.insert(view.shard, view.batch);
+        }
+        self.next_batch = view.batch + u64::from(view.last);
+    }
+
+    /// Returns whether the last entries of `shard` are among those that were read.
+    fn has_end(&self, shard: ShardId, mark: &Mark) -> bool {
+        // Without the mark, a log that was cut off looks complete.
+        if mark.batch == 0 {
+            return false;
+        }
+
+        // Either nothing is missing after the shard's last entries, or the mark knows that the holes had no later ones.
+        let last = self.last_entries.get(&shard).copied().unwrap_or(0);
+        let is_rest_intact = last >= self.last_hole && self.next_batch > mark.batch;
+        let mark_knows_no_more = mark.batch >= self.last_hole && last >= mark.of(shard);
+        is_rest_intact || mark_knows_no_more
     }
 }
 
@@ -98,55 +136,24 @@ impl Wal {
         // The batches of two logs cannot be compared.
         let is_again = Self::is_set_aside(disk, dir)?;
         let mark = if is_again { Mark::at(0) } else { Mark::read(disk, dir) };
-        let rename = || {
-            if !is_again {
-                remove_aside(disk, dir)?;
-            }
-            disk.open(&dir.join(MARKER), OpenMode::CreateOrOpen)?;
-            disk.sync_dir(dir)?;
-            for (path, name) in disk.list(dir)?.iter().map(|name| (dir.join(name), name)) {
-                if parse_name(name, "wal").is_some() {
-                    disk.rename(&path, &path.with_extension(ASIDE))?;
-                } else if parse_name(name, "spare").is_some() || name == mark::NAME {
-                    // The new log may get a number that the old records in a spare were written for.
-                    disk.remove(&path)?;
-                }
-            }
-            disk.sync_dir(dir)
-        };
-        rename().map_err(io_error("set aside", dir))?;
+        rename_segments(disk, dir, is_again).map_err(io_error("set aside", dir))?;
+
         let mut salvaged: Salvaged = floor.keys().map(|shard| (*shard, Remains::default())).collect();
-        // The last batch with entries of each shard, the batch that should come next, and the last one with a hole.
-        let (mut last_of, mut next, mut hole) = (BTreeMap::new(), 1, 0);
+        let mut coverage = Coverage { last_entries: BTreeMap::new(), next_batch: 1, last_hole: 0 };
         for sequence in aside(disk, dir)? {
-            let (bytes, mut at, mut end) = (
-                readable(disk, &segment_path(dir, sequence).with_extension(ASIDE))?,
-                SEGMENT_HEADER,
-                SEGMENT_HEADER,
-            );
-            while at + RECORD_HEADER <= bytes.len() {
-                // The checksum is the expensive part, so it comes last.
-                let parse = |verify| View::parse(&bytes, at, sequence, verify);
-                let Ok(view) = parse(false).and_then(|_| parse(true)) else {
-                    at += ALIGN;
-                    continue;
-                };
-                if at != end || view.batch != next {
-                    hole = view.batch;
-                }
+            let bytes = readable(disk, &segment_path(dir, sequence).with_extension(ASIDE))?;
+            let mut end = SEGMENT_HEADER;
+            while let Some((at, view)) = next_record(&bytes, end, sequence) {
+                coverage.add(&view, at != end);
                 if let Some(remains) = salvaged.get_mut(&view.shard) {
                     remains.add(&view, floor[&view.shard]);
-                    last_of.extend(view.entries.map(|_| (view.shard, view.batch)));
                 }
-                at += view.length;
-                (end, next) = (at, view.batch + u64::from(view.last));
+                end = at + view.length;
             }
         }
+
         for (shard, remains) in &mut salvaged {
-            let last = last_of.get(shard).copied().unwrap_or(0);
-            let is_all_read = last >= hole && next > mark.batch;
-            remains.has_end =
-                mark.batch > 0 && (is_all_read || mark.batch >= hole && last >= mark.of(*shard));
+            remains.has_end = coverage.has_end(*shard, &mark);
         }
         Ok(salvaged)
     }
@@ -169,8 +176,10 @@ impl Reader {
         let sequences: Vec<u64> = self.lock().segments.keys().rev().copied().collect();
         for sequence in sequences {
             let segment = self.lock().segments.get(&sequence)?.clone();
-            let (file, mut bytes) =
-                (segment_path(&self.dir, sequence), vec![0; SEGMENT_HEADER.max(segment.end as usize)]);
+            let file = segment_path(&self.dir, sequence);
+            let mut bytes = vec![0; SEGMENT_HEADER.max(segment.end as usize)];
+
+            // We want to see the disk, not the page cache. But the end stays cached.
             // The next write would have to read the last page again.
             segment.file.uncache(0, (segment.end / SCRUB_BYTES as u64 * SCRUB_BYTES as u64).max(1));
             for (piece, at) in bytes.chunks_mut(SCRUB_BYTES).zip((0..).step_by(SCRUB_BYTES)) {
@@ -178,8 +187,11 @@ impl Reader {
                 drop(segment.file.read_exact_at(piece, at));
                 goes_on(piece.len() as u64).then_some(())?;
             }
+
+            // An open file can still be read after somebody has removed it, but the next start would miss it.
             let missing = matches!(self.disk.exists(&file), Ok(false)).then_some((0, "the file is missing"));
             let Some((offset, why)) = missing.or_else(|| first_damage(&bytes, sequence)) else { continue };
+
             // A segment that is being recycled has lost its name, but is still listed.
             let mut log = self.log.write();
             if log.recycling < sequence && log.damaged < sequence {
@@ -196,6 +208,39 @@ impl Reader {
         let log = self.lock();
         log.segments.contains_key(&log.damaged)
     }
+}
+
+/// Gives all segments the extension [`ASIDE`]. `is_again` says that the marker exists already.
+fn rename_segments(disk: &dyn Disk, dir: &Path, is_again: bool) -> std::io::Result<()> {
+    // Without the marker, such files are left over from a recovery that has ended.
+    if !is_again {
+        remove_aside(disk, dir)?;
+    }
+
+    // The marker is durable first. Otherwise a crash could leave a part of the log that passes for the whole.
+    disk.open(&dir.join(MARKER), OpenMode::CreateOrOpen)?;
+    disk.sync_dir(dir)?;
+
+    for name in disk.list(dir)? {
+        let path = dir.join(&name);
+        if parse_name(&name, "wal").is_some() {
+            disk.rename(&path, &path.with_extension(ASIDE))?;
+        } else if parse_name(&name, "spare").is_some() || name == mark::NAME {
+            // The new log may get a number that the old records in a spare were written for.
+            disk.remove(&path)?;
+        }
+    }
+    disk.sync_dir(dir)
+}
+
+/// Returns the first valid record at or after the offset `from`, and where it is.
+fn next_record(bytes: &[u8], from: usize, sequence: u64) -> Option<(usize, View<'_>)> {
+    // The length of a damaged record cannot be trusted, so we try every place at which one can begin.
+    (from..=bytes.len().checked_sub(RECORD_HEADER)?).step_by(ALIGN).find_map(|at| {
+        // The checksum is the expensive part, so it comes last.
+        View::parse(bytes, at, sequence, false).ok()?;
+        Some((at, View::parse(bytes, at, sequence, true).ok()?))
+    })
 }
 
 fn first_damage(bytes: &[u8], sequence: u64) -> Option<(usize, &'static str)> {

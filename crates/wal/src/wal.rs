@@ -159,13 +159,18 @@ impl Wal {
         config: Config,
         floor: &BTreeMap<ShardId, Index>,
     ) -> Result<(Self, Recovered), Error> {
-        let (least, most) = (SEGMENT_HEADER as u64, u64::from(u32::MAX));
+        let least = SEGMENT_HEADER as u64;
+        let most = u64::from(u32::MAX);
         if config.segment_bytes < least || config.segment_bytes > most {
             return Err(Error::SegmentBytes { segment_bytes: config.segment_bytes, least, most });
         }
+
         let found = recover::recover(&*disk, &config, floor, Mark::read(&*disk, &config.dir).batch)?;
         let spares = Spares::new(&config.dir, config.segment_bytes, config.spares, found.spares);
-        let (spares, log) = (Arc::new(spares), Arc::new(RwLock::new(found.log)));
+        let spares = Arc::new(spares);
+        let log = Arc::new(RwLock::new(found.log));
+
+        // A new log numbers its segments after those that were set aside, so that their names never collide.
         let active = match found.active {
             Some(active) => active,
             None => create_segment(
@@ -178,6 +183,8 @@ impl Wal {
             )
             .map_err(|failed| failed.into_error())?,
         };
+
+        // The mark only helps to notice damage. The log works without it.
         let mark_file = disk.open(&config.dir.join(mark::NAME), OpenMode::CreateOrOpen).ok();
         let mut wal = Self {
             mark: Mark::at(found.next_batch - 1),
@@ -297,16 +304,24 @@ impl Wal {
         self.usable()?;
         assert!(!self.pending, "a batch is written only after the last one was synced");
         self.check(batch);
+
         let mut encoder = Encoder::new(&mut self.buffer);
         for shard in self.to_forget.keys() {
             encoder.forget(*shard);
         }
+
         // Copied records go first, so that new ones override them.
-        let (log, mut earlier) = (self.log.read(), BTreeMap::<_, Vec<&[Entry]>>::new());
+        let log = self.log.read();
+        let mut earlier = BTreeMap::<_, Vec<&[Entry]>>::new();
         for record in self.to_copy.iter().chain(&batch.records) {
             let Record { shard, hard_state, truncate, entries } = record;
+
+            // If its neighbours are damaged, a record must say by itself which entry it continues (ADR-0037). That term
+            // is left out if it is the same as that of the first entry.
             let term_before = entries.first().and_then(|first| {
-                let (before, earlier) = (Index(first.index.0 - 1), earlier.entry(*shard).or_default());
+                let before = Index(first.index.0 - 1);
+                let earlier = earlier.entry(*shard).or_default();
+                // The entry before may be in this very batch, which the index does not have yet.
                 let unwritten = earlier
                     .iter()
                     .copied()
@@ -319,28 +334,37 @@ impl Wal {
                     .or_else(|| Some(log.shards.get(shard)?.get(before)?.term))
                     .filter(|term| *term != first.term)
             });
+
             if hard_state.is_some() || truncate.is_some() || !entries.is_empty() {
                 encoder.log(*shard, hard_state.as_ref(), *truncate, term_before, entries);
             }
         }
         drop(log);
+
         if seal {
             encoder.seal();
         }
         if !encoder.finish() {
             return Ok(());
         }
+
+        // Checksums cover the segment and the offset, which are known only when there is room.
         self.make_room(self.buffer.len() as u64)?;
         stamp(&mut self.buffer, self.active.sequence, self.active.end, self.next_batch);
         self.write_buffer()?;
         self.add_record();
+
+        // Only now do we move on, so that a batch that has found the disk full can be written again.
         self.counters.batches += 1;
         self.counters.written_bytes += self.buffer.len() as u64;
         self.counters.copied_forward += self.to_copy.len() as u64;
         self.to_copy.clear();
         self.active.end += self.buffer.len() as u64;
         self.next_batch += 1;
-        (self.pending, self.sealed) = (true, seal);
+        self.pending = true;
+        self.sealed = seal;
+
+        // One huge batch must not keep its memory for ever.
         if self.buffer.capacity() > BUFFER_BYTES_KEPT {
             self.buffer = Vec::new();
         }
