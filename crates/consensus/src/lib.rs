@@ -26,7 +26,8 @@
 //! bytes in our own formats. So we could replace the engine without changing a stored byte.
 //!
 //! Where to read on: `node.rs` has the calls, `ready.rs` says when a message may leave, `change.rs` explains changes
-//! of the membership, `log.rs` shows the log to the engine, and `codec.rs` encodes messages.
+//! of the membership, `log.rs` shows the log to the engine, and `codec.rs` encodes messages. `log_recovery.rs` says when
+//! a replica with a damaged log may vote.
 //!
 //! # Not here
 //! - The log on disk: `z4-wal`. State machines: `z4-tasks` and others. Threads: `z4-multiraft`.
@@ -38,6 +39,7 @@ mod change;
 mod codec;
 mod error;
 mod log;
+mod log_recovery;
 mod membership;
 mod message;
 mod node;
@@ -50,9 +52,10 @@ pub use change::{Change, Takeover};
 pub use codec::Malformed;
 pub use error::Error;
 pub use log::ReadBack;
+pub use log_recovery::{Evidence, LogReport, LogReports, Position, Rejoin, Verdict};
 pub use membership::Membership;
 pub use message::{Message, SnapshotMark};
-pub use node::{HEARTBEAT_TICKS, Node, Position};
+pub use node::{HEARTBEAT_TICKS, Node};
 pub use progress::{PeerProgress, Replication};
 pub use ready::{ReadState, Ready};
 pub use recovered::{Config, Fit, Recovered};

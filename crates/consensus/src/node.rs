@@ -31,6 +31,7 @@ use crate::change::{Change, Step};
 use crate::codec::is_sent_to_replicas;
 use crate::error::Error;
 use crate::log::{LogTail, from_raft};
+use crate::log_recovery::Position;
 use crate::membership::Membership;
 use crate::message::{Message, SnapshotMark};
 use crate::ready::{Outbox, ReadState, Ready};
@@ -40,8 +41,6 @@ use crate::votes::{ELECTION_TICKS, election_timeout};
 mod opening;
 mod queries;
 mod recovery;
-
-pub use recovery::Position;
 
 /// Number of ticks between two heartbeats of a leader.
 pub const HEARTBEAT_TICKS: usize = 2;

@@ -6,8 +6,14 @@
 
 mod checks;
 mod codec;
+mod recovery;
 mod rng;
 mod scripts;
 mod seeds;
 mod single;
 mod world;
+
+/// Returns the position of the entry `index` of `term`.
+pub(crate) fn at(term: u64, index: u64) -> crate::Position {
+    crate::Position { term: z4_types::Term(term), index: z4_types::Index(index) }
+}

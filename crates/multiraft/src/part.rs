@@ -16,7 +16,7 @@ use crate::idle::{CLAIMS_MAX, Claim, Heartbeat};
 
 mod healing;
 
-pub(crate) use healing::{Healing, LogReport};
+pub(crate) use healing::Healing;
 
 const VERSION: u8 = 1;
 /// How many bytes the header of a part has: its kind, its shard, and its length.

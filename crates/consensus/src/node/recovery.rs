@@ -1,6 +1,6 @@
 //! Handles two cases that Raft does not cover: a replica has lost part of its log, or a shard has lost its majority.
 //!
-//! These methods change the engine's log and votes from outside. `replica/log_recovery.rs` in `z4-multiraft` decides when that is safe.
+//! These methods change the engine's log and votes from outside. `log_recovery.rs` decides when that is safe.
 //!
 //! Sources: ADR-0037, ADR-0038.
 
@@ -9,28 +9,27 @@ use raft::{GetEntriesContext, ProgressState};
 use z4_types::{Entry, EntryKind, HardState, Index, Term};
 
 use super::Node;
-use crate::Takeover;
 use crate::log::{from_raft, to_raft};
+use crate::{Position, Takeover};
 
 /// A takeover skips this many terms, so that its entries come after all that the lost replicas may have.
 const TAKEOVER_TERMS: u64 = 1_000;
-
-/// The term and the index of an entry. Of two logs, the one whose last entry is greater is more up to date.
-pub type Position = (Term, Index);
 
 impl Node {
     /// Returns the last entry of the log.
     #[must_use]
     pub fn end(&self) -> Position {
-        (Term(self.engine.raft.raft_log.last_term()), self.last())
+        Position { term: Term(self.engine.raft.raft_log.last_term()), index: self.last() }
     }
 
     /// Returns the entries after `at`, up to about `bytes_max`. None unless the log has `at`, and they can be read.
     #[must_use]
     pub fn entries_after(&self, at: Position, bytes_max: u64) -> Option<Vec<Entry>> {
         let log = &self.engine.raft.raft_log;
-        self.has(at).then_some(())?;
-        let entries = log.entries(at.1.0 + 1, bytes_max, GetEntriesContext::empty(false)).ok()?;
+        if !self.has(at) {
+            return None;
+        }
+        let entries = log.entries(at.index.next().0, bytes_max, GetEntriesContext::empty(false)).ok()?;
         Some(entries.iter().map(from_raft).collect())
     }
 
@@ -44,10 +43,12 @@ impl Node {
     /// Returns the last entry that is known to be committed.
     #[must_use]
     pub fn committed(&self) -> Position {
-        (Term(self.engine.raft.raft_log.term(self.commit().0).unwrap_or(0)), self.commit())
+        let index = self.commit();
+        Position { term: Term(self.engine.raft.raft_log.term(index.0).unwrap_or(0)), index }
     }
 
-    fn has(&self, (term, index): Position) -> bool {
+    fn has(&self, Position { term, index }: Position) -> bool {
+        // The engine says that an entry which it does not have is of term 0.
         term > Term(0) && self.engine.raft.raft_log.match_term(index.0, term.0)
     }
 
@@ -55,26 +56,41 @@ impl Node {
     /// leader, in which they follow an entry of `term_before`. Returns whether the log has changed.
     pub fn adopt(&mut self, term_before: Term, entries: &[Entry]) -> bool {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return false };
-        let is_busy = self.is_leader() || self.has_snapshot() || !self.installing.is_empty();
-        if is_busy || (last.term, last.index) <= self.end() {
+
+        // A leader never changes its log, and a snapshot is about to replace ours. A log that became less up to date
+        // could lose entries that we have confirmed.
+        let is_busy = self.is_leader() || self.is_installing();
+        if is_busy || Position::of(last) <= self.end() {
             return false;
         }
-        let (at, new) = match entries.iter().rposition(|entry| self.has((entry.term, entry.index))) {
-            Some(known) => ((entries[known].term, entries[known].index), &entries[known + 1..]),
-            None => ((term_before, Index(first.index.0.saturating_sub(1))), entries),
+
+        // Two logs that share an entry are equal up to it (Raft's log matching). So we go on from the last shared one,
+        // unless that would replace committed entries.
+        let (shared, new) = match entries.iter().rposition(|entry| self.has(Position::of(entry))) {
+            Some(known) => (Position::of(&entries[known]), &entries[known + 1..]),
+            None => (Position { term: term_before, index: Index(first.index.0.saturating_sub(1)) }, entries),
         };
-        if at.1 < self.commit() || !self.has(at) {
+        if shared.index < self.commit() || !self.has(shared) {
             return false;
         }
+
+        // Our term must not be behind our log, and we may have voted in that term.
         self.abstain(last.term);
-        let (new, commit): (Vec<_>, _) = (new.iter().cloned().map(to_raft).collect(), self.commit());
-        self.engine.raft.raft_log.maybe_append(at.1.0, at.0.0, commit.0, &new).is_some()
+        let new: Vec<_> = new.iter().cloned().map(to_raft).collect();
+        let commit = self.commit();
+        self.engine.raft.raft_log.maybe_append(shared.index.0, shared.term.0, commit.0, &new).is_some()
+    }
+
+    fn is_installing(&self) -> bool {
+        self.has_snapshot() || !self.installing.is_empty()
     }
 
     /// Becomes a follower that gives no more votes up to `term`, because it may have forgotten some.
     pub fn abstain(&mut self, term: Term) {
         let raft = &mut self.engine.raft;
         raft.become_follower(term.0.max(raft.term), 0);
+
+        // A vote for ourselves uses up the term, and elects nobody, because we are no candidate.
         if raft.vote == 0 {
             raft.vote = self.replica;
         }
@@ -95,7 +111,8 @@ impl Node {
     pub(super) fn screen(&self, message: &mut Message) -> bool {
         match message.get_msg_type() {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
-                return (Term(message.log_term), Index(message.index)) >= self.least_log;
+                return Position { term: Term(message.log_term), index: Index(message.index) }
+                    >= self.least_log;
             }
             // The leader may count on entries that are lost.
             MessageType::MsgHeartbeat if self.lacks_log() => message.commit = 0,
@@ -111,7 +128,8 @@ impl Node {
             self.engine.raft.mut_prs().get_mut(replica).filter(|progress| progress.matched > 0)
         {
             progress.become_probe();
-            (progress.matched, progress.next_idx) = (0, next);
+            progress.matched = 0;
+            progress.next_idx = next;
         }
     }
 
@@ -142,13 +160,18 @@ impl Node {
     /// Commits the whole log without a majority, and after it an entry that makes this replica the only voter. The replicas that
     /// it leaves out must never be heard again. Returns false while a snapshot is being installed.
     pub fn take_over(&mut self, takeover: &Takeover) -> bool {
-        if self.has_snapshot() || !self.installing.is_empty() {
+        if self.is_installing() {
             return false;
         }
+
+        // Nobody is left who could send a snapshot or missing entries, so we stop waiting for them.
         self.abstain(Term(self.term().0 + TAKEOVER_TERMS));
         self.withdraw_snapshot_request();
         self.least_log = Position::default();
-        let (index, term) = (self.last().next(), self.term());
+
+        // The change is an ordinary entry, so the other survivors learn it from the log.
+        let index = self.last().next();
+        let term = self.term();
         let log = &mut self.engine.raft.raft_log;
         log.append(&[to_raft(Entry { index, term, kind: EntryKind::Membership, data: takeover.encode() })]);
         log.commit_to(index.0);

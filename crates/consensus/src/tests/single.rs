@@ -5,7 +5,7 @@ use z4_types::{Entry, EntryKind, HardState, Index, ShardId, Term};
 
 use crate::{Config, Membership, Node, ReadBack, Recovered};
 
-struct Nothing;
+pub(super) struct Nothing;
 
 impl ReadBack for Nothing {
     fn entries(&self, _: ShardId, _: Index, _: Index, _: usize) -> Option<Vec<Entry>> {

@@ -1,7 +1,7 @@
 //! The messages with which replicas find forks and repair each other (`docs/FORMATS.md`, "Driver frame"; ADR-0037).
 
 use bytes::Bytes;
-use z4_consensus::{Membership, Position};
+use z4_consensus::{LogReport, Membership, Position};
 use z4_store::{History, Keys, Row};
 use z4_types::{HostId, Index, Malformed, Reader, ShardId, Term, put_len, put_long_bytes, put_u64};
 use z4_wal::Fragment;
@@ -27,23 +27,6 @@ pub(crate) enum Healing {
     Routes(Vec<(u64, HostId)>),
 }
 
-/// What a replica says about its log.
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) struct LogReport {
-    pub(crate) term: Term,
-    pub(crate) end: Position,
-    /// The last entry that it has, counting fragments.
-    pub(crate) reach: Position,
-    /// The highest index that it knows to be committed.
-    pub(crate) commit: Index,
-    /// The members, and the index at which it has them.
-    pub(crate) members: (Index, Membership),
-    pub(crate) is_leader: bool,
-    pub(crate) is_in_doubt: bool,
-    /// Whether it certainly never had entries after `reach`.
-    pub(crate) has_end: bool,
-}
-
 impl Healing {
     /// Returns whether the message is small.
     pub(super) fn is_urgent(&self) -> bool {
@@ -53,22 +36,30 @@ impl Healing {
     pub(super) fn put(&self, shard: ShardId, out: &mut Vec<u8>) {
         let mut begin = |kind, numbers: &[u64]| {
             out.push(kind);
-            numbers.iter().for_each(|number| put_u64(out, *number));
+            for number in numbers {
+                put_u64(out, *number);
+            }
         };
+
         match self {
             Self::History(history) => {
                 begin(1, &[]);
                 history.put(out);
             }
             Self::Inquiry { end, committed, is_new } => {
-                begin(2, &[end.0.0, end.1.0, committed.0.0, committed.1.0]);
+                begin(2, &[end.term.0, end.index.0, committed.term.0, committed.index.0]);
                 out.push((*is_new).into());
             }
             Self::Log(report, fragment) => {
-                let LogReport { term, end, reach, commit, members, .. } = &**report;
-                begin(3, &[term.0, end.0.0, end.1.0, reach.0.0, reach.1.0, commit.0, members.0.0]);
-                put_long_bytes(out, &members.1.encode());
+                let LogReport { term, end, reach, commit, members, members_at, .. } = &**report;
+                begin(
+                    3,
+                    &[term.0, end.term.0, end.index.0, reach.term.0, reach.index.0, commit.0, members_at.0],
+                );
+                put_long_bytes(out, &members.encode());
                 out.extend([report.is_leader, report.is_in_doubt, report.has_end].map(u8::from));
+
+                // The fragment needs no flag, because it is whatever follows the report.
                 if let Some(fragment) = fragment {
                     put_u64(out, fragment.term_before.0);
                     z4_wal::body::encode(shard, &fragment.entries, out);
@@ -92,7 +83,9 @@ impl Healing {
                 begin(7, &[*digest]);
                 put_pair(out, &keys.start, &keys.end);
                 put_len(out, rows.len());
-                rows.iter().for_each(|(key, value)| put_pair(out, key, value));
+                for (key, value) in rows {
+                    put_pair(out, key, value);
+                }
             }
         }
     }
@@ -111,7 +104,8 @@ impl Healing {
             5 => Self::Offer(index(read)?),
             6 => Self::Fetch(index(read)?, keys(read)?),
             7 => {
-                let (digest, keys) = (read.u64("digest")?, keys(read)?);
+                let digest = read.u64("digest")?;
+                let keys = keys(read)?;
                 Self::Rows {
                     digest,
                     keys,
@@ -130,12 +124,14 @@ impl Healing {
 }
 
 fn report(read: &mut Reader<'_>) -> Result<LogReport, Malformed> {
-    let (term, end, reach, commit) =
-        (Term(read.u64("term")?), position(read)?, position(read)?, index(read)?);
-    let members =
-        (index(read)?, Membership::decode(read.long_bytes("members")?).ok_or(Malformed("members"))?);
+    let term = Term(read.u64("term")?);
+    let end = position(read)?;
+    let reach = position(read)?;
+    let commit = index(read)?;
+    let members_at = index(read)?;
+    let members = Membership::decode(read.long_bytes("members")?).ok_or(Malformed("members"))?;
     let [is_leader, is_in_doubt, has_end] = read.array("flags")?.map(|flag| flag == 1);
-    Ok(LogReport { term, end, reach, commit, members, is_leader, is_in_doubt, has_end })
+    Ok(LogReport { term, end, reach, commit, members, members_at, is_leader, is_in_doubt, has_end })
 }
 
 fn fragment(shard: ShardId, bytes: &Bytes, read: &mut Reader<'_>) -> Result<Option<Fragment>, Malformed> {
@@ -163,5 +159,5 @@ fn index(read: &mut Reader<'_>) -> Result<Index, Malformed> {
 }
 
 fn position(read: &mut Reader<'_>) -> Result<Position, Malformed> {
-    Ok((Term(read.u64("term")?), index(read)?))
+    Ok(Position { term: Term(read.u64("term")?), index: index(read)? })
 }

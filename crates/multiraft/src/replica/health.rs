@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use z4_consensus::Takeover;
+use z4_consensus::{Position, Takeover};
 use z4_store::History;
 use z4_types::{Entry, Fault, HostId, Index, PlantedBug, ShardId};
 
@@ -216,9 +216,7 @@ impl<M: StateMachine> Replica<M> {
         match what {
             Healing::History(theirs) => self.compare_history(from, host, &theirs),
             _ if self.health.is_silent() => {}
-            Healing::Inquiry { end, committed, is_new } => {
-                self.answer_inquiry(from, [end, committed], is_new)
-            }
+            Healing::Inquiry { end, committed, is_new } => self.answer_inquiry(from, end, committed, is_new),
             Healing::Log(report, fragment) => self.hear_log(from, *report, fragment),
             Healing::Ask { least, most } => self.lend(from, least..=most),
             Healing::Fetch(index, keys) => self.read_loan(from, index, keys),
@@ -257,7 +255,7 @@ impl<M: StateMachine> Replica<M> {
     pub(crate) fn follow_takeover(&mut self, term: z4_types::Term) {
         self.health.difference = None;
         if term.0 > 0 && self.health.log_recovery.is_none() {
-            self.consensus.set_least_log((term, Index(0)));
+            self.consensus.set_least_log(Position::start_of(term));
         }
     }
 

@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use z4_consensus::Position;
 use z4_store::{Keys, Patch, Row, View};
 use z4_types::{Fault, Index, Kind, Term};
 
@@ -156,16 +157,17 @@ impl<M: StateMachine> Replica<M> {
         self.health.replays_until = self.health.replays_until.max(applied);
         self.store.rewind();
         self.digests = Digests::default();
-        let (mut at, mut again) = ((self.store.meta().term, self.store.meta().applied), Vec::new());
-        while at.1 < applied
+        let mut at = Position { term: self.store.meta().term, index: self.store.meta().applied };
+        let mut again = Vec::new();
+        while at.index < applied
             && let Some(entries) = self.consensus.entries_after(at, READ_BYTES)
             && let Some(last) = entries.last()
         {
-            at = (last.term, last.index);
+            at = Position::of(last);
             again.extend(entries.into_iter().filter(|entry| entry.index <= applied));
         }
         again.into_iter().rev().for_each(|entry| self.put_back(entry));
-        self.repair().expect("it has begun").needs_snapshot |= at.1 < applied;
+        self.repair().expect("it has begun").needs_snapshot |= at.index < applied;
         self.load_machine()
     }
 

@@ -115,7 +115,7 @@ impl<M: StateMachine> Replica<M> {
             trouble: self.health.trouble(),
             condition: self.condition(),
             history: self.health.history.clone(),
-            last_term: self.consensus.end().0,
+            last_term: self.consensus.end().term,
             shard: self.shard,
             replica: self.consensus.replica(),
             leading: self.leading,

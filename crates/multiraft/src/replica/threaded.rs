@@ -430,7 +430,7 @@ impl<M: StateMachine> Replica<M> {
         let backlog = self.committed_bytes + self.committed.len() * ENTRY_OVERHEAD;
         // To ask for a snapshot, a paused replica needs an entry of the leader's term.
         let is_full = match self.is_paused() {
-            true => backlog >= PAUSED_BYTES_MAX && self.consensus.end().0 == self.consensus.term(),
+            true => backlog >= PAUSED_BYTES_MAX && self.consensus.end().term == self.consensus.term(),
             false => backlog >= BACKLOG_BYTES_MAX && self.is_threaded(),
         };
         self.is_silent()
