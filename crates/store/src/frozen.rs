@@ -10,6 +10,7 @@ use crate::delta::Layer;
 /// The changes of one shard up to one moment, read-only, and ready to be written to the base by a
 /// checkpoint. Cheap to clone.
 #[derive(Clone)]
+#[doc(alias = "immutable memtable")]
 pub struct Frozen {
     pub(crate) shard: ShardId,
     /// The generation of the shard's rows that these changes belong to. If the rows are replaced, the

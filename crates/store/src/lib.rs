@@ -1,4 +1,8 @@
-//! The state of every shard on a host: recent changes in memory, over sorted files on disk.
+//! The state of every shard on a host, in an LSM tree: recent changes in memory, over sorted files on disk.
+//!
+//! If you know log-structured merge trees: the *working set* is the memtable, a *checkpoint* is a flush, a *run* is an
+//! SSTable, and *merging* is compaction. The *base* is all SSTables, and a *section* is a range of keys that is
+//! compacted by itself. The Raft log serves as the write-ahead log.
 //!
 //! # The problem
 //! A task lives a short life. It is pushed, leased and acked, often within a second, and then nothing of it is left.

@@ -61,6 +61,7 @@ pub struct BaseBytes {
 
 /// The stored rows of all shards of one host. Clones share them.
 #[derive(Clone)]
+#[doc(alias("LSM tree", "SSTable"))]
 pub struct Store(Arc<Inner>);
 
 struct Inner {
@@ -117,6 +118,7 @@ impl Store {
     ///
     /// # Errors
     /// `Overloaded` if the disk is full; `Corrupt` or `Internal` otherwise.
+    #[doc(alias = "flush")]
     pub fn checkpoint(&self, frozen: &[Frozen]) -> Result<Done, Error> {
         let (frozen, rows) = self.base().checkpoint(frozen)?;
         Ok(Done { frozen, rows })
@@ -131,6 +133,7 @@ impl Store {
     ///
     /// # Errors
     /// `Corrupt` or `Internal`: the process should end.
+    #[doc(alias("compaction", "compact"))]
     pub fn maintain(&self) -> Result<bool, Error> {
         self.base().maintain()
     }

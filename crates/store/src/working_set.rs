@@ -1,4 +1,4 @@
-//! The working set of one shard: reading, changing and freezing it, and what happens after a checkpoint.
+//! The working set (memtable) of one shard: reading, changing and freezing it, and what happens after a checkpoint.
 //!
 //! One thread owns it. Changes go into the active layer. [`ShardStore::view`] sets that layer aside for the view, which
 //! we call rotating. [`ShardStore::freeze`] hands all layers to a checkpoint, which reads them while new changes
@@ -37,6 +37,7 @@ pub use draft::Draft;
 
 /// The rows of one shard, to read and change them. Changes stay in memory until a checkpoint writes them to the
 /// base. Only one `ShardStore` may exist for each shard at a time. It is `Send`.
+#[doc(alias = "memtable")]
 pub struct ShardStore {
     store: Store,
     shard: ShardId,

@@ -1,4 +1,4 @@
-//! The base: the rows of all shards on disk, in sorted runs that are merged lazily.
+//! The base: the part of the LSM tree that is on disk, in sorted runs (SSTables) that are merged (compacted) lazily.
 //!
 //! # The problem
 //! A timer can be set for any time, so keys arrive in random order. In a tree that is updated in place, each of them lands

@@ -1,4 +1,4 @@
-//! Decides what to merge and what to move next. It reads only the manifest.
+//! The compaction planner: decides what to merge and what to move next. It reads only the manifest.
 //!
 //! | when | what | so that |
 //! |---|---|---|

@@ -1,4 +1,4 @@
-//! Runs: sorted rows that were written at one time and never change.
+//! Runs (SSTables): sorted rows that were written at one time and never change.
 //!
 //! ```text
 //! | leaf | leaf | … | index | index | … | root | filter page | filter page | … |
@@ -62,6 +62,7 @@ pub(super) struct Summary {
 }
 
 /// A run in an open file.
+#[doc(alias = "SSTable")]
 pub(super) struct Run {
     pub(super) summary: Summary,
     pub(super) file: Arc<RunFile>,

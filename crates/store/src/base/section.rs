@@ -1,4 +1,4 @@
-//! The rows of a shard on disk: sections side by side, each a stack of runs. And how one key is found there.
+//! The rows of a shard on disk: sections (key ranges), each a stack of runs (SSTables). And how a key is found there.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Turns sorted rows into runs and sections: for checkpoints, merges and snapshots.
+//! Turns sorted rows into runs and sections: for checkpoints (flushes), merges (compactions) and snapshots.
 //!
 //! A checkpoint adds one run to each section in which something has changed, and reads none of the old ones, except for
 //! a few samples. Rows behind the last key of a section become sections of their own if there are enough of them. So
