@@ -79,11 +79,16 @@ pub(crate) fn scan<'l>(
     if to.is_some_and(|to| from >= to) {
         return Ok(());
     }
+
     let mut sources: Vec<Source<'l>> = layers.map(|layer| Source::new(layer.range(from, to))).collect();
     sources.retain(|source| source.head.is_some());
     let mut base = access.cursor(from, to)?;
-    let (mut hidden, mut visited) = (0, false);
+
+    // The head of a queue has many tombstones before its first row. We count them, so that the next scan can skip them.
+    let mut hidden = 0;
+    let mut visited = false;
     loop {
+        // There are few layers, so a search for the least key needs no heap.
         let layered = sources.iter().filter_map(|source| source.head.map(|(key, _)| key.as_slice())).min();
         let in_base = base.as_ref().and_then(Cursor::row);
         let order = match (layered, in_base) {
@@ -92,6 +97,8 @@ pub(crate) fn scan<'l>(
             (None, Some(_)) => Ordering::Greater,
             (Some(layered), Some((key, _))) => layered.cmp(key),
         };
+
+        // No layer has changed this row of the base.
         if order == Ordering::Greater {
             let (key, value) = in_base.expect("the base has the least key");
             if !std::mem::replace(&mut visited, true) && hidden >= HIDDEN_MIN {
@@ -103,6 +110,8 @@ pub(crate) fn scan<'l>(
             base.iter_mut().try_for_each(Cursor::advance)?;
             continue;
         }
+
+        // The newest change wins. All sources move past the key, or an older value would show up next.
         if order == Ordering::Equal {
             base.iter_mut().try_for_each(Cursor::advance)?;
         }
@@ -113,6 +122,7 @@ pub(crate) fn scan<'l>(
                 newest = newest.or(Some(slot));
             }
         }
+
         match newest.expect("some layer had the key").value() {
             None => hidden += 1,
             Some(value) => {
@@ -125,6 +135,7 @@ pub(crate) fn scan<'l>(
             }
         }
     }
+
     if !visited && hidden >= HIDDEN_MIN {
         access.note_hidden(from, to);
     }

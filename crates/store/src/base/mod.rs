@@ -129,24 +129,35 @@ impl Base {
         directory.disk.create_dir_all(&directory.path).map_err(|error| Error::io(&directory.path, &error))?;
         // If the process was killed after a rename, the manifest that we are about to trust is not durable yet.
         directory.sync()?;
-        let (found, mut files) = (Manifest::read(&directory)?, directory.list()?);
+
+        // Even an empty base has a manifest. If we went on without it, we would remove all runs as leftovers.
+        let found = Manifest::read(&directory)?;
+        let mut files = directory.list()?;
         if found.is_none() && !files.is_empty() {
             return Err(Error::corrupt(&manifest_path(&config.dir), "the file is missing"));
         }
-        let (is_new, manifest) = (found.is_none(), Arc::new(found.unwrap_or_default()));
+        let is_new = found.is_none();
+        let manifest = Arc::new(found.unwrap_or_default());
+
+        // Files that the manifest does not list are left over from a crash. An older copy of the manifest may still
+        // list them, so it goes first.
         let is_stale = !manifest::is_whole(&directory);
         if is_stale && !is_new {
             manifest::drop_older_copy(&directory)?;
         }
         files.retain(|(number, _)| !manifest.files.contains_key(number));
         directory.remove(files.iter().map(|(_, path)| path))?;
+
+        // An empty commit writes the manifest and its copy anew.
         let published = Mutex::new(Published { manifest, generations: BTreeMap::new(), next_generation: 0 });
         let base = Self { directory, writing: Mutex::default(), published };
         if is_stale {
-            base.commit(&mut base.writing.lock(), Writer::new(&base.directory), Changes::new(), false)
-                .or_else(
-                    |error| if !is_new && error.kind() == Kind::Overloaded { Ok(()) } else { Err(error) },
-                )?;
+            let writer = Writer::new(&base.directory);
+            match base.commit(&mut base.writing.lock(), writer, Changes::new(), false) {
+                // A host must be able to start on a full disk. One good manifest is enough for that.
+                Err(error) if !is_new && error.kind() == Kind::Overloaded => {}
+                result => result?,
+            }
         }
         Ok(base)
     }
@@ -185,13 +196,17 @@ impl Base {
         let mut writing = self.writing()?;
         // This slows down a flood of changes to the speed of merging.
         while self.planner()?.is_behind(&self.manifest()) && self.maintain_with(&mut writing)? {}
-        let (mut writer, mut changes, mut written) =
-            (Writer::new(&self.directory), Changes::new(), Vec::new());
+
+        let mut writer = Writer::new(&self.directory);
+        let mut changes = Changes::new();
+        let mut written = Vec::new();
         for set in frozen {
+            // The shard may have been replaced or deleted since these changes were frozen.
             let generation = self.generation(set.shard);
             if generation.number != set.generation {
                 continue;
             }
+
             let sections = writer.add(&generation.stored(), merged_changes(&set.layers))?;
             let mut meta = set.meta.clone();
             if PlantedBug::AppliedNotInCheckpoint.is_on() {
@@ -201,6 +216,7 @@ impl Base {
             assert!(earlier.is_none(), "a checkpoint has at most one frozen set per shard");
             written.push(set.clone());
         }
+
         let rows = writer.rows;
         self.commit(&mut writing, writer, changes, false)?;
         Ok((written, rows))
@@ -215,7 +231,8 @@ impl Base {
         fill: impl FnOnce(&mut dyn FnMut(&[u8], &[u8]) -> Result<(), Error>) -> Result<(), Error>,
     ) -> Result<(), Error> {
         drop(self.writing()?);
-        let (mut writer, mut cutter) = (Writer::new(&self.directory), Cutter::default());
+        let mut writer = Writer::new(&self.directory);
+        let mut cutter = Cutter::default();
         fill(&mut |key, value| cutter.push(&mut writer, key, value))?;
         let mut sections = without_first_start(cutter.finish(&mut writer)?);
         if PlantedBug::SnapshotKeepsOldRows.is_on() {
@@ -238,10 +255,12 @@ impl Base {
     }
 
     fn maintain_with(&self, writing: &mut Writing) -> Result<bool, Error> {
-        let (planner, manifest) = (self.planner()?, self.manifest());
+        let planner = self.planner()?;
+        let manifest = self.manifest();
         if writing.is_tidy && !planner.is_tight() {
             return Ok(false);
         }
+
         let mut writer = Writer::new(&self.directory);
         let changes = match planner.next(&manifest) {
             Some(Job::Merge(merges)) => merge(&mut writer, &manifest, &merges),
@@ -251,6 +270,7 @@ impl Base {
                 return Ok(false);
             }
         };
+
         match changes.and_then(|changes| self.commit(writing, writer, changes, false)) {
             // Somebody else has taken the space. Nothing has changed, and the next call plans anew.
             Err(error) if error.kind() == Kind::Overloaded => Ok(false),
@@ -293,11 +313,16 @@ impl Base {
                 None => shards.remove(shard),
             };
         }
+
+        // After a failed write or sync we do not know what the disk has. Only a full disk is sure to have changed
+        // nothing.
         let new = Arc::new(Manifest::new(shards));
         if let Err(error) = self.persist(writer, &new) {
             writing.ended = (error.kind() != Kind::Overloaded).then(|| error.clone());
             return Err(error);
         }
+
+        // Readers see the commit only now that it is durable. Those of a replaced shard keep its old rows.
         let mut published = self.published.lock();
         for (shard, stored) in changes {
             if is_replacement {
@@ -308,6 +333,8 @@ impl Base {
         }
         published.manifest = Arc::clone(&new);
         drop(published);
+
+        // No durable manifest lists these files any more. Views may still read them, so they stay open.
         let unused = old.files.values().filter(|file| !new.files.contains_key(&file.number));
         writing.removed.extend(unused.clone().cloned());
         // This commit is durable in any case, so an error is left for the next one.
@@ -322,12 +349,16 @@ impl Base {
 
     fn persist(&self, mut writer: Writer<'_>, manifest: &Manifest) -> Result<(), Error> {
         let directory = &self.directory;
+
+        // All that the manifest lists must be durable before it is: the contents of the files, and their names.
         writer.lasting.sync()?;
         writer.passing.sync()?;
         let [written, copy] = manifest.write(directory)?;
         if !writer.lasting.is_empty() || !writer.passing.is_empty() {
             directory.sync()?;
         }
+
+        // This rename is the commit.
         let renamed = directory.disk.rename(&written, &directory.path.join(manifest::NAME));
         let renamed = renamed.map_err(|error| Error::io(&written, &error));
         // After any other error, the rename may have happened all the same.
@@ -336,6 +367,7 @@ impl Base {
             writer.passing.keep();
         }
         renamed?;
+
         // The commit has happened, so this error must not look like a full disk.
         directory
             .disk
@@ -350,7 +382,8 @@ fn merge(writer: &mut Writer<'_>, manifest: &Manifest, merges: &[Merge]) -> Resu
     let mut changes = Changes::new();
     for merges in merges.chunk_by(|one, other| one.shard == other.shard) {
         let old = &manifest.shards[&merges[0].shard];
-        let (mut sections, mut at) = (Vec::new(), 0);
+        let mut sections = Vec::new();
+        let mut at = 0;
         for merge in merges {
             sections.extend_from_slice(&old.sections[at..merge.sections.start]);
             at = merge.sections.end;

@@ -65,6 +65,20 @@ pub(super) struct Planner {
     pub(super) free_bytes: u64,
 }
 
+/// Something that could be part of a job, and the bytes that it reads and writes.
+struct Candidate<T> {
+    work: T,
+    reads: u64,
+    writes: u64,
+}
+
+/// How many `bytes` a file has, and how many of them are `used` by runs.
+struct FileUse {
+    number: u64,
+    used: u64,
+    bytes: u64,
+}
+
 impl Planner {
     /// Returns whether the disk is nearly full. Then less garbage is tolerated.
     pub(super) fn is_tight(self) -> bool {
@@ -73,7 +87,8 @@ impl Planner {
 
     /// Returns the most urgent work, if there is any for which the disk has room.
     pub(super) fn next(self, manifest: &Manifest) -> Option<Job> {
-        // Otherwise merges come first: they may end the runs that would be moved.
+        // Moves are sure to free files, so they come first if space matters. Otherwise merges do, because they may end
+        // the runs that would be moved.
         if self.is_tight() || self.is_mostly_waste(manifest.used_bytes(), manifest.file_bytes()) {
             self.moves(manifest).or_else(|| self.merges(manifest))
         } else {
@@ -92,13 +107,18 @@ impl Planner {
         taken > 2 * needed + TIGHT_SECTIONS * self.section_bytes
     }
 
-    /// Takes candidates in their order, each with the bytes that it reads and writes, until the job is large enough.
-    fn fill<T>(self, candidates: impl Iterator<Item = (T, u64, u64)>) -> Vec<T> {
-        let (mut taken, mut read, mut room) = (Vec::new(), 0, self.free_bytes / 2);
-        for (candidate, reads, writes) in candidates {
+    /// Takes candidates in their order, until the job is large enough.
+    fn fill<T>(self, candidates: impl Iterator<Item = Candidate<T>>) -> Vec<T> {
+        // The old runs stay until the commit, and others write to the disk meanwhile. So a job gets half of the room.
+        let mut room = self.free_bytes / 2;
+        let mut read = 0;
+        let mut taken = Vec::new();
+        for Candidate { work, reads, writes } in candidates {
+            // Checkpoints wait for the job, so it must be short.
             if writes <= room && read < 2 * self.section_bytes {
-                taken.push(candidate);
-                (read, room) = (read + reads, room - writes);
+                taken.push(work);
+                read += reads;
+                room -= writes;
             }
         }
         taken
@@ -111,16 +131,27 @@ impl Planner {
             while let Some(section) = stored.sections.get(at) {
                 let sections = at..at + self.small_neighbours(&stored.sections[at..]).max(1);
                 at = sections.end;
+
+                // A damaged section cannot be read until it is repaired.
+                if section.is_damaged() {
+                    continue;
+                }
                 let first_run = if sections.len() > 1 { Some(0) } else { self.first_to_merge(section) };
-                let Some(first_run) = first_run.filter(|_| !section.is_damaged()) else { continue };
+                let Some(first_run) = first_run else { continue };
+
+                // Garbage is sure to go only if the oldest run takes part.
                 let runs = stored.sections[sections.clone()].iter().flat_map(|each| &each.runs[first_run..]);
                 let reads: u64 = runs.map(|run| run.summary.size).sum();
                 let garbage = if first_run == 0 { section.garbage() } else { 0 };
+
                 // A section of nothing but garbage is as urgent as one with too many runs.
                 let urgency = section.runs.len() as u64 + RUNS_MAX as u64 * garbage / reads;
-                due.push((urgency, (Merge { shard, sections, first_run }, reads, reads - garbage)));
+                let work = Merge { shard, sections, first_run };
+                due.push((urgency, Candidate { work, reads, writes: reads - garbage }));
             }
         }
+
+        // Urgency decides which merges are done. They are then carried out in one pass over each shard.
         due.sort_by_key(|(urgency, _)| Reverse(*urgency));
         let mut merges = self.fill(due.into_iter().map(|(_, candidate)| candidate));
         merges.sort_by_key(|merge| (merge.shard, merge.sections.start));
@@ -129,52 +160,80 @@ impl Planner {
 
     /// Returns how many of the first sections are small together, and have rows of one kind.
     fn small_neighbours(self, sections: &[Section]) -> usize {
-        let (kind, mut size) = (|section: &Section| section.runs[0].summary.first.first().copied(), 0);
+        let kind = |section: &Section| section.runs[0].summary.first.first().copied();
+        let mut size = 0;
         let fits = |section: &&Section| {
             size += section.size();
-            size < self.section_bytes / SMALL_PART
-                && kind(section) == kind(&sections[0])
-                && !section.is_damaged()
+            self.is_small(size) && kind(section) == kind(&sections[0]) && !section.is_damaged()
         };
         sections.iter().take_while(fits).count()
     }
 
+    fn is_small(self, bytes: u64) -> bool {
+        bytes < self.section_bytes / SMALL_PART
+    }
+
     /// Returns the position of the oldest run that should be merged with all newer ones, if there is one.
     fn first_to_merge(self, section: &Section) -> Option<usize> {
-        let (size, runs) = (section.size(), section.runs.len());
+        let size = section.size();
+        let runs = section.runs.len();
+
         // Scattered rows fill all their sections equally fast. Different limits keep them from being cut all at once.
         let size_max = self.section_bytes * 3 / 2 + filter::hash(&section.start) % self.section_bytes;
         let part = if self.is_tight() { TIGHT_PART } else { GARBAGE_PART };
-        let whole = (runs > 1 && (size > size_max || section.garbage() * part >= size)).then_some(0);
-        let (growth, mut newer) = (if runs < RUNS_MANY { GROWTH } else { 1 }, size);
-        let newest = section.runs.iter().position(|run| {
+        let needs_rewrite = size > size_max || section.garbage() * part >= size;
+
+        // A single run may be one huge row, which would be written again for ever.
+        let whole = (runs > 1 && needs_rewrite).then_some(0);
+
+        // Waiting until the newer runs have outgrown a run limits how often its rows are written.
+        let growth = if runs < RUNS_MANY { GROWTH } else { 1 };
+        let mut newer = size;
+        let outgrown = section.runs.iter().position(|run| {
             newer -= run.summary.size;
             newer >= growth * run.summary.size
         });
-        if runs >= RUNS_MAX { newest.or(whole) } else { whole.or(newest) }
+
+        // With too many runs, checkpoints are waiting. Then the smaller merge comes first.
+        if runs >= RUNS_MAX { outgrown.or(whole) } else { whole.or(outgrown) }
     }
 
     fn moves(self, manifest: &Manifest) -> Option<Job> {
-        let mut used: BTreeMap<u64, u64> = BTreeMap::new();
-        manifest.runs().for_each(|run| *used.entry(run.file.number).or_default() += run.summary.bytes);
-        let mut files: Vec<_> =
-            manifest.files.iter().map(|(at, file)| (*at, used[at], file.bytes())).collect();
-        let damaged: BTreeSet<u64> =
-            manifest.runs().filter_map(|run| run.damage.get().and(Some(run.file.number))).collect();
-        files.retain(|(number, ..)| !damaged.contains(number));
-        let (part, slack) = if self.is_tight() { (TIGHT_PART, 0) } else { (UNUSED_PART, self.section_bytes) };
-        let is_small = |(_, _, bytes): &(u64, u64, u64)| *bytes < self.section_bytes / SMALL_PART;
-        if manifest.file_bytes() - manifest.used_bytes() > manifest.file_bytes() / part + slack {
-            files.retain(|(_, used, bytes)| (bytes - used) * part >= *bytes);
-            files.sort_by_key(|(_, used, bytes)| used * 1024 / bytes);
-        } else if files.iter().filter(|file| is_small(file)).count() > SMALL_FILES_MAX {
-            files.retain(is_small);
+        // While there is room, less than a section of unused space is not worth a commit.
+        let part = if self.is_tight() { TIGHT_PART } else { UNUSED_PART };
+        let slack = if self.is_tight() { 0 } else { self.section_bytes };
+        let unused = manifest.file_bytes() - manifest.used_bytes();
+
+        let mut files = intact_files(manifest);
+        if unused > manifest.file_bytes() / part + slack {
+            // The emptiest files free the most space for each byte that is copied.
+            files.retain(|file| (file.bytes - file.used) * part >= file.bytes);
+            files.sort_by_key(|file| file.used * 1024 / file.bytes);
         } else {
-            return None;
+            files.retain(|file| self.is_small(file.bytes));
+            if files.len() <= SMALL_FILES_MAX {
+                return None;
+            }
         }
-        let taken = self.fill(files.iter().map(|file| (file, file.1, file.1)));
+
         // A single file that is all used would only change its name.
-        let gains = taken.len() > 1 || taken.iter().any(|(_, used, bytes)| used < bytes);
-        gains.then(|| Job::Move(taken.iter().map(|(number, ..)| *number).collect()))
+        let taken =
+            self.fill(files.iter().map(|file| Candidate { work: file, reads: file.used, writes: file.used }));
+        let gains = taken.len() > 1 || taken.iter().any(|file| file.used < file.bytes);
+        gains.then(|| Job::Move(taken.iter().map(|file| file.number).collect()))
     }
+}
+
+/// Returns the files that have no damaged run, so that all their runs can be copied.
+fn intact_files(manifest: &Manifest) -> Vec<FileUse> {
+    let mut files = BTreeMap::new();
+    for run in manifest.runs() {
+        let number = run.file.number;
+        let file = files.entry(number).or_insert(FileUse { number, used: 0, bytes: run.file.bytes() });
+        file.used += run.summary.bytes;
+    }
+    for run in manifest.runs().filter(|run| run.damage.get().is_some()) {
+        files.remove(&run.file.number);
+    }
+    files.into_values().collect()
 }

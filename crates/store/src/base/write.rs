@@ -48,13 +48,16 @@ impl<'d> Writer<'d> {
         old: &Stored,
         changes: impl Iterator<Item = BaseChange<'c>>,
     ) -> Result<Vec<Section>, Error> {
-        let (mut changes, mut sections) = (changes.peekable(), Vec::new());
+        let mut changes = changes.peekable();
+        let mut sections = Vec::new();
         let small = self.lasting.directory.section_bytes / SMALL_PART;
         for at in 0..old.sections.len().max(1) {
             let mut section = old.sections.get(at).cloned().unwrap_or_default();
             let is_inside = |key: &[u8]| old.sections.get(at + 1).is_none_or(|next| key < &next.start[..]);
             let on_top = self.add_on_top(old, &section, &mut changes, is_inside)?;
             section.runs.extend(on_top);
+
+            // Behind the last key there is nothing to hide, so tombstones are dropped.
             let mut behind = Cutter::default();
             while let Some(change) = changes.next_if(|change| is_inside(change.key)) {
                 if let Some(value) = change.value {
@@ -62,6 +65,8 @@ impl<'d> Writer<'d> {
                     self.rows += 1;
                 }
             }
+
+            // A few rows are not worth a section of their own.
             let mut behind = behind.finish(self)?;
             if matches!(&behind[..], [only] if only.size() < small) {
                 section.runs.append(&mut behind.remove(0).runs);
@@ -82,9 +87,13 @@ impl<'d> Writer<'d> {
         changes: &mut Peekable<impl Iterator<Item = BaseChange<'c>>>,
         is_inside: impl Fn(&[u8]) -> bool,
     ) -> Result<Option<Arc<Run>>, Error> {
+        // Looking up every key would read the whole section. So we estimate the garbage from samples.
         let largest = section.runs.iter().map(|run| run.summary.largest).max().unwrap_or(1);
         let every = (section.size() / SAMPLE_PART / largest).clamp(1, SAMPLE_EVERY_MAX);
-        let (mut run, mut lookup, mut garbage) = (RunWriter::default(), Lookup::new(old), 0);
+
+        let mut run = RunWriter::default();
+        let mut lookup = Lookup::new(old);
+        let mut garbage = 0;
         while let Some(BaseChange { key, value, is_fresh }) =
             changes.next_if(|change| is_inside(change.key) && !section.is_before(change.key))
         {
@@ -104,7 +113,8 @@ impl<'d> Writer<'d> {
     /// Merges the runs of `section` from the position `first` on, which is not the oldest, into one.
     pub(super) fn merge_newest(&mut self, section: &Section, first: usize) -> Result<Section, Error> {
         let (kept, runs) = section.runs.split_at(first);
-        let (mut merged, mut run) = (Merged::seek(runs.iter(), &[], 0)?, RunWriter::default());
+        let mut merged = Merged::seek(runs.iter(), &[], 0)?;
+        let mut run = RunWriter::default();
         while let Some((key, value)) = merged.entry() {
             // Tombstones stay, because older runs may have their keys.
             if value.is_some() || !PlantedBug::MergeDropsTombstones.is_on() {
@@ -112,6 +122,8 @@ impl<'d> Writer<'d> {
             }
             merged.advance()?;
         }
+
+        // What this merge has dropped was counted as garbage. The rest of it goes with the older runs.
         let dropped = runs.iter().map(|run| run.summary.size).sum::<u64>() - run.size();
         let garbage = runs.iter().map(|run| run.summary.garbage).sum::<u64>().saturating_sub(dropped);
         let runs = kept.iter().cloned().chain(run.finish(&mut self.passing, garbage)?).collect();
@@ -122,7 +134,8 @@ impl<'d> Writer<'d> {
     pub(super) fn merge_all(&mut self, sections: &[Section]) -> Result<Vec<Section>, Error> {
         let mut cutter = Cutter::default();
         for section in sections {
-            let (mut merged, mut passed) = (Merged::seek(section.runs.iter(), &[], 0)?, 0u8);
+            let mut merged = Merged::seek(section.runs.iter(), &[], 0)?;
+            let mut passed = 0u8;
             while let Some((key, value)) = merged.entry() {
                 match value {
                     Some(value) => cutter.push(self, key, value)?,
@@ -167,7 +180,8 @@ impl Cutter {
         let section_bytes = writer.lasting.directory.section_bytes;
         let is_seam = self.is_seam(key);
         if is_seam {
-            (self.far, self.near) = (None, None);
+            self.far = None;
+            self.near = None;
         }
         if is_seam || self.run.size() >= section_bytes {
             self.end_section(writer)?;
@@ -175,11 +189,14 @@ impl Cutter {
         if self.run.last_key().is_none() {
             self.start = key.to_vec();
         }
+
+        // Two keys take turns, so that we can look a small section back without keeping all keys.
         let (_, since) = self.near.get_or_insert_with(|| (key.to_vec(), 0));
         *since += size(key, Some(value));
         if *since >= section_bytes / SMALL_PART {
             self.far = self.near.take().map(|(key, _)| key);
         }
+
         self.run.push(&mut writer.lasting, key, Some(value))
     }
 
