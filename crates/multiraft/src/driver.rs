@@ -209,8 +209,10 @@ impl<M: StateMachine> Driver<M> {
     /// Returns a driver without shards.
     #[must_use]
     pub fn new(settings: Settings, clock: Arc<dyn Clock>, store: Store) -> Self {
-        let (mono_ns, unmoved_ns) = (clock.monotonic_ns(), clock.unmoved_ns());
+        let mono_ns = clock.monotonic_ns();
+        let unmoved_ns = clock.unmoved_ns();
         let mut wall = WallClock::new(&*clock);
+
         Self {
             next_tick_ns: mono_ns + settings.tick_ns,
             settings,
@@ -329,10 +331,14 @@ impl<M: StateMachine> Driver<M> {
     /// # Errors
     /// If storage fails. The host must stop.
     pub fn prepare(&mut self) -> Result<Option<Batch>, Fault> {
-        let (now, mono_ns) = (self.now, self.mono_ns);
+        let now = self.now;
+        let mono_ns = self.mono_ns;
         if std::mem::take(&mut self.healing.is_due) {
             self.tick_healing()?;
         }
+
+        // While the log is busy, commands wait and then share one entry (group commit). While memory is full, they wait
+        // for the checkpoint.
         let stalled = self.is_stalled();
         if stalled {
             self.pace.hold_up();
@@ -341,6 +347,7 @@ impl<M: StateMachine> Driver<M> {
         if !may_propose {
             self.deferred.extend(&self.dirty);
         }
+
         let dirty = std::mem::take(&mut self.dirty);
         for &shard in &dirty {
             let Some(local) = self.replicas.get_mut(&shard) else { continue };
@@ -349,6 +356,7 @@ impl<M: StateMachine> Driver<M> {
             if local.installing {
                 continue;
             }
+
             local.confirm_time(&self.wall, mono_ns);
             if may_propose {
                 let now = local.time(now, mono_ns);
@@ -360,8 +368,12 @@ impl<M: StateMachine> Driver<M> {
             local.confirm_reads();
             self.collect(shard)?;
         }
+
+        // These shards stay dirty, because `apply` has to visit them too.
         let marked = std::mem::replace(&mut self.dirty, dirty);
         self.dirty.extend(marked);
+
+        // Only one batch is written at a time. A removed replica needs one even if there are no records.
         let forgets = self.peers.takes_forgets();
         if self.writing.is_some() || self.collected.records.is_empty() && !forgets {
             return Ok(None);
@@ -429,7 +441,8 @@ impl<M: StateMachine> Driver<M> {
     /// # Errors
     /// If storage fails or an entry cannot be understood. The host must stop.
     pub fn apply(&mut self) -> Result<bool, Fault> {
-        let (now, mono_ns) = (self.now, self.mono_ns);
+        let now = self.now;
+        let mono_ns = self.mono_ns;
         if self.is_stalled() {
             // The working sets are full, for example because a restart applies many entries again. When the
             // checkpoint ends, every shard gets its turn. Reads take no memory, so they are still answered.
@@ -441,6 +454,7 @@ impl<M: StateMachine> Driver<M> {
             }
             return Ok(false);
         }
+
         let mut progress = false;
         let mut still_dirty = BTreeSet::new();
         for shard in std::mem::take(&mut self.dirty) {
@@ -448,11 +462,15 @@ impl<M: StateMachine> Driver<M> {
             if local.installing {
                 continue;
             }
+
+            // A shard applies a limited amount in each pass, so that it cannot hold up the others.
             if local.apply(now, mono_ns, &mut self.watch)? {
                 self.memory.count(&local.store);
                 progress = true;
                 still_dirty.insert(shard);
             }
+
+            // Followers compare the leader's digest with their own, to notice if they differ (P11).
             if let Some((index, digest)) = local.digests.take_news()
                 && local.is_leading()
             {
@@ -461,16 +479,20 @@ impl<M: StateMachine> Driver<M> {
                     self.post.put(shard, &Part::Digest { to, index, digest });
                 }
             }
+
             let shard_now = local.time(now, mono_ns);
             self.machines.serve(local, shard_now, true);
             let deadline = local.deadline(shard_now)?;
             self.stalls.expect(shard, deadline, shard_now.wall, self.unmoved_ns);
+
+            // If an entry is due soon, it carries the commit index, which saves a message.
             if deadline.is_none_or(|at| at > shard_now.wall + ANNOUNCE_WAIT)
                 && local.consensus.announce_commit()
             {
                 progress = true;
                 still_dirty.insert(shard);
             }
+
             match deadline {
                 Some(at) => {
                     if at <= shard_now.wall {
@@ -485,6 +507,7 @@ impl<M: StateMachine> Driver<M> {
                 }
             }
         }
+
         self.dirty = still_dirty;
         Ok(progress)
     }

@@ -102,6 +102,7 @@ impl Part {
         if frame.is_empty() {
             frame.push(VERSION);
         }
+
         let kind = match self {
             Self::Message(_) => MESSAGE,
             Self::Offer { .. } => OFFER,
@@ -112,10 +113,13 @@ impl Part {
             Self::Heartbeat(_) => HEARTBEAT,
             Self::Healing { .. } => HEALING,
         };
+
+        // The body is encoded in place to save a copy, so its length is filled in afterwards.
         frame.push(kind);
         frame.extend_from_slice(&shard.0.to_le_bytes());
         let length_at = frame.len();
         frame.extend_from_slice(&[0; 4]);
+
         match self {
             Self::Message(message) => message.encode(frame),
             Self::Healing { to, from, what } => {
@@ -155,6 +159,7 @@ impl Part {
                 }
             }
         }
+
         let length = frame.len() - length_at - 4;
         let length = u32::try_from(length).expect("a part is far below 4 GiB");
         frame[length_at..length_at + 4].copy_from_slice(&length.to_le_bytes());
@@ -196,14 +201,19 @@ impl Parts {
 fn read(kind: u8, shard: ShardId, bytes: &mut Bytes) -> Option<Part> {
     match kind {
         MESSAGE => Some(Part::Message(Message::decode(bytes).ok()?)),
+
+        // The transfer of a snapshot. Whoever takes an offer relies on its mark.
         OFFER => {
-            let (stream, size) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?);
+            let stream = bytes.try_get_u64_le().ok()?;
+            let size = bytes.try_get_u64_le().ok()?;
             let message = Message::decode(bytes).ok()?;
             message.snapshot().is_some().then_some(Part::Offer { stream, bytes: size, message })
         }
         WANT => {
             let mut number = || bytes.try_get_u64_le().ok();
-            let (to, from, stream) = (number()?, number()?, number()?);
+            let to = number()?;
+            let from = number()?;
+            let stream = number()?;
             let next = bytes.try_get_u32_le().ok()?;
             let again = bytes.try_get_u8().ok()?;
             (again <= 1).then_some(Part::Want { to, from, stream, next, again: again == 1 })
@@ -212,22 +222,31 @@ fn read(kind: u8, shard: ShardId, bytes: &mut Bytes) -> Option<Part> {
             let to = bytes.try_get_u64_le().ok()?;
             Some(Part::Chunk { to, bytes: bytes.split_off(0) })
         }
+
+        // Comparing and healing replicas.
         DIGEST => {
             let mut number = || bytes.try_get_u64_le().ok();
             Some(Part::Digest { to: number()?, index: Index(number()?), digest: number()? })
         }
         COMPARE => {
             let mut number = || bytes.try_get_u64_le().ok();
-            let (to, from, index, digest) = (number()?, number()?, Index(number()?), number()?);
+            let to = number()?;
+            let from = number()?;
+            let index = Index(number()?);
+            let digest = number()?;
             let is_backed = bytes.try_get_u8().ok()?;
             (is_backed <= 1).then_some(Part::Compare { to, from, index, digest, is_backed: is_backed == 1 })
         }
         HEALING => {
-            let (to, from) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?);
+            let to = bytes.try_get_u64_le().ok()?;
+            let from = bytes.try_get_u64_le().ok()?;
             Some(Part::Healing { to, from, what: Healing::read(shard, &bytes.split_off(0)).ok()? })
         }
+
+        // The claims have no count. The limit bounds what a peer can make us allocate.
         HEARTBEAT => {
-            let (digest, known) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?);
+            let digest = bytes.try_get_u64_le().ok()?;
+            let known = bytes.try_get_u64_le().ok()?;
             let mut claims = Vec::new();
             while !bytes.is_empty() && claims.len() < CLAIMS_MAX {
                 let shard = ShardId(bytes.try_get_u32_le().ok()?);

@@ -126,8 +126,12 @@ impl<M: StateMachine> Replica<M> {
             what: format!("shard {}: the members in the base cannot be read", config.shard),
         })?;
         let durable = meta.applied;
+
+        // Committed entries can reveal a fork before they are applied again.
         let committed = config.entries.iter().take_while(|entry| entry.index <= config.hard_state.commit);
         let health = health::Health::new(meta.history.clone(), committed);
+
+        // A single voter usually elects itself at once. With a damaged log, it must first know what it has lost.
         let open = if config.remains.is_some() { Node::open_quietly } else { Node::open };
         let recovered = Recovered {
             hard_state: config.hard_state,
@@ -138,6 +142,7 @@ impl<M: StateMachine> Replica<M> {
         };
         let raft_config =
             Config { shard: config.shard, replica: config.replica, election_seed: config.election_seed };
+
         let mut this = Self {
             shard: config.shard,
             consensus: open(&raft_config, recovered)?.with_quiet_commits(),
@@ -162,6 +167,7 @@ impl<M: StateMachine> Replica<M> {
             admission: Admission::All,
             health,
         };
+
         if let Some(remains) = config.remains {
             this.begin_log_recovery(remains);
         }
@@ -277,18 +283,22 @@ impl<M: StateMachine> Replica<M> {
                 out.snapshot = Some(mark);
                 self.installing = true;
             }
+
             self.committed_bytes += ready.committed.iter().map(|entry| entry.data.len()).sum::<usize>();
             self.log_bytes +=
                 ready.committed.iter().map(|entry| entry.data.len() as u64 + ENTRY_WEIGHT_BYTES).sum::<u64>();
             self.note_committed(&ready.committed);
             self.committed.extend(ready.committed);
+
             for read in ready.reads {
-                if let Some(slot) =
+                if let Some((_, index, _)) =
                     self.confirmed_reads.iter_mut().find(|(context, ..)| *context == read.context)
                 {
-                    slot.1 = Some(read.index);
+                    *index = Some(read.index);
                 }
             }
+
+            // All writes of this pass become one record, so that a crash keeps the hard state and the entries together.
             if let Some(number) = ready.number {
                 let (record, newest, after_persist) = out.record.get_or_insert_with(|| {
                     let truncate = self.forget_from.take();
@@ -307,6 +317,7 @@ impl<M: StateMachine> Replica<M> {
                 after_persist.extend(ready.after_persist);
                 *newest = number;
             }
+
             self.follow_role();
         }
         out

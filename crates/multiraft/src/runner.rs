@@ -133,7 +133,10 @@ impl<M: StateMachine + 'static> Runner<M> {
     ) -> std::io::Result<Self> {
         let shared =
             Shared { inbox: Arc::new(Inbox::default()), metrics: Arc::new(Metrics::default()), clock };
-        let (inbox, metrics) = (Arc::clone(&shared.inbox), Arc::clone(&shared.metrics));
+        let inbox = Arc::clone(&shared.inbox);
+        let metrics = Arc::clone(&shared.metrics);
+
+        // Whatever waits for the disk gets its own thread, and reports to the driver's inbox.
         let (spares, spares_thread) = threads::start_spares(wal.spare_maker(), shared.clone())?;
         let (checkpoints, checkpoint_turn, checkpoints_thread) =
             threads::start_checkpoints(driver.store().clone(), shared.clone())?;
@@ -155,6 +158,7 @@ impl<M: StateMachine + 'static> Runner<M> {
                 Log::Thread(jobs)
             }
         };
+
         let room = Room::new(config.reserve);
         let results = Arc::clone(&inbox);
         let pool = Pool::new(move |done| drop(results.push(DriverMessage::Machine(done))));
@@ -187,9 +191,13 @@ impl<M: StateMachine + 'static> Runner<M> {
                 checkpointing: false,
                 out_of_space: false,
             };
+
+            // Even after a panic, callers must be answered and the host must learn that we have ended.
             let result = catch_unwind(AssertUnwindSafe(|| shell.run())).unwrap_or_else(|_| {
                 Err(Fault { kind: Kind::Internal, what: "the driver panicked; see its message above".into() })
             });
+
+            // Users' machines are closed on the pool, where one that hangs cannot keep the host from stopping.
             let mut last_jobs = shell.driver.close_machines();
             for message in shared.inbox.close() {
                 match message {
@@ -205,6 +213,7 @@ impl<M: StateMachine + 'static> Runner<M> {
             ended(&result);
             result
         })?;
+
         Ok(Self { inbox, metrics, leaders, threads: Mutex::new(Some(Threads { driver, others })) })
     }
 

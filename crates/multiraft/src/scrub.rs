@@ -40,20 +40,28 @@ pub(crate) fn start<M: StateMachine + 'static>(
                 driver.want_checkpoint();
             })))
         };
-        let (mut next, mut rested) = (Vec::new(), Duration::ZERO);
+
+        // Whoever asks during a pass waits for the next one, which reads everything after the request.
+        let mut next = Vec::new();
+        let mut rested = Duration::ZERO;
         loop {
             match asked.recv_timeout(if next.is_empty() { POLL_INTERVAL } else { Duration::ZERO }) {
                 Ok(hurry) => next.push(hurry),
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
                 Err(RecvTimeoutError::Timeout) => rested += POLL_INTERVAL,
             }
+
+            // Nobody tells us when the log has dropped its damaged segment, so we look between passes.
             if !log.is_damaged() && shared.metrics.is_log_damaged.swap(false, Relaxed) {
                 report(IncidentKind::Repaired, "the log no longer needs its damaged file".into());
             }
             if next.is_empty() && (rested < PASS_PAUSE || bytes_per_second == 0) {
                 continue;
             }
-            let (waiting, mut is_whole) = (std::mem::take(&mut next), true);
+
+            // We keep the rate by waiting on the channel, so that a request or the end of the host interrupts the wait.
+            let waiting = std::mem::take(&mut next);
+            let mut is_whole = true;
             let mut goes_on = |bytes: u64| {
                 shared.metrics.scrubbed_bytes.fetch_add(bytes, Relaxed);
                 let seconds =
@@ -68,14 +76,19 @@ pub(crate) fn start<M: StateMachine + 'static>(
                 }
                 is_whole
             };
+
+            // Damaged runs need no report from here: they are marked, and their replicas notice that.
             if let Some(damage) = log.scrub(&mut goes_on) {
                 shared.metrics.is_log_damaged.store(true, Relaxed);
                 report(IncidentKind::Damaged, damage.to_string());
             }
             store.scrub(&mut goes_on);
+
             if is_whole {
                 shared.metrics.scrubbed_at_ms.store(shared.clock.wall().0, Relaxed);
-                waiting.into_iter().for_each(|done| done());
+                for done in waiting {
+                    done();
+                }
             }
             rested = Duration::ZERO;
         }

@@ -80,8 +80,11 @@ impl<M: StateMachine> Driver<M> {
         let retry = ended + CHECKPOINT_RETRY_NS;
         self.checkpoint_failed = done.is_none().then_some(retry);
         self.tell_admission(..);
+
         // There may be writes that waited for memory.
         self.dirty.extend(self.replicas.keys());
+
+        // After a failure, the shards take their changes back for the next attempt.
         let Some(done) = done else {
             for set in frozen {
                 // The replica may have been removed in the meantime.
@@ -92,13 +95,18 @@ impl<M: StateMachine> Driver<M> {
             }
             return Ok(Vec::new());
         };
+
+        // The base has the frozen changes now, so their memory no longer counts.
         self.pace.end(ended);
         for local in self.replicas.values_mut() {
             local.store.installed(done);
             self.memory.count(&local.store);
         }
+
+        // A restart begins at these indexes, so only followers can still need the log before them.
         for set in done.frozen() {
-            let (shard, meta) = (set.shard(), set.meta());
+            let shard = set.shard();
+            let meta = set.meta();
             // The replica may have been removed, or may have received a newer snapshot.
             if let Some(local) = self.replicas.get_mut(&shard)
                 && !local.installing

@@ -192,7 +192,8 @@ impl<M: StateMachine> Driver<M> {
 
     fn hear(&mut self, from: &HostId, shard: ShardId, part: Part) -> Result<(), Fault> {
         // A message alone never creates a replica. Only the registry decides where replicas are.
-        let (to, declines) = (part.to(), self.declines_entries(shard));
+        let to = part.to();
+        let declines = self.declines_entries(shard);
         let Some(local) = self.replicas.get_mut(&shard).filter(|local| local.consensus.replica() == to)
         else {
             return Ok(());
@@ -200,15 +201,20 @@ impl<M: StateMachine> Driver<M> {
         if local.installing {
             return Ok(());
         }
+
         // Only members can send messages, and only for themselves.
         if part.from().is_some_and(|replica| !self.post.stands_on(shard, replica, from)) {
             return Ok(());
         }
+
         match part {
             Part::Healing { what: Healing::Routes(routes), .. } => {
-                routes.iter().for_each(|(replica, host)| _ = self.post.stands_on(shard, *replica, host));
+                for (replica, host) in &routes {
+                    self.post.stands_on(shard, *replica, host);
+                }
             }
             Part::Healing { from: sender, to, what } => {
+                // The asker may have lost the latest changes of the registry too, and not know whom else to ask.
                 if matches!(what, Healing::Inquiry { is_new: true, .. }) {
                     let routes = self
                         .post
@@ -220,12 +226,15 @@ impl<M: StateMachine> Driver<M> {
                 local.hear_healing(sender, from, what);
                 self.heal(shard);
             }
+
+            // This comes after healing, which is how a replica that ignores Raft gets well again.
             _ if local.ignores(&part) => return Ok(()),
             // A snapshot must come as an offer. Without the rows, the engine must not see it.
             Part::Message(message) if message.snapshot().is_some() => {}
             Part::Heartbeat(_) => {}
             Part::Message(message) if declines => local.step(message.without_entries())?,
             Part::Message(message) => local.step(message)?,
+
             Part::Offer { stream, bytes, message } => self.offered(shard, stream, bytes, message)?,
             Part::Want { from, stream, next, again, .. } => {
                 if let Some(sending) = self.peers.sending.get_mut(&(shard, from)) {
@@ -237,6 +246,7 @@ impl<M: StateMachine> Driver<M> {
                     self.peers.work.extend(receiving.chunk(shard, bytes));
                 }
             }
+
             Part::Compare { from, index, digest, is_backed, .. } => {
                 local.hear_digest(from, Heard { index, digest, is_backed });
             }
@@ -380,17 +390,23 @@ impl<M: StateMachine> Driver<M> {
                 self.heal(shard);
             }
             Outcome::Failed(error) => return Err(error.into()),
+
+            // Sending. The transfer may have ended or begun again while these chunks were read.
             Outcome::Read { shard, to, reader, chunks, at_end } => {
                 let stream = reader.stream();
                 if let Some(sending) = self.peers.sending.get_mut(&(shard, to))
                     && sending.stream() == stream
                 {
                     self.peers.retention.sent(shard, to, chunks.iter().map(Vec::len).sum());
-                    chunks.into_iter().for_each(|chunk| self.post.put(shard, &sending.chunk(chunk)));
+                    for chunk in chunks {
+                        self.post.put(shard, &sending.chunk(chunk));
+                    }
                     self.peers.work.extend(sending.was_read(shard, reader, at_end));
                 }
             }
             Outcome::NotRead { shard, to } => self.give_up_sending(shard, to),
+
+            // Receiving. We can give up at any point, because the leader offers its snapshot again.
             Outcome::Staged { shard, stream, appended } => {
                 let receiving = self.peers.receiving.remove(&shard);
                 match receiving.filter(|receiving| receiving.stream() == stream) {
@@ -404,6 +420,8 @@ impl<M: StateMachine> Driver<M> {
                 }
             }
             Outcome::NotStaged { shard } => drop(self.peers.receiving.remove(&shard)),
+
+            // Installing and deleting are decided already, so they are repeated until they succeed.
             Outcome::Installed { shard, applied, rows } => self.installed(shard, applied, rows)?,
             Outcome::NotInstalled(staged) => self.peers.retries.push(SnapshotWork::Install(staged)),
             Outcome::Deleted(shard) => drop(self.peers.deleting.remove(&shard)),

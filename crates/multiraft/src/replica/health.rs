@@ -81,7 +81,9 @@ pub(crate) struct Health {
 impl Health {
     /// Begins with the history in the base, and the committed entries after it.
     pub(super) fn new<'e>(mut history: History, committed: impl Iterator<Item = &'e Entry>) -> Self {
-        committed.for_each(|entry| _ = history.add(entry));
+        for entry in committed {
+            history.add(entry);
+        }
         Self { history, ..Self::default() }
     }
 
@@ -151,12 +153,14 @@ impl<M: StateMachine> Replica<M> {
     /// Returns a record with the commit index, if no entry has come along to carry it since the last tick.
     pub(crate) fn commit_record(&mut self) -> Option<z4_wal::Record> {
         let last = self.consensus.last();
-        if std::mem::replace(&mut self.health.last_at_tick, last) != last
-            || self.installing
-            || self.forget_from.is_some()
-        {
+        let has_log_grown = std::mem::replace(&mut self.health.last_at_tick, last) != last;
+
+        // Around a snapshot, the log on disk can have outdated entries. The commit index must not vouch for them.
+        let is_log_outdated = self.installing || self.forget_from.is_some();
+        if has_log_grown || is_log_outdated {
             return None;
         }
+
         let hard_state = Some(self.consensus.take_unwritten()?);
         Some(z4_wal::Record { shard: self.shard, hard_state, truncate: None, entries: Vec::new() })
     }
@@ -165,6 +169,8 @@ impl<M: StateMachine> Replica<M> {
     pub(crate) fn tick_health(&mut self, others: usize, gets_snapshot: bool) -> Result<(), Fault> {
         self.health.ticks = self.health.ticks.wrapping_add(1);
         self.health.loans.retain(|_, loan| loan.tick());
+
+        // A snapshot replaces both the log and the rows, so there is no point in mending them meanwhile.
         if !self.installing && !self.consensus.has_snapshot() {
             self.tick_log_recovery(others);
             if !gets_snapshot {
@@ -172,6 +178,8 @@ impl<M: StateMachine> Replica<M> {
             }
         }
         self.follow_pause();
+
+        // A hand-over can fail, and a message can get lost.
         if self.health.ticks.is_multiple_of(AGAIN_TICKS) {
             self.hand_over_if_paused();
             if self.health.difference.is_some() {
@@ -187,6 +195,8 @@ impl<M: StateMachine> Replica<M> {
         if std::mem::replace(&mut self.health.was_paused, is_paused) == is_paused {
             return;
         }
+
+        // A paused replica may still be elected, because it could have the only complete log.
         self.consensus.set_reluctant(is_paused);
         if !is_paused && self.consensus.is_leader() {
             self.consensus.step_down();
@@ -228,7 +238,9 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn compare_history(&mut self, from: u64, host: &HostId, theirs: &History) {
-        let ((term, own), (their_term, their)) = (self.health.history.end(), theirs.end());
+        let (term, own) = self.health.history.end();
+        let (their_term, their) = theirs.end();
+
         // The copy of a learner or a former member decides nothing.
         let counts = self.consensus.membership().is_voter(from) || their_term > term;
         if let Some(at) =
@@ -263,7 +275,8 @@ impl<M: StateMachine> Replica<M> {
     pub(crate) fn take_over(&mut self, takeover: &Takeover) -> bool {
         let is_done = !self.installing && self.consensus.take_over(takeover);
         if is_done {
-            (self.health.log_recovery, self.health.difference) = (None, None);
+            self.health.log_recovery = None;
+            self.health.difference = None;
             self.follow_role();
         }
         is_done

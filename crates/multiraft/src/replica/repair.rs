@@ -137,8 +137,9 @@ impl<M: StateMachine> Replica<M> {
     /// Pauses until the repair is done, because the entry `at` needs damaged rows.
     pub(super) fn get_stuck(&mut self, at: Index) {
         let Some(repair) = self.repair() else { return };
-        (repair.stuck, repair.round, repair.rest_ticks) =
-            (Some(repair.stuck.map_or(at, |known| known.min(at))), None, 0);
+        repair.stuck = Some(repair.stuck.map_or(at, |known| known.min(at)));
+        repair.round = None;
+        repair.rest_ticks = 0;
         self.follow_pause();
     }
 
@@ -151,12 +152,17 @@ impl<M: StateMachine> Replica<M> {
         if fault.kind != Kind::Corrupt || !self.finds_damage() {
             return Err(fault);
         }
+
         // A leader reads more than followers do, so the entry itself may be fine.
         self.get_stuck(at.filter(|_| !self.leading).unwrap_or(Index(u64::MAX)));
+
         let applied = self.store.meta().applied;
         self.health.replays_until = self.health.replays_until.max(applied);
         self.store.rewind();
         self.digests = Digests::default();
+
+        // The engine hands out each entry only once, so we read them from the log again. If that fails, only a snapshot
+        // helps.
         let mut at = Position { term: self.store.meta().term, index: self.store.meta().applied };
         let mut again = Vec::new();
         while at.index < applied
@@ -166,7 +172,9 @@ impl<M: StateMachine> Replica<M> {
             at = Position::of(last);
             again.extend(entries.into_iter().filter(|entry| entry.index <= applied));
         }
-        again.into_iter().rev().for_each(|entry| self.put_back(entry));
+        for entry in again.into_iter().rev() {
+            self.put_back(entry);
+        }
         self.repair().expect("it has begun").needs_snapshot |= at.index < applied;
         self.load_machine()
     }
@@ -177,7 +185,10 @@ impl<M: StateMachine> Replica<M> {
     /// If the rows cannot be understood.
     pub fn load_machine(&mut self) -> Result<(), Fault> {
         let Err(fault) = self.machine.reload(&self.store) else { return Ok(()) };
-        self.repair().filter(|_| fault.kind == Kind::Corrupt).ok_or(fault)?.is_unloaded = true;
+        match self.repair() {
+            Some(repair) if fault.kind == Kind::Corrupt => repair.is_unloaded = true,
+            _ => return Err(fault),
+        }
         self.get_stuck(if self.is_threaded() { self.store.meta().applied.next() } else { Index(u64::MAX) });
         Ok(())
     }
@@ -194,15 +205,21 @@ impl<M: StateMachine> Replica<M> {
         let Some(repair) = self.health.repair.as_deref_mut().filter(|repair| !repair.is_working) else {
             return Ok(());
         };
+
+        // Each patch replaces a damaged section, so we are done when none is left.
         if self.store.damage().is_none() && !repair.needs_snapshot {
             let is_unloaded = repair.is_unloaded;
             self.repaired("in place");
             return if is_unloaded { self.load_machine() } else { Ok(()) };
         }
-        // Until it is answered, the replica takes no entries, without which a new leader cannot answer it.
-        if std::mem::replace(&mut repair.asked_in, self.consensus.term()) != repair.asked_in {
+
+        // Until a request for a snapshot is answered, the replica takes no entries, without which a new leader
+        // cannot answer it.
+        if repair.asked_in != self.consensus.term() {
+            repair.asked_in = self.consensus.term();
             self.consensus.withdraw_snapshot_request();
         }
+
         if repair.round.is_some() {
             self.tick_round(others);
         } else if let Some(rest) = repair.rest_ticks.checked_sub(1) {
@@ -221,48 +238,69 @@ impl<M: StateMachine> Replica<M> {
         else {
             return;
         };
+
+        // We cannot go back, nor past an entry that needs the damaged rows. An offer of 0 is a refusal, and stays
+        // because it counts as an answer.
         let applied = self.store.meta().applied;
-        let (least, most) =
-            (applied.max(round.tried.next()), stuck.map_or(Index(u64::MAX), |at| Index(at.0 - 1)));
+        let least = applied.max(round.tried.next());
+        let most = stuck.map_or(Index(u64::MAX), |at| Index(at.0 - 1));
         round.quiet =
             if std::mem::replace(&mut round.seen, applied) == applied { round.quiet + 1 } else { 0 };
         round.offers.retain(|_, index| *index == Index(0) || (least..=most).contains(index));
         round.target.take_if(|target| *target < applied);
-        let (has_all, is_late) = (round.offers.len() >= others, round.quiet > TIMEOUT_TICKS);
+
+        let has_all = round.offers.len() >= others;
+        let is_late = round.quiet > TIMEOUT_TICKS;
         match round.target {
+            // We choose the lowest offer, because the higher ones can still be reached afterwards.
             None if has_all || round.quiet >= OFFERS_TICKS => {
                 round.target = round.offers.values().copied().filter(|index| *index > Index(0)).min();
                 if round.target.is_none() && (has_all || is_late) {
                     return self.fail_round();
                 }
             }
+
+            // A patch changes the base, so the base itself must be at the index of the meeting.
             Some(target) if target == applied && self.durable < applied => {
-                (self.health.effects.wants_checkpoint, round.quiet) = (true, 0);
+                self.health.effects.wants_checkpoint = true;
+                round.quiet = 0;
             }
+
             // Others may have the rows at a later index.
             Some(target) if is_late && round.tried == Index(0) => {
                 *round = Round { tried: target, ..Round::default() }
             }
             Some(_) if is_late => return self.fail_round(),
+
+            // After a failure we begin with another section, so that one without a good copy does not block the rest.
             Some(target) if target == applied && round.patch.is_none() => {
                 let turn = *failures as usize;
                 self.begin_work(RepairWork::Salvage(turn));
             }
+
+            // This donor is gone, or cannot read the rows either.
             Some(_) if round.quiet > 1 => {
                 round.turn += 1;
                 self.fetch();
             }
             _ => {}
         }
+
+        // Asking again also makes the donors keep their checkpoints.
         self.health.send(None, Healing::Ask { least, most });
     }
 
     fn fail_round(&mut self) {
         let is_alone = self.is_alone();
         let Some(repair) = self.health.repair.as_deref_mut() else { return };
+
+        // Each round pauses the replica, so we back off. One that is stuck serves nothing anyway.
         let doublings = if repair.stuck.is_some() { 1 } else { repair.failures.min(16) };
-        (repair.round, repair.rest_ticks) = (None, REST_TICKS_MAX.min(REST_TICKS << doublings));
+        repair.round = None;
+        repair.rest_ticks = REST_TICKS_MAX.min(REST_TICKS << doublings);
         repair.failures += 1;
+
+        // A single failure may only mean that a donor was restarting.
         if repair.lost.is_none() && (is_alone || repair.failures > 1) {
             let what = self.machine.describe(&repair.gaps);
             let why = format!("no good copy of {what} was found; {ADVICE} ({})", repair.damage);
@@ -287,20 +325,23 @@ impl<M: StateMachine> Replica<M> {
         if let RepairDone::Read(to, rows) = done {
             return self.health.send(to, rows);
         }
+
         let is_alone = self.is_alone();
         let Some(repair) = self.health.repair.as_deref_mut() else { return };
         repair.is_working = false;
         match (done, &mut repair.round) {
             (RepairDone::Surveyed(gaps), round @ None) if !gaps.is_empty() || repair.needs_snapshot => {
-                (repair.gaps, *round) = (gaps, Some(Round::default()));
+                repair.gaps = gaps;
+                *round = Some(Round::default());
                 if is_alone || repair.needs_snapshot {
                     self.fail_round();
                 }
                 self.follow_pause();
             }
             (RepairDone::Salvaged(patch), Some(round)) => {
-                (round.patch, round.quiet) =
-                    (patch.filter(|patch| Some(patch.meta().applied) == round.target), 0);
+                // The donors' rows fit only a section that was read at the index of the meeting.
+                round.patch = patch.filter(|patch| Some(patch.meta().applied) == round.target);
+                round.quiet = 0;
                 self.fetch();
             }
             _ => {}
@@ -327,12 +368,14 @@ impl<M: StateMachine> Replica<M> {
         if let Some(turn) = round.turn.checked_rem(donors.len())
             && let Some(gap) = round.patch.as_ref().and_then(Patch::gap)
         {
-            let (donor, fetch) = (*donors[turn].0, Healing::Fetch(*donors[turn].1, gap.clone()));
+            let (&donor, &index) = donors[turn];
+            let fetch = Healing::Fetch(index, gap.clone());
             self.health.send(donor, fetch);
         }
     }
 
     pub(super) fn hear_rows(&mut self, digest: u64, keys: Keys, rows: Vec<Row>) {
+        // An answer can be late, repeated, or from a replica that differs. The digest shows that it is of our state.
         if let Some(Round { patch: Some(patch), quiet, .. }) = self.round()
             && patch.meta().digest == digest
             && patch.gap().is_some_and(|gap| gap.start == keys.start)
@@ -346,6 +389,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Offers a checkpoint at one of the `wanted` indexes, or sees to it that there will be one.
     pub(super) fn lend(&mut self, to: u64, wanted: RangeInclusive<Index>) {
+        // We stay with an earlier offer, because the asker may be on its way to that index.
         let fits = |view: &Arc<View>| wanted.contains(&view.meta().applied);
         let lent = self.health.loans.remove(&to).map(|loan| loan.view).filter(fits);
         if let Some(view) = lent.or_else(|| Some(Arc::new(self.store.checkpointed())).filter(fits)) {

@@ -197,6 +197,8 @@ impl<M: StateMachine> Replica<M> {
         jobs: &mut Vec<MachineJob>,
     ) -> Result<(), Fault> {
         let RoundDone { round, applied, answers, shown, report, saved, failure } = done;
+
+        // The entries that were applied count, even if the machine has failed at a later one.
         self.store.accept(round.draft);
         for (digest, executed) in applied {
             let entry = self.take_committed().expect("the entries of a round stay until it ends");
@@ -214,10 +216,15 @@ impl<M: StateMachine> Replica<M> {
             let _ = self.digests.applied(entry.index, digest);
             watch(self.shard, &entry, digest);
         }
+
         self.digests.take_news();
         let this = self.threaded.as_mut().expect("it has started a round");
+
+        // Dropping what the machine has made can run the user's code, so that is a job too.
         if let Some(why) = failure {
-            running.replies.into_iter().for_each(|reply| reply(Err(Unasked::Refused(Refused::Stopped))));
+            for reply in running.replies {
+                reply(Err(Unasked::Refused(Refused::Stopped)));
+            }
             jobs.push(MachineJob::dispose(self.shard, (answers, this.loaded.take()), None));
             if self.store.is_damaged() {
                 // If the damage was not the cause, the machine fails again after the repair.
@@ -229,8 +236,10 @@ impl<M: StateMachine> Replica<M> {
             }
             return Ok(());
         }
+
         (this.callers)(&mut self.machine).report = report;
         this.has_run = true;
+
         let mut replies = running.replies.into_iter();
         for found in answers {
             match (found, replies.next()) {
@@ -241,6 +250,7 @@ impl<M: StateMachine> Replica<M> {
                 (found, None) => jobs.push(MachineJob::dispose(self.shard, found, None)),
             }
         }
+
         if let Some(state) = saved {
             jobs.push(this.readers.save(&mut self.store, this.setup.store.clone(), state)?);
         }

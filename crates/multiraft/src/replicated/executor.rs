@@ -72,6 +72,8 @@ impl Executor {
         // Elapsed time never goes back, even if a new leader knew it less exactly than the one before.
         let time = Time::new(commands.time.elapsed.max(self.time.elapsed), commands.time.ahead_ms());
         self.time = time;
+
+        // The version comes from the entry, so that all replicas change their behaviour at the same index.
         if commands.version > self.version.max(1) {
             self.version = commands.version;
             store.put(&VERSION, &u64::from(self.version).to_le_bytes());
@@ -84,8 +86,11 @@ impl Executor {
             version: self.version.max(1),
             answered: is_awaited,
         };
-        let (mut answers, mut events) = (Vec::new(), Vec::new());
-        let (before, mut after_first) = (store.digest(), None);
+
+        let mut answers = Vec::new();
+        let mut events = Vec::new();
+        let before = store.digest();
+        let mut after_first = None;
         for command in commands {
             let answer = self.command(machine, store, at, command?, &mut events)?;
             after_first.get_or_insert(store.digest());
@@ -93,15 +98,20 @@ impl Executor {
                 answers.push(answer);
             }
         }
+
+        // Request ids, the time and the history are rows, so that restarts and snapshots keep them.
         machine.end_entry(&mut MachineRows(&mut *store), &at)?;
         self.requests.end_entry(store, entry.index, time.elapsed)?;
         store.put(&TIME, [time.elapsed.0.to_le_bytes(), time.ahead_ms().to_le_bytes()].as_flattened());
         if machine.keeps_history() {
             history::append(store, entry.index, &events)?;
         }
+
         if 2 * events.iter().map(Bytes::len).sum::<usize>() < entry.data.len() {
             // Events can be slices of the entry. Copy them, or a few small ones would keep a large entry in memory.
-            events.iter_mut().for_each(|event| *event = Bytes::copy_from_slice(event));
+            for event in &mut events {
+                *event = Bytes::copy_from_slice(event);
+            }
         }
         Ok(Executed { time, answers, events, first_changed_nothing: after_first == Some(before) })
     }
