@@ -27,7 +27,7 @@ const ARROWS: &[(&str, Allowed)] = &[
     ("z4db-types", Only(&[])),
     ("z4-env", Only(&["z4db-types"])),
     ("z4-consensus", Only(&["z4db-types"])),
-    ("z4-tasks", Only(&["z4db-types"])),
+    ("z4-tasks", Only(&["z4db-types", "z4-machine"])),
     ("z4-kv", Only(&["z4db-types", "z4-machine"])),
     ("z4-filter", Only(&["z4db-types"])),
     ("z4-sql", Only(&[])),

@@ -5,6 +5,9 @@ use std::borrow::Cow;
 use z4_store::{ShardStore, View};
 use z4_tasks::{Fault, Read, Store};
 
+/// A key above those of all task rows, which begin with a letter.
+const END: &[u8] = &[u8::MAX];
+
 /// The rows of a shard, for reading and writing.
 pub struct Rows<'a>(pub &'a mut ShardStore);
 
@@ -29,10 +32,10 @@ macro_rules! read {
             fn scan(
                 &self,
                 from: &[u8],
-                to: &[u8],
+                to: Option<&[u8]>,
                 visit: &mut (dyn FnMut(&[u8], &[u8]) -> bool + '_),
             ) -> Result<(), Fault> {
-                self.0.scan(from, to, visit).map_err(fault)
+                self.0.scan(from, to.unwrap_or(END), visit).map_err(fault)
             }
 
             fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), Fault> {

@@ -219,7 +219,7 @@ impl Bucket {
     fn add_ending(&mut self, store: &mut dyn Store, id: TaskId, ending: Ending) -> Result<(), Fault> {
         let mut is_awaited = false;
         let (from, to) = key::edges(id);
-        store.scan(&from, &to, &mut |_, _| {
+        store.scan(&from, Some(&to), &mut |_, _| {
             is_awaited = true;
             false
         })?;
@@ -248,7 +248,7 @@ impl Bucket {
     fn first_ending(&self, store: &dyn Read) -> Result<Option<(TaskId, TaskId, Ending)>, Fault> {
         let mut first = None;
         let [from, to] = key::span(b'Y', self.id);
-        store.scan(&from, &to, &mut |key, value| {
+        store.scan(&from, Some(&to), &mut |key, value| {
             first = Some(key::read_ending(key).and_then(|(id, bound)| Ok((id, bound, read_ending(value)?))));
             false
         })?;
@@ -270,22 +270,26 @@ impl Bucket {
             };
             let (_, to) = key::edges(predecessor);
             let (mut found, mut malformed, mut all) = (Vec::new(), None, true);
-            store.scan(&key::edge(predecessor, TaskId(0)), &to, &mut |key, _| match key::read_edge(key) {
-                // Compares only the counters. Ids start with a time, and the clock may have been set back.
-                Ok((_, successor)) if successor.counter() >= bound.counter() => true,
-                Ok(_) if found.len() as u32 == left => {
-                    all = false;
-                    false
-                }
-                Ok((_, successor)) => {
-                    found.push(successor);
-                    true
-                }
-                Err(error) => {
-                    malformed = Some(error);
-                    false
-                }
-            })?;
+            store.scan(
+                &key::edge(predecessor, TaskId(0)),
+                Some(&to),
+                &mut |key, _| match key::read_edge(key) {
+                    // Compares only the counters. Ids start with a time, and the clock may have been set back.
+                    Ok((_, successor)) if successor.counter() >= bound.counter() => true,
+                    Ok(_) if found.len() as u32 == left => {
+                        all = false;
+                        false
+                    }
+                    Ok((_, successor)) => {
+                        found.push(successor);
+                        true
+                    }
+                    Err(error) => {
+                        malformed = Some(error);
+                        false
+                    }
+                },
+            )?;
             if let Some(error) = malformed {
                 return Err(error.into());
             }

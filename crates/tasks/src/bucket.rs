@@ -234,7 +234,7 @@ impl Bucket {
     fn read_queues(&mut self, store: &dyn Read) -> Result<(), Fault> {
         let (mut records, mut malformed) = (Vec::new(), None);
         let [from, to] = key::span(b'Q', self.id);
-        store.scan(&from, &to, &mut |key, value| {
+        store.scan(&from, Some(&to), &mut |key, value| {
             match key::read_queue(key).and_then(|number| Ok((number, QueueRecord::read(value)?))) {
                 Ok(record) => records.push(record),
                 Err(error) => malformed = Some(error),

@@ -42,7 +42,7 @@ type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 fn rows(store: &dyn Read, letter: u8, bucket: BucketId) -> Result<Rows, Fault> {
     let mut rows = Vec::new();
     let [from, to] = key::span(letter, bucket);
-    store.scan(&from, &to, &mut |key, value| {
+    store.scan(&from, Some(&to), &mut |key, value| {
         rows.push((key.to_vec(), value.to_vec()));
         true
     })?;
@@ -99,7 +99,7 @@ impl Machine {
 /// Returns the number of rows in a range of keys.
 fn count(store: &dyn Read, from: &[u8], to: &[u8]) -> Result<usize, String> {
     let mut count = 0;
-    let counted = store.scan(from, to, &mut |_, _| {
+    let counted = store.scan(from, Some(to), &mut |_, _| {
         count += 1;
         true
     });

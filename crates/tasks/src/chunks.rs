@@ -190,7 +190,7 @@ pub(crate) fn scan(
     let GroupLine { queue, group: Number(group), priority } = line;
     let start = key::in_group(queue, group, priority, Millis(from.0), TaskId(split(from.1).0));
     let mut malformed = None;
-    store.scan(&start, &key::in_group_end(queue, group, priority), &mut |key, value| {
+    store.scan(&start, Some(&key::in_group_end(queue, group, priority)), &mut |key, value| {
         let more = read_row(key, value, &mut |_, point, row| point < from || visit(point, row));
         more.unwrap_or_else(|error| {
             malformed = Some(error);
@@ -466,7 +466,7 @@ mod tests {
                 chunks.pass(line(group), point);
             }
             chunks.write(&mut store);
-            prop_assert!(store.is_empty());
+            prop_assert!(store.rows().is_empty());
         }
     }
 
@@ -478,11 +478,11 @@ mod tests {
             chunks.add(&store, line(1), (9, id(counter).0), &row(counter)).expect("new");
         }
         chunks.write(&mut store);
-        assert_eq!(store.len(), 2, "a new chunk starts at 1,024");
+        assert_eq!(store.rows().len(), 2, "a new chunk starts at 1,024");
         for counter in (1_000..1_050).rev() {
             chunks.remove(&store, line(1), (9, id(counter).0)).expect("it waits");
         }
         chunks.write(&mut store);
-        assert!(store.is_empty() && chunks.is_written());
+        assert!(store.rows().is_empty() && chunks.is_written());
     }
 }

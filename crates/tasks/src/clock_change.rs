@@ -85,7 +85,7 @@ impl Bucket {
 
     fn move_retries(&mut self, store: &mut dyn Store, from: TaskId, limit: usize) -> Result<usize, Fault> {
         let (mut found, mut malformed) = (Vec::new(), None);
-        store.scan(&key::retry(from), &key::span(b'r', self.id)[1], &mut |key, _| {
+        store.scan(&key::retry(from), Some(&key::span(b'r', self.id)[1]), &mut |key, _| {
             match key::read_id(key) {
                 Ok(id) => found.push(id),
                 Err(error) => malformed = Some(error),

@@ -47,7 +47,7 @@ impl Bucket {
     pub(crate) fn read_settings(&mut self, store: &dyn Read) -> Result<(), Fault> {
         let (mut configs, mut malformed) = (Vec::new(), None);
         let [from, to] = key::span(b'C', self.id);
-        store.scan(&from, &to, &mut |key, value| {
+        store.scan(&from, Some(&to), &mut |key, value| {
             match key::read_queue(key).and_then(|number| Ok((number, Config::read(value)?))) {
                 Ok(config) => configs.push(config),
                 Err(error) => malformed = Some(error),

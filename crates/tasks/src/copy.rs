@@ -143,7 +143,7 @@ pub(crate) fn walk(
         runs.iter().map(move |&(first, last)| (key::span(letter, first)[0], key::span(letter, last)[1]))
     });
     for (start, end) in ranges.filter(|(_, end)| from < &end[..]) {
-        store.scan(from.max(&start[..]), &end, &mut |key, value| {
+        store.scan(from.max(&start[..]), Some(&end), &mut |key, value| {
             if rows >= rows_max || bytes >= bytes_max {
                 next = Some(key.to_vec());
                 return false;
@@ -170,7 +170,7 @@ impl Read for Tracked<'_> {
         self.store.get(key)
     }
 
-    fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Fault> {
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), Fault> {
         self.store.scan(from, to, visit)
     }
 

@@ -126,17 +126,21 @@ impl Bucket {
         let from = key::eviction(self.id, Millis(at), RequestId(request), Scope::Batch);
         let last = self.time().elapsed - Duration(REQUEST_WINDOW_MS);
         let (mut found, mut malformed) = (Vec::new(), None);
-        store.scan(&from, &key::span(b'E', self.id)[1], &mut |key, _| match key::read_eviction(key) {
-            Ok(row) if row.0 <= last && found.len() < limit as usize => {
-                found.push(row);
-                true
-            }
-            Ok(_) => false,
-            Err(error) => {
-                malformed = Some(error);
-                false
-            }
-        })?;
+        store.scan(
+            &from,
+            Some(&key::span(b'E', self.id)[1]),
+            &mut |key, _| match key::read_eviction(key) {
+                Ok(row) if row.0 <= last && found.len() < limit as usize => {
+                    found.push(row);
+                    true
+                }
+                Ok(_) => false,
+                Err(error) => {
+                    malformed = Some(error);
+                    false
+                }
+            },
+        )?;
         malformed.map_or(Ok(found), |error| Err(error.into()))
     }
 

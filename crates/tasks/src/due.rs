@@ -65,13 +65,17 @@ impl Bucket {
                 key::schedule(number, line.priority, from, none),
                 key::schedule(number, line.priority, to, none),
             );
-            store.scan(&from, &to, &mut |key, _| add(key::read_schedule(key).map(|(at, _)| (at, 1))))?;
+            store.scan(
+                &from,
+                Some(&to),
+                &mut |key, _| add(key::read_schedule(key).map(|(at, _)| (at, 1))),
+            )?;
         }
-        store.scan(&key::timed(number, from, none), &key::timed(number, to, none), &mut |key, _| {
+        store.scan(&key::timed(number, from, none), Some(&key::timed(number, to, none)), &mut |key, _| {
             add(key::read_timed(key).map(|(at, _)| (at, 1)))
         })?;
         let first_made = |at| key::prompt(number, z4_types::TaskId::new(at, 0, 0));
-        store.scan(&first_made(from), &first_made(to), &mut |key, value| {
+        store.scan(&first_made(from), Some(&first_made(to)), &mut |key, value| {
             add(key::read_prompt(key).and_then(|block| Ok((block.created_at(), read_count(value)?))))
         })?;
         malformed.map_or(Ok(counts), |error| Err(error.into()))
@@ -144,7 +148,7 @@ pub(crate) fn due_later_in_step(
     for priority in priorities {
         let from = key::schedule(number, priority, now + Duration(1), z4_types::TaskId(0));
         let to = key::schedule(number, priority, end, z4_types::TaskId(0));
-        store.scan(&from, &to, &mut |_, _| {
+        store.scan(&from, Some(&to), &mut |_, _| {
             found += 1;
             found < LOOKED_AT_MAX
         })?;
@@ -154,7 +158,7 @@ pub(crate) fn due_later_in_step(
     }
     if has_groups {
         let from = key::timed(number, now + Duration(1), z4_types::TaskId(0));
-        store.scan(&from, &key::timed(number, end, z4_types::TaskId(0)), &mut |_, _| {
+        store.scan(&from, Some(&key::timed(number, end, z4_types::TaskId(0))), &mut |_, _| {
             found += 1;
             found < LOOKED_AT_MAX
         })?;

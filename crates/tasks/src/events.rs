@@ -269,7 +269,7 @@ impl Bucket {
     pub(crate) fn read_streams(&mut self, store: &dyn Read) -> Result<(), Fault> {
         let (mut rows, mut malformed) = (Vec::new(), None);
         let [from, to] = key::span(b'V', self.id);
-        store.scan(&from, &to, &mut |key, value| {
+        store.scan(&from, Some(&to), &mut |key, value| {
             match key::read_queue(key).and_then(|number| Ok((number, StreamRow::read(value)?))) {
                 Ok(row) => rows.push(row),
                 Err(error) => malformed = Some(error),
@@ -277,7 +277,7 @@ impl Bucket {
             malformed.is_none()
         })?;
         let [from, to] = key::span(b'w', self.id);
-        store.scan(&from, &to, &mut |key, value| {
+        store.scan(&from, Some(&to), &mut |key, value| {
             match key::read_closed_stream(key).and_then(|stream| Ok((stream, ClosedStream::read(value)?))) {
                 Ok((stream, remains)) => {
                     self.streams.remains.insert(stream, remains);

@@ -38,7 +38,7 @@ impl Bucket {
     pub(crate) fn read_groups(&mut self, store: &dyn Read) -> Result<(), Fault> {
         let mut fault = None;
         let [from, to] = key::span(b'I', self.id);
-        store.scan(&from, &to, &mut |key, value| {
+        store.scan(&from, Some(&to), &mut |key, value| {
             let read = || Ok((key::read_group_settings(key)?, read_group_settings(value)?));
             match read().map_err(|malformed: crate::codec::Malformed| malformed.into()) {
                 Ok(((number, name), settings)) => match self.queues.get_mut(number) {
@@ -57,7 +57,7 @@ impl Bucket {
         let mut rows: Vec<(Number, Vec<u8>)> = Vec::new();
         let mut of = 0;
         let [from, to] = key::span(b'G', self.id);
-        store.scan(&from, &to, &mut |key, value| {
+        store.scan(&from, Some(&to), &mut |key, value| {
             let read = key::read_group(key).map_err(Fault::from).and_then(|(queue, number)| {
                 if queue != of {
                     self.rebuild_groups(of, &std::mem::take(&mut rows))?;

@@ -110,7 +110,7 @@ pub(crate) fn locate<K: AsRef<[u8]>>(
         First::From(low) => low,
     };
     let mut first = None;
-    store.scan(from(low).as_ref(), to, &mut |key, _| {
+    store.scan(from(low).as_ref(), Some(to), &mut |key, _| {
         first = Some(read(key));
         false
     })?;

@@ -337,7 +337,7 @@ impl Bucket {
     /// false and deletes nothing.
     pub(crate) fn forget_keys(&mut self, store: &mut dyn Store, queue: u32) -> Result<bool, Fault> {
         let (mut names, mut malformed) = (Vec::new(), None);
-        store.scan(&key::task_key(queue, ""), &key::task_key(queue + 1, ""), &mut |key, _| {
+        store.scan(&key::task_key(queue, ""), Some(&key::task_key(queue + 1, "")), &mut |key, _| {
             match key::read_task_key(key) {
                 Ok(name) => names.push(name.to_owned()),
                 Err(error) => malformed = Some(error),

@@ -121,7 +121,6 @@ mod keys;
 mod link;
 mod lost;
 mod machine;
-mod memory;
 mod news;
 pub mod outcome;
 mod owner;
@@ -140,7 +139,6 @@ mod signature;
 mod slots;
 mod stats;
 mod steps;
-mod store;
 mod tally;
 mod task;
 #[cfg(test)]
@@ -158,7 +156,6 @@ pub use copy::Chunk;
 pub use event::{Event, EventKind};
 pub use link::{LinkAnswer, LinkStep, Notice, Standing, Standings};
 pub use machine::{Machine, move_state};
-pub use memory::MemoryStore;
 pub use news::{News, Revocation, TaskEnd};
 pub use owner::Owner;
 pub use paused::Paused;
@@ -179,6 +176,6 @@ pub use settings::{
     Settings, check_pattern,
 };
 pub use stats::{DueCounts, QueueStats};
-pub use store::{Fault, Read, Store, Visit};
 pub use tally::Tally;
 pub use transfer::{Attempt, CopiedRow, Frozen, MoveState, MoveStep, Phase, Step};
+pub use z4_machine::{Fault, MemoryStore, Read, Store, Visit};

@@ -106,7 +106,7 @@ impl Machine {
         let (mut notices, mut malformed) = (Vec::new(), None);
         let mut from = Some(key::NOTICES[0].to_vec()).filter(|_| !self.policies.is_held);
         while let Some(start) = from.take() {
-            store.scan(&start, &key::NOTICES[1], &mut |_, value| match Notice::read_row(value) {
+            store.scan(&start, Some(&key::NOTICES[1]), &mut |_, value| match Notice::read_row(value) {
                 Ok(notice) if self.serves(notice.task.bucket()) && !busy.contains(notice.to) => {
                     notices.push(notice);
                     notices.len() < limit
@@ -136,7 +136,7 @@ impl Machine {
         limit: usize,
     ) -> Result<(Vec<Notice>, Option<Vec<u8>>), Fault> {
         let (mut rows, mut notices) = (Vec::new(), Vec::new());
-        store.scan(from.max(b"a"), b"b", &mut |key, value| {
+        store.scan(from.max(b"a"), Some(b"b"), &mut |key, value| {
             rows.push((key.to_vec(), value.to_vec()));
             rows.len() <= limit
         })?;

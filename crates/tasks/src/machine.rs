@@ -505,7 +505,7 @@ pub fn move_state(store: &dyn Read) -> Result<MoveState, Fault> {
 /// Returns the buckets that have any rows in this store.
 pub(crate) fn known(store: &dyn Read) -> Result<Vec<BucketId>, Fault> {
     let (mut known, mut malformed) = (Vec::new(), None);
-    store.scan(b"m", b"n", &mut |key, _| {
+    store.scan(b"m", Some(b"n"), &mut |key, _| {
         match key::read_bucket(key) {
             Ok(id) => known.push(id),
             Err(error) => malformed = Some(error),

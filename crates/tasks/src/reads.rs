@@ -329,7 +329,7 @@ pub fn queues_in(
             // The first possible key after that name.
             from.push(0);
         }
-        store.scan(&from, &key::span(b'N', bucket)[1], &mut |key, value| {
+        store.scan(&from, Some(&key::span(b'N', bucket)[1]), &mut |key, value| {
             match (key::read_name(key), rows::read_queue_id(value)) {
                 (Ok(name), Ok(number)) => {
                     if first.len() >= limit && first.last_key_value().is_none_or(|(last, _)| name > &**last) {
@@ -362,7 +362,7 @@ pub fn queues_from(
     limit: usize,
 ) -> Result<Vec<QueueInfo>, Fault> {
     let (mut numbers, mut malformed) = (Vec::new(), None);
-    store.scan(&key::name_from(bucket, from), &key::span(b'N', bucket)[1], &mut |key, value| {
+    store.scan(&key::name_from(bucket, from), Some(&key::span(b'N', bucket)[1]), &mut |key, value| {
         match (key::read_name(key), rows::read_queue_id(value)) {
             (Ok(name), Ok(number)) => numbers.extend(wanted(name).then_some(number)),
             (Err(error), _) | (_, Err(error)) => malformed = Some(error),
@@ -376,7 +376,7 @@ pub fn queues_from(
 /// Returns the first bucket after `bucket` that has queues.
 fn next_bucket(store: &dyn Read, bucket: BucketId) -> Result<Option<BucketId>, Fault> {
     let mut next = None;
-    store.scan(&key::span(b'N', bucket)[1], b"O", &mut |key, _| {
+    store.scan(&key::span(b'N', bucket)[1], Some(b"O"), &mut |key, _| {
         next = Some(key::read_bucket(key));
         false
     })?;

@@ -275,7 +275,7 @@ impl Bucket {
         };
         let (mut found, mut malformed) = (Vec::new(), None);
         let from = key::finished(number, Millis(at), TaskId(id));
-        store.scan(&from, &key::finished_end(number), &mut |key, value| {
+        store.scan(&from, Some(&key::finished_end(number)), &mut |key, value| {
             match key::read_finished(key).and_then(|(at, id)| Ok((at, id, Finished::read(value)?))) {
                 Ok(row) if (found.len() as u64) < over || row.0 + retention.age <= self.time().wall => {
                     found.push(row);

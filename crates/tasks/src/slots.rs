@@ -70,7 +70,7 @@ impl Bucket {
         }
         let (mut found, mut malformed) = (Vec::new(), None);
         let from = key::slots_from(self.id, Millis(self.slots.head.get().low().0));
-        store.scan(&from, &key::slots_from(self.id, now + z4_types::Duration(1)), &mut |key, _| {
+        store.scan(&from, Some(&key::slots_from(self.id, now + z4_types::Duration(1))), &mut |key, _| {
             match key::read_slot(key) {
                 Ok((at, queue, waits, name)) => found.push((at, queue, waits, name.to_owned())),
                 Err(error) => malformed = Some(error),
@@ -262,7 +262,7 @@ impl Bucket {
     pub(crate) fn first_schedule(&self, store: &dyn Read, number: u32) -> Result<Option<String>, Fault> {
         let mut first = None;
         let [from, to] = key::schedules_of(number);
-        store.scan(&from, &to, &mut |key, _| {
+        store.scan(&from, Some(&to), &mut |key, _| {
             first = Some(key::read_schedule_of(key).map(|(_, name)| name.to_owned()));
             false
         })?;

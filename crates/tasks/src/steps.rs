@@ -275,7 +275,7 @@ pub(crate) fn each_row(
         return Ok(());
     }
     let mut malformed = None;
-    store.scan(&key::step(queue, from), &to, &mut |key, value| {
+    store.scan(&key::step(queue, from), Some(&to), &mut |key, value| {
         let row = key::read_step(key).and_then(|step| Ok((step, read_count(value)?)));
         row.map_err(|error| malformed = Some(error)).is_ok_and(|(step, count)| visit(step, count))
     })?;

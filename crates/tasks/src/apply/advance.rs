@@ -133,7 +133,7 @@ fn collect<T, K: AsRef<[u8]>>(
     };
     let mut rows = Vec::new();
     let mut stopped: Option<Result<Head, Malformed>> = None;
-    store.scan(from(low).as_ref(), to, &mut |key, value| {
+    store.scan(from(low).as_ref(), Some(to), &mut |key, value| {
         match read(key, value) {
             Ok((point, row)) if Millis(point.0) <= now && rows.len() < limit as usize => {
                 rows.push(row);

@@ -338,7 +338,7 @@ fn fetch(
     }
     let mut malformed = None;
     let from = key::schedule(queue, priority, Millis(from.0), TaskId(from.1));
-    store.scan(&from, &key::schedule_end(queue, priority), &mut |key, value| {
+    store.scan(&from, Some(&key::schedule_end(queue, priority)), &mut |key, value| {
         match key::read_schedule(key).and_then(|(at, id)| Ok(((at.0, id.0), Scheduled::read(value)?))) {
             Ok(row) => rows.push(row),
             Err(error) => malformed = Some(error),
@@ -364,7 +364,7 @@ fn collect(
     };
     let from = key::schedule(queue, line.priority, Millis(at), TaskId(id));
     let mut stopped: Option<Result<Head, Malformed>> = None;
-    store.scan(&from, &key::schedule_end(queue, line.priority), &mut |key, value| {
+    store.scan(&from, Some(&key::schedule_end(queue, line.priority)), &mut |key, value| {
         match key::read_schedule(key).and_then(|(at, id)| Ok((at, id, Scheduled::read(value)?))) {
             Ok((place, id, row)) => {
                 if place <= budget.now && budget.take(&row) {

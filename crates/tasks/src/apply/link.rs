@@ -97,7 +97,7 @@ impl Bucket {
         self.remember_notice(store, notice)?;
         let (mut waiting, mut malformed) = (Vec::new(), None);
         let [first, end] = [0, u128::MAX].map(|id| key::linked_edge(self.id, notice.task, TaskId(id)));
-        store.scan(&first, &end, &mut |key, value| {
+        store.scan(&first, Some(&end), &mut |key, value| {
             match key::read_linked_edge(key).and_then(|(_, id)| Ok((id, read_linked_edge(value)?))) {
                 Ok((id, (_, link))) if link < notice.bound => waiting.push(id),
                 Ok(_) => {}

@@ -119,7 +119,7 @@ impl Batch {
         let from = [&prefix, from].concat();
         let start = if place == IN_GROUPS { chunks::row_of(&from) } else { from.clone() };
         let (mut stopped, mut malformed) = (None, None);
-        store.scan(&start, &to, &mut |key, value| {
+        store.scan(&start, Some(&to), &mut |key, value| {
             let noted = if place == IN_GROUPS {
                 self.note_chunk(bucket, key, value, &from)
             } else if !self.spend() {

@@ -51,7 +51,7 @@ impl Bucket {
             self.configure(store, number, |config| config.revision = config.revision.max(floor))?;
         }
         let ([from, to], mut keys) = (key::span(b's', self.id), Vec::new());
-        store.scan(&from, &to, &mut |key, _| {
+        store.scan(&from, Some(&to), &mut |key, _| {
             keys.push(key.to_vec());
             true
         })?;

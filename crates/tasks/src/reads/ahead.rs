@@ -32,9 +32,9 @@ pub fn bodies_coming_due(
     };
     for (priority, _) in QueueRecord::read(&record)?.lines.iter() {
         let [from, to] = [times.start, times.end].map(|at| key::schedule(number, *priority, at, none));
-        store.scan(&from, &to, &mut |key, _| add(key::read_schedule(key)))?;
+        store.scan(&from, Some(&to), &mut |key, _| add(key::read_schedule(key)))?;
     }
     let [from, to] = [times.start, times.end].map(|at| key::timed(number, at, none));
-    store.scan(&from, &to, &mut |key, _| add(key::read_timed(key)))?;
+    store.scan(&from, Some(&to), &mut |key, _| add(key::read_timed(key)))?;
     Ok(bodies)
 }

@@ -196,7 +196,7 @@ pub fn events(
     let (mut looked, mut bytes, mut malformed) = (0, 0, None);
     store.scan(
         &key::event(bucket, stream, from),
-        &key::event(bucket, stream, row.next),
+        Some(&key::event(bucket, stream, row.next)),
         &mut |key, value| {
             match key::read_event(key).and_then(|(_, sequence)| show(sequence, value, filter)) {
                 Ok(event) => page.events.extend(event),
@@ -231,12 +231,17 @@ fn creation(
     }
     let (mut sequence, mut found) = (low, None);
     let end = kept.end.min(low + SAME_TIME_MAX);
-    store.scan(&key::event(bucket, stream, low), &key::event(bucket, stream, end), &mut |_, value| {
-        found =
-            read_event_head(value).is_ok_and(|head| head == (EventKind::Created, task)).then_some(sequence);
-        sequence += 1;
-        found.is_none()
-    })?;
+    store.scan(
+        &key::event(bucket, stream, low),
+        Some(&key::event(bucket, stream, end)),
+        &mut |_, value| {
+            found = read_event_head(value)
+                .is_ok_and(|head| head == (EventKind::Created, task))
+                .then_some(sequence);
+            sequence += 1;
+            found.is_none()
+        },
+    )?;
     Ok(found)
 }
 

@@ -266,7 +266,7 @@ fn ahead(
             }
             None => store.scan(
                 &key::schedule(number, priority, Millis(0), TaskId(0)),
-                &key::schedule(number, priority, at, last),
+                Some(&key::schedule(number, priority, at, last)),
                 &mut |_, _| {
                     found += 1;
                     found < AHEAD_MAX

@@ -63,7 +63,7 @@ pub fn export(store: &dyn Read, queue: &QueueName, after: Option<TaskId>) -> Res
     let first = |number| key::body(TaskId::new(Millis(0), number, 0));
     let from = after.filter(|id| id.queue() == number).map_or(first(number), key::body);
     let (mut rows, mut bytes, now) = (Vec::new(), 0, time_and_floor(store, BucketId::of(queue))?);
-    store.scan(&[&from[..], &[0]].concat(), &first(number + 1), &mut |key, body| {
+    store.scan(&[&from[..], &[0]].concat(), Some(&first(number + 1)), &mut |key, body| {
         rows.push((key::read_by_queue(key, 1), body.to_vec()));
         bytes += body.len();
         rows.len() < PAGE_TASKS && bytes < PAGE_BYTES

@@ -86,7 +86,7 @@ pub fn failures(
 /// Returns the first `limit` tasks of the index by date.
 fn first_by_date(store: &dyn Read, queue: u32, phase: TaskState, limit: usize) -> Result<Vec<TaskId>, Fault> {
     let ([from, to], mut ids, mut malformed) = (key::span_by_date(queue, phase), Vec::new(), None);
-    store.scan(&from, &to, &mut |key, _| {
+    store.scan(&from, Some(&to), &mut |key, _| {
         match key::read_by_date(key) {
             Ok((_, id)) => ids.push(id),
             Err(error) => malformed = Some(error),

@@ -36,7 +36,7 @@ pub fn leases(
     let from = after.map(next);
     let from = from.as_ref().map_or(&b"L"[..], |key| &key[..]);
     let (mut last, mut count, mut malformed) = (None, 0, None);
-    store.scan(from, b"M", &mut |key, value| {
+    store.scan(from, Some(b"M"), &mut |key, value| {
         match read(key, value) {
             Ok(lease) => {
                 visit(lease);
@@ -64,9 +64,11 @@ fn leases_from(
     mut visit: impl FnMut(Lease) -> bool,
 ) -> Result<(), Fault> {
     let mut malformed = None;
-    store.scan(&key::lease(bucket, from, Token(0)), &key::span(b'L', bucket)[1], &mut |key, value| {
-        read(key, value).map_err(|error| malformed = Some(error)).is_ok_and(&mut visit)
-    })?;
+    store.scan(
+        &key::lease(bucket, from, Token(0)),
+        Some(&key::span(b'L', bucket)[1]),
+        &mut |key, value| read(key, value).map_err(|error| malformed = Some(error)).is_ok_and(&mut visit),
+    )?;
     malformed.map_or(Ok(()), |error| Err(error.into()))
 }
 

@@ -271,7 +271,7 @@ pub(super) fn gather<C: Collector>(
     for state in filter.states.iter() {
         let from = key::by_date(queue, state, start.0, start.1);
         let to = key::by_date(queue, state, end, TaskId(0));
-        store.scan(&from, &to, &mut |key, value| {
+        store.scan(&from, Some(&to), &mut |key, value| {
             let read = || {
                 let row = Row::new(key::read_by_date(key)?, state, None);
                 if state != TaskState::Waiting {
@@ -292,7 +292,7 @@ pub(super) fn gather<C: Collector>(
     }
     if filter.states.contains(TaskState::Leased) {
         let [from, to] = made_between(queue, start, end).map(key::leased);
-        store.scan(&from, &to, &mut |key, value| {
+        store.scan(&from, Some(&to), &mut |key, value| {
             let read = || {
                 let id = key::read_id(key)?;
                 let (state, _) = State::read(id, value)?;
@@ -333,10 +333,10 @@ fn gather_lines(
     for (priority, _) in QueueRecord::read(&record)?.lines {
         let from = key::schedule(queue, priority, start.0, start.1);
         let to = key::schedule(queue, priority, end, TaskId(0));
-        store.scan(&from, &to, &mut |key, value| offer(key::read_schedule(key), value))?;
+        store.scan(&from, Some(&to), &mut |key, value| offer(key::read_schedule(key), value))?;
     }
     let (from, to) = (key::timed(queue, start.0, start.1), key::timed(queue, end, TaskId(0)));
-    store.scan(&from, &to, &mut |key, value| offer(key::read_timed(key), value))?;
+    store.scan(&from, Some(&to), &mut |key, value| offer(key::read_timed(key), value))?;
     prompt::visit(store, queue, start, end, untouched, top)?;
     top.malformed().take().map_or(Ok(()), |error| Err(error.into()))
 }

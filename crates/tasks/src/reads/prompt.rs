@@ -46,7 +46,7 @@ pub(super) fn visit(
 fn next_block(store: &dyn Read, queue: u32, from: TaskId, end: TaskId) -> Result<Option<TaskId>, Fault> {
     let mut first = None;
     if from < end {
-        store.scan(&key::prompt(queue, from), &key::prompt(queue, end), &mut |key, _| {
+        store.scan(&key::prompt(queue, from), Some(&key::prompt(queue, end)), &mut |key, _| {
             first = Some(key::read_prompt(key));
             false
         })?;
@@ -58,7 +58,7 @@ fn next_block(store: &dyn Read, queue: u32, from: TaskId, end: TaskId) -> Result
 /// created. For each task, also returns the length of its payload in bytes.
 fn waiting(store: &dyn Read, from: TaskId, to: TaskId, untouched: bool) -> Result<Vec<(TaskId, u32)>, Fault> {
     let (mut made, mut malformed) = (Vec::new(), None);
-    store.scan(&key::body(from), &key::body(to), &mut |key, value| {
+    store.scan(&key::body(from), Some(&key::body(to)), &mut |key, value| {
         match key::read_id(key).and_then(|id| Ok((id, read_body(value)?))) {
             Ok((id, item)) if item.group.is_some() => made.push((id, State::pristine(id, &item))),
             Ok(_) => {}

@@ -89,7 +89,7 @@ pub fn schedules_in(
 /// Returns the lowest number of a queue that has schedules, beginning at `from`.
 fn next_with_schedules(store: &dyn Read, from: u32) -> Result<Option<u32>, Fault> {
     let ([from, _], mut next) = (key::schedules_of(from), None);
-    store.scan(&from, b"t", &mut |key, _| {
+    store.scan(&from, Some(b"t"), &mut |key, _| {
         next = Some(key::read_schedule_of(key).map(|(number, _)| number));
         false
     })?;
@@ -126,7 +126,7 @@ impl Page {
             from.push(0);
         }
         let (mut rows, mut malformed) = (Vec::new(), None);
-        store.scan(&from, &to, &mut |key, value| {
+        store.scan(&from, Some(&to), &mut |key, value| {
             if self.found.len() + rows.len() >= self.limit || self.bytes >= PAGE_BYTES {
                 self.has_more = true;
                 return false;
@@ -167,14 +167,18 @@ pub fn schedule_history(
     let end = before.map_or(rows, |before| before.clamp(first, rows));
     let from = end.saturating_sub(limit as u64).max(first);
     let (mut found, mut malformed) = (Vec::new(), None);
-    store.scan(&key::history(number, name, from), &key::history(number, name, end), &mut |key, value| {
-        let row = key::read_history(key).and_then(|(.., row)| read_fate(row.unwrap_or_default(), value));
-        match row {
-            Ok(row) => found.push(row),
-            Err(error) => malformed = Some(error),
-        }
-        malformed.is_none()
-    })?;
+    store.scan(
+        &key::history(number, name, from),
+        Some(&key::history(number, name, end)),
+        &mut |key, value| {
+            let row = key::read_history(key).and_then(|(.., row)| read_fate(row.unwrap_or_default(), value));
+            match row {
+                Ok(row) => found.push(row),
+                Err(error) => malformed = Some(error),
+            }
+            malformed.is_none()
+        },
+    )?;
     found.reverse();
     malformed.map_or(Ok(Some(found)), |error| Err(error.into()))
 }

@@ -25,7 +25,7 @@ impl Slots {
     pub(crate) fn open(bucket: BucketId, store: &dyn Read) -> Result<Self, Fault> {
         let (mut watched, mut malformed) = (BTreeMap::new(), None);
         let [from, to] = key::span(b'i', bucket);
-        store.scan(&from, &to, &mut |key, value| {
+        store.scan(&from, Some(&to), &mut |key, value| {
             match key::read_watch(key).and_then(|id| Ok((id, read_watch(value)?))) {
                 Ok((id, name)) => drop(watched.insert(id, name.into())),
                 Err(error) => malformed = Some(error),

@@ -8,8 +8,7 @@ use z4_types::{Millis, QueueName, RequestId};
 
 use crate::command::{Command, NewTask};
 use crate::outcome::{Outcome, Refusal};
-use crate::store::Visit;
-use crate::{EntryBuilder, Fault, ListFilter, Machine, MemoryStore, Read, list};
+use crate::{EntryBuilder, Fault, ListFilter, Machine, MemoryStore, Read, Visit, list};
 
 fn create(machine: &mut Machine, rows: &mut MemoryStore, queue: &str, request: Option<RequestId>) -> Outcome {
     let task = NewTask { payload: "x".into(), ..NewTask::default() };
@@ -73,7 +72,7 @@ impl Read for Counted {
         self.0.get(key)
     }
 
-    fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Fault> {
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), Fault> {
         self.0.scan(from, to, &mut |key, value| {
             self.1.update(|rows| rows + 1);
             visit(key, value)

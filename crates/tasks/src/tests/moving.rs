@@ -15,7 +15,7 @@ use crate::{EntryBuilder, ListFilter, Machine, Owner, Read, Store, list};
 /// Copies the rows of a bucket to the store of another shard.
 fn copy(from: &dyn Read, to: &mut dyn Store, bucket: BucketId) {
     for [first, end] in bucket_rows(bucket) {
-        from.scan(&first, &end, &mut |key, value| {
+        from.scan(&first, Some(&end), &mut |key, value| {
             to.put(key, value);
             true
         })
@@ -28,7 +28,7 @@ fn delete(store: &mut dyn Store, bucket: BucketId) {
     for [first, end] in bucket_rows(bucket) {
         let mut keys = Vec::new();
         store
-            .scan(&first, &end, &mut |key, _| {
+            .scan(&first, Some(&end), &mut |key, _| {
                 keys.push(key.to_vec());
                 true
             })

@@ -4,8 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use crate::store::Visit;
-use crate::{Fault, MemoryStore, Read, Store};
+use crate::{Fault, MemoryStore, Read, Store, Visit};
 
 /// A store in memory that panics if a key is inserted that was used before. In real storage, an old row with this
 /// key could then reappear later.
@@ -19,7 +18,7 @@ pub(super) struct StrictStore {
 
 impl StrictStore {
     pub(super) fn len(&self) -> usize {
-        self.rows.len()
+        self.rows.rows().len()
     }
 
     /// Returns a hash of all writes in their order. Two replicas that made the same writes have the same hash.
@@ -39,8 +38,8 @@ impl Read for StrictStore {
         self.rows.get(key)
     }
 
-    fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Fault> {
-        assert!(from <= to, "a scan goes forward");
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), Fault> {
+        assert!(to.is_none_or(|to| from <= to), "a scan goes forward");
         self.rows.scan(from, to, visit)
     }
 

@@ -65,11 +65,11 @@ impl Twin {
             return Ok(Ok(()));
         }
         let (mut theirs, mut ours) = (Vec::new(), Vec::new());
-        rows.scan(&[], END, &mut |key, value| {
+        rows.scan(&[], Some(END), &mut |key, value| {
             theirs.push((key.to_vec(), value.to_vec()));
             true
         })?;
-        self.store.scan(&[], END, &mut |key, value| {
+        self.store.scan(&[], Some(END), &mut |key, value| {
             ours.push((key.to_vec(), value.to_vec()));
             true
         })?;

@@ -253,6 +253,6 @@ fn rows_of(store: &MemoryStore, buckets: &BucketSet) -> Vec<(Vec<u8>, Vec<u8>)> 
         }
         true
     };
-    store.scan(&[], &[u8::MAX], &mut visit).expect("memory does not fail");
+    store.scan(&[], Some(&[u8::MAX]), &mut visit).expect("memory does not fail");
     rows
 }
