@@ -24,10 +24,10 @@
 //!
 //! Sources: ADR-0031.
 
-mod changes;
 mod command;
 mod names;
 mod rights;
+mod stored_texts;
 mod table;
 mod target;
 #[cfg(test)]

@@ -144,36 +144,3 @@ impl fmt::Debug for Token {
         write!(f, "Token({})", self.id())
     }
 }
-
-/// Shows nothing if there is no limit, and otherwise a text such as ` on queues mail/*`.
-impl fmt::Display for Scope {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut words = std::iter::once("on").chain(std::iter::repeat("and"));
-        self.targets.iter().zip(&mut words).try_for_each(|(target, word)| write!(f, " {word} {target}"))
-    }
-}
-
-impl fmt::Display for Role {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let grants: Vec<_> =
-            self.grants.iter().map(|(target, verbs)| format!("{verbs} on {target}")).collect();
-        f.write_str(&if grants.is_empty() { "nothing".into() } else { grants.join("; ") })
-    }
-}
-
-impl fmt::Display for Quota {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let all = [
-            (self.pushes_per_second, "pushes a second"),
-            (self.tasks, "tasks"),
-            (self.bytes, "bytes"),
-            (self.connections, "connections"),
-        ];
-        let set: Vec<_> = all
-            .iter()
-            .filter(|(limit, _)| *limit > 0)
-            .map(|(limit, what)| format!("{limit} {what}"))
-            .collect();
-        f.write_str(&if set.is_empty() { "no limits".into() } else { set.join(", ") })
-    }
-}

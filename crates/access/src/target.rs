@@ -1,7 +1,5 @@
 //! What a role is about: some queues, some keys, some shards, or the cluster.
 
-use std::fmt;
-
 use crate::names::{Names, Range, beginning_with, only};
 use crate::verb::{Verb, Verbs};
 
@@ -101,21 +99,4 @@ pub(crate) fn keys(key: &[u8], end: &[u8]) -> Range {
     };
     // No key is empty, so a range from the first possible key is the same as one from the beginning.
     (if from == [0] { Vec::new() } else { from }, to)
-}
-
-impl fmt::Display for Target {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Queues(pattern) => write!(f, "queues {pattern}"),
-            Self::Shards(pattern) => write!(f, "shards {pattern}"),
-            Self::Cluster => f.write_str("the cluster"),
-            Self::Keys { key, end } => match (keys(key, end), key.escape_ascii()) {
-                ((from, None), _) if from.is_empty() => f.write_str("keys *"),
-                (_, shown) if end.is_empty() => write!(f, "key {shown}"),
-                (range, shown) if range == beginning_with(key) => write!(f, "keys {shown}*"),
-                ((_, None), shown) => write!(f, "keys from {shown}"),
-                (_, shown) => write!(f, "keys from {shown} up to {}", end.escape_ascii()),
-            },
-        }
-    }
 }

@@ -94,9 +94,3 @@ impl fmt::Display for Verb {
         f.write_str(self.name())
     }
 }
-
-impl fmt::Display for Verbs {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.iter().map(Verb::name).collect::<Vec<_>>().join(", "))
-    }
-}

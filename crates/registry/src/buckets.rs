@@ -177,25 +177,6 @@ impl Buckets {
         self.retiring.contains(&shard)
     }
 
-    /// Returns the kind and the text for the feed of changes, if a command has changed `old`.
-    pub(crate) fn change_since(&self, old: &Self) -> Option<(&'static str, String)> {
-        let say = |Move { buckets, from, to, .. }, verb| {
-            format!("buckets {buckets} {verb} from shard {from} to shard {to}")
-        };
-        Some(match (old.current, self.current) {
-            _ if self == old => return None,
-            (None, Some(begun)) => ("buckets-moving", say(begun, "are being copied")),
-            (Some(ended), None) => ("buckets-moved", say(ended, "have moved")),
-            (_, Some(current)) if !self.of(current.to).eq(old.of(current.to)) => {
-                ("buckets-switched", say(current, "were switched"))
-            }
-            _ => {
-                let count = self.ways().count();
-                ("buckets-planned", format!("{count} buckets have to move to other shards"))
-            }
-        })
-    }
-
     /// Returns the buckets that each shard should hold, in order.
     pub(crate) fn shares(&self) -> BTreeMap<ShardId, Vec<BucketId>> {
         let mut shares = BTreeMap::<_, Vec<_>>::new();

@@ -160,17 +160,6 @@ impl Host {
     }
 }
 
-impl fmt::Display for HostStatus {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Active => "active",
-            Self::Draining => "draining",
-            Self::Learner => "learner",
-            Self::Removed => "removed",
-        })
-    }
-}
-
 impl fmt::Display for Liveness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

@@ -63,6 +63,7 @@ mod routing;
 mod shard;
 mod shards;
 mod steps;
+mod stored_texts;
 #[cfg(test)]
 mod tests;
 mod versions;

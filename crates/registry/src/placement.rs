@@ -10,7 +10,6 @@
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use z4_types::HostId;
 
@@ -176,24 +175,6 @@ impl Placement {
 
     pub(crate) fn pinned_voters(&self) -> usize {
         self.pinned.values().filter(|role| **role == Role::Voter).count()
-    }
-}
-
-impl fmt::Display for Placement {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let filter = |tags: &Tags| if tags.is_empty() { "any host".into() } else { show_tags(tags) };
-        let mut parts = Vec::new();
-        parts.extend(self.voters.map(|voters| format!("voters {voters}")));
-        parts.extend(self.spread.iter().map(|key| format!("spread {key}")));
-        parts.extend(self.required.iter().map(|(key, value)| format!("require {key}={value}")));
-        parts.extend(self.forbidden.iter().map(|(key, value)| format!("forbid {key}={value}")));
-        for (name, Learners { count, tags }) in &self.learners {
-            parts.push(format!("learners {name}: {count} on {}", filter(tags)));
-        }
-        parts.extend(self.cover.iter().map(|tags| format!("cover {}", filter(tags))));
-        parts.extend(self.pinned.iter().map(|(host, role)| format!("pin {role} on {host}")));
-        parts.extend(self.avoided.iter().map(|host| format!("avoid {host}")));
-        if parts.is_empty() { f.write_str("default") } else { f.write_str(&parts.join("; ")) }
     }
 }
 

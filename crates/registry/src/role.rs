@@ -1,7 +1,5 @@
 //! The roles of replicas: voter, learner, or on the way out.
 
-use std::fmt;
-
 /// The role that a replica should have in its Raft group. The leader changes the shard's members step by step until
 /// they match.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -14,14 +12,4 @@ pub enum Role {
     /// ([`crate::Command::Left`]). Until then the Raft group needs its address, and its host gets no other replica
     /// of the same shard. A replica that has begun to leave never gets another role.
     Leaving,
-}
-
-impl fmt::Display for Role {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Voter => "voter",
-            Self::Learner => "learner",
-            Self::Leaving => "leaving",
-        })
-    }
 }

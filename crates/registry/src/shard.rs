@@ -1,7 +1,5 @@
 //! What the registry knows about a shard: its name, its kind, and where its replicas should be.
 
-use std::fmt;
-
 use z4_types::{HostId, Index, ShardId, ShardKind, Term, cut};
 
 use crate::limits::STOP_TEXT_BYTES_MAX;
@@ -175,11 +173,5 @@ impl Shard {
     #[must_use]
     pub fn on(&self, host: &HostId) -> Option<&Replica> {
         self.replicas.iter().find(|replica| replica.host == *host)
-    }
-}
-
-impl fmt::Display for Shard {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "shard {} ({})", self.id, self.name)
     }
 }

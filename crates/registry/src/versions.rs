@@ -4,7 +4,6 @@
 //! - When they rise: `commands/upgrade.rs`.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use z4_types::{ClusterVersion, Millis, ShardKind};
 
@@ -97,16 +96,5 @@ impl Versions {
         for (kind, version) in &other.machines {
             self.machines.insert(*kind, self.of(*kind).max(*version));
         }
-    }
-}
-
-/// Shows the cluster version, and the machines that are past their first one: `2, locks 3`.
-impl fmt::Display for Versions {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.number.max(1))?;
-        self.machines
-            .iter()
-            .filter(|(_, version)| **version > 1)
-            .try_for_each(|(kind, version)| write!(f, ", {kind} {version}"))
     }
 }

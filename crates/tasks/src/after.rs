@@ -43,6 +43,7 @@ use crate::link::{Standing, Standings};
 use crate::outcome::Refusal;
 use crate::queue::decrease;
 use crate::rows::{State, key, read_body};
+use crate::stored_texts::StoredText;
 use crate::{Fault, Read, Store};
 
 /// How many successors are told at the end of each entry that a task has ended. `Advance` commands tell the rest.
@@ -328,7 +329,7 @@ impl Bucket {
             ))
         })?;
         if ending == Ending::Failed && on_failure == OnFailure::Cancel {
-            let reason = format_args!("task {predecessor}, which it came after, has failed");
+            let reason = StoredText::PredecessorFailed(predecessor);
             self.end_because(store, id, &found, TaskState::Cancelled, None, Some(&reason))?;
             self.queue_mut(found.state.queue)?.stats.cancelled += 1;
             return Ok(());

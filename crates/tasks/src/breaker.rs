@@ -32,10 +32,8 @@ use crate::codec::cut;
 use crate::paused::Paused;
 use crate::rows::{Served, State};
 use crate::settings::Breaker;
+use crate::stored_texts::StoredText;
 use crate::{Fault, Store};
-
-/// The author that is shown for a pause by the circuit breaker.
-const AUTHOR: &str = "z4 (circuit breaker)";
 
 impl Bucket {
     /// Counts the end of a delivery. `failure` contains the reason if it failed. May pause the queue, or resume it
@@ -57,7 +55,7 @@ impl Bucket {
             self.forget_seen(state.queue)?;
             return match (failure, breaker) {
                 (Some(reason), Some(breaker)) => {
-                    self.trip(store, state.queue, &breaker, &format!("the test delivery failed: {reason}"))
+                    self.trip(store, state.queue, &breaker, StoredText::ProbeFailed { reason })
                 }
                 _ => {
                     self.configure(store, state.queue, |config| config.paused = None)?;
@@ -83,8 +81,8 @@ impl Bucket {
         }
         let span = now.since(served.window);
         self.forget_seen(state.queue)?;
-        let seen = format!("{failed} of {ended} deliveries failed within {span}; the last one: {reason}");
-        self.trip(store, state.queue, &breaker, &seen)
+        let seen = StoredText::BreakerTripped { failed, ended, span, reason };
+        self.trip(store, state.queue, &breaker, seen)
     }
 
     /// Pauses a queue because too many deliveries have failed, until the end of the cool-down.
@@ -93,12 +91,12 @@ impl Bucket {
         store: &mut dyn Store,
         queue: u32,
         breaker: &Breaker,
-        seen: &str,
+        seen: StoredText<'_>,
     ) -> Result<(), Fault> {
         let since = self.time().wall;
-        let note = cut(seen, NOTE_BYTES_MAX).to_owned();
+        let note = cut(&seen.to_string(), NOTE_BYTES_MAX).to_owned();
         let until = Some(ends(self.time().elapsed, breaker));
-        let paused = Paused { since, note, author: AUTHOR.to_owned(), until };
+        let paused = Paused { since, note, author: StoredText::BreakerAuthor.to_string(), until };
         self.configure(store, queue, |config| config.paused = Some(paused))?;
         // Consumers that wait for this queue learn when it may continue.
         self.touch(queue)

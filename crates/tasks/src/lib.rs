@@ -139,6 +139,7 @@ mod signature;
 mod slots;
 mod stats;
 mod steps;
+mod stored_texts;
 mod tally;
 mod task;
 #[cfg(test)]

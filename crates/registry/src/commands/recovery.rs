@@ -70,6 +70,7 @@ pub struct Refill {
 impl Registry {
     pub(crate) fn recover(&mut self, command: &RecoveryCommand) -> Result<(), Refusal> {
         match command {
+            // The floor names a rescue or restore. The same one is a repeated command, and a higher one begins anew.
             RecoveryCommand::Rescue { floor, .. } | RecoveryCommand::Restore { floor, .. }
                 if *floor == self.policies.floor => {}
             RecoveryCommand::Rescue { floor, lost, shards } if *floor > self.policies.floor => {
@@ -86,13 +87,22 @@ impl Registry {
                 }
                 self.begin_recovery(*floor);
             }
+
+            // The later steps count only for the newest one.
             RecoveryCommand::Settle { floor, holders } if *floor == self.policies.floor => {
-                holders.iter().for_each(|(shard, buckets)| self.settle(*shard, buckets));
+                for (shard, buckets) in holders {
+                    self.settle(*shard, buckets);
+                }
             }
             RecoveryCommand::Finish { floor } if *floor == self.policies.floor => {
-                (self.recovery.is_settling, self.recovery.is_restoring) = (false, false);
-                self.buckets.retiring.clone().into_iter().for_each(|shard| self.remove_if_retired(shard));
+                self.recovery.is_settling = false;
+                self.recovery.is_restoring = false;
+                for shard in self.buckets.retiring.clone() {
+                    self.remove_if_retired(shard);
+                }
             }
+
+            // Tasks must not be delivered from a cluster that is half restored.
             RecoveryCommand::Release if self.recovery.is_restoring => {
                 return Err(Refusal::Invalid(
                     "the restore has not finished; run `z4t restore FROM` again".into(),
@@ -101,6 +111,7 @@ impl Registry {
             RecoveryCommand::Release => {
                 self.policies.version += u64::from(std::mem::take(&mut self.policies.is_held))
             }
+
             RecoveryCommand::BackedUp { at } => {
                 self.recovery.backed_up_at = self.recovery.backed_up_at.max(*at)
             }
@@ -265,26 +276,5 @@ impl Registry {
                 "deliveries and schedules are held since the restore; run `z4t restore --release`",
             ),
         }
-    }
-
-    /// Returns the kind and the text for the feed of changes.
-    pub(crate) fn recovery_since(&self, old: &Self) -> Option<(&'static str, String)> {
-        let (floor, at) = (self.policies.floor, self.recovery.backed_up_at);
-        Some(match () {
-            () if floor != old.policies.floor => (
-                "recovery-begun",
-                format!("a rescue or restore has begun; tokens and etags continue above {floor}"),
-            ),
-            () if old.recovery.is_settling && !self.recovery.is_settling => {
-                ("recovery-finished", "the rescue or restore has finished".into())
-            }
-            () if old.policies.is_held && !self.policies.is_held => {
-                ("recovery-released", "deliveries and schedules go on".into())
-            }
-            () if at != old.recovery.backed_up_at => {
-                ("backup-made", format!("a backup of the state at {} is complete", at.rfc3339()))
-            }
-            () => return None,
-        })
     }
 }

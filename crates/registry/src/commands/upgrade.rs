@@ -93,23 +93,6 @@ impl Registry {
         Some(format!("an upgrade to version {newest} has begun, and you can still go back; {state}"))
     }
 
-    pub(crate) fn upgrade_since(&self, old: &Self) -> Vec<(&'static str, String)> {
-        let mut found = Vec::new();
-        if self.upgrade.is_held != old.upgrade.is_held {
-            found.push((
-                "upgrade-held",
-                format!("upgrades are {}held", if old.upgrade.is_held { "no longer " } else { "" }),
-            ));
-        }
-        if !old.upgrade.wanted.covers(&self.upgrade.wanted) {
-            found.push(("upgrade-finishing", format!("the cluster goes to version {}", self.upgrade.wanted)));
-        }
-        if !old.upgrade.current.covers(&self.upgrade.current) {
-            found.push(("upgrade-finished", format!("the cluster has version {}", self.upgrade.current)));
-        }
-        found
-    }
-
     fn upgrade_obstacle(&self) -> Option<String> {
         let newest = self.newest_versions();
         self.hosts_with_data().find_map(|host| match host.program.newest.can_run(&newest) {

@@ -85,19 +85,6 @@ impl Registry {
     pub fn open_hosts(&self) -> impl Iterator<Item = &Host> {
         self.members().filter(|host| host.announced && !host.secured)
     }
-
-    pub(crate) fn liveness_text(&self, host: &Host) -> String {
-        let (id, grace) = (&host.id, self.grace_ms.div_ceil(1000));
-        match host.liveness {
-            Liveness::Up => format!("host {id} is back"),
-            Liveness::Missing => {
-                format!("host {id} is missing; its replicas are replaced after a grace of {grace} s")
-            }
-            Liveness::Lost => format!(
-                "host {id} is lost: it has been missing for longer than the grace; start it or remove it"
-            ),
-        }
-    }
 }
 
 fn stops(shard: &Shard) -> Vec<String> {

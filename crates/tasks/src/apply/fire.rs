@@ -20,6 +20,7 @@ use crate::rows::key::Scope;
 use crate::rows::{Definition, Progress};
 use crate::schedule::{LastRun, Overlap, SlotFate};
 use crate::slots::definition_row;
+use crate::stored_texts::StoredText;
 use crate::{Fault, Store};
 
 /// A task that a schedule should create, and the time for which the schedule creates it.
@@ -200,7 +201,12 @@ impl Bucket {
             Err(refusal) if is_manual => return Ok(RunResult::Refused(refusal)),
             Err(refusal) => {
                 progress.counts.refused += 1;
-                let why = cut(&refusal.to_string(), REASON_BYTES_MAX).to_owned();
+                let why = match &refusal {
+                    Refusal::BacklogFull { queue, limit } => StoredText::BacklogFull { queue, limit: *limit },
+                    Refusal::TooManyGroups(groups) => StoredText::TooManyGroups(*groups),
+                    other => unreachable!("`create_in` refuses only for these two limits: {other}"),
+                };
+                let why = cut(&why.to_string(), REASON_BYTES_MAX).to_owned();
                 (SlotFate::Refused { why }, RunResult::Refused(refusal))
             }
         };

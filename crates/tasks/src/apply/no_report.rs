@@ -25,6 +25,7 @@ use crate::bucket::Bucket;
 use crate::news::Revocation;
 use crate::outcome::Settled;
 use crate::rows::{Run, State, Texts};
+use crate::stored_texts::StoredText;
 use crate::{Fault, Store};
 
 /// Why a lease ends without a report.
@@ -55,7 +56,7 @@ impl Bucket {
             return self.release(store, id, &state, Duration(0));
         }
         let state = State { interruptions: 0, ..*state };
-        self.fail_because(store, id, &state, NextTry::ByPolicy, "time limit reached")
+        self.fail_because(store, id, &state, NextTry::ByPolicy, |consumer| StoredText::TimeLimit { consumer })
     }
 
     /// Ends a lease because of its consumer.
@@ -72,11 +73,13 @@ impl Bucket {
             Run::Alone => how == Unreported::Lost || state.interruptions >= INTERRUPTIONS_TO_ISOLATE,
             Run::Unmanaged => true,
         };
-        let why = if how == Unreported::Expired { "lease expired" } else { "consumer lost" };
         let interruptions = state.interruptions.saturating_add(1);
         let state = State { interruptions, takes_late_ack: true, ..*state };
         if has_failed {
-            self.fail_because(store, id, &state, NextTry::Now, why)
+            self.fail_because(store, id, &state, NextTry::Now, |consumer| match how {
+                Unreported::Expired => StoredText::LeaseExpired { consumer },
+                Unreported::Lost | Unreported::Silent => StoredText::ConsumerLost { consumer },
+            })
         } else {
             self.release(store, id, &state, Duration(0))
         }
@@ -88,10 +91,10 @@ impl Bucket {
         id: TaskId,
         state: &State,
         next_try: NextTry,
-        why: &str,
+        why: impl FnOnce(&str) -> StoredText<'_>,
     ) -> Result<Settled, Fault> {
         let before = self.texts(store, id)?;
-        let last_error = [why, " (consumer ", &before.consumer, ")"].concat();
+        let last_error = why(&before.consumer).to_string();
         self.delivery_ended(store, state, Some(&last_error))?;
         let settled =
             self.fail(store, id, state, next_try, Texts { last_error: &last_error, ..before.as_texts() })?;
