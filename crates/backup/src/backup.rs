@@ -36,18 +36,24 @@ impl Backup {
         read: impl Fn(ReadBackupRequest) -> Read,
         mut progress: impl FnMut(u64),
     ) -> Result<Self, E> {
-        let (at, salt) = (Millis(frozen.at_ms), key.map(|_| z4_types::hex(&seal::random::<32>())));
-        let (place, seal) =
-            (place.for_backup(&frozen.cluster, at), key.zip(salt.as_ref()).map(|(key, salt)| key.seal(salt)));
+        // With a new salt, each backup is encrypted with a key of its own.
+        let at = Millis(frozen.at_ms);
+        let salt = key.map(|_| z4_types::hex(&seal::random::<32>()));
+        let place = place.for_backup(&frozen.cluster, at);
+        let seal = key.zip(salt.as_ref()).map(|(key, salt)| key.seal(salt));
         let registry = write(&place, (0, 0), frozen.registry.to_vec(), seal.clone()).await?;
+
         let mut shards = Vec::new();
         for shard in &frozen.shards {
-            let (mut parts, mut rows) = (Vec::new(), Vec::new());
+            let mut parts = Vec::new();
+            let mut rows = Vec::new();
             for part in 0.. {
                 let began = Instant::now();
                 let answer =
                     read(ReadBackupRequest { backup: frozen.backup, shard: Some(shard.clone()), part })
                         .await?;
+
+                // Answers are collected into parts, so that there are few files and memory stays bounded.
                 rows.extend_from_slice(&answer.rows);
                 if answer.last || rows.len() >= PART_BYTES {
                     parts.push(
@@ -55,6 +61,8 @@ impl Backup {
                             .await?,
                     );
                 }
+
+                // The pause leaves the cluster time for its clients.
                 progress(answer.rows.len() as u64);
                 if answer.last {
                     break;
@@ -64,6 +72,8 @@ impl Backup {
             }
             shards.push(Shard { name: shard.name.clone(), kind: shard.kind.clone(), parts });
         }
+
+        // The manifest comes last, because it is what makes a backup complete.
         let manifest =
             Manifest { format: FORMAT, cluster: frozen.cluster.clone(), at, salt, registry, shards };
         place.put(MANIFEST, manifest.encode(seal.as_ref())).await?;
@@ -75,6 +85,7 @@ impl Backup {
     /// # Errors
     /// If there is none, if its manifest is damaged, or if the key does not fit.
     pub async fn open(mut place: Place, key: Option<&Key>) -> Result<Self, Failure> {
+        // A backup with a damaged manifest stays in the list, so that we never take an older one without saying so.
         if place.get(MANIFEST).await?.is_none() {
             let mut all = place.list().await?;
             all.retain(|(_, manifest)| !matches!(manifest, Ok(None)));
@@ -91,6 +102,7 @@ impl Backup {
                 place = place.child(name);
             }
         }
+
         let none = || {
             Failure::new(
                 Kind::NotFound,
@@ -99,6 +111,8 @@ impl Backup {
             )
         };
         let (manifest, signed) = Manifest::decode(&place.get(MANIFEST).await?.ok_or_else(none)?)?;
+
+        // With a key, we refuse a backup that is not encrypted: anybody who can write to the place could have made it.
         let seal = match (&manifest.salt, key) {
             (None, None) => None,
             (Some(salt), Some(key)) if signed.is_by(&key.seal(salt)) => Some(key.seal(salt)),

@@ -52,7 +52,8 @@ impl Registry {
         }
         self.check_hosts()?;
 
-        let (mut names, mut ids) = (BTreeSet::new(), Vec::new());
+        let mut names = BTreeSet::new();
+        let mut ids = Vec::new();
         for shard in shards {
             if !names.insert(&shard.name) {
                 return Err(format!("two shards are named {:?}", shard.name));
@@ -66,6 +67,8 @@ impl Registry {
             self.check_shard(shard)?;
             ids.extend(shard.replicas.iter().map(|replica| replica.id));
         }
+
+        // A replica that got the id of another one could speak for its votes.
         ids.sort_unstable();
         if ids.windows(2).any(|w| w[0] == w[1]) || ids.first() == Some(&0) {
             return Err("a replica id is zero or used twice".into());
@@ -73,6 +76,8 @@ impl Registry {
         if ids.last().is_some_and(|last| *last >= self.next_replica) {
             return Err("the next replica id is in use".into());
         }
+
+        // Invitations are sorted, and end when their host joins.
         let is_member = |address: &String| self.members().any(|host| host.address == *address);
         if self.invited.windows(2).any(|pair| pair[0].address >= pair[1].address)
             || self.invited.len() > INVITATIONS_MAX
@@ -80,6 +85,7 @@ impl Registry {
         {
             return Err(format!("the invitations are {:?}", self.invited));
         }
+
         if self.policies.version == 0 && !self.policies.list.is_empty() {
             return Err("there are policies, but their version is 0".into());
         }

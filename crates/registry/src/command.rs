@@ -287,8 +287,10 @@ impl Command {
             Self::SetReplication { replication } => registry.set_replication(*replication),
             Self::DrainHost { host } => registry.drain_host(host),
             Self::UndrainHost { host } => registry.undrain_host(host),
+
             Self::SetPolicy { pattern, settings } => registry.set_policy(pattern, settings),
             Self::DeletePolicy { pattern } => registry.delete_policy(pattern),
+
             Self::CreateShard { kind, name, placement } => registry.create_shard(*kind, name, placement),
             Self::UpdateShard { shard, placement } => registry.update_shard(*shard, placement),
             Self::Buckets(command) => registry.change_buckets(command),
@@ -299,9 +301,12 @@ impl Command {
             Self::PromoteReplica { shard, host } => registry.change_role(*shard, host, Role::Voter),
             Self::DemoteReplica { shard, host } => registry.change_role(*shard, host, Role::Learner),
             Self::PreferLeader { shard, replica } => registry.prefer_leader(*shard, *replica),
+
             Self::TagHost { host, set, remove } => registry.tag_host(host, set, remove),
             Self::SetGrace { grace_ms } => registry.set_grace(*grace_ms),
             Self::SetLiveness { hosts } => registry.set_liveness(hosts),
+
+            // Hosts send these by themselves, and may be late. What no longer applies is ignored, not refused.
             Self::Observed { shard, members } => {
                 registry.observed(*shard, members);
                 Ok(())
@@ -318,6 +323,7 @@ impl Command {
                 registry.level(step);
                 Ok(())
             }
+
             Self::Access(command) => Ok(Arc::make_mut(&mut registry.access).apply(command)?),
             Self::Note { kind, text } => {
                 registry.note =
@@ -327,11 +333,13 @@ impl Command {
             Self::Recovery(command) => registry.recover(command),
             Self::Upgrade(command) => registry.step_upgrade(command),
             Self::By { command, .. } => command.run(registry),
+
             Self::Invite { address, learner } => registry.invite(address, *learner),
             Self::Withdraw { address } => {
                 registry.withdraw(address);
                 Ok(())
             }
+
             Self::Left { shard, term, replicas } => registry.left(*shard, *term, replicas),
             Self::Claim { shard, term } => {
                 registry.claim(*shard, *term);

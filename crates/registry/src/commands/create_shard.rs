@@ -39,6 +39,8 @@ impl Registry {
     ) -> Result<(), Refusal> {
         check::shard(kind, name)?;
         placement.check()?;
+
+        // The same request succeeds again, so that a program can create its shards at every start.
         if let Some(known) = self.shard_named(name) {
             if self.buckets.is_retiring(known.id) {
                 return Err(Refusal::Invalid(format!(
@@ -49,13 +51,17 @@ impl Registry {
                 return Ok(());
             }
             let describe = |kind, placement| format!("kind {kind} and placement \"{placement}\"");
-            let (existing, requested) = (describe(known.kind, &known.placement), describe(kind, placement));
+            let existing = describe(known.kind, &known.placement);
+            let requested = describe(kind, placement);
             return Err(Refusal::ShardExists { name: name.into(), existing, requested });
         }
+
         // Hosts use the largest id for their local records.
         if self.shards.len() == SHARDS_MAX || self.next_shard == u32::MAX {
             return Err(Refusal::TooManyShards(self.shards.len()));
         }
+
+        // A kind that no host runs is probably a typing error, so the refusal lists those that exist.
         if !self.members().any(|host| host.runs(kind)) {
             let mut known: Vec<&str> =
                 self.members().flat_map(|host| &host.kinds).map(ShardKind::as_str).collect();
@@ -64,6 +70,7 @@ impl Registry {
             known.dedup();
             return Err(Refusal::UnknownKind { kind, known: known.join(", ") });
         }
+
         let shard = Shard {
             first_placement: placement.clone(),
             placement: placement.clone(),

@@ -49,10 +49,15 @@ impl Registry {
         check::address(address)?;
         self.require_free(address, host)?;
         self.withdraw(address);
+
+        // A member whose directory was never recorded keeps its replicas if the others need its vote (see the module's
+        // essay).
         let needed = !self.can_do_without(host);
         let member = self.member_mut(host)?;
         let never_there = member.instance == 0 && needed;
         let again = member.instance == instance;
+
+        // A directory that was replaced once never comes back.
         if member.is_former(instance) {
             return Err(Refusal::Removed(host.clone()));
         }
@@ -65,10 +70,13 @@ impl Registry {
             // The host will announce its doors again.
             member.doors.clear();
         }
+
         // The same directory asks again, because the answer was lost. It has its new replicas already.
         if again {
             return Ok(());
         }
+
+        // The old disk may be intact and just not mounted, so we do not give it up while a shard depends on it.
         let needs_disk =
             |shard: &&Shard| depends_on(shard, host) || !never_there && self.needs_vote_of(shard, host);
         if let Some(shard) = self.shards.iter().find(needs_disk) {

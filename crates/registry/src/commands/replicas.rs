@@ -113,7 +113,8 @@ impl Registry {
 
     /// Stores the changed `shard`, if that is safe. `gains` is the host that gets a replica or a vote.
     fn adjust(&mut self, mut shard: Shard, gains: Option<&HostId>) -> Result<(), Refusal> {
-        let (old, voters) = (&self.shards[shard.id], shard.voters().count());
+        let old = &self.shards[shard.id];
+        let voters = shard.voters().count();
         let refuse = |why: String| Err(Refusal::Invalid(format!("{old} {why}")));
         if voters == 0 {
             return refuse(
@@ -123,19 +124,25 @@ impl Registry {
         if voters > REPLICATION_MAX as usize {
             return refuse(format!("can have at most {REPLICATION_MAX} voters; use a learner"));
         }
+
+        // Otherwise the plan would bring back the old number of voters.
         if voters != old.voters().count() {
             adjusted(&mut shard).voters = Some(voters as u32);
         }
+
         // The pin of a host that is lost or drained must not push out this change when the host comes back.
         let voting: Vec<HostId> = shard.voters().map(|replica| replica.host.clone()).collect();
         adjusted(&mut shard).pinned.retain(|host, role| *role != Role::Voter || voting.contains(host));
+
+        // An operator's choice must meet the same placement as the plan's.
         if let Some((host, replica)) = gains.and_then(|host| self.host(host).zip(shard.on(host))) {
             let choice = Choice::new(self, &shard);
             let crowding = choice
                 .crowding(host, &choice.voters_besides(&host.id))
                 .filter(|_| replica.role == Role::Voter);
             if let Some(obstacle) = choice.obstacle(host, replica.role).or(crowding) {
-                let (name, why) = (shard.name.clone(), format!("{} {obstacle}", host.id));
+                let name = shard.name.clone();
+                let why = format!("{} {obstacle}", host.id);
                 let first =
                     |verb| Refusal::Invalid(format!("{why}; run `z4t host {verb} {}` first", host.id));
                 return Err(match host.status {
@@ -145,6 +152,8 @@ impl Registry {
                 });
             }
         }
+
+        // Both the old and the new voters need a majority, or the change could never finish.
         if !self.has_majority(old) || !self.most_work(shard.voters()) {
             return refuse(
                 "would have no working majority; first bring back its missing or stopped voters".into(),
