@@ -96,6 +96,7 @@ pub(crate) fn boot_as(
     draw: u128,
     absent: Absent,
 ) -> Result<Boot, BootError> {
+    // The locks come first, so that no second process changes what we are about to read.
     let locks = lock_dirs(config, &*disk)?;
     let found = find(config, &*disk, absent)?;
     let identity = match &found {
@@ -118,12 +119,16 @@ pub(crate) fn boot_as(
             draw_instance(config, draw),
         )?,
     };
+
+    // The base is opened before the log, because it says which entries are still needed.
     let store = open_store(config, &disk)?;
     store.discard_staging()?;
     let (records, told) = records::read(&store)?;
     let metas: BTreeMap<ShardId, Meta> = store.shards()?.into_iter().filter(|(id, _)| *id != LOCAL).collect();
     let mut driver = Driver::new(config.sizes.driver.clone(), clock, store.clone());
     let (mut wal, mut recovered, salvaged) = open_log(config, &disk, &metas, &mut driver)?;
+
+    // Until the replica of shard 0 has rows, the host's own copy of the registry says where the others are.
     let published: Published = Arc::new(RwLock::new(Arc::new(told.unwrap_or_else(Registry::unknown))));
     let opener = Opener {
         store: store.clone(),
@@ -135,10 +140,13 @@ pub(crate) fn boot_as(
         election_seed: 0,
     };
     let replayed = open_replicas(config, &opener, &records, &metas, (&mut recovered, salvaged), &mut driver)?;
+
+    // A crash may have interrupted the removal of a replica.
     delete_removed(config, &store, &records, &metas, &recovered, &mut wal)?;
     if let Err(error) = opener.delete_removed_files(&records) {
         tracing::warn!(%error, dir = %opener.machines_dir.display(), "the files of a removed replica cannot be deleted");
     }
+
     check_registry(config, &identity, &records, &metas, &published)?;
     // A single voter elects itself at once, so it has to know now that there are other clocks to wait for.
     let hosts = published.read().members().count();
@@ -332,12 +340,15 @@ pub fn write_identity(config: &Config, disk: &dyn Disk, identity: &Identity) -> 
 }
 
 fn find(config: &Config, disk: &dyn Disk, absent: Absent) -> Result<Contents, BootError> {
+    // Both directories have the file HOST, so a good one can stand in for a damaged one.
     let (data, peer, damaged) =
         match [&config.data_dir, &config.peer_dir].map(|dir| identity::read(disk, dir)) {
             [Err(BootError::Corrupt(_)), Ok(good @ Some(_))] => (good.clone(), good, Some(&config.data_dir)),
             [Ok(good @ Some(_)), Err(BootError::Corrupt(_))] => (good.clone(), good, Some(&config.peer_dir)),
             [data, peer] => (data?, peer?, None),
         };
+
+    // We repair nothing before we know that the directories are ours, and that this release can read them.
     for (dir, found) in [(&config.data_dir, &data), (&config.peer_dir, &peer)] {
         if let Some(found) = found {
             identity::check(dir, found, &config.host, &config.cluster_name)?;
@@ -352,6 +363,8 @@ fn find(config: &Config, disk: &dyn Disk, absent: Absent) -> Result<Contents, Bo
         tracing::warn!(dir = %dir.display(), "the file HOST is damaged, and is replaced by its copy");
         identity::write(disk, dir, good)?;
     }
+
+    // One directory without the other may be a volume that is not mounted. Starting anew would forget our votes.
     match (data, peer) {
         (Some(data), Some(peer)) => {
             identity::check_pair(&config.peer_dir, &peer, &data)?;

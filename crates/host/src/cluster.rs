@@ -51,6 +51,7 @@ use crate::config::Config;
 use crate::controller::{Announcement, Controller, Errand};
 use crate::disks::Disks;
 use crate::error::Error;
+use crate::first_calls::CallName;
 use crate::identity::Identity;
 use crate::machine::HostMachine;
 use crate::open::Opener;
@@ -159,8 +160,10 @@ pub(crate) struct Cluster {
 impl Cluster {
     pub(crate) fn new(parts: Parts) -> Self {
         let Parts { config, identity, opener, records, speaks, router } = parts;
-        let (runner, disk, clock) =
-            (Arc::clone(&router.local.runner), config.disk.clone(), config.clock.clone());
+        let runner = Arc::clone(&router.local.runner);
+        let disk = config.disk.clone();
+        let clock = config.clock.clone();
+
         let own = Announcement {
             host: config.host.clone(),
             instance: identity.instance,
@@ -171,6 +174,7 @@ impl Cluster {
         };
         let controller = Controller::new(own, config.machines.clone());
         let clocks = Mutex::new(Clocks::new(config.host.clone()));
+
         Self {
             config,
             identity,
@@ -220,23 +224,30 @@ impl Cluster {
         helpers.spawn(recovery::keep_in_touch(Weak::clone(&this)));
         helpers.spawn(recovery::report_incidents(Weak::clone(&this)));
         helpers.spawn(upgrade::follow(Weak::clone(&this)));
+
         let mut refreshing = None;
         for pass in 0_u32.. {
             let Some(cluster) = this.upgrade().filter(|cluster| !cluster.is_stopped()) else { return };
             cluster.pass(pass).await;
+
             if pass.is_multiple_of(CLOCKS_PASSES) {
                 cluster.warn_of_leaving();
-                let (registry, now_ns) = (cluster.registry(), cluster.clock.monotonic_ns());
+                let registry = cluster.registry();
+                let now_ns = cluster.clock.monotonic_ns();
                 let needs_hint =
                     |shard| registry.shard(shard).is_some() && cluster.router.local.elected(shard).is_none();
                 cluster.router.routes().forget_old(needs_hint, now_ns);
             }
+
+            // Reading certificates can block on the disk.
             if let Some(tls) = cluster.config.tls.clone().filter(|_| pass.is_multiple_of(TLS_PASSES))
                 && refreshing.as_ref().is_none_or(JoinHandle::is_finished)
             {
                 refreshing = Some(tokio::task::spawn_blocking(move || tls.refresh()));
             }
-            // This runs in the background, so that a host that does not answer delays nothing else.
+
+            // The rest runs in the background, so that a host that does not answer delays nothing else. The flags keep
+            // a slow job from being started twice.
             let compare = pass.is_multiple_of(CLOCKS_PASSES)
                 || cluster.peer_clocks().is_empty()
                 || pass.is_multiple_of(LACKING_CLOCKS_PASSES) && cluster.lacks_clocks();
@@ -274,6 +285,7 @@ impl Cluster {
                     cluster.asking.store(false, Relaxed);
                 });
             }
+
             tokio::time::sleep(PASS).await;
         }
     }
@@ -309,9 +321,12 @@ impl Cluster {
         timeout: Duration,
     ) -> Result<(z4_transport::Identity, PeerAnswer), Error> {
         let failed = |error: z4_transport::Error| Error::Peer(error.kind(), error.to_string());
+        let name = CallName::of(&question);
         let answer =
             self.transport()?.ask(address, expects, question.into_bytes(), timeout).await.map_err(failed)?;
-        Ok((answer.from, PeerAnswer::read(answer.body)?))
+        let said = PeerAnswer::read(answer.body)?;
+        self.router.first_calls.made(name, &answer.from.host, &said);
+        Ok((answer.from, said))
     }
 
     /// Runs one pass of the controller, and does the work that it returns.
@@ -361,6 +376,8 @@ impl Cluster {
     /// Makes this host a member of the cluster with this `registry`. Either it `forms` the cluster together with
     /// others, or it was admitted to an existing one.
     async fn become_member(self: &Arc<Self>, registry: Registry, forms: bool) -> Result<(), Error> {
+        // We can be admitted in two ways at once, by our own request and by an operator's. The second one finds it
+        // done.
         let _turn = self.joining_now.lock().await;
         if self.identity().is_member() {
             return if self.identity().cluster == registry.cluster {
@@ -369,12 +386,15 @@ impl Cluster {
                 Err(Error::Peer(Kind::Invalid, "this host belongs to another cluster".into()))
             };
         }
+
+        // A release that is too old must leave its directories as they are.
         let required = registry.upgrade.wanted.clone();
         self.config
             .machines
             .versions()
             .can_run(&required)
             .map_err(|needed| Error::Peer(Kind::Unsupported, format!("this cluster needs {needed}")))?;
+
         let own = &self.config.host;
         let shard = ShardId(0);
         let replicas = if forms {
@@ -393,17 +413,21 @@ impl Cluster {
                 self.config.first_registry().map(|first| records::late_replicas(&first, &registry, own));
             [joined].into_iter().chain(late.unwrap_or_default()).collect()
         };
+
         let identity = Identity { cluster: registry.cluster, required, ..self.identity.clone() };
         // The records come first and the identity last. If the host crashes in between, it starts again as one
         // without a cluster.
         let cluster = registry.cluster;
         self.add_first_replicas(replicas, Some(registry.clone()), identity.clone()).await?;
+
+        // Our replica of shard 0 is empty until its snapshot arrives. Meanwhile we use the registry that we were told.
         if !forms {
             let mut published = self.opener.published.write();
             if !published.is_known() {
                 *published = Arc::new(registry);
             }
         }
+
         self.speaks.set_cluster(cluster);
         // Nobody else sets it: this function does, and only one call at a time.
         let _ = self.joined.set(identity);

@@ -182,6 +182,7 @@ impl Controller {
         if !registry.is_known() {
             return errands;
         }
+
         let is_led = replicas.members(ShardId(0)).is_some_and(|members| members.leader != 0);
         errands.extend(self.announce(registry, is_led));
         for errand in self.reporter.pass(replicas, registry, records) {
@@ -191,21 +192,28 @@ impl Controller {
             }
             errands.push(errand);
         }
+
+        // Idle shards take turns, so that thousands of them cost little in each pass.
         self.turn = (self.turn + 1) % RESTING_PASSES;
         for shard in &registry.shards {
             let rests = replicas.is_hibernating(shard.id) && shard.is_settled();
             if rests && shard.id.0 % RESTING_PASSES != self.turn {
                 continue;
             }
+
             let record = records.get(&shard.id);
             let living = record.map_or(0, |record| record.replica);
             let removed = record.map_or(0, |record| record.removed);
             let placed = shard.on(&self.own.host).map(|replica| replica.id);
+
+            // A registry that has not handed out this id yet is just behind, and must not make us delete the replica.
             if living > 0 && placed != Some(living) && living < registry.next_replica {
                 errands.push(Errand::Remove(shard.id, living));
                 self.routes.remove(&shard.id);
                 continue;
             }
+
+            // For the same reason it may still list a replica that we have removed. That id must never run again.
             if living == 0 {
                 let may_live = self.machines.has(shard.kind) && !replicas.is_removing(shard.id);
                 let new = placed.filter(|id| *id > removed && may_live);
@@ -213,6 +221,7 @@ impl Controller {
                 self.routes.remove(&shard.id);
                 continue;
             }
+
             // The record exists, but the replica may not run yet.
             let Some(members) = replicas.members(shard.id) else { continue };
             self.route(replicas, shard);
@@ -220,6 +229,8 @@ impl Controller {
             if members.term == Term(1) && home(shard, &self.unfit) == Some(members.replica) {
                 replicas.campaign(shard.id);
             }
+
+            // The passes that a resting shard has skipped count too.
             let quiet = self.quiet.entry(shard.id).or_default();
             *quiet = quiet.saturating_add(if rests { RESTING_PASSES - 1 } else { 0 });
             errands.extend(lead(replicas, shard, &members, quiet, &self.unfit, &self.full));
@@ -274,10 +285,12 @@ fn lead(
     unfit: &BTreeSet<HostId>,
     full: &BTreeSet<HostId>,
 ) -> Option<Errand> {
+    // Only a leader whose members are certainly the newest may draw conclusions from them.
     let passes = std::mem::take(quiet);
     if !members.leading || !members.settled || members.transferring {
         return None;
     }
+
     let actual = z4_registry::Members {
         voters: members.membership.voters.iter().copied().collect(),
         learners: members.membership.learners.iter().copied().collect(),
@@ -290,14 +303,19 @@ fn lead(
         .map(|peer| peer.replica)
         .collect();
     let step = next_step(shard, &actual, &caught_up, members.replica);
+
+    // Only the leader that the registry knows as the latest may change the members.
     let term = members.term;
     if matches!(step, Step::AddLearner(_) | Step::Change { .. }) && shard.claimed != term {
         return Some(Errand::Command(Command::Claim { shard: shard.id, term }));
     }
+
     let is_at_rest = matches!(step, Step::Wait | Step::Nothing);
     let done = match step {
         Step::Wait => Ok(()),
         Step::Nothing => {
+            // An unfit host hands over at once. Otherwise we wait a while, so that leadership does not go back and
+            // forth.
             let can_lead = |id: &u64| *id != members.replica && caught_up.contains(id);
             let home = home(shard, unfit).filter(can_lead);
             let next = if is_on(shard, members.replica, unfit) {
@@ -332,6 +350,7 @@ fn lead(
     if let Err(error) = done {
         tracing::debug!(shard = %shard.id, %error, "the members of the shard could not be changed; this is tried again");
     }
+
     // The new members are reported before those that have left, so that the registry always knows who votes.
     if let Some(members) = observed(shard, &actual, &caught_up) {
         return is_at_rest.then_some(Errand::Command(Command::Observed { shard: shard.id, members }));

@@ -227,7 +227,8 @@ impl LocalReplicas {
         stale: Option<Index>,
         held: Option<Arc<Permit>>,
     ) -> Result<(Index, Vec<Bytes>), Error> {
-        let (mut permit, mut is_retry) = (None, false);
+        let mut permit = None;
+        let mut is_retry = false;
         loop {
             let (reply, found) = oneshot::channel();
             let views = Arc::clone(&self.views);
@@ -242,6 +243,9 @@ impl LocalReplicas {
                 self.runner
                     .send(Input::Read(shard, Box::new(move |shown| asking.ask(shown.map_err(refused)))));
             }
+
+            // Short questions are answered at once. Long ones need a view, and the driver cannot wait for a free one.
+            // So we wait here, and ask again.
             let (index, reads, view, held_by_view) = match found.await.unwrap_or(Err(Error::Stopping))? {
                 Looked::Answers(index, answers) => return Ok((index, answers)),
                 Looked::Busy => {
@@ -251,6 +255,8 @@ impl LocalReplicas {
                 }
                 Looked::View { index, reads, view, permit } => (index, reads, view, (permit, held.clone())),
             };
+
+            // Reading a view can block on the disk.
             let answer = tokio::task::spawn_blocking(move || {
                 let answer: Result<_, _> = reads.into_iter().map(|read| read(&MachineRows(&view))).collect();
                 // Even if the caller has stopped waiting, the view counts until it is gone.

@@ -57,13 +57,17 @@ impl Opener {
         if let Some(from) = fit.forget_from {
             tracing::info!(%shard, %from, "the log is older than the snapshot in the base; it begins again after the snapshot");
         }
+
         let store = self.store.shard(shard)?;
         let mut setup = None;
+
+        // The gate reads the registry each time, because an upgrade can finish while the replica runs.
         let published = Arc::clone(&self.published);
         let gate: VersionGate = Arc::new(move || {
             let current = &published.read().upgrade.current;
             (current.cluster(), current.of(record.kind))
         });
+
         let other = |machine: Replicated| HostMachine::Other(Box::new(machine.with_gate(Arc::clone(&gate))));
         let mut open = |store: &z4_store::ShardStore| {
             Ok::<_, Fault>(match record.kind {
@@ -84,11 +88,13 @@ impl Opener {
                 }),
             })
         };
+
         // With damaged rows, the machine begins without any, and the replica waits for its repair.
         let (machine, is_blank) = match open(&store) {
             Err(_) if store.is_damaged() => (open(&store.blank())?, true),
             machine => (machine?, false),
         };
+
         let replayed = fit.entries.len();
         let config = ReplicaConfig {
             shard,
@@ -107,6 +113,8 @@ impl Opener {
                 HostMachine::Native(_) => unreachable!("native machines run on the driver's thread"),
             });
         }
+
+        // This meets the damage again, now that there is a replica to begin the repair.
         if is_blank {
             replica.load_machine()?;
         }

@@ -160,6 +160,7 @@ pub(crate) fn add(
     for NewReplica { shard, kind, replica, first_state } in new_replicas {
         let removed = records.get(&shard).map_or(0, |record| record.removed);
         assert!(replica > removed, "replica {replica} of shard {shard} was removed from this host before");
+
         let mut shard_store = store.shard(shard)?;
         let origin = match first_state {
             FirstState::Formed(membership, rows) => {
@@ -179,9 +180,10 @@ pub(crate) fn add(
         };
         frozen.extend(shard_store.freeze());
         let record = ReplicaRecord { kind, replica, origin, removed };
-
         taken.insert(shard, record);
     }
+
+    // One commit has both, so that a crash leaves no record without its state.
     Local::change(store, frozen, |local| {
         local.records.extend(&taken);
         if let Some(registry) = told {

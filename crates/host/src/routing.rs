@@ -33,6 +33,7 @@ use z4_types::{BucketId, Failure, HostId, Kind, ShardId, reason};
 
 use crate::error::Error;
 use crate::failures::{ELECTION_WAIT, not_leader};
+use crate::first_calls::FirstCalls;
 use crate::local::LocalReplicas;
 pub use machines::Answered;
 use peers::Offered;
@@ -103,7 +104,8 @@ pub struct Router {
     /// The new addresses of members that have moved, until the registry has them too.
     pub(crate) found: RwLock<BTreeMap<HostId, String>>,
     /// The functions that other hosts can call, by name.
-    offered: RwLock<BTreeMap<&'static str, Offered>>,
+    offered: RwLock<BTreeMap<String, Offered>>,
+    pub(crate) first_calls: FirstCalls,
     pub(crate) stopping: AtomicBool,
     /// Whether another host has said that this one was removed. A Raft group does not tell a member that.
     pub(crate) removed: AtomicBool,
@@ -163,6 +165,7 @@ impl Router {
             routes: Mutex::default(),
             reported_leaders: RwLock::default(),
             offered: RwLock::default(),
+            first_calls: FirstCalls::default(),
             found: RwLock::default(),
             stopping: AtomicBool::new(false),
             removed: AtomicBool::new(false),
@@ -180,10 +183,13 @@ impl Router {
         route: Route<'_>,
         mut attempt: impl FnMut(Attempt) -> Tried,
     ) -> Result<(T, Attempt), Error> {
-        let (mut retries, mut pauses, began) =
-            (Retries::new(route.repeat), Pauses::default(), Instant::now());
+        let mut retries = Retries::new(route.repeat);
+        let mut pauses = Pauses::default();
+        let began = Instant::now();
         // The hosts that have failed in this round, and the last error.
-        let (mut tried, mut last) = (Vec::new(), None);
+        let mut tried = Vec::new();
+        let mut last = None;
+
         let error = loop {
             let (shard, next) = match self.next_attempt(route, &tried) {
                 Ok(next) => next,
@@ -202,17 +208,24 @@ impl Router {
                     Err(_) if route.repeat == Repeat::Reads => last.take().unwrap_or(Error::Expired),
                     Err(_) => at.host.clone().map_or(Error::Unknown, Error::Unanswered),
                 };
+
+                // Another replica may be less busy. But if the caller has chosen the shard, only it can follow a moved
+                // bucket.
                 let is_busy = route.who != Who::Leader && error.kind() == Kind::Overloaded;
                 let has_left = matches!((route.to, &error), (Destination::Shard(_), Error::BucketMoved(_)));
                 if !(retries.failed(&error, began.elapsed()) || is_busy) || has_left {
                     break error;
                 }
+
                 tried.push(self.note_failure(route, at, &error));
                 last = Some(error);
                 if Instant::now() < route.deadline {
                     continue;
                 }
             }
+
+            // Nobody is left to ask in this round. The wait is boxed, because it is rare and would make every call
+            // larger.
             tried.clear();
             match Box::pin(self.end_round(route, shard, &mut pauses)).await {
                 Ok(true) => {}
@@ -220,6 +233,8 @@ impl Router {
                 Err(error) => break error,
             }
         };
+
+        // If any attempt may have been done, the caller must hear that, whatever the last error was.
         Err(retries.give_up(error))
     }
 
@@ -235,14 +250,17 @@ impl Router {
         let is_new = |host: &&HostId| !tried.contains(host);
         let at =
             |host: &HostId| Attempt { shard, host: Some(host).filter(|host| **host != self.own).cloned() };
+
         let wait = match route.who {
             Who::AnyReplica(wait) | Who::AnyVoter(wait) => wait,
             Who::Leader if tried.is_empty() && self.local.leads(shard) => {
                 return Ok((shard, Some((at(&self.own), route.deadline))));
             }
             Who::Leader => {
-                let (elected, reported, routes) =
-                    (self.local.elected(shard), self.reported_leader(shard), self.routes());
+                // Our own replica knows the leader best. Without one, we depend on what others have said.
+                let elected = self.local.elected(shard);
+                let reported = self.reported_leader(shard);
+                let routes = self.routes();
                 let host = |replica| Some(&registry.host_of_replica(shard, replica)?.id);
                 let named = [elected.and_then(host), routes.leader(shard), reported.and_then(host)];
                 return Ok((
@@ -251,10 +269,12 @@ impl Router {
                 ));
             }
         };
+
         let all = registry.replicas_of(shard).iter();
         let fit = all.filter(|replica| {
             is_new(&&replica.host) && (route.who == Who::AnyReplica(wait) || !is_learner(replica))
         });
+
         // A host that has lost its power must not use up the time of the next ones. The last one gets all that is left,
         // because a question can be slow on every replica.
         let until = match fit.clone().count() as u32 {
@@ -264,6 +284,7 @@ impl Router {
                 route.deadline.min(now + wait + STALE_ANSWER.min(route.deadline.duration_since(now) / hosts))
             }
         };
+
         let fit = fit.map(|replica| (&replica.host, is_healthy(&registry, replica)));
         let nearest = self.routes().nearest(&self.own, shard, fit, self.local.clock.monotonic_ns());
         Ok((shard, nearest.map(|host| (at(host), until))))

@@ -87,12 +87,17 @@ impl Host {
         network: Option<Network>,
         ended: impl FnOnce(&Result<(), Fault>) + Send + 'static,
     ) -> Result<Self, BootError> {
-        let (disk, clock) = (Arc::clone(&config.disk), Arc::clone(&config.clock));
+        let disk = Arc::clone(&config.disk);
+        let clock = Arc::clone(&config.clock);
         let mut config = fitting(config, &*disk);
+
+        // A host that is not among the initial peers cannot form the cluster with them, so it joins them.
         if config.initial_peers.iter().all(|(host, _)| *host != config.host) {
             config.join.extend(config.initial_peers.drain(..).map(|(_, address)| address));
         }
         let config = &config;
+
+        // Mistakes in the configuration are refused before anything is written.
         if config.task_shards > 0 && !config.machines.has(ShardKind::TASKS) {
             return Err(BootError::Layout(
                 "task shards need their state machine; use z4_service::with_tasks".into(),
@@ -102,6 +107,8 @@ impl Host {
         let draw = u128::from_le_bytes(entropy().map_err(io)?);
         let first_registry =
             if config.initial_peers.is_empty() { None } else { Some(config.first_registry()?) };
+
+        // With empty directories and a network, the host must first find out whether its cluster exists already.
         let started = clock.monotonic_ns();
         let absent = if network.is_some() { Absent::Wait } else { Absent::Form };
         let boot = boot_as(config, disk.clone(), Arc::clone(&clock), draw, absent)?;
@@ -113,6 +120,9 @@ impl Host {
             ms = (clock.monotonic_ns() - started) / 1_000_000,
             "the data of this host is open"
         );
+
+        // The driver needs the transport, whose calls go to the cluster, which needs the driver. So `answers` begins
+        // empty, and gets the cluster below.
         let answers = Arc::new(Answers::default());
         let mut net: Box<dyn Net> = Box::new(NoNet);
         let mut connected = None;
@@ -127,31 +137,24 @@ impl Host {
                 },
                 draw as u64,
             );
-            (speaks.clock, speaks.tls) = (Arc::clone(&clock), config.tls.clone());
+            speaks.clock = Arc::clone(&clock);
+            speaks.tls = config.tls.clone();
+
+            // Hosts that form a cluster together know its id beforehand, and recognize each other by it.
             if let Some(first_registry) = first_registry {
                 speaks.set_cluster(first_registry.cluster);
             }
+
             let _inside = runtime.enter();
             let handler = Arc::clone(&answers) as Arc<dyn z4_transport::Handler>;
             let transport = Transport::start(speaks.clone(), listener, handler)?;
             net = Box::new(transport.port());
             connected = Some((transport, (runtime, speaks)));
         }
-        let (log_dir, base_dir) = (config.peer_dir.clone(), config.data_dir.clone());
-        let disks = Arc::clone(&disk);
+
+        // From here on the replicas run. A fault of theirs goes both to the caller and to whoever waits for the host.
         let store = boot.opener.store.clone();
-        let runner_config = RunnerConfig {
-            log_mode: config.log_mode,
-            log_segments_max: config.sizes.log_segments_max,
-            segment_bytes: config.sizes.segment_bytes,
-            scrub_bytes_per_second: config.sizes.scrub_rate,
-            disks: Box::new(move || {
-                let (log, base) = (disks.space(&log_dir)?, disks.space(&base_dir)?);
-                Ok(Disks { log, base })
-            }),
-            reserve: config.sizes.reserve,
-            net,
-        };
+        let runner_config = runner_config(config, net);
         let (failed, fault) = watch::channel(None);
         let ended = move |result: &Result<(), Fault>| {
             failed.send_replace(result.clone().err());
@@ -160,6 +163,7 @@ impl Host {
         let runner = Runner::start(boot.driver, boot.wal, Arc::clone(&clock), runner_config, ended)
             .map_err(|error| BootError::Io { path: "threads".into(), error })?;
         let runner = Arc::new(runner);
+
         let local = LocalReplicas::new(config, Arc::clone(&runner), boot.registry, (draw >> 64) as u64);
         let (transport, connected) = connected.unzip();
         let router = Arc::new(Router::new(local, config.host.clone(), transport));
@@ -173,10 +177,13 @@ impl Host {
                 router: Arc::clone(&router),
             }));
             answers.attach(&cluster);
+
+            // The task gets a weak reference, so that it does not keep the host alive.
             let living = runtime.spawn(Cluster::live(Arc::downgrade(&cluster)));
             (cluster, living.abort_handle())
         });
         let (cluster, living) = cluster.unzip();
+
         let handle = Handle::new(router, boot.opener, boot.identity, cluster, config.tls.clone());
         Ok(Self { handle, runner, clock, living, fault, store, _locks: boot.locks })
     }
@@ -330,4 +337,19 @@ fn fitting(config: &Config, disk: &dyn Disk) -> Config {
     };
     config.sizes.fit(size(&config.data_dir).min(size(&config.peer_dir)));
     config
+}
+
+fn runner_config(config: &Config, net: Box<dyn Net>) -> RunnerConfig {
+    let disk = Arc::clone(&config.disk);
+    let log_dir = config.peer_dir.clone();
+    let base_dir = config.data_dir.clone();
+    RunnerConfig {
+        log_mode: config.log_mode,
+        log_segments_max: config.sizes.log_segments_max,
+        segment_bytes: config.sizes.segment_bytes,
+        scrub_bytes_per_second: config.sizes.scrub_rate,
+        disks: Box::new(move || Ok(Disks { log: disk.space(&log_dir)?, base: disk.space(&base_dir)? })),
+        reserve: config.sizes.reserve,
+        net,
+    }
 }

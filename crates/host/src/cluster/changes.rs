@@ -83,6 +83,8 @@ impl Cluster {
         if !self.identity().is_member() {
             return Err(Error::NotJoined);
         }
+
+        // We ask the host first, so that a wrong address or a host of another cluster never gets into the registry.
         let until =
             self.clock.monotonic_ns().saturating_add(u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX));
         let (found, greeting) = self.greet_until(&host, &address, until).await?;
@@ -102,10 +104,13 @@ impl Cluster {
             );
             return Err(Error::Peer(Kind::Invalid, text));
         }
+
         self.router.change(&signed(self.admission(&found, greeting, address.clone())?)).await?;
         if greeting.member {
             return Ok(());
         }
+
+        // The new host takes its replica id from the registry that we send, so ours must have the change.
         let is_placed = |registry: &Registry| {
             registry.host(&host).is_some_and(|known| known.instance == found.instance)
                 && registry.replica_on(SHARD, &host).is_some()
@@ -114,6 +119,7 @@ impl Cluster {
             let text = format!("host {host} was added, but this host does not know it yet; repeat the call");
             Error::Peer(Kind::Unavailable, text)
         })?;
+
         loop {
             match self
                 .ask(&address, Some(&host), Question::Adopt(registry.encode().into()), CHANGE_TIMEOUT)

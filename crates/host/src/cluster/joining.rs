@@ -106,16 +106,22 @@ impl Cluster {
     }
 
     async fn look_around(self: &Arc<Self>, registry: &Registry, most_are_enough: bool) -> Decision {
+        // All are asked at once, so that their timeouts do not add up.
         let mut asked = JoinSet::new();
         for (host, address) in self.config.initial_peers.iter().filter(|(host, _)| *host != self.config.host)
         {
-            let (this, host, address) = (Arc::clone(self), host.clone(), address.clone());
+            let this = Arc::clone(self);
+            let host = host.clone();
+            let address = address.clone();
             asked.spawn(async move {
                 let answer = this.ask(&address, Some(&host), Question::Greet(()), QUESTION_TIMEOUT).await;
                 (host, address, answer)
             });
         }
-        let (mut instances, mut silent, mut known) = (BTreeMap::new(), Vec::new(), None);
+
+        let mut instances = BTreeMap::new();
+        let mut silent = Vec::new();
+        let mut known = None;
         while let Some(answered) = asked.join_next().await {
             let Ok((host, address, answer)) = answered else { continue };
             match answer {
@@ -145,15 +151,20 @@ impl Cluster {
                 Ok(_) | Err(_) => silent.push(host),
             }
         }
+
         silent.sort();
         let silent: Vec<String> = silent.into_iter().map(|host| host.0).collect();
-        let (heard, all) = (1 + instances.len(), self.config.initial_peers.len());
+        let heard = 1 + instances.len();
+        let all = self.config.initial_peers.len();
+
+        // We may have voted with that other disk, so we must not use the first replica ids again.
         if let Some(host) = known {
             return Decision::Wait(format!(
                 "host {host} knows this host with another disk, which is lost or was not registered yet: waiting for a leader \
                  that admits it anew"
             ));
         }
+
         if heard == all || most_are_enough && 2 * heard > all {
             return Decision::Begin(instances);
         }

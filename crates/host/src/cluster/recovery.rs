@@ -90,14 +90,17 @@ impl Cluster {
         }
     }
 
+    /// Looks for members that cannot be reached, at all other addresses that we know.
     async fn search(self: &Arc<Self>) {
-        let (registry, peers) =
-            (self.registry(), self.transport().map(|transport| transport.status().peers).unwrap_or_default());
+        let registry = self.registry();
+        let peers = self.transport().map(|transport| transport.status().peers).unwrap_or_default();
         let is_sought = |host: &HostId| {
             peers.get(host).is_some_and(|peer| !peer.urgent.connected && peer.urgent.failures > 0)
         };
-        let (before, mut greetings) = (self.router.found(), JoinSet::new());
-        let (mut found, named) = (before.clone(), self.named.lock().clone());
+        let before = self.router.found();
+        let named = self.named.lock().clone();
+
+        // The transport already tries each member's current address. Those to join by could belong to any host.
         let listed = registry.members().map(|host| (&host.id, &host.address));
         let known = self
             .config
@@ -113,19 +116,31 @@ impl Cluster {
             .filter(|(host, address)| is_sought(host) && !is_tried(host, address))
             .map(|(_, address)| address)
             .collect();
-        addresses.extend(self.config.join.iter().filter(|_| peers.keys().any(is_sought)));
-        for (this, address) in addresses.into_iter().map(|address| (Arc::clone(self), address.clone())) {
+        if peers.keys().any(is_sought) {
+            addresses.extend(&self.config.join);
+        }
+
+        let mut greetings = JoinSet::new();
+        for address in addresses.into_iter().cloned() {
+            let this = Arc::clone(self);
             greetings.spawn(async move {
-                Some((this.ask(&address, None, Question::Greet(()), QUESTION_TIMEOUT).await.ok()?.0, address))
+                let (peer, _) = this.ask(&address, None, Question::Greet(()), QUESTION_TIMEOUT).await.ok()?;
+                Some((peer, address))
             });
         }
+
+        // Anybody may answer at such an address. We believe only a member with the right data directory.
+        let mut found = before.clone();
         for (peer, address) in greetings.join_all().await.into_iter().flatten() {
             if peer.cluster == self.identity().cluster && is_sought(&peer.host) && self.vet(&peer).is_ok() {
                 tracing::info!(host = %peer.host, address, "a member was found at another address");
                 found.insert(peer.host, address);
             }
         }
+
+        // Once the registry has an address, we need not remember it.
         found.retain(|host, address| registry.host(host).is_some_and(|known| known.address != *address));
+
         // Two hosts that have swapped their addresses could never announce them.
         if let Some(other) = registry
             .members()
@@ -135,11 +150,13 @@ impl Cluster {
             let free = Command::SetAddress { host: other.id.clone(), address, doors: BTreeMap::new() };
             drop(tokio::time::timeout(ROUND, self.router.change(&free)).await);
         }
+
         // If the leader has moved too, we may be the only host that knows both addresses.
-        for host in
-            registry.members().filter(|host| peers.get(&host.id).is_some_and(|peer| peer.urgent.connected))
-        {
-            if let Some(address) = found.get(&host.id).filter(|address| named.get(&host.id) == Some(address))
+        for host in registry.members() {
+            let is_connected = peers.get(&host.id).is_some_and(|peer| peer.urgent.connected);
+            if is_connected
+                && let Some(address) = found.get(&host.id)
+                && named.get(&host.id) == Some(address)
             {
                 let tell = Command::SetAddress {
                     host: host.id.clone(),
@@ -149,6 +166,8 @@ impl Cluster {
                 drop(tokio::time::timeout(ROUND, self.router.change(&tell)).await);
             }
         }
+
+        // Forgetting `peers_of` makes the next pass give the new addresses to the transport.
         if found != before {
             *self.router.found.write() = found;
             *self.peers_of.lock() = None;
