@@ -177,13 +177,16 @@ impl Tasks<'_> {
 
     /// Opens a consumer. It gets no tasks until it has credit.
     pub async fn consume(self, subscription: Subscription) -> Result<(Consumer, Arrivals), Failure> {
-        let (call, service) = (self.0, self.0.service());
+        let call = self.0;
+        let service = self.0.service();
         let Subscription { queue, name, id, lease, epoch, keep_leases, held, is_managed, origin } =
             subscription;
         call.authorize(Verb::Consume, Resource::Queue(queue.as_str()))?;
         if service.is_stopping() {
             return Err(Error::Stopping.into());
         }
+
+        // The user and the time are set here, because a client could claim anything.
         let user =
             Some(call.session.name()).filter(|_| call.session.is_named()).unwrap_or_default().to_owned();
         let origin = Origin { user, connected_at: call.handle().wall(), ..origin };
@@ -192,10 +195,14 @@ impl Tasks<'_> {
             (true, false) => format!("{}:{}", origin.machine, origin.process),
             (true, true) => origin.address.clone(),
         };
-        let (bucket, name, id) =
-            (BucketId::of(&queue), service.0.consumers.name(name), service.0.consumers.id(id));
+
+        let bucket = BucketId::of(&queue);
+        let name = service.0.consumers.name(name);
+        let id = service.0.consumers.id(id);
         let lease =
             if lease.0 > 0 { lease } else { call.ask(bucket, &LEASE_DURATION, queue.clone()).await? };
+
+        // Leases without an owner outlive the connection.
         let owner = if keep_leases { Owner::NONE } else { Owner::of(&queue, &id) };
         let opening = &Opening {
             queue,
@@ -203,6 +210,8 @@ impl Tasks<'_> {
             lease,
             terms: Terms { owner, epoch, held, once: false, is_managed, origin },
         };
+
+        // Each attempt gets its own channel, so that one that has failed cannot end the next.
         let open = |Attempt { shard, host }| async move {
             let unused = Arc::new(Unused::default());
             let (sink, arrivals) = arrivals(service.clone(), Arc::clone(&unused));
@@ -216,6 +225,7 @@ impl Tasks<'_> {
             };
             Ok((seat, unused, arrivals))
         };
+
         // A consumer without credit changes nothing, so it can be opened again like a read.
         let opened = call.handle().router().route(call.way(bucket, Repeat::Reads), open).await;
         let ((seat, unused, mut arrivals), at) = opened.map_err(|error| service.failure(error))?;

@@ -25,6 +25,8 @@ const DISK_WAIT: Duration = Duration::from_secs(5);
 pub fn refused(why: &Refusal) -> Failure {
     match why {
         Refusal::NotFound(_) => Failure::new(Kind::NotFound, reason::TASK_NOT_FOUND, why.to_string()),
+
+        // A limit comes with a time to wait if waiting can help.
         Refusal::TooManyQueues(_) => Failure::new(Kind::Overloaded, reason::TOO_MANY_QUEUES, why.to_string())
             .with_retry_after(TOO_MANY_QUEUES_WAIT),
         Refusal::TooManyGroups(_) => Failure::new(Kind::Overloaded, reason::TOO_MANY_GROUPS, why.to_string())
@@ -38,10 +40,13 @@ pub fn refused(why: &Refusal) -> Failure {
         Refusal::RequestReused { .. } => Failure::invalid("request_id", reason::REQUEST_ID_REUSED, why),
         Refusal::BacklogFull { .. } => Failure::new(Kind::Overloaded, reason::QUEUE_FULL, why.to_string())
             .with_retry_after(QUEUE_FULL_WAIT),
+
         Refusal::QueueNotFound(_) => Failure::new(Kind::NotFound, reason::QUEUE_NOT_FOUND, why.to_string()),
         Refusal::QueueExists(_) => Failure::new(Kind::AlreadyExists, reason::QUEUE_EXISTS, why.to_string()),
         Refusal::QueueChanged { queue, etag, given } => {
-            let (etag, given) = (etag_text(*etag), etag_text(*given));
+            // Etags and times get a text of their own here, in the form that callers know.
+            let etag = etag_text(*etag);
+            let given = etag_text(*given);
             let what = format!(
                 "queue {queue} has etag {etag}, not {given}: somebody has changed it; read it again, then repeat your change"
             );
@@ -50,6 +55,8 @@ pub fn refused(why: &Refusal) -> Failure {
         Refusal::QueueNotEmpty { .. } => {
             Failure::new(Kind::Conflict, reason::QUEUE_NOT_EMPTY, why.to_string())
         }
+
+        // The failure names the task that has the key, so that the caller can use that one.
         Refusal::KeyTaken { id, .. } | Refusal::KeyLeased { id, .. } | Refusal::KeyUsed { id, .. } => {
             Failure::new(Kind::AlreadyExists, reason::KEY_TAKEN, why.to_string()).with_task(*id)
         }
@@ -57,8 +64,10 @@ pub fn refused(why: &Refusal) -> Failure {
             Failure::new(Kind::NotFound, reason::TASK_NOT_FOUND, why.to_string())
         }
         Refusal::KeysNotEmpty(_) => Failure::new(Kind::Conflict, reason::QUEUE_NOT_EMPTY, why.to_string()),
+
         Refusal::TaskChanged { id, etag, given } => {
-            let (etag, given) = (etag_text(*etag), etag_text(*given));
+            let etag = etag_text(*etag);
+            let given = etag_text(*given);
             let what = format!(
                 "task {id} has etag {etag}, not {given}: somebody has changed it; read it again, then repeat your change"
             );
@@ -70,6 +79,7 @@ pub fn refused(why: &Refusal) -> Failure {
                 format!("task {id} is leased until {until}; wait until it is given back, or cancel it");
             Failure::new(Kind::Conflict, reason::TASK_LEASED, what)
         }
+
         Refusal::QueueHasSchedules { .. } => {
             Failure::new(Kind::Conflict, reason::QUEUE_HAS_SCHEDULES, why.to_string())
         }
@@ -80,7 +90,8 @@ pub fn refused(why: &Refusal) -> Failure {
             Failure::new(Kind::AlreadyExists, reason::SCHEDULE_EXISTS, why.to_string())
         }
         Refusal::ScheduleChanged { queue, schedule, etag, given } => {
-            let (etag, given) = (etag_text(*etag), etag_text(*given));
+            let etag = etag_text(*etag);
+            let given = etag_text(*given);
             let what = format!(
                 "schedule {schedule:?} of queue {queue} has etag {etag}, not {given}: somebody has changed it; read it again, then repeat your change"
             );
@@ -96,6 +107,7 @@ pub fn refused(why: &Refusal) -> Failure {
             Failure::new(Kind::Overloaded, reason::TOO_MANY_SCHEDULES, why.to_string())
                 .with_retry_after(TOO_MANY_QUEUES_WAIT)
         }
+
         Refusal::TaskDead(_) | Refusal::TaskNotDead(_) => {
             Failure::new(Kind::Conflict, reason::TASK_STATE, why.to_string())
         }
@@ -108,6 +120,7 @@ pub fn refused(why: &Refusal) -> Failure {
         Refusal::AfterFailed(id) => {
             Failure::new(Kind::Conflict, reason::AFTER_FAILED, why.to_string()).with_task(*id)
         }
+
         Refusal::BucketMoved(bucket) => Error::BucketMoved(*bucket).into(),
         Refusal::QueueAwaited(_) => Failure::new(Kind::Conflict, reason::QUEUE_NOT_EMPTY, why.to_string()),
         Refusal::LeaseLost { .. } => Failure::new(Kind::Conflict, reason::LEASE_LOST, why.to_string()),

@@ -127,7 +127,9 @@ impl Queues<'_> {
         (page_token, limit): (&str, usize),
         skips_leaderless: bool,
     ) -> Result<QueuePage<T>, Failure> {
-        let (call, handle) = (self.0.aside(), self.0.handle());
+        let call = self.0.aside();
+        let handle = self.0.handle();
+
         // A worker that takes tasks by a pattern must be able to find its queues.
         let consumed = call.session.account()?.rights.names(Verb::Consume, Realm::Queues).cloned();
         let names = match consumed.filter(|_| !prefix.is_empty()) {
@@ -137,19 +139,27 @@ impl Queues<'_> {
                 read.iter().chain([&consumed]).flat_map(|names| names.ranges().to_vec()).collect()
             }
         };
-        let (after, mut unread) = (after(page_token)?, self.buckets_of(shards)?);
-        let (mut queues, mut more, mut without_leader, mut pauses) =
-            (Vec::new(), false, Vec::new(), Pauses::default());
+
+        // We keep track of buckets, not of shards. So a queue is listed once even if its bucket moves meanwhile.
+        let after = after(page_token)?;
+        let mut unread = self.buckets_of(shards)?;
+        let mut queues = Vec::new();
+        let mut more = false;
+        let mut without_leader = Vec::new();
+        let mut pauses = Pauses::default();
         while let Some(first) = unread.first() {
             let registry = handle.registry();
             let shard = Destination::Bucket(first).shard(&registry)?;
             let buckets = unread.intersection(&registry.buckets.of(shard).collect());
+
+            // We wait for one election. Other shards without a leader have had the same time by then.
             let mut way = call.way(shard, Repeat::Reads);
             if skips_leaderless && handle.leader(shard).is_none() {
                 // The first attempt needs some time even so.
                 way.deadline =
                     call.deadline.within(if without_leader.is_empty() { ELECTION } else { ELECTION / 20 });
             }
+
             match call
                 .run(way, step, || {
                     (buckets, names.ranges().to_vec(), prefix.to_owned(), after.clone(), limit)
@@ -174,6 +184,7 @@ impl Queues<'_> {
             }
             unread = unread.without(&buckets);
         }
+
         let next_page_token =
             queues.last().filter(|_| more).map(|last| hex(last.0.as_str().as_bytes())).unwrap_or_default();
         Ok(QueuePage { queues, next_page_token, without_leader })

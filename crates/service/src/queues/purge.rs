@@ -56,6 +56,8 @@ impl Queues<'_> {
         page_token: &str,
     ) -> Result<Purged, Failure> {
         let batches = Batches::of(self.0, page_token);
+
+        // The purge stops at the tasks that exist now. Otherwise producers could keep it going for ever.
         let mut at = match Position::of(page_token)? {
             Some(from) => from,
             None => Position {
@@ -63,11 +65,14 @@ impl Queues<'_> {
                 after: None,
             },
         };
+
         let mut purged = 0;
         loop {
             let began = Instant::now();
-            let (before, after) = (at.before, at.after.clone());
+            let before = at.before;
+            let after = at.after.clone();
             let batch = Purge { queue: queue.clone(), states, before, limit: BATCH, after };
+
             // Only tasks that were there at first are deleted, so a batch can be repeated.
             let answer = batches
                 .call
@@ -79,11 +84,14 @@ impl Queues<'_> {
                 Err(failure) if batches.is_part(&failure, purged > 0) => return Ok(at.part(purged)),
                 Err(failure) => return Err(failure),
             };
+
             purged += u64::from(done.count);
             let Some(next) = done.next else {
                 return Ok(Purged { purged, next_page_token: String::new() });
             };
             at.after = Some(next);
+
+            // The pause leaves the shard time for other callers.
             if !batches.rest(began.elapsed() * PAUSE_FACTOR).await {
                 return Ok(at.part(purged));
             }

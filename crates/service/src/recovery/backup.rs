@@ -147,12 +147,15 @@ impl Recovery<'_> {
 
     /// Returns None if the views may not fit together.
     async fn freeze_all(self, id: u64) -> Result<Option<Backup>, Failure> {
-        let (call, at) = (self.0, self.0.handle().wall());
+        let call = self.0;
+        let at = self.0.handle().wall();
         call.cluster().catch_up().await?;
         if call.handle().registry().recovery.is_settling {
             return Err(refusal("a rescue or restore has not finished; finish it first"));
         }
-        let (tasks, way) = (self.task_shards(), move |shard| call.way(shard, Repeat::Reads));
+
+        let tasks = self.task_shards();
+        let way = move |shard| call.way(shard, Repeat::Reads);
         let hold = |shard| async move {
             call.run(way(shard), &HOLD, || id).await?;
             // This is applied after all steps that were accepted before the hold.
@@ -164,10 +167,15 @@ impl Recovery<'_> {
                 shards.iter().map(|shard| call.run(way(*shard), &FREEZE, move || id)),
             ))
         };
+
+        // All task shards are held before any is frozen, so that nothing passes between them meanwhile. The holds are
+        // ended even if freezing has failed.
         try_join_all(Vec::from_iter(tasks.iter().copied().map(hold))).await?;
         let frozen = freeze(&tasks).await;
         let lasted =
             join_all(Vec::from_iter(tasks.iter().map(|shard| call.run(way(*shard), &END_HOLD, || id)))).await;
+
+        // If a hold has ended early, or a new shard had none, something may have passed after all.
         call.cluster().catch_up().await?;
         let registry = call.handle().registry();
         if !lasted.iter().all(|lasted| matches!(lasted, Ok(true)))
@@ -175,6 +183,8 @@ impl Recovery<'_> {
         {
             return Ok(None);
         }
+
+        // The other kinds of shards do not depend on each other, and need no hold.
         let others = Vec::from_iter(
             registry
                 .shards

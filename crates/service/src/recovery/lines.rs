@@ -44,10 +44,12 @@ impl Recovery<'_> {
         queue: QueueName,
         lines: &[String],
     ) -> Result<Vec<Result<Made, Failure>>, Failure> {
-        let (call, bucket, mut tasks) = (self.0, BucketId::of(&queue), Vec::new());
-        [Verb::Push, Verb::Configure]
-            .into_iter()
-            .try_for_each(|verb| call.authorize(verb, Resource::Queue(queue.as_str())))?;
+        let call = self.0;
+        let bucket = BucketId::of(&queue);
+        for verb in [Verb::Push, Verb::Configure] {
+            call.authorize(verb, Resource::Queue(queue.as_str()))?;
+        }
+
         let too_large = || {
             Failure::invalid(
                 "lines",
@@ -58,12 +60,18 @@ impl Recovery<'_> {
         if lines.len() > BATCH_TASKS_MAX || lines.iter().map(String::len).sum::<usize>() > IMPORT_BYTES_MAX {
             return Err(too_large());
         }
+
+        // A bad line fails alone, and the others are imported.
         let read = |line| {
             serde_json::from_str::<TaskLine>(line)
                 .map_err(|error| error.to_string())?
                 .into_task(call.handle().wall())
         };
+        let mut tasks = Vec::new();
         let checked: Vec<_> = lines.iter().map(|line| read(line).map(|task| tasks.push(task))).collect();
+
+        // Whoever waits for a task learns how it ends, and so needs a right to it. Only tasks of other buckets need
+        // links.
         let mut after: BTreeSet<_> = tasks.iter().flat_map(|(task, _)| &task.after).copied().collect();
         if after.len() > BATCH_LINKS_MAX {
             return Err(too_large());
@@ -72,6 +80,7 @@ impl Recovery<'_> {
             call.authorize_tasks(&[Verb::Read, Verb::Push, Verb::Consume], after.clone().into_iter()).await?;
         }
         after.retain(|id| id.bucket() != bucket);
+
         call.session.count_push(Amount {
             tasks: tasks.len() as u64,
             bytes: tasks.iter().map(|(task, _)| task.payload.len() as u64).sum(),
@@ -90,6 +99,8 @@ impl Recovery<'_> {
             };
             made = all.into_iter();
         }
+
+        // The shard has seen only the good lines. Its results go back to their places among the bad ones.
         Ok(Vec::from_iter(checked.into_iter().map(|checked| match checked {
             Ok(()) => made.next().expect("each task has a result").map_err(|why| refused(&why)),
             Err(why) => Err(Failure::invalid(

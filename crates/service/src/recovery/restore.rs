@@ -41,23 +41,32 @@ pub(super) fn offer(service: &Service) {
 }
 
 async fn write(here: Here<'_>, (floor, replica, part, rows): Part) -> Result<bool, Error> {
-    let (shard, handle) = (here.shard, here.service.handle().clone());
+    let shard = here.shard;
+    let handle = here.service.handle().clone();
+
+    // The controller may not have created the new replica yet.
     if part == 0
         && !handle.replicas().await?.iter().any(|status| (status.shard, status.replica) == (shard, replica))
     {
         return Ok(false);
     }
+
+    // Loads of earlier restores will never be finished.
     let load = {
         let mut loads = here.service.0.jobs.loads.lock();
         loads.retain(|(other, _), _| *other >= floor);
         Arc::clone(loads.entry((floor, shard)).or_default())
     };
+
     // This goes on if the caller hangs up. So a part counts either completely or not at all.
     blocking(move || {
         let mut load = load.lock();
+
+        // This part is repeated, because our answer was lost.
         if part < load.parts {
             return Ok(true);
         }
+
         let mut loader = match load.loader.take() {
             Some(loader) if part == load.parts => loader,
             // With the floor as their index, the rows are newer than any that a client has seen.
@@ -69,6 +78,8 @@ async fn write(here: Here<'_>, (floor, replica, part, rows): Part) -> Result<boo
                 ));
             }
         };
+
+        // A part without rows is the last one.
         if let Some(rows) = rows {
             loader.push(&rows).map_err(Fault::from)?;
             load.loader = Some(loader);
@@ -92,6 +103,7 @@ impl Recovery<'_> {
         self.require_admin()?;
         self.0.cluster().catch_up().await?;
         let own = self.0.handle().registry();
+
         let read = |bytes| {
             Registry::decode(bytes)
                 .map(Arc::new)
@@ -102,6 +114,8 @@ impl Recovery<'_> {
             Refilled::Shard(bytes, name) => (read(bytes)?, Some(name), Vec::new()),
             Refilled::Keys => (Arc::clone(&own), Some(KEY_STORE), Vec::new()),
         };
+
+        // The rows of a newer version may have a format that these hosts cannot read.
         if !own.upgrade.current.covers(&source.upgrade.current) {
             let needed = &source.upgrade.current;
             return Err(refusal(format!(
@@ -109,6 +123,8 @@ impl Recovery<'_> {
                 needed.release, own.upgrade.current
             )));
         }
+
+        // Shard 0 is not replaced, because it lists the hosts of this cluster.
         let wanted = source
             .shards
             .iter()
@@ -120,6 +136,8 @@ impl Recovery<'_> {
                 placement: shard.rules().clone(),
             })
             .collect();
+
+        // An interrupted restore may begin again, because the data that it finds is its own.
         match what {
             Refilled::Cluster(_) if own.recovery.is_restoring => {}
             _ if own.recovery.is_restoring => {
@@ -135,6 +153,7 @@ impl Recovery<'_> {
             }
             _ => {}
         }
+
         let floor = self.next_floor();
         self.record(RecoveryCommand::Restore { floor, shards, registry }).await.map(|()| floor)
     }

@@ -71,12 +71,17 @@ impl Queues<'_> {
     /// Returns the sums of all queues that the caller may read, and the most urgent of the selected ones. The numbers are up
     /// to some seconds old.
     pub async fn overview(self, selection: &QueueSelection) -> Result<QueueOverview, Failure> {
-        let (call, handle) = (self.0.aside(), self.0.handle());
+        let call = self.0.aside();
+        let handle = self.0.handle();
         let names = call.session.allowed_names(Verb::Read, Realm::Queues)?;
         handle.router().refuse_if_idle()?;
-        let (mut overview, mut unread, mut pauses) =
-            (QueueOverview::default(), BucketSet::ALL, Pauses::default());
-        let (ranges, mut moves_until) = (names.ranges(), None);
+
+        // Each shard says which buckets it has counted. So a queue counts once even if its bucket is moving.
+        let mut overview = QueueOverview::default();
+        let mut unread = BucketSet::ALL;
+        let mut pauses = Pauses::default();
+        let ranges = names.ranges();
+        let mut moves_until = None;
         while unread != BucketSet::NONE {
             let shards = holders(handle, &unread);
             if shards.is_empty() {
@@ -87,6 +92,8 @@ impl Queues<'_> {
                 call.run(route, &PART, move || (buckets, ranges.to_vec(), selection.clone()))
             };
             let answers = join_all(shards.iter().map(ask).collect::<Vec<_>>()).await;
+
+            // The overview matters most during an outage, so a shard that does not answer is only noted.
             for ((shard, buckets), answer) in shards.iter().zip(answers) {
                 match answer {
                     Ok((found, part)) => {
@@ -101,12 +108,15 @@ impl Queues<'_> {
                     Err(failure) => return Err(failure),
                 }
             }
+
+            // What is still unread is moving. We wait for it, but not for so long that the whole call fails.
             let until = *moves_until.get_or_insert_with(|| call.deadline.part(2).within(MOVE_WAIT));
             if unread != BucketSet::NONE && !pauses.wait(until, None).await? {
                 overview.without_leader.extend(holders(handle, &unread).into_keys());
                 break;
             }
         }
+
         overview.without_leader.sort_unstable();
         overview.without_leader.dedup();
         overview.queues.sort_by(SurveyedQueue::cmp_urgency);

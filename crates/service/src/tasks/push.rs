@@ -104,6 +104,8 @@ impl<'a> Tasks<'a> {
         self.0
             .authorize_tasks(&[Verb::Read, Verb::Push, Verb::Consume], predecessors.clone().into_iter())
             .await?;
+
+        // The shard sees tasks of the same bucket itself. Only the others need links (ADR-0026).
         predecessors.retain(|id| id.bucket() != bucket);
         if predecessors.is_empty() {
             return self.0.propose(bucket, repeat, create, outcome!(Created)).await;
@@ -114,11 +116,13 @@ impl<'a> Tasks<'a> {
                 predecessors.len()
             ))));
         }
+
         let take = |outcome| match outcome {
             Outcome::Created(made) => Some(Some(made)),
             Outcome::LinksTooOld => Some(None),
             _ => None,
         };
+
         // A shard looks at the links before the request id. So "too old" can be the answer to a repeat of what it has created.
         let mut may_be_done = false;
         let attempts = async {

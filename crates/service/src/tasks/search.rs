@@ -87,20 +87,26 @@ impl Tasks<'_> {
     /// Returns up to `limit` tasks that match `filter`, from all queues that the caller may read. `page_token` is empty for
     /// the first page. Finished tasks are found if the filter names their state, or uses `id`, `key` or `metadata`.
     pub async fn search(self, filter: &str, limit: u32, page_token: &str) -> Result<SearchPage, Failure> {
-        let (call, began) = (self.0.aside(), Instant::now());
+        let call = self.0.aside();
+        let began = Instant::now();
         let names = call.session.allowed_names(Verb::Read, Realm::Queues)?;
         let (mut unread, mut from) = unread(filter, page_token)?;
         call.handle().router().refuse_if_idle()?;
+
         let mut room =
             Room { tasks: limit.clamp(1, LIST_PAGE_MAX) as usize, bytes: PAGE_BYTES_MAX, time: WORK };
-        let (mut page, mut pauses, mut has_advanced) = (SearchPage::default(), Pauses::default(), false);
+        let mut page = SearchPage::default();
+        let mut pauses = Pauses::default();
+        let mut has_advanced = false;
         while let Some(first) = unread.first().filter(|_| !room.is_used_up()) {
+            // Buckets are read in their order, so that a page token stays valid when they move.
             let registry = call.handle().registry();
             let shard = Destination::Bucket(first).shard(&registry)?;
             let buckets: BucketSet =
                 unread.iter().take_while(|bucket| registry.buckets.holder(*bucket) == Some(shard)).collect();
             let names = names.ranges().to_vec();
             let part = Part { filter: filter.to_owned(), names, buckets, from: from.clone(), room };
+
             let found = match call.run(call.way(shard, Repeat::Reads), &SEARCH, || part.clone()).await {
                 Ok(found) => found,
                 Err(failure) if has_moved(&failure) && !has_advanced => {
@@ -111,18 +117,25 @@ impl Tasks<'_> {
                 Err(failure) if has_advanced && failure.kind.is_temporary() => break,
                 Err(failure) => return Err(failure),
             };
+
             for mut task in found.tasks {
                 room.take(&task);
                 self.hide_payloads([&mut task]);
                 page.tasks.push((task, found.now));
             }
+
+            // If the shard has used up the room, the next page begins where it has stopped.
             if let Some((bucket, place)) = found.stopped {
-                (unread, from) = (unread.iter().filter(|other| *other >= bucket).collect(), place);
+                unread = unread.iter().filter(|other| *other >= bucket).collect();
+                from = place;
                 break;
             }
-            (unread, from, has_advanced) = (unread.without(&buckets), Place::default(), true);
+            unread = unread.without(&buckets);
+            from = Place::default();
+            has_advanced = true;
             room.time = WORK.saturating_sub(began.elapsed());
         }
+
         page.next_page_token = unread.first().map(|bucket| token(bucket, &from)).unwrap_or_default();
         Ok(page)
     }

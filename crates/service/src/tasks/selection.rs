@@ -152,8 +152,12 @@ impl Tasks<'_> {
 
     async fn change_batches(self, selection: Selection, action: Action) -> Result<Matched, Failure> {
         let Selection { queue, filter, dry_run, page_token } = selection;
-        let (mut at, batches) = (Position::of(&page_token)?, Batches::of(self.0, &page_token));
-        let (call, bucket) = (batches.call, BucketId::of(&queue));
+        let mut at = Position::of(&page_token)?;
+        let batches = Batches::of(self.0, &page_token);
+        let call = batches.call;
+        let bucket = BucketId::of(&queue);
+
+        // The page token carries the time of the first call, so that all pages count from the same moment.
         let (now, _) = call.ask(bucket, &SETUP, queue.clone()).await?;
         let began = *at.began.get_or_insert(now);
         let action = action.since(began);
@@ -163,6 +167,7 @@ impl Tasks<'_> {
         };
         let bounds = action.concerns(&blocked, began, now);
         let listing = Listing { queue, bounds, timing: Timing::Any, filter, limit: action.batch() };
+
         let mut matched = Matched::default();
         loop {
             let batch_began = Instant::now();
@@ -179,16 +184,17 @@ impl Tasks<'_> {
                 Err(failure) if batches.is_part(&failure, matched != Matched::default()) => break,
                 Err(failure) => return Err(failure),
             };
+
             matched.changed += changed;
             matched.skipped += skipped;
             at.done += changed;
             let Some(next) = next else { return Ok(matched) };
             at.after = Some(next);
+
+            // After changes, a pause leaves the shard time for other callers.
             let is_work = !dry_run && changed > 0;
-            if !batches
-                .rest(if is_work { batch_began.elapsed().min(REST_MAX) } else { std::time::Duration::ZERO })
-                .await
-            {
+            let pause = if is_work { batch_began.elapsed().min(REST_MAX) } else { std::time::Duration::ZERO };
+            if !batches.rest(pause).await {
                 break;
             }
         }

@@ -31,14 +31,18 @@ pub(super) async fn each<I: Clone, T>(
     command: fn(Vec<I>) -> Command,
     take: fn(Outcome) -> Option<super::Each<T>>,
 ) -> Result<Vec<Result<T, Refusal>>, Failure> {
+    // All items begin as "moved", so the first round is like the later ones: it sends those that no shard has taken.
     let mut answers: Vec<_> = items.iter().map(|item| Err(Refusal::BucketMoved(bucket_of(item)))).collect();
-    let (mut pauses, mut is_begun) = (Pauses::default(), false);
+    let mut pauses = Pauses::default();
+    let mut is_begun = false;
     let failure = loop {
-        let (registry, mut parts) = (call.handle().registry(), BTreeMap::<ShardId, Vec<usize>>::new());
+        let registry = call.handle().registry();
+        let mut parts = BTreeMap::<ShardId, Vec<usize>>::new();
         for (at, bucket) in unanswered(&answers) {
             parts.entry(Destination::Bucket(bucket).shard(&registry)?).or_default().push(at);
         }
         let call = if parts.len() > 1 { call.aside() } else { call };
+
         // Memory is reserved for all parts first. So if there is too little, nothing was proposed.
         let prepare = |part: &Vec<usize>| {
             let command = command(part.iter().map(|at| items[*at].clone()).collect());
@@ -48,6 +52,8 @@ pub(super) async fn each<I: Clone, T>(
             Ok(proposals) => proposals,
             Err(failure) => break failure,
         };
+
+        // We wait for all parts even if one fails, because we must know whether anything was done.
         let asked: Vec<_> = parts
             .keys()
             .zip(proposals)
@@ -56,7 +62,11 @@ pub(super) async fn each<I: Clone, T>(
         let mut failed = None;
         for (answer, part) in join_all(asked).await.into_iter().zip(parts.into_values()) {
             match answer {
-                Ok(some) => part.into_iter().zip(some).for_each(|(at, answer)| answers[at] = answer),
+                Ok(some) => {
+                    for (at, answer) in part.into_iter().zip(some) {
+                        answers[at] = answer;
+                    }
+                }
                 Err(failure) if has_moved(&failure) => {}
                 Err(failure) => {
                     is_begun |= failure.kind == Kind::OutcomeUnknown;
@@ -64,6 +74,7 @@ pub(super) async fn each<I: Clone, T>(
                 }
             }
         }
+
         is_begun |= unanswered(&answers).count() < items.len();
         let Some((_, bucket)) = unanswered(&answers).next() else { return Ok(answers) };
         if let Some(failure) = failed {
@@ -73,6 +84,8 @@ pub(super) async fn each<I: Clone, T>(
             break failure;
         }
     };
+
+    // Once a part may be done, the caller must not be told that nothing was.
     Err(if is_begun { in_part(failure) } else { failure })
 }
 

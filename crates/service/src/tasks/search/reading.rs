@@ -107,6 +107,8 @@ impl Search<'_> {
         if self.must_stop() {
             return Ok(ControlFlow::Break(after));
         }
+
+        // What can be looked up directly needs no scan. If nothing is left to do, we do not even open one.
         let (mut looked_up, to_scan) = self.look_up(queue)?;
         looked_up.retain(|task| self.bounds.states.contains(task.state) && after < Some(place(task)));
         let scan = match looked_up.is_empty() && to_scan.is_empty() {
@@ -114,32 +116,43 @@ impl Search<'_> {
             false => Scan::of(self.rows, &queue.name)?,
         };
         let ListFilter { from, to, tried_from, tried_to, .. } = self.bounds;
-        let (start, end) = (from.unwrap_or(Millis(0)), to.unwrap_or(Millis::NEVER));
-        let (mut range, mut limit) = (ScanPosition::at(start)..ScanPosition::at(end), BATCH_FIRST);
+        let start = from.unwrap_or(Millis(0));
+        let end = to.unwrap_or(Millis::NEVER);
+        let mut range = ScanPosition::at(start)..ScanPosition::at(end);
+        let mut limit = BATCH_FIRST;
         let scan = scan.map(|scan| scan.only(to_scan).new_ones_between(tried_from, tried_to));
+
         while let Some(scan) = &scan {
             if let Some((deliver_at, id)) = after {
                 range.start = range.start.max(ScanPosition::after(deliver_at, id));
             }
             let mut tasks = scan.first(range.clone(), limit)?;
             let last = tasks.get(limit - 1).map(place);
+
+            // Both kinds must come in one order, because a page token is a single position.
             if !looked_up.is_empty() {
                 tasks.extend(looked_up.extract_if(.., |task| last.is_none_or(|last| place(task) < last)));
                 tasks.sort_unstable_by_key(place);
             }
+
             let mut rest = &tasks[..];
             while !rest.is_empty() {
                 if self.must_stop() {
                     return Ok(ControlFlow::Break(after));
                 }
                 let done = self.test(scan, &queue.name, rest)?;
-                (after, rest, self.has_advanced) = (Some(place(&rest[done - 1])), &rest[done..], true);
+                after = Some(place(&rest[done - 1]));
+                rest = &rest[done..];
+                self.has_advanced = true;
             }
+
+            // Batches begin small, because the page may be full soon, and grow if it is not.
             if last.is_none() {
                 break;
             }
             limit = BATCH_MAX.min(2 * limit);
         }
+
         self.has_advanced = true;
         Ok(ControlFlow::Continue(()))
     }
