@@ -45,6 +45,8 @@ mod pinned;
 mod plan;
 mod run;
 mod section;
+#[cfg(test)]
+mod tests;
 mod write;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -305,6 +307,13 @@ impl Base {
         changes: Changes,
         is_replacement: bool,
     ) -> Result<(), Error> {
+        // The planted bug breaks the order too, but it is there to test the simulator's checkers.
+        if cfg!(debug_assertions) && !PlantedBug::SnapshotKeepsOldRows.is_on() {
+            for stored in changes.values().flatten() {
+                stored.assert_order();
+            }
+        }
+
         let old = self.manifest();
         let mut shards = old.shards.clone();
         for (shard, stored) in &changes {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::block::{Block, Value};
 use super::filter;
-use super::run::{Run, bound};
+use super::run::{Run, Summary, bound};
 use crate::{Error, Meta};
 
 /// A shard as of one commit.
@@ -35,6 +35,27 @@ impl Stored {
 
     pub(super) fn runs(&self) -> impl Iterator<Item = &Arc<Run>> {
         self.sections.iter().flat_map(|section| &section.runs)
+    }
+
+    /// Panics if sections or runs are out of order. Lookups would then miss rows, or find old values.
+    pub(super) fn assert_order(&self) {
+        for (at, section) in self.sections.iter().enumerate() {
+            let end = self.sections.get(at + 1).map(|next| &next.start);
+            assert!(at > 0 || section.start.is_empty(), "the first section starts at the least key");
+            assert!(end.is_none_or(|end| section.start < *end), "the starts of sections ascend");
+
+            // Runs are numbered as they are written, and keep their number when they move.
+            assert!(!section.runs.is_empty(), "a section has a run");
+            let is_oldest_first =
+                section.runs.is_sorted_by(|older, newer| older.summary.number < newer.summary.number);
+            assert!(is_oldest_first, "newer runs lie on top of older ones");
+
+            // Bounds are cut short, so that of a last key can equal that of the next start.
+            for Summary { first, last, .. } in section.runs.iter().map(|run| &run.summary) {
+                assert!(bound(&section.start) <= &first[..], "a run begins in its section");
+                assert!(end.is_none_or(|end| &last[..] <= bound(end)), "a run ends in its section");
+            }
+        }
     }
 
     /// Returns the position of the section for `key`; 0 if there is none.
