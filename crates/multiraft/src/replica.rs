@@ -15,6 +15,8 @@ mod health;
 mod log_recovery;
 mod repair;
 mod status;
+#[cfg(test)]
+mod tests;
 mod threaded;
 
 pub(crate) use agreement::Heard;

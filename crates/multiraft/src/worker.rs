@@ -38,7 +38,7 @@ mod outcomes;
 mod pool;
 mod readers;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub(crate) use guard::Watchdog;
 pub(crate) use job::{Done, Loaded, Round, RoundDone};

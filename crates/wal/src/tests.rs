@@ -5,6 +5,7 @@ mod golden;
 mod limits;
 mod model;
 mod readback;
+mod salvage;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -30,7 +30,7 @@ pub(crate) enum RepairDone {
 }
 
 impl RepairWork {
-    pub(super) fn run(self, shard: ShardId, store: &Store) -> Result<RepairDone, Error> {
+    pub(crate) fn run(self, shard: ShardId, store: &Store) -> Result<RepairDone, Error> {
         Ok(match self {
             Self::Survey => {
                 let gaps = store.gaps(shard);

@@ -1,6 +1,6 @@
 //! What is promised about users' state machines, tested without threads. `host/tests/cluster/machines.rs` has real ones.
 
-mod hosts;
+pub(crate) mod hosts;
 mod machines;
 
 use std::sync::{Arc, Barrier};

@@ -7,7 +7,7 @@ use z4_types::Kind;
 
 use super::*;
 
-fn segment(sequence: u64) -> PathBuf {
+pub(super) fn segment(sequence: u64) -> PathBuf {
     Path::new(DIR).join(format!("{sequence:016x}.wal"))
 }
 

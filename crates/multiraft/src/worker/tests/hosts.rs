@@ -31,7 +31,7 @@ impl Clock for Ticks {
     }
 }
 
-struct NoReadBack;
+pub(crate) struct NoReadBack;
 
 impl ReadBack for NoReadBack {
     fn entries(&self, _: ShardId, _: Index, _: Index, _: usize) -> Option<Vec<Entry>> {

@@ -1,0 +1,141 @@
+//! What can still be read from a damaged log, and what the scrub finds.
+
+use std::path::Path;
+
+use z4_env::Disk;
+
+use super::corruption::segment;
+use super::*;
+use crate::{Fragment, Remains, Salvaged};
+
+/// Writes a batch for each (shard, index, term), and flips a bit in the batches at the positions `rotten`.
+fn log(batches: &[(u32, u64, u64)], rotten: &[usize]) -> (MemoryDisk, Wal) {
+    let disk = MemoryDisk::default();
+    let (mut wal, _) = open(&disk, 8192).expect("a new log");
+    let mut offsets = Vec::new();
+    for &(shard, index, term) in batches {
+        offsets.push(wal.active.end);
+        let hard_state = Some(state(term, 1, index - 1));
+        let entries = vec![entry(index, term, b"data")];
+        let record = Record { shard: ShardId(shard), hard_state, truncate: None, entries };
+        commit(&mut wal, &Batch { records: vec![record] });
+    }
+    for at in rotten {
+        disk.rot(&segment(1), offsets[*at] + 30).expect("in memory");
+    }
+    (disk, wal)
+}
+
+/// Returns what is left of the shards 1 and 2, whose bases have the entries up to `floor`, of term 1.
+fn salvage(disk: &MemoryDisk, floor: u64) -> Result<Salvaged, Error> {
+    Wal::set_aside(
+        disk,
+        Path::new(DIR),
+        &[1, 2].map(|shard| (ShardId(shard), (Index(floor), Term(1)))).into(),
+    )
+}
+
+fn remains(disk: &MemoryDisk, floor: u64) -> Remains {
+    salvage(disk, floor).expect("in memory")[&ShardId(1)].clone()
+}
+
+fn fragment(term_before: u64, entries: &[(u64, u64)]) -> Fragment {
+    let entries = entries.iter().map(|(index, term)| entry(*index, *term, b"data")).collect();
+    Fragment { term_before: Term(term_before), entries }
+}
+
+fn is_set_aside(disk: &MemoryDisk) -> bool {
+    Wal::is_set_aside(disk, Path::new(DIR)).expect("in memory")
+}
+
+#[test]
+fn the_fragment_behind_a_hole_knows_the_term_of_the_lost_entry() {
+    let (disk, _) = log(&[(1, 1, 1), (1, 2, 1), (1, 3, 2), (1, 4, 3), (1, 5, 3)], &[2]);
+    let found = remains(&disk, 1);
+    assert_eq!(found.fragments, [fragment(1, &[(2, 1)]), fragment(2, &[(4, 3), (5, 3)])]);
+    assert_eq!(found.hard_state, state(3, 1, 4));
+}
+
+#[test]
+fn entries_that_replace_others_are_a_fragment_of_their_own() {
+    let (disk, _) = log(&[(1, 1, 2), (1, 2, 2), (1, 2, 3)], &[]);
+    assert_eq!(remains(&disk, 0).fragments, [fragment(1, &[(1, 2), (2, 2)]), fragment(2, &[(2, 3)])]);
+}
+
+#[test]
+fn a_shard_has_its_end_if_the_mark_shows_that_its_last_entry_was_read() {
+    let batches = [(1, 1, 1), (1, 2, 1), (2, 1, 1), (2, 2, 1)];
+    let ends = |disk: &MemoryDisk| {
+        Vec::from_iter(salvage(disk, 0).expect("in memory").values().map(|each| each.has_end))
+    };
+    for (rotten, expected) in [(0, [true, true]), (1, [false, true]), (2, [true, true]), (3, [true, false])] {
+        let (disk, _) = log(&batches, &[rotten]);
+        assert_eq!(ends(&disk), expected, "batch {rotten} is damaged");
+    }
+
+    let (disk, _) = log(&batches, &[0]);
+    disk.remove(&Path::new(DIR).join(crate::mark::NAME)).expect("in memory");
+    assert_eq!(ends(&disk), [false, false]);
+}
+
+#[test]
+fn fragments_stay_over_restarts_until_they_are_dropped() {
+    let (disk, _) = log(&[(1, 1, 1), (1, 2, 1)], &[0]);
+    assert!(remains(&disk, 0).has_end);
+    let (mut wal, recovered) = open(&disk, 8192).expect("a new log");
+    assert_eq!(recovered, Recovered::default());
+    let mut batch = entries(1, 1, 2, 0);
+    batch.records[0].entries = vec![entry(1, 1, b"data")];
+    commit(&mut wal, &batch);
+
+    assert!(is_set_aside(&disk));
+    let again = remains(&disk, 0);
+    assert_eq!(again.fragments, [fragment(1, &[(2, 1)]), fragment(1, &[(1, 1)])]);
+    assert!(!again.has_end, "the mark of the new log says nothing about the old one");
+
+    let (wal, _) = open(&disk, 8192).expect("a new log");
+    wal.drop_aside().expect("in memory");
+    assert!(!is_set_aside(&disk));
+    assert!(disk.files().iter().all(|(path, _)| path.extension().is_none_or(|it| it != "damaged")));
+}
+
+#[test]
+fn a_power_cut_while_the_log_is_set_aside_neither_hides_the_damage_nor_loses_a_fragment() {
+    let (damaged, _) = log(&[(1, 1, 1), (1, 2, 1)], &[0]);
+    for seed in 0..200 {
+        let disk = damaged.copy(seed);
+        disk.set_faults(Faults { names_in_any_order: true, ..Faults::default() });
+        disk.crash_after(1 + seed % 20);
+        drop(salvage(&disk, 0));
+        disk.disarm();
+        disk.crash();
+        disk.restart();
+
+        assert!(is_set_aside(&disk) || open(&disk, 8192).is_err(), "seed {seed}");
+        assert_eq!(remains(&disk, 0).fragments, [fragment(1, &[(2, 1)])], "seed {seed}");
+    }
+}
+
+#[test]
+fn the_scrub_reports_damage_once_and_the_log_leaves_that_segment() {
+    let spoilers: [fn(&MemoryDisk) -> std::io::Result<()>; 3] = [
+        |disk| disk.rot(&segment(1), 100),
+        |disk| disk.rot(&segment(1), 4096 + 30),
+        |disk| disk.remove(&segment(1)),
+    ];
+    for spoil in spoilers {
+        let (disk, mut wal) = log(&[(1, 1, 1)], &[]);
+        let reader = wal.reader();
+        assert!(reader.scrub(&mut |_| true).is_none());
+
+        spoil(&disk).expect("in memory");
+        assert!(
+            matches!(reader.scrub(&mut |_| true), Some(Error::Corrupt { file, .. }) if file == segment(1))
+        );
+        assert!(reader.is_damaged());
+        assert!(reader.scrub(&mut |_| true).is_none());
+
+        commit(&mut wal, &entries(1, 2, 3, 10));
+        assert_eq!(wal.active.sequence, 2);
+    }
+}
