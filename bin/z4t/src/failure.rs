@@ -68,7 +68,7 @@ pub(crate) fn code_of(error: &Error) -> u8 {
         Kind::Unauthenticated | Kind::Denied => 5,
         Kind::AlreadyExists | Kind::Conflict => 4,
         Kind::Unavailable | Kind::Overloaded | Kind::OutcomeUnknown => 6,
-        Kind::Unsupported | Kind::Corrupt | Kind::Internal => 1,
+        _ => 1,
     }
 }
 

@@ -63,7 +63,7 @@ pub(crate) fn harmless(text: &str) -> String {
 
 /// Prints how fresh the answer to a --stale request is.
 pub(crate) fn talk_of_freshness(freshness: Option<&Freshness>) {
-    let Some(Freshness { host, applied, time }) = freshness else {
+    let Some(Freshness { host, applied, time, .. }) = freshness else {
         return talk(format_args!("not stale: this version of the server always asks the leader"));
     };
     let time = time.map(|at| format!(", written at {}", format_time(at))).unwrap_or_default();

@@ -119,6 +119,7 @@ impl Selection {
 
 /// What a call has done with the tasks of a [`Selection`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Matched {
     /// How many tasks matched and were changed. In a dry run, how many would have been changed.
     pub changed: u64,
@@ -137,6 +138,7 @@ impl Matched {
 
 /// A task after it was changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Updated {
     /// The new etag of the task.
     pub etag: String,

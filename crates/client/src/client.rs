@@ -102,6 +102,7 @@ pub struct ListTasks {
 
 /// One page of a list, with the token for the next one.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Page<T> {
     /// The items on this page.
     pub items: Vec<T>,
@@ -113,6 +114,7 @@ pub struct Page<T> {
 
 /// The answer to a ping.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Ping {
     /// The host that answered.
     pub server_id: String,
@@ -126,6 +128,7 @@ pub struct Ping {
 
 /// Whether a host can serve calls, as the health service of gRPC (`grpc.health.v1`) says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Health {
     /// The host serves calls.
     Serving,

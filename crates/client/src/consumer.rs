@@ -57,6 +57,7 @@ const DRAIN_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 
 /// How many tasks a consumer has handled, counted by their results.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Counts {
     /// How many tasks were delivered.
     pub delivered: u64,
@@ -74,6 +75,7 @@ pub struct Counts {
 
 /// Whether a consumer reaches its queues; see [`Consumer::connection`].
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Connection {
     /// The consumer is opening its first streams.
     Opening,

@@ -77,6 +77,7 @@ impl WatchEvents {
 
 /// An event: one step in the life of a task.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Event {
     /// The number of the event within its queue.
     pub sequence: u64,
@@ -139,6 +140,7 @@ impl Event {
 
 /// Some events, in the order in which they happened.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct EventBatch {
     /// The events. Empty if nothing has happened.
     pub events: Vec<Event>,

@@ -181,6 +181,7 @@ impl QueuePatch {
 
 /// The result of one part of a purge; see [`Client::purge_queue_part`].
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct PurgedPart {
     /// How many tasks were purged.
     pub purged: u64,
@@ -190,6 +191,7 @@ pub struct PurgedPart {
 
 /// A page of queues with their statistics. See [`Client::list_queue_stats`].
 #[derive(Debug, Clone, Default, PartialEq)]
+#[non_exhaustive]
 pub struct QueueStatsPage {
     /// The queues on this page, by name.
     pub queues: Vec<v1::QueueStatus>,

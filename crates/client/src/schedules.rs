@@ -171,6 +171,7 @@ impl SchedulePatch {
 
 /// What [`Client::run_schedule`] has done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum ScheduleRun {
     /// A task was created. This is its id.
     Created(TaskId),

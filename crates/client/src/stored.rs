@@ -12,6 +12,7 @@ use crate::{Error, RetryPolicy};
 
 /// A task as the server stores it, with its state.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct StoredTask {
     /// The id of the task.
     pub id: TaskId,
@@ -126,6 +127,7 @@ impl StoredTask {
 
 /// How up to date a stale answer is. Of two answers about the same shard, the one with the larger `applied` is newer.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Freshness {
     /// The host that answered from its own replica.
     pub host: String,
@@ -145,6 +147,7 @@ impl Freshness {
 
 /// A queue with its counts.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Queue {
     /// The name of the queue.
     pub name: String,

@@ -186,6 +186,7 @@ pub enum OnFailure {
 
 /// The answer to a create request: the id of the task, and whether the task existed before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Created {
     /// The id of the task.
     pub id: TaskId,
@@ -239,7 +240,9 @@ pub struct RetryPolicy {
 }
 
 impl RetryPolicy {
-    pub(crate) fn to_pb(self) -> v1::RetryPolicy {
+    /// Returns the policy as a message of the API.
+    #[must_use]
+    pub fn to_pb(self) -> v1::RetryPolicy {
         v1::RetryPolicy {
             initial_delay: Some(pb_duration(self.initial)),
             max_delay: Some(pb_duration(self.max)),
@@ -269,6 +272,7 @@ impl TryFrom<v1::RetryPolicy> for RetryPolicy {
 
 /// A task that was delivered to this consumer, with its lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Task {
     /// The id of the task.
     pub id: TaskId,
@@ -307,6 +311,34 @@ pub struct Task {
 }
 
 impl Task {
+    /// Returns a first delivery that no server knows, for the test of a handler. Set other fields afterwards.
+    ///
+    /// ```
+    /// let mut task = z4_client::Task::for_test("mail", "hello");
+    /// task.failures = 2;
+    /// ```
+    #[must_use]
+    pub fn for_test(queue: &str, payload: impl Into<Bytes>) -> Self {
+        Self {
+            id: TaskId(1),
+            token: Token(1),
+            queue: queue.into(),
+            payload: payload.into(),
+            metadata: BTreeMap::new(),
+            priority: z4_types::Priority::default().0,
+            deliver_at: Millis(0),
+            created_at: Millis(0),
+            lease_until: Millis::MAX_NAMEABLE,
+            deliveries: 1,
+            failures: 0,
+            key: None,
+            group: None,
+            care: Care::Ordinary,
+            has_time_limit: false,
+            attempt: Attempt::default(),
+        }
+    }
+
     pub(crate) fn from_pb(task: v1::LeasedTask, queue: &Arc<str>) -> Result<Self, Error> {
         Ok(Self {
             care: match task.care() {

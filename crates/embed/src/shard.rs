@@ -47,6 +47,7 @@ pub struct Batch(pub(crate) Request);
 
 /// The answers to a batch of commands or questions.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Answers {
     /// The entry that contained the commands, or the last entry that was applied when the questions were answered.
     pub index: Index,

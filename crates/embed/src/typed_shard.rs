@@ -25,6 +25,7 @@ pub struct TypedShard<M> {
 
 /// An answer, with the entry of the log that it belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Indexed<T> {
     /// The entry that contained the command, or the last entry that was applied when the query was answered.
     pub index: Index,

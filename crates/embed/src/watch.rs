@@ -50,6 +50,7 @@ pub struct ShardWatch<E = Bytes> {
 
 /// The events of all commands in one entry of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Events<E = Bytes> {
     /// The index of the entry. A new watcher can continue after it, on any host.
     pub index: Index,

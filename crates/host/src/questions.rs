@@ -219,7 +219,7 @@ pub(crate) struct EntryEvents {
 /// An error of another host: the fields of a [`Failure`], and what this host needs to act on it.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Failed {
-    /// The position in [`KINDS`].
+    /// The position in [`Kind::ALL`].
     #[prost(uint32, tag = "1")]
     kind: u32,
     #[prost(string, tag = "2")]
@@ -238,22 +238,6 @@ pub(crate) struct Failed {
     #[prost(uint32, optional, tag = "8")]
     moved_bucket: Option<u32>,
 }
-
-/// All kinds of errors. Add new ones at the end.
-const KINDS: [Kind; 12] = [
-    Kind::Internal,
-    Kind::Invalid,
-    Kind::Unsupported,
-    Kind::NotFound,
-    Kind::AlreadyExists,
-    Kind::Conflict,
-    Kind::Unavailable,
-    Kind::Overloaded,
-    Kind::OutcomeUnknown,
-    Kind::Corrupt,
-    Kind::Unauthenticated,
-    Kind::Denied,
-];
 
 #[derive(Message)]
 struct Asked {
@@ -300,7 +284,7 @@ impl PeerAnswer {
         };
         let Failure { kind, reason, message, retry_after, field, task, .. } = error.into();
         Self::Failed(Box::new(Failed {
-            kind: KINDS.iter().position(|each| *each == kind).unwrap_or(0) as u32,
+            kind: Kind::ALL.iter().position(|each| *each == kind).unwrap_or(0) as u32,
             reason: reason.into_owned(),
             message,
             retry_after_ms: retry_after.map(|wait| wait.as_millis() as u64),
@@ -320,7 +304,7 @@ impl Failed {
         if let Some(bucket) = self.moved_bucket.and_then(|number| BucketId::new(number.try_into().ok()?)) {
             return Error::BucketMoved(bucket);
         }
-        let kind = KINDS.get(self.kind as usize).copied().unwrap_or(Kind::Internal);
+        let kind = Kind::ALL.get(self.kind as usize).copied().unwrap_or(Kind::Internal);
         match (kind, &*self.reason) {
             (_, reason::OUTCOME_UNKNOWN) => Error::Unknown,
             (_, reason::DISK_FULL) => Error::DiskFull,

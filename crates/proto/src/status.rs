@@ -37,7 +37,7 @@ const LEADER_ADDRESS: &str = "leaderAddress";
 /// Key in the metadata of ErrorInfo: the task that is the reason for the error.
 const TASK_ID: &str = "taskId";
 
-/// Returns the gRPC code for an error kind. The match is exhaustive, so a new kind does not compile without a code.
+/// Returns the gRPC code for an error kind.
 #[must_use]
 pub fn code_of(kind: Kind) -> Code {
     match kind {
@@ -52,7 +52,7 @@ pub fn code_of(kind: Kind) -> Code {
         Kind::Overloaded => Code::ResourceExhausted,
         Kind::OutcomeUnknown => Code::DeadlineExceeded,
         Kind::Corrupt => Code::DataLoss,
-        Kind::Internal => Code::Internal,
+        _ => Code::Internal,
     }
 }
 
@@ -265,22 +265,9 @@ mod tests {
 
     use super::*;
 
-    const KINDS: [Kind; 10] = [
-        Kind::Invalid,
-        Kind::Unsupported,
-        Kind::NotFound,
-        Kind::AlreadyExists,
-        Kind::Conflict,
-        Kind::Unavailable,
-        Kind::Overloaded,
-        Kind::OutcomeUnknown,
-        Kind::Corrupt,
-        Kind::Internal,
-    ];
-
     #[test]
     fn a_failure_can_be_sent_as_a_status_or_as_a_message() {
-        for kind in KINDS {
+        for &kind in Kind::ALL {
             let plain = Failure::new(kind, reason::LEASE_LOST, "gone");
             let full =
                 plain.clone().with_retry_after(Duration::from_millis(1_250)).with_field("tasks[3].ttl");

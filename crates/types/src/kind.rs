@@ -2,6 +2,7 @@
 
 /// What the caller should do about an error. All errors in z4 can be converted to one of these.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
+#[non_exhaustive]
 pub enum Kind {
     /// Correct the request. It can never succeed as it is.
     Invalid,
@@ -27,9 +28,26 @@ pub enum Kind {
     Corrupt,
     /// Report the error: it is a bug in z4.
     Internal,
+    // A new kind also belongs in `ALL`. Then a test asks for its gRPC code.
 }
 
 impl Kind {
+    /// All kinds. Hosts tell each other the position in this list, so add new ones at the end.
+    pub const ALL: &[Self] = &[
+        Self::Internal,
+        Self::Invalid,
+        Self::Unsupported,
+        Self::NotFound,
+        Self::AlreadyExists,
+        Self::Conflict,
+        Self::Unavailable,
+        Self::Overloaded,
+        Self::OutcomeUnknown,
+        Self::Corrupt,
+        Self::Unauthenticated,
+        Self::Denied,
+    ];
+
     /// Returns whether the cause may pass by itself, so that a call that is safe to repeat may succeed a moment later.
     #[must_use]
     pub fn is_temporary(self) -> bool {

@@ -74,6 +74,7 @@ pub struct Delivery<T, P = ()> {
 
 /// Why a handler should stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Stop {
     /// The task was cancelled or purged. What the handler returns is ignored.
     Cancelled,

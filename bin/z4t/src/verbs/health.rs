@@ -16,7 +16,7 @@ pub(super) async fn run(z4: &Session, no_warnings: bool) -> Result<(), Failure> 
     let said = match health {
         Health::Serving => Text::good("serving"),
         Health::NotServing => Text::bad("not serving"),
-        Health::Unknown => Text::bad("unknown"),
+        _ => Text::bad("unknown"),
     };
     // They may say why it is not ready. If they are missing, the host may be ready all the same.
     let warnings = match if no_warnings { None } else { Some(z4.client.ping().await) } {
@@ -33,7 +33,7 @@ pub(super) async fn run(z4: &Session, no_warnings: bool) -> Result<(), Failure> 
     }
     match health {
         Health::Serving => Ok(()),
-        Health::NotServing | Health::Unknown => Err(Failure::NotServing(
+        _ => Err(Failure::NotServing(
             "the host answers, but does not serve; see `z4t status` and its log".to_owned(),
         )),
     }

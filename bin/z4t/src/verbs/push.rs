@@ -48,7 +48,7 @@ pub(super) async fn run(z4: &Session, push: Push) -> Result<(), Failure> {
     if push.wait { task_wait::run(z4, made.id).await } else { Ok(()) }
 }
 
-fn print(z4: &Session, Created { id, existed }: Created) -> Result<(), Failure> {
+fn print(z4: &Session, Created { id, existed, .. }: Created) -> Result<(), Failure> {
     if z4.is_json() && existed {
         return output::json(&json!({ "id": id.to_string(), "existed": true }));
     }

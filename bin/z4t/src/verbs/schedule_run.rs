@@ -16,5 +16,6 @@ pub(super) async fn run(z4: &Session, named: &Named) -> Result<(), Failure> {
         (ScheduleRun::Waits(open), false) => {
             output::line(format_args!("it will run when task {open} has ended"))
         }
+        (other, _) => Err(Failure::Failed(format!("z4t cannot show this answer: {other:?}"))),
     }
 }

@@ -45,7 +45,7 @@ pub(super) async fn run(z4: &Session, update: Update) -> Result<(), Failure> {
 /// Prints whether one task was updated, and returns the exit code for it.
 fn tell(kind: &str, name: &str, updated: Result<Updated, Error>, json: bool) -> Result<u8, Failure> {
     match updated {
-        Ok(Updated { etag, next_try }) if json => {
+        Ok(Updated { etag, next_try, .. }) if json => {
             output::json(&json!({ kind: name, "etag": etag, "next_try": format_time(next_try) }))?;
         }
         Ok(_) => output::line(name)?,

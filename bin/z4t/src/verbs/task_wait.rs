@@ -38,6 +38,7 @@ pub(super) async fn run(z4: &Session, id: TaskId) -> Result<(), Failure> {
         Waited::Cancelled { last_error } => (TaskState::Cancelled, None, last_error.as_deref()),
         Waited::Expired => (TaskState::Expired, None, None),
         Waited::TimedOut(state) => (*state, None, None),
+        other => return Err(Failure::Failed(format!("z4t cannot show this answer: {other:?}"))),
     };
     if z4.is_json() {
         output::json(&WaitedJson {
@@ -57,7 +58,6 @@ pub(super) async fn run(z4: &Session, id: TaskId) -> Result<(), Failure> {
     };
     let why = last_error.map(|error| format!(": {error}")).unwrap_or_default();
     match waited {
-        Waited::Done(_) => Ok(()),
         Waited::DoneResultGone => note("its result is gone; next time, push it with --keep or --wait"),
         Waited::DoneResultHidden => note("its result is hidden: that needs the verb read-payloads"),
         Waited::Dead { .. } => Err(Failure::Failed(format!("task {id} is dead{why}"))),
@@ -68,5 +68,6 @@ pub(super) async fn run(z4: &Session, id: TaskId) -> Result<(), Failure> {
             state.name(),
             format_exact(z4.given_timeout.unwrap_or_default()),
         ))),
+        _ => Ok(()),
     }
 }

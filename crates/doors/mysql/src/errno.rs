@@ -26,7 +26,7 @@ pub(crate) fn of_failure(failure: Failure) -> Error {
         Kind::Unavailable | Kind::OutcomeUnknown => (TRY_AGAIN, "HY000"),
         Kind::Overloaded => (LIMIT, "HY000"),
         // What does not exist gives no rows, so a read has no reason for the first two.
-        Kind::NotFound | Kind::AlreadyExists | Kind::Corrupt | Kind::Internal => (INTERNAL, "HY000"),
+        _ => (INTERNAL, "HY000"),
     };
     Error::new(code, state, failure.message)
 }

@@ -23,7 +23,7 @@ fn errors_that_a_host_acts_on_arrive_as_they_were() {
     ] {
         assert_eq!(passed_on(&error), error);
     }
-    for kind in KINDS {
+    for &kind in Kind::ALL {
         assert_eq!(passed_on(&Error::Peer(kind, "why".into())), Error::Peer(kind, "why".into()));
     }
 }
