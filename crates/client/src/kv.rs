@@ -82,7 +82,9 @@ fn kv(channel: Channel) -> KvClient<Channel> {
     KvClient::new(channel).max_decoding_message_size(usize::MAX)
 }
 
-/// Gives an error of etcd's API the kind and the reason that z4's own errors have. Only its text tells what happened.
+/// Gives an error of etcd's API the kind and the reason that z4's own errors have.
+///
+/// etcd's texts are its error codes: they never change, and all its clients compare them. z4's own texts can change.
 fn translated(status: Status) -> Status {
     let Some(text) = status.message().strip_prefix("etcdserver: ") else { return status };
     // etcd's texts do not say which login or right is missing, so a host sends its own along.
@@ -106,9 +108,9 @@ fn translated(status: Status) -> Status {
         "user name is empty" => (Kind::Unauthenticated, reason::UNAUTHENTICATED, own),
         "invalid auth token" => (Kind::Unauthenticated, reason::LOGIN_FAILED, own),
         "permission denied" => (Kind::Denied, reason::PERMISSION_DENIED, own),
-        text if text.starts_with("the answer would be larger") => {
-            (Kind::Invalid, reason::BATCH_TOO_LARGE, text)
-        }
+        "too many requests" => return status,
+        // etcd has only the two errors above with this code. Any other one is z4's own: the answer is too large.
+        text if status.code() == Code::ResourceExhausted => (Kind::Invalid, reason::BATCH_TOO_LARGE, text),
         text if status.code() == Code::InvalidArgument => (Kind::Invalid, reason::FIELD_INVALID, text),
         _ => return status,
     };
@@ -120,6 +122,18 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    #[test]
+    fn an_answer_that_is_too_large_is_recognised_whatever_the_host_says() {
+        let is_too_large = |text| {
+            let status = translated(Status::resource_exhausted(format!("etcdserver: {text}")));
+            Failure::from_status(&status).reason == reason::BATCH_TOO_LARGE
+        };
+        assert!(is_too_large("the answer would be larger than 15 MiB"));
+        assert!(is_too_large("other words"));
+        assert!(!is_too_large("too many requests"));
+        assert!(!is_too_large("mvcc: database space exceeded"));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_transaction_is_not_repeated_after_the_store_may_have_forgotten_its_id() {

@@ -9,7 +9,8 @@ use z4_access::{Resource, Verb};
 use z4_host::{Change, Repeat};
 use z4_registry::Command;
 use z4_tasks::outcome::{Outcome, Refusal};
-use z4_types::{Failure, Kind, QueueName, cut, reason};
+use z4_types::queue_settings::{self, SETTINGS, Setting};
+use z4_types::{Duration, FailedChange, Failure, Kind, QueueName, cut, reason};
 
 use crate::call::Call;
 use crate::cluster::Cluster;
@@ -48,13 +49,9 @@ impl Call<'_> {
         })?;
         let changed = change.await;
         if let Err(failure) = &changed {
-            let how = if failure.kind == Kind::OutcomeUnknown { "may have failed" } else { "has failed" };
-            drop(
-                Box::pin(
-                    self.write_note("change-failed", &format!("this {how} ({}): {text}", failure.reason)),
-                )
-                .await,
-            );
+            let is_certain = failure.kind != Kind::OutcomeUnknown;
+            let failed = FailedChange { is_certain, reason: &failure.reason, change: &text };
+            drop(Box::pin(self.write_note(FailedChange::KIND, &failed.to_string())).await);
         }
         changed
     }

@@ -95,7 +95,7 @@ async fn scrub(z4: &Session, shards: &[u32]) -> Result<Vec<ShardVerdict>, Failur
         let needs_operator = verdicts
             .iter()
             .flat_map(|verdict| &verdict.replicas)
-            .any(|replica| replica.error.contains("z4t rescue"));
+            .any(|replica| z4_types::needs_rescue(&replica.error));
         if code(&verdicts) != UNKNOWN || needs_operator || tokio::time::Instant::now() >= until {
             return Ok(verdicts);
         }

@@ -250,7 +250,9 @@ def _without_reason(code: grpc.StatusCode, said: str, address: str) -> Error:
         return CheckFirst(f"{address} did not complete the call: {said}", "OUTCOME_UNKNOWN")
     if code is grpc.StatusCode.DEADLINE_EXCEEDED:
         return CheckFirst(f"{address} did not answer in time", "DEADLINE_EXCEEDED")
-    if said.startswith("etcdserver: the answer would be larger"):
+    # etcd has only two errors with this code. Any other one of the store is z4's own: the answer is too large.
+    is_etcds = said in ("etcdserver: too many requests", "etcdserver: mvcc: database space exceeded")
+    if code is grpc.StatusCode.RESOURCE_EXHAUSTED and said.startswith("etcdserver: ") and not is_etcds:
         return FixRequest(said, "BATCH_TOO_LARGE")
     return _kind(code.value[0], "")(said or f"{address} answered {code.name}")
 

@@ -24,7 +24,7 @@ use crate::snapshot::RepairWork;
 /// How often a replica that differs tells the others, and a paused leader tries to hand over.
 const AGAIN_TICKS: u32 = 12;
 /// The one piece of advice for everything that does not heal by itself.
-pub(super) const ADVICE: &str = "run `z4t rescue plan`";
+pub(super) const ADVICE: &str = z4_types::RESCUE_ADVICE;
 
 /// Something that operators should know about damage.
 #[derive(Debug, Clone, PartialEq, Eq)]

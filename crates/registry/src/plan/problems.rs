@@ -4,6 +4,8 @@
 
 use std::collections::BTreeSet;
 
+use z4_types::needs_rescue;
+
 use super::choice::{Choice, Obstacle};
 use crate::host::{Host, Liveness};
 use crate::registry::Registry;
@@ -92,11 +94,8 @@ fn stops(shard: &Shard) -> Vec<String> {
     if let Some(index) = shard.failed_at() {
         let text = stopped.find(|(_, stop)| stop.index == index).map_or("", |(_, stop)| &stop.text);
         // Damage and forks come with their own advice.
-        let advice = if text.contains("`z4t ") {
-            ""
-        } else {
-            "; start a corrected program, which continues from there"
-        };
+        let advice =
+            if needs_rescue(text) { "" } else { "; start a corrected program, which continues from there" };
         return vec![format!("all replicas failed at entry {index}: {text}{advice}")];
     }
     stopped

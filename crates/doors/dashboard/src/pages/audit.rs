@@ -2,15 +2,12 @@
 
 use z4_proto::v1::{self, ClusterChange};
 use z4_service::{Resource, Verb};
-use z4_types::Failure;
+use z4_types::{FailedChange, Failure};
 
 use crate::clock::millis;
 use crate::frame::Page;
 use crate::parts::{Card, Empty, Line, Notice, Span, Table, Tone, more, row};
 use crate::visit::{Called as _, ROWS, Visit};
-
-/// The kind of the entry that says that a change has failed.
-const FAILED: &str = "change-failed";
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let list = async |after, page_size| {
@@ -38,8 +35,8 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
         // A change is recorded before it is made. If it then fails, another entry repeats its text (ADR-0031).
         let mut later = changes.iter().filter(|it| it.sequence > change.sequence && it.user == change.user);
         let next = later.find(|it| it.text.ends_with(&change.text));
-        let has_failed = change.kind != FAILED
-            && next.is_some_and(|it| it.kind == FAILED && it.text.starts_with("this has failed"));
+        let failed = next.and_then(|it| FailedChange::read(&it.kind, &it.text));
+        let has_failed = failed.is_some_and(|failed| failed.is_certain && failed.change == change.text);
         let text: Line = has_failed
             .then(|| Span::badge(Tone::Bad, "failed"))
             .into_iter()
