@@ -128,6 +128,7 @@ const ARROWS: &[(&str, Allowed)] = &[
     // It knows servers only from outside, so that xtask does not have to compile one.
     ("z4-testkit", Only(&["z4-env", "z4-proto", "z4-client"])),
     ("z4-testkit-hosts", Only(&["z4db-types", "z4-access", "z4-net", "z4-host", "z4-service", "z4-testkit"])),
+    ("z4-golden", Only(&["z4db-types", "z4-machine"])),
     ("z4-workspace-hack", Only(&[])),
     ("z4-fuzz", Only(&["z4db-types", "z4-net", "z4-proto", "z4-port", "z4-workspace-hack"])),
     ("z4-sim", AnythingBut(&["z4", "z4t", "xtask"])),

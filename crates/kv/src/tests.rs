@@ -5,6 +5,7 @@ mod etcd;
 mod harness;
 mod limits;
 mod model;
+mod released;
 mod script;
 mod strict;
 

@@ -8,6 +8,7 @@ mod later;
 mod operating;
 mod placement;
 mod recorded;
+mod released;
 mod script;
 
 use std::collections::BTreeMap;
@@ -170,15 +171,17 @@ fn reports(registry: &Registry) -> Vec<Command> {
 }
 
 /// Reports that leaving replicas have left, until none is leaving any more. One round is not enough: when a replica
-/// has left, the plan may move another one to its host.
-fn settle(registry: &mut Registry) {
+/// has left, the plan may move another one to its host. Returns the reports.
+fn settle(registry: &mut Registry) -> Vec<Command> {
+    let mut all = Vec::new();
     for _ in 0..100 {
         let reports = reports(registry);
         if reports.is_empty() {
-            return;
+            return all;
         }
         for report in reports {
             registry.apply(&report).expect("a replica that leaves can be reported");
+            all.push(report);
         }
     }
     panic!("the plan never ends: {registry:?}");

@@ -5,6 +5,7 @@ mod limits;
 mod links;
 mod model;
 mod moving;
+mod released;
 mod script;
 mod strict;
 mod transfer;

@@ -23,7 +23,6 @@
 //! ```
 
 use std::fmt::Write as _;
-use std::path::{Path, PathBuf};
 
 use z4_types::{Millis, TaskId, TaskState};
 
@@ -36,37 +35,10 @@ const DAY: i64 = 24 * HOUR;
 
 #[test]
 fn golden_scripts_print_the_expected_output() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/testscripts");
-    let update = std::env::var_os("UPDATE_SCRIPTS").is_some();
     let tasks = tasks();
-    let (mut failed, mut count) = (String::new(), 0);
-    for path in scripts(&root) {
-        let text = std::fs::read_to_string(&path).expect("a script is UTF-8");
-        let (commands, expected) = text.split_once("---\n").unwrap_or((&text, ""));
-        let mut out = String::new();
-        for line in commands.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
-            count += 1;
-            out += &run(line, &tasks);
-        }
-        if update {
-            std::fs::write(&path, format!("{commands}---\n{out}")).expect("the tree is writable");
-        } else if out != expected {
-            let name = path.strip_prefix(&root).expect("found below").display();
-            write!(failed, "{name}:\n--- expected\n{expected}--- got\n{out}\n").expect("to a string");
-        }
-    }
-    assert!(count >= 150, "the scripts are there, {count} commands");
-    assert!(failed.is_empty(), "{failed}");
-}
-
-fn scripts(folder: &Path) -> Vec<PathBuf> {
-    let mut paths = Vec::new();
-    for entry in std::fs::read_dir(folder).expect("the folder is there") {
-        let path = entry.expect("readable").path();
-        if path.is_dir() { paths.extend(scripts(&path)) } else { paths.push(path) }
-    }
-    paths.sort();
-    paths
+    z4_golden::check_scripts(env!("CARGO_MANIFEST_DIR"), |script| {
+        script.lines().map(|line| run(line, &tasks)).collect()
+    });
 }
 
 fn run(line: &str, tasks: &[(char, Task)]) -> String {

@@ -1,5 +1,6 @@
 //! Tests of the rows of shard 0: they give the same registry again, and keep a bounded feed.
 
+use z4_golden::{DigestStore, ROWS_ADVICE};
 use z4_machine::MemoryStore;
 use z4_registry::{Host, Layout, Placement};
 use z4_types::{ClusterId, HostId, ShardKind};
@@ -16,7 +17,7 @@ fn first() -> MemoryStore {
     rows
 }
 
-fn load(rows: &MemoryStore) -> RegistryMachine {
+fn load(rows: &dyn Read) -> RegistryMachine {
     let mut machine = RegistryMachine::new(&Arc::new(RwLock::new(Arc::new(Registry::unknown()))));
     machine.reload(rows).expect("the rows are intact");
     machine
@@ -64,4 +65,22 @@ fn a_registry_of_an_older_version_is_refused() {
     let mut machine = load(&rows);
     rows.put(MAIN_ROW, &[1; 64]);
     assert!(machine.reload(&rows).expect_err("is refused").what.contains("older version"));
+}
+
+/// The logs come from the tests of `z4-registry`. Each begins with the registry of a new cluster.
+#[test]
+fn entries_cause_the_released_writes() {
+    z4_golden::replay("registry", "registry-rows", ROWS_ADVICE, |log| {
+        let mut rows = DigestStore::default();
+        for (key, value) in first_rows(&Registry::decode(&log.entries[0]).expect(ROWS_ADVICE)) {
+            rows.insert(&key, &value);
+        }
+        let mut machine = load(&rows);
+        let at = At { time: z4_types::Millis(1 << 40).into(), ..At::default() };
+        for entry in &log.entries[1..] {
+            machine.apply(&mut rows, &at, &entry.clone().into()).expect(ROWS_ADVICE);
+            rows.note_message(&Command::decode(entry).expect(ROWS_ADVICE).encode());
+        }
+        rows.facts(log)
+    });
 }

@@ -15,12 +15,16 @@ mod requests;
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use z4_golden::Log;
 
 use super::harness::Harness;
 use crate::{
     Body, Command, Delete, Error, KeyRange, KvAnswer, LeaseId, Notice, Put, Question, Status, Watchers,
 };
 use requests::Request;
+
+/// The recorded cases, one in each line.
+const CASES: &str = include_str!("etcd.jsonl");
 
 /// The cases that we answer differently from etcd on purpose, with the reason.
 const BETTER: &[(&str, &str)] = &[(
@@ -45,12 +49,12 @@ struct Case {
 #[test]
 fn the_machine_answers_as_etcd_does() {
     let mut run = 0;
-    for line in include_str!("etcd.jsonl").lines() {
+    for line in CASES.lines() {
         let case: Value = serde_json::from_str(line).expect("each line is JSON");
         let name = case["name"].as_str().expect("a case has a name");
         let is_better = BETTER.iter().any(|(better, _)| *better == name);
         for (live, restarts) in [(true, false), (false, false), (true, true), (false, true)] {
-            let differences = replay(&case, live, restarts);
+            let differences = replay(&case, &mut Case::begin(live, restarts));
             assert_eq!(is_better, !differences.is_empty(), "{name} (live {live}): {differences:#?}");
         }
         run += 1;
@@ -58,9 +62,18 @@ fn the_machine_answers_as_etcd_does() {
     assert_eq!(run, 89);
 }
 
+/// Returns the commands and questions of each case.
+pub(super) fn logs() -> impl Iterator<Item = Log> {
+    CASES.lines().map(|line| {
+        let case: Value = serde_json::from_str(line).expect("each line is JSON");
+        let mut running = Case::begin(false, false);
+        replay(&case, &mut running);
+        Log { name: format!("etcd {}", case["name"]), entries: running.harness.log.take() }
+    })
+}
+
 /// Runs a test case. Returns the requests that were not answered as etcd answers them.
-fn replay(case: &Value, live: bool, restarts: bool) -> Vec<String> {
-    let mut at = Case::begin(live, restarts);
+fn replay(case: &Value, at: &mut Case) -> Vec<String> {
     let list = |of: &str| case[of].as_array().expect("a case has lists").clone();
     let mut differences = Vec::new();
     for (request, expected) in list("requests").iter().zip(list("answers")) {

@@ -1,11 +1,17 @@
 //! A machine with its rows and a clock, for tests.
 
+use std::cell::RefCell;
+
 use bytes::Bytes;
 use z4_machine::{Apply, At, Index, Lead, Millis, Term, Time};
 
 use super::strict::StrictStore;
 use crate::machine::State;
 use crate::{Body, Command, Error, Events, History, KvAnswer, Machine, Question, decode_answer};
+
+/// The kinds of entries in [`Harness::log`].
+pub(super) const COMMAND: u8 = 1;
+const QUESTION: u8 = 2;
 
 /// A machine for tests.
 pub(super) struct Harness {
@@ -20,6 +26,8 @@ pub(super) struct Harness {
     index: u64,
     /// The events that were not taken yet.
     pub(super) events: Vec<Events>,
+    /// All commands and questions so far. Each has its kind, an encoded [`At`], and its bytes.
+    pub(super) log: RefCell<Vec<Vec<u8>>>,
 }
 
 impl Harness {
@@ -32,6 +40,7 @@ impl Harness {
             restarts,
             index: 0,
             events: Vec::new(),
+            log: RefCell::default(),
         }
     }
 
@@ -48,8 +57,15 @@ impl Harness {
             self.machine.reload(&self.rows).expect("the rows are good");
         }
         self.index += 1;
-        let at =
-            At { index: Index(self.index), term: Term(1), time: self.now(), answered: true, ..At::default() };
+        let at = At {
+            index: Index(self.index),
+            term: Term(1),
+            time: self.now(),
+            answered: true,
+            version: Machine::version(),
+            ..At::default()
+        };
+        self.note(COMMAND, &at, &bytes);
         let outcome = self.machine.apply(&mut self.rows, &at, &bytes).expect("the rows are good");
         for event in &outcome.events {
             self.events.push(Events::decode(event).expect("written by the machine"));
@@ -61,6 +77,7 @@ impl Harness {
     pub(super) fn ask(&self, question: &Question) -> Result<KvAnswer, Error> {
         let bytes = question.encode();
         assert_eq!(Question::decode(&bytes).as_ref(), Ok(question), "a question survives its encoding");
+        self.note(QUESTION, &At { time: self.now(), ..At::default() }, &bytes);
         let answer = match self.machine.long_query(self.now(), &bytes) {
             Some(answer) => answer(&self.rows),
             None => self.machine.query(&self.rows, self.now(), &bytes),
@@ -70,6 +87,10 @@ impl Harness {
             assert_eq!(short, answer, "both ways to read give the same answer");
         }
         decode_answer(&answer).expect("written by the machine")
+    }
+
+    fn note(&self, kind: u8, at: &At, request: &[u8]) {
+        self.log.borrow_mut().push([&[kind], &at.encode()[..], request].concat());
     }
 
     /// Reads a part of the history.

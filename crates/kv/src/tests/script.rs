@@ -17,7 +17,8 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::path::Path;
+
+use z4_golden::{Log, Script};
 
 use super::harness::Harness;
 use crate::{
@@ -27,30 +28,21 @@ use crate::{
 
 #[test]
 fn golden_scripts_print_the_expected_output() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/testscripts");
-    let update = std::env::var_os("UPDATE_SCRIPTS").is_some();
-    let (mut run, mut failed) = (0, String::new());
-    for topic in std::fs::read_dir(folder).expect("the folder is there") {
-        for path in std::fs::read_dir(topic.expect("readable").path()).expect("topics are folders") {
-            let path = path.expect("readable").path();
-            let text = std::fs::read_to_string(&path).expect("a script is UTF-8");
-            let (commands, expected) = text.split_once("---\n").unwrap_or((&text, ""));
-            let printed = Script::run(commands, false);
-            assert_eq!(printed, Script::run(commands, true), "{path:?}: a restart changed an answer");
-            run += 1;
-            if update {
-                std::fs::write(&path, format!("{commands}---\n{printed}")).expect("the tree is writable");
-            } else if printed != expected {
-                write!(failed, "{path:?}:\n--- expected\n{expected}--- got\n{printed}\n")
-                    .expect("to a string");
-            }
-        }
-    }
-    assert!(run >= 7, "the scripts are there");
-    assert!(failed.is_empty(), "{failed}");
+    z4_golden::check_scripts(env!("CARGO_MANIFEST_DIR"), |script| {
+        let printed = Runner::run(script, false).out;
+        assert_eq!(printed, Runner::run(script, true).out, "{}: a restart changed an answer", script.name);
+        printed
+    });
 }
 
-struct Script {
+/// Returns the commands and questions of each script.
+pub(super) fn logs() -> impl Iterator<Item = Log> {
+    let log =
+        |script: Script| Log { entries: Runner::run(&script, false).harness.log.take(), name: script.name };
+    z4_golden::scripts(env!("CARGO_MANIFEST_DIR")).into_iter().map(log)
+}
+
+struct Runner {
     harness: Harness,
     watchers: BTreeMap<String, (Watchers, Vec<Notice>)>,
     out: String,
@@ -89,16 +81,16 @@ impl<'l> Line<'l> {
     }
 }
 
-impl Script {
-    fn run(commands: &str, restarts: bool) -> String {
-        let mut script =
+impl Runner {
+    fn run(script: &Script, restarts: bool) -> Self {
+        let mut runner =
             Self { harness: Harness::new(restarts), watchers: BTreeMap::new(), out: String::new() };
-        script.harness.clock = 0;
-        for line in commands.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
-            script.line(&Line::read(line));
-            script.notify();
+        runner.harness.clock = 0;
+        for line in script.lines() {
+            runner.line(&Line::read(line));
+            runner.notify();
         }
-        script.out
+        runner
     }
 
     fn line(&mut self, line: &Line<'_>) {

@@ -26,6 +26,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use z4_golden::{Log, Script};
 use z4_types::{ClusterId, HostId, Index, Millis, ShardId, ShardKind};
 
 use super::{announce, reports, settle};
@@ -33,33 +34,15 @@ use crate::{Command, Host, Layout, Liveness, Placement, Registry, Role, Stop};
 
 #[test]
 fn golden_scripts_print_the_expected_output() {
-    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/testscripts");
-    let update = std::env::var_os("UPDATE_SCRIPTS").is_some();
-    let paths = scripts(&root);
-    assert!(paths.len() >= 10, "the scripts are there");
-    let mut failed = String::new();
-    for path in paths {
-        let text = std::fs::read_to_string(&path).expect("a script is UTF-8");
-        let (commands, expected) = text.split_once("---\n").unwrap_or((&text, ""));
-        let got = Runner::run(commands);
-        if update {
-            std::fs::write(&path, format!("{commands}---\n{got}")).expect("the tree is writable");
-        } else if got != expected {
-            let name = path.display();
-            write!(failed, "{name}:\n--- expected\n{expected}--- got\n{got}\n").expect("to a string");
-        }
-    }
-    assert!(failed.is_empty(), "{failed}");
+    z4_golden::check_scripts(env!("CARGO_MANIFEST_DIR"), |script| Runner::run(script).out);
 }
 
-fn scripts(folder: &std::path::Path) -> Vec<std::path::PathBuf> {
-    let mut paths = Vec::new();
-    for entry in std::fs::read_dir(folder).expect("the folder is there") {
-        let path = entry.expect("readable").path();
-        if path.is_dir() { paths.extend(scripts(&path)) } else { paths.push(path) }
-    }
-    paths.sort();
-    paths
+/// Returns a log for each cluster that a script forms.
+pub(super) fn logs() -> impl Iterator<Item = Log> {
+    z4_golden::scripts(env!("CARGO_MANIFEST_DIR")).into_iter().flat_map(|script| {
+        let logs = Runner::run(&script).logs.into_iter().zip(1..);
+        logs.map(move |(entries, number)| Log { name: format!("{} {number}", script.name), entries })
+    })
 }
 
 /// One line of a script, split into words: the command, its arguments, and its options of the form `key=value`.
@@ -152,16 +135,18 @@ struct Runner {
     before: Option<Registry>,
     /// How many shards the cluster had when it was formed. Their names are not printed, since they never change.
     first: usize,
+    /// For each cluster that was formed: its first registry and all its commands, encoded.
+    logs: Vec<Vec<Vec<u8>>>,
     out: String,
 }
 
 impl Runner {
-    fn run(commands: &str) -> String {
+    fn run(script: &Script) -> Self {
         let mut runner = Self::default();
-        for line in commands.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        for line in script.lines() {
             runner.line(&Line::parse(line));
         }
-        runner.out
+        runner
     }
 
     fn say(&mut self, text: impl std::fmt::Display) {
@@ -178,12 +163,12 @@ impl Runner {
 
     fn start(&mut self, host_and_zone: &str) {
         let (name, zone) = host_and_zone.split_once(':').expect("HOST:ZONE");
-        let (host, registry) = (HostId(name.into()), self.registry_mut());
-        if registry.host(&host).is_none() {
+        let host = HostId(name.into());
+        if self.registry().host(&host).is_none() {
             let add = Command::AddHost { host: host.clone(), address: format!("{name}:1"), instance: None };
-            registry.apply(&add).expect("a new host");
+            self.apply_quietly(&add);
         }
-        registry.apply(&announce(registry, &host, &format!("zone={zone}"))).expect("a member");
+        self.apply_quietly(&announce(self.registry(), &host, &format!("zone={zone}")));
     }
 
     /// Prints the hosts of each shard. Learners are in parentheses, and a minus marks a replica that leaves.
@@ -212,11 +197,15 @@ impl Runner {
                     if matches!(report, Command::Left { .. }) {
                         self.apply(&report);
                     } else {
-                        self.registry_mut().apply(&report).expect("a report");
+                        self.apply_quietly(&report);
                     }
                 }
             }
-            "rest" => settle(self.registry_mut()),
+            "rest" => {
+                for report in settle(self.registry_mut()) {
+                    self.note(&report);
+                }
+            }
             "start" => line.about.iter().for_each(|host| self.start(host)),
             "where" => self.show_places(),
             "changes" => {
@@ -263,9 +252,20 @@ impl Runner {
         };
         self.first = 1 + shards as usize;
         self.registry = Some(formed.expect("forms"));
+        self.logs.push(vec![self.registry().encode()]);
+    }
+
+    fn note(&mut self, command: &Command) {
+        self.logs.last_mut().expect("a script forms its cluster first").push(command.encode());
+    }
+
+    fn apply_quietly(&mut self, command: &Command) {
+        self.note(command);
+        self.registry_mut().apply(command).expect("is allowed");
     }
 
     fn apply(&mut self, command: &Command) {
+        self.note(command);
         let mut registry = self.registry().clone();
         self.before = Some(registry.clone());
         let command = Command::decode(&command.encode()).expect("survives its bytes");

@@ -47,7 +47,8 @@ mod schedules;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use z4_types::{Millis, TaskId, TaskState, TaskStates, Time, Token};
+use z4_golden::{Log, Script};
+use z4_types::{ClusterVersion, Millis, TaskId, TaskState, TaskStates, Time, Token};
 
 use super::strict::StrictStore;
 use crate::command::Command;
@@ -62,43 +63,25 @@ use print::describe;
 
 #[test]
 fn golden_scripts_print_what_they_claim() {
-    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/testscripts");
-    let update = std::env::var_os("UPDATE_SCRIPTS").is_some();
-    let paths = scripts(&root);
-    assert!(paths.len() >= 40, "the scripts are there");
-    let mut failed = String::new();
-    for path in paths {
-        let text = std::fs::read_to_string(&path).expect("a script is UTF-8");
-        let (commands, expected) = text.split_once("---\n").unwrap_or((&text, ""));
-        let name = path.strip_prefix(&root).expect("found below").display().to_string();
-        let plain = Runner::run(&name, commands, false, 0);
-        let restarted = Runner::run(&name, commands, true, 0);
+    z4_golden::check_scripts(env!("CARGO_MANIFEST_DIR"), |script| {
+        let name = &script.name;
+        let plain = Runner::run(script, false, 0).out;
+        let restarted = Runner::run(script, true, 0).out;
         assert_eq!(plain, restarted, "{name}: a restart after each command changed an answer");
+
         // Some scripts use the last valid time. After that there is no room to shift.
-        let is_last = commands.contains("clock 2534023");
-        let shifted = Runner::run(&name, commands, false, if is_last { 0 } else { 1_234_567 });
-        if plain != shifted {
-            let changed = plain.lines().zip(shifted.lines()).find(|(plain, shifted)| plain != shifted);
-            writeln!(failed, "{name} mixes up the wall clock and elapsed time: {changed:?}")
-                .expect("to a string");
+        if !script.lines().any(|line| line.contains("clock 2534023")) {
+            let shifted = Runner::run(script, false, 1_234_567).out;
+            assert_eq!(plain, shifted, "{name} mixes up the wall clock and elapsed time");
         }
-        if update && plain == shifted {
-            std::fs::write(&path, format!("{commands}---\n{plain}")).expect("the tree is writable");
-        } else if plain != expected {
-            write!(failed, "{name}:\n--- expected\n{expected}--- got\n{plain}\n").expect("to a string");
-        }
-    }
-    assert!(failed.is_empty(), "{failed}");
+        plain
+    });
 }
 
-fn scripts(folder: &std::path::Path) -> Vec<std::path::PathBuf> {
-    let mut paths = Vec::new();
-    for entry in std::fs::read_dir(folder).expect("the folder is there") {
-        let path = entry.expect("readable").path();
-        if path.is_dir() { paths.extend(scripts(&path)) } else { paths.push(path) }
-    }
-    paths.sort();
-    paths
+/// Returns the entries that each script builds.
+pub(super) fn logs() -> Vec<Log> {
+    let log = |script: Script| Log { entries: Runner::run(&script, false, 0).entries, name: script.name };
+    z4_golden::scripts(env!("CARGO_MANIFEST_DIR")).into_iter().map(log).collect()
 }
 
 struct Runner {
@@ -115,6 +98,8 @@ struct Runner {
     watched: Vec<TaskId>,
     /// The news that were not printed yet.
     news: Vec<News>,
+    /// The entries that were built so far.
+    entries: Vec<Vec<u8>>,
     out: String,
 }
 
@@ -131,7 +116,7 @@ fn states(names: &str) -> TaskStates {
 }
 
 impl Runner {
-    fn run(name: &str, commands: &str, restarts: bool, behind: i64) -> String {
+    fn run(script: &Script, restarts: bool, behind: i64) -> Self {
         let store = StrictStore::default();
         let machine = Machine::open(&store).expect("empty");
         numbers::reset();
@@ -146,23 +131,30 @@ impl Runner {
             resume: None,
             watched: Vec::new(),
             news: Vec::new(),
+            entries: Vec::new(),
             out,
         };
-        for line in commands.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        for line in script.lines() {
             runner.line(line);
             runner
                 .machine
                 .check(&runner.store)
-                .unwrap_or_else(|broken| panic!("{name}: after {line:?}: {broken}"));
+                .unwrap_or_else(|broken| panic!("{}: after {line:?}: {broken}", script.name));
             if restarts {
                 runner.reopen();
             }
         }
-        runner.out
+        runner
     }
 
     fn time(&self) -> Time {
         Time { wall: Millis(self.clock), elapsed: Millis(self.clock.saturating_add_signed(self.behind)) }
+    }
+
+    fn apply(&mut self, entry: EntryBuilder) -> Vec<Outcome> {
+        let entry = entry.finish();
+        self.entries.push(entry.to_vec());
+        self.machine.apply(&mut self.store, &entry).expect("a built entry applies")
     }
 
     fn reopen(&mut self) {
@@ -183,11 +175,10 @@ impl Runner {
             let Some(command) = self.command(part) else { return };
             commands.push(command);
         }
-        let mut entry = EntryBuilder::new(self.time());
+        let mut entry = EntryBuilder::new(self.time()).with_version(ClusterVersion::NEWEST);
         commands.iter().for_each(|command| entry.push(command));
-        let entry = entry.finish();
         self.watched.iter().for_each(|id| self.machine.watch(*id, true));
-        let outcomes = self.machine.apply(&mut self.store, &entry).expect("a built entry applies");
+        let outcomes = self.apply(entry);
         assert_eq!(outcomes.len(), commands.len());
         self.news.extend(self.machine.take_news());
         for (command, outcome) in commands.iter().zip(&outcomes) {
@@ -201,10 +192,9 @@ impl Runner {
             for _ in 0..100 {
                 let Some(after) = next else { return };
                 purge.after = Some(after);
-                let mut entry = EntryBuilder::new(self.time());
+                let mut entry = EntryBuilder::new(self.time()).with_version(ClusterVersion::NEWEST);
                 entry.push(&Command::Purge(purge.clone()));
-                let outcomes =
-                    self.machine.apply(&mut self.store, &entry.finish()).expect("a built entry applies");
+                let outcomes = self.apply(entry);
                 let [Outcome::Purged(Ok(purged))] = &outcomes[..] else { panic!("an answer to a purge") };
                 self.say(format_args!("purged {}", purged.count));
                 next = purged.next.clone();

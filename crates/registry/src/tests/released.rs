@@ -1,0 +1,214 @@
+//! The feed of changes keeps the words of each release (ADR-0040).
+//!
+//! A recorded log begins with an encoded registry, and goes on with commands. Besides those of the golden scripts,
+//! there is a *tour* that makes the registry say every sentence that it has.
+//!
+//! # Not here
+//! - The rows that these logs cause. `z4-host` writes them, and its tests compare them.
+
+use z4_access::{Command as Access, Password, Quota, Scope, Target, Token, User};
+use z4_golden::{Facts, Log, TEXTS_ADVICE};
+use z4_types::{Index, Millis, ShardId};
+
+use super::{LOCKS, address, announce, host, registry, script, settle};
+use crate::{
+    BucketCommand, Command, Liveness, Placement, Program, RecoveryCommand, Registry, Stop, UpgradeCommand,
+    Versions,
+};
+
+const TOUR: &str = "tour";
+
+#[test]
+fn stored_texts_have_the_released_words() {
+    z4_golden::record_logs("registry", || script::logs().chain([Tour::log()]).collect());
+    z4_golden::replay("registry", "registry-texts", TEXTS_ADVICE, |log| {
+        if log.name == TOUR { feed(log) } else { Facts::new() }
+    });
+}
+
+#[test]
+fn the_tour_has_every_stored_text() {
+    let feed = feed(&Tour::log());
+    z4_golden::assert_all_texts_occur(include_str!("../stored_texts.rs"), &feed);
+    z4_golden::assert_all_texts_occur(include_str!("../../../access/src/stored_texts.rs"), &feed);
+}
+
+fn feed(log: &Log) -> Facts {
+    let mut registry = Registry::decode(&log.entries[0]).expect("a released registry can be read");
+    let mut facts = Facts::new();
+    for entry in &log.entries[1..] {
+        let before = registry.clone();
+        registry
+            .apply(&Command::decode(entry).expect("a released command can be read"))
+            .expect("is still allowed");
+        for change in registry.changes_since(&before, Millis(0)) {
+            facts.insert(
+                format!("change {:03}", change.sequence),
+                format!("{}: {}", change.kind, change.text),
+            );
+        }
+    }
+    facts
+}
+
+struct Tour {
+    registry: Registry,
+    entries: Vec<Vec<u8>>,
+}
+
+impl Tour {
+    fn log() -> Log {
+        let mut tour = Self { registry: registry(1), entries: vec![registry(1).encode()] };
+        tour.settings();
+        tour.hosts();
+        tour.shards();
+        tour.buckets();
+        tour.users();
+        tour.upgrade();
+        tour.recovery();
+        Log { name: TOUR.into(), entries: tour.entries }
+    }
+
+    #[track_caller]
+    fn apply(&mut self, command: Command) {
+        self.registry.apply(&command).expect("is allowed");
+        self.entries.push(command.encode());
+    }
+
+    fn settle(&mut self) {
+        self.entries.extend(settle(&mut self.registry).iter().map(Command::encode));
+    }
+
+    fn settings(&mut self) {
+        self.apply(Command::SetReplication { replication: 5 });
+        self.apply(Command::SetReplication { replication: 3 });
+        self.apply(Command::SetGrace { grace_ms: 90_500 });
+        self.apply(Command::SetPolicy { pattern: "mail/*".into(), settings: vec![1] });
+        self.apply(Command::DeletePolicy { pattern: "mail/*".into() });
+        let note = Command::Note { kind: "queue-paused".into(), text: "pause queue mail".into() };
+        self.apply(Command::By { user: "ann".into(), command: Box::new(note) });
+    }
+
+    fn hosts(&mut self) {
+        self.apply(Command::Invite { address: address(3), learner: true });
+        for n in 1..4 {
+            self.apply(Command::AddHost { host: host(n), address: address(n), instance: None });
+        }
+        for n in 0..4 {
+            self.apply(announce(&self.registry, &host(n), &format!("disk=ssd,zone={n}")));
+        }
+        self.apply(Command::UndrainHost { host: host(3) });
+        self.settle();
+
+        let mut secure = announce(&self.registry, &host(3), "");
+        if let Command::Announce { secured, .. } = &mut secure {
+            *secured = true;
+        }
+        self.apply(secure);
+        self.apply(announce(&self.registry, &host(3), ""));
+        for liveness in [Liveness::Missing, Liveness::Lost, Liveness::Up] {
+            self.apply(Command::SetLiveness { hosts: vec![(host(3), liveness)] });
+        }
+        self.apply(Command::ReplaceHost { host: host(3), instance: 9, address: address(3) });
+        self.apply(Command::DrainHost { host: host(3) });
+        self.apply(Command::RemoveHost { host: host(3) });
+        self.settle();
+    }
+
+    fn shards(&mut self) {
+        let shard = ShardId(2);
+        self.apply(Command::CreateShard { kind: LOCKS, name: "locks".into(), placement: Placement::new() });
+        self.settle();
+
+        let replicas: Vec<_> = self.registry.replicas_of(shard).iter().map(|replica| replica.id).collect();
+        for stop in [Some(Stop::new(Index(7), "panic")), None] {
+            for &replica in &replicas {
+                self.apply(Command::SetStopped { shard, replica, stop: stop.clone() });
+            }
+        }
+
+        // The preferred leader loses its vote with the new placement.
+        let replica = self.registry.replica_on(shard, &host(2)).expect("has a voter").id;
+        self.apply(Command::PreferLeader { shard, replica });
+        let voters = Placement::new().voters(1).spread("zone").require("disk", "ssd").forbid("zone", "9");
+        let placement = voters.learners("near", 1, &[("zone", "1")]).cover(&[]).pin("peer0").avoid("peer2");
+        self.apply(Command::UpdateShard { shard, placement });
+        self.settle();
+        self.apply(Command::DeleteShard { shard });
+    }
+
+    fn buckets(&mut self) {
+        self.apply(Command::Buckets(BucketCommand::Split { shard: ShardId(1), name: "more".into() }));
+        self.settle();
+        let next = self.registry.next_move().expect("a split moves buckets");
+        self.apply(Command::Buckets(BucketCommand::Begin(Box::new(next))));
+        self.apply(Command::Buckets(BucketCommand::Switch(next.number)));
+        self.apply(Command::Buckets(BucketCommand::Finish(next.number)));
+    }
+
+    fn users(&mut self) {
+        let user = || "ann".to_owned();
+        let role = || "mailer".to_owned();
+        let token = |byte| Token { sha256: vec![byte; 32], sha1: vec![byte; 20], created_at: Millis(1) };
+        let keys = |key: &str, end: &str| Target::Keys { key: key.into(), end: end.into() };
+        let targets =
+            [Target::Queues("mail/*".into()), Target::Shards("kv".into()), Target::Cluster, keys("a", "")];
+        let ranges = [Target::key_prefix(b""), Target::key_prefix(b"a\n"), keys("b", "\0"), keys("c", "x")];
+
+        let mut changes = vec![Access::CreateRole { name: role(), role: z4_access::Role::default() }];
+        changes.extend(targets.map(|target| Access::SetGrant {
+            role: role(),
+            verbs: target.realm().verbs(),
+            target,
+        }));
+        changes.extend([
+            Access::CreateUser { name: user(), user: User::default() },
+            Access::GrantRole { user: user(), role: role(), scope: Scope { targets: ranges.into() } },
+            Access::AddToken { user: user(), token: token(1) },
+            Access::SetPassword {
+                user: user(),
+                password: Some(Password { salt: vec![3; 16], iterations: 4, token: token(2) }),
+            },
+            Access::SetQuota {
+                user: user(),
+                quota: Quota { pushes_per_second: 1, tasks: 2_000, bytes: 3 << 20, connections: 4 },
+            },
+            Access::SetQuota { user: user(), quota: Quota::default() },
+            Access::RevokeToken { user: user(), id: token(1).id() },
+            Access::RevokeRole { user: user(), role: role() },
+            Access::RemoveRole { name: role() },
+            Access::RemoveUser { name: user() },
+        ]);
+        for change in changes {
+            self.apply(Command::Access(change));
+        }
+    }
+
+    /// Upgrades only a user's machine, so that the whole tour stays at one cluster version.
+    fn upgrade(&mut self) {
+        self.apply(Command::Upgrade(UpgradeCommand::Hold));
+        for version in [1, 2] {
+            let newest = Versions::new(z4_types::ClusterVersion::NEWEST, [(LOCKS, version)].into());
+            let program = Program { required: newest.clone(), newest, ..Program::default() };
+            for n in 0..3 {
+                self.apply(Command::Upgrade(UpgradeCommand::Report {
+                    host: host(n),
+                    program: program.clone(),
+                }));
+            }
+        }
+        self.apply(Command::Upgrade(UpgradeCommand::Finish));
+    }
+
+    fn recovery(&mut self) {
+        for step in [
+            RecoveryCommand::BackedUp { at: Millis(1 << 40) },
+            RecoveryCommand::Restore { floor: 1_000, shards: Vec::new(), registry: self.registry.encode() },
+            RecoveryCommand::Finish { floor: 1_000 },
+            RecoveryCommand::Release,
+            RecoveryCommand::Rescue { floor: 2_000, lost: vec![host(2)], shards: Vec::new() },
+        ] {
+            self.apply(Command::Recovery(step));
+        }
+    }
+}
