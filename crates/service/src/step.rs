@@ -3,10 +3,12 @@
 //! A step has a name, and arguments and an answer that `serde` can write. On this host it is simply called. For another
 //! host, both are encoded with `postcard`, and go over the peer port. Each module offers its steps when the service starts.
 //!
-//! # Caveats
-//! - `postcard` writes no field names. If the types of a step change, it needs a new name, or hosts of two versions misread
-//!   each other.
+//! # Changing a step
+//! `postcard` writes no field names, so what is sent under a name must never change. Instead, a step has one name for
+//! each cluster version: `tasks.get`, `tasks.get@2`, and so on. A host serves all that it knows, and calls the one of its
+//! cluster. Mark a new field with [`z4_types::Since`], and it is left out under the older names (ADR-0040).
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -18,7 +20,10 @@ use z4_task_shard::{TaskProposal, TasksShown, ViewRows, Write, read_tasks};
 use z4_tasks::command::Command;
 use z4_tasks::outcome::Outcome;
 use z4_tasks::{EntryBuilder, decode_entry, encode};
-use z4_types::{BucketId, BucketSet, Failure, Fault, HostId, Millis, QueueName, ShardId, Time};
+use z4_types::{
+    BucketId, BucketSet, ClusterVersion, Failure, Fault, HostId, Millis, QueueName, ShardId, Time,
+    with_wire_version,
+};
 
 use crate::call::Call;
 use crate::refusals::defect;
@@ -74,14 +79,20 @@ impl<A: Sent, R: Sent> Step<A, R> {
 
     /// Lets other hosts run this step here.
     pub(crate) fn offer(&'static self, service: &Service) {
-        let shared = service.clone();
-        service.handle().router().offer(self.name, move |shard, arguments| {
-            let service = shared.clone();
-            async move {
-                let running = (self.run)(Here { service: &service, shard, is_sent: true }, read(arguments)?);
-                Ok(written(&running.await?))
-            }
-        });
+        #[cfg(test)]
+        tests::note_schema::<A, R>(self.name);
+
+        for version in 1..=ClusterVersion::NEWEST.number() {
+            let shared = service.clone();
+            service.handle().router().offer(&name_in(version, self.name), move |shard, arguments| {
+                let service = shared.clone();
+                async move {
+                    let here = Here { service: &service, shard, is_sent: true };
+                    let running = (self.run)(here, read(version, &arguments)?);
+                    Ok(written(version, &running.await?))
+                }
+            });
+        }
     }
 
     /// Runs this step once, without a time limit.
@@ -105,17 +116,39 @@ impl<A: Sent, R: Sent> Step<A, R> {
         shard: ShardId,
         arguments: &A,
     ) -> impl Future<Output = Result<R, Error>> + Send + use<A, R> {
-        let answer = service.handle().router().call(host, self.name, shard, written(arguments));
-        async { read(answer.await?) }
+        // A version becomes current only when all hosts can run it.
+        let version = service.handle().registry().upgrade.current.cluster().number();
+        let name = name_in(version, self.name);
+        let answer = service.handle().router().call(host, &name, shard, written(version, arguments));
+        async move { read(version, &answer.await?) }
     }
 }
 
-fn written(value: &impl Serialize) -> Bytes {
-    postcard::to_allocvec(value).expect("the lengths of all lists are known").into()
+/// Returns the name that a step has in a cluster version.
+fn name_in(version: u8, name: &str) -> Cow<'_, str> {
+    if version == 1 { name.into() } else { format!("{name}@{version}").into() }
 }
 
-fn read<T: DeserializeOwned>(bytes: Bytes) -> Result<T, Error> {
-    postcard::from_bytes(&bytes).map_err(|_| Error::unreadable())
+fn written(version: u8, value: &impl Serialize) -> Bytes {
+    let bytes = with_wire_version(version, || postcard::to_allocvec(value));
+    bytes.expect("the lengths of all lists are known").into()
+}
+
+fn read<T: DeserializeOwned>(version: u8, bytes: &[u8]) -> Result<T, Error> {
+    match with_wire_version(version, || postcard::take_from_bytes(bytes)) {
+        // If bytes are left over, the sender has another type, and what we have read may be nonsense.
+        Ok((value, [])) => Ok(value),
+        _ => Err(unreadable(std::any::type_name::<T>())),
+    }
+}
+
+/// Logs the error too, because background work only tries again.
+fn unreadable(unreadable_type: &str) -> Error {
+    tracing::warn!(
+        unreadable_type,
+        "cannot read what another host has sent; does it run an unreleased build?"
+    );
+    Error::unreadable()
 }
 
 impl Call<'_> {
@@ -264,3 +297,6 @@ impl<'a> Here<'a> {
         self.local().read_view(self.shard, None, checked).await
     }
 }
+
+#[cfg(test)]
+mod tests;

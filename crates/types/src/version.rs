@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 /// For each cluster version from 1 on, the first release that can run it.
+///
+/// All changes until the next release share one version. The first of them adds that release here (`docs/FORMATS.md`).
 const RELEASES: &[&str] = &["0.1.0"];
 
 /// A version of z4's own formats. A program reads all up to [`ClusterVersion::NEWEST`], and writes the one that its cluster has.
@@ -40,5 +42,25 @@ impl ClusterVersion {
 impl Default for ClusterVersion {
     fn default() -> Self {
         Self::FIRST
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn numbers(release: &str) -> Vec<u32> {
+        release.split(['.', '-']).map_while(|part| part.parse().ok()).collect()
+    }
+
+    #[test]
+    fn all_changes_until_the_next_release_share_one_cluster_version() {
+        let own = numbers(env!("CARGO_PKG_VERSION"));
+        let unreleased = RELEASES.iter().filter(|release| numbers(release) > own).count();
+        let has_one_each = RELEASES.is_sorted_by(|a, b| numbers(a) < numbers(b));
+        assert!(
+            unreleased <= 1 && has_one_each,
+            "the next release has a cluster version already; use that one"
+        );
     }
 }
