@@ -26,6 +26,7 @@ mod controller;
 mod disks;
 mod error;
 mod failures;
+mod first_calls;
 mod handle;
 mod identity;
 mod local;

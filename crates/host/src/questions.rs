@@ -252,6 +252,28 @@ struct Said {
 }
 
 impl Question {
+    /// Returns a name for this kind of question, or that of the function which it calls.
+    pub(crate) fn name(&self) -> &str {
+        match self {
+            Self::Greet(_) => "greet",
+            Self::Adopt(_) => "adopt",
+            Self::Join(_) => "join",
+            Self::Clock(_) => "clock",
+            Self::Disk(_) => "disk",
+            Self::Leaders(_) => "leaders",
+            Self::Registry(_) => "registry",
+            Self::HandOver(_) => "hand-over",
+            Self::Leads(_) => "leads",
+            Self::Machine(call) => match call.wanted {
+                Some(Wanted::Propose(_)) => "machine.propose",
+                Some(Wanted::Query(_)) => "machine.query",
+                Some(Wanted::Events(_)) => "machine.events",
+                None => "machine",
+            },
+            Self::Service(call) => &call.name,
+        }
+    }
+
     pub(crate) fn into_bytes(self) -> Bytes {
         Asked { question: Some(self) }.encode_to_vec().into()
     }

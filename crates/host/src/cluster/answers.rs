@@ -10,6 +10,7 @@ use z4_types::{ClusterId, HostId, Kind, ShardId, ShardKind};
 
 use super::{Cluster, QUESTION_TIMEOUT};
 use crate::error::Error;
+use crate::first_calls::CallName;
 use crate::questions::{
     DiskReport, Elsewhere, Greeting, Leaders, MachineCall, OfShard, PeerAnswer, Question, read_registry,
 };
@@ -73,6 +74,7 @@ impl Handler for Answers {
 impl Cluster {
     async fn answer(self: &Arc<Self>, from: Identity, question: Bytes) -> Result<PeerAnswer, Error> {
         let question = Question::read(question)?;
+        let name = CallName::of(&question);
         let answer = match question {
             Question::Greet(()) => Ok(self.greet(&from)),
             Question::Adopt(registry) => self.be_adopted(read_registry(&registry)?).await,
@@ -101,6 +103,10 @@ impl Cluster {
                 self.answer_member(question).await
             }
         };
+        if let Ok(answer) = &answer {
+            self.router.first_calls.served(name, &from.host, answer);
+        }
+
         let Err(Error::NotLeader(shard)) = answer else { return answer };
         let registry = self.registry();
         let leader = self.router.other_leader(&registry, shard);

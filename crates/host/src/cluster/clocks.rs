@@ -12,6 +12,7 @@ use z4_types::{HostId, Millis};
 
 use super::{Cluster, QUESTION_TIMEOUT};
 use crate::clocks::{Clocks, Exchange, News, PeerClock};
+use crate::first_calls::CallName;
 use crate::questions::{PeerAnswer, Question};
 
 /// The beginning of 2026, milliseconds. If a clock shows an earlier time, nobody has set it.
@@ -94,7 +95,8 @@ impl Cluster {
         self.router.routes().measured(host, answer.as_ref().map(|answer| answer.took));
         let answer = answer?;
         match PeerAnswer::read(answer.body) {
-            Ok(PeerAnswer::Clock(theirs)) => {
+            Ok(said @ PeerAnswer::Clock(theirs)) => {
+                self.router.first_calls.made(CallName::of(&Question::Clock(())), host, &said);
                 Some(Exchange { theirs: Millis(theirs), ours, at_ns, took: answer.took })
             }
             // A version that does not know this question.

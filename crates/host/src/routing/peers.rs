@@ -10,6 +10,7 @@ use z4_types::{HostId, Kind, ShardId};
 
 use super::Router;
 use crate::error::Error;
+use crate::first_calls::CallName;
 use crate::questions::{PeerAnswer, Question, ServiceCall};
 
 /// How long a replica has to say whether it leads.
@@ -23,11 +24,11 @@ impl Router {
     /// a call's future is dropped if nobody waits for it any more.
     pub fn offer<Called: Future<Output = Result<Bytes, Error>> + Send + 'static>(
         &self,
-        name: &'static str,
+        name: &str,
         function: impl Fn(ShardId, Bytes) -> Called + Send + Sync + 'static,
     ) {
         let function: Offered = Arc::new(move |shard, arguments| Box::pin(function(shard, arguments)));
-        self.offered.write().insert(name, function);
+        self.offered.write().insert(name.to_owned(), function);
     }
 
     /// Calls a function that another member has offered, once. The call is queued before this returns, and has no time limit.
@@ -71,18 +72,21 @@ impl Router {
         question: Question,
     ) -> impl Future<Output = Result<PeerAnswer, Error>> + Send + use<> {
         let (this, host, registry) = (Arc::clone(self), host.clone(), self.local.registry());
+        let name = CallName::of(&question);
         let called = self.transport().and_then(|transport| {
             let address = &self.address(registry.host(&host).ok_or(Error::NotLeader(shard))?);
             Ok(transport.call(&host, address, &question.into_bytes()))
         });
         async move {
             let answer = called?.await.map_err(|error| match error.kind() {
-                Kind::OutcomeUnknown => Error::Unanswered(host),
-                Kind::Unavailable => Error::Unreachable(host, error.to_string()),
+                Kind::OutcomeUnknown => Error::Unanswered(host.clone()),
+                Kind::Unavailable => Error::Unreachable(host.clone(), error.to_string()),
                 Kind::Overloaded => Error::Overloaded(crate::error::RETRY_AFTER),
                 kind => Error::Peer(kind, error.to_string()),
             })?;
-            match PeerAnswer::read(answer)? {
+            let answer = PeerAnswer::read(answer)?;
+            this.first_calls.made(name, &host, &answer);
+            match answer {
                 PeerAnswer::Elsewhere(leader) => {
                     if !leader.host.is_empty() {
                         this.routes().set_leader(shard, HostId(leader.host));
