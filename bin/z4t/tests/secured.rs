@@ -3,6 +3,8 @@
 //! Cargo builds only the programs of the package that is tested. So `z4` is expected beside `z4t`, where the tests of `z4` and
 //! `cargo build -p z4` leave it.
 
+mod released;
+
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -360,4 +360,6 @@ pub(crate) fn read_registry(bytes: &[u8]) -> Result<Registry, Error> {
 }
 
 #[cfg(test)]
+mod released;
+#[cfg(test)]
 mod tests;

@@ -15,6 +15,8 @@ use z4_types::{Index, ShardId};
 use crate::idle::{CLAIMS_MAX, Claim, Heartbeat};
 
 mod healing;
+#[cfg(test)]
+mod released;
 
 pub(crate) use healing::Healing;
 

@@ -54,3 +54,12 @@ pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "
 pub const MESSAGE_BYTES_MAX: usize = z4_types::limits::FRAME_BYTES_MAX;
 
 pub use z4_types::reason;
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_proto_files_have_all_that_was_released() {
+        z4_golden::pin_proto("proto-z4", crate::FILE_DESCRIPTOR_SET);
+        z4_golden::pin_proto("proto-keda", crate::keda::FILE_DESCRIPTOR_SET);
+    }
+}

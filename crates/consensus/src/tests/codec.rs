@@ -149,3 +149,16 @@ fn other_versions_and_impossible_messages_are_refused() {
     entry_out_of_order.0.set_entries(vec![entry].into());
     assert!(Message::decode(&mut encode(&entry_out_of_order).into()).is_err());
 }
+
+#[test]
+fn messages_have_the_released_bytes() {
+    let mut rng = Rng::new(1);
+    let mut facts = z4_golden::Facts::new();
+    for kind in KINDS {
+        for sample in 0..4 {
+            facts.insert(format!("{kind:?} {sample}"), z4_types::hex(&encode(&any(kind, &mut rng))));
+        }
+    }
+    let advice = "Replicas of that release read only these bytes. Keep the encoding, and the samples that `any` draws.";
+    z4_golden::pin("consensus-messages", &facts, advice);
+}

@@ -12,3 +12,8 @@ mod rights;
 mod turns;
 mod users;
 mod values;
+
+#[test]
+fn the_proto_files_have_all_that_was_released() {
+    z4_golden::pin_proto("proto-etcd", crate::DESCRIPTORS);
+}
