@@ -25,6 +25,8 @@ const KV: Effort = Effort { most: 3_000, promises: "KV-" };
 /// The same for the linearizability checker of the registers, and for the checks of hibernation.
 const REGISTER: Effort = Effort { promises: "REG-", ..KV };
 const HIBERNATION: Effort = Effort { promises: "SLEEP", ..KV };
+/// The same for the checkers of consensus, which must not excuse too much after damage.
+const CONSENSUS: Effort = Effort { promises: "C", ..KV };
 
 /// Looks for the planted bugs with these names, or for all of them if there are no names, and prints how many seeds
 /// each needed. Returns whether all were found.
@@ -62,10 +64,10 @@ pub(crate) fn run(names: &[String], jobs: usize) -> bool {
                 find::<cluster::workers::Outcome>(bug, &CLUSTER, jobs)
             }
             PlantedBug::RepairDropsRow
-            | PlantedBug::VotesInDoubt
             | PlantedBug::ForkUnnoticed
             | PlantedBug::RescueTakesAnyCopy
             | PlantedBug::NumbersGoBack => find::<cluster::disasters::Outcome>(bug, &CLUSTER, jobs),
+            PlantedBug::VotesInDoubt => find::<cluster::disasters::Outcome>(bug, &CONSENSUS, jobs),
             PlantedBug::UnknownCalledRefused => find::<cluster::Outcome>(bug, &REGISTER, jobs),
             PlantedBug::SleepsThroughSilence => find::<cluster::Outcome>(bug, &HIBERNATION, jobs),
             _ => find::<Outcome>(bug, &ONE_HOST, jobs),

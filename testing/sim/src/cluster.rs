@@ -449,11 +449,7 @@ impl World {
         if !self.nodes[at].is_up() {
             return Ok(());
         }
-        let records = self.nodes[at].shell.as_mut().expect("it is up").take_synced();
-        let local = &self.nodes[at].shell.as_ref().expect("it is up").records;
-        // The replica may have been removed right after it had written and confirmed these records.
-        self.consensus
-            .synced(&records, |shard| local.get(&shard).map(|record| record.replica.max(record.removed)));
+        self.note_synced(at);
         self.read_messages(at)?;
         self.follow_full_api()?;
         self.follow_counter()?;
@@ -484,8 +480,25 @@ impl World {
         Ok(())
     }
 
+    /// Tells the checker of consensus which log records a running host has synced since the last call.
+    fn note_synced(&mut self, at: usize) {
+        let shell = self.nodes[at].shell.as_mut().expect("it is up");
+        let records = shell.take_synced();
+        // The replica may have been removed right after it had written and confirmed these records.
+        let replica_of = |shard| shell.records.get(&shard).map(|record| record.replica.max(record.removed));
+        self.consensus.synced(&records, replica_of);
+    }
+
     /// Checks the replicas of a running host, and what its disk says about them.
     fn look(&mut self, at: usize) -> Checked {
+        self.check_consensus(at)?;
+        if self.rng.chance(1, if self.healed { 10 * CHECK_EVERY } else { CHECK_EVERY }) {
+            self.check_rows(at)?;
+        }
+        Ok(())
+    }
+
+    fn check_consensus(&mut self, at: usize) -> Checked {
         let (replicas, terms) = self.nodes[at].replicas();
         if self.trace {
             self.show(at, &replicas);
@@ -494,11 +507,7 @@ impl World {
         if self.nodes[at].shell.as_ref().is_some_and(|shell| shell.has_seen_damage()) {
             self.consensus.allow_rewind(&replicas);
         }
-        self.consensus.look(disk, &replicas, &terms, &mut self.reached)?;
-        if self.rng.chance(1, if self.healed { 10 * CHECK_EVERY } else { CHECK_EVERY }) {
-            self.check_rows(at)?;
-        }
-        Ok(())
+        self.consensus.look(disk, &replicas, &terms, &mut self.reached)
     }
 
     fn check_rows(&mut self, at: usize) -> Checked {

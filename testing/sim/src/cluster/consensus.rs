@@ -52,6 +52,10 @@ struct Replica {
     /// The commit index when the members of the Raft group last changed. A change counts from when it is applied, so
     /// the members before it may have committed later entries.
     changed: Index,
+    /// Whether the disk was damaged, and the replica has not written the term `promised` again since.
+    may_have_lost_term: bool,
+    /// The entries that were on the disk before it was damaged. A leader may rightly have counted them.
+    before_damage: Index,
 }
 
 /// The id of a disk: the number of its host, and how many disks that host had before it.
@@ -86,6 +90,7 @@ impl Consensus {
             let Some(id) = replica_of(record.shard) else { continue };
             let replica = self.replicas.entry((record.shard, id)).or_default();
             if let Some(hard_state) = &record.hard_state {
+                replica.may_have_lost_term &= hard_state.term < replica.promised;
                 replica.promised = replica.promised.max(hard_state.term);
             }
             let first = record.entries.first().map(|entry| entry.index);
@@ -100,6 +105,38 @@ impl Consensus {
     /// Notes that a disk was lost. Its replicas must not be seen again.
     pub fn lost(&mut self, disk: DiskId) {
         self.lost.insert(disk);
+    }
+
+    /// Notes that the log on `disk` may have lost records. That excuses a lower term at a start, but neither a second
+    /// leader nor a leader that lacks committed entries.
+    pub fn damaged(&mut self, disk: DiskId) {
+        for replica in self.replicas_on(disk) {
+            let last = replica.log.keys().next_back().copied().unwrap_or_default();
+            replica.before_damage = replica.before_damage.max(replica.recovered).max(last);
+            replica.may_have_lost_term = true;
+        }
+    }
+
+    /// Notes that `disk` was replaced by an old copy of itself.
+    pub fn rolled_back(&mut self, disk: DiskId) {
+        for replica in self.replicas_on(disk) {
+            *replica = Replica::default();
+        }
+    }
+
+    /// Forgets who has led and what was committed, because a fork or a rescue gives up a part of that.
+    pub fn forget_history(&mut self) {
+        self.leaders.clear();
+        self.terms.clear();
+        self.committed.clear();
+    }
+
+    fn replicas_on(&mut self, disk: DiskId) -> impl Iterator<Item = &mut Replica> {
+        let disks = &self.disks;
+        self.replicas
+            .iter_mut()
+            .filter(move |(id, _)| disks.get(id) == Some(&disk))
+            .map(|(_, replica)| replica)
     }
 
     /// Returns whether any disk was lost.
@@ -142,7 +179,7 @@ impl Consensus {
             self.check_disk(disk, status.shard, status.replica)?;
             let replica = self.replicas.entry((status.shard, status.replica)).or_default();
             ensure!(
-                status.term >= replica.promised,
+                status.term >= replica.promised || replica.may_have_lost_term,
                 "C5",
                 "shard {}, replica {}: term {} was durable, but it starts with term {}",
                 status.shard,
@@ -320,7 +357,7 @@ impl Consensus {
         for voters in [&membership.voters, &membership.voters_outgoing] {
             let has = |id: &&u64| {
                 self.replicas.get(&(*shard, **id)).is_some_and(|replica| {
-                    replica.durable.max(replica.recovered) >= *applied
+                    replica.durable.max(replica.recovered).max(replica.before_damage) >= *applied
                         || replica.log.get(applied) == Some(term)
                 })
             };

@@ -1,7 +1,11 @@
 //! Disks that rot, old copies of disks, and rescues (P14; ADR-0037, ADR-0038).
 //!
-//! These break what the checks of consensus take for granted: here logs lose entries, and indexes go back. So this scenario runs the hosts
-//! itself, and judges only the outcome: all replicas are equal and well-formed, and have every confirmed task of which a copy was left.
+//! This scenario runs the hosts itself, and judges the outcome: all replicas are equal and well-formed, and have every
+//! confirmed task of which a copy was left.
+//!
+//! The checkers of consensus run after each step too, and digests are compared after each entry. Rot excuses only that
+//! a replica starts with less than it had. A fork or a rescue gives up committed entries, so the checkers then begin a
+//! new history, without the hosts that are left with the old one.
 //!
 //! # Not here
 //! - Rot in a batch that was written within 50 ms of a power cut. It looks like a torn write (ADR-0037).
@@ -55,6 +59,8 @@ impl Scenario for Disasters {
             answers: channel(),
             confirmed: BTreeSet::new(),
             lost: Vec::new(),
+            digests: Digests::default(),
+            left_behind: Vec::new(),
         };
         let ended = (0..run.world.nodes.len())
             .try_for_each(|at| run.start(at))
@@ -75,6 +81,10 @@ struct Run {
     confirmed: BTreeSet<TaskId>,
     /// The hosts that the operator has given up.
     lost: Vec<usize>,
+    /// The digests of the current history.
+    digests: Digests,
+    /// The hosts that have an earlier history. They are not compared with the others.
+    left_behind: Vec<usize>,
 }
 
 impl Run {
@@ -128,6 +138,7 @@ impl Run {
                 .rot_random(|path| path.extension().is_some_and(|extension| extension == kind));
             self.world.note(format_args!("host {at}: {rot:?}"));
         }
+        self.world.consensus.damaged(self.world.nodes[at].disk_id());
         self.start(at)
     }
 
@@ -145,6 +156,8 @@ impl Run {
         [0, 1].into_iter().for_each(|at| self.stop(at));
         let of_first = std::mem::replace(&mut self.confirmed, common);
         self.world.nodes[1].disk = old;
+        self.world.consensus.rolled_back(self.world.nodes[1].disk_id());
+        self.begin_history(vec![0]);
         // Let the messages of the first side get lost.
         (0..50).try_for_each(|_| self.step())?;
         [1, 2].into_iter().try_for_each(|at| self.start(at))?;
@@ -163,6 +176,12 @@ impl Run {
             (self.lost, self.confirmed) = (vec![1, 2], of_first);
         }
         self.rescue()
+    }
+
+    fn begin_history(&mut self, left_behind: Vec<usize>) {
+        self.world.consensus.forget_history();
+        self.digests = Digests::default();
+        self.left_behind = left_behind;
     }
 
     fn lose_majority(&mut self) -> Checked {
@@ -190,6 +209,7 @@ impl Run {
     /// The first attempt may end with a power cut, and the last one finds nothing to do.
     fn rescue(&mut self) -> Checked {
         self.lost.clone().into_iter().for_each(|at| self.stop(at));
+        self.begin_history(self.lost.clone());
         // On real hosts, the fence drops these messages.
         (0..50).try_for_each(|_| self.step())?;
         let steps = self.world.rng.below(4) as usize;
@@ -375,9 +395,13 @@ impl Run {
 
     fn start(&mut self, at: usize) -> Checked {
         self.world.note(format_args!("host {at} starts"));
-        let World { nodes, swarm, net, latest, .. } = &mut self.world;
+        let World { nodes, swarm, net, latest, consensus, .. } = &mut self.world;
         nodes[at].disk.restart();
-        nodes[at].start(swarm, net, &Digests::default(), *latest).map_err(|error| ended(at, error))?;
+        let digests = if self.left_behind.contains(&at) { &Digests::default() } else { &self.digests };
+        nodes[at].start(swarm, net, digests, *latest).map_err(|error| ended(at, error))?;
+        let (replicas, _) = nodes[at].replicas();
+        consensus.restarted(nodes[at].disk_id(), &replicas)?;
+
         // Opening a damaged log can take longer than a tick.
         let took = self.world.rng.below(10) * STEP_NS;
         self.world.pass_time(took);
@@ -427,7 +451,12 @@ impl Run {
         for at in 0..world.nodes.len() {
             world.nodes[at].run((90, 80), false, &mut world.reached).map_err(|fault| ended(at, fault))?;
             world.carry_commands(at);
-            if world.trace {
+            if world.nodes[at].is_up() {
+                world.note_synced(at);
+            }
+            if !self.left_behind.contains(&at) {
+                world.check_consensus(at)?;
+            } else if world.trace {
                 let (replicas, _) = world.nodes[at].replicas();
                 world.show(at, &replicas);
             }
@@ -445,7 +474,7 @@ impl Run {
             }
         }
         self.confirmed.extend(self.answers.1.try_iter());
-        Ok(())
+        self.digests.check()
     }
 }
 
