@@ -203,6 +203,21 @@ fn a_leader_sends_confirmed_entries_again_once_it_distrusts_the_replica() {
 }
 
 #[test]
+fn the_search_for_the_end_of_a_distrusted_log_begins_at_the_leaders_end_and_only_once() {
+    let mut shard = Shard::new(3);
+    assert!(shard.elect(1, &[2]));
+    let leader = shard.node(1);
+    let next_probe = |leader: &Node| leader.engine.raft.prs().get(2).map(|progress| progress.next_idx);
+    leader.distrust(2);
+    assert_eq!(next_probe(leader), Some(3));
+
+    // Inquiries are repeated while the log grows.
+    leader.propose_nothing().expect("it leads");
+    leader.distrust(2);
+    assert_eq!(next_probe(leader), Some(3));
+}
+
+#[test]
 fn a_heartbeat_commits_entries_only_in_a_log_that_lacks_nothing() {
     for (least_log, commit) in [(at(2, 2), 2), (at(2, 3), 1)] {
         let mut shard = Shard::new(3);
@@ -231,6 +246,7 @@ fn a_fragment_is_adopted_only_if_it_continues_the_log_and_makes_it_more_up_to_da
 
     assert_eq!(adopt(at(2, 3), &[2, 3]), Some(at(3, 5)), "it follows");
     assert_eq!(adopt(at(1, 1), &[2, 2, 3]), Some(at(3, 4)), "it overlaps");
+    assert_eq!(adopt(at(1, 1), &[2, 3]), Some(at(3, 3)), "it shares just the committed entry");
     assert_eq!(adopt(at(2, 2), &[3]), Some(at(3, 3)), "a later leader has replaced the end");
     assert_eq!(adopt(at(2, 2), &[2]), None, "nothing is new");
     assert_eq!(adopt(at(2, 4), &[3]), None, "there is a hole");
