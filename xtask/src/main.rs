@@ -7,6 +7,7 @@
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use z4_e2e::previous_release;
 
 mod arrows;
 mod bugs;
@@ -53,6 +54,14 @@ enum Task {
     ///
     /// Example: cargo xtask e2e patroni
     E2e(z4_e2e::Arguments),
+    /// Print the folder with the programs of the previous release. The first time, build them from the history.
+    ///
+    /// Example: z4-bench --against "$(cargo xtask previous-release --optimised)/z4"
+    PreviousRelease {
+        /// Build with the profile dist, and also build z4-bench. Default: a debug build, for tests.
+        #[arg(long)]
+        optimised: bool,
+    },
     /// Run the tests with real hosts many times, to find those that fail by chance.
     ///
     /// Example: cargo xtask repeat --busy
@@ -99,6 +108,11 @@ fn run(task: Task) -> anyhow::Result<()> {
         Task::Guide(arguments) => guide::run(&arguments),
         Task::Fuzz(arguments) => fuzz::run(&arguments),
         Task::E2e(arguments) => z4_e2e::run(&arguments),
+        Task::PreviousRelease { optimised } => {
+            let build = if optimised { previous_release::OPTIMISED } else { previous_release::DEBUG };
+            println!("{}", build.folder()?.display());
+            Ok(())
+        }
         Task::Repeat(arguments) => repeat::run(&arguments),
         Task::Bugs { names } => bugs::run(&names),
     }

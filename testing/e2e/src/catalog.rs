@@ -32,7 +32,7 @@ pub(crate) enum Test {
     Gateway,
     /// Use a secured cluster with etcdctl, grpcurl and Prometheus, and scan its TLS with sslyze.
     Secured,
-    /// Upgrade three hosts under load.
+    /// Upgrade three hosts under load. With --long: from the previous release to a build with new formats.
     Upgrade,
     /// Test the backend for Django's tasks.
     Django,
@@ -45,6 +45,8 @@ pub(crate) enum Test {
     /// Use the SQL port with mariadb and PyMySQL.
     Sql,
 
+    /// Run the previous release beside this build, and make every call between hosts in both directions.
+    Mixed,
     /// Give kube-apiserver many large objects, kill the leader meanwhile, and restart the apiserver.
     Kubernetes,
     /// Move a kube-apiserver from etcd to z4 by a snapshot.
@@ -96,8 +98,8 @@ impl Test {
             | Etcdctl | Gateway | Secured | Upgrade | Django | Coredns | Crash | Releases | Sql => {
                 Some(Suite::Quick)
             }
-            Kubernetes | Migration | Patroni | SqlClients | SqlCorpus | EtcdClients | CeleryFaults | Walk
-            | Starts => Some(Suite::Slow),
+            Mixed | Kubernetes | Migration | Patroni | SqlClients | SqlCorpus | EtcdClients
+            | CeleryFaults | Walk | Starts => Some(Suite::Slow),
             Helm | Compose | Scrub | Record => None,
         }
     }

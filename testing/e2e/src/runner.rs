@@ -10,7 +10,7 @@ use crate::catalog::{self, Test};
 use crate::options::Arguments;
 use crate::store::Store;
 use crate::{
-    cluster, coredns, crash, gateway, helm, json, kubernetes, monitoring, parallel, patroni, recovery,
+    cluster, coredns, crash, gateway, helm, json, kubernetes, mixed, monitoring, parallel, patroni, recovery,
     report, scripts, secured, tools, upgrade,
 };
 
@@ -67,6 +67,7 @@ fn run_one(test: Test, programs: &Path, arguments: &Arguments) -> Result<()> {
         Test::Backup => block_on(recovery::backup(programs, long)),
         Test::Scrub => block_on(recovery::scrub(programs)),
         Test::Upgrade => block_on(upgrade::run(programs, long)),
+        Test::Mixed => block_on(mixed::run(programs)),
         Test::Releases => block_on(recovery::releases(programs)),
         Test::Record => block_on(recovery::record(programs)),
 

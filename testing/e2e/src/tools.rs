@@ -16,12 +16,17 @@ pub(super) fn scripts() -> PathBuf {
     workspace::root().join("testing/e2e/real-programs")
 }
 
-/// Installs a package unless it is there already, and returns the folder with its programs.
-pub(super) fn install(name: &str) -> Result<PathBuf> {
+/// Returns `$Z4_TOOLS` or its default, as an absolute path.
+pub(super) fn cache() -> Result<PathBuf> {
     let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let cache = variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")));
     let tools = variable("Z4_TOOLS").or_else(|| Some(cache?.join("z4-tools")));
-    let folder = std::path::absolute(tools.context("set Z4_TOOLS to a folder")?.join("real").join(name))?;
+    Ok(std::path::absolute(tools.context("set Z4_TOOLS to a folder")?)?)
+}
+
+/// Installs a package unless it is there already, and returns the folder with its programs.
+pub(super) fn install(name: &str) -> Result<PathBuf> {
+    let folder = cache()?.join("real").join(name);
     let status = Command::new(scripts().join("install")).arg(&folder).arg(name).status()?;
     ensure!(status.success(), "cannot install {name} (see above)");
     Ok(folder.join("bin"))

@@ -1,6 +1,7 @@
 //! Upgrades three hosts under load, goes back, and upgrades them for good (P15).
 //!
-//! The long test builds the next release from `testing/e2e/next-release.patch`. The short one takes the same steps with a single program.
+//! The long test starts with the real previous release. It goes to this build, on to a next release that it makes from
+//! `testing/e2e/next-release.patch`, all the way back, and forward again. The short one restarts a single program.
 
 use std::cell::Cell;
 use std::os::unix::fs::symlink;
@@ -9,7 +10,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use z4_client::Client;
+use z4_client::{Client, NewTask};
 use z4_testkit::crash::{CrashTest, Load};
 use z4_testkit::{Servers, TIMEOUT, say};
 
@@ -17,15 +18,27 @@ use super::pushers::Pushers;
 use super::recovery::places;
 use super::store::WAIT;
 use super::tools::{self, shell};
-use crate::workspace;
+use crate::{previous_release, workspace};
 
 /// How long each mix of programs runs.
 const MIXED: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(programs: &Path, is_long: bool) -> Result<()> {
-    workspace::output(Command::new("git").args(["apply", "--check", "testing/e2e/next-release.patch"]))?;
-    let (old, links, count) = (programs.join("z4"), tempfile::tempdir()?, Cell::new(0));
-    let new = if is_long { build_next().await? } else { old.clone() };
+    let own = programs.join("z4");
+    let mut old = own.clone();
+    let mut stages = vec![("this build", own)];
+    if is_long {
+        old = previous_release::DEBUG.folder()?.join("z4");
+        let next = build_next().await?;
+        stages.extend([
+            ("the next release", next.clone()),
+            ("the previous release", old.clone()),
+            ("the next release again", next),
+        ]);
+    }
+
+    let links = tempfile::tempdir()?;
+    let count = Cell::new(0);
     let link = |host: usize| links.path().join(host.to_string());
     let install =
         |host, program: &Path| std::fs::remove_file(link(host)).and_then(|()| symlink(program, link(host)));
@@ -39,9 +52,7 @@ pub(super) async fn run(programs: &Path, is_long: bool) -> Result<()> {
     let pushers = Pushers::start(Client::connect(servers.addresses())?, command.clone());
     let mut test = CrashTest::start(&mut servers, Load::light(1))?;
 
-    for (what, program) in
-        [("forward", &new), ("back", &old), ("forward", &new)].into_iter().take(if is_long { 3 } else { 1 })
-    {
+    for (what, program) in &stages {
         for host in 0..3 {
             z4t(&format!("host can-stop peer{} --wait 60s", host + 1)).await?;
             test.outage_begins();
@@ -54,6 +65,7 @@ pub(super) async fn run(programs: &Path, is_long: bool) -> Result<()> {
             test.servers[host].start()?;
             test.servers[host].serving(TIMEOUT).await?;
             test.outage_ends();
+            check_new_field(test.servers, None).await?;
             test.watch(MIXED, |_| false).await?;
         }
         WAIT.until("the replicas agree", async || z4t("shard verify").await.map(|_| true)).await?;
@@ -70,6 +82,7 @@ pub(super) async fn run(programs: &Path, is_long: bool) -> Result<()> {
     pushers.finish(test).await?;
     say!("{}", z4t("shard verify --deep").await?);
     if is_long {
+        check_new_field(&servers, Some("blue")).await?;
         servers[0].stop()?;
         ensure!(has_new_bytes() == [true; 2], "the new formats are not used");
         let files = || shell(&folder, "find peer1 -type f | sort | xargs cksum");
@@ -86,6 +99,17 @@ pub(super) async fn run(programs: &Path, is_long: bool) -> Result<()> {
     Ok(())
 }
 
+/// Checks that every host shows a new task with this colour. The patch adds that field, and shows it as metadata.
+async fn check_new_field(servers: &Servers, expected: Option<&str>) -> Result<()> {
+    let id = servers[0].admin().create("coloured", NewTask::new("x")).await?;
+    for server in servers.iter() {
+        let task = server.admin().get(id).await?;
+        let colour = task.metadata.get("colour").map(String::as_str);
+        ensure!(colour == expected, "{} shows the colour {colour:?}, not {expected:?}", server.id);
+    }
+    Ok(())
+}
+
 /// Builds a patched copy of the last commit. It shares the compiled dependencies.
 async fn build_next() -> Result<PathBuf> {
     let target = workspace::target_dir()?;
@@ -98,4 +122,19 @@ async fn build_next() -> Result<PathBuf> {
         "cannot build the next release"
     );
     Ok(target.join("debug/z4-next"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_patch_for_the_next_release_still_applies() {
+        let patch = "testing/e2e/next-release.patch";
+        if let Err(error) = workspace::output(Command::new("git").args(["apply", "--check", patch])) {
+            panic!(
+                "{error:#}\nAdapt {patch} to your change, and try it with `cargo xtask e2e upgrade --long`."
+            );
+        }
+    }
 }
