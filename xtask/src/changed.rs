@@ -93,7 +93,7 @@ mod tests {
     fn a_change_reaches_the_tests_that_use_it_and_goes_no_further() {
         assert_eq!(
             affected_by("testing/testkit-hosts/src/lib.rs"),
-            "line-door z4-api z4-embed z4-etcd z4-port z4-host z4-mysql z4-testkit-hosts"
+            "line-door z4-api z4-embed z4-etcd z4-host z4-mysql z4-port z4-testkit-hosts"
         );
         assert_eq!(affected_by("crates/tasks/src/tests/model.rs"), "z4-tasks");
     }

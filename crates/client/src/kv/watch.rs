@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tokio_stream::StreamExt as _;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Status, Streaming};
@@ -76,7 +76,7 @@ impl KeyWatch {
         let (until, mut backoff) = (Instant::now() + timeout, Backoff::default());
         let mut round = Round::default();
         loop {
-            let taken = match timeout(SILENCE_MAX, self.receive()).await {
+            let taken = match tokio::time::timeout(SILENCE_MAX, self.receive()).await {
                 Ok(Ok(response)) => take(&mut self.request.start_revision, response),
                 Ok(Err(status)) => {
                     Err(round.failed(self.client.endpoints(), &self.address, translated(status).into()))

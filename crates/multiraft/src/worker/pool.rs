@@ -71,7 +71,8 @@ impl Pool {
         }
         if state.idle > 0 {
             drop(state);
-            return self.has_jobs.notify_one();
+            self.has_jobs.notify_one();
+            return;
         }
         (state.threads, state.idle) = (state.threads + 1, 1);
         drop(state);
