@@ -179,7 +179,7 @@ impl<'a> Cluster<'a> {
         let (call, mut pauses) = (self.0, Pauses::default());
         self.may(Verb::Operate, &shard.to_string())?;
         call.handle().registry().shard(shard).ok_or(Error::NoSuchShard(shard))?;
-        call.run(call.way(shard, Repeat::Unsafe), &TRANSFER, || (to.clone(), call.session.name().into()))
+        call.run(call.route(shard, Repeat::Unsafe), &TRANSFER, || (to.clone(), call.session.name().into()))
             .await?;
         while call.handle().leader(shard).as_ref() != Some(&to) {
             let what = format!(
@@ -197,7 +197,7 @@ impl<'a> Cluster<'a> {
         self.0.authorize(if begins { Verb::Operate } else { Verb::Monitor }, Resource::Cluster)?;
         let repeat = if begins { Repeat::Safe } else { Repeat::Reads };
         self.0
-            .run(self.0.way(ShardId(0), repeat), &DRAIN, || {
+            .run(self.0.route(ShardId(0), repeat), &DRAIN, || {
                 (host.clone(), begins.then(|| self.0.session.name().into()))
             })
             .await

@@ -158,7 +158,7 @@ impl Tasks<'_> {
         }
         let _waiting = if wait.is_zero() { None } else { Some(call.wait()?) };
         let (way, name) =
-            (call.way(BucketId::of(&queue), Repeat::Unsafe), call.service().0.consumers.name(consumer));
+            (call.route(BucketId::of(&queue), Repeat::Unsafe), call.service().0.consumers.name(consumer));
         let checked = call.checked_queue(&queue);
         let opening =
             Opening { queue, name, lease: duration, terms: Terms { once: true, ..Terms::default() } };
@@ -227,7 +227,7 @@ impl Tasks<'_> {
         };
 
         // A consumer without credit changes nothing, so it can be opened again like a read.
-        let opened = call.handle().router().route(call.way(bucket, Repeat::Reads), open).await;
+        let opened = call.handle().router().route(call.route(bucket, Repeat::Reads), open).await;
         let ((seat, unused, mut arrivals), at) = opened.map_err(|error| service.failure(error))?;
         call.note(at.host);
         arrivals.checked = call.checked_queue(&opening.queue);

@@ -104,7 +104,7 @@ impl Keys<'_> {
             let what = format!("the request has more than {COMMAND_BYTES_MAX} bytes, the limit");
             return Err(Failure::new(Kind::Invalid, reason::BATCH_TOO_LARGE, what));
         }
-        let way = self.0.way(self.0.service().key_store()?, Repeat::Safe);
+        let way = self.0.route(self.0.service().key_store()?, Repeat::Safe);
         // This future is large. Without the box, each of the callers would copy it.
         let reply =
             self.read(Box::pin(self.0.handle().router().propose(way, request, Mode::default())).await)?;
@@ -121,7 +121,7 @@ impl Keys<'_> {
     }
 
     async fn ask_leader(self, question: &Question) -> Result<Reply, Failure> {
-        let way = self.0.way(self.0.service().key_store()?, Repeat::Reads);
+        let way = self.0.route(self.0.service().key_store()?, Repeat::Reads);
         self.read(Box::pin(self.0.handle().router().query(way, vec![question.encode()], None)).await)
     }
 

@@ -97,7 +97,7 @@ impl Tasks<'_> {
     /// Returns a task as the nearest replica knows it. This works without a leader.
     pub async fn get_stale(self, id: TaskId) -> Result<TaskFound, Failure> {
         self.0.authorize(Verb::Read, Resource::Any(Realm::Queues))?;
-        match self.0.run(self.0.way(id.bucket(), Repeat::Reads).stale(), &stale::GET, || id).await {
+        match self.0.run(self.0.route(id.bucket(), Repeat::Reads).stale(), &stale::GET, || id).await {
             Ok(found) if self.0.session.allows(Verb::Read, Resource::Queue(found.task.queue.as_str())) => {
                 Ok(self.shown(found))
             }

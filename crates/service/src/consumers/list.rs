@@ -72,7 +72,7 @@ impl Tasks<'_> {
             for shard in
                 BucketId::all().filter_map(|bucket| registry.buckets.holder(bucket)).collect::<BTreeSet<_>>()
             {
-                let mut way = call.way(shard, Repeat::Reads);
+                let mut way = call.route(shard, Repeat::Reads);
                 if call.handle().leader(shard).is_none() {
                     way.deadline = call.deadline.within(ELECTION);
                 }

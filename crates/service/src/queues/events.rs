@@ -46,7 +46,7 @@ impl Queues<'_> {
         let arguments = || (request.clone(), call.deadline.wait_left(wait.min(EVENTS_WAIT_MAX), began));
         tokio::select! {
             biased;
-            events = call.run(call.way(bucket, Repeat::Reads), &EVENTS, arguments) => events,
+            events = call.run(call.route(bucket, Repeat::Reads), &EVENTS, arguments) => events,
             () = call.service().stopping() => call.ask(bucket, &EVENTS, (request.clone(), Duration::ZERO)).await,
         }
     }

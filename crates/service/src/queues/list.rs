@@ -153,7 +153,7 @@ impl Queues<'_> {
             let buckets = unread.intersection(&registry.buckets.of(shard).collect());
 
             // We wait for one election. Other shards without a leader have had the same time by then.
-            let mut way = call.way(shard, Repeat::Reads);
+            let mut way = call.route(shard, Repeat::Reads);
             if skips_leaderless && handle.leader(shard).is_none() {
                 // The first attempt needs some time even so.
                 way.deadline =

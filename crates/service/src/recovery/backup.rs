@@ -155,7 +155,7 @@ impl Recovery<'_> {
         }
 
         let tasks = self.task_shards();
-        let way = move |shard| call.way(shard, Repeat::Reads);
+        let way = move |shard| call.route(shard, Repeat::Reads);
         let hold = |shard| async move {
             call.run(way(shard), &HOLD, || id).await?;
             // This is applied after all steps that were accepted before the hold.

@@ -171,7 +171,7 @@ impl Recovery<'_> {
     async fn has_data(self, replaced: &[Refill]) -> Result<bool, Failure> {
         let (call, registry) = (self.0, self.0.handle().registry());
         for shard in self.task_shards() {
-            if call.run(call.way(shard, Repeat::Reads), &settle::USED, || ()).await?.1 > 0 {
+            if call.run(call.route(shard, Repeat::Reads), &settle::USED, || ()).await?.1 > 0 {
                 return Ok(true);
             }
         }

@@ -54,7 +54,7 @@ impl Recovery<'_> {
         for &shard in &shards {
             let state = self.move_step(shard, number, z4_tasks::Step::Halt).await?;
             claims
-                .push((shard, state.claim(&call.run(call.way(shard, Repeat::Reads), &USED, || ()).await?.0)));
+                .push((shard, state.claim(&call.run(call.route(shard, Repeat::Reads), &USED, || ()).await?.0)));
         }
         claims.sort_by_key(|(_, (epoch, _))| *epoch);
         let holders = claims.into_iter().map(|(shard, (_, buckets))| (shard, buckets)).collect();
@@ -93,7 +93,7 @@ impl Recovery<'_> {
         let (call, mut next) = (self.0, Some(Vec::new()));
         while let Some(from) = next {
             let notices;
-            (notices, next) = call.run(call.way(shard, Repeat::Reads), &AWAITED, || from.clone()).await?;
+            (notices, next) = call.run(call.route(shard, Repeat::Reads), &AWAITED, || from.clone()).await?;
             let mut by_bucket = BTreeMap::<_, Vec<_>>::new();
             notices.into_iter().for_each(|notice| by_bucket.entry(notice.to).or_default().push(notice));
             for (to, notices) in by_bucket {

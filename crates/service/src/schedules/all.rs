@@ -59,7 +59,7 @@ impl Schedules<'_> {
             let shard = Destination::Bucket(first).shard(&registry)?;
             let buckets = unread.intersection(&registry.buckets.of(shard).collect());
             let part = || (buckets, names.ranges().to_vec(), after.clone(), limit);
-            match call.run(call.way(shard, Repeat::Reads), &PART, part).await {
+            match call.run(call.route(shard, Repeat::Reads), &PART, part).await {
                 Ok(part) => {
                     page.merge(part, limit);
                     unread = unread.without(&buckets);

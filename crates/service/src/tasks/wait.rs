@@ -98,7 +98,7 @@ impl Tasks<'_> {
             let arguments = || (task, true, call.deadline.wait_left(wait.min(LEASE_WAIT_MAX), began));
             tokio::select! {
                 biased;
-                later = call.run(call.way(task.bucket(), Repeat::Reads), &WAIT, arguments) => found = later?,
+                later = call.run(call.route(task.bucket(), Repeat::Reads), &WAIT, arguments) => found = later?,
                 () = call.service().stopping() => {}
             }
         }

@@ -122,7 +122,7 @@ impl Shards {
 
     async fn open(&self, to: Destination) -> Result<Held, Failure> {
         let (way, left) =
-            (self.call().way(to, Repeat::Reads), self.until.saturating_duration_since(Instant::now()));
+            (self.call().route(to, Repeat::Reads), self.until.saturating_duration_since(Instant::now()));
         let bucket = if let Destination::Bucket(bucket) = to { Some(bucket.number().into()) } else { None };
         let request = OpenRequest { bucket, stale: self.stale, keep_ms: left.as_millis() as u64 + 1 };
         let handle = self.around.service.handle();
