@@ -1,35 +1,43 @@
-//! Times and durations as people write them: `2030-01-31T09:30:00Z` (RFC 3339) and `1h30m`.
+//! Times as text: `2030-01-31T09:30:00Z` (RFC 3339), `now+5m` and `5m ago`.
 //!
 //! `jiff` knows the calendar. We read the texts ourselves, because it accepts many more forms than we want to promise.
 //! We use its `DateTime`, because its `Timestamp` ends a day before [`Millis::MAX_NAMEABLE`].
-//!
-//! # Not here
-//! - The texts of errors. What to write instead is different in a filter and on the command line.
 
 use jiff::SignedDuration;
 use jiff::civil::{Date, DateTime};
 
+use super::InvalidDuration;
 use crate::time::{Duration, Millis};
 
 const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 
 /// Why a text is not a time.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidTime {
     /// The text does not have the form of RFC 3339.
+    #[error("is not a time; write it as 2030-01-31T09:30:00Z, or as a time from now, such as +90m or now-5m")]
     Malformed,
     /// The text ends after the date.
+    #[error("is only a date; add the time and its offset, such as T00:00:00Z")]
     OnlyDate,
     /// The time has a fraction of a millisecond. See [`SubMillis::Refuse`].
+    #[error("is more precise than milliseconds; write at most three digits after the point")]
     TooPrecise,
     /// The text ends with neither `Z` nor an offset.
+    #[error("has no time zone; add Z for UTC, or an offset such as +01:00")]
     NoOffset,
     /// The date is not a day of the years 1 to 9999.
+    #[error("is not a day of the years 0001 to 9999")]
     NoSuchDate,
     /// The hour, minute or second is too large.
+    #[error("is not a time of day")]
     NoSuchTime,
     /// The time is after [`Millis::MAX_NAMEABLE`].
+    #[error("is after the year 9999 in UTC")]
     TooLate,
+    /// The time is relative to now, and its duration is wrong.
+    #[error(transparent)]
+    Duration(#[from] InvalidDuration),
 }
 
 /// What to do with a time that has a fraction of a millisecond.
@@ -41,13 +49,47 @@ pub enum SubMillis {
     RoundUp,
 }
 
-/// Why a text is not a duration.
+/// A time as somebody has typed it. The caller decides whose clock says what now is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum InvalidDuration {
-    /// The text is not a list of whole numbers with units.
-    Malformed,
-    /// The milliseconds do not fit into 64 bits.
-    TooLong,
+pub enum Moment {
+    /// A fixed time.
+    At(Millis),
+    /// This long after now.
+    In(Duration),
+    /// This long before now.
+    Ago(Duration),
+}
+
+impl Moment {
+    /// Reads RFC 3339, `now`, a time to come (`now+5m`, `+5m`, `in 5m`) or a past one (`now-5m`, `-5m`, `5m ago`).
+    ///
+    /// # Errors
+    /// The first thing that is wrong with the text.
+    pub fn parse(text: &str, sub_millis: SubMillis) -> Result<Self, InvalidTime> {
+        if text == "now" {
+            return Ok(Self::In(Duration(0)));
+        }
+
+        let signed = text.strip_prefix("now").unwrap_or(text);
+        if let Some(duration) = signed.strip_prefix('+').or(text.strip_prefix("in ")) {
+            return Ok(Self::In(duration.parse()?));
+        }
+        if let Some(duration) = signed.strip_prefix('-').or(text.strip_suffix(" ago")) {
+            return Ok(Self::Ago(duration.parse()?));
+        }
+        Millis::from_rfc3339(text, sub_millis).map(Self::At)
+    }
+
+    /// Returns the fixed time. It stays between 1970 and [`Millis::MAX_NAMEABLE`], as the times of all tasks do.
+    #[must_use]
+    pub fn resolve(self, now: Millis) -> Millis {
+        let time = match self {
+            Self::At(time) => time,
+            Self::In(duration) => now + duration,
+            Self::Ago(duration) => now - duration,
+        };
+        time.min(Millis::MAX_NAMEABLE)
+    }
 }
 
 impl Millis {
@@ -132,35 +174,6 @@ fn offset_minutes(text: &str) -> Result<i64, InvalidTime> {
     match numbers(rest, "00:00")? {
         ([hours @ ..24, minutes @ ..60], "") => Ok(sign * (hours * 60 + minutes)),
         _ => Err(InvalidTime::Malformed),
-    }
-}
-
-impl std::str::FromStr for Duration {
-    type Err = InvalidDuration;
-
-    /// Reads whole numbers with units, such as `1h30m`, `250ms` or `7d`.
-    fn from_str(mut rest: &str) -> Result<Self, InvalidDuration> {
-        let mut total: u64 = 0;
-        loop {
-            let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-            let letters = rest[digits..].bytes().take_while(u8::is_ascii_alphabetic).count();
-            let unit: u64 = match &rest[digits..digits + letters] {
-                _ if digits == 0 => return Err(InvalidDuration::Malformed),
-                "ms" => 1,
-                "s" => 1_000,
-                "m" => 60_000,
-                "h" => 3_600_000,
-                "d" => 86_400_000,
-                "w" => 7 * 86_400_000,
-                _ => return Err(InvalidDuration::Malformed),
-            };
-            let ms = rest[..digits].parse().ok().and_then(|number| unit.checked_mul(number));
-            total = ms.and_then(|ms| total.checked_add(ms)).ok_or(InvalidDuration::TooLong)?;
-            rest = &rest[digits + letters..];
-            if rest.is_empty() {
-                return Ok(Self(total));
-            }
-        }
     }
 }
 

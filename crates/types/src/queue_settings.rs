@@ -1,0 +1,309 @@
+//! The table of the settings of a queue: what each one is called, and which kind of value it has.
+//!
+//! A setting is an option of `z4t`, a line in the dashboard, a word in the audit trail, a path in an update mask and
+//! often a column in SQL. None of these has a list of its own. They read [`SETTINGS`], and have code for each
+//! [`Kind`]. So a new setting of a known kind needs no edit there. `docs/ARCHITECTURE.md` says what it does need.
+//!
+//! # Invariants
+//! - Paths, names, flags and columns are promises to users. They never change.
+//! # Not here
+//! - Defaults, limits, bytes, and what a setting does: `z4-tasks`.
+//! - Reading and writing a value by its path: `z4_proto::settings`.
+
+use Section::{Delivery, EachGroup, Failures, Keeping};
+
+/// One setting of a queue or of a policy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Setting {
+    /// Its field in the message `QueueSettings`. This is also its key in the JSON of `z4t`.
+    pub path: &'static str,
+    /// Its field in `z4_tasks::Settings`. This is also its name in the audit trail.
+    pub name: &'static str,
+    /// The kind of its value.
+    pub kind: Kind,
+    /// Its option in `z4t`, without the dashes.
+    pub flag: &'static str,
+    /// Another name of the option, which is accepted but not shown.
+    pub alias: Option<&'static str>,
+    /// The help of the option.
+    pub help: &'static str,
+    /// How the dashboard shows it.
+    pub shown: Shown,
+    /// Its columns in the SQL table `queues`.
+    pub columns: &'static [Column],
+}
+
+/// The kinds of values that settings have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// A duration.
+    Duration,
+    /// A whole number.
+    Count {
+        /// The largest number that its type can hold. The server may have a lower limit.
+        max: u64,
+    },
+    /// On or off.
+    Switch,
+    /// A list of reasons for which tasks fail.
+    Reasons,
+    /// A rate limit with its burst.
+    Rate {
+        /// The option for the burst.
+        burst_flag: &'static str,
+    },
+    /// How long finished tasks are kept, and how many.
+    Retention {
+        /// The option for how many.
+        count_flag: &'static str,
+    },
+    /// A retry policy.
+    Retry,
+    /// A circuit breaker.
+    Breaker,
+}
+
+/// How the dashboard shows a setting.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Shown {
+    /// The card that it is on.
+    pub section: Section,
+    /// Its name on that card.
+    pub label: &'static str,
+    /// The words for a value, which takes the place of `{}`.
+    pub on: &'static str,
+    /// The words for no value, a count of zero, or a switch that is off. `None` if it cannot be turned off.
+    pub off: Option<&'static str>,
+}
+
+/// What a setting is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Section {
+    /// When tasks are delivered, and for how long.
+    Delivery,
+    /// What happens when they fail.
+    Failures,
+    /// What the queue keeps.
+    Keeping,
+    /// The defaults for its groups.
+    EachGroup,
+}
+
+/// A column of the SQL table `queues`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Column {
+    /// Its place in `SELECT *`, counted from 0. A new column comes last.
+    pub index: usize,
+    /// Its name.
+    pub name: &'static str,
+    /// If the value is a struct in `z4-tasks`: the field that this column shows.
+    pub part: Option<&'static str>,
+}
+
+const COUNT_32: Kind = Kind::Count { max: u32::MAX as u64 };
+const COUNT_64: Kind = Kind::Count { max: u64::MAX };
+
+/// All settings, in the order in which the help and the dashboard list them.
+pub static SETTINGS: &[Setting] = &[
+    Setting {
+        path: "retry",
+        name: "retry",
+        kind: Kind::Retry,
+        flag: "retry",
+        alias: Some("backoff"),
+        help: "How long to wait before a failed task is tried again. 5s:10m means 5s at first, then twice as \
+               long each time, up to 10m",
+        shown: Shown { section: Failures, label: "Retry", on: "{}", off: None },
+        columns: &[
+            Column { index: 22, name: "retry_initial_ms", part: Some("initial") },
+            Column { index: 23, name: "retry_max_ms", part: Some("cap") },
+        ],
+    },
+    Setting {
+        path: "max_attempts",
+        name: "max_attempts",
+        kind: COUNT_32,
+        flag: "max-attempts",
+        alias: None,
+        help: "Give up on a task after N failures. It is then marked as dead, but not deleted",
+        shown: Shown { section: Failures, label: "Attempts", on: "{}", off: None },
+        columns: &[Column { index: 17, name: "max_attempts", part: None }],
+    },
+    Setting {
+        path: "non_retryable_reasons",
+        name: "non_retryable",
+        kind: Kind::Reasons,
+        flag: "non-retryable",
+        alias: None,
+        help: "Give up on a task at once if it fails for exactly this reason; may be given several times",
+        shown: Shown { section: Failures, label: "Not retried", on: "{}", off: Some("no reasons") },
+        columns: &[],
+    },
+    Setting {
+        path: "lease_duration",
+        name: "lease_duration",
+        kind: Kind::Duration,
+        flag: "lease",
+        alias: None,
+        help: "How long a consumer may hold a task before others get it, 100ms to 12h. Consumers can ask for \
+               another time",
+        shown: Shown { section: Delivery, label: "Lease", on: "{}", off: None },
+        columns: &[Column { index: 16, name: "lease_ms", part: None }],
+    },
+    Setting {
+        path: "time_limit",
+        name: "time_limit",
+        kind: Kind::Duration,
+        flag: "time-limit",
+        alias: None,
+        help: "How long one attempt may take, for tasks that have no limit of their own. After that, it has \
+               failed",
+        shown: Shown { section: Delivery, label: "Time limit", on: "{}", off: Some("none") },
+        columns: &[Column { index: 33, name: "time_limit_ms", part: None }],
+    },
+    Setting {
+        path: "rate",
+        name: "rate",
+        kind: Kind::Rate { burst_flag: "burst" },
+        flag: "rate",
+        alias: None,
+        help: "Limit how many tasks start in a given time: 100/s, 30/m, 5/h or 1/d",
+        shown: Shown { section: Delivery, label: "Rate", on: "{}", off: Some("no limit") },
+        columns: &[Column { index: 21, name: "rate_per_second", part: Some("billionths") }],
+    },
+    Setting {
+        path: "concurrency",
+        name: "concurrency",
+        kind: COUNT_32,
+        flag: "concurrency",
+        alias: None,
+        help: "How many tasks of the queue may run at the same time",
+        shown: Shown { section: Delivery, label: "Concurrency", on: "{}", off: Some("no limit") },
+        columns: &[Column { index: 20, name: "concurrency", part: None }],
+    },
+    Setting {
+        path: "max_backlog",
+        name: "max_backlog",
+        kind: COUNT_64,
+        flag: "max-backlog",
+        alias: None,
+        help: "Refuse new tasks while N tasks wait or run",
+        shown: Shown { section: Keeping, label: "Backlog", on: "at most {}", off: Some("no limit") },
+        columns: &[Column { index: 19, name: "max_backlog", part: None }],
+    },
+    Setting {
+        path: "default_ttl",
+        name: "ttl",
+        kind: Kind::Duration,
+        flag: "ttl",
+        alias: None,
+        help: "Drop tasks that are not done this long after they were due",
+        shown: Shown { section: Keeping, label: "Time to live", on: "{}", off: Some("for ever") },
+        columns: &[Column { index: 24, name: "ttl_ms", part: None }],
+    },
+    Setting {
+        path: "default_priority",
+        name: "priority",
+        kind: Kind::Count { max: u8::MAX as u64 },
+        flag: "priority",
+        alias: None,
+        help: "Priority of tasks that are pushed without one, 0 to 255: lower numbers run first",
+        shown: Shown { section: Delivery, label: "Priority", on: "{}", off: None },
+        columns: &[Column { index: 18, name: "default_priority", part: None }],
+    },
+    Setting {
+        path: "ageing",
+        name: "ageing",
+        kind: Kind::Duration,
+        flag: "ageing",
+        alias: None,
+        help: "Raise the priority of a waiting task by one step each time it has waited this long",
+        shown: Shown { section: Delivery, label: "Ageing", on: "one priority every {}", off: Some("off") },
+        columns: &[Column { index: 27, name: "ageing_ms", part: None }],
+    },
+    Setting {
+        path: "retention",
+        name: "retention",
+        kind: Kind::Retention { count_flag: "retention-count" },
+        flag: "retention",
+        alias: None,
+        help: "Keep finished tasks for this long; 0s means that they are deleted at once",
+        shown: Shown { section: Keeping, label: "Finished tasks", on: "for {}", off: Some("not kept") },
+        columns: &[
+            Column { index: 25, name: "retention_ms", part: Some("age") },
+            Column { index: 26, name: "retention_count", part: Some("count") },
+        ],
+    },
+    Setting {
+        path: "dead_retention",
+        name: "dead_retention",
+        kind: Kind::Duration,
+        flag: "dead-retention",
+        alias: None,
+        help: "Delete tasks that die from now on after this long [default: keep them]",
+        shown: Shown { section: Keeping, label: "Dead tasks", on: "for {}", off: Some("kept") },
+        columns: &[Column { index: 34, name: "dead_retention_ms", part: None }],
+    },
+    Setting {
+        path: "events_kept",
+        name: "events",
+        kind: COUNT_64,
+        flag: "events-kept",
+        alias: Some("events"),
+        help: "Keep the last N events, which say what happened to the queue's tasks; 0 keeps none",
+        shown: Shown { section: Keeping, label: "Events", on: "the last {}", off: Some("not kept") },
+        columns: &[Column { index: 28, name: "events_kept", part: None }],
+    },
+    Setting {
+        path: "breaker",
+        name: "breaker",
+        kind: Kind::Breaker,
+        flag: "breaker",
+        alias: None,
+        help: "Pause the queue if too many tasks fail: 95:20:1m:5m pauses it for 5m if 95% of at least 20 tasks \
+               fail within 1m",
+        shown: Shown { section: Failures, label: "Circuit breaker", on: "{}", off: Some("off") },
+        columns: &[],
+    },
+    Setting {
+        path: "groups.concurrency",
+        name: "group_concurrency",
+        kind: COUNT_32,
+        flag: "group-concurrency",
+        alias: None,
+        help: "How many tasks of one group may run at the same time",
+        shown: Shown { section: EachGroup, label: "Concurrency", on: "{}", off: Some("no limit") },
+        columns: &[Column { index: 29, name: "group_concurrency", part: None }],
+    },
+    Setting {
+        path: "groups.rate",
+        name: "group_rate",
+        kind: Kind::Rate { burst_flag: "group-burst" },
+        flag: "group-rate",
+        alias: None,
+        help: "Limit how many tasks of each group start in a given time: 100/s, 30/m, 5/h or 1/d",
+        shown: Shown { section: EachGroup, label: "Rate", on: "{}", off: Some("no limit") },
+        columns: &[Column { index: 30, name: "group_rate_per_second", part: Some("billionths") }],
+    },
+    Setting {
+        path: "groups.weight",
+        name: "group_weight",
+        kind: COUNT_32,
+        flag: "group-weight",
+        alias: None,
+        help: "Weight of groups that have none of their own, 1 to 1000: with a higher weight, a group gets more \
+               of the deliveries",
+        shown: Shown { section: EachGroup, label: "Weight", on: "{}", off: None },
+        columns: &[],
+    },
+    Setting {
+        path: "groups.serial",
+        name: "group_serial",
+        kind: Kind::Switch,
+        flag: "serial",
+        alias: None,
+        help: "Run the tasks of each group one at a time, in their order",
+        shown: Shown { section: EachGroup, label: "Order", on: "one task at a time", off: Some("any") },
+        columns: &[Column { index: 31, name: "group_serial", part: None }],
+    },
+];
