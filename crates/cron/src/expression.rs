@@ -25,8 +25,21 @@ const NICKNAMES: &[(&str, &str)] = &[
     ("@hourly", "0 * * * *"),
 ];
 
+const EVERY: &str = "@every";
+
 const OFFERS: &str = "write five fields (minutes hours day-of-month month day-of-week), six with seconds first, \
                       @hourly, @daily, @weekly, @monthly, @yearly or @every 90s";
+
+/// Returns an expression in a spelling that every release reads: `@every 1w` becomes `@every 7d`. Texts that need no
+/// change, and invalid ones, stay as they are.
+///
+/// A schedule is stored as text, and each new leader parses it again. That leader may run release 0.1.0.
+#[must_use]
+pub fn portable_expression(text: &str) -> String {
+    let Ok(Rule::Every(period)) = rule(text) else { return text.to_owned() };
+    let written = text.trim_ascii()[EVERY.len()..].trim_ascii();
+    if every::is_portable(written) { text.to_owned() } else { format!("{EVERY} {}", period.text()) }
+}
 
 /// A cron expression or a period. The crate's essay explains what can be written.
 ///
@@ -109,6 +122,10 @@ fn rule(text: &str) -> Result<Rule, Error> {
     let words = words(text);
     match words.as_slice() {
         [] => Err(Error::syntax(0, None, "it is empty", OFFERS)),
+        [(at, word), rest @ ..] if word.eq_ignore_ascii_case(EVERY) => {
+            let start = rest.first().map_or(at + word.len(), |(start, _)| *start);
+            every::period(text[start..].trim_ascii(), start).map(Rule::Every)
+        }
         [(at, word), rest @ ..] if word.starts_with('@') => nickname(*at, word, rest),
         [(at, word), ..] if is_zone_prefix(word) => {
             let problem = format!("{} is not part of an expression", Shown(word));
@@ -136,25 +153,14 @@ fn is_zone_prefix(word: &str) -> bool {
 }
 
 fn nickname(at: usize, word: &str, rest: &[(usize, &str)]) -> Result<Rule, Error> {
-    let extra = |words: &[(usize, &str)]| match words.first() {
-        None => Ok(()),
-        Some((at, more)) => {
-            let problem = format!("{} is one word too many", Shown(more));
-            Err(Error::syntax(*at, None, problem, "remove it"))
-        }
-    };
-    if word.eq_ignore_ascii_case("@every") {
-        let (at, period) = rest.first().copied().unwrap_or((at + word.len(), ""));
-        let period = every::period(period, at)?;
-        extra(&rest[1..])?;
-        return Ok(Rule::Every(period));
-    }
     let Some((_, fields)) = NICKNAMES.iter().find(|(name, _)| name.eq_ignore_ascii_case(word)) else {
         let instead =
             if word.eq_ignore_ascii_case("@reboot") { "push a task at startup instead" } else { OFFERS };
         return Err(Error::syntax(at, None, format!("there is no {}", Shown(word)), instead));
     };
-    extra(rest)?;
+    if let Some((at, more)) = rest.first() {
+        return Err(Error::syntax(*at, None, format!("{} is one word too many", Shown(more)), "remove it"));
+    }
     rule(fields)
 }
 

@@ -80,7 +80,7 @@ mod schedule;
 mod zone;
 
 pub use error::{Error, SyntaxError};
-pub use expression::{EXPRESSION_BYTES_MAX, Expression};
+pub use expression::{EXPRESSION_BYTES_MAX, Expression, portable_expression};
 pub use field::Field;
 pub use jitter::jitter;
 pub use schedule::{Between, SEGMENTS_MAX, Schedule, Slots};

@@ -17,7 +17,7 @@
 //! - `state` works with `=` and `!=`. Its values are waiting (due or scheduled), due (its time has come), scheduled
 //!   (its time has not come yet), leased, dead, blocked, done, cancelled and expired.
 //! - `priority` (0–255), `deliveries` and `failures` are whole numbers.
-//! - `deliver_at` and `created_at` are times: RFC 3339, `now`, `now-5m`, or a duration from now such as `+90m`.
+//! - `deliver_at` and `created_at` are times: RFC 3339, `now`, `now-5m`, `+90m` or `"4 min ago"`.
 //! - Texts are compared byte by byte, so case matters. With `=` and `!=`, an unescaped `*` at the beginning or the end
 //!   stands for any text. `:"x"` matches texts that contain x, and `:*` matches texts that are not empty.
 //!   `metadata:NAME` is short for `metadata.NAME:*`.
@@ -69,6 +69,6 @@ pub use bounds::{Bounds, Needs, Window};
 pub use error::ParseError;
 pub use field::{Field, Fields};
 pub use filter::Filter;
-pub use parse::{DEPTH_MAX, TERMS_MAX, TEXT_BYTES_MAX};
+pub use parse::{DEPTH_MAX, TERMS_MAX, TEXT_BYTES_MAX, portable};
 pub use print::quote;
 pub use required::Required;

@@ -11,9 +11,9 @@ use crate::ParseError;
 use crate::error::did_you_mean;
 use crate::field::Field;
 use crate::filter::Node;
-use crate::lexer::{Lexer, Operator, Start};
+use crate::lexer::{Lexer, Operator, Start, Value};
 use crate::term::{NumberField, Term, TextField, TimeField};
-use crate::value;
+use crate::{time, value};
 
 /// The longest filter that is accepted, bytes. The longest error text must fit, even if each of its bytes needs an escape
 /// of six.
@@ -27,20 +27,27 @@ const EXAMPLE: &str = "a term is a field, an operator and a value, such as state
 
 /// Parses a whole filter.
 pub(crate) fn parse(text: &str, now: Millis) -> Result<Node, ParseError> {
-    if text.len() > TEXT_BYTES_MAX {
-        let last = (0..=TEXT_BYTES_MAX).rfind(|at| text.is_char_boundary(*at)).unwrap_or(0);
-        let problem = format!("a filter has at most {TEXT_BYTES_MAX} bytes, this one has {}", text.len());
-        return Err(ParseError::new(text, last..last, problem));
+    Parser::new(text, now)?.whole()
+}
+
+/// Returns a filter in a spelling that every release reads: `'4 min ago'` becomes `'now-4m'`. All else stays as it is.
+///
+/// A filter goes to the leader as text, because the leader's clock says what `now` is. That host may run release 0.1.0.
+///
+/// # Errors
+/// As [`Filter::parse`](crate::Filter::parse).
+pub fn portable(text: &str) -> Result<String, ParseError> {
+    let mut parser = Parser::new(text, Millis(0))?;
+    parser.whole()?;
+
+    // From the end, so that the positions of earlier times stay right.
+    let mut text = text.to_owned();
+    for written in parser.times.into_iter().rev() {
+        if let Some(time) = time::respelled(&written.text) {
+            text.replace_range(written.span, &format!("'{time}'"));
+        }
     }
-    let mut parser = Parser { lexer: Lexer::new(text), now, terms: 0 };
-    if parser.lexer.start().0 == Start::End {
-        return Ok(Node::All(Vec::new()));
-    }
-    let node = parser.list(false, 0)?;
-    match parser.lexer.start() {
-        (Start::End, _) => Ok(node),
-        (_, span) => Err(parser.lexer.error(span, "this parenthesis was never opened")),
-    }
+    Ok(text)
 }
 
 struct Parser<'t> {
@@ -48,9 +55,32 @@ struct Parser<'t> {
     now: Millis,
     /// How many terms there are so far. Invariant: at most `TERMS_MAX`.
     terms: usize,
+    /// The times so far, as they were written.
+    times: Vec<Value>,
 }
 
 impl<'t> Parser<'t> {
+    fn new(text: &'t str, now: Millis) -> Result<Self, ParseError> {
+        if text.len() > TEXT_BYTES_MAX {
+            let last = z4_types::cut(text, TEXT_BYTES_MAX).len();
+            let problem = format!("a filter has at most {TEXT_BYTES_MAX} bytes, this one has {}", text.len());
+            return Err(ParseError::new(text, last..last, problem));
+        }
+        Ok(Self { lexer: Lexer::new(text), now, terms: 0, times: Vec::new() })
+    }
+
+    /// Parses the whole text.
+    fn whole(&mut self) -> Result<Node, ParseError> {
+        if self.lexer.start().0 == Start::End {
+            return Ok(Node::All(Vec::new()));
+        }
+        let node = self.list(false, 0)?;
+        match self.lexer.start() {
+            (Start::End, _) => Ok(node),
+            (_, span) => Err(self.lexer.error(span, "this parenthesis was never opened")),
+        }
+    }
+
     /// Parses terms up to the end of the text, or up to a closing parenthesis, which is not taken.
     fn list(&mut self, negated: bool, depth: usize) -> Result<Node, ParseError> {
         let mut nodes = vec![self.unit(negated, depth)?];
@@ -159,6 +189,9 @@ impl<'t> Parser<'t> {
                 value::text(lexer, text_field, operator, &value)?
             }
         };
+        if matches!(field, Field::DeliverAt | Field::CreatedAt) {
+            self.times.push(value);
+        }
         Ok(Term::new(negated != is_not, test))
     }
 

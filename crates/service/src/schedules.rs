@@ -10,7 +10,7 @@ mod all;
 
 use z4_access::{Resource, Verb};
 use z4_host::{Error, Repeat};
-use z4_task_shard::{ScheduleChange, SchedulePause};
+use z4_task_shard::{ScheduleChange, SchedulePause, portable_expression};
 use z4_tasks::command::{Command, RunSchedule, check_schedule_name};
 use z4_tasks::outcome::{Outcome, Refusal, ScheduleRun};
 use z4_tasks::{ScheduleInfo, SlotRecord};
@@ -109,7 +109,8 @@ impl Schedules<'_> {
     }
 
     /// Creates or changes a schedule. Returns it, and the wall time of the answer. The caller must also be allowed to push.
-    pub async fn set(self, change: ScheduleChange) -> Result<(Millis, ScheduleInfo), Failure> {
+    pub async fn set(self, mut change: ScheduleChange) -> Result<(Millis, ScheduleInfo), Failure> {
+        change.patch.cron = change.patch.cron.as_deref().map(portable_expression);
         let (queue, name) = (&change.queue, &change.name);
         self.0.authorize(Verb::Configure, Resource::Queue(queue.as_str()))?;
         self.0.authorize(Verb::Push, Resource::Queue(queue.as_str()))?;

@@ -27,3 +27,4 @@ pub use shard::{
 };
 pub use times::schedule_out_of_limits;
 pub use upcoming::{SlotCounts, Upcoming};
+pub use z4_cron::portable_expression;

@@ -97,26 +97,41 @@ fn periods() {
         ("@every", 6, "needs a period"),
         ("@every ", 6, "needs a period"),
         ("@every 90", 7, "no unit"),
-        ("@every 90x", 9, "`x` is not a unit"),
-        ("@every 90ä", 9, "`ä` is not a unit"),
-        ("@every 100ms", 7, "the shortest period is 1s"),
-        ("@every 1s500MS", 9, "the shortest period is 1s"),
-        ("@every 1h30", 9, "no unit"),
-        ("@every 1hm", 9, "a number is expected"),
-        ("@every 1m1h", 10, "`h` is repeated, or comes after a smaller unit"),
-        ("@every 1h1h", 10, "`h` is repeated"),
-        ("@every 1.5h", 8, "`.` is not a unit"),
-        ("@every h", 7, "a number is expected"),
-        ("@every -5s", 7, "a number is expected"),
+        ("@every 90x", 7, "`90x` is not a duration"),
+        ("@every 90ä", 7, "`90ä` is not a duration"),
+        ("@every 100ms", 7, "shorter than 1s"),
+        ("@every 1s500MS", 7, "not a whole number of seconds"),
+        ("@every 1h30", 7, "not a duration"),
+        ("@every 1hm", 7, "not a duration"),
+        ("@every  h", 8, "not a duration"),
+        ("@every -5s", 7, "not a duration"),
         ("@every 0s", 7, "shorter than 1s"),
         ("@every 4000d", 7, "longer than 3650d"),
         ("@every 99999999999999999999s", 7, "longer than 3650d"),
-        ("@every 1h 30m", 10, "one word too many"),
+        ("@every 1h sharp", 7, "not a duration"),
     ] {
-        refused(text, at, None, problem, if problem.contains("word") { "remove it" } else { "90s" });
+        refused(text, at, None, problem, "90s");
     }
     let error = Expression::parse("@every 90").expect_err("no unit");
     assert!(matches!(error, Error::Syntax(_)));
+}
+
+#[test]
+fn only_periods_that_the_first_release_cannot_read_are_rewritten() {
+    for text in [" @EVERY  90M ", "@every 1d2h3m4s", "@every soon", "@weekly", "0 0 1W * *"] {
+        assert_eq!(z4_cron::portable_expression(text), text);
+    }
+    for (typed, stored) in [
+        ("1w", "7d"),
+        ("4 min", "4m"),
+        ("1.5h", "1h30m"),
+        ("1h 30m", "1h30m"),
+        ("1m1h", "1h1m"),
+        ("1h1h", "2h"),
+        ("2000ms", "2s"),
+    ] {
+        assert_eq!(z4_cron::portable_expression(&format!("@every {typed}")), format!("@every {stored}"));
+    }
 }
 
 #[test]

@@ -10,7 +10,7 @@
 //!   shows both, but `metadata.a = b` only open tasks.
 //! - Only leased tasks have a `consumer`.
 
-use z4_filter::{Fields, Filter, Window};
+use z4_filter::{Fields, Filter, ParseError, Window};
 
 use z4_tasks::{ListFilter, TaskInfo};
 use z4_types::{Failure, Millis, Priority, TaskId, TaskState, TaskStates, reason};
@@ -30,12 +30,12 @@ impl Wanted {
     }
 }
 
-/// Checks whether a filter is valid.
+/// Checks a filter, and returns the text to send to other hosts, which may run an older release.
 ///
 /// # Errors
 /// `Invalid`, with the position of the mistake.
-pub(crate) fn check(text: &str) -> Result<(), Failure> {
-    parse(text, Millis(0)).map(drop)
+pub(crate) fn portable(text: &str) -> Result<String, Failure> {
+    z4_filter::portable(text).map_err(invalid)
 }
 
 /// Combines two filters: `text`, written by the user, and `filter`, from the other fields of the request. Returns
@@ -81,7 +81,11 @@ pub(crate) fn wanted(text: &str, mut filter: ListFilter, now: Millis) -> Result<
 /// # Errors
 /// `Invalid`, with the position of the mistake.
 pub(crate) fn parse(text: &str, now: Millis) -> Result<Filter, Failure> {
-    Filter::parse(text, now).map_err(|error| Failure::invalid("filter", reason::FILTER_INVALID, error))
+    Filter::parse(text, now).map_err(invalid)
+}
+
+fn invalid(error: ParseError) -> Failure {
+    Failure::invalid("filter", reason::FILTER_INVALID, error)
 }
 
 /// Lets filters look up the fields of a task by name.

@@ -82,9 +82,9 @@ pub(super) static LIST: Step<Paging, (Millis, Page)> =
 
 impl Tasks<'_> {
     /// Returns a page of tasks. Each page is linearizable. `page_token` is empty for the first one.
-    pub async fn list(self, listing: Listing, page_token: &str) -> Result<TaskPage, Failure> {
+    pub async fn list(self, mut listing: Listing, page_token: &str) -> Result<TaskPage, Failure> {
         self.0.authorize(Verb::Read, Resource::Queue(listing.queue.as_str()))?;
-        filters::check(&listing.filter)?;
+        listing.filter = filters::portable(&listing.filter)?;
         let (now, mut page) =
             self.0.ask(BucketId::of(&listing.queue), &LIST, (listing, after(page_token)?, None)).await?;
         self.hide_payloads(&mut page.tasks);
@@ -93,11 +93,11 @@ impl Tasks<'_> {
     }
 
     /// Returns a page of tasks as the nearest replica knows them. No page is older than the one before it.
-    pub async fn list_stale(self, listing: Listing, page_token: &str) -> Result<TaskPage, Failure> {
+    pub async fn list_stale(self, mut listing: Listing, page_token: &str) -> Result<TaskPage, Failure> {
         self.0.authorize(Verb::Read, Resource::Queue(listing.queue.as_str()))?;
-        filters::check(&listing.filter)?;
+        listing.filter = filters::portable(&listing.filter)?;
         let (way, before) =
-            (self.0.way(BucketId::of(&listing.queue), Repeat::Reads), stale::Position::of(page_token)?);
+            (self.0.route(BucketId::of(&listing.queue), Repeat::Reads), stale::Position::of(page_token)?);
         let mut page = self.0.run(way.stale(), &stale::LIST, || (listing.clone(), before)).await?;
         self.hide_payloads(&mut page.tasks);
         Ok(page)

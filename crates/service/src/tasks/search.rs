@@ -90,7 +90,8 @@ impl Tasks<'_> {
         let call = self.0.aside();
         let began = Instant::now();
         let names = call.session.allowed_names(Verb::Read, Realm::Queues)?;
-        let (mut unread, mut from) = unread(filter, page_token)?;
+        let filter = filters::portable(filter)?;
+        let (mut unread, mut from) = unread(&filter, page_token)?;
         call.handle().router().refuse_if_idle()?;
 
         let mut room =
@@ -105,9 +106,9 @@ impl Tasks<'_> {
             let buckets: BucketSet =
                 unread.iter().take_while(|bucket| registry.buckets.holder(*bucket) == Some(shard)).collect();
             let names = names.ranges().to_vec();
-            let part = Part { filter: filter.to_owned(), names, buckets, from: from.clone(), room };
+            let part = Part { filter: filter.clone(), names, buckets, from: from.clone(), room };
 
-            let found = match call.run(call.way(shard, Repeat::Reads), &SEARCH, || part.clone()).await {
+            let found = match call.run(call.route(shard, Repeat::Reads), &SEARCH, || part.clone()).await {
                 Ok(found) => found,
                 Err(failure) if has_moved(&failure) && !has_advanced => {
                     call.pause(&mut pauses, failure).await?;

@@ -122,15 +122,15 @@ pub struct Matched {
 
 impl Tasks<'_> {
     /// Applies `action` to all tasks that match the selection, as long as there is time. Fails only if nothing could be done.
-    pub async fn change_all(self, selection: Selection, action: Action) -> Result<Matched, Failure> {
-        let Selection { queue, filter, page_token, .. } = &selection;
+    pub async fn change_all(self, mut selection: Selection, action: Action) -> Result<Matched, Failure> {
+        let Selection { queue, filter, dry_run, page_token } = &mut selection;
         self.0.authorize(Verb::Change, Resource::Queue(queue.as_str()))?;
         if let Action::Update(Change { payload: Some(_), .. }) = action {
             // Tasks that have this payload already are not counted, so the answer tells about payloads.
             self.0.authorize(Verb::ReadPayloads, Resource::Queue(queue.as_str()))?;
         }
-        filters::check(filter)?;
-        if selection.dry_run {
+        *filter = filters::portable(filter)?;
+        if *dry_run {
             return self.change_batches(selection, action).await;
         }
         let (kind, verb) = match action {
