@@ -18,10 +18,11 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status, Streaming};
+use z4_proto::partial::PartialTasks;
 use z4_proto::v1;
 use z4_proto::v1::pull_reply::{Message as Said, Opened, Settled, Tasks as Batch};
 use z4_proto::v1::pull_request::Message as Asked;
-use z4_proto::v1::tasks_server::{Tasks, TasksServer};
+use z4_proto::v1::tasks_server::TasksServer;
 
 /// The task id in all answers of the echo server, which creates no tasks.
 const ID: &str = "01arz3ndektsv4rrffq69g5fav";
@@ -99,12 +100,8 @@ struct Service {
     payload: Bytes,
 }
 
-fn only_echo<T>() -> Result<Response<T>, Status> {
-    Err(Status::unimplemented("this server only answers what the bench asks"))
-}
-
 #[tonic::async_trait]
-impl Tasks for Service {
+impl PartialTasks for Service {
     type PushStream = ReceiverStream<Result<v1::PushReply, Status>>;
     type PullStream = ReceiverStream<Result<v1::PullReply, Status>>;
 
@@ -177,114 +174,5 @@ impl Tasks for Service {
             }
         });
         Ok(Response::new(ReceiverStream::new(replies)))
-    }
-
-    async fn batch_create_tasks(
-        &self,
-        _: Request<v1::BatchCreateTasksRequest>,
-    ) -> Result<Response<v1::BatchCreateTasksResponse>, Status> {
-        only_echo()
-    }
-
-    async fn lease_tasks(
-        &self,
-        _: Request<v1::LeaseTasksRequest>,
-    ) -> Result<Response<v1::LeaseTasksResponse>, Status> {
-        only_echo()
-    }
-
-    async fn settle(&self, _: Request<v1::SettleRequest>) -> Result<Response<v1::SettleResponse>, Status> {
-        only_echo()
-    }
-
-    async fn get_task(
-        &self,
-        _: Request<v1::GetTaskRequest>,
-    ) -> Result<Response<v1::GetTaskResponse>, Status> {
-        only_echo()
-    }
-
-    async fn list_tasks(
-        &self,
-        _: Request<v1::ListTasksRequest>,
-    ) -> Result<Response<v1::ListTasksResponse>, Status> {
-        only_echo()
-    }
-
-    async fn cancel_tasks(
-        &self,
-        _: Request<v1::CancelTasksRequest>,
-    ) -> Result<Response<v1::CancelTasksResponse>, Status> {
-        only_echo()
-    }
-
-    async fn update_task(
-        &self,
-        _: Request<v1::UpdateTaskRequest>,
-    ) -> Result<Response<v1::UpdateTaskResponse>, Status> {
-        only_echo()
-    }
-
-    async fn update_tasks(
-        &self,
-        _: Request<v1::UpdateTasksRequest>,
-    ) -> Result<Response<v1::UpdateTasksResponse>, Status> {
-        only_echo()
-    }
-
-    async fn run_tasks(
-        &self,
-        _: Request<v1::RunTasksRequest>,
-    ) -> Result<Response<v1::RunTasksResponse>, Status> {
-        only_echo()
-    }
-
-    async fn redrive_tasks(
-        &self,
-        _: Request<v1::RedriveTasksRequest>,
-    ) -> Result<Response<v1::RedriveTasksResponse>, Status> {
-        only_echo()
-    }
-
-    async fn explain_task(
-        &self,
-        _: Request<v1::ExplainTaskRequest>,
-    ) -> Result<Response<v1::ExplainTaskResponse>, Status> {
-        only_echo()
-    }
-
-    async fn list_queues(
-        &self,
-        _: Request<v1::ListQueuesRequest>,
-    ) -> Result<Response<v1::ListQueuesResponse>, Status> {
-        only_echo()
-    }
-
-    async fn get_queue(
-        &self,
-        _: Request<v1::GetQueueRequest>,
-    ) -> Result<Response<v1::GetQueueResponse>, Status> {
-        only_echo()
-    }
-
-    async fn wait_task(
-        &self,
-        _: Request<v1::WaitTaskRequest>,
-    ) -> Result<Response<v1::WaitTaskResponse>, Status> {
-        only_echo()
-    }
-
-    async fn free_key(
-        &self,
-        _: Request<v1::FreeKeyRequest>,
-    ) -> Result<Response<v1::FreeKeyResponse>, Status> {
-        only_echo()
-    }
-
-    async fn list_consumers(
-        &self,
-        _: Request<v1::ListConsumersRequest>,
-    ) -> Result<Response<v1::ListConsumersResponse>, Status> {
-        only_echo()
     }
 }

@@ -14,11 +14,12 @@ use tokio::sync::mpsc;
 use tokio_stream::Stream;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::{Request, Response, Status, Streaming};
+use z4_proto::partial::PartialTasks;
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1::pull_reply::{Message as Out, Opened, Settled, Tasks as Delivered};
 use z4_proto::v1::pull_request::Message as In;
 use z4_proto::v1::settlement::Verdict;
-use z4_proto::v1::tasks_server::{Tasks, TasksServer};
+use z4_proto::v1::tasks_server::TasksServer;
 use z4_proto::{reason, v1};
 use z4_types::{Failure, Kind, TaskId};
 
@@ -127,12 +128,8 @@ impl Fake {
 type Replies = Pin<Box<dyn Stream<Item = Result<v1::PullReply, Status>> + Send>>;
 type Served<T> = Result<Response<T>, Status>;
 
-fn not_faked<T>() -> Served<T> {
-    Err(Status::unimplemented("not faked"))
-}
-
 #[tonic::async_trait]
-impl Tasks for Service {
+impl PartialTasks for Service {
     type PushStream = Pin<Box<dyn Stream<Item = Result<v1::PushReply, Status>> + Send>>;
     type PullStream = Replies;
 
@@ -141,23 +138,8 @@ impl Tasks for Service {
         drop(self.pulls.send(Session { requests: requests.into_inner(), replies }));
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
     }
-    async fn settle(&self, _: Request<v1::SettleRequest>) -> Served<v1::SettleResponse> {
-        not_faked()
-    }
     async fn push(&self, _: Request<Streaming<v1::PushRequest>>) -> Served<Self::PushStream> {
-        not_faked()
-    }
-    async fn create_task(&self, _: Request<v1::CreateTaskRequest>) -> Served<v1::CreateTaskResponse> {
-        not_faked()
-    }
-    async fn batch_create_tasks(
-        &self,
-        _: Request<v1::BatchCreateTasksRequest>,
-    ) -> Served<v1::BatchCreateTasksResponse> {
-        not_faked()
-    }
-    async fn lease_tasks(&self, _: Request<v1::LeaseTasksRequest>) -> Served<v1::LeaseTasksResponse> {
-        not_faked()
+        Err(Status::unimplemented("not faked"))
     }
     async fn get_task(&self, request: Request<v1::GetTaskRequest>) -> Served<v1::GetTaskResponse> {
         let v1::GetTaskRequest { id, stale, .. } = request.into_inner();
@@ -175,42 +157,6 @@ impl Tasks for Service {
             freshness: freshness(request.stale),
             ..Default::default()
         }))
-    }
-    async fn cancel_tasks(&self, _: Request<v1::CancelTasksRequest>) -> Served<v1::CancelTasksResponse> {
-        not_faked()
-    }
-    async fn update_task(&self, _: Request<v1::UpdateTaskRequest>) -> Served<v1::UpdateTaskResponse> {
-        not_faked()
-    }
-    async fn update_tasks(&self, _: Request<v1::UpdateTasksRequest>) -> Served<v1::UpdateTasksResponse> {
-        not_faked()
-    }
-    async fn run_tasks(&self, _: Request<v1::RunTasksRequest>) -> Served<v1::RunTasksResponse> {
-        not_faked()
-    }
-    async fn redrive_tasks(&self, _: Request<v1::RedriveTasksRequest>) -> Served<v1::RedriveTasksResponse> {
-        not_faked()
-    }
-    async fn explain_task(&self, _: Request<v1::ExplainTaskRequest>) -> Served<v1::ExplainTaskResponse> {
-        not_faked()
-    }
-    async fn list_queues(&self, _: Request<v1::ListQueuesRequest>) -> Served<v1::ListQueuesResponse> {
-        not_faked()
-    }
-    async fn get_queue(&self, _: Request<v1::GetQueueRequest>) -> Served<v1::GetQueueResponse> {
-        not_faked()
-    }
-    async fn wait_task(&self, _: Request<v1::WaitTaskRequest>) -> Served<v1::WaitTaskResponse> {
-        not_faked()
-    }
-    async fn free_key(&self, _: Request<v1::FreeKeyRequest>) -> Served<v1::FreeKeyResponse> {
-        not_faked()
-    }
-    async fn list_consumers(
-        &self,
-        _: Request<v1::ListConsumersRequest>,
-    ) -> Served<v1::ListConsumersResponse> {
-        not_faked()
     }
 }
 

@@ -10,8 +10,9 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::{Request, Response, Status, Streaming};
+use z4_proto::partial::PartialTasks;
 use z4_proto::v1;
-use z4_proto::v1::tasks_server::{Tasks, TasksServer};
+use z4_proto::v1::tasks_server::TasksServer;
 
 /// The server's side of one stream.
 pub(crate) struct Session<Req, Rep> {
@@ -129,7 +130,7 @@ async fn unary<Req, Rep>(
 }
 
 #[tonic::async_trait]
-impl Tasks for Service {
+impl PartialTasks for Service {
     type PushStream = Replies<v1::PushReply>;
     type PullStream = Replies<v1::PullReply>;
 
@@ -166,90 +167,5 @@ impl Tasks for Service {
         request: Request<v1::BatchCreateTasksRequest>,
     ) -> Result<Response<v1::BatchCreateTasksResponse>, Status> {
         unary(&self.batches, request).await
-    }
-
-    async fn lease_tasks(
-        &self,
-        _: Request<v1::LeaseTasksRequest>,
-    ) -> Result<Response<v1::LeaseTasksResponse>, Status> {
-        Err(Status::unimplemented("not faked"))
-    }
-    async fn get_task(
-        &self,
-        _: Request<v1::GetTaskRequest>,
-    ) -> Result<Response<v1::GetTaskResponse>, Status> {
-        Err(Status::unimplemented("not faked"))
-    }
-    async fn list_tasks(
-        &self,
-        _: Request<v1::ListTasksRequest>,
-    ) -> Result<Response<v1::ListTasksResponse>, Status> {
-        Err(Status::unimplemented("not faked"))
-    }
-    async fn cancel_tasks(
-        &self,
-        _: Request<v1::CancelTasksRequest>,
-    ) -> Result<Response<v1::CancelTasksResponse>, Status> {
-        Err(Status::unimplemented("not faked"))
-    }
-    async fn update_task(
-        &self,
-        _: Request<v1::UpdateTaskRequest>,
-    ) -> Result<Response<v1::UpdateTaskResponse>, Status> {
-        Err(Status::unimplemented("not faked"))
-    }
-    async fn update_tasks(
-        &self,
-        _: Request<v1::UpdateTasksRequest>,
-    ) -> Result<Response<v1::UpdateTasksResponse>, Status> {
-        Err(Status::unimplemented("not faked"))
-    }
-    async fn run_tasks(
-        &self,
-        _: Request<v1::RunTasksRequest>,
-    ) -> Result<Response<v1::RunTasksResponse>, Status> {
-        Err(Status::unimplemented("not faked"))
-    }
-    async fn redrive_tasks(
-        &self,
-        _: Request<v1::RedriveTasksRequest>,
-    ) -> Result<Response<v1::RedriveTasksResponse>, Status> {
-        Err(Status::unimplemented("not faked"))
-    }
-    async fn explain_task(
-        &self,
-        _: Request<v1::ExplainTaskRequest>,
-    ) -> Result<Response<v1::ExplainTaskResponse>, Status> {
-        Err(Status::unimplemented("not faked"))
-    }
-    async fn list_queues(
-        &self,
-        _: Request<v1::ListQueuesRequest>,
-    ) -> Result<Response<v1::ListQueuesResponse>, Status> {
-        Err(Status::unimplemented("not faked"))
-    }
-    async fn get_queue(
-        &self,
-        _: Request<v1::GetQueueRequest>,
-    ) -> Result<Response<v1::GetQueueResponse>, Status> {
-        Err(Status::unimplemented("not faked"))
-    }
-    async fn wait_task(
-        &self,
-        _: Request<v1::WaitTaskRequest>,
-    ) -> Result<Response<v1::WaitTaskResponse>, Status> {
-        Err(Status::unimplemented("not faked"))
-    }
-    async fn free_key(
-        &self,
-        _: Request<v1::FreeKeyRequest>,
-    ) -> Result<Response<v1::FreeKeyResponse>, Status> {
-        Err(Status::unimplemented("not faked"))
-    }
-    async fn list_consumers(
-        &self,
-        _: Request<v1::ListConsumersRequest>,
-    ) -> Result<Response<v1::ListConsumersResponse>, Status> {
-        Err(Status::unimplemented("not faked"))
     }
 }

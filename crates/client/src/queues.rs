@@ -179,6 +179,14 @@ impl QueuePatch {
     }
 }
 
+impl From<v1::QueueSettings> for QueuePatch {
+    /// Returns a patch that sets what is set in `settings`, and leaves the rest as it is.
+    fn from(settings: v1::QueueSettings) -> Self {
+        let paths = settings.values().map(|(setting, _)| setting.path.to_owned()).collect();
+        Self { settings, paths, ..Self::default() }
+    }
+}
+
 /// The result of one part of a purge; see [`Client::purge_queue_part`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]

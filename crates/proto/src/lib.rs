@@ -9,6 +9,8 @@
 
 pub mod convert;
 pub mod gather;
+pub mod partial;
+pub mod settings;
 
 mod shards;
 mod state;
