@@ -30,7 +30,7 @@ const ARROWS: &[(&str, Allowed)] = &[
     ("z4-tasks", Only(&["z4db-types", "z4-machine"])),
     ("z4-kv", Only(&["z4db-types", "z4-machine"])),
     ("z4-filter", Only(&["z4db-types"])),
-    ("z4-sql", Only(&[])),
+    ("z4-sql", Only(&["z4db-types"])),
     ("z4-machine", Only(&["z4db-types"])),
     ("z4-access", Only(&["z4db-types"])),
     ("z4-registry", Only(&["z4db-types", "z4-access"])),

@@ -18,19 +18,6 @@ use crate::refusals::accepted;
 
 /// How much is kept of the text of an entry, bytes.
 const TEXT_BYTES_MAX: usize = 2 << 10;
-/// The fields of settings that are durations. `serde` makes plain milliseconds of them.
-const DURATIONS: [&str; 10] = [
-    "lease_duration",
-    "ttl",
-    "ageing",
-    "time_limit",
-    "dead_retention",
-    "age",
-    "initial",
-    "cap",
-    "window",
-    "cool_down",
-];
 
 impl Call<'_> {
     /// Writes `text` to the audit trail, and then makes the change. `kind` names it for programs, as `docs/FORMATS.md` lists.
@@ -101,31 +88,76 @@ impl Cluster<'_> {
 
 /// Shows the fields of `settings` that are set, such as ` max_attempts=3 retention=(age=1d count=100)`.
 pub(crate) fn set_fields(settings: &impl Serialize) -> String {
-    serde_json::to_value(settings).map(|settings| fields(&settings)).unwrap_or_default()
+    serde_json::to_value(settings).map(|settings| described(SETTINGS, &settings)).unwrap_or_default()
 }
 
-fn fields(settings: &Value) -> String {
-    let field = |(name, value): (&String, &Value)| match (value, value.as_u64()) {
-        (Value::Null, _) => String::new(),
-        (Value::Object(_), _) => format!(" {name}=({})", fields(value).trim_start()),
-        (_, Some(rate)) if name == "billionths" => format!(" per_second={}", rate as f64 / 1e9),
-        (_, Some(ms)) if DURATIONS.contains(&name.as_str()) => {
-            let units = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
-            let (unit, word) = units.into_iter().find(|(unit, _)| ms % unit == 0).unwrap_or((1, "ms"));
-            format!(" {name}={}{word}", ms / unit)
-        }
-        _ => format!(" {name}={value}"),
+fn described(table: &[Setting], settings: &Value) -> String {
+    let mut text = String::new();
+    for (name, value) in settings.as_object().into_iter().flatten() {
+        let kind = table.iter().find(|setting| setting.name == name).map(|setting| setting.kind);
+        text += &field(kind, name, value);
+    }
+    text
+}
+
+/// Shows a setting of this kind, or one of its parts. `serde` makes plain numbers of durations and rates, so only the
+/// kind tells their units.
+fn field(kind: Option<queue_settings::Kind>, name: &str, value: &Value) -> String {
+    use queue_settings::Kind;
+
+    let is_duration = match kind {
+        Some(Kind::Duration) => true,
+        Some(Kind::Retention { .. }) => name == "age",
+        Some(Kind::Retry) => matches!(name, "initial" | "cap"),
+        Some(Kind::Breaker) => matches!(name, "window" | "cool_down"),
+        Some(Kind::Count { .. } | Kind::Switch | Kind::Reasons | Kind::Rate { .. }) | None => false,
     };
-    settings.as_object().into_iter().flatten().map(field).collect()
+    match (value, value.as_u64()) {
+        (Value::Null, _) => String::new(),
+        (Value::Object(parts), _) => {
+            let parts: String = parts.iter().map(|(name, part)| field(kind, name, part)).collect();
+            format!(" {name}=({})", parts.trim_start())
+        }
+        (_, Some(rate)) if name == "billionths" => format!(" per_second={}", rate as f64 / 1e9),
+        // Existing trails have zero in days, and one search should find both old and new entries.
+        (_, Some(0)) if is_duration => format!(" {name}=0d"),
+        (_, Some(ms)) if is_duration => format!(" {name}={}", Duration(ms).in_one_unit()),
+        _ => format!(" {name}={value}"),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use z4_tasks::command::Retry;
+    use z4_tasks::{Breaker, Rate, Retention, Settings};
+
+    use super::*;
 
     #[test]
     fn settings_are_shown_in_the_units_of_people() {
-        let settings = json!({"ageing": null, "rate": {"billionths": 5_500_000_000_u64, "burst": 10}, "ttl": 21_600_000});
-        assert_eq!(super::set_fields(&settings), " rate=(per_second=5.5 burst=10) ttl=6h");
+        let settings = Settings {
+            breaker: Some(Breaker {
+                deliveries: 20,
+                failure_percent: 95,
+                window: Duration(1_500),
+                cool_down: Duration(60_000),
+            }),
+            rate: Some(Rate { billionths: 5_500_000_000, burst: 10 }),
+            retention: Some(Retention { age: Duration(0), count: Some(1_000) }),
+            retry: Some(Retry::default()),
+            ttl: Some(Duration(5_400_000)),
+            ..Settings::default()
+        };
+        let expected = " breaker=(cool_down=1m deliveries=20 failure_percent=95 window=1500ms) \
+            rate=(per_second=5.5 burst=10) retention=(age=0d count=1000) \
+            retry=(cap=1h initial=1s jitter_percent=20 multiplier_percent=200) ttl=90m";
+        assert_eq!(set_fields(&settings), expected);
+    }
+
+    #[test]
+    fn a_new_setting_needs_no_edit_in_the_audit_trail() {
+        let new = Setting { name: "nap", kind: queue_settings::Kind::Duration, ..SETTINGS[0] };
+        assert_eq!(described(&[new], &json!({ "nap": 240_000 })), " nap=4m");
     }
 }

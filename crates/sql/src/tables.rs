@@ -3,6 +3,10 @@
 //! This is the only list of them. The virtual tables, `information_schema` and SHOW CREATE TABLE are all made from it.
 //! Where a table has `queue`, it also has `namespace` with the same value. A source is only ever asked for `queue`.
 
+use std::sync::LazyLock;
+
+use z4_types::queue_settings::{Kind, SETTINGS};
+
 use crate::value::Type::{self, Blob, Double, Int, Json, Text};
 
 /// z4 keeps times in milliseconds.
@@ -79,7 +83,7 @@ impl Table {
     pub fn columns(self) -> &'static [(&'static str, Type)] {
         match self {
             Self::Tasks | Self::AllTasks => TASKS,
-            Self::Queues => QUEUES,
+            Self::Queues => &QUEUES,
             Self::Groups => GROUPS,
             Self::Schedules => SCHEDULES,
             Self::Slots => SLOTS,
@@ -160,7 +164,23 @@ const TASKS: &[(&str, Type)] = &[
     ("progress", Text),
 ];
 
-const QUEUES: &[(&str, Type)] = &[
+static QUEUES: LazyLock<Vec<(&str, Type)>> = LazyLock::new(|| {
+    let mut of_settings = Vec::new();
+    for setting in SETTINGS {
+        let ty = if matches!(setting.kind, Kind::Rate { .. }) { Double } else { Int };
+        of_settings.extend(setting.columns.iter().map(|column| (column, ty)));
+    }
+
+    // From left to right, so that no column moves one that is in its place already.
+    of_settings.sort_by_key(|(column, _)| column.index);
+    let mut columns = QUEUES_WITHOUT_SETTINGS.to_vec();
+    for (column, ty) in of_settings {
+        columns.insert(column.index, (column.name, ty));
+    }
+    columns
+});
+
+const QUEUES_WITHOUT_SETTINGS: &[(&str, Type)] = &[
     ("name", Text),
     ("shard", Int),
     ("paused", Int),
@@ -177,25 +197,7 @@ const QUEUES: &[(&str, Type)] = &[
     ("failed_total", Int),
     ("expired_total", Int),
     ("cancelled_total", Int),
-    ("lease_ms", Int),
-    ("max_attempts", Int),
-    ("default_priority", Int),
-    ("max_backlog", Int),
-    ("concurrency", Int),
-    ("rate_per_second", Double),
-    ("retry_initial_ms", Int),
-    ("retry_max_ms", Int),
-    ("ttl_ms", Int),
-    ("retention_ms", Int),
-    ("retention_count", Int),
-    ("ageing_ms", Int),
-    ("events_kept", Int),
-    ("group_concurrency", Int),
-    ("group_rate_per_second", Double),
-    ("group_serial", Int),
     ("pause_note", Text),
-    ("time_limit_ms", Int),
-    ("dead_retention_ms", Int),
 ];
 
 const GROUPS: &[(&str, Type)] = &[

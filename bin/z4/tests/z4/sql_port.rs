@@ -1,7 +1,9 @@
-//! What a server does if its SQL port is taken.
+//! What a server does if its SQL port is taken, and the columns that SQL makes from the settings of queues.
 
 use std::net::TcpListener;
+use std::time::Duration;
 
+use z4_client::QueuePatch;
 use z4_testkit::TIMEOUT;
 
 use crate::server;
@@ -32,4 +34,26 @@ fn a_host_does_not_start_without_the_port_that_it_was_given() {
     host.start().expect("runs");
     assert_eq!(host.wait().expect("ends").code(), Some(1));
     assert!(host.log().contains("Z4_SQL_PORT"));
+}
+
+#[tokio::test]
+async fn the_columns_of_settings_keep_their_places_and_units() {
+    let mut servers = server("env");
+    servers.start().await.expect("starts");
+    let client = servers[0].admin_builder().timeout(TIMEOUT).build().expect("an address");
+    let limits = QueuePatch::new().rate(0.5, None).group_rate(2.5, None).group_serial(true);
+    let settings = limits.retention(Duration::from_secs(7), Some(9));
+    client.create_queue("mail", settings).await.expect("a queue");
+
+    let answer = client.sql("SELECT * FROM queues", false).await.expect("an answer");
+    let mut row = String::new();
+    for (column, cell) in answer.columns.iter().zip(&answer.rows[0].cells) {
+        let value = cell.value.as_deref().map_or("NULL".into(), String::from_utf8_lossy);
+        row += &format!(" {}={value}", column.name);
+    }
+    let expected = "cancelled_total=0 lease_ms=30000 max_attempts=20 default_priority=128 max_backlog=NULL \
+        concurrency=NULL rate_per_second=0.5 retry_initial_ms=1000 retry_max_ms=3600000 ttl_ms=NULL \
+        retention_ms=7000 retention_count=9 ageing_ms=NULL events_kept=0 group_concurrency=NULL \
+        group_rate_per_second=2.5 group_serial=1 pause_note=NULL time_limit_ms=NULL dead_retention_ms=NULL";
+    assert!(row.contains(expected), "{row}");
 }

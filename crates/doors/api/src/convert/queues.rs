@@ -1,7 +1,7 @@
 //! Converts the settings of queues between messages and [`Settings`].
 //!
-//! The messages are nested, but `z4-tasks` keeps all settings on one level: `groups.weight` is its `group_weight`. One
-//! table maps the names. It is used for update masks, for errors, and to say where a setting comes from. A mask can
+//! The messages are nested, but `z4-tasks` keeps all settings on one level: `groups.weight` is its `group_weight`. The
+//! table [`SETTINGS`] maps the names. It is used for update masks, and to say where a setting comes from. A mask can
 //! name each of the four fields of `groups`; all other messages can only be set as a whole.
 //!
 //! # Not here
@@ -12,30 +12,8 @@ use z4_tasks::{Breaker, Effective, Fields, Invalid, Patch, Rate, Retention, Sett
 
 use super::{duration, pb_duration, pb_retry, retry};
 use z4_proto::{FieldMask, reason, v1};
+use z4_types::queue_settings::SETTINGS;
 use z4_types::{Duration, Failure, Priority, QueueName, TaskState, TaskStates};
-
-/// All settings of a queue. Each has the path that an update mask uses for it, and its flag in `z4-tasks`.
-const PATHS: [(&str, Fields); 19] = [
-    ("lease_duration", Fields::LEASE_DURATION),
-    ("retry", Fields::RETRY),
-    ("max_attempts", Fields::MAX_ATTEMPTS),
-    ("non_retryable_reasons", Fields::NON_RETRYABLE),
-    ("retention", Fields::RETENTION),
-    ("default_ttl", Fields::TTL),
-    ("default_priority", Fields::PRIORITY),
-    ("max_backlog", Fields::MAX_BACKLOG),
-    ("rate", Fields::RATE),
-    ("concurrency", Fields::CONCURRENCY),
-    ("groups.concurrency", Fields::GROUP_CONCURRENCY),
-    ("groups.rate", Fields::GROUP_RATE),
-    ("groups.weight", Fields::GROUP_WEIGHT),
-    ("groups.serial", Fields::GROUP_SERIAL),
-    ("ageing", Fields::AGEING),
-    ("time_limit", Fields::TIME_LIMIT),
-    ("dead_retention", Fields::DEAD_RETENTION),
-    ("breaker", Fields::BREAKER),
-    ("events_kept", Fields::EVENTS),
-];
 
 /// The default settings of a circuit breaker.
 const BREAKER_DEFAULT: Breaker = Breaker {
@@ -49,9 +27,16 @@ const BREAKER_DEFAULT: Breaker = Breaker {
 /// is lower.
 const BILLIONTHS_MAX: f64 = 9_007_199_254_740_992.0;
 
+/// Returns each setting of a queue: the path that an update mask uses for it, and its field in `z4-tasks`.
+fn all_paths() -> impl Iterator<Item = (&'static str, Fields)> {
+    SETTINGS
+        .iter()
+        .map(|setting| (setting.path, Fields::named(setting.name).expect("z4-tasks has every setting")))
+}
+
 /// Returns the path of a field in `QueueSettings`.
 pub(crate) fn field_path(field: Fields) -> &'static str {
-    PATHS.iter().find(|(_, known)| *known == field).map_or("", |(path, _)| path)
+    all_paths().find(|(_, known)| *known == field).map_or("", |(path, _)| path)
 }
 
 /// Parses an etag. An empty text means that there is none.
@@ -126,8 +111,8 @@ pub(crate) fn patch(settings: Option<v1::QueueSettings>, mask: Option<&FieldMask
     for path in paths {
         clear = clear.union(named(path)?);
     }
-    let others = PATHS.iter().filter(|(_, field)| !clear.contains(*field));
-    let others = others.fold(Fields::default(), |all, (_, field)| all.union(*field));
+    let others = all_paths().filter(|(_, field)| !clear.contains(*field));
+    let others = others.fold(Fields::default(), |all, (_, field)| all.union(field));
     set.patch(&Patch { set: Settings::default(), clear: others });
     Ok(Patch { set, clear })
 }
@@ -135,23 +120,23 @@ pub(crate) fn patch(settings: Option<v1::QueueSettings>, mask: Option<&FieldMask
 /// Returns the settings that a path in an update mask stands for.
 fn named(path: &str) -> Result<Fields, Failure> {
     let below = |prefix: &str| {
-        let fields = PATHS.iter().filter(|(known, _)| prefix.is_empty() || known.starts_with(prefix));
-        fields.fold(Fields::default(), |all, (_, field)| all.union(*field))
+        let fields = all_paths().filter(|(known, _)| prefix.is_empty() || known.starts_with(prefix));
+        fields.fold(Fields::default(), |all, (_, field)| all.union(field))
     };
     match path {
         "*" => return Ok(below("")),
         "groups" => return Ok(below("groups.")),
         _ => {}
     }
-    if let Some((_, field)) = PATHS.iter().find(|(known, _)| *known == path) {
-        return Ok(*field);
+    if let Some((_, field)) = all_paths().find(|(known, _)| *known == path) {
+        return Ok(field);
     }
     let whole =
-        PATHS.iter().find(|(known, _)| path.strip_prefix(known).is_some_and(|rest| rest.starts_with('.')));
+        all_paths().find(|(known, _)| path.strip_prefix(known).is_some_and(|rest| rest.starts_with('.')));
     let what = match whole {
         Some((known, _)) => format!("{path:?} cannot be changed alone; use {known}"),
         None => {
-            let known = PATHS.map(|(known, _)| known).join(", ");
+            let known = Vec::from_iter(all_paths().map(|(known, _)| known)).join(", ");
             format!("queues have no setting {path:?}; use one of {known}")
         }
     };
@@ -415,7 +400,7 @@ mod tests {
 
     #[test]
     fn every_field_has_a_path_and_effective_settings_include_the_defaults() {
-        let all = PATHS.iter().fold(Fields::default(), |all, (_, field)| all.union(*field));
+        let all = all_paths().fold(Fields::default(), |all, (_, field)| all.union(field));
         assert_eq!(all, Fields::ALL);
         assert_eq!(field_path(Fields::GROUP_WEIGHT), "groups.weight");
         let effective = pb_effective(&Effective::from(Settings::default()));

@@ -7,13 +7,16 @@
 //! - Groups, the settings in effect and the number of due tasks come from the state machine and not from the view. They
 //!   can be a moment newer than the rest. They are read in small steps, because writes wait meanwhile.
 
+use std::cell::LazyCell;
+
 use z4_sql::Table;
 use z4_tasks::{
-    EventFilter, Events, Fault, GroupCursor, Overlap, QueueInfo, Rate, ResumeToken, SlotFate, Start,
+    Effective, EventFilter, Events, Fault, GroupCursor, Overlap, QueueInfo, ResumeToken, SlotFate, Start,
 };
+use z4_types::queue_settings::{Kind, SETTINGS};
 use z4_types::{BucketSet, QueueName};
 
-use super::cells::Builder;
+use super::cells::{Builder, Cell};
 use super::view::{ShardView, unknown};
 use crate::pb::{Page, Position, ReadRequest};
 
@@ -76,8 +79,8 @@ fn queue(view: &ShardView, QueueInfo { name, stats, .. }: &QueueInfo, page: &mut
     })?;
     // It was deleted a moment ago.
     let Some(config) = config else { return Ok(None) };
-    let settings = &config.effective;
-    page.row(&[
+
+    let state: &[(&str, &dyn Cell)] = &[
         ("name", &name.as_str()),
         ("shard", &view.shard.0),
         ("paused", &config.paused.is_some()),
@@ -94,27 +97,34 @@ fn queue(view: &ShardView, QueueInfo { name, stats, .. }: &QueueInfo, page: &mut
         ("failed_total", &stats.failed),
         ("expired_total", &stats.expired),
         ("cancelled_total", &stats.cancelled),
-        ("lease_ms", &settings.lease_duration),
-        ("max_attempts", &settings.max_attempts),
-        ("default_priority", &settings.priority.0),
-        ("max_backlog", &settings.max_backlog),
-        ("concurrency", &settings.concurrency),
-        ("rate_per_second", &settings.rate.map(per_second)),
-        ("retry_initial_ms", &settings.retry.initial),
-        ("retry_max_ms", &settings.retry.cap),
-        ("time_limit_ms", &settings.time_limit),
-        ("dead_retention_ms", &settings.dead_retention),
-        ("ttl_ms", &settings.ttl),
-        ("retention_ms", &settings.retention.age),
-        ("retention_count", &settings.retention.count),
-        ("ageing_ms", &settings.ageing),
-        ("events_kept", &settings.events),
-        ("group_concurrency", &settings.group_concurrency),
-        ("group_rate_per_second", &settings.group_rate.map(per_second)),
-        ("group_serial", &settings.group_serial),
         ("pause_note", &config.paused.as_ref().map(|paused| paused.note.as_str())),
-    ]);
+    ];
+    let settings = setting_cells(&config.effective, page);
+    let mut row = state.to_vec();
+    row.extend(settings.iter().map(|(column, cell)| (*column, cell.as_ref())));
+    page.row(&row);
     Ok(None)
+}
+
+/// Returns the columns of settings that `page` wants, with their values.
+fn setting_cells(settings: &Effective, page: &Builder<'_>) -> Vec<(&'static str, Box<dyn Cell>)> {
+    // As JSON, the fields can be found by their names. Most statements ask for none of them.
+    let by_name = LazyCell::new(|| serde_json::to_value(settings).expect("settings are plain data"));
+
+    let mut cells = Vec::new();
+    for setting in SETTINGS {
+        for column in setting.columns.iter().filter(|column| page.wants(column.name)) {
+            let whole = &by_name[setting.name];
+            let value = column.part.map_or(whole, |part| &whole[part]);
+            let cell: Box<dyn Cell> = match setting.kind {
+                Kind::Switch => Box::new(value.as_bool()),
+                Kind::Rate { .. } => Box::new(value.as_u64().map(per_second)),
+                _ => Box::new(value.as_u64()),
+            };
+            cells.push((column.name, cell));
+        }
+    }
+    cells
 }
 
 fn groups(view: &ShardView, queue: &QueueName, after: &[u8], page: &mut Builder<'_>) -> More {
@@ -140,7 +150,7 @@ fn groups(view: &ShardView, queue: &QueueName, after: &[u8], page: &mut Builder<
             ("blocked_until", &group.blocked_until.filter(|until| *until > view.freshness.now)),
             ("concurrency", &group.effective.concurrency),
             ("weight", &group.effective.weight),
-            ("rate_per_second", &group.effective.rate.map(per_second)),
+            ("rate_per_second", &group.effective.rate.map(|rate| per_second(rate.billionths))),
             ("serial", &group.effective.serial),
         ]);
     }
@@ -237,6 +247,6 @@ fn name_in(position: &[u8]) -> Result<Option<&str>, Fault> {
     Ok(Some(std::str::from_utf8(position).map_err(|_| unknown())?).filter(|name| !name.is_empty()))
 }
 
-fn per_second(rate: Rate) -> f64 {
-    rate.billionths as f64 / 1e9
+fn per_second(billionths: u64) -> f64 {
+    billionths as f64 / 1e9
 }
