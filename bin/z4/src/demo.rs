@@ -27,8 +27,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use z4_testkit::crash::{Counts, CrashTest, Load, Report, Violation};
 use z4_testkit::{Servers, TIMEOUT, run_until_signal, say};
+use z4_types::values;
 
-use screen::{Phase, Screen, thousands};
+use screen::{Phase, Screen};
 
 const QUEUE: &str = "demo";
 /// For each kill of the leader, the demo pushes tasks for this long, so that the kill happens under load.
@@ -177,7 +178,7 @@ async fn lose_the_leader(
     if gracefully { test.servers[leader].stop() } else { test.servers[leader].kill() }?;
     let before = test.counts();
     let how = if gracefully { "SIGTERM" } else { "kill -9" };
-    let (pushed, acked) = (thousands(before.pushed), thousands(before.acked));
+    let (pushed, acked) = (values::count(before.pushed), values::count(before.acked));
     screen.say(&format!("{how} {pid}, {name}, which leads the queue: {pushed} pushed, {acked} acked so far"));
     if lone {
         screen.draw(Phase::Down, &before);
@@ -212,31 +213,32 @@ async fn lose_the_leader(
 fn print_summary(report: &Report, gaps: &mut [Duration], color: bool) {
     let Report { pushed, delivered, acked, lateness_ms, .. } = report;
     let equal = if pushed == delivered && delivered == acked { "=" } else { "≠" };
-    let rate = |count: u64, time: Duration| thousands((count as f64 / time.as_secs_f64().max(0.001)) as u64);
+    let rate =
+        |count: u64, time: Duration| values::count((count as f64 / time.as_secs_f64().max(0.001)) as u64);
     say!();
     say!(
         "  pushed {} {equal} delivered {} {equal} acked {}",
-        thousands(*pushed),
-        thousands(*delivered),
-        thousands(*acked)
+        values::count(*pushed),
+        values::count(*delivered),
+        values::count(*acked)
     );
     say!(
         "  redelivered   {} (allowed: the crash interrupted their leases), after their ack: {}",
-        thousands(report.redelivered),
+        values::count(report.redelivered),
         report.count(Violation::Redelivered)
     );
     say!(
         "  rates         {}/s pushed (steady pace), {}/s acked on average, {}/s in the best second; {:.1} s in total",
         rate(*pushed, report.pushing),
         rate(*acked, report.working),
-        thousands(report.best_second),
+        values::count(report.best_second),
         report.working.as_secs_f64()
     );
     say!(
         "  lateness      p50 {} ms, p99 {} ms for {} delayed tasks that were due while the server was up; too early: {}",
         percentile(lateness_ms, 50),
         percentile(lateness_ms, 99),
-        thousands(lateness_ms.len() as u64),
+        values::count(lateness_ms.len() as u64),
         report.count(Violation::Early)
     );
     gaps.sort_unstable();

@@ -6,8 +6,9 @@
 use z4_host::Config;
 use z4_kv::Retention;
 use z4_multiraft::LogMode;
+use z4_types::values::size_text;
 
-use super::value::{Kind, bytes_text};
+use super::value::Kind;
 
 /// A setting of the server, with its name, its type and its default.
 #[derive(Debug)]
@@ -289,7 +290,7 @@ pub(crate) const KEYS: &[Key] = &[
     },
     Key {
         name: "sql_memory_bytes",
-        default: || Some(bytes_text(z4_mysql::Config::default().memory_bytes)),
+        default: || Some(size_text(z4_mysql::Config::default().memory_bytes)),
         help: "Memory for sorting and grouping, for all SQL statements together",
         value_name: "BYTES",
         ..required(Kind::Bytes { least: 16 << 20 })
@@ -311,21 +312,21 @@ pub(crate) const KEYS: &[Key] = &[
     },
     Key {
         name: "log_segment_bytes",
-        default: || Some(bytes_text(model().sizes.segment_bytes)),
+        default: || Some(size_text(model().sizes.segment_bytes)),
         help: "Size of each file of the Raft log",
         value_name: "BYTES",
         ..required(Kind::Bytes { least: 16 << 20 })
     },
     Key {
         name: "inbox_bytes",
-        default: || Some(bytes_text(model().sizes.inbox_bytes as u64)),
+        default: || Some(size_text(model().sizes.inbox_bytes as u64)),
         help: "Memory for requests that are being handled. When it is full, clients are told to wait",
         value_name: "BYTES",
         ..required(Kind::Bytes { least: 16 << 20 })
     },
     Key {
         name: "outbox_bytes",
-        default: || Some(bytes_text(model().sizes.outbox_bytes as u64)),
+        default: || Some(size_text(model().sizes.outbox_bytes as u64)),
         help: "Memory for tasks on their way to consumers. When it is full, no further tasks are delivered",
         value_name: "BYTES",
         ..required(Kind::Bytes { least: 4 << 20 })
@@ -358,28 +359,28 @@ pub(crate) const KEYS: &[Key] = &[
     },
     Key {
         name: "scrub_rate",
-        default: || Some(bytes_text(model().sizes.scrub_rate)),
+        default: || Some(size_text(model().sizes.scrub_rate)),
         help: "How much data is read in a second to find damage early; 0 turns that off",
         value_name: "BYTES",
         ..required(Kind::Bytes { least: 0 })
     },
     Key {
         name: "cache_bytes",
-        default: || Some(bytes_text(model().sizes.cache_bytes as u64)),
+        default: || Some(size_text(model().sizes.cache_bytes as u64)),
         help: "Memory for caching data from the disk. Millions of unique keys take up to twice as much in addition",
         value_name: "BYTES",
         ..required(Kind::Bytes { least: 1 << 20 })
     },
     Key {
         name: "checkpoint_bytes",
-        default: || Some(bytes_text(model().sizes.driver.checkpoint_bytes as u64)),
+        default: || Some(size_text(model().sizes.driver.checkpoint_bytes as u64)),
         help: "Write the changes in memory to the data directory (a checkpoint) when they take this much memory",
         value_name: "BYTES",
         ..required(Kind::Bytes { least: 1 << 20 })
     },
     Key {
         name: "stall_bytes",
-        default: || Some(bytes_text(model().sizes.driver.stall_bytes as u64)),
+        default: || Some(size_text(model().sizes.driver.stall_bytes as u64)),
         help: "Make new writes wait if the changes since the start of a running checkpoint take this much memory. Must be \
                more than checkpoint_bytes",
         value_name: "BYTES",

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use z4_net::Source;
 use z4_types::QueueName;
+use z4_types::values::{parse_count, parse_size, size_text};
 
 /// The value of a setting before it is parsed. Flags and environment variables contain only text, the file also
 /// numbers and booleans.
@@ -60,16 +61,6 @@ pub(crate) enum Value {
 }
 
 const NAME_CHARS_MAX: usize = 255;
-const UNITS: [(&str, u64); 8] = [
-    ("KiB", 1 << 10),
-    ("MiB", 1 << 20),
-    ("GiB", 1 << 30),
-    ("kB", 1_000),
-    ("KB", 1_000),
-    ("MB", 1_000_000),
-    ("GB", 1_000_000_000),
-    ("B", 1),
-];
 
 /// Parses `raw` as a value for a setting of `kind`.
 ///
@@ -101,7 +92,7 @@ pub(crate) fn parse(kind: Kind, raw: &Raw) -> Result<Value, String> {
         },
         (Kind::Bytes { least }, _) => match bytes(raw) {
             Some(bytes) if bytes >= least => Ok(Value::Number(bytes)),
-            _ => wrong(&format!("a size such as 64MiB, at least {}", bytes_text(least))),
+            _ => wrong(&format!("a size such as 64MiB, at least {}", size_text(least))),
         },
         (Kind::Tags, Raw::Text(text)) => {
             // `zone=$ZONE` must also work on a machine without a zone.
@@ -167,12 +158,6 @@ pub(crate) fn peers(text: &str) -> Option<Vec<(&str, &str)>> {
     addresses(text).into_iter().map(peer).collect()
 }
 
-/// Formats a number of bytes with the largest unit that gives a whole number.
-pub(crate) fn bytes_text(bytes: u64) -> String {
-    let unit = UNITS[..3].iter().rev().find(|(_, size)| bytes > 0 && bytes.is_multiple_of(*size));
-    unit.map_or_else(|| bytes.to_string(), |(unit, size)| format!("{}{unit}", bytes / size))
-}
-
 impl Value {
     /// Returns the value as JSON.
     pub(crate) fn to_json(&self) -> serde_json::Value {
@@ -188,20 +173,14 @@ impl Value {
 fn number(raw: &Raw) -> Option<u64> {
     match raw {
         Raw::Number(number) => u64::try_from(*number).ok(),
-        Raw::Text(text) => text.trim().parse().ok(),
+        Raw::Text(text) => parse_count(text),
         _ => None,
     }
 }
 
 fn bytes(raw: &Raw) -> Option<u64> {
     let Raw::Text(text) = raw else { return number(raw) };
-    let text = text.trim();
-    for (unit, size) in UNITS {
-        if let Some(count) = text.strip_suffix(unit) {
-            return count.trim().parse::<u64>().ok()?.checked_mul(size);
-        }
-    }
-    text.parse().ok()
+    parse_size(text).ok()
 }
 
 fn is_address(text: &str) -> bool {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use z4_testkit::crash::Counts;
 use z4_testkit::say;
+use z4_types::values::count;
 
 /// Time between two lines if the output is not a terminal.
 const PLAIN_EVERY: Duration = Duration::from_secs(1);
@@ -102,37 +103,16 @@ fn line(phase: Phase, counts: &Counts, elapsed: Duration, color: bool) -> String
     format!(
         "{:>5.1} s  {bar} pushed {} · delivered {} · acked {} of {} · {state}",
         elapsed.as_secs_f64(),
-        thousands(counts.pushed),
-        thousands(counts.delivered),
-        thousands(counts.acked),
-        thousands(counts.total),
+        count(counts.pushed),
+        count(counts.delivered),
+        count(counts.acked),
+        count(counts.total),
     )
-}
-
-/// Formats a number with a comma between thousands.
-pub(crate) fn thousands(number: u64) -> String {
-    let digits = number.to_string();
-    let mut out = String::with_capacity(digits.len() + digits.len() / 3);
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
-            out.push(',');
-        }
-        out.push(digit);
-    }
-    out
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn numbers_are_grouped_by_thousands() {
-        let cases = [(0, "0"), (999, "999"), (1_000, "1,000"), (12_345_678, "12,345,678")];
-        for (number, text) in cases {
-            assert_eq!(thousands(number), text);
-        }
-    }
 
     #[test]
     fn the_line_has_no_escape_codes_without_colour() {

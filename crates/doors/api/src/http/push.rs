@@ -14,7 +14,8 @@ use z4_port::{Shortcut, did_you_mean};
 use z4_proto::convert::{pb_duration, timestamp};
 use z4_proto::v1::new_task::Schedule;
 use z4_proto::v1::{CreateTaskRequest, KeyPolicy, NewTask, OnFailure};
-use z4_types::{Failure, InvalidDuration, Millis, SubMillis, cut, reason};
+use z4_types::values::Moment;
+use z4_types::{Failure, SubMillis, cut, reason};
 
 pub(super) const SHORTCUT: Shortcut = Shortcut { start: START, method: "/z4.v1.Tasks/CreateTask", translate };
 
@@ -145,28 +146,28 @@ fn number(text: &str) -> Result<u32, String> {
 }
 
 fn span(text: &str) -> Result<z4_proto::Duration, String> {
-    text.parse().map(pb_duration).map_err(|why| match why {
-        InvalidDuration::Malformed => {
-            "is not a duration; write 250ms, 30s, 5m, 2h or 7d, or several together: 1h30m".to_owned()
-        }
-        InvalidDuration::TooLong => "is too long".to_owned(),
-    })
+    text.parse().map(pb_duration).map_err(|why| why.to_string())
 }
 
 fn time(text: &str) -> Result<Schedule, String> {
-    // In a query, `+` stands for a space. Nobody thinks of that when they write `+90m` or `+01:00`.
-    if let Some(from_now) = text.strip_prefix(['+', ' ']).or((text == "now").then_some("0s")) {
-        return span(from_now).map(Schedule::Delay);
+    match Moment::parse(&with_plus(text), SubMillis::RoundUp).map_err(|why| why.to_string())? {
+        Moment::At(time) => Ok(Schedule::DeliverAt(timestamp(time))),
+        Moment::In(delay) => Ok(Schedule::Delay(pb_duration(delay))),
+        // The leader's clock says what now is, and the API has no negative delays.
+        Moment::Ago(_) => Err("is in the past; write now, or a time such as 2020-01-31T09:30:00Z".to_owned()),
     }
-    let text = match text.rsplit_once(' ') {
-        Some((time, offset)) if time.contains(':') => format!("{time}+{offset}"),
-        _ => text.to_owned(),
-    };
-    let time = Millis::from_rfc3339(&text, SubMillis::RoundUp);
-    let time = time.map_err(
-        |_| "is not a time; write it as 2030-01-31T09:30:00Z, or as a time from now, such as +90m",
-    )?;
-    Ok(Schedule::DeliverAt(timestamp(time)))
+}
+
+/// Puts the `+` of a time back. In a query it stands for a space, but nobody thinks of that when they write `now+90m`
+/// or `+01:00`.
+fn with_plus(time: &str) -> String {
+    if let Some(delay) = time.strip_prefix("now").unwrap_or(time).strip_prefix(' ') {
+        return format!("+{delay}");
+    }
+    match time.rsplit_once(' ') {
+        Some((local, offset)) if local.contains(':') => format!("{local}+{offset}"),
+        _ => time.to_owned(),
+    }
 }
 
 /// Returns the description of this route for the OpenAPI file. `document` is the rest of the file.
@@ -221,7 +222,7 @@ pub(super) fn operation(document: &Value) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use z4_types::Duration;
+    use z4_types::{Duration, Millis};
 
     use super::*;
 
@@ -259,8 +260,8 @@ mod tests {
             assert_eq!(at(text), Schedule::DeliverAt(timestamp(Millis(3_600_000))));
         }
         assert_eq!(
-            ["+2s", "%2B2s", "now"].map(at),
-            [2_000, 2_000, 0].map(|ms| Schedule::Delay(pb_duration(Duration(ms))))
+            ["+2s", "%2B2s", "now+2s", "in+2+s", "now"].map(at),
+            [2_000, 2_000, 2_000, 2_000, 0].map(|ms| Schedule::Delay(pb_duration(Duration(ms))))
         );
     }
 
@@ -270,7 +271,8 @@ mod tests {
             ("dealy=5s", "dealy: unknown option; did you mean delay?"),
             ("colour=red", "colour: unknown option; the options are delay, deliver-at, "),
             ("wait", "wait: unknown option; push with keep=10m"),
-            ("delay=5", "delay: is not a duration"),
+            ("delay=5", "delay: has no unit"),
+            ("deliver-at=now-5m", "deliver-at: is in the past"),
             ("key=", "key: is empty"),
             ("ttl=1s&ttl=2s", "ttl: is given twice"),
             ("deliver-at=now&delay=1s", "delay: cannot be combined with deliver-at"),
