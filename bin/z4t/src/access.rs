@@ -4,13 +4,13 @@ use serde_json::{Value, json};
 use z4_access::Realm;
 use z4_client::target::Kind;
 use z4_client::{AccessChanged, Grant, Quota, Role, Target, User, UserRole};
+use z4_types::values::size_text;
 
 use crate::args::{QuotaFlags, Targets};
 use crate::failure::Failure;
 use crate::output::{self, Mark, count, things};
 use crate::session::Session;
 use crate::settings::millis;
-use crate::size::size_text;
 use crate::time::format_time;
 
 impl Targets {

@@ -21,7 +21,6 @@ mod schedules;
 mod session;
 mod settings;
 mod shards;
-mod size;
 mod time;
 mod verbs;
 

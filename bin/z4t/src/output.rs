@@ -23,6 +23,7 @@ pub(crate) use json::{DeliveryJson, Payload, TaskJson, TaskResult, base64};
 pub(crate) use progress::Progress;
 pub(crate) use table::{Column, Table, cut, fields};
 pub(crate) use terminal::{Mark, Text, columns, is_person};
+pub(crate) use z4_types::values::{count, things};
 
 /// What is shown in place of a payload that the server has left out.
 pub(crate) const HIDDEN: &str = "(hidden: needs the verb read-payloads)";
@@ -124,25 +125,6 @@ pub(crate) fn payload(bytes: &[u8]) -> String {
     std::str::from_utf8(bytes).map_or_else(|_| format!("<{} bytes>", bytes.len()), harmless)
 }
 
-/// Returns a number with commas between thousands, for sentences. In tables and JSON, numbers have no commas.
-pub(crate) fn count(number: u64) -> String {
-    let digits = number.to_string();
-    let mut text = String::new();
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
-}
-
-/// Returns a number of things: `1 task`, `2,000 tasks`.
-pub(crate) fn things(number: u64, thing: &str) -> String {
-    let plural = if number == 1 { "" } else { "s" };
-    format!("{} {thing}{plural}", count(number))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -153,13 +135,5 @@ mod tests {
         assert_eq!(harmless("ärger, 怒"), "ärger, 怒");
         assert_eq!(payload(b"a\x1b[2Jb"), "a·[2Jb");
         assert_eq!(payload(&[0xff, 1]), "<2 bytes>");
-    }
-
-    #[test]
-    fn things_are_counted_as_people_say_it() {
-        assert_eq!(things(0, "task"), "0 tasks");
-        assert_eq!(things(1, "queue"), "1 queue");
-        assert_eq!(things(1_234_567, "task"), "1,234,567 tasks");
-        assert_eq!([count(999), count(1_000), count(12_345)], ["999", "1,000", "12,345"]);
     }
 }

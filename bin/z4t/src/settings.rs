@@ -1,197 +1,61 @@
-//! Settings of queues: options to a change, messages to text and JSON.
+//! Settings of queues: from messages to text and JSON.
 //!
 //! People see each setting under the name of its option: what `queue get` shows as `max-attempts` is set with
 //! `--max-attempts`. JSON has the names of the API.
 
-use std::time::Duration;
-
 use serde_json::{Map, Value, json};
-use z4_client::{Breaker, Millis, Pause, QueueConfig, QueuePatch, QueueSettings, RetryPolicy};
-use z4_proto::v1;
+use z4_client::{Millis, Pause, QueueConfig, QueueSettings, RetryPolicy};
+use z4_proto::settings::Value as SettingValue;
+use z4_types::queue_settings::{Kind, SETTINGS, Setting};
+use z4_types::values::rate_text;
 
-use crate::args::SettingFlags;
-use crate::time::{Clock, format_exact, parse_span};
-
-/// The options of queues whose names differ from the API fields that they set, each with its field. All other options
-/// are named after their fields, with `-` instead of `_`.
-const OPTIONS: [(&str, &str); 8] = [
-    ("lease", "lease_duration"),
-    ("ttl", "default_ttl"),
-    ("priority", "default_priority"),
-    ("non_retryable", "non_retryable_reasons"),
-    ("group_concurrency", "groups.concurrency"),
-    ("group_rate", "groups.rate"),
-    ("group_weight", "groups.weight"),
-    ("serial", "groups.serial"),
-];
-/// More options and the API fields that they set. They are accepted but never shown, because they set only a part
-/// of a field or are another name for an option.
-const OTHER_OPTIONS: [(&str, &str); 3] =
-    [("events", "events_kept"), ("retention_count", "retention"), ("group", "groups")];
-
-/// The longest wait between two attempts, if `--retry` gives only the first wait.
-const LONGEST_WAIT: Duration = Duration::from_secs(3_600);
-
-impl SettingFlags {
-    /// Converts the options into a change of a queue's settings.
-    pub(crate) fn patch(self) -> QueuePatch {
-        /// Adds the value of an option to the change, if the option was given.
-        fn with<T>(
-            patch: QueuePatch,
-            flag: Option<T>,
-            set: impl FnOnce(QueuePatch, T) -> QueuePatch,
-        ) -> QueuePatch {
-            match flag {
-                Some(value) => set(patch, value),
-                None => patch,
-            }
-        }
-        let Self { retention_count, burst, group_burst, .. } = self;
-        let reasons = Some(self.non_retryable).filter(|reasons| !reasons.is_empty());
-        let patch = with(QueuePatch::new(), self.lease, QueuePatch::lease_duration);
-        let patch = with(patch, self.retry, QueuePatch::retry);
-        let patch = with(patch, self.max_attempts, QueuePatch::max_attempts);
-        let patch = with(patch, reasons, QueuePatch::non_retryable_reasons);
-        let patch = with(patch, self.retention, |patch, age| patch.retention(age, retention_count));
-        let patch = with(patch, self.dead_retention, QueuePatch::dead_retention);
-        let patch = with(patch, self.time_limit, QueuePatch::time_limit);
-        let patch = with(patch, self.ttl, QueuePatch::default_ttl);
-        let patch = with(patch, self.priority, QueuePatch::default_priority);
-        let patch = with(patch, self.max_backlog, QueuePatch::max_backlog);
-        let patch = with(patch, self.rate, |patch, rate| patch.rate(rate, burst));
-        let patch = with(patch, self.concurrency, QueuePatch::concurrency);
-        let patch = with(patch, self.group_concurrency, QueuePatch::group_concurrency);
-        let patch = with(patch, self.group_rate, |patch, rate| patch.group_rate(rate, group_burst));
-        let patch = with(patch, self.group_weight, QueuePatch::group_weight);
-        let patch = with(patch, self.serial, QueuePatch::group_serial);
-        let patch = with(patch, self.ageing, QueuePatch::ageing);
-        let patch = with(patch, self.breaker, QueuePatch::breaker);
-        with(patch, self.events, QueuePatch::events_kept)
-    }
-}
+use crate::time::{Clock, format_exact};
 
 /// Converts a name that was given to --unset into the name of the API field.
 pub(crate) fn field_of(name: &str) -> String {
-    let name = name.trim_start_matches('-').replace('-', "_");
-    let known = OPTIONS.iter().chain(&OTHER_OPTIONS).find(|(option, _)| *option == name);
-    known.map_or(name, |(_, field)| (*field).to_owned())
+    let flag = name.trim_start_matches('-').replace('_', "-");
+    let has_flag = |setting: &&Setting| {
+        let is_its_count = matches!(setting.kind, Kind::Retention { count_flag } if count_flag == flag);
+        setting.flag == flag || setting.alias == Some(&flag) || is_its_count
+    };
+    match SETTINGS.iter().find(has_flag) {
+        Some(setting) => setting.path.to_owned(),
+        None if flag == "group" => "groups".to_owned(),
+        // It may be the name of a field already. If not, the server lists those.
+        None => flag.replace('-', "_"),
+    }
 }
 
 /// Returns the option that sets a field, without its dashes.
 pub(crate) fn option_of(field: &str) -> String {
-    let known = OPTIONS.iter().find(|(_, known)| *known == field);
-    known.map_or(field, |(option, _)| option).replace('_', "-")
-}
-
-/// Parses a retry policy, written as `FIRST[:LONGEST[:GROWTH[:JITTER]]]`, such as `5s:10m`.
-pub(crate) fn parse_retry(text: &str) -> Result<RetryPolicy, String> {
-    let parts: Vec<&str> = text.split(':').collect();
-    let percent = |at: usize, usual: u32| parts.get(at).map_or(Ok(usual), |text| number(text));
-    if parts.len() > 4 {
-        return Err("write 5s, or 5s:10m for 5s at first, doubling up to 10m".to_owned());
-    }
-    let initial = parse_span(parts[0])?;
-    Ok(RetryPolicy {
-        initial,
-        max: parts.get(1).map_or(Ok(initial.max(LONGEST_WAIT)), |text| parse_span(text))?,
-        multiplier_percent: percent(2, 200)?,
-        jitter_percent: percent(3, 20)?,
-    })
-}
-
-/// Parses a rate such as `100/s`, `30/m` or `5/h`. Without a unit, it is per second. Returns tasks per second.
-pub(crate) fn parse_rate(text: &str) -> Result<f64, String> {
-    let (count, seconds) = match text.split_once('/') {
-        None | Some((_, "s")) => (text.trim_end_matches("/s"), 1.0),
-        Some((count, "m")) => (count, 60.0),
-        Some((count, "h")) => (count, 3_600.0),
-        Some((count, "d")) => (count, 86_400.0),
-        Some(_) => (text, 1.0),
-    };
-    match count.parse::<f64>() {
-        Ok(count) if count.is_finite() && count > 0.0 => Ok(count / seconds),
-        _ => Err(format!("{text:?} is not a rate above 0; write 100/s, 30/m, 5/h or 1/d")),
-    }
-}
-
-/// Formats a rate for [`parse_rate`], per second, minute, hour or day: the first of these that gives a whole
-/// number. A nearly whole number is enough, because the server rounds.
-pub(crate) fn rate_text(per_second: f64) -> String {
-    let units = [("s", 1.0), ("m", 60.0), ("h", 3_600.0), ("d", 86_400.0)];
-    let whole = units.iter().find_map(|(unit, seconds)| {
-        let count = per_second * seconds;
-        let is_whole = count.round() >= 1.0 && (count - count.round()).abs() < count * 1e-4;
-        is_whole.then(|| format!("{:.0}/{unit}", count.round()))
-    });
-    whole.unwrap_or_else(|| format!("{per_second}/s"))
-}
-
-/// Parses the settings of a circuit breaker, written as `PERCENT[:DELIVERIES[:WINDOW[:COOL_DOWN]]]`, such as
-/// `95:20:1m:5m`.
-pub(crate) fn parse_breaker(text: &str) -> Result<Breaker, String> {
-    let parts: Vec<&str> = text.split(':').collect();
-    if parts.len() > 4 {
-        return Err("write at most four parts, such as 95:20:1m:1m".to_owned());
-    }
-    let span = |at: usize| {
-        let text = parts.get(at);
-        text.map(|text| parse_span(text).map(pb_span)).transpose()
-    };
-    Ok(Breaker {
-        failure_percent: Some(number(parts[0])?),
-        min_deliveries: parts.get(1).map(|text| number(text)).transpose()?,
-        window: span(2)?,
-        cool_down: span(3)?,
-    })
-}
-
-fn number(text: &str) -> Result<u32, String> {
-    text.trim_end_matches('%').parse().map_err(|_| format!("{text:?} is not a whole number"))
-}
-
-fn pb_span(span: Duration) -> z4_proto::Duration {
-    let ms = u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
-    z4_proto::convert::pb_duration(z4_types::Duration(ms))
+    SETTINGS.iter().find(|setting| setting.path == field).map_or(field, |setting| setting.flag).to_owned()
 }
 
 /// Returns all settings that have a value as JSON, under the names of their API fields.
 pub(crate) fn fields(settings: &QueueSettings) -> Map<String, Value> {
-    let span = |span: &Option<z4_proto::Duration>| span.map(|span| json!(span_text(span)));
-    let groups = settings.groups.unwrap_or_default();
-    let list = settings.non_retryable_reasons.as_ref().map(|list| json!(list.reasons));
-    let retention =
-        settings.retention.map(|kept| json!({ "age": kept.age.map(span_text), "count": kept.count }));
-    let breaker = settings.breaker.map(|breaker| {
-        json!({
+    settings
+        .values()
+        .filter_map(|(setting, value)| Some((setting.path.to_owned(), value_json(value)?)))
+        .collect()
+}
+
+/// Returns the value of a setting as JSON, unless it is invalid.
+pub(crate) fn value_json(value: SettingValue) -> Option<Value> {
+    Some(match value {
+        SettingValue::Duration(span) => json!(span_text(span)),
+        SettingValue::Count(count) => json!(count),
+        SettingValue::Switch(is_on) => json!(is_on),
+        SettingValue::Reasons(list) => json!(list.reasons),
+        SettingValue::Rate(rate) => json!({ "per_second": rate.per_second, "burst": rate.burst }),
+        SettingValue::Retention(kept) => json!({ "age": kept.age.map(span_text), "count": kept.count }),
+        SettingValue::Retry(policy) => retry_json(policy)?,
+        SettingValue::Breaker(breaker) => json!({
             "failure_percent": breaker.failure_percent,
             "min_deliveries": breaker.min_deliveries,
             "window": breaker.window.map(span_text),
             "cool_down": breaker.cool_down.map(span_text),
-        })
-    });
-    let retry = settings.retry.and_then(retry_json);
-    let all = [
-        ("lease_duration", span(&settings.lease_duration)),
-        ("retry", retry),
-        ("max_attempts", settings.max_attempts.map(Value::from)),
-        ("non_retryable_reasons", list),
-        ("retention", retention),
-        ("dead_retention", span(&settings.dead_retention)),
-        ("time_limit", span(&settings.time_limit)),
-        ("default_ttl", span(&settings.default_ttl)),
-        ("default_priority", settings.default_priority.map(Value::from)),
-        ("max_backlog", settings.max_backlog.map(Value::from)),
-        ("rate", settings.rate.map(rate)),
-        ("concurrency", settings.concurrency.map(Value::from)),
-        ("groups.concurrency", groups.concurrency.map(Value::from)),
-        ("groups.rate", groups.rate.map(rate)),
-        ("groups.weight", groups.weight.map(Value::from)),
-        ("groups.serial", groups.serial.map(Value::from)),
-        ("ageing", span(&settings.ageing)),
-        ("breaker", breaker),
-        ("events_kept", settings.events_kept.map(Value::from)),
-    ];
-    all.into_iter().filter_map(|(field, value)| Some((field.to_owned(), value?))).collect()
+        }),
+    })
 }
 
 /// Returns a retry policy as JSON. [`text`] turns it into a text for people.
@@ -205,13 +69,8 @@ pub(crate) fn retry_json(policy: impl TryInto<RetryPolicy>) -> Option<Value> {
     }))
 }
 
-fn rate(rate: v1::Rate) -> Value {
-    json!({ "per_second": rate.per_second, "burst": rate.burst })
-}
-
 fn span_text(span: z4_proto::Duration) -> String {
-    z4_proto::convert::duration(span, "")
-        .map_or_else(|_| "?".to_owned(), |span| format_exact(Duration::from_millis(span.0)))
+    z4_proto::convert::duration(span, "").map_or_else(|_| "?".to_owned(), z4_types::Duration::text)
 }
 
 /// Converts the JSON value of a setting into a text for people.
@@ -295,39 +154,9 @@ pub(crate) fn config_json(config: &QueueConfig) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use z4_proto::v1;
 
-    #[test]
-    fn rates_retries_and_breakers_are_read_as_they_are_written() {
-        assert_eq!(parse_rate("100/s"), Ok(100.0));
-        assert_eq!(parse_rate("30/m"), Ok(0.5));
-        assert_eq!(parse_rate("2.5"), Ok(2.5));
-        for wrong in ["", "/s", "0/s", "-1/s", "1/w", "NaN", "inf/s"] {
-            assert!(parse_rate(wrong).is_err(), "{wrong}");
-        }
-        for rate in ["100/s", "3/m", "5/h", "1/d"] {
-            assert_eq!(rate_text(parse_rate(rate).expect(rate)), rate);
-        }
-        assert_eq!(rate_text(0.016_666_666), "1/m", "as the server has it");
-        assert_eq!(rate_text(2.3), "138/m");
-        let retry = parse_retry("1s:1h").expect("fine");
-        assert_eq!(
-            (retry.max, retry.multiplier_percent, retry.jitter_percent),
-            (Duration::from_secs(3_600), 200, 20)
-        );
-        assert_eq!(parse_retry("1s:1h:150%:0").expect("fine").multiplier_percent, 150);
-        assert_eq!(parse_retry("5s").expect("fine").max, LONGEST_WAIT);
-        assert_eq!(parse_retry("2h").expect("fine").max, Duration::from_secs(7_200), "never below the first");
-        for wrong in ["", "1", "1s:1h:x", "1s:2s:3:4:5"] {
-            assert!(parse_retry(wrong).is_err(), "{wrong}");
-        }
-        let breaker = parse_breaker("90:5:2m").expect("fine");
-        assert_eq!(
-            (breaker.failure_percent, breaker.min_deliveries, breaker.cool_down),
-            (Some(90), Some(5), None)
-        );
-        assert_eq!(breaker.window.map(span_text).as_deref(), Some("2m"));
-    }
+    use super::*;
 
     #[test]
     fn settings_are_shown_in_one_line_each_and_flags_name_fields() {
@@ -345,22 +174,14 @@ mod tests {
         assert_eq!(shown, expected);
         let options: Vec<_> = fields(&settings).iter().map(|(field, _)| option_of(field)).collect();
         assert_eq!(options, ["group-weight", "lease", "non-retryable", "rate"]);
+        assert_eq!(
+            ["events", "retention_count", "group"].map(field_of),
+            ["events_kept", "retention", "groups"]
+        );
         assert_eq!(field_of("ttl"), "default_ttl");
         assert_eq!(field_of("--group-weight"), "groups.weight");
         assert_eq!(field_of("max-backlog"), "max_backlog");
         assert_eq!(field_of("groups.rate"), "groups.rate");
         assert_eq!(["retention", "events_kept"].map(option_of), ["retention", "events-kept"]);
-    }
-
-    #[test]
-    fn a_retry_policy_is_a_sentence() {
-        let said = |policy: &str| text(&retry_json(parse_retry(policy).expect(policy)).expect("a policy"));
-        assert_eq!(said("5s:10m"), "5s, doubling up to 10m, 20% jitter");
-        assert_eq!(said("5s:10m:100:0"), "5s each time");
-        assert_eq!(said("5s:5s:200:0"), "5s each time");
-        assert_eq!(said("1s:1h:150:0"), "1s, then 150% of the wait before, up to 1h");
-        let breaker =
-            json!({ "failure_percent": 95, "min_deliveries": 20, "window": "1m", "cool_down": "5m" });
-        assert_eq!(text(&breaker), "95% of at least 20 tasks within 1m, then pauses for 5m");
     }
 }

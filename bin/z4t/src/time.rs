@@ -1,9 +1,10 @@
-//! Times and durations as people write and read them: `2030-01-31T09:30:00Z`, `+90m`, `1h30m`, `2m ago`.
+//! Connects the times and durations of `z4_types::values` to clocks: this machine's, and the server's.
 
 use std::time::Duration;
 
 use z4_client::{Client, Millis};
-use z4_types::{InvalidDuration, InvalidTime, SubMillis};
+use z4_types::SubMillis;
+use z4_types::values::Moment;
 
 use crate::output::Format;
 
@@ -24,55 +25,34 @@ impl Time {
     pub(crate) fn resolve(self) -> Millis {
         match self {
             Self::At(time) => time,
-            Self::In(span) => {
-                let ms = since_1970().saturating_add(span).as_millis();
-                Millis(u64::try_from(ms).unwrap_or(u64::MAX)).min(Millis::MAX_NAMEABLE)
-            }
+            Self::In(span) => Moment::In(span.into()).resolve(local_now()),
         }
     }
 }
 
-/// Returns the time of this machine's clock, as the duration since 1970.
-fn since_1970() -> Duration {
-    std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default()
+/// Returns the time of this machine's clock.
+fn local_now() -> Millis {
+    let since_1970 = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    Millis(0) + since_1970.into()
 }
 
-/// Parses a time: RFC 3339, `now`, or `+` and a duration, such as `+90m`.
+/// Parses a time. Fractions of a millisecond are rounded up, so that no task is delivered early.
 pub(crate) fn parse_time(text: &str) -> Result<Time, String> {
-    if text == "now" {
-        return Ok(Time::In(Duration::ZERO));
+    match Moment::parse(text, SubMillis::RoundUp).map_err(|why| format!("{text:?} {why}"))? {
+        Moment::At(time) => Ok(Time::At(time)),
+        Moment::In(span) => Ok(Time::In(Duration::from_millis(span.0))),
+        // The API has no negative delays, so the server's clock cannot be used for this.
+        Moment::Ago(span) => Ok(Time::At(local_now() - span)),
     }
-    if let Some(span) = text.strip_prefix('+') {
-        return parse_span(span).map(Time::In);
-    }
-    parse_rfc3339(text).map(Time::At).map_err(|why| {
-        format!("{why}; write it as 2030-01-31T09:30:00Z, or as a time from now, such as +90m")
-    })
 }
 
-/// Parses a time like [`parse_time`], but also accepts `-` and a duration for a time in the past, such as `-1h`.
-pub(crate) fn parse_moment(text: &str) -> Result<Time, String> {
-    let Some(span) = text.strip_prefix('-') else { return parse_time(text) };
-    let at = since_1970().saturating_sub(parse_span(span)?).as_millis();
-    Ok(Time::At(Millis(u64::try_from(at).unwrap_or(u64::MAX))))
-}
-
-/// Reads a duration: whole numbers with units, such as `1h30m`, `250ms` or `7d`.
+/// Reads a duration, such as `1h30m` or `4 min`.
 pub(crate) fn parse_span(text: &str) -> Result<Duration, String> {
     if text.starts_with('-') {
         return Err("a duration cannot be negative".to_owned());
     }
-    let bad = || match text.parse::<u64>() {
-        Ok(number) => format!("{text:?} has no unit; write {number}s or {number}m"),
-        Err(_) => {
-            format!("{text:?} is not a duration; write 250ms, 30s, 5m, 2h or 7d, or several together: 1h30m")
-        }
-    };
-    match text.parse() {
-        Ok(z4_types::Duration(ms)) => Ok(Duration::from_millis(ms)),
-        Err(InvalidDuration::Malformed) => Err(bad()),
-        Err(InvalidDuration::TooLong) => Err(format!("{text:?} is too long")),
-    }
+    let span: z4_types::Duration = text.parse().map_err(|why| format!("{text:?} {why}"))?;
+    Ok(Duration::from_millis(span.0))
 }
 
 /// Writes a time as RFC 3339 in UTC with milliseconds.
@@ -82,25 +62,7 @@ pub(crate) fn format_time(time: Millis) -> String {
 
 /// Formats a duration roughly, as a whole number of one unit: `4m` or `36h`.
 pub(crate) fn format_span(span: Duration) -> String {
-    let seconds = span.as_secs();
-    match seconds {
-        0..120 => format!("{seconds}s"),
-        120..7_200 => format!("{}m", seconds / 60),
-        7_200..172_800 => format!("{}h", seconds / 3_600),
-        _ => format!("{}d", seconds / 86_400),
-    }
-}
-
-/// Adds half of the unit in which [`format_span`] writes a duration, so that the result is rounded and not cut.
-/// Otherwise a delay of 5m would be shown as "in 4m" a moment later.
-fn rounded(ms: u64) -> u64 {
-    let unit = match ms {
-        0..120_000 => 1_000,
-        120_000..7_200_000 => 60_000,
-        7_200_000..172_800_000 => 3_600_000,
-        _ => 86_400_000,
-    };
-    ms + unit / 2
+    z4_types::Duration::from(span).rounded_down().to_string()
 }
 
 /// The current time, used to print other times relative to it, such as `2m ago`.
@@ -117,7 +79,7 @@ impl Clock {
     pub(crate) async fn of(client: &Client, format: Option<Format>) -> Self {
         let now = match client.ping().await {
             Ok(ping) => ping.time,
-            Err(_) => Time::In(Duration::ZERO).resolve(),
+            Err(_) => local_now(),
         };
         Self { now, exact: format == Some(Format::Wide) }
     }
@@ -138,7 +100,7 @@ impl Clock {
             (DATE_AFTER_MS.., _) | (_, DATE_AFTER_MS..) => format_time(time)[..10].to_owned(),
             (0..1_000, 0) | (0, 0..1_000) => "now".to_owned(),
             (past @ 1.., _) => format!("{} ago", format_span(Duration::from_millis(past))),
-            (_, future) => format!("in {}", format_span(Duration::from_millis(rounded(future)))),
+            (_, future) => format!("in {}", z4_types::Duration(future).rounded()),
         }
     }
 
@@ -165,125 +127,18 @@ impl Clock {
 
 /// Formats a duration exactly, so that [`parse_span`] can read it back.
 pub(crate) fn format_exact(span: Duration) -> String {
-    let mut ms = u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
-    let mut text = String::new();
-    for (unit, length) in [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)] {
-        if ms >= length {
-            text.push_str(&format!("{}{unit}", ms / length));
-            ms %= length;
-        }
-    }
-    if text.is_empty() { "0s".to_owned() } else { text }
-}
-
-/// Parses a time in the format of RFC 3339. Fractions of a millisecond are rounded up, so that no task is
-/// delivered early.
-fn parse_rfc3339(text: &str) -> Result<Millis, String> {
-    Millis::from_rfc3339(text, SubMillis::RoundUp).map_err(|invalid| {
-        let why = match invalid {
-            InvalidTime::Malformed | InvalidTime::OnlyDate | InvalidTime::TooPrecise => "is not a time",
-            InvalidTime::NoOffset => "has no time zone; add Z for UTC, or an offset such as +01:00",
-            InvalidTime::NoSuchDate => "is not a day of the years 0001 to 9999",
-            InvalidTime::NoSuchTime => "is not a time of day",
-            InvalidTime::TooLate => "is after the year 9999 in UTC",
-        };
-        format!("{text:?} {why}")
-    })
+    z4_types::Duration::from(span).text()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn at(text: &str) -> Option<u64> {
-        match parse_time(text) {
-            Ok(Time::At(time)) => Some(time.0),
-            _ => None,
-        }
-    }
-
     #[test]
-    fn rfc_3339_times_are_read() {
-        assert_eq!(at("1970-01-01T00:00:00Z"), Some(0));
-        assert_eq!(at("2001-09-09T01:46:40Z"), Some(1_000_000_000_000));
-        assert_eq!(at("2001-09-09t03:46:40.5+02:00"), Some(1_000_000_000_500));
-        assert_eq!(at("2001-09-08 20:16:40.000001-05:30"), Some(1_000_000_000_001), "rounded up");
-        assert_eq!(at("2024-02-29T00:00:00Z"), Some(1_709_164_800_000));
-        assert_eq!(at("2016-12-31T23:59:60Z"), at("2017-01-01T00:00:00Z"));
-        assert_eq!(at("0001-01-01T00:00:00Z"), Some(0), "before 1970 is simply past");
-        assert_eq!(at("9999-12-31T23:59:59.999Z"), Some(Millis::MAX_NAMEABLE.0));
-    }
-
-    #[test]
-    fn what_is_no_time_is_refused() {
-        let bad = [
-            "",
-            "x",
-            "2024-01-01",
-            "2024-01-01T00:00:00",
-            "2023-02-29T00:00:00Z",
-            "1900-02-29T00:00:00Z",
-            "2024-13-01T00:00:00Z",
-            "2024-00-01T00:00:00Z",
-            "2024-01-32T00:00:00Z",
-            "2024-01-01T24:00:00Z",
-            "2024-01-01T00:60:00Z",
-            "2024-01-01T00:00:61Z",
-            "2024-01-01T00:00:00.Z",
-            "2024-01-01T00:00:00+1:00",
-            "2024-01-01T00:00:00+24:00",
-            "2024-01-01T00:00:00Zx",
-            "0000-01-01T00:00:00Z",
-            "+2024",
-            "-5m",
-            "+",
-            "9999-12-31T23:59:59-01:00",
-            "2024-01-01T00:00:00é",
-            "２024-01-01T00:00:00Z",
-            "2024-01-01T00:00:00+éé",
-        ];
-        for text in bad {
-            assert!(parse_time(text).is_err(), "{text:?}");
-        }
-    }
-
-    #[test]
-    fn printed_times_can_be_read_back() {
-        for ms in [0, 951_782_399_999, 951_782_400_000, 1_709_164_800_000, Millis::MAX_NAMEABLE.0] {
-            assert_eq!(at(&format_time(Millis(ms))), Some(ms));
-        }
-        assert_eq!(format_time(Millis(1_709_164_800_001)), "2024-02-29T00:00:00.001Z");
-    }
-
-    #[test]
-    fn spans_are_read_with_their_units() {
-        let ms = |text: &str| parse_span(text).map(|span| span.as_millis()).ok();
-        assert_eq!(ms("250ms"), Some(250));
-        assert_eq!(ms("30s"), Some(30_000));
-        assert_eq!(ms("5m"), Some(300_000));
-        assert_eq!(ms("2h"), Some(7_200_000));
-        assert_eq!(ms("7d"), Some(604_800_000));
-        assert_eq!(ms("1h30m"), Some(5_400_000));
-        assert_eq!(ms("0s"), Some(0));
-        for bad in [
-            "",
-            "5",
-            "s",
-            "-5s",
-            "5 s",
-            "1.5h",
-            "5x",
-            "5sm",
-            "99999999999999999999s",
-            "18446744073709551615w",
-            "é",
-        ] {
-            assert!(parse_span(bad).is_err(), "{bad:?}");
-        }
-        assert_eq!(parse_time("+90m"), Ok(Time::In(Duration::from_secs(5_400))));
-        assert_eq!(parse_moment("+90m"), parse_time("+90m"));
-        assert_eq!(parse_moment("-5000w"), Ok(Time::At(Millis(0))), "before 1970 is 1970");
-        assert!(parse_moment("-5").is_err() && parse_moment("--to").is_err());
+    fn only_times_to_come_are_left_to_the_clock_of_the_server() {
+        assert_eq!(parse_time("now+90m"), Ok(Time::In(Duration::from_secs(5_400))));
+        assert_eq!(parse_time("-9000w"), Ok(Time::At(Millis(0))), "before 1970 is 1970");
+        assert_eq!(parse_time("1970-01-01T00:00:00.0001Z"), Ok(Time::At(Millis(1))));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use z4_access::Verb;
 
 use super::Feed;
-use crate::size::parse_size;
+use super::values::parse_size;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserVerb {

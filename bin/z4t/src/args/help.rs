@@ -108,9 +108,9 @@ Options
 
 Options count before variables, and variables before the current context. Other
 users of a machine can see options, so better keep a token in a variable.
-Durations are 250ms, 30s, 5m, 2h, 7d or 1h30m. Times are 2030-01-31T09:30:00Z,
-or +90m from now. In place of QUEUE or ID, you can write -q QUEUE or -id ID
-anywhere in the command.
+Durations are 250ms, 30s, 5m, 2h, 7d, 1h30m or '4 min'. Times are
+2030-01-31T09:30:00Z, now+90m or now-1h. In place of QUEUE or ID, you can write
+-q QUEUE or -id ID anywhere in the command.
 Exit codes: 0 ok, 1 failed, 2 wrong command line, 3 not found, 4 conflict,
 5 not allowed, 6 unavailable or timeout.
 

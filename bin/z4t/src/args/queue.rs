@@ -5,8 +5,8 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use z4_client::{EventType, EventsFrom, PurgeState, TaskId};
 
+use super::values::parse_rate;
 use super::{QueueForecast, QueueRedrive, QueueStats, SettingFlags};
-use crate::settings::parse_rate;
 use crate::time::parse_span;
 
 #[derive(Debug, Subcommand)]

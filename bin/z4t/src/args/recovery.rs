@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use crate::size::parse_size;
+use super::values::parse_size;
 
 #[derive(Debug, Args)]
 pub(crate) struct BackupKey {

@@ -5,8 +5,8 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use z4_client::RetryPolicy;
 
+use super::settings::parse_retry;
 use super::values::parse_pair;
-use crate::settings::parse_retry;
 use crate::time::{Time, parse_span, parse_time};
 
 /// Arguments that name a schedule: its queue and its own name.

@@ -1,105 +1,209 @@
-//! One option for every setting of a queue.
+//! The options for the settings of a queue. They are made from [`SETTINGS`], by the kind of each setting.
 
 use std::time::Duration;
 
-use clap::Args;
-use z4_client::{Breaker, RetryPolicy};
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, value_parser};
+use z4_client::{Breaker, QueuePatch, QueueSettings, RetryPolicy};
+use z4_proto::convert::pb_duration;
+use z4_proto::settings::Value;
+use z4_proto::v1;
+use z4_types::queue_settings::{Kind, SETTINGS, Setting};
 
-use crate::settings::{parse_breaker, parse_rate, parse_retry};
+use super::values::{parse_count, parse_rate};
 use crate::time::parse_span;
 
-#[derive(Debug, Args)]
-#[command(next_help_heading = "Settings")]
-pub(crate) struct SettingFlags {
-    /// How long to wait before a failed task is tried again. 5s:10m means 5s at first, then twice as long each time,
-    /// up to 10m
-    #[arg(long, alias = "backoff", value_parser = parse_retry, value_name = "FIRST[:LONGEST[:GROWTH[:JITTER]]]")]
-    pub(crate) retry: Option<RetryPolicy>,
+/// The longest wait between two attempts, if `--retry` gives only the first wait.
+const LONGEST_WAIT: Duration = Duration::from_secs(3_600);
 
-    /// Give up on a task after N failures. It is then marked as dead, but not deleted
-    #[arg(long, value_name = "N")]
-    pub(crate) max_attempts: Option<u32>,
+/// The settings that were given on the command line.
+#[derive(Debug, Default)]
+pub(crate) struct SettingFlags(QueueSettings);
 
-    /// Give up on a task at once if it fails for exactly this reason; may be given several times
-    #[arg(long, value_name = "REASON")]
-    pub(crate) non_retryable: Vec<String>,
+impl SettingFlags {
+    /// Converts the options into a change of a queue's settings.
+    pub(crate) fn patch(self) -> QueuePatch {
+        self.0.into()
+    }
+}
 
-    /// How long a consumer may hold a task before others get it, 100ms to 12h. Consumers can ask for another time
-    #[arg(long, value_parser = parse_span, value_name = "DURATION")]
-    pub(crate) lease: Option<Duration>,
+impl Args for SettingFlags {
+    fn augment_args(command: Command) -> Command {
+        command.next_help_heading("Settings").args(SETTINGS.iter().flat_map(options))
+    }
 
-    /// How long one attempt may take, for tasks that have no limit of their own. After that, it has failed
-    #[arg(long, value_parser = parse_span, value_name = "DURATION")]
-    pub(crate) time_limit: Option<Duration>,
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
 
-    /// Limit how many tasks start in a given time: 100/s, 30/m, 5/h or 1/d
-    #[arg(long, value_parser = parse_rate, value_name = "RATE")]
-    pub(crate) rate: Option<f64>,
+impl FromArgMatches for SettingFlags {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let mut flags = Self::default();
+        flags.update_from_arg_matches(matches)?;
+        Ok(flags)
+    }
 
-    /// With --rate: how many tasks may start at once after a quiet period [default: as many as in one second]
-    #[arg(long, requires = "rate", value_name = "N")]
-    pub(crate) burst: Option<u32>,
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        for setting in SETTINGS {
+            if let Some(value) = given(setting, matches) {
+                self.0.set(setting, value);
+            }
+        }
+        Ok(())
+    }
+}
 
-    /// How many tasks of the queue may run at the same time
-    #[arg(long, value_name = "N")]
-    pub(crate) concurrency: Option<u32>,
+/// Returns the option of a setting, and the second one that some kinds have.
+fn options(setting: &Setting) -> Vec<Arg> {
+    let flag = setting.flag;
+    let option = Arg::new(flag).long(flag).aliases(setting.alias).help(setting.help);
+    let second = |name: &'static str, help: &str| {
+        Arg::new(name).long(name).value_name("N").requires(flag).help(format!("With --{flag}: {help}"))
+    };
 
-    /// Refuse new tasks while N tasks wait or run
-    #[arg(long, value_name = "N")]
-    pub(crate) max_backlog: Option<u64>,
+    match setting.kind {
+        Kind::Duration => vec![option.value_name("DURATION").value_parser(parse_pb_span)],
+        Kind::Count { max } => {
+            vec![option.value_name("N").value_parser(move |text: &str| parse_count(text, max))]
+        }
+        Kind::Switch => {
+            let switch = option.num_args(0..=1).require_equals(true).default_missing_value("true");
+            vec![switch.value_name("true|false").value_parser(value_parser!(bool))]
+        }
+        Kind::Reasons => vec![option.value_name("REASON").action(ArgAction::Append)],
+        Kind::Rate { burst_flag } => {
+            let help =
+                "how many tasks may start at once after a quiet period [default: as many as in one second]";
+            let burst = second(burst_flag, help).value_parser(|text: &str| parse_count(text, u32::MAX));
+            vec![option.value_name("RATE").value_parser(parse_rate), burst]
+        }
+        Kind::Retention { count_flag } => {
+            let help = "keep at most N finished tasks";
+            let count = second(count_flag, help).value_parser(|text: &str| parse_count(text, u64::MAX));
+            vec![option.value_name("DURATION").value_parser(parse_pb_span), count]
+        }
+        Kind::Retry => vec![option.value_name("FIRST[:LONGEST[:GROWTH[:JITTER]]]").value_parser(parse_retry)],
+        Kind::Breaker => {
+            vec![option.value_name("PERCENT[:TASKS[:WINDOW[:PAUSE]]]").value_parser(parse_breaker)]
+        }
+    }
+}
 
-    /// Drop tasks that are not done this long after they were due
-    #[arg(long, value_parser = parse_span, value_name = "DURATION")]
-    pub(crate) ttl: Option<Duration>,
+/// Returns the value of a setting, if its option was given.
+fn given(setting: &Setting, matches: &ArgMatches) -> Option<Value> {
+    let flag = setting.flag;
+    Some(match setting.kind {
+        Kind::Duration => Value::Duration(*matches.get_one(flag)?),
+        Kind::Count { .. } => Value::Count(*matches.get_one(flag)?),
+        Kind::Switch => Value::Switch(*matches.get_one(flag)?),
+        Kind::Reasons => {
+            Value::Reasons(v1::ReasonList { reasons: matches.get_many::<String>(flag)?.cloned().collect() })
+        }
+        Kind::Rate { burst_flag } => {
+            let per_second = *matches.get_one(flag)?;
+            Value::Rate(v1::Rate { per_second, burst: matches.get_one(burst_flag).copied() })
+        }
+        Kind::Retention { count_flag } => {
+            let age = *matches.get_one(flag)?;
+            Value::Retention(v1::Retention { age: Some(age), count: matches.get_one(count_flag).copied() })
+        }
+        Kind::Retry => Value::Retry(matches.get_one::<RetryPolicy>(flag)?.to_pb()),
+        Kind::Breaker => Value::Breaker(*matches.get_one(flag)?),
+    })
+}
 
-    /// Priority of tasks that are pushed without one, 0 to 255: lower numbers run first
-    #[arg(long, value_name = "N")]
-    pub(crate) priority: Option<u8>,
+/// Parses a retry policy, written as `FIRST[:LONGEST[:GROWTH[:JITTER]]]`, such as `5s:10m`.
+pub(super) fn parse_retry(text: &str) -> Result<RetryPolicy, String> {
+    let parts: Vec<&str> = text.split(':').collect();
+    let percent = |at: usize, usual: u32| parts.get(at).map_or(Ok(usual), |text| number(text));
+    if parts.len() > 4 {
+        return Err("write 5s, or 5s:10m for 5s at first, doubling up to 10m".to_owned());
+    }
+    let initial = parse_span(parts[0])?;
+    Ok(RetryPolicy {
+        initial,
+        max: parts.get(1).map_or(Ok(initial.max(LONGEST_WAIT)), |text| parse_span(text))?,
+        multiplier_percent: percent(2, 200)?,
+        jitter_percent: percent(3, 20)?,
+    })
+}
 
-    /// Raise the priority of a waiting task by one step each time it has waited this long
-    #[arg(long, value_parser = parse_span, value_name = "DURATION")]
-    pub(crate) ageing: Option<Duration>,
+/// Parses the settings of a circuit breaker, written as `PERCENT[:DELIVERIES[:WINDOW[:COOL_DOWN]]]`, such as
+/// `95:20:1m:5m`.
+fn parse_breaker(text: &str) -> Result<Breaker, String> {
+    let parts: Vec<&str> = text.split(':').collect();
+    if parts.len() > 4 {
+        return Err("write at most four parts, such as 95:20:1m:1m".to_owned());
+    }
+    let span = |at: usize| {
+        let text = parts.get(at);
+        text.map(|text| parse_pb_span(text)).transpose()
+    };
+    Ok(Breaker {
+        failure_percent: Some(number(parts[0])?),
+        min_deliveries: parts.get(1).map(|text| number(text)).transpose()?,
+        window: span(2)?,
+        cool_down: span(3)?,
+    })
+}
 
-    /// Keep finished tasks for this long; 0s means that they are deleted at once
-    #[arg(long, value_parser = parse_span, value_name = "DURATION")]
-    pub(crate) retention: Option<Duration>,
+fn number(text: &str) -> Result<u32, String> {
+    text.trim_end_matches('%').parse().map_err(|_| format!("{text:?} is not a whole number"))
+}
 
-    /// With --retention: keep at most N finished tasks
-    #[arg(long, requires = "retention", value_name = "N")]
-    pub(crate) retention_count: Option<u64>,
+fn parse_pb_span(text: &str) -> Result<z4_proto::Duration, String> {
+    parse_span(text).map(|span| pb_duration(span.into()))
+}
 
-    /// Delete tasks that die from now on after this long [default: keep them]
-    #[arg(long, value_parser = parse_span, value_name = "DURATION")]
-    pub(crate) dead_retention: Option<Duration>,
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::{retry_json, text, value_json};
 
-    /// Keep the last N events, which say what happened to the queue's tasks; 0 keeps none
-    #[arg(long = "events-kept", alias = "events", value_name = "N")]
-    pub(crate) events: Option<u64>,
+    #[test]
+    fn a_new_setting_needs_no_edit_in_z4t() {
+        for (kind, typed, shown) in [
+            (Kind::Duration, "--nap=4 min", "4m"),
+            (Kind::Count { max: 2_000 }, "--nap=1,500", "1500"),
+            (Kind::Switch, "--nap", "yes"),
+        ] {
+            let new = Setting { path: "nap", flag: "nap", kind, ..SETTINGS[0] };
+            let matches =
+                Command::new("set").args(options(&new)).try_get_matches_from(["set", typed]).expect(typed);
+            let json = given(&new, &matches).and_then(value_json).expect(typed);
+            assert_eq!(text(&json), shown);
+        }
+    }
 
-    /// Pause the queue if too many tasks fail: 95:20:1m:5m pauses it for 5m if 95% of at least 20 tasks fail within
-    /// 1m
-    #[arg(long, value_parser = parse_breaker, value_name = "PERCENT[:TASKS[:WINDOW[:PAUSE]]]")]
-    pub(crate) breaker: Option<Breaker>,
+    #[test]
+    fn retries_and_breakers_are_read_as_they_are_written() {
+        let retry = parse_retry("1s:1h").expect("fine");
+        assert_eq!(
+            (retry.max, retry.multiplier_percent, retry.jitter_percent),
+            (Duration::from_secs(3_600), 200, 20)
+        );
+        assert_eq!(parse_retry("1s:1h:150%:0").expect("fine").multiplier_percent, 150);
+        assert_eq!(parse_retry("5s").expect("fine").max, LONGEST_WAIT);
+        assert_eq!(parse_retry("2h").expect("fine").max, Duration::from_secs(7_200), "never below the first");
+        for wrong in ["", "1", "1s:1h:x", "1s:2s:3:4:5"] {
+            assert!(parse_retry(wrong).is_err(), "{wrong}");
+        }
+        let breaker = parse_breaker("90:5:2m").expect("fine");
+        assert_eq!(
+            (breaker.failure_percent, breaker.min_deliveries, breaker.cool_down),
+            (Some(90), Some(5), None)
+        );
+        assert_eq!(breaker.window.map(|window| window.seconds), Some(120));
+    }
 
-    /// How many tasks of one group may run at the same time
-    #[arg(long, value_name = "N")]
-    pub(crate) group_concurrency: Option<u32>,
-
-    /// Limit how many tasks of each group start in a given time: 100/s, 30/m, 5/h or 1/d
-    #[arg(long, value_parser = parse_rate, value_name = "RATE")]
-    pub(crate) group_rate: Option<f64>,
-
-    /// With --group-rate: how many tasks of a group may start at once after a quiet period [default: as many as in
-    /// one second]
-    #[arg(long, requires = "group_rate", value_name = "N")]
-    pub(crate) group_burst: Option<u32>,
-
-    /// Weight of groups that have none of their own, 1 to 1000: with a higher weight, a group gets more of the
-    /// deliveries
-    #[arg(long, value_name = "N")]
-    pub(crate) group_weight: Option<u32>,
-
-    /// Run the tasks of each group one at a time, in their order
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "true|false")]
-    pub(crate) serial: Option<bool>,
+    #[test]
+    fn a_retry_policy_is_a_sentence() {
+        let said = |policy: &str| text(&retry_json(parse_retry(policy).expect(policy)).expect("a policy"));
+        assert_eq!(said("5s:10m"), "5s, doubling up to 10m, 20% jitter");
+        assert_eq!(said("5s:10m:100:0"), "5s each time");
+        assert_eq!(said("5s:5s:200:0"), "5s each time");
+        assert_eq!(said("1s:1h:150:0"), "1s, then 150% of the wait before, up to 1h");
+        let breaker = serde_json::json!({ "failure_percent": 95, "min_deliveries": 20, "window": "1m", "cool_down": "5m" });
+        assert_eq!(text(&breaker), "95% of at least 20 tasks within 1m, then pauses for 5m");
+    }
 }

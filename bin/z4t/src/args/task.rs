@@ -11,10 +11,9 @@ use z4_client::{EventsFrom, TaskId, TaskState};
 use super::insights::Search;
 use super::push::Push;
 use super::queue::{WhichEvents, parse_from};
-use super::values::{parse_id, parse_pair};
+use super::values::{parse_id, parse_pair, parse_rate};
 use crate::failure::Failure;
-use crate::settings::parse_rate;
-use crate::time::{Time, parse_moment, parse_span, parse_time};
+use crate::time::{Time, parse_span, parse_time};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TaskVerb {
@@ -215,11 +214,11 @@ pub(crate) struct List {
     pub(crate) filter: Option<String>,
 
     /// List only tasks that should be delivered at this time or later; -1h means an hour ago
-    #[arg(long, value_parser = parse_moment, value_name = "TIME", allow_hyphen_values = true)]
+    #[arg(long, value_parser = parse_time, value_name = "TIME", allow_hyphen_values = true)]
     pub(crate) from: Option<Time>,
 
     /// List only tasks that should be delivered before this time
-    #[arg(long, value_parser = parse_moment, value_name = "TIME", allow_hyphen_values = true)]
+    #[arg(long, value_parser = parse_time, value_name = "TIME", allow_hyphen_values = true)]
     pub(crate) to: Option<Time>,
 
     /// Show at most N tasks; 0 shows all [default: 100, or all if the output is JSON and not a terminal]

@@ -3,6 +3,7 @@
 use serde_json::json;
 use z4_backup::{Backup, Key, Manifest, Place, RATE_DEFAULT};
 use z4_proto::v1::{BeginBackupRequest, EndBackupRequest};
+use z4_types::values::rough_size;
 
 use crate::args::{BackupKey, BackupVerb};
 use crate::failure::Failure;
@@ -60,12 +61,8 @@ pub(super) fn meter(word: &'static str, total: u64) -> impl FnMut(u64) {
     let (mut progress, mut done) = (Progress::new(word), 0);
     move |bytes| {
         done += bytes;
-        progress.step(&format!("{word} {}", megabytes(done)), Some(done as f64 / total.max(1) as f64));
+        progress.step(&format!("{word} {}", rough_size(done)), Some(done as f64 / total.max(1) as f64));
     }
-}
-
-fn megabytes(bytes: u64) -> String {
-    format!("{:.1} MiB", (bytes as f64 / f64::from(1 << 20)).max(0.1))
 }
 
 async fn create(z4: &Session, place: &Place, key: Option<&Key>, rate: u64) -> Result<Backup, Failure> {
@@ -121,7 +118,7 @@ async fn list(z4: &Session, place: &Place) -> Result<(), Failure> {
                 name.into(),
                 Text::good(state),
                 format_time(manifest.at).into(),
-                megabytes(manifest.bytes()).into(),
+                rough_size(manifest.bytes()).into(),
             ]),
             None => table.row([name.into(), Text::bad(state), "".into(), "".into()]),
         }

@@ -2,12 +2,13 @@
 
 use serde_json::{Value, json};
 use z4_client::{Group, GroupPatch, GroupSettings};
+use z4_types::values::rate_text;
 
 use crate::args::GroupSet;
 use crate::failure::Failure;
 use crate::output::{self, Column, Table, Text};
 use crate::session::{Session, tell_of_more};
-use crate::settings::{millis, rate_text};
+use crate::settings::millis;
 use crate::time::format_time;
 
 /// How many groups are requested at a time.
