@@ -4,10 +4,13 @@ use jiff::Zoned;
 use jiff::civil::DateTime;
 use z4_cron::Zone;
 use z4_proto::Timestamp;
+use z4_types::values::Moment;
 use z4_types::{Duration, Millis, SubMillis};
 
 use crate::parts::{Line, Span};
 use crate::words::roughly;
+
+const DATE_WITH_YEAR: &str = "%a %-d %b %Y, %H:%M:%S";
 
 /// The time of a request, and a time zone.
 #[derive(Clone)]
@@ -40,7 +43,7 @@ impl Clock {
     /// Returns a time with its day, and with its year if that is another one: `Mon 28 Dec, 14:00:05`.
     pub(crate) fn date(&self, time: Millis) -> String {
         let is_this_year = self.local(time).year() == self.local(self.now).year();
-        self.format(time, if is_this_year { "%a %-d %b, %H:%M:%S" } else { "%a %-d %b %Y, %H:%M:%S" })
+        self.format(time, if is_this_year { "%a %-d %b, %H:%M:%S" } else { DATE_WITH_YEAR })
     }
 
     /// Returns `in 4 min` or `4 min ago`.
@@ -73,12 +76,22 @@ impl Clock {
         self.instant(day.into()).unwrap_or(self.now)
     }
 
-    /// Reads a time that somebody has typed: a duration from now, a local time, or RFC 3339.
+    /// Reads a time that somebody has typed: what `z4t` takes, a duration from now, or a local time.
     pub(crate) fn read(&self, text: &str) -> Option<Millis> {
         let text = text.trim();
-        let delay = text.trim_start_matches('+').parse::<Duration>().ok().map(|delay| self.now + delay);
-        let exact = || Millis::from_rfc3339(text, SubMillis::RoundUp).ok();
-        delay.or_else(exact).or_else(|| self.instant(text.parse().ok()?))
+        if let Ok(delay) = text.trim_start_matches('+').parse::<Duration>() {
+            return Some(self.now + delay);
+        }
+        if let Ok(moment) = Moment::parse(text, SubMillis::RoundUp) {
+            return Some(moment.resolve(self.now));
+        }
+        self.instant(text.parse().ok().or_else(|| self.read_date(text))?)
+    }
+
+    /// Reads what [`Clock::date`] writes.
+    fn read_date(&self, text: &str) -> Option<DateTime> {
+        let in_this_year = text.replace(',', &self.format(self.now, " %Y,"));
+        [text, &in_this_year].into_iter().find_map(|text| DateTime::strptime(DATE_WITH_YEAR, text).ok())
     }
 
     fn instant(&self, local: DateTime) -> Option<Millis> {
@@ -103,5 +116,17 @@ mod tests {
             assert_eq!(clock.read(text), Some(at("2026-03-29T06:00:00Z")), "{text}");
         }
         assert_eq!(clock.read("soon"), None);
+    }
+
+    #[test]
+    fn every_time_that_is_shown_can_be_typed() {
+        let clock = Clock { now: Millis(1_780_400_000_000), zone: Zone::utc() }.in_zone("Europe/Berlin");
+        for distance in [0, 240, 1_200 * 86_400].map(Duration::from_secs) {
+            for time in [clock.now + distance, clock.now - distance] {
+                for text in [clock.date(time), clock.distance(time)] {
+                    assert_eq!(clock.read(&text), Some(time), "{text}");
+                }
+            }
+        }
     }
 }

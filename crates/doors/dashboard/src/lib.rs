@@ -15,7 +15,8 @@
 //!
 //! # How to add a page
 //! Write a function from a [`Visit`](visit::Visit) to a [`Page`](frame::Page) in `pages`, and name it in `pages.rs`. Add
-//! it to `PAGES` in `tests/browser/test_pages.py`, which checks it for accessibility and takes its screenshots.
+//! it to `PAGES` in `tests/browser/test_pages.py`, which checks it for accessibility and takes its screenshots, and
+//! to `PAGES` in `bin/z4/tests/z4/dashboard.rs`, which renders it without a browser.
 //!
 //! # Invariants
 //! - Data comes only from calls with the visitor's session. A button is hidden from those who may not use it, but it is

@@ -11,6 +11,7 @@ mod queue_tabs;
 mod queues;
 mod schedules;
 mod search;
+mod settings;
 mod sql;
 mod task;
 mod tasks;
@@ -31,7 +32,7 @@ pub(crate) async fn show(visit: &Visit) -> Result<Answer, Failure> {
         "failures" => Box::pin(queue_tabs::failures(visit)).await,
         "groups" => Box::pin(queue_tabs::groups(visit)).await,
         "consumers" => Box::pin(queue_tabs::consumers(visit)).await,
-        "settings" => Box::pin(queue_tabs::settings(visit)).await,
+        "settings" => Box::pin(settings::page(visit)).await,
         "search" => return Box::pin(search::answer(visit)).await,
         "tasks" => Box::pin(tasks::page(visit)).await,
         "task" => Box::pin(task::page(visit)).await,

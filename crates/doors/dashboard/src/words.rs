@@ -1,22 +1,7 @@
 //! Numbers, durations and commands as people read them.
 
 use z4_types::Duration;
-
-const UNITS: [(u64, &str); 5] =
-    [(86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1_000, "s"), (1, "ms")];
-
-/// Returns a whole number with commas: `12,345`.
-pub(crate) fn count(number: u64) -> String {
-    match number {
-        ..1_000 => number.to_string(),
-        _ => format!("{},{:03}", count(number / 1_000), number % 1_000),
-    }
-}
-
-/// Returns a number with its noun: `1 task`, `2 tasks`.
-pub(crate) fn things(number: u64, noun: &str) -> String {
-    format!("{} {noun}{}", count(number), if number == 1 { "" } else { "s" })
-}
+pub(crate) use z4_types::values::{count, rough_size as bytes, things};
 
 /// Returns a measured value with two or three digits: `0.25`, `12`, `1.2k`.
 pub(crate) fn about(value: f64) -> String {
@@ -30,24 +15,14 @@ pub(crate) fn about(value: f64) -> String {
     format!("{}{unit}", if digits > 0 { text.trim_end_matches('0').trim_end_matches('.') } else { &text })
 }
 
-/// Returns a size in bytes: `12 KiB`.
-pub(crate) fn bytes(size: u64) -> String {
-    let power = (size.max(1).ilog2() + 1).saturating_sub(1) / 10;
-    let value = size as f64 / (1_u64 << (10 * power)) as f64;
-    let digits = usize::from(power > 0 && value < 10.0);
-    format!("{value:.digits$} {}", ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"][power as usize])
-}
-
 /// Returns a duration, rounded to the largest unit of which it has two: `90 s`, `4 min`.
-pub(crate) fn roughly(Duration(ms): Duration) -> String {
-    let (unit, name) = UNITS[..3].iter().find(|(unit, _)| ms >= 2 * unit).unwrap_or(&UNITS[3]);
-    format!("{} {name}", count(ms.saturating_add(unit / 2) / unit))
+pub(crate) fn roughly(duration: Duration) -> String {
+    duration.rounded().spaced()
 }
 
 /// Returns a duration in the largest unit that divides it: `90 min`.
-pub(crate) fn exactly(Duration(ms): Duration) -> String {
-    let (unit, name) = UNITS.iter().find(|(unit, _)| ms >= *unit && ms % unit == 0).unwrap_or(&UNITS[3]);
-    format!("{} {name}", count(ms / unit))
+pub(crate) fn exactly(duration: Duration) -> String {
+    duration.in_one_unit().spaced()
 }
 
 /// Returns a duration of the API. One that is not set is zero.
@@ -125,14 +100,10 @@ mod tests {
 
     #[test]
     fn numbers_are_short_and_keep_their_zeros() {
-        assert_eq!([0, 999, 1_000_050].map(count), ["0", "999", "1,000,050"]);
         assert_eq!(
             [0.0, 0.254, 2.0, 9.99, 100.0, 1_250_000.0].map(about),
             ["0", "0.25", "2", "10", "100", "1.2M"]
         );
-        assert_eq!([0, 1_023, 1_536, 50 << 30].map(bytes), ["0 B", "1023 B", "1.5 KiB", "50 GiB"]);
-        assert_eq!([400, 90_000, 299_000].map(|ms| roughly(Duration(ms))), ["0 s", "90 s", "5 min"]);
-        assert_eq!([0, 1_500, 5_400_000].map(|ms| exactly(Duration(ms))), ["0 s", "1,500 ms", "90 min"]);
     }
 
     #[test]

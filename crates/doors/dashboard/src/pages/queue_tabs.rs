@@ -1,17 +1,18 @@
-//! The smaller pages of a queue: its failures, groups, consumers and settings.
+//! The smaller pages of a queue: its failures, groups and consumers.
 
 use z4_filter::quote;
-use z4_proto::v1::{self, GroupSettings, QueueConfig, Rate, RetryPolicy};
+use z4_proto::v1::{self, GroupSettings};
 use z4_service::{Resource, Verb};
 use z4_types::Failure;
 
 use super::queue::Queue;
+use super::settings::rate;
 use crate::clock::millis;
 use crate::frame::Page;
 use crate::link::Link;
-use crate::parts::{Card, Empty, Facts, Line, Span, Table, Tone, beside, command, more, row, stack};
+use crate::parts::{Card, Empty, Line, Span, Table, Tone, more, row};
 use crate::visit::{Called as _, ROWS, Visit};
-use crate::words::{Command, about, count, exactly, shortened, span, things};
+use crate::words::{Command, count, shortened, things};
 
 pub(super) async fn failures(visit: &Visit) -> Result<Page, Failure> {
     let (name, mut insights) = (visit.get("name"), visit.insights());
@@ -152,80 +153,6 @@ pub(super) async fn consumers(visit: &Visit) -> Result<Page, Failure> {
         .add(more(&visit.link, &next.unwrap_or_default())))
 }
 
-pub(super) async fn settings(visit: &Visit) -> Result<Page, Failure> {
-    let queue = Queue::read(visit, visit.get("name")).await?;
-    let (config, set) = (&queue.config, queue.config.effective.clone().unwrap_or_default());
-    let (time, number) = (|it| exactly(span(Some(it))), |it: u32| count(it.into()));
-    let groups = set.groups.unwrap_or_default();
-    let breaker = set.breaker.map(|it| {
-        let (share, least) = (it.failure_percent(), things(it.min_deliveries().into(), "task"));
-        let (window, pause) = (exactly(span(it.window)), exactly(span(it.cool_down)));
-        format!("pauses for {pause} if {share} % of at least {least} fail within {window}")
-    });
-    let retention = set.retention.filter(|it| span(it.age).0 > 0).map(|it| {
-        let at_most = it.count.map(|most| format!(", at most {}", count(most))).unwrap_or_default();
-        format!("for {}{at_most}", exactly(span(it.age)))
-    });
-    let reasons = set.non_retryable_reasons.map(|it| it.reasons.join(", ")).filter(|it| !it.is_empty());
-    let delivery = [
-        ("Lease", "lease_duration", set.lease_duration.map(time), ""),
-        ("Time limit", "time_limit", set.time_limit.map(time), "none"),
-        ("Rate", "rate", set.rate.map(rate), "no limit"),
-        ("Concurrency", "concurrency", set.concurrency.map(number), "no limit"),
-        ("Priority", "default_priority", set.default_priority.map(number), ""),
-        ("Ageing", "ageing", set.ageing.map(|it| format!("one priority every {}", time(it))), "off"),
-    ];
-    let failures = [
-        ("Attempts", "max_attempts", set.max_attempts.map(number), ""),
-        ("Retry", "retry", set.retry.map(retry), ""),
-        ("Not retried", "non_retryable_reasons", reasons, "no reasons"),
-        ("Circuit breaker", "breaker", breaker, "off"),
-    ];
-    let keeping = [
-        ("Backlog", "max_backlog", set.max_backlog.map(|it| format!("at most {}", count(it))), "no limit"),
-        ("Time to live", "default_ttl", set.default_ttl.map(time), "for ever"),
-        ("Finished tasks", "retention", retention, "not kept"),
-        ("Dead tasks", "dead_retention", set.dead_retention.map(|it| format!("for {}", time(it))), "kept"),
-        (
-            "Events",
-            "events_kept",
-            set.events_kept.filter(|it| *it > 0).map(|it| format!("the last {}", count(it))),
-            "not kept",
-        ),
-    ];
-    let each_group = [
-        ("Concurrency", "groups.concurrency", groups.concurrency.map(number), "no limit"),
-        ("Rate", "groups.rate", groups.rate.map(rate), "no limit"),
-        ("Weight", "groups.weight", groups.weight.map(number), "1"),
-        ("Order", "groups.serial", groups.serial().then(|| "one task at a time".to_owned()), "any"),
-    ];
-    let card = |title, rows: &[_]| Card::new(title).add(facts(config, rows)).into();
-    let change =
-        command(&Command::z4t("queue set").value(&config.queue).then("--max-attempts 5 --retry 5s:10m"));
-    Ok(queue
-        .page(visit)
-        .live()
-        .add(beside(
-            stack([card("Delivery", &delivery), card("Each group", &each_group)]),
-            stack([card("What is kept", &keeping), card("Failures", &failures)]),
-        ))
-        .add(Card::new("To change them").note("Settings without a mark are defaults").add(change)))
-}
-
-/// Returns settings with where each comes from. A row has a name, a field of the API, a value, and the words for none.
-fn facts(config: &QueueConfig, rows: &[(&str, &str, Option<String>, &str)]) -> Facts {
-    rows.iter().fold(Facts::default(), |facts, (name, field, value, none)| {
-        let source = config.sources.get(*field).map(|source| match source.as_str() {
-            "queue" => Span::badge(Tone::Info, "set here"),
-            pattern => Span::badge(Tone::Quiet, format!("policy {pattern}")),
-        });
-        facts.add(
-            name,
-            [Span::from(value.as_deref().unwrap_or(none))].into_iter().chain(source).collect::<Line>(),
-        )
-    })
-}
-
 fn limits(settings: &GroupSettings) -> Option<String> {
     let at_once = settings.concurrency.map(|most| format!("{} at once", count(most.into())));
     let serial = settings.serial().then(|| "in order".to_owned());
@@ -233,21 +160,4 @@ fn limits(settings: &GroupSettings) -> Option<String> {
         .into_iter()
         .flatten()
         .reduce(|all, next| format!("{all}, {next}"))
-}
-
-fn rate(rate: Rate) -> String {
-    let burst = rate.burst.map(|burst| format!(", in bursts of {}", count(burst.into()))).unwrap_or_default();
-    match rate.per_second {
-        slow @ ..1.0 => format!("{} a minute{burst}", about(slow * 60.0)),
-        fast => format!("{fast} a second{burst}"),
-    }
-}
-
-pub(super) fn retry(policy: RetryPolicy) -> String {
-    let (first, longest) = (exactly(span(policy.initial_delay)), exactly(span(policy.max_delay)));
-    match policy.multiplier_percent.unwrap_or(200) {
-        percent if percent == 100 || first == longest => format!("after {first}"),
-        200 => format!("after {first}, doubling up to {longest}"),
-        percent => format!("after {first}, growing by {} % up to {longest}", percent.saturating_sub(100)),
-    }
 }

@@ -6,7 +6,7 @@ use z4_service::{Resource, Verb};
 use z4_types::{Failure, Kind};
 
 use super::queue::explanation;
-use super::queue_tabs::retry;
+use super::settings::retry;
 use super::tasks::{badge, tone};
 use super::timeline;
 use crate::frame::Page;

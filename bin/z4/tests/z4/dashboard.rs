@@ -1,0 +1,92 @@
+//! Renders each page of the dashboard once. How the pages look and behave is tested in a browser, which takes longer.
+
+use std::time::Duration;
+
+use z4_client::{Client, Lease, NewTask, QueuePatch, SchedulePatch, TaskId, Verdict};
+use z4_proto::etcd::{PutRequest, RequestOp, TxnRequest, request_op};
+use z4_testkit::{TIMEOUT, http, until};
+use z4_types::queue_settings::SETTINGS;
+
+/// Each page, and a text on it that comes from the data. `ID` stands for the id of a dead task.
+const PAGES: &[(&str, &str)] = &[
+    ("", "shop/mail"),
+    ("queues", "shop/mail"),
+    ("queue?name=shop/mail", "<figure"),
+    ("failures?name=shop/mail", "mailbox is full"),
+    ("groups?name=shop/mail", "tenant-7"),
+    ("consumers?name=shop/mail", "No consumer is connected"),
+    ("settings?name=shop/mail", "for 4 min"),
+    ("search?q=mail", "shop/mail"),
+    ("tasks?queue=shop/mail&state=dead", "mailbox is full"),
+    ("task?id=ID", "bill for ann"),
+    ("schedules", "@every 7d"),
+    ("schedule?queue=shop/mail&name=weekly", "@every 7d"),
+    ("keys", "colour"),
+    ("key?key=colour", "dark red"),
+    ("sql?statement=SELECT+dead_retention_ms+FROM+queues", "240000"),
+    ("cluster", "peer1"),
+    ("audit", "dead_retention=4m"),
+    ("pause-queue?queue=shop/mail", "z4t queue pause shop/mail"),
+    ("resume-queue?queue=shop/mail", "z4t queue resume shop/mail"),
+    ("purge-queue?queue=shop/mail", "z4t queue purge shop/mail"),
+    ("run-task?id=ID", "z4t task run 01"),
+    ("reschedule-task?id=ID&time=4+min", "in 4 min"),
+    ("retry-task?id=ID", "z4t task redrive 01"),
+    ("cancel-task?id=ID", "z4t task cancel 01"),
+    ("run-tasks?queue=shop/mail", "1 task"),
+    ("retry-tasks?queue=shop/mail", "1 task"),
+    ("cancel-tasks?queue=shop/mail", "2 tasks"),
+    ("new-schedule?queue=shop/mail&name=x&cron=17+8+*+*+MON", "08:17"),
+    ("pause-schedule?queue=shop/mail&name=weekly", "z4t schedule pause shop/mail weekly"),
+    ("resume-schedule?queue=shop/mail&name=weekly", "z4t schedule resume shop/mail weekly"),
+    ("run-schedule?queue=shop/mail&name=weekly", "z4t schedule run shop/mail weekly"),
+    ("delete-schedule?queue=shop/mail&name=weekly", "z4t schedule delete shop/mail weekly"),
+    ("drain-host?host=peer1", "z4t host drain peer1"),
+    ("undrain-host?host=peer1", "z4t host undrain peer1"),
+];
+const QUEUE: &str = "shop/mail";
+
+#[tokio::test]
+async fn each_page_shows_its_data() {
+    let mut servers = crate::server("env");
+    servers.start().await.expect("starts");
+    let client = Client::builder(servers.addresses()).timeout(TIMEOUT).build().expect("an address");
+    let dead = fill(&client).await.to_string();
+    let address = servers[0].metrics.address();
+    let get = async |page: &str| {
+        let request = format!("GET /{}", page.replace("ID", &dead));
+        let (status, html) = http(&address, &request, &[], "").await.expect("an answer");
+        assert_eq!(status, 200, "{request}: {html}");
+        html
+    };
+
+    // The overview comes from a survey, which runs every few seconds.
+    until("the overview has the queue", async || get("").await.contains(QUEUE)).await;
+    for (page, text) in PAGES {
+        let html = get(page).await;
+        assert!(html.contains(text), "/{page} lacks {text:?}: {html}");
+    }
+
+    let settings = get("settings?name=shop/mail").await;
+    assert_eq!(settings.matches("<dt>").count(), SETTINGS.len(), "each setting has a line");
+}
+
+/// Creates something of everything that the dashboard shows. Returns the id of a dead task.
+async fn fill(client: &Client) -> TaskId {
+    let settings = QueuePatch::new().events_kept(100).dead_retention(Duration::from_secs(240));
+    client.create_queue(QUEUE, settings).await.expect("a queue");
+    let weekly = SchedulePatch::new().cron("@every 1w");
+    client.create_schedule(QUEUE, "weekly", weekly).await.expect("a schedule");
+    let later = NewTask::new("reminder").group("tenant-7").delay(Duration::from_secs(3_600));
+    client.create(QUEUE, later).await.expect("a task");
+
+    let put = PutRequest { key: "colour".into(), value: "dark red".into(), ..PutRequest::default() };
+    let success = vec![RequestOp { request: Some(request_op::Request::RequestPut(put)) }];
+    client.kv_txn(TxnRequest { success, ..TxnRequest::default() }).await.expect("a key");
+
+    let dead = client.create(QUEUE, NewTask::new("bill for ann")).await.expect("a task");
+    let leased = client.lease(Lease::one(QUEUE)).await.expect("it is due");
+    let verdict = Verdict::NackDead { reason: "mailbox is full".into() };
+    client.settle(&[leased[0].settle(verdict)]).await.expect("settles");
+    dead
+}
