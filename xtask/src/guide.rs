@@ -15,17 +15,19 @@
 //! `...` matches any number of lines. Ids of tasks match each other, and so do times such as `2m ago`, because they are
 //! different in each run. If a page shows an answer to a question, as in `Cancel 3 tasks? [y/N] y`, the answer is typed.
 //!
-//! The blocks of a page run in order, in one shell that starts in an empty folder. Each page has its own server, whose
-//! address is in `Z4_TARGET`. Blocks of other languages are ignored. A block inside an HTML comment is run too: readers
-//! do not see it, so it can prepare what the visible examples need.
+//! The blocks of a page run in order, in one shell that starts in an empty folder. Blocks of other languages are
+//! ignored. Each page has what `docs/README.md` tells readers to start: a new server, whose address is in `Z4_TARGET`.
+//! All else must be on the page. Commands in HTML comments are refused, because a reader would not type them.
 //!
-//! After the pages come the examples in the help of `z4t`: each must work as it stands.
+//! Pages run side by side. So a page that starts more servers must give them addresses that no other page uses.
+//!
+//! The examples in the help of `z4t` are run too: each must work as it stands.
 //!
 //! `cargo xtask guide --write` replaces what examples should print with what they do print, where the two differ. Read
 //! the diff before you commit it.
 //!
 //! # Not here
-//! - Examples in Rust: those are doc tests.
+//! - Examples in Rust: those are doc tests. Those in Python, also the README's: `clients/python/tests/test_guide.py`.
 
 mod help;
 mod shell;
@@ -34,12 +36,17 @@ mod steady;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 use shell::Shell;
 use z4_testkit::Servers;
 
 use crate::workspace::{self, Programs};
+
+/// How many pages run at the same time. They mostly wait, but some examples need an answer within a second.
+const PAGES_AT_ONCE: usize = 4;
 
 /// Options of `guide`.
 #[derive(clap::Args, Default)]
@@ -74,41 +81,76 @@ impl Example {
 /// # Errors
 /// If an example prints something else than the page says. The message has the first such example of each page.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
+    for front_page in ["README.md", "docs/README.md"] {
+        refuse_hidden_commands(&fs::read_to_string(workspace::root().join(front_page))?)
+            .context(front_page)?;
+    }
     let programs = arguments.programs.folder()?;
-    let folder = workspace::root().join("docs/guide");
-    let mut pages: Vec<PathBuf> = fs::read_dir(&folder)
-        .with_context(|| format!("cannot read the folder {}", folder.display()))?
-        .map(|entry| Ok(entry?.path()))
-        .collect::<Result<_>>()?;
-    pages.retain(|page| page.extension().is_some_and(|extension| extension == "md"));
-    if !arguments.pages.is_empty() {
-        let named = |page: &PathBuf| {
-            arguments
-                .pages
-                .iter()
-                .any(|name| page.file_stem().is_some_and(|stem| stem.to_string_lossy() == **name))
-        };
-        pages.retain(named);
-        if pages.len() != arguments.pages.len() {
-            bail!("{} does not have all of these pages: {}", folder.display(), arguments.pages.join(", "));
+    let pages = pages(&arguments.pages)?;
+
+    let next = AtomicUsize::new(0);
+    let run_pages = || {
+        let mut wrong = Vec::new();
+        while let Some(path) = pages.get(next.fetch_add(1, Ordering::Relaxed)) {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            wrong.extend(reported(&name, || page(path, &programs, arguments.write)).err());
         }
-    }
-    pages.sort();
+        wrong
+    };
+
     let mut wrong = Vec::new();
-    for path in &pages {
-        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        match page(path, &programs, arguments.write) {
-            Ok(count) => println!("guide: {name}: all {count} examples print what the page says"),
-            Err(error) => wrong.push(format!("{name}, {error:#}")),
+    std::thread::scope(|scope| {
+        let threads = [(); PAGES_AT_ONCE].map(|()| scope.spawn(run_pages));
+        if arguments.pages.is_empty() {
+            wrong.extend(reported("help of z4t", || help::run(&programs)).err());
         }
-    }
-    if arguments.pages.is_empty() {
-        match help::run(&programs) {
-            Ok(count) => println!("guide: help of z4t: {count} examples work as they stand"),
-            Err(error) => wrong.push(format!("help of z4t, {error:#}")),
+        for thread in threads {
+            wrong.extend(thread.join().expect("a page returns its failure"));
         }
-    }
+    });
     if wrong.is_empty() { Ok(()) } else { bail!("{}", wrong.join("\n")) }
+}
+
+/// Returns the pages with these names, or all pages if there is no name.
+fn pages(names: &[String]) -> Result<Vec<PathBuf>> {
+    let folder = workspace::root().join("docs/guide");
+    if !names.is_empty() {
+        return Ok(names.iter().map(|name| folder.join(format!("{name}.md"))).collect());
+    }
+
+    let mut pages = Vec::new();
+    for entry in
+        fs::read_dir(&folder).with_context(|| format!("cannot read the folder {}", folder.display()))?
+    {
+        pages.push(entry?.path());
+    }
+    pages.retain(|page| page.extension().is_some_and(|extension| extension == "md"));
+    pages.sort();
+    Ok(pages)
+}
+
+/// Runs some examples, and says how many they were and how long they took.
+fn reported(name: &str, run: impl FnOnce() -> Result<usize>) -> Result<(), String> {
+    let began = Instant::now();
+    let count = run().map_err(|error| format!("{name}, {error:#}"))?;
+    if count > 0 {
+        println!("guide: {name}: all {count} examples work ({:.1?})", began.elapsed());
+    }
+    Ok(())
+}
+
+/// Fails if an HTML comment has a block of code. A test would run it, but a reader would not.
+fn refuse_hidden_commands(text: &str) -> Result<()> {
+    for (start, _) in text.match_indices("<!--") {
+        let comment = text[start..].split("-->").next().unwrap_or_default();
+        if comment.contains("```") {
+            let line = text[..start].matches('\n').count() + 1;
+            bail!(
+                "line {line}: readers cannot see the commands in this HTML comment; show them, or do without them"
+            );
+        }
+    }
+    Ok(())
 }
 
 /// A shell with a server of its own, in which the examples of a page run. The fields are dropped in this order, so
@@ -133,7 +175,12 @@ impl Sandbox {
 fn page(path: &Path, programs: &Path, write: bool) -> Result<usize> {
     let text = fs::read_to_string(path)?;
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
+    refuse_hidden_commands(&text)?;
     let examples = examples(&text);
+    if examples.is_empty() {
+        return Ok(0);
+    }
+
     let Sandbox { shell, .. } = &mut Sandbox::new(programs)?;
     let mut printed = Vec::new();
     for example in &examples {
@@ -228,6 +275,16 @@ mod tests {
             (line, command.to_owned(), lines.into_iter().map(String::from).collect::<Vec<_>>())
         });
         assert_eq!(found, expected);
+    }
+
+    #[test]
+    fn commands_that_readers_cannot_see_are_refused() {
+        let block = "```console\n$ z4t task push mail hello\n```\n";
+        assert!(refuse_hidden_commands(&format!("<!-- A note. -->\n{block}<!-- Another. -->")).is_ok());
+
+        let error = refuse_hidden_commands(&format!("<!-- A note. -->\n<!-- Set-up\n{block}-->"))
+            .expect_err("hidden");
+        assert!(error.to_string().starts_with("line 2: readers cannot see"), "{error}");
     }
 
     #[test]

@@ -124,11 +124,16 @@ impl Drop for Shell {
 
 /// Opens a pseudo-terminal. Returns the end that we use, and the end for the shell.
 fn terminal() -> Result<(File, File)> {
-    let ours = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY)?;
+    // The shells of other pages must not inherit it, or we would not notice when ours ends.
+    let ours = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)?;
     grantpt(&ours)?;
     unlockpt(&ours)?;
     let name = ptsname(&ours, Vec::new())?;
-    let screen = open(OsStr::from_bytes(name.as_bytes()), OFlags::RDWR | OFlags::NOCTTY, Mode::empty())?;
+    let screen = open(
+        OsStr::from_bytes(name.as_bytes()),
+        OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC,
+        Mode::empty(),
+    )?;
     let mut modes = tcgetattr(&screen)?;
     // Without this the terminal would put a carriage return before each newline.
     modes.output_modes.remove(OutputModes::OPOST);
