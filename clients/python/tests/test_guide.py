@@ -1,4 +1,4 @@
-"""Runs the Python examples of the guide, and compares what they print."""
+"""Runs the Python examples of the guide and of the README, and compares what they print."""
 
 import contextlib
 import io
@@ -9,8 +9,6 @@ import pytest
 from servers import REPOSITORY, Server, until
 
 from z4 import Client, Counts
-
-PAGE = REPOSITORY / "docs/guide/python.md"
 
 
 def blocks(text: str) -> Iterator[Tuple[int, str, str]]:
@@ -31,15 +29,18 @@ def run_until_done(self: Client) -> List[Counts]:
     return running.wait()
 
 
-def test_the_examples_of_the_guide_print_what_it_says(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(("page", "examples"), [("docs/guide/python.md", 15), ("README.md", 1)])
+def test_the_examples_print_what_the_page_says(
+    server: Server, monkeypatch: pytest.MonkeyPatch, page: str, examples: int
+) -> None:
     monkeypatch.setattr(Client, "run", run_until_done)
     names: Dict[str, Any] = {}
     count = 0
-    for line, code, expected in blocks(PAGE.read_text()):
+    for line, code, expected in blocks((REPOSITORY / page).read_text()):
         printed = io.StringIO()
         here = "\n" * line + code.replace("6355", str(server.port))
         with contextlib.redirect_stdout(printed):
-            exec(compile(here, str(PAGE), "exec"), names)
-        assert printed.getvalue() == expected, f"{PAGE.name}, line {line}"
+            exec(compile(here, str(REPOSITORY / page), "exec"), names)
+        assert printed.getvalue() == expected, f"{page}, line {line}"
         count += 1
-    assert count == 15
+    assert count == examples
