@@ -95,14 +95,20 @@ impl Registry {
     }
 
     fn of_host(&self, old: Option<&Host>, new: &Host) -> Descriptions<'static> {
-        let (id, address) = (&new.id, &new.address);
+        let id = &new.id;
+        let address = &new.address;
+
+        // A removed host that comes back counts as a new one.
         let Some(old) = old.filter(|old| old.is_member() || !new.is_member()) else {
             return vec![("host-added", format!("host {id} at {address} was added"))];
         };
+
         let mut found = Descriptions::new();
         if new.status != old.status {
             found.push(("host-status", format!("host {id} is {}", new.status)));
         }
+
+        // A new directory also changes what the host has announced. One event is enough for both.
         if new.former != old.former {
             found.push(("host-replaced", format!("host {id} has a new data directory")));
         } else if (new.instance, new.announced, address, &new.doors, &new.kinds)
@@ -111,6 +117,7 @@ impl Registry {
             let kinds: String = new.kinds.iter().flat_map(|kind| [", ", kind.as_str()]).collect();
             found.push(("host-announced", format!("host {id} is at {address} and runs tasks{kinds}")));
         }
+
         if (&new.tags, new.tagged_by_operator) != (&old.tags, old.tagged_by_operator) {
             let tags = if new.tags.is_empty() {
                 "no tags".into()
@@ -125,6 +132,7 @@ impl Registry {
                 format!("host {id} is {}secured", if new.secured { "" } else { "no longer " }),
             ));
         }
+
         if new.liveness != old.liveness {
             let kind = match new.liveness {
                 Liveness::Up => "host-returned",
