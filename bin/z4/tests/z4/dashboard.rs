@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use z4_client::{Client, Lease, NewTask, QueuePatch, SchedulePatch, TaskId, Verdict};
+use z4_client::{Client, KeyPolicy, Lease, NewTask, QueuePatch, SchedulePatch, TaskId, Verdict};
 use z4_proto::etcd::{PutRequest, RequestOp, TxnRequest, request_op};
 use z4_testkit::{TIMEOUT, http, until};
 use z4_types::queue_settings::SETTINGS;
@@ -16,7 +16,7 @@ const PAGES: &[(&str, &str)] = &[
     ("groups?name=shop/mail", "tenant-7"),
     ("consumers?name=shop/mail", "No consumer is connected"),
     ("settings?name=shop/mail", "for 4 min"),
-    ("search?q=mail", "shop/mail"),
+    ("search?q=mail", "reminder"),
     ("tasks?queue=shop/mail&state=dead", "mailbox is full"),
     ("task?id=ID", "bill for ann"),
     ("schedules", "@every 7d"),
@@ -31,11 +31,11 @@ const PAGES: &[(&str, &str)] = &[
     ("purge-queue?queue=shop/mail", "z4t queue purge shop/mail"),
     ("run-task?id=ID", "z4t task run 01"),
     ("reschedule-task?id=ID&time=4+min", "in 4 min"),
-    ("retry-task?id=ID", "z4t task redrive 01"),
+    ("retry-task?id=ID", "z4t task retry 01"),
     ("cancel-task?id=ID", "z4t task cancel 01"),
     ("run-tasks?queue=shop/mail", "1 task"),
     ("retry-tasks?queue=shop/mail", "1 task"),
-    ("cancel-tasks?queue=shop/mail", "2 tasks"),
+    ("cancel-tasks?queue=shop/mail&filter=priority%3D128", "2 tasks"),
     ("new-schedule?queue=shop/mail&name=x&cron=17+8+*+*+MON", "08:17"),
     ("pause-schedule?queue=shop/mail&name=weekly", "z4t schedule pause shop/mail weekly"),
     ("resume-schedule?queue=shop/mail&name=weekly", "z4t schedule resume shop/mail weekly"),
@@ -77,7 +77,10 @@ async fn fill(client: &Client) -> TaskId {
     client.create_queue(QUEUE, settings).await.expect("a queue");
     let weekly = SchedulePatch::new().cron("@every 1w");
     client.create_schedule(QUEUE, "weekly", weekly).await.expect("a schedule");
-    let later = NewTask::new("reminder").group("tenant-7").delay(Duration::from_secs(3_600));
+    let later = NewTask::new("reminder")
+        .key("mail", KeyPolicy::Fail)
+        .group("tenant-7")
+        .delay(Duration::from_secs(3_600));
     client.create(QUEUE, later).await.expect("a task");
 
     let put = PutRequest { key: "colour".into(), value: "dark red".into(), ..PutRequest::default() };
