@@ -8,6 +8,8 @@ use z4_testkit::say;
 /// An end-to-end test. A suite starts its tests in this order, so the slowest ones come first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Test {
+    /// Build the documentation of all libraries, without a warning.
+    Docs,
     /// Test the Python client and Celery.
     Python,
     /// Use the dashboard in Chromium, and check each page with axe-core.
@@ -20,8 +22,6 @@ pub(crate) enum Test {
     Report,
     /// Damage the files of one, two or three hosts, again and again.
     Damage,
-    /// Use JSON over HTTP with connectrpc, schemathesis and the workers of the guide.
-    Json,
     /// Back up to MinIO beside pushes and a split, and restore into one host and into five.
     Backup,
     /// Make the archive, the .deb, the wheels, the chart and the site, and try them.
@@ -49,6 +49,10 @@ pub(crate) enum Test {
     Mixed,
     /// Give kube-apiserver many large objects, kill the leader meanwhile, and restart the apiserver.
     Kubernetes,
+    /// Use JSON over HTTP with connectrpc, schemathesis and the workers of the guide.
+    Json,
+    /// Find one task among a million in the dashboard.
+    Million,
     /// Move a kube-apiserver from etcd to z4 by a snapshot.
     Migration,
     /// Restart one host after the other under a PostgreSQL that Patroni manages.
@@ -94,12 +98,12 @@ impl Test {
     fn suite(self) -> Option<Suite> {
         use Test::*;
         match self {
-            Python | Browser | Monitoring | Disasters | Report | Damage | Json | Backup | Packages
+            Python | Browser | Monitoring | Disasters | Report | Damage | Docs | Backup | Packages
             | Etcdctl | Gateway | Secured | Upgrade | Django | Coredns | Crash | Releases | Sql => {
                 Some(Suite::Quick)
             }
-            Mixed | Kubernetes | Migration | Patroni | SqlClients | SqlCorpus | EtcdClients
-            | CeleryFaults | Walk | Starts => Some(Suite::Slow),
+            Mixed | Json | Million | Kubernetes | Migration | Patroni | SqlClients | SqlCorpus
+            | EtcdClients | CeleryFaults | Walk | Starts => Some(Suite::Slow),
             Helm | Compose | Scrub | Record => None,
         }
     }

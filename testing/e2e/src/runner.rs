@@ -82,6 +82,8 @@ fn run_one(test: Test, programs: &Path, arguments: &Arguments) -> Result<()> {
         Test::Django => scripts::run(scripts::DJANGO, programs, more),
         Test::CeleryFaults => scripts::run(scripts::CELERY_FAULTS, programs, more),
         Test::Browser => scripts::run(scripts::BROWSER, programs, more),
+        Test::Million => scripts::run(scripts::MILLION, programs, more),
+        Test::Docs => scripts::run(scripts::DOCS, programs, more),
         Test::Packages => scripts::run(scripts::PACKAGES, programs, more),
         Test::Sql => scripts::run(scripts::SQL, programs, more),
         Test::SqlClients => scripts::run(scripts::SQL_CLIENTS, programs, more),
