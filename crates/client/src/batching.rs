@@ -89,7 +89,8 @@ impl Together {
         };
         let (caller, answer) = oneshot::channel();
         let member = Member { task: task.clone(), until, caller };
-        if let Some(mut members) = lane.open.as_deref().map(Mutex::lock).filter(|members| members.len() < TASKS_MAX)
+        if let Some(mut members) =
+            lane.open.as_deref().map(Mutex::lock).filter(|members| members.len() < TASKS_MAX)
         {
             members.push(member);
             if lane.turns <= 2 && members.len() >= TASKS_ENOUGH {

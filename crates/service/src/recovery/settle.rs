@@ -53,8 +53,10 @@ impl Recovery<'_> {
         let number = call.handle().registry().settling_move();
         for &shard in &shards {
             let state = self.move_step(shard, number, z4_tasks::Step::Halt).await?;
-            claims
-                .push((shard, state.claim(&call.run(call.route(shard, Repeat::Reads), &USED, || ()).await?.0)));
+            claims.push((
+                shard,
+                state.claim(&call.run(call.route(shard, Repeat::Reads), &USED, || ()).await?.0),
+            ));
         }
         claims.sort_by_key(|(_, (epoch, _))| *epoch);
         let holders = claims.into_iter().map(|(shard, (_, buckets))| (shard, buckets)).collect();

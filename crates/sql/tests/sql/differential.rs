@@ -64,8 +64,9 @@ fn same_names(ours: &ResultSet, theirs: &str) -> bool {
 
 fn compare(recorded: &str) {
     let answers: BTreeMap<_, _> = recorded.split(">>> ").filter_map(|entry| entry.split_once('\n')).collect();
-    let theirs =
-        |sql: &str| *answers.get(sql).unwrap_or_else(|| panic!("run `cargo xtask e2e sql-corpus` to record {sql}"));
+    let theirs = |sql: &str| {
+        *answers.get(sql).unwrap_or_else(|| panic!("run `cargo xtask e2e sql-corpus` to record {sql}"))
+    };
     let (mut client, mut wrong) = (Client::new(), Vec::new());
     let equal = corpus("equal.sql");
     assert!(lines(&equal).count() >= 400);

@@ -50,9 +50,7 @@ impl Hosts {
     pub(super) async fn start(programs: &Path) -> Result<Self> {
         let mut probe = Command::new("unshare");
         probe.args(["--map-root-user", "--mount", "true"]);
-        tools::output(probe)
-            .await
-            .context("this test needs user namespaces, for a disk that it can fill")?;
+        tools::output(probe).await.context("this test needs user namespaces, for a disk that it can fill")?;
         let made = std::cell::Cell::new(0);
         let program = || {
             let mut command = Command::new("env");

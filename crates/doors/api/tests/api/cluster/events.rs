@@ -23,7 +23,7 @@ async fn a_watch_neither_misses_nor_repeats_events_when_the_leader_dies() {
     let wish = WatchEvents {
         from: EventsFrom::Earliest,
         types: vec![EventType::Created],
-        timeout: Duration::from_secs(100),
+        patience: Duration::from_secs(100),
         ..WatchEvents::new("mail")
     };
     // One watch is on the host that dies, and has to find another host. The other one is on a host that forwards
