@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# `package.sh PROGRAMS OUT [KIND…]` makes the files of a release in the folder OUT, from z4 and z4t in the folder PROGRAMS.
-# It consumes a task with each package. The kinds are the functions below; the default is all of them.
+# `package.sh PROGRAMS OUT [KIND…]` makes the files of a release in the folder OUT, from z4 and z4t in the folder
+# PROGRAMS. It consumes a task with each package. The kinds are the functions below; the default is all of them.
 set -euo pipefail
 umask 022
 mkdir -p "$2"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# `rootfs.sh PROGRAMS` collects the files of the image in ./docker/rootfs: z4 and z4t from the folder PROGRAMS, their shared
-# libraries, the public CAs for backups to S3, and empty directories for data.
+# `rootfs.sh PROGRAMS` collects the files of the image in ./docker/rootfs: z4 and z4t from the folder PROGRAMS, their
+# shared libraries, the public CAs for backups to S3, and empty directories for data.
 set -euo pipefail
 umask 022
 root=docker/rootfs

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Prints how many lines of each crate the Rust tests, the guide and short simulations run. Only our own crates are built again.
+# Prints how many lines of each crate the Rust tests, the guide and short simulations run. Only our own crates are built
+# again.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 tools=${Z4_TOOLS:-${XDG_CACHE_HOME:-$HOME/.cache}/z4-tools}/real/coverage

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# `report-card.sh PROGRAMS [PART…]` prints the tables of docs/RELIABILITY.md, and fails if a promise was broken. The parts are the
-# functions below; the default is all of them. MINUTES, SEEDS and FUZZ_SECONDS say how long they try.
+# `report-card.sh PROGRAMS [PART…]` prints the tables of docs/RELIABILITY.md, and fails if a promise was broken. The
+# parts are the functions below; the default is all of them. MINUTES, SEEDS and FUZZ_SECONDS say how long they try.
 set -euo pipefail
 programs=$(realpath "$1")
 cd "$(dirname "$0")/.."

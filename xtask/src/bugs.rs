@@ -2,8 +2,8 @@
 //!
 //! `z4_types::PlantedBug` lists the bugs. One build of the simulator contains all of them, and turns on one at a time.
 //!
-//! Random seeds practically never produce the situation that one of the bugs needs (figure 8 of the Raft paper). A test of
-//! `z4-consensus` sets it up step by step.
+//! Random seeds practically never produce the situation that one of the bugs needs (figure 8 of the Raft paper). A test
+//! of `z4-consensus` sets it up step by step.
 
 use anyhow::{Context, Result, bail};
 

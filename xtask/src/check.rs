@@ -1,7 +1,7 @@
 //! `cargo xtask check`: everything that must pass before a change is shared. Quick checks come first.
 //!
-//! It needs only what building z4 needs. The command line of each step is printed, so that you can repeat a failed step by
-//! hand. All steps use the profile and the features of the tests, so no crate is compiled twice (ADR-0027).
+//! It needs only what building z4 needs. The command line of each step is printed, so that you can repeat a failed step
+//! by hand. All steps use the profile and the features of the tests, so no crate is compiled twice (ADR-0027).
 //!
 //! # Not here
 //! - Steps that need other programs. `.ci/run` adds them, and the check names them at its end.

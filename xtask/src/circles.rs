@@ -1,11 +1,11 @@
 //! Checks that the source files of a crate do not import each other in large circles.
 //!
-//! If `a.rs` imports from `b.rs` and `b.rs` from `a.rs`, neither can be understood without the other. Two or three files that belong
-//! together are no problem. But circles grow unnoticed, one import at a time, and in the end no file of a crate can be read on
-//! its own: in `z4-tasks` it was once fifty of them.
+//! If `a.rs` imports from `b.rs` and `b.rs` from `a.rs`, neither can be understood without the other. Two or three
+//! files that belong together are no problem. But circles grow unnoticed, one import at a time, and in the end no file
+//! of a crate can be read on its own: in `z4-tasks` it was once fifty of them.
 //!
-//! We read the `use` items and the paths that begin with `crate::`. If a module only passes an item on (`pub use`), whoever imports it
-//! there depends on the file that defines it, and not on that module. Tests do not count.
+//! We read the `use` items and the paths that begin with `crate::`. If a module only passes an item on (`pub use`),
+//! whoever imports it there depends on the file that defines it, and not on that module. Tests do not count.
 //!
 //! # Caveats
 //! - We look at the text, not at the syntax tree. What a macro produces is not seen.

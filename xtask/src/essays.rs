@@ -1,8 +1,8 @@
 //! Checks that every source file starts with a module comment (its essay) and is short enough to read in one go.
 //!
 //! The check covers the files that git tracks. The first line must be a `//!` comment; only blank lines and crate
-//! attributes may come before it. A file may have at most 600 lines of code before its inline tests. Test files may be longer:
-//! they are listed, but the check passes.
+//! attributes may come before it. A file may have at most 600 lines of code before its inline tests. Test files may be
+//! longer: they are listed, but the check passes.
 
 use std::fs;
 use std::path::{Path, PathBuf};

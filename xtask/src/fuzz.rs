@@ -1,7 +1,7 @@
 //! `cargo xtask fuzz`: runs libFuzzer on the parsers that come before a login. The targets are in `testing/fuzz`.
 //!
-//! It needs a C++ compiler, but no nightly Rust. The inputs that it finds are kept in `target/fuzz`, so each run goes on where the
-//! last one has ended.
+//! It needs a C++ compiler, but no nightly Rust. The inputs that it finds are kept in `target/fuzz`, so each run goes
+//! on where the last one has ended.
 
 use std::process::Command;
 

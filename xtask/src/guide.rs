@@ -13,7 +13,8 @@
 //! Each line with `$ ` is a command. The lines below it are what it must print in a terminal of 80 columns, stdout and
 //! stderr together, and its exit code if that is not 0. Within a line, `...` matches any text; a line that consists of
 //! `...` matches any number of lines. Ids of tasks match each other, and so do times such as `2m ago`, because they are
-//! different in each run. If a page shows an answer to a question, as in `Cancel 3 tasks? [y/N] y`, the answer is typed.
+//! different in each run. If a page shows an answer to a question, as in `Cancel 3 tasks? [y/N] y`, the answer is
+//! typed.
 //!
 //! The blocks of a page run in order, in one shell that starts in an empty folder. Blocks of other languages are
 //! ignored. Each page has what `docs/README.md` tells readers to start: a new server, whose address is in `Z4_TARGET`.

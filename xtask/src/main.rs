@@ -1,7 +1,7 @@
 //! Development tasks of the project, as Rust programs.
 //!
-//! `check` runs everything that must pass before a change is shared; `arrows`, `essays`, `circles` and `guide` are parts of
-//! it. `repeat` and `bugs` are longer tests that it leaves out, and `fuzz` and `e2e` need
+//! `check` runs everything that must pass before a change is shared; `arrows`, `essays`, `circles` and `guide` are
+//! parts of it. `repeat` and `bugs` are longer tests that it leaves out, and `fuzz` and `e2e` need
 //! other programs.
 
 use std::process::ExitCode;

@@ -136,14 +136,14 @@ struct Arguments {
     /// --runs 1
     #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=100))]
     runs: u64,
-    /// Duration of each benchmark in seconds. Default: cycle, groups and e2e 10, sync 3, delayed 20, overload 60, kv and
-    /// kv-pages 3, kv-watchers and machine 5, shards 20. For sustained: after how long 20,000 of its tasks
+    /// Duration of each benchmark in seconds. Default: cycle, groups and e2e 10, sync 3, delayed 20, overload 60, kv
+    /// and kv-pages 3, kv-watchers and machine 5, shards 20. For sustained: after how long 20,000 of its tasks
     /// a second come due, which is repeated 75 s later with a cold page cache; default: never.
     /// The others have no fixed duration. Example: --seconds 30
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: Option<u64>,
-    /// Number of tasks. Default: push, consume, neighbour, split and sql 1,000,000, delayed 100,000, sustained 5,000,000, large
-    /// 10,000,000, bulk 50,000, space 2,000,000. Example: --tasks 200000
+    /// Number of tasks. Default: push, consume, neighbour, split and sql 1,000,000, delayed 100,000, sustained
+    /// 5,000,000, large 10,000,000, bulk 50,000, space 2,000,000. Example: --tasks 200000
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1_000..=1_000_000_000))]
     tasks: Option<u64>,
     /// Number of keys, watchers or leases. Default: kv and kv-compaction 100,000, kv-pages 1,000,000, kv-large

@@ -1,8 +1,8 @@
 //! How soon disk space comes back after a purge and after the deletion of a shard, and what pushes notice of it.
 //!
-//! Two queues get the same number of tasks, and one is purged. Then the shard of the other one is deleted, which copies its
-//! tasks to another shard first. Each phase ends when the directories of a host take at most 1.5 times the payloads that
-//! are left, plus 200 MiB. It fails if that takes more than two minutes.
+//! Two queues get the same number of tasks, and one is purged. Then the shard of the other one is deleted, which copies
+//! its tasks to another shard first. Each phase ends when the directories of a host take at most 1.5 times the payloads
+//! that are left, plus 200 MiB. It fails if that takes more than two minutes.
 
 use std::time::{Duration, Instant};
 

@@ -215,8 +215,8 @@ async fn pushes_and_scans(plan: &Plan, target: &Target, address: &str, tasks: &T
     ])
 }
 
-/// Returns a sample of all turns, and their times. One stall of the disk can decide the p99 of all turns together, so we
-/// also show that of each turn.
+/// Returns a sample of all turns, and their times. One stall of the disk can decide the p99 of all turns together, so
+/// we also show that of each turn.
 fn sum_up(name: &str, turns: &[Micros]) -> Result<(Sample, Micros)> {
     let mut times = micros();
     turns.iter().try_for_each(|turn| times.add(turn))?;

@@ -91,7 +91,8 @@ impl Target {
                     None => Login::default(),
                 };
                 if *hosts > 1 {
-                    // The first write after the start can begin a new log file. Its successor is then created, which takes a core.
+                    // The first write after the start can begin a new log file. Its successor is then created, which
+                    // takes a core.
                     tokio::time::sleep(LOG_FILE_TIME).await;
                     admin.create(&fresh_queue("start"), z4_client::NewTask::new("x")).await?;
                     tokio::time::sleep(LOG_FILE_TIME).await;
@@ -120,7 +121,8 @@ impl Target {
         Ok(Self { is_follower, ..self })
     }
 
-    /// Kills the measured server with SIGKILL and starts it again with the same data and ports. Returns when it is ready.
+    /// Kills the measured server with SIGKILL and starts it again with the same data and ports. Returns when it is
+    /// ready.
     ///
     /// # Errors
     /// If this program has not started the server, or the server does not become ready again.

@@ -35,7 +35,8 @@ pub(crate) enum What {
     /// Create millions of tasks for next month, restart the server after kill -9, then look up and cancel some of
     /// them
     Sustained,
-    /// How soon disk space comes back after a purge and after the deletion of a shard, and how long pushes take meanwhile
+    /// How soon disk space comes back after a purge and after the deletion of a shard, and how long pushes take
+    /// meanwhile
     Space,
     /// How the server survives a minute with producers that ignore all its requests to slow down
     Overload,
@@ -74,7 +75,8 @@ impl What {
     pub(crate) const KV: [Self; 6] =
         [Self::Kv, Self::KvPages, Self::KvLarge, Self::KvCompaction, Self::KvWatchers, Self::KvLeases];
 
-    /// Returns whether the benchmark can run with `--secured`: all that it measures goes through connections with a login.
+    /// Returns whether the benchmark can run with `--secured`: all that it measures goes through connections with a
+    /// login.
     pub(crate) fn can_be_secured(self) -> bool {
         Self::STANDARD.contains(&self) || matches!(self, Self::Groups | Self::Neighbour)
     }

@@ -7,8 +7,8 @@
 //! 3. The host returns. It must delete the replicas that were replaced.
 //! 4. Both hosts of a zone are killed. Pushes must go on.
 //!
-//! No push may fail, and in the end the queues must have exactly the tasks that were pushed. The latency of a push counts
-//! from the time for which it was planned, and belongs to the phase in which that time lies.
+//! No push may fail, and in the end the queues must have exactly the tasks that were pushed. The latency of a push
+//! counts from the time for which it was planned, and belongs to the phase in which that time lies.
 //!
 //! # Caveats
 //! - All hosts share this machine's cores and disk, so copying a replica slows down hosts that take no part in it.

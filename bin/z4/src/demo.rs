@@ -7,7 +7,8 @@
 //!
 //! The demo kills the host that leads its queue, so that everything under way is interrupted. Half of the tasks are due
 //! at once, the others during the next seconds. They are pushed at a steady pace, so that the kill hits pushes, leases
-//! and acks alike. With one host (`--hosts 1`), no other host can take over, so the outage lasts until it is running again.
+//! and acks alike. With one host (`--hosts 1`), no other host can take over, so the outage lasts until it is running
+//! again.
 //!
 //! # Not here
 //! - The load, and the check that nothing was lost: [`z4_testkit::crash`]. This module decides when to kill, and shows

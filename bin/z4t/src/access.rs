@@ -1,4 +1,5 @@
-//! What the commands about users and roles share: how targets and quotas are read and shown, and how a change is reported.
+//! What the commands about users and roles share: how targets and quotas are read and shown, and how a change is
+//! reported.
 
 use serde_json::{Value, json};
 use z4_access::Realm;

@@ -88,7 +88,8 @@ impl Request {
         self.words.last().map_or("", String::as_str)
     }
 
-    /// Returns what the user has typed about the cluster and the login. The shell has not expanded it, so a variable or a `~` in it will fail.
+    /// Returns what the user has typed about the cluster and the login. The shell has not expanded it, so a variable or
+    /// a `~` in it will fail.
     pub(crate) fn connection(&self) -> ConnectionFlags {
         let typed = self.words.split_last().map_or(&[][..], |(_, typed)| typed);
         let text = |name: &str| typed.windows(2).find(|pair| pair[0] == name).map(|pair| pair[1].clone());

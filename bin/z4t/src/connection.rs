@@ -1,8 +1,9 @@
 //! Which cluster z4t talks to, and as whom.
 //!
-//! There are three levels: options, variables, and a context. The first level that names a cluster decides the addresses. If it does so with a
-//! URL or a context, these can also have a login and a CA. Single options and variables, such as `--token` and `Z4_CA_FILE`, replace
-//! those of a lower level. So an admin whose `Z4_URL` has a token can still write `z4t --secret-file FILE user list`.
+//! There are three levels: options, variables, and a context. The first level that names a cluster decides the
+//! addresses. If it does so with a URL or a context, these can also have a login and a CA. Single options and
+//! variables, such as `--token` and `Z4_CA_FILE`, replace those of a lower level. So an admin whose `Z4_URL` has a
+//! token can still write `z4t --secret-file FILE user list`.
 //!
 //! # Invariants
 //! - The login of a URL or a context is used only with its own addresses, never with those of `-t` or `Z4_TARGET`.

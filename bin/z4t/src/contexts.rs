@@ -90,7 +90,8 @@ impl Contexts {
     }
 }
 
-/// Writes a file that does not exist yet. It has the permissions `mode` from the start, and is removed if it cannot be completed.
+/// Writes a file that does not exist yet. It has the permissions `mode` from the start, and is removed if it cannot be
+/// completed.
 pub(crate) fn write_new(path: &Path, mode: u32, text: &str) -> io::Result<()> {
     let mut file = File::options().write(true).create_new(true).mode(mode).open(path)?;
     file.write_all(text.as_bytes())

@@ -1,7 +1,8 @@
 //! What the commands of the key-value store share: ranges of keys, and how a key and its value are printed.
 //!
-//! Keys and values are any bytes. JSON has them as text if they are UTF-8, and otherwise as base 64 in a field with another
-//! name, as with the payloads of tasks. A key's `revision` is that of its last change, which etcd calls `mod_revision`.
+//! Keys and values are any bytes. JSON has them as text if they are UTF-8, and otherwise as base 64 in a field with
+//! another name, as with the payloads of tasks. A key's `revision` is that of its last change, which etcd calls
+//! `mod_revision`.
 
 use serde_json::{Value, json};
 use z4_proto::etcd::{KeyValue, ResponseHeader};

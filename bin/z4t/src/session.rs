@@ -57,7 +57,8 @@ impl Session {
             .build()?)
     }
 
-    /// Mentions the current context if it may explain `failure`. It is easy to forget, because it is not on the command line.
+    /// Mentions the current context if it may explain `failure`. It is easy to forget, because it is not on the command
+    /// line.
     pub(crate) fn tell_of_context(&self, failure: &Failure) {
         let (Failure::Api(error), named_by) = (failure, &self.connection.named_by) else { return };
         if error.reason() == reason::UNREACHABLE && named_by.starts_with("context ") {

@@ -67,8 +67,8 @@ impl Session {
         self.send(Out::Tasks(Delivered { tasks })).await;
     }
 
-    /// Confirms all settlements until the client has closed its side. Returns the tokens that were acked, and those that were
-    /// given back.
+    /// Confirms all settlements until the client has closed its side. Returns the tokens that were acked, and those
+    /// that were given back.
     async fn serve(mut self) -> (Vec<u64>, Vec<u64>) {
         let (mut acked, mut released) = (Vec::new(), Vec::new());
         while let Some(message) = self.next().await {

@@ -1,7 +1,7 @@
 //! `z4t` against a real secured `z4`: users, roles, contexts, and the exit code of each kind of refusal.
 //!
-//! Cargo builds only the programs of the package that is tested. So `z4` is expected beside `z4t`, where the tests of `z4` and
-//! `cargo build -p z4` leave it.
+//! Cargo builds only the programs of the package that is tested. So `z4` is expected beside `z4t`, where the tests of
+//! `z4` and `cargo build -p z4` leave it.
 
 mod released;
 

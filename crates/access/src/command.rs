@@ -15,7 +15,8 @@ const NAME_BYTES_MAX: usize = 64;
 const TARGET_BYTES_MAX: usize = 1 << 10;
 /// How many targets a role or a scope can have.
 const TARGETS_MAX: usize = 256;
-/// About how large the table can be, in bytes. That is several thousand users. A host that joins gets it in one message.
+/// About how large the table can be, in bytes. That is several thousand users. A host that joins gets it in one
+/// message.
 const BYTES_MAX: usize = 1 << 20;
 
 /// A change of the users or roles. Repeating one changes nothing more.
@@ -50,8 +51,8 @@ pub enum Command {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct Refusal {
-    /// The name of the reason, which clients see: `INVALID`, `USER_NOT_FOUND`, `USER_EXISTS`, `ROLE_NOT_FOUND`, `ROLE_EXISTS`,
-    /// `ROLE_NOT_GRANTED`, `GRANT_NOT_FOUND` or `TOKEN_NOT_FOUND`.
+    /// The name of the reason, which clients see: `INVALID`, `USER_NOT_FOUND`, `USER_EXISTS`, `ROLE_NOT_FOUND`,
+    /// `ROLE_EXISTS`, `ROLE_NOT_GRANTED`, `GRANT_NOT_FOUND` or `TOKEN_NOT_FOUND`.
     pub reason: &'static str,
     /// What is wrong, and what to do.
     pub text: String,

@@ -1,8 +1,8 @@
 //! Users, roles, and what they allow. One table serves all doors.
 //!
-//! A [`Role`] allows [`Verb`]s on [`Target`]s, such as pushing to the queues `mail/*`. It cannot forbid anything. A [`User`] has
-//! roles, and each of them can be limited to a [`Scope`]. So the built-in role `producer`, which may push to all queues, is
-//! enough for every service:
+//! A [`Role`] allows [`Verb`]s on [`Target`]s, such as pushing to the queues `mail/*`. It cannot forbid anything. A
+//! [`User`] has roles, and each of them can be limited to a [`Scope`]. So the built-in role `producer`, which may push
+//! to all queues, is enough for every service:
 //!
 //! ```
 //! use z4_access::{Access, Command, Resource, Scope, Target, User, Verb};

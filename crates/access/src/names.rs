@@ -1,7 +1,8 @@
 //! Sets of names, as ranges of bytes.
 //!
-//! A queue, the pattern `mail/*`, a prefix of keys and one of etcd's ranges are all the same thing: the names from one up to
-//! another. So there is one test for all of them, and it asks whether a range lies *inside* the set. To overlap is not enough.
+//! A queue, the pattern `mail/*`, a prefix of keys and one of etcd's ranges are all the same thing: the names from one
+//! up to another. So there is one test for all of them, and it asks whether a range lies *inside* the set. To overlap
+//! is not enough.
 
 /// The names from the first one up to, but without, the second. `None` stands for no end.
 pub(crate) type Range = (Vec<u8>, Option<Vec<u8>>);

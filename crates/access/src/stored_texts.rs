@@ -1,8 +1,8 @@
 //! Describes what a command has changed, for the audit trail.
 //!
 //! **This file is a format.** Every replica writes these words into its rows, and replicas compare digests of them. So
-//! a release that rewords one would differ from its neighbours. New rows store a code and its values instead (ADR-0040).
-//! The tests of `z4-registry` compare them with those of the releases.
+//! a release that rewords one would differ from its neighbours. New rows store a code and its values instead
+//! (ADR-0040). The tests of `z4-registry` compare them with those of the releases.
 
 use std::fmt;
 

@@ -24,10 +24,12 @@ pub struct Backup {
 }
 
 impl Backup {
-    /// Saves the state that a cluster has frozen. Calls `read` for at most `rate` bytes in a second, and `progress` with the size of each answer.
+    /// Saves the state that a cluster has frozen. Calls `read` for at most `rate` bytes in a second, and `progress`
+    /// with the size of each answer.
     ///
     /// # Errors
-    /// Those of `read`, or if the place cannot be written. What was written is then incomplete, and [`Place::prune`] removes it later.
+    /// Those of `read`, or if the place cannot be written. What was written is then incomplete, and [`Place::prune`]
+    /// removes it later.
     pub async fn create<E: From<Failure>, Read: Future<Output = Result<ReadBackupResponse, E>>>(
         place: &Place,
         key: Option<&Key>,

@@ -1,7 +1,8 @@
-//! Reads the buckets of a bbolt file, in which etcd keeps its data. Every function returns None if the file is malformed.
+//! Reads the buckets of a bbolt file, in which etcd keeps its data. Every function returns None if the file is
+//! malformed.
 //!
-//! The file is a B+ tree of pages. A page has a header of 16 bytes, and then 16 bytes for each child or pair. The root is a tree whose
-//! values are the roots of the buckets. A small bucket has its only page right in that value.
+//! The file is a B+ tree of pages. A page has a header of 16 bytes, and then 16 bytes for each child or pair. The root
+//! is a tree whose values are the roots of the buckets. A small bucket has its only page right in that value.
 
 const MAGIC: usize = 0xed0c_daed;
 const HEADER: usize = 16;

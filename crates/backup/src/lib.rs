@@ -1,7 +1,7 @@
 //! The files of backups, in a folder or in S3, and snapshots of etcd (ADR-0038; `docs/FORMATS.md`, "Recovery").
 //!
-//! A [`Place`] has a folder for each [`Backup`]. That contains *parts* with a few megabytes of rows, and a [`Manifest`] with their
-//! checksums. The manifest is written last, so a backup is complete if it has one. No file is ever changed.
+//! A [`Place`] has a folder for each [`Backup`]. That contains *parts* with a few megabytes of rows, and a [`Manifest`]
+//! with their checksums. The manifest is written last, so a backup is complete if it has one. No file is ever changed.
 //!
 //! # Not here
 //! - Talking to a cluster: `z4t` and the server pass in the rows, and take them out.

@@ -27,8 +27,8 @@ impl std::fmt::Display for Place {
 }
 
 impl Place {
-    /// Opens a folder, or `s3://BUCKET/PREFIX` with the usual `AWS_` variables. With `creates`, a missing folder is made, which
-    /// only its owner can read.
+    /// Opens a folder, or `s3://BUCKET/PREFIX` with the usual `AWS_` variables. With `creates`, a missing folder is
+    /// made, which only its owner can read.
     ///
     /// # Errors
     /// If the folder or the variables cannot be used.
@@ -61,7 +61,8 @@ impl Place {
         Ok(Self { store, path, shown: text.trim_end_matches('/').to_owned() })
     }
 
-    /// Returns the names of the backups, the oldest first. Each has its manifest, or None if it is incomplete, or why it cannot be used.
+    /// Returns the names of the backups, the oldest first. Each has its manifest, or None if it is incomplete, or why
+    /// it cannot be used.
     ///
     /// # Errors
     /// If the place cannot be read.
@@ -83,7 +84,8 @@ impl Place {
         Ok(backups)
     }
 
-    /// Removes what is older than the newest `keep` complete backups of `cluster`, and returns the names. Other clusters keep theirs.
+    /// Removes what is older than the newest `keep` complete backups of `cluster`, and returns the names. Other
+    /// clusters keep theirs.
     ///
     /// # Errors
     /// If the place cannot be changed.

@@ -1,10 +1,11 @@
 //! Calls about users, their tokens, and roles.
 //!
-//! All of them except [`Client::who_am_i`] need the verb `manage-users`. The answer to a change names the hosts that have not confirmed
-//! it. Until these hear of the change, they go on as before.
+//! All of them except [`Client::who_am_i`] need the verb `manage-users`. The answer to a change names the hosts that
+//! have not confirmed it. Until these hear of the change, they go on as before.
 //!
 //! # Caveats
-//! - z4 does not keep tokens. So a call that makes one is not repeated if its outcome is unknown: a lost token has to be revoked.
+//! - z4 does not keep tokens. So a call that makes one is not repeated if its outcome is unknown: a lost token has to
+//!   be revoked.
 
 use z4_proto::v1::access_client::AccessClient;
 use z4_proto::{MESSAGE_BYTES_MAX, v1};

@@ -1,15 +1,16 @@
 //! Sends the tasks of concurrent creates in one request.
 //!
 //! A request costs both sides far more than a task in it. So while a create for a queue is under way, the next ones
-//! collect in a batch. That leaves when the request before it is answered, after [`WAIT_MAX`], or with [`TASKS_ENOUGH`].
-//! A create that finds nothing under way is sent at once, as it is.
+//! collect in a batch. That leaves when the request before it is answered, after [`WAIT_MAX`], or with
+//! [`TASKS_ENOUGH`]. A create that finds nothing under way is sent at once, as it is.
 //!
 //! ```text
 //!   a ──────── CreateTask ────────► answer
 //!      b, c, d collect              ──── BatchCreateTasks ────► three answers
 //!                                      a, e collect             ──── BatchCreateTasks ────►
 //! ```
-//! Only the first attempt of a call joins a batch. Each call keeps its request id, its deadline and its retries (`call.rs`).
+//! Only the first attempt of a call joins a batch. Each call keeps its request id, its deadline and its retries
+//! (`call.rs`).
 //!
 //! # Invariants
 //! - A task whose caller has left before the batch is sent is not sent.
@@ -35,7 +36,8 @@ use crate::channel::{Channel, TIMER_GRACE, tasks};
 /// How long a task waits at most for the request before it. So a host that is far away or slow does not double the
 /// time of a call.
 const WAIT_MAX: Duration = Duration::from_millis(2);
-/// With this many tasks, a batch does not wait for a single request before it. Then the client and the host work at the same time.
+/// With this many tasks, a batch does not wait for a single request before it. Then the client and the host work at the
+/// same time.
 const TASKS_ENOUGH: usize = 8;
 /// How many tasks a batch has at most. With [`TASK_BYTES_MAX`], that is 4 MiB.
 const TASKS_MAX: usize = 256;

@@ -1,7 +1,7 @@
 //! Sets up a client: where the cluster is, whom to trust, and how to log in.
 //!
-//! A client speaks TLS if it has anything that needs it: a token, a CA, a cluster secret or a certificate. Otherwise it speaks plain
-//! TCP, which only a cluster without a secret accepts.
+//! A client speaks TLS if it has anything that needs it: a token, a CA, a cluster secret or a certificate. Otherwise it
+//! speaks plain TCP, which only a cluster without a secret accepts.
 //!
 //! # Invariants
 //! - A token is never sent without TLS, and `Debug` does not show it.
@@ -89,7 +89,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Logs in with a token, in place of that in the URL. The client then speaks TLS. If you name no CA, it trusts those of the system.
+    /// Logs in with a token, in place of that in the URL. The client then speaks TLS. If you name no CA, it trusts
+    /// those of the system.
     pub fn token(mut self, token: impl Into<String>) -> Self {
         self.url = self.url.map(|url| Url { token: Some(token.into()), ..url });
         self
@@ -127,8 +128,8 @@ impl ClientBuilder {
 }
 
 impl Client {
-    /// Returns a client of the cluster with hosts at `addresses`. Each is `host:port`, `host` for port 6355, or a whole [`Url`].
-    /// Nothing is sent yet: the client connects when it needs to, and again when a connection breaks.
+    /// Returns a client of the cluster with hosts at `addresses`. Each is `host:port`, `host` for port 6355, or a whole
+    /// [`Url`]. Nothing is sent yet: the client connects when it needs to, and again when a connection breaks.
     ///
     /// # Errors
     /// As [`ClientBuilder::build`].

@@ -38,8 +38,8 @@ pub(crate) const SPAN_MAX: Duration = Duration::from_secs(24 * 3_600);
 /// run the transaction again. Hosts also repeat it until its deadline, so the deadline itself has to be earlier.
 const BRIEF_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long the first attempt of a push may take if there are other hosts. A host that is cut off from them would wait for a
-/// leader until the deadline. This is longer than an election, and than [`crate::endpoints::CONNECT_TIMEOUT`].
+/// How long the first attempt of a push may take if there are other hosts. A host that is cut off from them would wait
+/// for a leader until the deadline. This is longer than an election, and than [`crate::endpoints::CONNECT_TIMEOUT`].
 const FIRST_PUSH_MAX: Duration = Duration::from_millis(2_500);
 
 /// Returns how long the first attempt of a push with this `timeout` may take.

@@ -165,7 +165,8 @@ pub(crate) fn per_item<T>(
     results
 }
 
-/// Returns the [`RouteKey`] for a call that concerns one task. With it, the client finds the leader of the task's shard.
+/// Returns the [`RouteKey`] for a call that concerns one task. With it, the client finds the leader of the task's
+/// shard.
 pub(crate) fn about(id: TaskId) -> RouteKey<'static> {
     RouteKey::Task(id)
 }

@@ -6,9 +6,9 @@
 //!   queue ══ lane ══╝                └──> handler ──┘
 //! ```
 //! The decisions are made by a [`z4_worker::Pool`]: which task to begin, which to give back, and how many to ask for. A
-//! [`Lane`](lane) is the stream of one queue. It reconnects, extends leases, and sends settlements in batches: while one
-//! batch is on its way, the next one fills. One background task, the [`Driver`](driver), connects the pool with the lanes
-//! and the handlers.
+//! [`Lane`](lane) is the stream of one queue. It reconnects, extends leases, and sends settlements in batches: while
+//! one batch is on its way, the next one fills. One background task, the [`Driver`](driver), connects the pool with the
+//! lanes and the handlers.
 //!
 //! The consumer is *managed* (ADR-0032). Its leases last as long as its connection, which has a thread of its own. So a
 //! handler that blocks the runtime loses nothing. If the process dies, only a task that ran alone has failed.
@@ -18,8 +18,8 @@
 //!   handler says so, or is cut off by the drain timeout.
 //!
 //! # Caveats
-//! - A task may be delivered more than once. If no host can be reached, a handler may still run when another worker gets
-//!   its task. Use [`Task::token`] to tell the newer delivery from the older one.
+//! - A task may be delivered more than once. If no host can be reached, a handler may still run when another worker
+//!   gets its task. Use [`Task::token`] to tell the newer delivery from the older one.
 
 mod attempt;
 mod driver;
@@ -137,8 +137,8 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Sets the weight of the queue that was named last, or of each queue of that pattern. Queues that take turns do so in
-    /// proportion to their weights. The default and the minimum are 1.
+    /// Sets the weight of the queue that was named last, or of each queue of that pattern. Queues that take turns do so
+    /// in proportion to their weights. The default and the minimum are 1.
     pub fn weight(mut self, weight: u32) -> Self {
         self.sources.weigh_last(weight);
         self
@@ -158,8 +158,8 @@ impl ConsumerBuilder {
     }
 
     /// Sets how many tasks to hold at most, including those that wait for a handler. The default is 256 or twice the
-    /// concurrency, whichever is more, and the minimum is the concurrency. Only a consumer with short tasks holds this many: it takes no more
-    /// in advance than it begins in 50 ms.
+    /// concurrency, whichever is more, and the minimum is the concurrency. Only a consumer with short tasks holds this
+    /// many: it takes no more in advance than it begins in 50 ms.
     pub fn credit(mut self, tasks: u32) -> Self {
         self.credit = Some(tasks.clamp(1, CONSUMER_CREDIT_TASKS_MAX));
         self
@@ -227,8 +227,8 @@ pub struct Consumer {
 }
 
 impl Consumer {
-    /// Takes no more tasks, tells the running handlers and lets them finish, gives back the other tasks, and waits until
-    /// everything is settled.
+    /// Takes no more tasks, tells the running handlers and lets them finish, gives back the other tasks, and waits
+    /// until everything is settled.
     ///
     /// # Errors
     /// As [`Consumer::wait`]. Settlements that were not confirmed are not an error: [`Counts::unsettled`] counts them.
@@ -242,8 +242,9 @@ impl Consumer {
     /// it.
     ///
     /// # Errors
-    /// `Invalid` or `Unsupported` if the server will never serve this consumer. `Unauthenticated` or `Denied` if it has no login or
-    /// no right to consume, or has lost it. Running handlers are then cut off, because their tasks cannot be settled.
+    /// `Invalid` or `Unsupported` if the server will never serve this consumer. `Unauthenticated` or `Denied` if it has
+    /// no login or no right to consume, or has lost it. Running handlers are then cut off, because their tasks cannot
+    /// be settled.
     pub async fn wait(self) -> Result<Counts, Error> {
         let Self { stop, driver, .. } = self;
         let result = driver.await;

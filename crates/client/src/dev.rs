@@ -20,7 +20,8 @@ use crate::{Client, Error};
 /// How long the server may take to start. It needs some milliseconds, unless the machine is overloaded.
 const START_MAX: Duration = Duration::from_secs(60);
 
-/// A `z4 dev` process on free ports, with its data in memory. It ends when this is dropped, and also if the test is killed.
+/// A `z4 dev` process on free ports, with its data in memory. It ends when this is dropped, and also if the test is
+/// killed.
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -43,8 +44,8 @@ pub struct DevServer {
 }
 
 impl DevServer {
-    /// Starts a server, and returns when it is ready. The program is the one that the variable `Z4_BINARY` names, or else
-    /// `z4` in the `PATH`.
+    /// Starts a server, and returns when it is ready. The program is the one that the variable `Z4_BINARY` names, or
+    /// else `z4` in the `PATH`.
     ///
     /// # Errors
     /// If the program is missing or does not start.
@@ -98,8 +99,8 @@ fn service_port(line: &str) -> Option<u16> {
 }
 
 impl Client {
-    /// Moves the clock of `z4 dev` forward, and returns its new time. When this returns, the server has done what is due by
-    /// then: tasks can be leased or have expired, and schedules have created their tasks.
+    /// Moves the clock of `z4 dev` forward, and returns its new time. When this returns, the server has done what is
+    /// due by then: tasks can be leased or have expired, and schedules have created their tasks.
     ///
     /// # Errors
     /// `Unsupported` if the server is not `z4 dev`; any other kind.

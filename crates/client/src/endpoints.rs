@@ -41,14 +41,16 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// If no message has arrived over a connection for this long, we ping the host. This is needed because a host that has
 /// lost its power does not close its connections. The pings also keep the leases of managed consumers.
 const PING_AFTER: Duration = Duration::from_millis(1_500);
-/// If a ping is not answered within this time, we close the connection. A new leader waits for us much longer (ADR-0032).
+/// If a ping is not answered within this time, we close the connection. A new leader waits for us much longer
+/// (ADR-0032).
 const PING_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// How many bytes a server can send ahead on a stream. There is room for several full frames, so that it rarely
 /// has to wait.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
 
-/// The runtime of the connections of managed consumers. If the system has no thread for it, they use the program's runtime.
+/// The runtime of the connections of managed consumers. If the system has no thread for it, they use the program's
+/// runtime.
 static STEADY: LazyLock<Option<Handle>> = LazyLock::new(|| {
     let runtime = Builder::new_current_thread().enable_all().build().ok()?;
     let handle = runtime.handle().clone();
@@ -239,8 +241,8 @@ impl Endpoints {
         self.channel_to(route_key, false)
     }
 
-    /// Does the same as [`Endpoints::to`], but the connection is served by a thread of its own. So it sends and answers pings
-    /// even while the program blocks its runtime.
+    /// Does the same as [`Endpoints::to`], but the connection is served by a thread of its own. So it sends and answers
+    /// pings even while the program blocks its runtime.
     pub(crate) fn steady_to(&self, route_key: RouteKey<'_>) -> (String, Channel) {
         // A channel and all its connections stay in the runtime in which it was created.
         let _inside = STEADY.as_ref().map(Handle::enter);

@@ -8,8 +8,8 @@ use crate::insights::insights;
 use crate::{Client, Error, History, Overview, OverviewRequest, Span};
 
 impl Client {
-    /// Returns the sums of all queues that the user may read, and a page of these queues. Those that need attention come
-    /// first. The numbers can be a few seconds old.
+    /// Returns the sums of all queues that the user may read, and a page of these queues. Those that need attention
+    /// come first. The numbers can be a few seconds old.
     ///
     /// # Errors
     /// `Invalid`, which names the wrong field; any other kind.
@@ -18,8 +18,8 @@ impl Client {
         self.call(RouteKey::Nothing, Idempotency::Always, request, send).await
     }
 
-    /// Returns what happened in a queue in the last hour or day. Without a queue, returns the sums of all that the user may
-    /// read. Steps that the cluster knows nothing about are left out.
+    /// Returns what happened in a queue in the last hour or day. Without a queue, returns the sums of all that the user
+    /// may read. Steps that the cluster knows nothing about are left out.
     ///
     /// # Errors
     /// `NotFound` if there is no such queue; any other kind.

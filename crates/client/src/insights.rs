@@ -13,8 +13,8 @@ use crate::task::pb_duration;
 use crate::{Client, Error, Failures, Forecast, Page, StoredTask};
 
 impl Client {
-    /// Returns how many tasks of a queue will come due in each of `periods` periods. The first one begins at `from`, or now.
-    /// `period` must be a multiple of ten seconds. There can be 1,000 periods, and 100 days together.
+    /// Returns how many tasks of a queue will come due in each of `periods` periods. The first one begins at `from`, or
+    /// now. `period` must be a multiple of ten seconds. There can be 1,000 periods, and 100 days together.
     ///
     /// # Errors
     /// `NotFound` if there is no such queue; `Invalid`, which names the wrong field; any other kind.
@@ -41,8 +41,8 @@ impl Client {
         self.call(RouteKey::Queue(queue), Idempotency::Always, request, send).await
     }
 
-    /// Returns a page of the tasks that match a filter, from all queues. `page_size` 0 means 100. The token of the first page
-    /// is empty. Each call searches for a limited time, so a page can be empty although more follow.
+    /// Returns a page of the tasks that match a filter, from all queues. `page_size` 0 means 100. The token of the
+    /// first page is empty. Each call searches for a limited time, so a page can be empty although more follow.
     ///
     /// Finished tasks that are kept are found if the filter names their state, or uses `id`, `key` or `metadata`.
     ///

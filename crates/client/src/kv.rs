@@ -1,8 +1,9 @@
 //! Calls of the key-value store: read keys, run transactions, watch.
 //!
-//! The store has the API of etcd, so any client of etcd works with it, and the messages here are etcd's. This client adds
-//! one thing. When a host dies during a change, a client of etcd cannot know whether the change was made. We send a request
-//! id with it, and repeat it on another host. The store then makes the change once, and gives the first answer again.
+//! The store has the API of etcd, so any client of etcd works with it, and the messages here are etcd's. This client
+//! adds one thing. When a host dies during a change, a client of etcd cannot know whether the change was made. We send
+//! a request id with it, and repeat it on another host. The store then makes the change once, and gives the first
+//! answer again.
 //!
 //! # Not here
 //! - Leases, locks and elections: use a client of etcd.
@@ -39,8 +40,8 @@ impl Client {
         self.call(RouteKey::Nothing, Idempotency::Always, request, send).await
     }
 
-    /// Runs a transaction of the key-value store. Retries cannot run it twice. To set or delete a key, use a transaction
-    /// without conditions. The call takes at most 15 s, even if the client has a longer timeout.
+    /// Runs a transaction of the key-value store. Retries cannot run it twice. To set or delete a key, use a
+    /// transaction without conditions. The call takes at most 15 s, even if the client has a longer timeout.
     ///
     /// # Errors
     /// An error of any kind. A condition that does not hold is not an error: the answer says so.

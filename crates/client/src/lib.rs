@@ -2,9 +2,10 @@
 //!
 //! A [`Client`] needs the address of one host and learns the others from it. It connects to a host when it first
 //! needs it. Calls go to the leader if it is known, and to another host if one fails. Concurrent calls of
-//! [`Client::create`] share requests. A [`Producer`] collects single pushes into batches on a stream. A [`Consumer`] runs a handler for each task and acknowledges in batches. A
-//! [`PullStream`] is the same without handlers, for those who want to see every batch. Every call ends within its
-//! deadline, and the [`kind`](Error::kind) of an [`Error`] says what to do next.
+//! [`Client::create`] share requests. A [`Producer`] collects single pushes into batches on a stream. A [`Consumer`]
+//! runs a handler for each task and acknowledges in batches. A [`PullStream`] is the same without handlers, for those
+//! who want to see every batch. Every call ends within its deadline, and the [`kind`](Error::kind) of an [`Error`] says
+//! what to do next.
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -33,10 +34,12 @@
 //! # }
 //! ```
 //!
-//! A secured cluster needs TLS and a login. One [`Url`] has all that a client needs for that: [`Client::from_env`] reads it from `Z4_URL`.
-//! If the client is refused, the error is `Unauthenticated` or `Denied`. It is not retried, and it ends consumers and streams.
+//! A secured cluster needs TLS and a login. One [`Url`] has all that a client needs for that: [`Client::from_env`]
+//! reads it from `Z4_URL`. If the client is refused, the error is `Unauthenticated` or `Denied`. It is not retried, and
+//! it ends consumers and streams.
 //!
-//! With the cargo feature `opentelemetry`, pushes and handlers get spans, and a task carries its trace from one to the other.
+//! With the cargo feature `opentelemetry`, pushes and handlers get spans, and a task carries its trace from one to the
+//! other.
 //!
 //! # Not here
 //! - Finding the shard of a queue: any host forwards the call, and the next one goes directly to the host that

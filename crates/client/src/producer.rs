@@ -155,8 +155,8 @@ impl Producer {
     /// Pushes a task, and returns when a majority of the replicas has it on disk.
     ///
     /// # Errors
-    /// An error of any kind. After `OutcomeUnknown` the task may exist. `Invalid` is about this task only. If the client is
-    /// refused, all pushes that wait fail with `Unauthenticated` or `Denied`.
+    /// An error of any kind. After `OutcomeUnknown` the task may exist. `Invalid` is about this task only. If the
+    /// client is refused, all pushes that wait fail with `Unauthenticated` or `Denied`.
     pub async fn push(&self, task: NewTask) -> Result<TaskId, Error> {
         self.enqueue(task).await?.await
     }

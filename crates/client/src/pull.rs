@@ -61,9 +61,9 @@ pub struct Pull {
     pub held: Option<Vec<Token>>,
     /// Whether leases stay valid when the stream ends. This is for consumers that disconnect and settle later.
     pub keep_leases: bool,
-    /// Whether you follow [`Task::care`], [`PullStream::take_revoked`] and [`PullStream::take_paused`]. In return, leases do
-    /// not run out while the stream is open, and a crash is a failure only of a task that ran alone (ADR-0032). This cannot
-    /// be combined with `keep_leases`.
+    /// Whether you follow [`Task::care`], [`PullStream::take_revoked`] and [`PullStream::take_paused`]. In return,
+    /// leases do not run out while the stream is open, and a crash is a failure only of a task that ran alone
+    /// (ADR-0032). This cannot be combined with `keep_leases`.
     pub managed: bool,
 }
 
@@ -105,7 +105,8 @@ impl Pull {
     }
 }
 
-/// Returns a number that grows with each call. It follows the clock, so that another process can take over a consumer's id.
+/// Returns a number that grows with each call. It follows the clock, so that another process can take over a consumer's
+/// id.
 fn next_epoch() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(1);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -257,14 +258,14 @@ impl PullStream {
         std::mem::take(&mut self.refused)
     }
 
-    /// Returns the leases of a managed stream that the server has ended since the last call, as far as its messages were
-    /// read. Do not begin their tasks. Settle them all the same, so that the stream asks for others.
+    /// Returns the leases of a managed stream that the server has ended since the last call, as far as its messages
+    /// were read. Do not begin their tasks. Settle them all the same, so that the stream asks for others.
     pub fn take_revoked(&mut self) -> Vec<(Token, Stop)> {
         std::mem::take(&mut self.revoked)
     }
 
-    /// Returns whether the queue of a managed stream was paused since the last call. Then settle the tasks that you have not
-    /// begun with [`Verdict::Unstarted`].
+    /// Returns whether the queue of a managed stream was paused since the last call. Then settle the tasks that you
+    /// have not begun with [`Verdict::Unstarted`].
     pub fn take_paused(&mut self) -> bool {
         std::mem::take(&mut self.paused)
     }

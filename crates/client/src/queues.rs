@@ -94,7 +94,8 @@ impl QueuePatch {
         self.with("retention", |settings| settings.retention = Some(retention))
     }
 
-    /// Sets how long tasks are kept that die from now on. By default, they stay until somebody removes or redrives them.
+    /// Sets how long tasks are kept that die from now on. By default, they stay until somebody removes or redrives
+    /// them.
     pub fn dead_retention(self, age: Duration) -> Self {
         self.with("dead_retention", |settings| settings.dead_retention = Some(pb_duration(age)))
     }
@@ -362,8 +363,8 @@ impl Client {
         reply.stats.ok_or_else(|| incomplete("stats"))
     }
 
-    /// Returns the consumers that are connected to `queue`, or to all queues that you may read. They are ordered by queue
-    /// and name. Programs that only call [`Client::lease`] are not among them.
+    /// Returns the consumers that are connected to `queue`, or to all queues that you may read. They are ordered by
+    /// queue and name. Programs that only call [`Client::lease`] are not among them.
     ///
     /// # Errors
     /// An error of any kind. A shard without a leader is no error: the answer names it.

@@ -23,8 +23,8 @@ pub fn request_id() -> String {
     format!("{high:016x}{low:016x}")
 }
 
-/// Returns a new request id that follows the last one from this function. Hosts store such ids next to each other, which
-/// costs them less than random ones.
+/// Returns a new request id that follows the last one from this function. Hosts store such ids next to each other,
+/// which costs them less than random ones.
 pub(crate) fn next_request_id() -> String {
     static FIRST: OnceLock<(u64, u64)> = OnceLock::new();
     let (high, low) = FIRST.get_or_init(draw);

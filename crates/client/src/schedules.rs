@@ -271,8 +271,8 @@ impl Client {
         Ok((reply.schedules, Some(reply.next_page_token).filter(|token| !token.is_empty())))
     }
 
-    /// Returns a page of the schedules of all queues that you may read, by queue and name, like [`Client::list_schedules`].
-    /// `page_size` 0 means 100.
+    /// Returns a page of the schedules of all queues that you may read, by queue and name, like
+    /// [`Client::list_schedules`]. `page_size` 0 means 100.
     ///
     /// # Errors
     /// An error of any kind.

@@ -26,7 +26,8 @@ impl Client {
     /// Creates a shard. If there is one with this name, kind and placement, returns that one.
     ///
     /// # Errors
-    /// `AlreadyExists` if the name is used with another kind or placement; `Invalid` if no host can run it; any other kind.
+    /// `AlreadyExists` if the name is used with another kind or placement; `Invalid` if no host can run it; any other
+    /// kind.
     pub async fn create_shard(
         &self,
         kind: &str,
@@ -220,8 +221,8 @@ impl Client {
         self.call(RouteKey::Nothing, Idempotency::Always, request, send).await.map(drop)
     }
 
-    /// Returns what each host says about its disk, its version and its warnings, by name. Hosts that do not answer at once
-    /// are left out.
+    /// Returns what each host says about its disk, its version and its warnings, by name. Hosts that do not answer at
+    /// once are left out.
     ///
     /// # Errors
     /// An error of any kind.

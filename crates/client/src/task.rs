@@ -101,8 +101,8 @@ impl NewTask {
     }
 
     /// Makes the task wait until all of these tasks have ended. They can be in any queue. One that has ended and is
-    /// not kept counts as done, unless it was cancelled, purged or expired within the last ten minutes. Further calls add
-    /// more tasks, up to 10,000 in all.
+    /// not kept counts as done, unless it was cancelled, purged or expired within the last ten minutes. Further calls
+    /// add more tasks, up to 10,000 in all.
     ///
     /// ```
     /// # use z4_client::{NewTask, OnFailure, TaskId};
@@ -141,8 +141,8 @@ impl NewTask {
         self
     }
 
-    /// Sets how long one attempt may take, at least 100 ms. After that, the attempt has failed. The default is the limit
-    /// of the queue, or none.
+    /// Sets how long one attempt may take, at least 100 ms. After that, the attempt has failed. The default is the
+    /// limit of the queue, or none.
     #[must_use]
     pub fn time_limit(mut self, limit: Duration) -> Self {
         self.0.time_limit = Some(pb_duration(limit));
@@ -276,8 +276,8 @@ impl TryFrom<v1::RetryPolicy> for RetryPolicy {
 pub struct Task {
     /// The id of the task.
     pub id: TaskId,
-    /// The token of the lease. It grows with every delivery of the queue. So another system can use it as a fencing token, to
-    /// refuse writes that belong to an older delivery.
+    /// The token of the lease. It grows with every delivery of the queue. So another system can use it as a fencing
+    /// token, to refuse writes that belong to an older delivery.
     pub token: Token,
     /// The name of the queue.
     pub queue: Arc<str>,
@@ -302,7 +302,8 @@ pub struct Task {
     pub key: Option<String>,
     /// The group of the task, if it has one.
     pub group: Option<String>,
-    /// How a [managed](crate::Pull::managed) stream must begin the task. A [`Consumer`](crate::Consumer) does that for you.
+    /// How a [managed](crate::Pull::managed) stream must begin the task. A [`Consumer`](crate::Consumer) does that for
+    /// you.
     pub care: Care,
     /// Whether the attempt has a time limit.
     pub has_time_limit: bool,
@@ -402,8 +403,8 @@ pub enum Verdict {
     },
     /// The consumer gives back a task that it has not begun. This does not even count as a delivery.
     Unstarted,
-    /// A [managed](crate::Pull::managed) consumer says whether this is the only task that runs in its process. The lease is
-    /// extended.
+    /// A [managed](crate::Pull::managed) consumer says whether this is the only task that runs in its process. The
+    /// lease is extended.
     Alone {
         /// When the lease ends: this long from now, 100 ms to 12 h.
         lease: Duration,

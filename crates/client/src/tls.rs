@@ -1,12 +1,12 @@
 //! Connections with TLS, and what to do when it fails.
 //!
-//! If one side does not trust the other, it takes a person to change that. So a client should give up at once, and say why. But it may
-//! be only one host that has a wrong certificate, or that has not got the new secret yet. So a [`Round`] first tries each of the other
-//! addresses once.
+//! If one side does not trust the other, it takes a person to change that. So a client should give up at once, and say
+//! why. But it may be only one host that has a wrong certificate, or that has not got the new secret yet. So a
+//! [`Round`] first tries each of the other addresses once.
 //!
-//! In TLS 1.3 the client's handshake ends before the host has looked at the client's certificate. A refusal would arrive in place of the
-//! first answer, and look like a connection that broke after the request was sent. So a client with a certificate waits for the host's
-//! first byte before it uses the connection.
+//! In TLS 1.3 the client's handshake ends before the host has looked at the client's certificate. A refusal would
+//! arrive in place of the first answer, and look like a connection that broke after the request was sent. So a client
+//! with a certificate waits for the host's first byte before it uses the connection.
 //!
 //! # Invariants
 //! - TLS can fail only before anything was sent. A connection that breaks later is opened again, as one without TLS is.
@@ -29,7 +29,8 @@ use crate::Error;
 use crate::call::named;
 use crate::endpoints::{CONNECT_TIMEOUT, Endpoints};
 
-/// The [`reason`](Error::reason) of an error if the client and the hosts do not trust each other, or the hosts do not speak TLS.
+/// The [`reason`](Error::reason) of an error if the client and the hosts do not trust each other, or the hosts do not
+/// speak TLS.
 pub const TLS_FAILED: &str = "TLS_FAILED";
 
 /// What every client of HTTP/2 sends first. A server may wait for it before it sends anything.
@@ -44,8 +45,9 @@ pub(crate) struct Round {
 }
 
 impl Round {
-    /// Returns what the failure of an attempt at `address` means for the caller. A failure of TLS counts as a host that cannot be reached
-    /// while another address is left, and that one is asked next. After the last one, it is `Unauthenticated`.
+    /// Returns what the failure of an attempt at `address` means for the caller. A failure of TLS counts as a host that
+    /// cannot be reached while another address is left, and that one is asked next. After the last one, it is
+    /// `Unauthenticated`.
     pub(crate) fn failed(&mut self, endpoints: &Endpoints, address: &str, error: Error) -> Error {
         let mut error = named(error, address);
         if [TLS_FAILED, reason::TLS_REQUIRED].contains(&error.reason()) {
@@ -65,7 +67,8 @@ impl Round {
         error
     }
 
-    /// Returns whether TLS has failed with one host, and others are left. There is no reason to wait before they are asked.
+    /// Returns whether TLS has failed with one host, and others are left. There is no reason to wait before they are
+    /// asked.
     pub(crate) fn is_searching(&self) -> bool {
         self.refusal.is_some()
     }

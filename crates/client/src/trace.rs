@@ -1,7 +1,7 @@
 //! Traces across a queue. A task carries its W3C trace context in the metadata `traceparent` and `tracestate`.
 //!
-//! With the cargo feature `opentelemetry`, the client does this by itself, with the program's global tracer provider: see
-//! `spans.rs`. Without it, the two functions here cost nothing, and a program can set and read the context by hand.
+//! With the cargo feature `opentelemetry`, the client does this by itself, with the program's global tracer provider:
+//! see `spans.rs`. Without it, the two functions here cost nothing, and a program can set and read the context by hand.
 
 #[cfg(any(test, feature = "opentelemetry"))]
 mod spans;

@@ -4,11 +4,12 @@
 //! z4://[TOKEN@]host[:port][,host[:port]…][?ca=HASH[,HASH…]]
 //! ```
 //!
-//! `z4t user create` prints it, and programs usually get it in `Z4_URL`. A hash is the SHA-256 of a CA's certificate. Hosts send
-//! that certificate themselves, so a client needs no file.
+//! `z4t user create` prints it, and programs usually get it in `Z4_URL`. A hash is the SHA-256 of a CA's certificate.
+//! Hosts send that certificate themselves, so a client needs no file.
 //!
 //! # Invariants
-//! - Only [`Url::reveal`] shows the token. An error never repeats the text that it is about, because a token may be anywhere in it.
+//! - Only [`Url::reveal`] shows the token. An error never repeats the text that it is about, because a token may be
+//!   anywhere in it.
 
 use std::fmt;
 use std::str::FromStr;

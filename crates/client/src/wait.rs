@@ -1,7 +1,7 @@
 //! Waits for the end of a task.
 //!
-//! The leader answers as soon as the task ends, but holds a call only for a limited time. So we repeat the call, and that
-//! also takes us to a new leader.
+//! The leader answers as soon as the task ends, but holds a call only for a limited time. So we repeat the call, and
+//! that also takes us to a new leader.
 
 use std::time::Duration;
 
@@ -82,8 +82,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// `NotFound` if nothing is known about the task any more. `Unavailable` or `OutcomeUnknown` if the cluster does not
-    /// answer when the timeout is over, or has not answered for about a minute. Any other kind.
+    /// `NotFound` if nothing is known about the task any more. `Unavailable` or `OutcomeUnknown` if the cluster does
+    /// not answer when the timeout is over, or has not answered for about a minute. Any other kind.
     pub async fn wait(&self, id: TaskId, timeout: Option<Duration>) -> Result<Waited, Error> {
         let began = Instant::now();
         let left = || timeout.map_or(ROUND, |timeout| timeout.saturating_sub(began.elapsed()).min(ROUND));

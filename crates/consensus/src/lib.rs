@@ -26,8 +26,8 @@
 //! bytes in our own formats. So we could replace the engine without changing a stored byte.
 //!
 //! Where to read on: `node.rs` has the calls, `ready.rs` says when a message may leave, `change.rs` explains changes
-//! of the membership, `log.rs` shows the log to the engine, and `codec.rs` encodes messages. `log_recovery.rs` says when
-//! a replica with a damaged log may vote.
+//! of the membership, `log.rs` shows the log to the engine, and `codec.rs` encodes messages. `log_recovery.rs` says
+//! when a replica with a damaged log may vote.
 //!
 //! # Not here
 //! - The log on disk: `z4-wal`. State machines: `z4-tasks` and others. Threads: `z4-multiraft`.

@@ -96,8 +96,8 @@ impl LogTail {
         }
     }
 
-    /// Forgets the entries up to `through`, whose changes are in the stored state on disk. The last `keep` bytes of them
-    /// stay, if they are cached.
+    /// Forgets the entries up to `through`, whose changes are in the stored state on disk. The last `keep` bytes of
+    /// them stay, if they are cached.
     pub(crate) fn compact(&mut self, mut through: u64, mut term: u64, mut keep: usize) {
         while let Some(at) = through.checked_sub(self.cache_start)
             && let Some(term_before) = self.term_of(through - 1)

@@ -187,8 +187,8 @@ impl Node {
         self.elections += u64::from(campaigns);
     }
 
-    /// Tells the replica that it has had no ticks for a while. `missed` ticks ago, the caller still knew that the leader
-    /// and its followers were in touch. Timeouts count from then.
+    /// Tells the replica that it has had no ticks for a while. `missed` ticks ago, the caller still knew that the
+    /// leader and its followers were in touch. Timeouts count from then.
     pub fn resume(&mut self, missed: usize) {
         let raft = &mut self.engine.raft;
         match raft.state {
@@ -312,8 +312,8 @@ impl Node {
         self
     }
 
-    /// Sends the commit index to the followers, unless an entry has carried it already. Returns whether there may be new
-    /// messages.
+    /// Sends the commit index to the followers, unless an entry has carried it already. Returns whether there may be
+    /// new messages.
     pub fn announce_commit(&mut self) -> bool {
         let is_new = self.is_leader() && self.announced < self.commit();
         if is_new {
@@ -592,9 +592,9 @@ impl Node {
 
 /// Returns whether the entries of a message follow the index that it names.
 ///
-/// raft-rs adds entries to an empty append that is still waiting, even if the leader has gone back in its log since. The
-/// receiver would refuse that message, and with it those of other shards in the same frame. So it is not sent, and the
-/// entries go out after the next heartbeat.
+/// raft-rs adds entries to an empty append that is still waiting, even if the leader has gone back in its log since.
+/// The receiver would refuse that message, and with it those of other shards in the same frame. So it is not sent, and
+/// the entries go out after the next heartbeat.
 fn is_contiguous(message: &raft::eraftpb::Message) -> bool {
     message.entries.first().is_none_or(|first| first.index == message.index + 1)
 }

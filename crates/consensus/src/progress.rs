@@ -32,8 +32,8 @@ pub struct PeerProgress {
 }
 
 impl PeerProgress {
-    /// Returns whether the member will have all entries up to `commit` within a moment. One that has never confirmed an entry
-    /// has not caught up, however few there are: perhaps its host is down.
+    /// Returns whether the member will have all entries up to `commit` within a moment. One that has never confirmed an
+    /// entry has not caught up, however few there are: perhaps its host is down.
     #[must_use]
     pub fn has_caught_up(&self, commit: Index) -> bool {
         /// Under load a member is always a few entries behind.

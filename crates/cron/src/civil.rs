@@ -36,7 +36,8 @@ impl Month {
 
 /// Returns the month and the day in it, counted from 1, for a day number.
 pub(crate) fn date_of(day_number: i64) -> (Month, u32) {
-    // A search can pass the year 9999, where `jiff` ends. So we ask it for the same day in the cycle that began in 1970.
+    // A search can pass the year 9999, where `jiff` ends. So we ask it for the same day in the cycle that began
+    // in 1970.
     let date = EPOCH + SignedDuration::from_hours(24 * day_number.rem_euclid(CYCLE_DAYS));
     let year = i64::from(date.year()) + 400 * day_number.div_euclid(CYCLE_DAYS);
     let [month, day, days] =

@@ -54,8 +54,8 @@
 //! - The work is limited for any expression: at most [`SEGMENTS_MAX`] clock changes and 400 years of months.
 //!
 //! # Not here
-//! - Reading the clock, waking up and proposing: the leader of the shard (`z4-task-shard`). Overlapping runs, missed runs and
-//!   pauses: `z4-tasks`.
+//! - Reading the clock, waking up and proposing: the leader of the shard (`z4-task-shard`). Overlapping runs, missed
+//!   runs and pauses: `z4-tasks`.
 //! - Encoding: expressions and zone names are stored as text and parsed again when needed.
 //!
 //! # Caveats

@@ -83,8 +83,9 @@
 //! If the leader dies during a proposal, the library repeats it at the next leader, and a request id makes sure that it
 //! takes effect once. If your own process may die too, choose the id yourself ([`Request::with_id`]).
 //!
-//! A host has all methods of its [`Handle`]. [`Handle::registry`] lists the hosts, shards and replicas as this host knows
-//! them, and [`Handle::newest_registry`] asks the leader. `examples/locks` and `examples/ledger` are complete services.
+//! A host has all methods of its [`Handle`]. [`Handle::registry`] lists the hosts, shards and replicas as this host
+//! knows them, and [`Handle::newest_registry`] asks the leader. `examples/locks` and `examples/ledger` are complete
+//! services.
 //!
 //! # Not here
 //! - Tasks and the key-value store. A program that wants them too uses `z4-service`, as the server `z4` does.

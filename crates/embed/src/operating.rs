@@ -1,4 +1,5 @@
-//! The calls of an operator: change and delete shards and replicas, tag hosts, set the grace. `z4t` has commands for all.
+//! The calls of an operator: change and delete shards and replicas, tag hosts, set the grace. `z4t` has commands for
+//! all.
 
 use std::time::Duration;
 
@@ -67,8 +68,8 @@ impl Handle {
             .await
     }
 
-    /// Lets the cluster use the versions that all hosts run, instead of waiting a day. Older builds are refused from then on.
-    /// Fails if a host is down or has an older build.
+    /// Lets the cluster use the versions that all hosts run, instead of waiting a day. Older builds are refused from
+    /// then on. Fails if a host is down or has an older build.
     pub async fn finish_upgrade(&self) -> Result<(), Error> {
         self.0.operate(Command::Upgrade(UpgradeCommand::Finish)).await
     }
@@ -78,8 +79,8 @@ impl Handle {
         self.0.operate(Command::Upgrade(UpgradeCommand::Hold)).await
     }
 
-    /// Makes the voter on host `to` the leader of `shard`, and waits until it leads. The balancing of leaders may move the
-    /// leadership on later. Fails if `to` has no voter, or does not take over within ten seconds.
+    /// Makes the voter on host `to` the leader of `shard`, and waits until it leads. The balancing of leaders may move
+    /// the leadership on later. Fails if `to` has no voter, or does not take over within ten seconds.
     pub async fn move_leader(&self, shard: ShardId, to: &HostId) -> Result<(), Error> {
         self.0.move_leader(shard, to).await
     }

@@ -1,7 +1,7 @@
 //! A shard as its callers see it: propose commands, ask questions, watch for events.
 //!
-//! The router of the host finds a replica that answers. So the methods work in the same way on every host of the cluster,
-//! with or without a replica.
+//! The router of the host finds a replica that answers. So the methods work in the same way on every host of the
+//! cluster, with or without a replica.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! State machines whose commands, answers, events and rows are Rust types instead of bytes.
 //!
-//! The encoding is JSON. A binary format would be faster, but commands stay in the log and rows on disk while the program
-//! changes, and JSON still reads after a field was added or the variants of an enum were reordered. A machine that needs
-//! the speed implements [`Apply`] with an encoding of its own.
+//! The encoding is JSON. A binary format would be faster, but commands stay in the log and rows on disk while the
+//! program changes, and JSON still reads after a field was added or the variants of an enum were reordered. A machine
+//! that needs the speed implements [`Apply`] with an encoding of its own.
 //!
 //! # Invariants
 //! - A command that the leader cannot decode never gets into the log, so no later build can run it. Its caller gets the

@@ -14,8 +14,8 @@ use crate::typed::Typed;
 use crate::watch::ShardWatch;
 use z4_host::{Error, Request};
 
-/// A [`Shard`] that runs the machine `M`. Besides the errors of a shard, its calls return `BadCall` if the shard does not
-/// have the types of `M`.
+/// A [`Shard`] that runs the machine `M`. Besides the errors of a shard, its calls return `BadCall` if the shard does
+/// not have the types of `M`.
 #[derive(Debug)]
 pub struct TypedShard<M> {
     shard: Shard,

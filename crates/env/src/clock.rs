@@ -14,7 +14,8 @@ pub trait Clock: Send + Sync {
     /// Returns the nanoseconds since some fixed moment of this process.
     fn monotonic_ns(&self) -> u64;
 
-    /// Returns the monotonic time without the jumps of a [`MovableClock`]. It tells whether the process has stood still.
+    /// Returns the monotonic time without the jumps of a [`MovableClock`]. It tells whether the process has stood
+    /// still.
     fn unmoved_ns(&self) -> u64 {
         self.monotonic_ns()
     }
@@ -66,8 +67,8 @@ pub struct MovableClock {
 }
 
 impl MovableClock {
-    /// Lets `span` pass at once, both on the wall clock and on the monotonic clock. It wakes nobody: a thread that sleeps
-    /// sees the new time when it next looks.
+    /// Lets `span` pass at once, both on the wall clock and on the monotonic clock. It wakes nobody: a thread that
+    /// sleeps sees the new time when it next looks.
     ///
     /// # Panics
     /// Panics if `span` is longer than 584 years.

@@ -5,9 +5,9 @@
 //! like this. A low CPU priority would help, but a process without special rights can never raise it again, and we must
 //! be able to hurry a checkpoint when memory fills up.
 //!
-//! So background threads offer their core to others, about every [`SLICE`]. If nobody wants it, they go on at once. They
-//! do this only while their disk priority is [`crate::Urgency::Last`], so one switch hurries them on both the disk and
-//! the CPU.
+//! So background threads offer their core to others, about every [`SLICE`]. If nobody wants it, they go on at once.
+//! They do this only while their disk priority is [`crate::Urgency::Last`], so one switch hurries them on both the disk
+//! and the CPU.
 //!
 //! # Not here
 //! - Sharing the disk: [`crate::File::give_way`].

@@ -67,11 +67,12 @@ pub trait File: Send + Sync {
     fn give_way(&self) -> io::Result<()> {
         Ok(())
     }
-    /// Prepares the last close of a removed file, whose contents nobody may need any more. Freeing a gigabyte at once holds up
-    /// all syncs on its disk for a fifth of a second. So a thread with the lowest disk priority cuts the file down piece by
-    /// piece, with pauses. Otherwise, or if the file is not open for writing, this does nothing.
+    /// Prepares the last close of a removed file, whose contents nobody may need any more. Freeing a gigabyte at once
+    /// holds up all syncs on its disk for a fifth of a second. So a thread with the lowest disk priority cuts the file
+    /// down piece by piece, with pauses. Otherwise, or if the file is not open for writing, this does nothing.
     fn free_slowly(&self) {}
-    /// Asks the system to load `length` bytes at `offset` into its cache, and does not wait for them. It is only a hint.
+    /// Asks the system to load `length` bytes at `offset` into its cache, and does not wait for them. It is only a
+    /// hint.
     fn read_ahead(&self, _offset: u64, _length: u64) {}
     /// Drops a part of the file from the cache of the operating system, so that the next read comes from the disk.
     fn uncache(&self, _offset: u64, _length: u64) {}

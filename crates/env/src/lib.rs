@@ -5,8 +5,8 @@
 //! replace them by a virtual clock, a seeded random generator, a disk that loses unsynced data and a network that loses
 //! messages. The same seed then gives exactly the same run.
 //!
-//! Two replacements also work with real threads: on a [`MemoryDisk`], a host touches no file, and with a [`MovableClock`],
-//! a test need not wait for a task that is due in three days.
+//! Two replacements also work with real threads: on a [`MemoryDisk`], a host touches no file, and with a
+//! [`MovableClock`], a test need not wait for a task that is due in three days.
 //!
 //! # Not here
 //! - The simulated clock and network: `z4-sim`.

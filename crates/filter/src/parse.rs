@@ -15,8 +15,8 @@ use crate::lexer::{Lexer, Operator, Start, Value};
 use crate::term::{NumberField, Term, TextField, TimeField};
 use crate::{time, value};
 
-/// The longest filter that is accepted, bytes. The longest error text must fit, even if each of its bytes needs an escape
-/// of six.
+/// The longest filter that is accepted, bytes. The longest error text must fit, even if each of its bytes needs an
+/// escape of six.
 pub const TEXT_BYTES_MAX: usize = 8 << 10;
 /// How deeply parentheses and NOTs can be nested. This limits the use of the stack.
 pub const DEPTH_MAX: usize = 32;

@@ -1,8 +1,9 @@
 //! Keeps a host that has lost its disk from forming a second cluster.
 //!
-//! The first host of a cluster is told to form one if its directory is empty, and that setting usually stays. If the host
-//! later loses its disk, it would form another cluster and accept writes that the real one never sees. So it first
-//! listens whether other hosts are looking for it. If they are, it waits until they add it again (`cluster/invited.rs`).
+//! The first host of a cluster is told to form one if its directory is empty, and that setting usually stays. If the
+//! host later loses its disk, it would form another cluster and accept writes that the real one never sees. So it first
+//! listens whether other hosts are looking for it. If they are, it waits until they add it again
+//! (`cluster/invited.rs`).
 //!
 //! # Caveats
 //! - This cannot help if no other member reaches the host in that time.
@@ -24,8 +25,9 @@ const LOOPBACK_WAIT: Duration = Duration::from_millis(700);
 const NETWORK_WAIT: Duration = Duration::from_secs(4);
 
 impl Config {
-    /// Turns [`Config::bootstrap`] off if the data directory is empty and a running cluster expects this host at its peer
-    /// port `listener`. With an empty directory this takes up to four seconds. [`crate::Host::start`] calls it for you.
+    /// Turns [`Config::bootstrap`] off if the data directory is empty and a running cluster expects this host at its
+    /// peer port `listener`. With an empty directory this takes up to four seconds. [`crate::Host::start`] calls it for
+    /// you.
     pub async fn check_bootstrap(&mut self, listener: &Listener) {
         // A directory that cannot be read is reported when the host starts.
         let found = identity::read(&RealDisk, &self.data_dir);

@@ -253,8 +253,8 @@ impl Clocks {
 impl Watched {
     fn take(&mut self, exchange: &Exchange, now_ns: u64) {
         (self.offset_ms, self.uncertainty_ms) = exchange.offset();
-        // A slow exchange must not make tasks early. So we take our own time if theirs may be the same, and otherwise the
-        // earliest that theirs can be.
+        // A slow exchange must not make tasks early. So we take our own time if theirs may be the same, and otherwise
+        // the earliest that theirs can be.
         let wall = if self.offset_ms.unsigned_abs() <= self.uncertainty_ms {
             exchange.ours
         } else {

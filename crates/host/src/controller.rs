@@ -47,10 +47,12 @@ use crate::machines::Machines;
 use crate::records::ReplicaRecords;
 
 /// If a Raft group has not changed and its preferred leader has kept up for this many passes of the controller, the
-/// leadership goes there. That takes five seconds, so a host that keeps restarting does not cause a hand-over each time.
+/// leadership goes there. That takes five seconds, so a host that keeps restarting does not cause a hand-over each
+/// time.
 const HOME_PASSES: u32 = 50;
-/// After this many passes in which the registry has shown this host's own address, a different one comes from an operator.
-/// Before that, it may be one that the host had earlier, because its copy of the registry is still catching up.
+/// After this many passes in which the registry has shown this host's own address, a different one comes from an
+/// operator. Before that, it may be one that the host had earlier, because its copy of the registry is still catching
+/// up.
 const ANNOUNCED_PASSES: u32 = 20;
 /// A hibernating shard that has the right members is looked at only once in this many passes.
 const RESTING_PASSES: u32 = 10;
@@ -113,7 +115,8 @@ pub trait Replicas {
     fn campaign(&mut self, _shard: ShardId) {}
     /// Returns the monotonic time.
     fn now_ns(&self) -> u64;
-    /// Returns for each replica its shard, how many bytes of log it has committed since it started, and whether it leads.
+    /// Returns for each replica its shard, how many bytes of log it has committed since it started, and whether it
+    /// leads.
     fn log_bytes(&self) -> Vec<(ShardId, u64, bool)>;
     /// Returns the replicas whose state machines have stopped.
     fn stopped(&self) -> BTreeMap<ShardId, Stop>;
@@ -360,7 +363,8 @@ fn lead(
 }
 
 /// Returns the preferred leader of `shard`, as a replica id. Unless an operator has chosen one, the shards take
-/// turns among their voters, in the order of the hosts. Hosts that should not lead are left out, unless that is all of them.
+/// turns among their voters, in the order of the hosts. Hosts that should not lead are left out, unless that is all of
+/// them.
 fn home(shard: &z4_registry::Shard, unfit: &BTreeSet<HostId>) -> Option<u64> {
     let mut voters: Vec<_> = shard.voters().filter(|voter| voter.stopped.is_none()).collect();
     if voters.iter().any(|voter| !unfit.contains(&voter.host)) {

@@ -27,8 +27,8 @@ const CLEARLY_BYTES: u64 = 64 << 20;
 /// How many hanging state machines a host tells the others about.
 pub(crate) const HANGING_MAX: usize = 100;
 
-/// The shards whose state machines hang on one host, each with the seconds it has waited. Hosts send this together with the state
-/// of their disks.
+/// The shards whose state machines hang on one host, each with the seconds it has waited. Hosts send this together with
+/// the state of their disks.
 pub(crate) type Hanging = Vec<(ShardId, u64)>;
 
 /// How full the disk of a host is, as the host itself says.

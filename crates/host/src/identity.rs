@@ -2,8 +2,8 @@
 //! (`docs/FORMATS.md`, "Data directories").
 //!
 //! It is plain text, so that an operator can read it. It is written last when the directories are created. So if
-//! it is missing, the host had not started yet, and has not promised to keep anything. Its last line is a checksum, and a damaged
-//! file is replaced by the one in the other directory.
+//! it is missing, the host had not started yet, and has not promised to keep anything. Its last line is a checksum, and
+//! a damaged file is replaced by the one in the other directory.
 
 use std::path::Path;
 

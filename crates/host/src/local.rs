@@ -1,7 +1,7 @@
 //! The replicas on this host, for async code: send them a write, ask them a question, or take a view.
 //!
-//! Everything here is one attempt. A user's machine answers questions on its own thread, and ours on the driver's. If one
-//! of ours says that a question takes long, it is answered here, from a frozen view.
+//! Everything here is one attempt. A user's machine answers questions on its own thread, and ours on the driver's. If
+//! one of ours says that a question takes long, it is answered here, from a frozen view.
 //!
 //! # Invariants
 //! - At most [`VIEWS_MAX`] views exist at a time.
@@ -173,8 +173,8 @@ impl LocalReplicas {
         answer.map_err(|why| Error::from_unanswered(why, shard))
     }
 
-    /// Refuses a command that needs a later version than the cluster has. The caller's host checks this too, because a leader with
-    /// the old build may overlook a new field.
+    /// Refuses a command that needs a later version than the cluster has. The caller's host checks this too, because a
+    /// leader with the old build may overlook a new field.
     pub(crate) fn check_version(&self, shard: ShardId, command: &Bytes, is_batch: bool) -> Result<(), Error> {
         let registry = self.registry();
         let Some(kind) = registry.shard(shard).map(|shard| shard.kind) else { return Ok(()) };

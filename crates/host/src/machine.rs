@@ -1,8 +1,8 @@
 //! What the shards of a host run. This module passes calls on to the right machine, and prepares reads.
 //!
-//! Most machines have the trait [`z4_machine::Apply`], and the host does the rest for them. A *native* machine builds its own
-//! log entries, and has writes of its own type. Task shards are native. The host does not know their types, so whoever
-//! sends a write or reads such a machine converts it.
+//! Most machines have the trait [`z4_machine::Apply`], and the host does the rest for them. A *native* machine builds
+//! its own log entries, and has writes of its own type. Task shards are native. The host does not know their types, so
+//! whoever sends a write or reads such a machine converts it.
 
 use std::any::Any;
 
@@ -47,8 +47,8 @@ pub trait NativeKind: Any + Send + Sync {
 /// A read of any shard.
 pub type HostRead = z4_multiraft::Read<HostMachine>;
 
-/// Receives the answer to a request. Called exactly once, on the driver's thread, so it must not block. It is a function
-/// and not a channel, because the simulator has no channels.
+/// Receives the answer to a request. Called exactly once, on the driver's thread, so it must not block. It is a
+/// function and not a channel, because the simulator has no channels.
 pub type Reply<T> = Box<dyn FnOnce(Result<T, Error>) + Send>;
 
 /// Returns a reply that writes to a channel, and the receiver of that channel.

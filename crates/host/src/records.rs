@@ -23,7 +23,8 @@ use z4_types::{
     put_u32, put_u64,
 };
 
-/// The records are the metadata of a shard with this id, so they are in both copies of the manifest. No Raft group has this id.
+/// The records are the metadata of a shard with this id, so they are in both copies of the manifest. No Raft group has
+/// this id.
 pub(crate) const LOCAL: ShardId = ShardId(u32::MAX);
 const VERSION: u8 = 1;
 

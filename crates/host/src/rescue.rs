@@ -1,7 +1,7 @@
 //! Plans a rescue: chooses the copy that each shard continues from after hosts are lost for good (ADR-0038).
 //!
-//! The plan depends only on what the surviving hosts have. So a rescue that was interrupted is simply planned again, and shards
-//! that have a majority by then are left alone.
+//! The plan depends only on what the surviving hosts have. So a rescue that was interrupted is simply planned again,
+//! and shards that have a majority by then are left alone.
 //!
 //! # Not here
 //! - Asking the hosts, and carrying out the plan: `recovery/rescue.rs` in `z4-service`, and the simulator.

@@ -1,15 +1,15 @@
 //! Takes a call to a replica that can answer it, on whichever host that is. Every call of every door goes this way.
 //!
-//! Writes and linearizable reads need the leader. A host with a replica knows it from Raft, and the others ask. Stale reads
-//! and watchers can use any replica, so they take the nearest healthy one (`routes.rs`).
+//! Writes and linearizable reads need the leader. A host with a replica knows it from Raft, and the others ask. Stale
+//! reads and watchers can use any replica, so they take the nearest healthy one (`routes.rs`).
 //!
-//! If an attempt fails, `retries.rs` says whether to make another one. When no host is left to try, there is a pause and
-//! another round. That is how a caller waits for an election, for a new shard, or for a bucket that moves.
+//! If an attempt fails, `retries.rs` says whether to make another one. When no host is left to try, there is a pause
+//! and another round. That is how a caller waits for an election, for a new shard, or for a bucket that moves.
 //!
 //! # Invariants
 //! - A call is passed on only once. The other host answers it or refuses it, so it cannot go in circles.
-//! - A call for the leader goes only to a host that somebody has named as the leader. Trying the others would find it too,
-//!   but each silent one would leave the outcome unknown.
+//! - A call for the leader goes only to a host that somebody has named as the leader. Trying the others would find it
+//!   too, but each silent one would leave the outcome unknown.
 //!
 //! Sources: ADR-0030.
 
@@ -172,12 +172,12 @@ impl Router {
         }
     }
 
-    /// Makes attempts until one is answered. `attempt` works on [`Router::local`], or calls [`Router::call`]. Returns the
-    /// answer, and where it was given. Dropping the future does not undo what was proposed.
+    /// Makes attempts until one is answered. `attempt` works on [`Router::local`], or calls [`Router::call`]. Returns
+    /// the answer, and where it was given. Dropping the future does not undo what was proposed.
     ///
     /// # Errors
-    /// That of the last attempt, or `NotLeader` if there was nobody to ask. If the kind is `Unavailable` or `Overloaded`,
-    /// nothing was done.
+    /// That of the last attempt, or `NotLeader` if there was nobody to ask. If the kind is `Unavailable` or
+    /// `Overloaded`, nothing was done.
     pub async fn route<T, Tried: Future<Output = Result<T, Error>>>(
         self: &Arc<Self>,
         route: Route<'_>,
@@ -290,8 +290,8 @@ impl Router {
         Ok((shard, nearest.map(|host| (at(host), until))))
     }
 
-    /// Waits for an attempt. If the call can be repeated, gives up when another host has taken over: one that has lost its
-    /// power does not close its connections, and the election is over before they time out.
+    /// Waits for an attempt. If the call can be repeated, gives up when another host has taken over: one that has lost
+    /// its power does not close its connections, and the election is over before they time out.
     async fn unless_replaced<T>(
         &self,
         route: Route<'_>,
@@ -385,8 +385,8 @@ impl Router {
         }
     }
 
-    /// Returns the leader of a shard that has no replica on this host, as another host has reported it. It is given as a
-    /// replica id.
+    /// Returns the leader of a shard that has no replica on this host, as another host has reported it. It is given as
+    /// a replica id.
     pub(crate) fn reported_leader(&self, shard: ShardId) -> Option<u64> {
         self.reported_leaders.read().get(&shard).copied()
     }

@@ -290,7 +290,8 @@ impl Drop for Host {
     }
 }
 
-/// Refuses a host that was tried alone, and is now told of others. It would go on alone, and its clients would not notice.
+/// Refuses a host that was tried alone, and is now told of others. It would go on alone, and its clients would not
+/// notice.
 fn refuse_lone_cluster(config: &Config, registry: &z4_registry::Registry) -> Result<(), BootError> {
     let was_always_alone = matches!(&registry.hosts[..], [only] if only.id == config.host);
     let names_others = config.initial_peers.len() > 1 || !config.join.is_empty();

@@ -31,7 +31,8 @@ impl Config {
     }
 
     /// Names the hosts that form the cluster together, including this one, each with its address. Give all of them the
-    /// same list, at every start. A host that has lost its disk uses the list to join again, and one that is not on it joins too.
+    /// same list, at every start. A host that has lost its disk uses the list to join again, and one that is not on it
+    /// joins too.
     #[must_use]
     pub fn with_peers(
         mut self,
@@ -60,8 +61,8 @@ impl Config {
         self
     }
 
-    /// Secures the host with the cluster secret in `file`, which `z4 secret new` has printed. Then only hosts with that secret can
-    /// connect. The file is read again when it changes.
+    /// Secures the host with the cluster secret in `file`, which `z4 secret new` has printed. Then only hosts with that
+    /// secret can connect. The file is read again when it changes.
     ///
     /// # Errors
     /// If the file has no secret.

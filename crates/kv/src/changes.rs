@@ -8,7 +8,8 @@
 //! updates     revision 7, part 0:   a, was 1 since 4 · b, was 5 since 6 · …        revision 7, part 1: …
 //! existence   revision 7, part 0:   c is new · d is deleted, was there since 3
 //! ```
-//! Changes that create or delete a key have rows of their own, because counting keys at an old revision needs only these.
+//! Changes that create or delete a key have rows of their own, because counting keys at an old revision needs only
+//! these.
 //!
 //! # Not here
 //! - How to find an old version by its key: `past`.

@@ -3,8 +3,8 @@
 //! To compact means to forget everything before some revision. We do it in two steps. First we store the number of the
 //! revision. From then on, older revisions cannot be read. This takes no time. Then we remove the rows that nobody can
 //! read any more. This is called *sweeping*. It starts with the oldest changes and does about a hundred at a time, so
-//! that no request has to wait for it. Each change contains or names the version it replaced, so sweeping does not have to
-//! search for anything.
+//! that no request has to wait for it. Each change contains or names the version it replaced, so sweeping does not have
+//! to search for anything.
 //!
 //! ```text
 //! revision       3        4        5        6        7        8
@@ -168,7 +168,8 @@ impl Write<'_> {
         Ok(step.stopped_in.unwrap_or(compacted))
     }
 
-    /// Removes some of the versions that the compacted revision itself has replaced or deleted. Returns whether all are gone.
+    /// Removes some of the versions that the compacted revision itself has replaced or deleted. Returns whether all are
+    /// gone.
     ///
     /// They cannot wait for the next compaction. On a full disk, a large delete is the last revision until its space is
     /// free. Its changes stay for watchers, so a row has to remember how far we have come.

@@ -1,6 +1,7 @@
 //! Stores that do not begin empty: one that takes over from an etcd, and one that goes on after a rescue or a restore.
 //!
-//! Both have pairs but no history. So all revisions before the present one count as compacted, and watchers have to read again.
+//! Both have pairs but no history. So all revisions before the present one count as compacted, and watchers have to
+//! read again.
 
 use z4_machine::{At, MemoryStore, Store};
 use z4_types::{Fault, Time};
@@ -11,8 +12,8 @@ use crate::rows::{self, META, VALUE_INLINE_MAX, Value, Version};
 use crate::write::Write;
 use crate::{LeaseId, Pair, Revision};
 
-/// Returns the rows of a store at `revision` with these pairs, each key once. The leases are given with their seconds, which begin
-/// at `now`.
+/// Returns the rows of a store at `revision` with these pairs, each key once. The leases are given with their seconds,
+/// which begin at `now`.
 ///
 /// # Errors
 /// If a pair is newer than `revision`.

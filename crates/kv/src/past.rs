@@ -13,8 +13,8 @@
 //! c               put ──────────────────────────→ put ──→ deleted   one step back from the anchor
 //! d               put ────────────────→ deleted                     does not exist: its anchor ended in revision 7
 //! ```
-//! Current versions and anchors are both in the order of keys. We read some hundred keys from each and merge them, until
-//! the reader has enough.
+//! Current versions and anchors are both in the order of keys. We read some hundred keys from each and merge them,
+//! until the reader has enough.
 
 use z4_machine::{Fault, Read};
 

@@ -12,11 +12,12 @@
 //! config/old 7 · locks/a1 12 · locks/a7 31 · locks/b2 20     ──>     config/old 7 · locks/ 31
 //! ```
 //!
-//! Until its first event, Go's client continues from the revision *at* which it began, not the one after. That revision has
-//! often written the very key that it watches. The key still has that version, so we make the event again from it.
+//! Until its first event, Go's client continues from the revision *at* which it began, not the one after. That revision
+//! has often written the very key that it watches. The key still has that version, so we make the event again from it.
 //!
 //! # Invariants
-//! - Every delete that was swept is covered by a prefix with its revision or a later one. No prefix begins with another.
+//! - Every delete that was swept is covered by a prefix with its revision or a later one. No prefix begins with
+//!   another.
 //!
 //! # Caveats
 //! - The row errs on the safe side. A watcher among many deleted keys can be told "compacted" although its own keys
@@ -127,18 +128,21 @@ impl Forgotten {
 pub struct Quiet {
     /// The keys.
     pub range: KeyRange,
-    /// The first revision from which a watcher misses nothing. No later revision that was compacted has changed the keys.
+    /// The first revision from which a watcher misses nothing. No later revision that was compacted has changed the
+    /// keys.
     pub since: Revision,
     /// The pair that this revision itself has written, if any.
     pub written: Option<Pair>,
 }
 
-/// Returns from where a watcher of `range` can continue. The pair in the result can take `room` bytes, which is reduced.
+/// Returns from where a watcher of `range` can continue. The pair in the result can take `room` bytes, which is
+/// reduced.
 pub(crate) fn read(rows: &dyn Read, meta: &Meta, range: &KeyRange, room: &mut usize) -> Result<Quiet, Fault> {
     let (forgotten, oldest) =
         (Forgotten::read(rows)?, Some(meta.compacted).filter(|old| *old < meta.revision));
     let (mut modified, mut last) = (Revision(0), Revision(0));
-    // A key that the oldest revision has changed hides the change before it. That is fine, as the result is then no older.
+    // A key that the oldest revision has changed hides the change before it. That is fine, as the result is then no
+    // older.
     range::visit(rows, range, oldest, &mut |_, version| {
         modified = modified.max(version.modified);
         Ok(true)

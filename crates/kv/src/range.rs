@@ -128,7 +128,8 @@ pub(crate) fn visit(
     }
 }
 
-/// Collects the pairs that follow `after` in the order of the request. The answer is incomplete if `budget` is exceeded afterwards.
+/// Collects the pairs that follow `after` in the order of the request. The answer is incomplete if `budget` is exceeded
+/// afterwards.
 fn find(
     rows: &dyn Read,
     request: &Range,

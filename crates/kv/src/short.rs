@@ -2,7 +2,8 @@
 //!
 //! A range can have millions of keys, so ranges are read on another thread, from a view of the rows. But most are
 //! short, and for them the view and the change of threads cost more than reading. A request does not tell which kind it
-//! is. So we start to read, and give up when the range turns out to be long. The rows go directly into the encoded answer.
+//! is. So we start to read, and give up when the range turns out to be long. The rows go directly into the encoded
+//! answer.
 //!
 //! # Not here
 //! - Old revisions, sorting, filters, and pages that need a count of the rest: `range`.

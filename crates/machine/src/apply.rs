@@ -14,8 +14,8 @@ pub trait Apply: Send + 'static {
     /// Changes are not undone if you find out halfway that a command cannot be done: check first, then write.
     ///
     /// # Errors
-    /// Return a fault only if storage fails or rows cannot be understood. It stops the replica. A command that makes no sense
-    /// must get an answer instead: a fault would stop all replicas, and do so again after each restart.
+    /// Return a fault only if storage fails or rows cannot be understood. It stops the replica. A command that makes no
+    /// sense must get an answer instead: a fault would stop all replicas, and do so again after each restart.
     fn apply(&mut self, rows: &mut dyn Store, at: &At, command: &Bytes) -> Result<Outcome, Fault>;
 
     /// Checks whether `command` may be proposed. The leader asks before the command gets into the log, and
@@ -34,8 +34,9 @@ pub trait Apply: Send + 'static {
         Ok(())
     }
 
-    /// Returns the newest version of the machine that this build can run. Raise it when you add a command, or change what one
-    /// writes or answers. Keep the old behaviour while [`At::version`] is lower: hosts with the old build may still be running.
+    /// Returns the newest version of the machine that this build can run. Raise it when you add a command, or change
+    /// what one writes or answers. Keep the old behaviour while [`At::version`] is lower: hosts with the old build may
+    /// still be running.
     fn version() -> u32
     where
         Self: Sized,
@@ -43,7 +44,8 @@ pub trait Apply: Send + 'static {
         1
     }
 
-    /// Returns the version that has introduced `command`. It is refused until the cluster has that version. Alarms are not checked.
+    /// Returns the version that has introduced `command`. It is refused until the cluster has that version. Alarms are
+    /// not checked.
     fn since(_command: &Bytes) -> u32
     where
         Self: Sized,
@@ -65,8 +67,8 @@ pub trait Apply: Send + 'static {
     /// If storage fails or rows cannot be understood. The caller gets the error.
     fn query(&self, rows: &dyn Read, now: Time, question: &Bytes) -> Result<Bytes, Fault>;
 
-    /// Returns a function that answers `question`, if that takes more than a few hundred rows. [`Apply::query`] is then not
-    /// called.
+    /// Returns a function that answers `question`, if that takes more than a few hundred rows. [`Apply::query`] is then
+    /// not called.
     ///
     /// The function gets the rows as they are now, and runs on another thread. Meanwhile the machine goes on
     /// applying commands. The function sees only rows, so copy into it whatever it needs from the memory of the
@@ -76,8 +78,8 @@ pub trait Apply: Send + 'static {
     }
 
     /// Tries to answer a question from a few hundred rows at most, and returns None if it needs more. This saves the
-    /// cost of [`Apply::long_query`] where only the rows tell how long a question takes. It is an optimisation: the host
-    /// may or may not try it first, so the answer must be the same.
+    /// cost of [`Apply::long_query`] where only the rows tell how long a question takes. It is an optimisation: the
+    /// host may or may not try it first, so the answer must be the same.
     ///
     /// # Errors
     /// As [`Apply::query`].
@@ -85,8 +87,8 @@ pub trait Apply: Send + 'static {
         Ok(None)
     }
 
-    /// Rebuilds what the machine has in memory from `rows`. This is called once at the start, before any other method, and
-    /// again whenever a snapshot has replaced the rows. A new shard has no rows.
+    /// Rebuilds what the machine has in memory from `rows`. This is called once at the start, before any other method,
+    /// and again whenever a snapshot has replaced the rows. A new shard has no rows.
     ///
     /// # Errors
     /// If storage fails or rows cannot be understood. The replica stops.
@@ -94,8 +96,8 @@ pub trait Apply: Send + 'static {
         Ok(())
     }
 
-    /// Called on every replica, at the same place in the log, after a rescue or a restore has taken the shard back in time. Most
-    /// machines only need [`At::floor`].
+    /// Called on every replica, at the same place in the log, after a rescue or a restore has taken the shard back in
+    /// time. Most machines only need [`At::floor`].
     ///
     /// # Errors
     /// As [`Apply::apply`].
@@ -103,12 +105,12 @@ pub trait Apply: Send + 'static {
         Ok(())
     }
 
-    /// Returns the next command that the machine itself wants to run, and when. For example, a lock table returns the time
-    /// when the first lock expires. Only the leader asks. It asks after every entry, so the answer should take one or two
-    /// reads at most.
+    /// Returns the next command that the machine itself wants to run, and when. For example, a lock table returns the
+    /// time when the first lock expires. Only the leader asks. It asks after every entry, so the answer should take one
+    /// or two reads at most.
     ///
-    /// The command goes through the log like any other, and other commands can come before it. So it should say "expire what
-    /// is due" rather than "expire lock 7", and `apply` should check the rows again.
+    /// The command goes through the log like any other, and other commands can come before it. So it should say "expire
+    /// what is due" rather than "expire lock 7", and `apply` should check the rows again.
     ///
     /// # Errors
     /// If storage fails or rows cannot be understood. The replica stops.
@@ -135,8 +137,8 @@ pub struct At {
     pub term: Term,
     /// Wall time, for dates, and elapsed time, for durations. Only elapsed time never goes back.
     pub time: Time,
-    /// 0, until a rescue or a restore takes the shard back in time. Then it jumps far ahead. Keep numbers that must never repeat,
-    /// such as fencing tokens, above it: `token.max(at.floor) + 1`.
+    /// 0, until a rescue or a restore takes the shard back in time. Then it jumps far ahead. Keep numbers that must
+    /// never repeat, such as fencing tokens, above it: `token.max(at.floor) + 1`.
     pub floor: u64,
     /// The version of the machine that all hosts can run. Write rows and answers as that version does.
     pub version: u32,

@@ -47,7 +47,8 @@ pub trait Files: Send + 'static {
         Ok(())
     }
 
-    /// Returns the newest version of the machine that this build can run. See [`Apply::version`](crate::Apply::version).
+    /// Returns the newest version of the machine that this build can run. See
+    /// [`Apply::version`](crate::Apply::version).
     fn version() -> u32
     where
         Self: Sized,

@@ -1,12 +1,12 @@
 //! State machines that are a plain value in memory.
 //!
-//! Some state is easiest to write as an ordinary Rust value: a map of locks, a tree, a queue. But a value in memory is lost
-//! when the process ends, so it must be saved. Saving all of it after each command would be far too slow.
+//! Some state is easiest to write as an ordinary Rust value: a map of locks, a tree, a queue. But a value in memory is
+//! lost when the process ends, so it must be saved. Saving all of it after each command would be far too slow.
 //!
-//! [`InMemory`] does what many databases do. It keeps two things in rows: the value as it was last saved, and the commands
-//! since then. After a restart it loads the saved value and runs the commands again. When the commands take more bytes than
-//! the saved value, it saves the value again and deletes them. So each byte of a command costs about one more byte of saving,
-//! however large the value is.
+//! [`InMemory`] does what many databases do. It keeps two things in rows: the value as it was last saved, and the
+//! commands since then. After a restart it loads the saved value and runs the commands again. When the commands take
+//! more bytes than the saved value, it saves the value again and deletes them. So each byte of a command costs about
+//! one more byte of saving, however large the value is.
 //!
 //! ```text
 //! rows:  "s" 0, "s" 1, …  the saved value, in pieces        "c" 812 0, "c" 812 1, "c" 813 0, …  the commands since, by entry
@@ -16,7 +16,8 @@
 //!   others, and their rows stay equal.
 //!
 //! # Caveats
-//! - The shard waits while a large value is saved, for up to ten minutes. If that is too long, keep the state in rows instead.
+//! - The shard waits while a large value is saved, for up to ten minutes. If that is too long, keep the state in rows
+//!   instead.
 //! - Replicas can only compare their values when these are saved. So a small value is saved after every entry, and a
 //!   large one also when its oldest command is a minute old.
 
@@ -170,8 +171,8 @@ impl<V: Value, N: Fn() -> V + Send + 'static> InMemory<V, N> {
     }
 
     fn save(&mut self, rows: &mut dyn Store) -> Result<(), Fault> {
-        // All replicas save at the same command. If a long save counted as a hang, they would all stop. But a small value
-        // has no reason to take long, so then another replica should take over.
+        // All replicas save at the same command. If a long save counted as a hang, they would all stop. But a small
+        // value has no reason to take long, so then another replica should take over.
         if self.saved_bytes + self.commands_bytes > PIECE_BYTES {
             rows.expect_long_call();
         }

@@ -1,15 +1,16 @@
 //! What a state machine of z4 is, and how to write your own.
 //!
 //! # The idea
-//! You have some data, say a table of locks, and it must survive the loss of any server. So several servers have to keep a
-//! copy of it. Copying the data around after each change does not work: if two servers change it at the same moment, the
-//! copies differ, and nobody can tell which one is right.
+//! You have some data, say a table of locks, and it must survive the loss of any server. So several servers have to
+//! keep a copy of it. Copying the data around after each change does not work: if two servers change it at the same
+//! moment, the copies differ, and nobody can tell which one is right.
 //!
-//! Instead, the servers agree on a list of *commands*, such as "lock A for Ann". Every server runs the same commands in the
-//! same order. If a command always does the same thing, then all copies are equal. This is called a replicated state machine.
+//! Instead, the servers agree on a list of *commands*, such as "lock A for Ann". Every server runs the same commands in
+//! the same order. If a command always does the same thing, then all copies are equal. This is called a replicated
+//! state machine.
 //!
-//! z4 takes care of the list: it gets a majority of the servers to agree on it (with Raft), keeps it on disk, and brings
-//! servers up to date that were away. You write what a command does, by implementing the trait [`Apply`].
+//! z4 takes care of the list: it gets a majority of the servers to agree on it (with Raft), keeps it on disk, and
+//! brings servers up to date that were away. You write what a command does, by implementing the trait [`Apply`].
 //!
 //! ```text
 //!  propose("3") ──> leader ──> log: … "1" "2" "3" ──┬──> server a: apply("3") ──> answer to the caller
@@ -51,10 +52,10 @@
 //! assert_eq!(Counter.apply(&mut rows, &at, &"4".into()).expect("works").answer, "7");
 //! ```
 //! # Where to keep the state
-//! Usually in rows, as the counter does. There can be far more rows than fit in memory, and a restart does not have to read
-//! them. If you need an index in memory as well, build it from the rows in [`Apply::reload`]. A machine that is easiest to
-//! write as a plain value in memory can use [`InMemory`], which saves it for you. And a machine that has a database or
-//! other files of its own implements [`Files`].
+//! Usually in rows, as the counter does. There can be far more rows than fit in memory, and a restart does not have to
+//! read them. If you need an index in memory as well, build it from the rows in [`Apply::reload`]. A machine that is
+//! easiest to write as a plain value in memory can use [`InMemory`], which saves it for you. And a machine that has a
+//! database or other files of its own implements [`Files`].
 //!
 //! # If a machine has a bug
 //! | The machine | What happens |
@@ -76,11 +77,12 @@
 //! | the newest of several versions first | a key that ends with the inverted version number: rows can only be read forwards |
 //!
 //! # Invariants
-//! - The rows depend only on the commands, their order, and [`At`] (without `answered`). `apply` must not use a clock, random
-//!   numbers or the order of a hash map. Replicas compare digests of their rows, answers and events.
+//! - The rows depend only on the commands, their order, and [`At`] (without `answered`). `apply` must not use a clock,
+//!   random numbers or the order of a hash map. Replicas compare digests of their rows, answers and events.
 //!
 //! # Not here
-//! - Running machines on a host: `z4-embed`. Waiting callers, lost leaders and repeated requests: `z4_multiraft::Replicated`.
+//! - Running machines on a host: `z4-embed`. Waiting callers, lost leaders and repeated requests:
+//!   `z4_multiraft::Replicated`.
 //!
 //! Sources: ADR-0014, ADR-0020.
 

@@ -15,15 +15,15 @@ pub trait Read {
     /// If storage fails.
     fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Fault>;
 
-    /// Visits the rows with `from <= key < to` in the order of their keys, until `visit` returns false. Without `to`, it goes
-    /// on to the last row. Rows are read one at a time, so a range can be larger than memory.
+    /// Visits the rows with `from <= key < to` in the order of their keys, until `visit` returns false. Without `to`,
+    /// it goes on to the last row. Rows are read one at a time, so a range can be larger than memory.
     ///
     /// # Errors
     /// If storage fails.
     fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), Fault>;
 
-    /// Calls `found(position, value)` for each of the `keys` that exists. The keys must be sorted. This is much faster than
-    /// single gets if the keys are close to each other.
+    /// Calls `found(position, value)` for each of the `keys` that exists. The keys must be sorted. This is much faster
+    /// than single gets if the keys are close to each other.
     ///
     /// # Errors
     /// If storage fails.
@@ -32,8 +32,8 @@ pub trait Read {
 
 /// Reads and changes rows. Reads see all earlier changes.
 pub trait Store: Read {
-    /// Adds a row whose key does not exist yet. The caller must be sure of that. It is cheaper than [`Store::put`]: if the row
-    /// is deleted soon, it never reaches the disk.
+    /// Adds a row whose key does not exist yet. The caller must be sure of that. It is cheaper than [`Store::put`]: if
+    /// the row is deleted soon, it never reaches the disk.
     fn insert(&mut self, key: &[u8], value: &[u8]);
 
     /// Adds or replaces a row.

@@ -2,28 +2,30 @@
 //!
 //! # The problem
 //! A host has replicas of many shards, perhaps of a thousand. Each shard is a Raft group of its own: its leader writes
-//! commands to a log and sends them to followers on other hosts, which write them too. Once a majority has a command on disk,
-//! it is *committed* and can be applied. All shards of a host have to share one disk, one network card and a few cores.
+//! commands to a log and sends them to followers on other hosts, which write them too. Once a majority has a command on
+//! disk, it is *committed* and can be applied. All shards of a host have to share one disk, one network card and a few
+//! cores.
 //!
 //! # The simplest solution
-//! Give each shard a thread that does exactly this in a loop: take a command, append it to the log file of the shard, call
-//! `fsync`, send the command to the followers, wait for their answers, apply it. This is easy to read, and fine for three
-//! shards.
+//! Give each shard a thread that does exactly this in a loop: take a command, append it to the log file of the shard,
+//! call `fsync`, send the command to the followers, wait for their answers, apply it. This is easy to read, and fine
+//! for three shards.
 //!
 //! # Why that is not enough
-//! - **The disk.** An `fsync` takes about the same time for one command as for a thousand. If a disk can do 7,000 of them per
-//!   second, then all shards together get 7,000 commands per second.
-//! - **The network.** A leader tells its followers ten times a second that it is still alive. With a thousand shards, that is
-//!   twenty thousand packets per second just to say that nothing has happened.
+//! - **The disk.** An `fsync` takes about the same time for one command as for a thousand. If a disk can do 7,000 of
+//!   them per second, then all shards together get 7,000 commands per second.
+//! - **The network.** A leader tells its followers ten times a second that it is still alive. With a thousand shards,
+//!   that is twenty thousand packets per second just to say that nothing has happened.
 //! - **The threads.** Waking up another thread takes 5 to 50 µs. Applying a command takes 3 µs.
 //!
 //! # Our solution
-//! There is one loop for all shards. In each pass it asks every shard that has something to do, and collects what they want:
-//! everything for the disk becomes one batch, written with a single `fsync`. Everything for the same host becomes one frame.
+//! There is one loop for all shards. In each pass it asks every shard that has something to do, and collects what they
+//! want: everything for the disk becomes one batch, written with a single `fsync`. Everything for the same host becomes
+//! one frame.
 //!
-//! While a batch is being written, nothing new is proposed. Commands that arrive in the meantime wait, and then share one log
-//! entry. So the size of the batches follows the load by itself. A single command does not wait for others, and a thousand
-//! commands share one `fsync`. There is no timer to tune.
+//! While a batch is being written, nothing new is proposed. Commands that arrive in the meantime wait, and then share
+//! one log entry. So the size of the batches follows the load by itself. A single command does not wait for others, and
+//! a thousand commands share one `fsync`. There is no timer to tune.
 //!
 //! # An example
 //! This host leads the shards A, B and C. Two commands for A have arrived, and one for C.
@@ -38,11 +40,11 @@
 //! The first three commands took one `fsync`, and the next 41 commands another one.
 //!
 //! # How it is used
-//! The driver is a plain value without threads. Somebody calls [`Driver::prepare`], writes the batch that it returns, and then
-//! calls [`Driver::persisted`] and [`Driver::apply`]. On a real host this is `runner.rs`. In the simulator it is a loop that
-//! cuts the power at bad moments. Messages to other hosts are collected in frames ([`Driver::take_frames`]). Take them after
-//! `prepare`, and send them before the batch is written, so that followers write at the same time. Take them again after
-//! `persisted`: these had to wait for the disk.
+//! The driver is a plain value without threads. Somebody calls [`Driver::prepare`], writes the batch that it returns,
+//! and then calls [`Driver::persisted`] and [`Driver::apply`]. On a real host this is `runner.rs`. In the simulator it
+//! is a loop that cuts the power at bad moments. Messages to other hosts are collected in frames
+//! ([`Driver::take_frames`]). Take them after `prepare`, and send them before the batch is written, so that followers
+//! write at the same time. Take them again after `persisted`: these had to wait for the disk.
 //!
 //! # Invariants
 //! - There is at most one batch at a time. `persisted` ends it.
@@ -50,8 +52,9 @@
 //! - A shard without input, tick or answer costs nothing in a pass. An idle shard gets no ticks (`idle.rs`).
 //!
 //! # Not here
-//! - Checkpoints: `driver/checkpoints.rs`. Full disks: `driver/admission.rs`. Frames and snapshots: `driver/peers.rs`. Members
-//!   and leaders: `driver/members.rs`. Users' state machines: `driver/machines.rs`. Damage: `driver/healing.rs`.
+//! - Checkpoints: `driver/checkpoints.rs`. Full disks: `driver/admission.rs`. Frames and snapshots: `driver/peers.rs`.
+//!   Members and leaders: `driver/members.rs`. Users' state machines: `driver/machines.rs`. Damage:
+//!   `driver/healing.rs`.
 //! - Threads and sleeping: `runner.rs`. Whoever writes the batch ends the process if the disk fails.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -92,7 +95,8 @@ pub use recovery::loaded_meta;
 
 /// How often to check for free memory while changes wait for it, nanoseconds.
 const ROOM_NS: u64 = 5_000_000;
-/// If a state machine expects its next entry within this time, that entry tells the followers what is committed (ADR-0036).
+/// If a state machine expects its next entry within this time, that entry tells the followers what is committed
+/// (ADR-0036).
 const ANNOUNCE_WAIT: Duration = Duration(2);
 
 /// When the driver ticks and starts checkpoints. All sizes count changes that are only in memory, for all shards

@@ -6,8 +6,9 @@
 //!
 //! # The simplest solution, and why it is not enough
 //! The leader could tell its followers to stop their election timers until its host falls silent. But a host can be
-//! alive while its replica no longer leads: the host was restarted, or the replica was removed or has stepped down. Each
-//! such case needs a message that wakes the followers. If that message is lost, the shard never has a leader again.
+//! alive while its replica no longer leads: the host was restarted, or the replica was removed or has stepped down.
+//! Each such case needs a message that wakes the followers. If that message is lost, the shard never has a leader
+//! again.
 //!
 //! # Our solution
 //! Hosts send no orders. They compare their state, again and again. A replica that has been idle for a second makes a

@@ -1,7 +1,8 @@
 //! What a shard must provide so that the driver can run it: a state machine and the leader's part around it.
 //!
-//! `apply` runs on every replica and does the same on each. The other methods never change rows. On the leader they collect
-//! writes, pack them into entries when the driver asks for one, and answer callers when an entry has been applied.
+//! `apply` runs on every replica and does the same on each. The other methods never change rows. On the leader they
+//! collect writes, pack them into entries when the driver asks for one, and answer callers when an entry has been
+//! applied.
 //!
 //! Most machines do not need this trait. They implement [`z4_machine::Apply`], and [`crate::Replicated`] does the rest.
 //!
@@ -39,8 +40,8 @@ pub struct Applied<'a, M> {
     pub now: Time,
 }
 
-/// A linearizable read. This function is called once, on the driver's thread, with the state of the replica or with the reason
-/// why the read is refused. It answers the caller, and must not block.
+/// A linearizable read. This function is called once, on the driver's thread, with the state of the replica or with the
+/// reason why the read is refused. It answers the caller, and must not block.
 ///
 /// If it returns a fault, the replica stops.
 pub type Read<M> = Box<dyn FnOnce(Result<Applied<'_, M>, Refused>) -> Result<(), Fault> + Send>;
@@ -99,7 +100,8 @@ pub trait StateMachine: Send {
     /// If storage fails or the entry cannot be understood. The replica stops.
     fn apply(&mut self, store: &mut ShardStore, entry: &Entry, leading: bool) -> Result<(), Fault>;
 
-    /// Tells the machine that a snapshot has replaced all rows, so it must read them again. This replica is not the leader.
+    /// Tells the machine that a snapshot has replaced all rows, so it must read them again. This replica is not the
+    /// leader.
     ///
     /// # Errors
     /// If storage fails or the rows cannot be understood.
@@ -121,21 +123,23 @@ pub trait StateMachine: Send {
     /// Tells the machine that this replica has become the leader.
     fn lead(&mut self);
 
-    /// Tells the machine that this replica is not the leader any more. The outcome of everything in flight is unknown now.
+    /// Tells the machine that this replica is not the leader any more. The outcome of everything in flight is unknown
+    /// now.
     fn follow(&mut self);
 
-    /// Tells a leader that [`StateMachine::entry`] is called more than a second after its deadline, because the process or
-    /// its disk has stood still. Its clients could not reach it meanwhile.
+    /// Tells a leader that [`StateMachine::entry`] is called more than a second after its deadline, because the process
+    /// or its disk has stood still. Its clients could not reach it meanwhile.
     fn stalled(&mut self) {}
 
     /// Tells the machine that a test has moved the clock forward. That is no outage.
     fn clock_moved(&mut self, _by: z4_types::Duration) {}
 
-    /// Tells the machine that the host is stopping. It closes the streams of waiting consumers, but keeps what is in flight.
+    /// Tells the machine that the host is stopping. It closes the streams of waiting consumers, but keeps what is in
+    /// flight.
     fn stop(&mut self);
 
-    /// Returns the wall time at which [`StateMachine::entry`] should be called even if no write arrives. `now` is the time
-    /// that `entry` would get.
+    /// Returns the wall time at which [`StateMachine::entry`] should be called even if no write arrives. `now` is the
+    /// time that `entry` would get.
     ///
     /// # Errors
     /// If storage fails.

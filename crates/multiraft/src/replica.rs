@@ -184,7 +184,8 @@ impl<M: StateMachine> Replica<M> {
         let is_answer = message.is_answer();
         match self.consensus.step(message) {
             Ok(()) => Ok(()),
-            // A follower that has committed more than its leader has is on the other side of a fork, and will find that out.
+            // A follower that has committed more than its leader has is on the other side of a fork, and will find that
+            // out.
             Err(Error::Inconsistent(..)) if is_answer => Ok(()),
             Err(Error::Inconsistent(_, why)) => {
                 self.recover_log(&why);

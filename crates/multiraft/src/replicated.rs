@@ -1,9 +1,9 @@
 //! Runs a state machine with the trait [`Apply`]: the leader's part, written once for all of them.
 //!
 //! The machine says what a command does. Everything around that is the same for all machines, and easy to get wrong:
-//! callers wait while the log is busy; many commands then share one entry; when the entry is applied, each answer must go to
-//! the right caller. And if another host becomes the leader in the meantime, each caller must learn whether it can simply
-//! try again. A command that was never proposed has not happened. Of one that was proposed, nobody knows.
+//! callers wait while the log is busy; many commands then share one entry; when the entry is applied, each answer must
+//! go to the right caller. And if another host becomes the leader in the meantime, each caller must learn whether it
+//! can simply try again. A command that was never proposed has not happened. Of one that was proposed, nobody knows.
 //!
 //! ```text
 //! Proposal ──> waiting ──entry()──> packed ──proposed()──> in flight ──apply()──> answer

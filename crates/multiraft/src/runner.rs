@@ -6,8 +6,8 @@
 //! (`worker/pool.rs`).
 //!
 //! # Caveats
-//! - Any error of the log, and any fault but damage of a shard that runs on its thread, ends the driver. The host stops and
-//!   says why. A failed fsync is
+//! - Any error of the log, and any fault but damage of a shard that runs on its thread, ends the driver. The host stops
+//!   and says why. A failed fsync is
 //!   never tried again. A checkpoint that finds the disk full is tried again, and the log keeps everything until one
 //!   succeeds.
 

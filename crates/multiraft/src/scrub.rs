@@ -1,6 +1,8 @@
-//! The scrub: a thread that reads the log and the base again and again, so that damage is found while other copies are still good.
+//! The scrub: a thread that reads the log and the base again and again, so that damage is found while other copies are
+//! still good.
 //!
-//! It only reads. The store and the log remember what is damaged, and the driver sees to the repair (`driver/healing.rs`).
+//! It only reads. The store and the log remember what is damaged, and the driver sees to the repair
+//! (`driver/healing.rs`).
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
@@ -24,7 +26,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Asks for a pass at full speed, and is called when that has ended.
 pub(crate) type Hurry = Box<dyn FnOnce() + Send>;
 
-/// Starts the thread. It reads `bytes_per_second`; with 0, only when it is asked to. It ends when the sender is dropped.
+/// Starts the thread. It reads `bytes_per_second`; with 0, only when it is asked to. It ends when the sender is
+/// dropped.
 pub(crate) fn start<M: StateMachine + 'static>(
     store: Store,
     log: z4_wal::Reader,

@@ -5,8 +5,8 @@
 //! machine may take a second, hang for ever, or panic, and the other shards must not notice.
 //!
 //! The simplest solution gives each machine a thread and a lock on its rows. But then a thousand idle shards need a
-//! thousand threads, a machine that hangs blocks the checkpoint that waits for its lock, and a panic leaves half an entry
-//! in the rows.
+//! thousand threads, a machine that hangs blocks the checkpoint that waits for its lock, and a panic leaves half an
+//! entry in the rows.
 //!
 //! # Our solution
 //! The machine is a value that travels. While there is nothing to do, it rests with its replica. When entries are

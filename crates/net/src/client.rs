@@ -21,11 +21,11 @@ use crate::verifier::{Verifier, verify_host_of_secret, verify_server};
 const SYSTEM_CAS: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
-/// How a client connects to a secured cluster. If it names no CA in any way, those of the system are trusted. Files are read for
-/// each new connection, so they can be replaced.
+/// How a client connects to a secured cluster. If it names no CA in any way, those of the system are trusted. Files are
+/// read for each new connection, so they can be replaced.
 ///
-/// A host's certificate must be valid for the address. But if `secrets` or `hashes` name the CA of a cluster secret, any host of
-/// that cluster is accepted at any address and at any time. So tunnels and load balancers need no setting.
+/// A host's certificate must be valid for the address. But if `secrets` or `hashes` name the CA of a cluster secret,
+/// any host of that cluster is accepted at any address and at any time. So tunnels and load balancers need no setting.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClientTls {
     /// The hashes of trusted CAs. Hosts send the CA itself.
@@ -47,8 +47,9 @@ impl ClientTls {
         self.config("localhost", &[]).map(drop)
     }
 
-    /// Connects to `address` for one of `protocols`, such as `h2`. Connecting may take as long as `timeout`, and so may the
-    /// handshake. If the host refuses our certificate, the first read fails with [`std::io::ErrorKind::PermissionDenied`].
+    /// Connects to `address` for one of `protocols`, such as `h2`. Connecting may take as long as `timeout`, and so may
+    /// the handshake. If the host refuses our certificate, the first read fails with
+    /// [`std::io::ErrorKind::PermissionDenied`].
     ///
     /// # Errors
     /// As [`dial`]. `Untrusted` if the host's certificate is not accepted, or our files cannot be used.

@@ -34,7 +34,8 @@ impl Listener {
     }
 
     /// Waits for the next connection, and returns it with the address of the other side. If the system fails to accept
-    /// it, logs that and returns `None` after a pause; the caller should go on. Dropping the future loses no connection.
+    /// it, logs that and returns `None` after a pause; the caller should go on. Dropping the future loses no
+    /// connection.
     #[expect(clippy::disallowed_methods, reason = "the one place that accepts")]
     pub async fn accept(&self) -> Option<(Stream, SocketAddr)> {
         match self.0.accept().await {

@@ -33,7 +33,8 @@ pub struct TlsConfig {
     /// Without a secret, a certificate is a host's only if it is valid for one of these DNS names (in lower case) or IP
     /// addresses. `*.example.com` stands for all names one level below that.
     pub peer_names: Vec<String>,
-    /// Whether clients without a login may still do everything, while they are being given one. Never opens the peer port.
+    /// Whether clients without a login may still do everything, while they are being given one. Never opens the peer
+    /// port.
     pub allows_anonymous: bool,
 }
 
@@ -165,7 +166,8 @@ impl Material {
     }
 }
 
-/// Ends the chain of `identity` with its root, so that a client needs only the hash of that. Also returns the CAs for clients.
+/// Ends the chain of `identity` with its root, so that a client needs only the hash of that. Also returns the CAs for
+/// clients.
 fn with_root(
     mut identity: CertifiedKey,
     cas: &[Certificate],

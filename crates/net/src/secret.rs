@@ -122,7 +122,8 @@ impl Secret {
         }
     }
 
-    /// Signs a certificate for the host `host`, which clients reach under `names`. Those that no certificate can have are left out.
+    /// Signs a certificate for the host `host`, which clients reach under `names`. Those that no certificate can have
+    /// are left out.
     pub(crate) fn host_identity(&self, host: &str, names: &[String], now: UnixTime) -> Arc<CertifiedKey> {
         let fits = |name: &&str| ServerName::try_from(name.strip_prefix("*.").unwrap_or(name)).is_ok();
         let always = [host, ANY_HOST, "localhost", "127.0.0.1", "::1"];
@@ -164,8 +165,8 @@ fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
     *digest(&SHA256, bytes).as_ref().first_chunk().expect("SHA-256 is longer")
 }
 
-/// Describes the CA with this key. It is valid from 1975 to 4096. Certificates name it as their issuer, so the result for
-/// a key must never change.
+/// Describes the CA with this key. It is valid from 1975 to 4096. Certificates name it as their issuer, so the result
+/// for a key must never change.
 fn ca_params(key: &KeyPair) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = subject(&format!("{CA_NAME} {}", hex(&checksum(key.public_key_raw()))));

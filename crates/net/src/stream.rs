@@ -18,7 +18,8 @@ use crate::dial::machine;
 use crate::error::advice;
 use crate::tls::Tls;
 
-/// rustls reads 4 KiB at a time. With a buffer of this size in between, a large batch needs an eighth of the system calls.
+/// rustls reads 4 KiB at a time. With a buffer of this size in between, a large batch needs an eighth of the system
+/// calls.
 const READ_BYTES: usize = 32 << 10;
 /// The first byte of a TLS handshake.
 const TLS_HANDSHAKE: u8 = 22;

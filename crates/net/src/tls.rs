@@ -2,8 +2,8 @@
 //!
 //! # Invariants
 //! - A broken set of files never replaces one that works.
-//! - A connection that rests on a CA is closed when that CA is no longer trusted. The same goes for a plain connection between
-//!   hosts when those are no longer allowed.
+//! - A connection that rests on a CA is closed when that CA is no longer trusted. The same goes for a plain connection
+//!   between hosts when those are no longer allowed.
 
 use std::fmt;
 use std::io::{self, ErrorKind};
@@ -78,8 +78,8 @@ impl Tls {
         })))
     }
 
-    /// Reads the secrets and files again, and uses them if they have changed. Also renews the certificate that the secret has
-    /// signed. Call it every second. It blocks the thread while it reads.
+    /// Reads the secrets and files again, and uses them if they have changed. Also renews the certificate that the
+    /// secret has signed. Call it every second. It blocks the thread while it reads.
     pub fn refresh(&self) {
         let (old, now) = (self.material(), UnixTime::now());
         let read = Contents::read(&self.0.config).and_then(|contents| {
@@ -116,15 +116,16 @@ impl Tls {
         self.0.config.allows_anonymous
     }
 
-    /// Sets whether hosts may connect without TLS, and are called without it if they do not speak it. At first they may not.
-    /// Returns whether they could before.
+    /// Sets whether hosts may connect without TLS, and are called without it if they do not speak it. At first they may
+    /// not. Returns whether they could before.
     pub fn allow_plain_hosts(&self, allowed: bool) -> bool {
         let was = self.0.allows_plain_hosts.swap(allowed, Relaxed);
         self.0.distrusts.fetch_add((was && !allowed).into(), Relaxed);
         was
     }
 
-    /// Returns the CAs that clients should trust, in PEM format. Empty if this host was not given the CA of its certificate.
+    /// Returns the CAs that clients should trust, in PEM format. Empty if this host was not given the CA of its
+    /// certificate.
     #[must_use]
     pub fn ca_pem(&self) -> String {
         self.material().public_cas.iter().map(|ca| pem("CERTIFICATE", ca)).collect()
@@ -148,8 +149,8 @@ impl Tls {
         self.0.refused.load(Relaxed)
     }
 
-    /// Does the handshake with a client that has just connected. If it does not begin with TLS, returns the stream as it is, with
-    /// [`Proof::Plaintext`].
+    /// Does the handshake with a client that has just connected. If it does not begin with TLS, returns the stream as
+    /// it is, with [`Proof::Plaintext`].
     ///
     /// # Errors
     /// If the handshake fails, or takes more than ten seconds.
@@ -166,8 +167,8 @@ impl Tls {
         .await
     }
 
-    /// Does the handshake with a client that has asked for TLS in its own protocol, as those of MySQL do. `read` is what was
-    /// already read of the handshake.
+    /// Does the handshake with a client that has asked for TLS in its own protocol, as those of MySQL do. `read` is
+    /// what was already read of the handshake.
     ///
     /// # Errors
     /// As [`Tls::accept_client`].

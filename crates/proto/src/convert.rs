@@ -150,9 +150,9 @@ pub fn task_id(text: &str, field: &str) -> Result<TaskId, Failure> {
 }
 
 /// Converts a request id to 128 bits: 32 hexadecimal digits are read as a number, and any other text is hashed with
-/// XXH3-128. An empty text means that there is none. The name of the queue is mixed in with SHA-256, so the same text in two
-/// queues stands for two requests, and nobody can use up the ids of a queue from another one. Ids that differ only in their lower
-/// half stay close together, which keeps their rows close.
+/// XXH3-128. An empty text means that there is none. The name of the queue is mixed in with SHA-256, so the same text
+/// in two queues stands for two requests, and nobody can use up the ids of a queue from another one. Ids that differ
+/// only in their lower half stay close together, which keeps their rows close.
 ///
 /// # Errors
 /// `Invalid` if it is longer than 128 bytes.

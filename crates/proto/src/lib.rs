@@ -40,12 +40,12 @@ pub mod keda {
     pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/keda.bin"));
 }
 
-/// The name of the gRPC metadata with the request id of a key-value transaction: 32 hexadecimal digits. A transaction that
-/// is repeated with the same id runs only once. etcd has no such thing.
+/// The name of the gRPC metadata with the request id of a key-value transaction: 32 hexadecimal digits. A transaction
+/// that is repeated with the same id runs only once. etcd has no such thing.
 pub const KV_REQUEST_ID: &str = "z4-request-id";
 
-/// The name of the gRPC metadata that identifies a cluster. Answers carry it. A client sends back the first value that it
-/// has seen, and hosts of other clusters then refuse its calls (ADR-0028).
+/// The name of the gRPC metadata that identifies a cluster. Answers carry it. A client sends back the first value that
+/// it has seen, and hosts of other clusters then refuse its calls (ADR-0028).
 pub const CLUSTER: &str = "z4-cluster";
 
 /// The descriptors of the package `z4.v1`, as an encoded `google.protobuf.FileDescriptorSet`. Used for gRPC reflection.

@@ -31,7 +31,8 @@ pub struct Buckets {
     pub(crate) current: Option<Move>,
     /// Shards that are deleted as soon as their buckets have left. Invariant: no bucket is wanted there.
     pub(crate) retiring: BTreeSet<ShardId>,
-    /// For each shard that a split has created, the shard that was split. This tells a repeated split from a wrong name.
+    /// For each shard that a split has created, the shard that was split. This tells a repeated split from a wrong
+    /// name.
     pub(crate) parents: BTreeMap<ShardId, ShardId>,
 }
 

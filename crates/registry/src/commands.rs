@@ -70,8 +70,8 @@ impl Registry {
         Ok(())
     }
 
-    /// Returns an error unless most of the voters that the plan would choose are working. A replica that has begun to leave
-    /// cannot be called back, so it must not begin if it could not finish.
+    /// Returns an error unless most of the voters that the plan would choose are working. A replica that has begun to
+    /// leave cannot be called back, so it must not begin if it could not finish.
     fn require_working_voters(&self, shard: &Shard) -> Result<(), Refusal> {
         let voters = Choice::new(self, shard).voters();
         let works =

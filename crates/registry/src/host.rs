@@ -58,8 +58,8 @@ pub enum HostStatus {
     /// A member whose replicas are being moved away. It keeps a non-voting replica of the registry, because it needs
     /// the registry to route calls.
     Draining,
-    /// A member that has joined as a learner, in etcd's sense, and has not been promoted yet. It has non-voting replicas
-    /// of the registry and of the key-value store, and no others.
+    /// A member that has joined as a learner, in etcd's sense, and has not been promoted yet. It has non-voting
+    /// replicas of the registry and of the key-value store, and no others.
     Learner,
     /// The host is no longer a member. The registry keeps its name for ever, so that the host is told that it was
     /// removed.

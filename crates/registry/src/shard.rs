@@ -16,7 +16,8 @@ pub struct Replica {
     pub host: HostId,
     /// Whether the replica should be a voter or a learner, or should leave.
     pub role: Role,
-    /// The role that the replica really has, as its leader last reported. None until it has caught up for the first time.
+    /// The role that the replica really has, as its leader last reported. None until it has caught up for the first
+    /// time.
     pub observed: Option<Role>,
     /// The name under which [`Placement::learners`] lists this replica. Empty for all other replicas.
     pub group: String,

@@ -1,8 +1,8 @@
 //! The events in the feed of changes: when each one is written, and its words.
 //!
 //! **This file is a format.** Every replica writes these words into its rows, and replicas compare digests of them. So
-//! a release that rewords one would differ from its neighbours. New rows store a code and its values instead (ADR-0040).
-//! The `Display` of roles, placements and so on is here too, because the events contain it.
+//! a release that rewords one would differ from its neighbours. New rows store a code and its values instead
+//! (ADR-0040). The `Display` of roles, placements and so on is here too, because the events contain it.
 
 use std::fmt;
 

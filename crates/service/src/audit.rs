@@ -1,7 +1,8 @@
 //! Writes the changes of queues and schedules to the audit trail, and reads the trail.
 //!
-//! The trail is the registry's feed of changes. Changes of the registry name their user by themselves. A change in another shard is
-//! written to the trail *before* it is made, so that none can be missing. If it then fails, a second entry says so (ADR-0031).
+//! The trail is the registry's feed of changes. Changes of the registry name their user by themselves. A change in
+//! another shard is written to the trail *before* it is made, so that none can be missing. If it then fails, a second
+//! entry says so (ADR-0031).
 
 use serde::Serialize;
 use serde_json::Value;
@@ -20,7 +21,8 @@ use crate::refusals::accepted;
 const TEXT_BYTES_MAX: usize = 2 << 10;
 
 impl Call<'_> {
-    /// Writes `text` to the audit trail, and then makes the change. `kind` names it for programs, as `docs/FORMATS.md` lists.
+    /// Writes `text` to the audit trail, and then makes the change. `kind` names it for programs, as `docs/FORMATS.md`
+    /// lists.
     pub(crate) async fn audited<T>(
         self,
         kind: &str,
@@ -64,7 +66,8 @@ impl Call<'_> {
 }
 
 impl Cluster<'_> {
-    /// Checks that the caller may read the feed of changes, and returns the number of the newest one that this host knows.
+    /// Checks that the caller may read the feed of changes, and returns the number of the newest one that this host
+    /// knows.
     pub fn newest_change(self) -> Result<u64, Failure> {
         if !self.0.session.allows(Verb::Audit, Resource::Cluster) {
             self.inspect()?;
@@ -72,8 +75,9 @@ impl Cluster<'_> {
         Ok(self.0.handle().registry().sequence)
     }
 
-    /// Reads up to `limit` changes that follow the one with the number `after`. Returns those that the caller may see, and the number
-    /// from which to continue. Without the verb `audit`, those are the changes of hosts, shards and replicas, without their users.
+    /// Reads up to `limit` changes that follow the one with the number `after`. Returns those that the caller may see,
+    /// and the number from which to continue. Without the verb `audit`, those are the changes of hosts, shards and
+    /// replicas, without their users.
     pub async fn changes(self, after: u64, limit: usize) -> Result<(Vec<Change>, u64), Failure> {
         self.newest_change()?;
         let mut changes = self.0.read(self.0.handle().changes_stale(after, limit)).await?;

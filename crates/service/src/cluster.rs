@@ -101,7 +101,8 @@ impl<'a> Cluster<'a> {
         Ok(self.0.handle().wall())
     }
 
-    /// Changes a shard, a replica, the tags of a host or a setting of the cluster. Returns when this host knows the change.
+    /// Changes a shard, a replica, the tags of a host or a setting of the cluster. Returns when this host knows the
+    /// change.
     pub async fn operate(self, command: Command) -> Result<(), Failure> {
         match &command {
             Command::Buckets(BucketCommand::Split { shard, name }) => {
@@ -142,7 +143,8 @@ impl<'a> Cluster<'a> {
         Ok(self.0.handle().registry().shard_named(name).ok_or(Error::Unknown)?.id)
     }
 
-    /// Returns the shard that has this name or number. Unless the `newest` registry is required, this works without a majority.
+    /// Returns the shard that has this name or number. Unless the `newest` registry is required, this works without a
+    /// majority.
     pub async fn find_shard(self, shard: &str, newest: bool) -> Result<ShardId, Failure> {
         self.0.authorize(Verb::Monitor, Resource::Any(Realm::Shards))?;
         let handle = self.0.handle();
@@ -191,8 +193,8 @@ impl<'a> Cluster<'a> {
         Ok(())
     }
 
-    /// Returns how many shards may still need `host`, and whether it is draining. If the drain `begins` with this call, its
-    /// replicas move away from now on.
+    /// Returns how many shards may still need `host`, and whether it is draining. If the drain `begins` with this call,
+    /// its replicas move away from now on.
     pub async fn drain(self, host: HostId, begins: bool) -> Result<(usize, bool), Failure> {
         self.0.authorize(if begins { Verb::Operate } else { Verb::Monitor }, Resource::Cluster)?;
         let repeat = if begins { Repeat::Safe } else { Repeat::Reads };
@@ -203,8 +205,8 @@ impl<'a> Cluster<'a> {
             .await
     }
 
-    /// Changes begin with a read. So without a majority their caller hears that nothing was done, and not that the outcome is
-    /// unknown.
+    /// Changes begin with a read. So without a majority their caller hears that nothing was done, and not that the
+    /// outcome is unknown.
     async fn begin_change(self) -> Result<(), Failure> {
         self.0.authorize(Verb::Operate, Resource::Any(Realm::Shards))?;
         self.catch_up().await.map_err(|failure| self.advised(failure))
@@ -225,7 +227,8 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Checks that the caller may do `verb` to the shard with this name or number. A refusal does not tell whether it exists.
+    /// Checks that the caller may do `verb` to the shard with this name or number. A refusal does not tell whether it
+    /// exists.
     fn may(self, verb: Verb, shard: &str) -> Result<(), Failure> {
         let registry = self.0.handle().registry();
         let name = look_up(&registry, shard).map_or(shard, |id| &registry.shards[id].name);

@@ -1,14 +1,14 @@
-//! The two ways to get tasks. A *consumer* stays connected, and gets tasks as long as it has credit. A *lease* call is, to
-//! the shard, a consumer that exists as long as the call and gets one delivery.
+//! The two ways to get tasks. A *consumer* stays connected, and gets tasks as long as it has credit. A *lease* call is,
+//! to the shard, a consumer that exists as long as the call and gets one delivery.
 //!
-//! Both work on any host. Tasks that were leased but never handed to the caller go back to their queue at once, as if they
-//! had not been leased (`arrivals.rs`).
+//! Both work on any host. Tasks that were leased but never handed to the caller go back to their queue at once, as if
+//! they had not been leased (`arrivals.rs`).
 //!
 //! # Caveats
-//! - A consumer belongs to one leader. If the leader changes or the bucket moves, its arrivals end with `Unavailable`, and it
-//!   must connect again to keep its leases (ADR-0013, ADR-0032).
-//! - A lease call that does not wait first checks whether anything is due. If so, it gives the delivery a moment. If other
-//!   consumers are faster, it returns nothing, as it would have done a moment later.
+//! - A consumer belongs to one leader. If the leader changes or the bucket moves, its arrivals end with `Unavailable`,
+//!   and it must connect again to keep its leases (ADR-0013, ADR-0032).
+//! - A lease call that does not wait first checks whether anything is due. If so, it gives the delivery a moment. If
+//!   other consumers are faster, it returns nothing, as it would have done a moment later.
 
 mod arrivals;
 mod list;

@@ -34,7 +34,8 @@ impl Deadline {
         }
     }
 
-    /// Returns how long a long poll may still wait, so that its answer arrives in time. It began to wait for `wait` at `began`.
+    /// Returns how long a long poll may still wait, so that its answer arrives in time. It began to wait for `wait` at
+    /// `began`.
     pub(crate) fn wait_left(self, wait: Duration, began: Instant) -> Duration {
         wait.saturating_sub(began.elapsed()).min(with_margin(self.left()))
     }

@@ -9,8 +9,8 @@ use z4_types::{Duration, Failure, Millis, reason};
 
 /// The largest number of periods.
 const PERIODS_MAX: u32 = 1_000;
-/// How many days all periods together can have, and in how many days the first one must begin. This limits the rows that
-/// are read: up to 8,640 for each day from now on.
+/// How many days all periods together can have, and in how many days the first one must begin. This limits the rows
+/// that are read: up to 8,640 for each day from now on.
 const DAYS_MAX: u64 = 100;
 const DAYS_AHEAD_MAX: u64 = 366;
 const DAY_MS: u64 = 86_400_000;

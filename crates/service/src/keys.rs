@@ -1,7 +1,8 @@
 //! Calls to the key-value store.
 //!
-//! Commands and normal questions go to the leader of the store. Each command has a request id, so if the leader is lost,
-//! it is sent to the next one, and is done once all the same. Only stale reads and the feed use the replica on this host.
+//! Commands and normal questions go to the leader of the store. Each command has a request id, so if the leader is
+//! lost, it is sent to the next one, and is done once all the same. Only stale reads and the feed use the replica on
+//! this host.
 //!
 //! What the store itself refuses is an answer, and not a failure of the call. Each door has its own words for that.
 
@@ -125,8 +126,8 @@ impl Keys<'_> {
         self.read(Box::pin(self.0.handle().router().query(way, vec![question.encode()], None)).await)
     }
 
-    /// Asks the replica on this host. This works without a leader, but the answer can be old. It usually includes the changes
-    /// that were made through this host. If there is no replica here, the leader is asked.
+    /// Asks the replica on this host. This works without a leader, but the answer can be old. It usually includes the
+    /// changes that were made through this host. If there is no replica here, the leader is asked.
     pub async fn ask_stale(self, question: &Question) -> Result<Reply, Failure> {
         self.may_ask(question)?;
         let (service, until) = (self.0.service(), self.0.deadline.within(OWN_CHANGES_WAIT));

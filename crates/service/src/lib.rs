@@ -1,6 +1,7 @@
 //! Everything that a client can ask of a cluster, as typed calls that work on any host. Doors only translate.
 //!
-//! A door gets a [`Session`] for each caller from [`Service::login`]. It begins a [`Call`], which has a deadline, and uses one of its parts:
+//! A door gets a [`Session`] for each caller from [`Service::login`]. It begins a [`Call`], which has a deadline, and
+//! uses one of its parts:
 //!
 //! | part | is about |
 //! |---|---|
@@ -30,13 +31,14 @@
 //! `examples/line-door` is a whole door.
 //!
 //! # What every call does
-//! It asks [`Session::authorize`] whether its caller may. Then it runs on the host that the client has reached, in *steps*: one
-//! command, or one read (`step.rs`). The host's router takes each step to the leader of its shard, waits for elections,
-//! and follows buckets that move.
+//! It asks [`Session::authorize`] whether its caller may. Then it runs on the host that the client has reached, in
+//! *steps*: one command, or one read (`step.rs`). The host's router takes each step to the leader of its shard, waits
+//! for elections, and follows buckets that move.
 //!
 //! # Errors
-//! Every call returns a [`Failure`](z4_types::Failure), whose kind says what to do. After `Unavailable` and `Overloaded`,
-//! nothing was done. After `OutcomeUnknown`, it may have been. The documentation of a call names only further errors.
+//! Every call returns a [`Failure`](z4_types::Failure), whose kind says what to do. After `Unavailable` and
+//! `Overloaded`, nothing was done. After `OutcomeUnknown`, it may have been. The documentation of a call names only
+//! further errors.
 //!
 //! # Not here
 //! - Protocols, and limits for connections: the doors. What a command does: `z4-tasks` and `z4-kv`.

@@ -4,10 +4,12 @@
 //!
 //! # Invariants
 //! - Nobody is logged in over a connection without TLS.
-//! - The error of a failed login does not tell whether the user exists, and neither it nor the log repeats what the caller has sent.
+//! - The error of a failed login does not tell whether the user exists, and neither it nor the log repeats what the
+//!   caller has sent.
 //!
 //! # Caveats
-//! - Passwords are tried one at a time for each user. So the time that parallel attempts take shows which users have one.
+//! - Passwords are tried one at a time for each user. So the time that parallel attempts take shows which users have
+//!   one.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -35,8 +37,8 @@ impl Service {
     /// Returns the access for the client at the other end of a connection, who has sent `token` or none.
     ///
     /// # Errors
-    /// `Unauthenticated`, with the reason `TLS_REQUIRED`, `UNAUTHENTICATED` if the client has shown nothing, or `LOGIN_FAILED`.
-    /// `Unavailable` if this host has just started, and may not know the user yet.
+    /// `Unauthenticated`, with the reason `TLS_REQUIRED`, `UNAUTHENTICATED` if the client has shown nothing, or
+    /// `LOGIN_FAILED`. `Unavailable` if this host has just started, and may not know the user yet.
     pub fn login(&self, remote: &Remote, token: Option<&[u8]>) -> Result<Session, Failure> {
         let Some(tls) = self.handle().tls() else { return Ok(self.session(Caller::Anonymous)) };
         let accounts = &self.0.accounts;
@@ -61,8 +63,8 @@ impl Service {
         }
     }
 
-    /// Returns the access for the user `name`, if the client has proved that it knows one of the user's tokens. This is for
-    /// protocols with a challenge, such as MySQL's.
+    /// Returns the access for the user `name`, if the client has proved that it knows one of the user's tokens. This is
+    /// for protocols with a challenge, such as MySQL's.
     ///
     /// # Errors
     /// As [`Service::login`].
@@ -87,8 +89,8 @@ impl Service {
         )
     }
 
-    /// Returns a token for [`Service::login`], if `password` is the password of the user `name` or one of the user's tokens. It is
-    /// valid on all hosts, until the password is changed.
+    /// Returns a token for [`Service::login`], if `password` is the password of the user `name` or one of the user's
+    /// tokens. It is valid on all hosts, until the password is changed.
     ///
     /// # Errors
     /// As [`Service::login`]. `Overloaded` if too many passwords are being checked.

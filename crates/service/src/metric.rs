@@ -1,8 +1,8 @@
 //! What a metric is called, what it means, and how the values of several hosts are combined.
 //!
-//! Prometheus asks every host, and somebody then writes `sum(…)`. That is right for open connections, because each host has its
-//! own. It is wrong for the number of keys, because each host has a copy of all. Nothing in the number shows which case it is.
-//! So a gauge cannot be declared without a [`Combine`], and its help text ends with it.
+//! Prometheus asks every host, and somebody then writes `sum(…)`. That is right for open connections, because each host
+//! has its own. It is wrong for the number of keys, because each host has a copy of all. Nothing in the number shows
+//! which case it is. So a gauge cannot be declared without a [`Combine`], and its help text ends with it.
 //!
 //! # Not here
 //! - Most metrics, and their text format: `z4-ops`. The types are here because other doors have metrics too.

@@ -1,7 +1,7 @@
 //! Checks the passwords that people have chosen, so that guessing is slow and does not hurt others.
 //!
-//! One slow hash runs at a time, so they take at most one core. For each user, a host tries one wrong password a second. A password
-//! that was right is remembered, and never has to wait again.
+//! One slow hash runs at a time, so they take at most one core. For each user, a host tries one wrong password a
+//! second. A password that was right is remembered, and never has to wait again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,8 @@ use crate::accounts::Account;
 use crate::refusals::defect;
 use crate::tokens::{TokenDigest, digest_of, is_token, token_of_password};
 
-/// How long the answer to a wrong password takes. That is longer than the slow hash, which is skipped for users who do not exist.
+/// How long the answer to a wrong password takes. That is longer than the slow hash, which is skipped for users who do
+/// not exist.
 pub(crate) const WRONG_PASSWORD_WAIT: Duration = Duration::from_secs(1);
 /// How long a password waits for its turn to be hashed.
 const TURN_MAX: Duration = Duration::from_secs(5);

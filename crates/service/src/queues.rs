@@ -210,8 +210,8 @@ impl Queues<'_> {
         Ok((policies.version, known.collect()))
     }
 
-    /// Sets the settings for all queues whose names match `pattern`, or deletes them. If a queue has a setting of its own,
-    /// that one applies instead. All shards get the change within moments.
+    /// Sets the settings for all queues whose names match `pattern`, or deletes them. If a queue has a setting of its
+    /// own, that one applies instead. All shards get the change within moments.
     pub async fn set_policy(self, pattern: &str, settings: Option<&Settings>) -> Result<(), Failure> {
         self.0.authorize(Verb::Configure, Resource::Queues(pattern))?;
         settings.map_or(Ok(()), |settings| valid(check_pattern(pattern).and(settings.check())))?;
@@ -221,8 +221,8 @@ impl Queues<'_> {
             None => RegistryCommand::DeletePolicy { pattern: pattern.to_owned() },
         };
         self.0.write(handle.change(command)).await?;
-        // From here on the change is made, and the leaders' jobs would bring it to their shards too. But a client of a single
-        // host expects it to apply at once.
+        // From here on the change is made, and the leaders' jobs would bring it to their shards too. But a client of a
+        // single host expects it to apply at once.
         let spreading = async {
             handle
                 .wait_for_registry(SEEN_MAX, |registry| {

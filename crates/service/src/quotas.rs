@@ -1,7 +1,8 @@
 //! Keeps users within their quotas (ADR-0031).
 //!
-//! Twice a second, each host asks all hosts what users have pushed through them, and counts that against their rate (`usage.rs`). The same
-//! answer says how much is stored in the queues to which each user may push. Until the next one, a host adds its own pushes to that.
+//! Twice a second, each host asks all hosts what users have pushed through them, and counts that against their rate
+//! (`usage.rs`). The same answer says how much is stored in the queues to which each user may push. Until the next one,
+//! a host adds its own pushes to that.
 //!
 //! # Caveats
 //! - If two users may push to one queue, its tasks count for both.
@@ -29,17 +30,19 @@ use crate::usage::{Amount, CountedCall, CountedConnection, QUOTA_WAIT};
 /// How often hosts ask each other, and how long they wait for an answer.
 const ROUND: Duration = Duration::from_millis(500);
 
-/// How many calls one user can have open on a host, with or without a quota. That leaves places on the port for the others.
+/// How many calls one user can have open on a host, with or without a quota. That leaves places on the port for the
+/// others.
 pub const USER_CALLS_MAX: u64 = 4096;
 
-/// For each user with a quota: the tasks that were pushed through a host, and what is stored in the shards that it leads.
+/// For each user with a quota: the tasks that were pushed through a host, and what is stored in the shards that it
+/// leads.
 type Report = BTreeMap<String, (u64, Amount)>;
 
 pub(crate) static REPORT: Step<(), Report> = Step::new("quotas.report", |here, ()| Box::pin(report(here)));
 
 impl Session {
-    /// Counts a connection against the user's quota, unless the user has none or is among the `counted` ones of that connection.
-    /// Keep the list as long as the connection.
+    /// Counts a connection against the user's quota, unless the user has none or is among the `counted` ones of that
+    /// connection. Keep the list as long as the connection.
     ///
     /// # Errors
     /// `Overloaded` if the user has too many connections.
@@ -58,7 +61,8 @@ impl Session {
         Ok(())
     }
 
-    /// Counts an open call of a user. Keep the result as long as the call. Callers who are no users, such as `<secret>`, are not counted.
+    /// Counts an open call of a user. Keep the result as long as the call. Callers who are no users, such as
+    /// `<secret>`, are not counted.
     ///
     /// # Errors
     /// `Overloaded` if the user has [`USER_CALLS_MAX`] calls on this host.

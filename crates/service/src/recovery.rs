@@ -1,7 +1,7 @@
 //! Recovery from disasters: scrub, rescue, backup and restore (ADR-0038).
 //!
-//! The host that the operator has reached tells the others what to do. It keeps nothing about that on its disk. If it fails, the
-//! operator gives the same command again, to any host.
+//! The host that the operator has reached tells the others what to do. It keeps nothing about that on its disk. If it
+//! fails, the operator gives the same command again, to any host.
 //!
 //! # Not here
 //! - The files of a backup: `z4-backup`. Repairs, which need no operator: `z4-multiraft`.
@@ -75,7 +75,8 @@ impl<'a> Call<'a> {
 }
 
 impl Recovery<'_> {
-    /// Lets all hosts read their data now. Returns for each whether it has finished. Repeat the call with the same `id` until all have.
+    /// Lets all hosts read their data now. Returns for each whether it has finished. Repeat the call with the same `id`
+    /// until all have.
     pub async fn scrub(self, id: u64) -> Result<Vec<(HostId, Result<bool, Failure>)>, Failure> {
         self.0.authorize(Verb::Operate, Resource::Cluster)?;
         Ok(self.everywhere(&SCRUB, id).await)

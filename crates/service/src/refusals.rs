@@ -132,7 +132,8 @@ pub(crate) fn accepted<T>(answer: Result<T, Refusal>) -> Result<T, Failure> {
     answer.map_err(|why| refused(&why))
 }
 
-/// Converts the check of a value's limits. A door usually checks first, because it knows what its clients call the field.
+/// Converts the check of a value's limits. A door usually checks first, because it knows what its clients call the
+/// field.
 pub(crate) fn valid(checked: Result<(), Invalid>) -> Result<(), Failure> {
     checked.map_err(|Invalid { field, problem }| Failure::invalid(field, reason::FIELD_INVALID, problem))
 }
@@ -199,7 +200,8 @@ pub fn defect(what: &str) -> Failure {
     Failure::new(Kind::Internal, reason::INTERNAL, format!("this is a bug in z4, please report it: {what}"))
 }
 
-/// Returns whether a shard no longer has the buckets that it was asked about. It may have been deleted after they had left.
+/// Returns whether a shard no longer has the buckets that it was asked about. It may have been deleted after they had
+/// left.
 pub(crate) fn has_moved(failure: &Failure) -> bool {
     [reason::BUCKET_MOVED, reason::SHARD_NOT_FOUND].contains(&&*failure.reason)
 }

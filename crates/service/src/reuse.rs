@@ -1,9 +1,9 @@
 //! Keeps expensive answers for some seconds, so that twenty open dashboards cost as much as one.
 //!
-//! Whoever computes an answer says how much work that was. We measure this in rows and not by a clock, because a busy host
-//! would make every answer look expensive. A cheap answer is not kept, so small queues always show the present. An
-//! expensive one is kept for a time in proportion to its work. Callers with the same question wait for each other, so that
-//! only the first one computes.
+//! Whoever computes an answer says how much work that was. We measure this in rows and not by a clock, because a busy
+//! host would make every answer look expensive. A cheap answer is not kept, so small queues always show the present. An
+//! expensive one is kept for a time in proportion to its work. Callers with the same question wait for each other, so
+//! that only the first one computes.
 //!
 //! # Invariants
 //! - At most [`QUESTIONS_MAX`] answers are kept. If all of them are still needed, others are computed each time.

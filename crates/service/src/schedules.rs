@@ -1,7 +1,7 @@
 //! Calls about schedules. Reads are linearizable.
 //!
-//! A change is worked out from the schedule as it is now, and proposed under the condition that it is still the same. If it
-//! has fired or was changed in the meantime, we read it again.
+//! A change is worked out from the schedule as it is now, and proposed under the condition that it is still the same.
+//! If it has fired or was changed in the meantime, we read it again.
 //!
 //! # Not here
 //! - Computing the times: `schedules.rs` in `z4-task-shard`.
@@ -78,8 +78,8 @@ impl Schedules<'_> {
         self.existing(queue, name).await
     }
 
-    /// Returns up to `limit` schedules of a queue after `after`, ordered by name, and the wall time of the answer. There are
-    /// fewer if they are large.
+    /// Returns up to `limit` schedules of a queue after `after`, ordered by name, and the wall time of the answer.
+    /// There are fewer if they are large.
     pub async fn list(
         self,
         queue: &QueueName,
@@ -91,7 +91,8 @@ impl Schedules<'_> {
         Ok((now, all.into_iter().map(|found| self.shown(found)).collect()))
     }
 
-    /// Returns the last `limit` times at which a schedule fired, or should have, with the result. The newest comes first.
+    /// Returns the last `limit` times at which a schedule fired, or should have, with the result. The newest comes
+    /// first.
     pub async fn history(
         self,
         queue: &QueueName,
@@ -108,7 +109,8 @@ impl Schedules<'_> {
         Ok(z4_task_shard::preview_slots(cron, zone, self.0.handle().wall(), count)?)
     }
 
-    /// Creates or changes a schedule. Returns it, and the wall time of the answer. The caller must also be allowed to push.
+    /// Creates or changes a schedule. Returns it, and the wall time of the answer. The caller must also be allowed to
+    /// push.
     pub async fn set(self, mut change: ScheduleChange) -> Result<(Millis, ScheduleInfo), Failure> {
         change.patch.cron = change.patch.cron.as_deref().map(portable_expression);
         let (queue, name) = (&change.queue, &change.name);

@@ -68,8 +68,8 @@ impl Service {
         }))
     }
 
-    /// Returns the host, for what a door needs to know itself, such as the name of the cluster. Whatever a caller asks for
-    /// must go through a [`Call`](crate::Call).
+    /// Returns the host, for what a door needs to know itself, such as the name of the cluster. Whatever a caller asks
+    /// for must go through a [`Call`](crate::Call).
     #[must_use]
     pub fn handle(&self) -> &Handle {
         &self.0.handle

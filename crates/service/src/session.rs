@@ -1,7 +1,8 @@
 //! A caller's access to the service, and the one place that decides what the caller may do.
 //!
 //! # Invariants
-//! - Every typed call asks [`Session::authorize`] before it does anything. A test in `bin/z4` tries all methods of all doors.
+//! - Every typed call asks [`Session::authorize`] before it does anything. A test in `bin/z4` tries all methods of all
+//!   doors.
 //! - A refusal names only what the caller has named.
 
 use std::borrow::Cow;
@@ -111,8 +112,9 @@ impl Session {
         self.account().map(drop)
     }
 
-    /// Waits until the login has ended, or the user has lost a right. A door must then end the caller's streams with the returned
-    /// failure: `Unauthenticated`, or `Unavailable` with the reason `RIGHTS_CHANGED`, after which the client should open them again.
+    /// Waits until the login has ended, or the user has lost a right. A door must then end the caller's streams with
+    /// the returned failure: `Unauthenticated`, or `Unavailable` with the reason `RIGHTS_CHANGED`, after which the
+    /// client should open them again.
     pub async fn revoked(&self) -> Failure {
         let mut account = Arc::clone(&self.account);
         loop {

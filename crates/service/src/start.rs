@@ -14,8 +14,8 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Service {
-    /// Starts the service. Every host with task shards needs one, even if it has no doors. When `stopping` becomes true, calls stop
-    /// waiting. Must be called once for each host, in a tokio runtime.
+    /// Starts the service. Every host with task shards needs one, even if it has no doors. When `stopping` becomes
+    /// true, calls stop waiting. Must be called once for each host, in a tokio runtime.
     #[must_use]
     pub fn start(handle: Handle, stopping: watch::Receiver<bool>) -> Self {
         let service = Self::new(handle, stopping);

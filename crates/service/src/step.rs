@@ -1,12 +1,13 @@
 //! The steps of calls: functions that run on the host with the right replica.
 //!
 //! A step has a name, and arguments and an answer that `serde` can write. On this host it is simply called. For another
-//! host, both are encoded with `postcard`, and go over the peer port. Each module offers its steps when the service starts.
+//! host, both are encoded with `postcard`, and go over the peer port. Each module offers its steps when the service
+//! starts.
 //!
 //! # Changing a step
 //! `postcard` writes no field names, so what is sent under a name must never change. Instead, a step has one name for
-//! each cluster version: `tasks.get`, `tasks.get@2`, and so on. A host serves all that it knows, and calls the one of its
-//! cluster. Mark a new field with [`z4_types::Since`], and it is left out under the older names (ADR-0040).
+//! each cluster version: `tasks.get`, `tasks.get@2`, and so on. A host serves all that it knows, and calls the one of
+//! its cluster. Mark a new field with [`z4_types::Since`], and it is left out under the older names (ADR-0040).
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -260,8 +261,8 @@ impl<'a> Here<'a> {
         answer.await.unwrap_or(Err(Error::Unknown))
     }
 
-    /// Reads from `buckets`, after a majority has confirmed that this host leads their shard. Returns the wall time of the
-    /// answer, and the result of `look`. That function runs on the driver's thread, so it must be quick.
+    /// Reads from `buckets`, after a majority has confirmed that this host leads their shard. Returns the wall time of
+    /// the answer, and the result of `look`. That function runs on the driver's thread, so it must be quick.
     pub(crate) async fn read<T: Send + 'static>(
         self,
         buckets: impl IntoIterator<Item = BucketId> + Send + 'static,

@@ -1,9 +1,10 @@
 //! The survey: every few seconds, each host reads the numbers of all queues in its replicas.
 //!
 //! # The problem
-//! "Is everything all right?" is a question about all queues. The one that is stuck may have a single task, so it is not
-//! enough to look at the largest ones. But reading ten thousand queues for each page and each scrape would take too long.
-//! And "what happened in the last hour?" cannot be answered from the rows at all, because they hold only the present.
+//! "Is everything all right?" is a question about all queues. The one that is stuck may have a single task, so it is
+//! not enough to look at the largest ones. But reading ten thousand queues for each page and each scrape would take too
+//! long. And "what happened in the last hour?" cannot be answered from the rows at all, because they hold only the
+//! present.
 //!
 //! # Our solution
 //! ```text
@@ -11,9 +12,9 @@
 //!  replica ──▶ round ─┤
 //!                     └──▶ survey (on the leader) ──────▶ GetOverview, /metrics
 //! ```
-//! A *round* reads all task replicas of the host, in slices of a millisecond on the driver's thread (`rounds.rs`). It writes
-//! nothing and wakes no shard. Another thread adds the numbers to the shard's *history* (`history.rs`). For a shard that
-//! the host leads, it also sorts and sums them into a [`Survey`] (`numbers.rs`). Calls only copy from these.
+//! A *round* reads all task replicas of the host, in slices of a millisecond on the driver's thread (`rounds.rs`). It
+//! writes nothing and wakes no shard. Another thread adds the numbers to the shard's *history* (`history.rs`). For a
+//! shard that the host leads, it also sorts and sums them into a [`Survey`] (`numbers.rs`). Calls only copy from these.
 //!
 //! How often that happens depends on what a round costs (`pace.rs`). With a few queues, each call gets new numbers.
 //!
@@ -52,8 +53,8 @@ pub use past::History;
 pub use ring::{HistoryStep, Span};
 pub(crate) use table::Surveys;
 
-/// How long a call waits for a shard that has no leader. People look when something is wrong, and should not have to wait
-/// for that.
+/// How long a call waits for a shard that has no leader. People look when something is wrong, and should not have to
+/// wait for that.
 const ELECTION_WAIT: Duration = Duration::from_millis(500);
 /// How long a call waits for the leader of a shard. Its first survey may have to read from the disk.
 const ANSWER_WAIT: Duration = Duration::from_secs(3);
@@ -71,8 +72,8 @@ pub(crate) fn start(service: &Service) {
 }
 
 impl Cluster<'_> {
-    /// Returns the last surveys of the task shards that this host leads. They have all queues, also those that the caller
-    /// may not read. A shard is left out if its new leader is not ready within a moment.
+    /// Returns the last surveys of the task shards that this host leads. They have all queues, also those that the
+    /// caller may not read. A shard is left out if its new leader is not ready within a moment.
     pub async fn surveys(self) -> Result<Vec<Arc<Survey>>, Failure> {
         let (handle, surveys) = (self.inspect()?, &self.0.service().0.surveys);
         let until = self.0.deadline.within(ANSWER_WAIT);

@@ -1,8 +1,9 @@
 //! Remembers which queues the numbers in task ids stand for.
 //!
-//! An id has the number of its queue, and a counter that grows within its bucket. Numbers are used again, but only after their
-//! queue was deleted with all its tasks. So the fact "this number was that queue when the counter was *c*" stays true: every task
-//! with the number and a lower counter is in that queue, or is gone. Deliveries give us such facts for free, so acks need no lookup.
+//! An id has the number of its queue, and a counter that grows within its bucket. Numbers are used again, but only
+//! after their queue was deleted with all its tasks. So the fact "this number was that queue when the counter was *c*"
+//! stays true: every task with the number and a lower counter is in that queue, or is gone. Deliveries give us such
+//! facts for free, so acks need no lookup.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +28,8 @@ impl TaskQueues {
         }
     }
 
-    /// Returns the queue of `id` and the first counter about which nothing is known, if that is above the counter of `id`.
+    /// Returns the queue of `id` and the first counter about which nothing is known, if that is above the counter of
+    /// `id`.
     pub(crate) fn fact(&self, id: TaskId) -> Option<(QueueName, u64)> {
         self.0.lock().get(&id.queue()).filter(|fact| id.counter() < fact.1).cloned()
     }

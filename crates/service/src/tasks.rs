@@ -33,7 +33,8 @@ use split::{ITEM_OVERHEAD, each};
 pub use stale::Staleness;
 pub use wait::Waited;
 
-/// The answers of a call about several tasks, in their order. Each succeeds or is refused alone; see [`crate::refused`].
+/// The answers of a call about several tasks, in their order. Each succeeds or is refused alone; see
+/// [`crate::refused`].
 pub(crate) type Each<T> = Vec<Result<T, Refusal>>;
 
 /// The calls about tasks. See [`Call::tasks`]. Payloads and results are left out unless [`Call::shows_payloads`].
@@ -115,8 +116,8 @@ impl Tasks<'_> {
         Ok((now, explained))
     }
 
-    /// Ends or extends leases, as their consumers ask. They can belong to any shards. After `OutcomeUnknown` it is safe to
-    /// repeat the call: for those that were settled, the answer is then `LeaseLost` or `NotFound`.
+    /// Ends or extends leases, as their consumers ask. They can belong to any shards. After `OutcomeUnknown` it is safe
+    /// to repeat the call: for those that were settled, the answer is then `LeaseLost` or `NotFound`.
     pub async fn settle(self, settlements: Vec<Settlement>) -> Result<Each<Settled>, Failure> {
         self.0.authorize_tasks(&[Verb::Consume], settlements.iter().map(|settlement| settlement.id)).await?;
         for settlement in &settlements {

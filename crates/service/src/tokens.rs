@@ -1,7 +1,7 @@
 //! Makes tokens, and computes what is stored of tokens and passwords (ADR-0031).
 //!
-//! A token has 256 random bits, so a fast hash is enough to protect it, and a login takes a microsecond. A password that
-//! somebody has chosen needs a slow one. Its result is used as a token, so that the slow part is done only once.
+//! A token has 256 random bits, so a fast hash is enough to protect it, and a login takes a microsecond. A password
+//! that somebody has chosen needs a slow one. Its result is used as a token, so that the slow part is done only once.
 
 use std::num::NonZeroU32;
 

@@ -1,4 +1,5 @@
-//! What an operator needs for a rolling upgrade: whether a host may stop, and holding or finishing the upgrade (ADR-0039).
+//! What an operator needs for a rolling upgrade: whether a host may stop, and holding or finishing the upgrade
+//! (ADR-0039).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,6 +1,7 @@
 //! What a user has used on this host, and whether one more push fits into the quota.
 //!
-//! The rate of pushes is a token bucket that holds one second. A batch may overdraw it, and the next one then waits until the debt is paid.
+//! The rate of pushes is a token bucket that holds one second. A batch may overdraw it, and the next one then waits
+//! until the debt is paid.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -89,7 +89,8 @@ impl Users<'_> {
         self.0.service().0.passwords.hash(move || new_password(&password, now)).await
     }
 
-    /// Changes users or roles. Returns the hosts that have not confirmed the change. Until they hear of it, they go on as before.
+    /// Changes users or roles. Returns the hosts that have not confirmed the change. Until they hear of it, they go on
+    /// as before.
     pub async fn change(self, command: Command) -> Result<Vec<HostId>, Failure> {
         let (call, handle) = (self.0, self.0.session.signed_handle());
         self.may_manage()?;

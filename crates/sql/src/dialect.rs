@@ -1,8 +1,8 @@
 //! From the text of a statement to tokens and to a syntax tree, by MySQL's rules.
 //!
 //! sqlparser has a dialect for MySQL, but it binds operators as PostgreSQL does. It reads `a XOR b = c` as
-//! `(a XOR b) = c`, for example, and takes `||` for concatenation. Ours has MySQL's order. We also keep the place of each
-//! token in the text, because a result column is named by its expression exactly as it was written.
+//! `(a XOR b) = c`, for example, and takes `||` for concatenation. Ours has MySQL's order. We also keep the place of
+//! each token in the text, because a result column is named by its expression exactly as it was written.
 
 use std::any::TypeId;
 use std::ops::Range;

@@ -1,8 +1,8 @@
 //! Time zones for CONVERT_TZ: offsets such as `+02:00`, and names such as `Europe/Berlin`.
 //!
-//! The rules of named zones come from the tables inside the program, which schedules use too. So all hosts give the same
-//! answers. When the clocks go back, a local time happens twice, and means the first. When they go forward, some local
-//! times do not happen, and mean the moment of the change. MySQL does the same.
+//! The rules of named zones come from the tables inside the program, which schedules use too. So all hosts give the
+//! same answers. When the clocks go back, a local time happens twice, and means the first. When they go forward, some
+//! local times do not happen, and mean the moment of the change. MySQL does the same.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -1,7 +1,8 @@
 //! The history of a shard: a summary of its committed log that is kept when the log is dropped.
 //!
-//! In Raft, one committed log is always the beginning of another. That no longer holds if a host is restored from an old copy of
-//! its disk and helps to elect a leader. Two histories show such a *fork* even if one replica is millions of entries ahead.
+//! In Raft, one committed log is always the beginning of another. That no longer holds if a host is restored from an
+//! old copy of its disk and helps to elect a leader. Two histories show such a *fork* even if one replica is millions
+//! of entries ahead.
 //!
 //! Sources: ADR-0037.
 
@@ -31,7 +32,8 @@ struct Span {
 }
 
 impl History {
-    /// Adds the next committed entry, unless it is known. Returns whether it is the first of its term, or the first with data.
+    /// Adds the next committed entry, unless it is known. Returns whether it is the first of its term, or the first
+    /// with data.
     pub fn add(&mut self, entry: &Entry) -> bool {
         let &Entry { index, term, .. } = entry;
         if index <= self.end.1 {
@@ -58,7 +60,8 @@ impl History {
         self.end
     }
 
-    /// Returns the first index at which the two histories are known to differ. None if one can be the beginning of the other.
+    /// Returns the first index at which the two histories are known to differ. None if one can be the beginning of the
+    /// other.
     #[must_use]
     pub fn fork(&self, other: &Self) -> Option<Index> {
         self.missing_in(other).into_iter().chain(other.missing_in(self)).min()

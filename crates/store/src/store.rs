@@ -128,8 +128,8 @@ impl Store {
     /// empties files that are mostly unused. A step takes up to a second, and checkpoints wait for it. Returns false if
     /// there is nothing to do, or no room for it.
     ///
-    /// Call it on a background thread until it returns false, after each checkpoint and also every few seconds. If nobody
-    /// does, checkpoints do the most urgent steps themselves.
+    /// Call it on a background thread until it returns false, after each checkpoint and also every few seconds. If
+    /// nobody does, checkpoints do the most urgent steps themselves.
     ///
     /// # Errors
     /// `Corrupt` or `Internal`: the process should end.
@@ -150,8 +150,8 @@ impl Store {
         self.base().delete(id)
     }
 
-    /// Reads the rows of all shards from the disk, so that damage is found. After every few blocks it calls `goes_on` with
-    /// their bytes, and ends if that returns false. This takes long.
+    /// Reads the rows of all shards from the disk, so that damage is found. After every few blocks it calls `goes_on`
+    /// with their bytes, and ends if that returns false. This takes long.
     pub fn scrub(&self, goes_on: &mut dyn FnMut(u64) -> bool) {
         self.base().scrub(goes_on);
     }

@@ -1,7 +1,8 @@
 //! Views: a consistent state of one shard, which later changes and checkpoints do not affect.
 //!
 //! # Caveats
-//! - A view keeps layers in memory, and files of the base that were removed. Their space is not free until it ends. Hold it for seconds, not for hours.
+//! - A view keeps layers in memory, and files of the base that were removed. Their space is not free until it ends.
+//!   Hold it for seconds, not for hours.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -57,8 +58,8 @@ impl View {
         stack::scan(self.layers(), self, from, None, visit)
     }
 
-    /// Returns the first rows of `keys`, for a [`Patch`](crate::Patch), and the key before which they are complete. They end
-    /// after `bytes_max`, or at damage.
+    /// Returns the first rows of `keys`, for a [`Patch`](crate::Patch), and the key before which they are complete.
+    /// They end after `bytes_max`, or at damage.
     #[must_use]
     pub fn intact(&self, keys: &crate::Keys, bytes_max: usize) -> (Vec<crate::Row>, Vec<u8>) {
         let (mut rows, mut bytes) = (Vec::new(), 0);
@@ -99,8 +100,9 @@ impl View {
         stack::get_many(|| layers.iter().copied(), self, keys, found)
     }
 
-    /// Loads the rows with these keys from the disk, many at a time, and keeps them in memory for all readers of the shard.
-    /// Once they take `bytes_max`, it only asks the operating system to cache the others. Sorted keys are faster.
+    /// Loads the rows with these keys from the disk, many at a time, and keeps them in memory for all readers of the
+    /// shard. Once they take `bytes_max`, it only asks the operating system to cache the others. Sorted keys are
+    /// faster.
     ///
     /// # Errors
     /// As [`View::get`].

@@ -262,8 +262,8 @@ impl ShardStore {
         Some(frozen)
     }
 
-    /// Notes that a checkpoint has ended, and drops the changes that `done` contains from memory. Does nothing if it has
-    /// none of this store.
+    /// Notes that a checkpoint has ended, and drops the changes that `done` contains from memory. Does nothing if it
+    /// has none of this store.
     pub fn installed(&mut self, done: &Done) {
         if self.frozen.take_if(|mine| done.frozen.iter().any(|frozen| frozen.id == mine.id)).is_some() {
             self.forget_empty_ranges();

@@ -1,14 +1,14 @@
 //! Decides what to do next when buckets move to another shard. The steps are explained in `transfer.rs` of `z4-tasks`.
 //!
-//! A mover runs on the host that leads the source. It does no I/O: it names one [`MoveAction`] at a time and is told the
-//! result. So real hosts (`leading/moves.rs` in `z4-service`) and the simulator run the same code.
+//! A mover runs on the host that leads the source. It does no I/O: it names one [`MoveAction`] at a time and is told
+//! the result. So real hosts (`leading/moves.rs` in `z4-service`) and the simulator run the same code.
 //! ```text
 //! Start ─> Prepare ─> read ⇄ Rows ─> Freeze ─> read ⇄ Rows ─> Release ─> Switch ─> Adopt ─> Delete ─> Finish
 //!                             ▲                        │ the target does not answer
 //!                             └───────── Thaw <────────┘
 //! ```
-//! A mover stores nothing. It can be dropped at any point, and the next one learns from the answer to `Start` whether it
-//! has to copy again or only to finish.
+//! A mover stores nothing. It can be dropped at any point, and the next one learns from the answer to `Start` whether
+//! it has to copy again or only to finish.
 //!
 //! The registry is switched before the target adopts the buckets. So hosts learn the new route while `Adopt` is being
 //! committed, and consumers can find the target from the moment when their time to reconnect begins.

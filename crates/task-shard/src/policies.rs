@@ -1,8 +1,9 @@
 //! Policies: default settings for queues, by name pattern. The registry has the list, and each task shard has a copy.
 //!
-//! A shard needs its own copy, because what its commands do must depend on its own log only. If the copy is older than the
-//! registry's list, its leader proposes the whole list. A list that arrives twice, or after a newer one, changes nothing,
-//! because the shard compares the versions too. So new leaders, restored shards and new shards need no special treatment.
+//! A shard needs its own copy, because what its commands do must depend on its own log only. If the copy is older than
+//! the registry's list, its leader proposes the whole list. A list that arrives twice, or after a newer one, changes
+//! nothing, because the shard compares the versions too. So new leaders, restored shards and new shards need no special
+//! treatment.
 //!
 //! # Not here
 //! - What a policy contains: `z4-tasks`. Which one wins if several match: its module `settings`.

@@ -1,4 +1,5 @@
-//! Works out the commands that change a schedule. They contain its next time, because the state machine knows no calendar.
+//! Works out the commands that change a schedule. They contain its next time, because the state machine knows no
+//! calendar.
 //!
 //! The new times depend on the current schedule. So a change is proposed under the condition that the schedule is
 //! still the same. If it has fired or was changed in the meantime, the caller has to work it out again.

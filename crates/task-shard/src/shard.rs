@@ -181,7 +181,8 @@ pub struct TaskShard {
     outbox: Arc<Budget>,
     /// What the shard accepts, depending on the free disk space.
     admission: Admission,
-    /// Whether the host is stopping. What comes due is then left to the next leader, or a slow host would never be done.
+    /// Whether the host is stopping. What comes due is then left to the next leader, or a slow host would never be
+    /// done.
     is_stopping: bool,
 }
 
@@ -243,8 +244,8 @@ impl TaskShard {
         &mut self.machine
     }
 
-    /// Returns how many tasks of a queue were created, delivered and acknowledged per second over the last minute, as far
-    /// as this host was the leader. `now` is the wall time.
+    /// Returns how many tasks of a queue were created, delivered and acknowledged per second over the last minute, as
+    /// far as this host was the leader. `now` is the wall time.
     pub fn rates(&mut self, queue: &QueueName, now: Millis) -> Rates {
         self.activity.rates(queue, self.time().elapsed_at(now), &self.machine)
     }

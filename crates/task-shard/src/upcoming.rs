@@ -1,8 +1,8 @@
 //! Counts the tasks that schedules will create in a row of periods.
 //!
-//! The times of a cron expression can only be found one by one, and a queue may have thousands of schedules. So the work
-//! has a limit. Schedules with the same times are counted together, and we always go on with the one that fires first. If
-//! the limit is reached, the early periods are complete.
+//! The times of a cron expression can only be found one by one, and a queue may have thousands of schedules. So the
+//! work has a limit. Schedules with the same times are counted together, and we always go on with the one that fires
+//! first. If the limit is reached, the early periods are complete.
 //!
 //! # Caveats
 //! - Every time counts, although a schedule may skip it because its last task is still open.
@@ -44,7 +44,8 @@ impl Upcoming {
         self.alike.entry(times).or_insert((0, schedule.anchor)).0 += 1;
     }
 
-    /// Counts the times from `now` on, and computes about `most` of them at most. `@every` needs only one for each period.
+    /// Counts the times from `now` on, and computes about `most` of them at most. `@every` needs only one for each
+    /// period.
     #[must_use]
     pub fn count(self, periods: Periods, now: Millis, most: u64) -> SlotCounts {
         let start = now.max(periods.start_of(0));

@@ -69,7 +69,8 @@ pub(crate) struct Blocker {
     pub(crate) link: Option<u64>,
 }
 
-/// Reads the value of an edge from a task of another bucket: what happens if that task fails, and the number of the link.
+/// Reads the value of an edge from a task of another bucket: what happens if that task fails, and the number of the
+/// link.
 pub(crate) fn read_linked_edge(value: &[u8]) -> Result<(OnFailure, u64), Malformed> {
     let mut reader = Reader::new(value);
     let edge = (read_on_failure(reader.u8("failure policy")?)?, reader.u64("link")?);

@@ -420,8 +420,8 @@ mod tests {
 
     proptest! {
         /// Adds and removes random tasks, and compares the chunks with a sorted map. A step has the group, due time and
-        /// counter of a task, which is removed if it is waiting, and added if not. If the last number is 0, the rows are
-        /// written and compared.
+        /// counter of a task, which is removed if it is waiting, and added if not. If the last number is 0, the rows
+        /// are written and compared.
         #[test]
         fn chunks_hold_the_waiting_tasks_in_order(
             steps in proptest::collection::vec((1..=GROUPS, 9..12_u64, 1_000..1_060_u64, 0..8_u8), 1..300),

@@ -67,18 +67,19 @@ pub enum Verdict {
     /// The consumer has disappeared. The task has failed or is interrupted, as after an expired lease. Only the leader
     /// reports this.
     Lost,
-    /// Like `Lost`, but nothing shows that the consumer has crashed: it may be busy, or cut off. Only the leader reports this.
-    Silent,
-    /// The lease has expired, and ends as it would by an `Advance`. Refused if it has been extended since. Only the leader
+    /// Like `Lost`, but nothing shows that the consumer has crashed: it may be busy, or cut off. Only the leader
     /// reports this.
+    Silent,
+    /// The lease has expired, and ends as it would by an `Advance`. Refused if it has been extended since. Only the
+    /// leader reports this.
     Overdue,
     /// The consumer is connected, but has not extended the lease. Only the leader reports this.
     Renew {
         /// How long the lease lasts from now on.
         ttl: Duration,
     },
-    /// An outage may have kept the consumer from reporting. So neither the lease nor the time limit ends before `ttl` from
-    /// now. Only the leader reports this.
+    /// An outage may have kept the consumer from reporting. So neither the lease nor the time limit ends before `ttl`
+    /// from now. Only the leader reports this.
     Spare {
         /// How long the lease lasts at least from now on.
         ttl: Duration,

@@ -1,11 +1,12 @@
 //! Copies the rows of buckets while they are changing.
 //!
 //! A cursor walks over the rows in key order. If a row changes ahead of the cursor, nothing has to be done, because the
-//! cursor will see the new value. If it changes behind the cursor, its key is noted, and the next chunk contains the row
-//! again. So once the cursor is at the end and no key is noted, the chunks add up to the present rows.
+//! cursor will see the new value. If it changes behind the cursor, its key is noted, and the next chunk contains the
+//! row again. So once the cursor is at the end and no key is noted, the chunks add up to the present rows.
 //!
-//! The copy must outrun the writers. So each chunk has a small step of its own, and on top of that makes up for what was
-//! written since the last one. If that is more than fits into a chunk, the copy is *behind*, and the leader lets callers wait.
+//! The copy must outrun the writers. So each chunk has a small step of its own, and on top of that makes up for what
+//! was written since the last one. If that is more than fits into a chunk, the copy is *behind*, and the leader lets
+//! callers wait.
 //!
 //! The notes are only in the memory of the leader. They cost nothing unless a move is running, but a new leader has to
 //! start the copy again.
@@ -29,7 +30,8 @@ use crate::{Fault, Read, Store, Visit};
 const CHANGED_MAX: usize = 250_000;
 /// A step of n rows ends after n times this many bytes, so that large payloads do not hold up the shard.
 const ROW_BYTES: usize = 512;
-/// The copy makes up for at most this many bytes. So callers wait for a few chunks at most, also after the target was away.
+/// The copy makes up for at most this many bytes. So callers wait for a few chunks at most, also after the target was
+/// away.
 const OWED_BYTES_MAX: usize = 8 * ENTRY_BYTES_TARGET;
 
 /// Some rows for the target of a move.
@@ -129,7 +131,8 @@ pub(crate) fn is_row_of(buckets: &BucketSet, key: &[u8]) -> bool {
     key::read_bucket(key).is_ok_and(|bucket| buckets.contains(bucket))
 }
 
-/// Visits rows of the buckets, beginning at the key `from`, until one of the limits is reached. Returns the next key, if there are more.
+/// Visits rows of the buckets, beginning at the key `from`, until one of the limits is reached. Returns the next key,
+/// if there are more.
 pub(crate) fn walk(
     store: &dyn Read,
     buckets: &BucketSet,

@@ -134,8 +134,8 @@ impl Bucket {
     }
 }
 
-/// Returns how many tasks will become due between `now` and the end of the current step of ten seconds. `priorities` are
-/// those of the waiting tasks without a group. Stops counting at [`LOOKED_AT_MAX`].
+/// Returns how many tasks will become due between `now` and the end of the current step of ten seconds. `priorities`
+/// are those of the waiting tasks without a group. Stops counting at [`LOOKED_AT_MAX`].
 pub(crate) fn due_later_in_step(
     store: &dyn Read,
     number: u32,

@@ -1,10 +1,10 @@
 //! How a task has ended that is no longer stored.
 //!
-//! A program pushes a task, and then another one that must run after it. Meanwhile a worker has finished the first, and it
-//! was deleted. Was it done, or cancelled? A row for every ended task would double the cost of an ack. But nearly all tasks
-//! end by an ack, and the id of a task tells whether it has ever existed. So we note only the exceptions, for ten minutes,
-//! among the request ids (`dedup.rs`): a row for each task that was cancelled or has expired, and one for each purged
-//! queue, with the range of the purged ids. Every other task that is gone counts as done.
+//! A program pushes a task, and then another one that must run after it. Meanwhile a worker has finished the first, and
+//! it was deleted. Was it done, or cancelled? A row for every ended task would double the cost of an ack. But nearly
+//! all tasks end by an ack, and the id of a task tells whether it has ever existed. So we note only the exceptions, for
+//! ten minutes, among the request ids (`dedup.rs`): a row for each task that was cancelled or has expired, and one for
+//! each purged queue, with the range of the purged ids. Every other task that is gone counts as done.
 //!
 //! # Caveats
 //! - After ten minutes, a cancelled task that was not kept looks like one that was done.
@@ -25,8 +25,8 @@ const FAILED: [(Scope, TaskState); 3] = [
 ];
 
 impl Machine {
-    /// Returns how a task has ended that is not stored. `None`: it has never existed, or we cannot tell. `Done` is certain only
-    /// if the task was open within the last `REQUEST_WINDOW_MS`.
+    /// Returns how a task has ended that is not stored. `None`: it has never existed, or we cannot tell. `Done` is
+    /// certain only if the task was open within the last `REQUEST_WINDOW_MS`.
     ///
     /// # Errors
     /// If storage fails.

@@ -1,8 +1,9 @@
 //! Links: how a task waits for a task of another bucket.
 //!
 //! # The problem
-//! Task `b` must run after task `a`, but their queues are in different buckets. These may be in different shards, so the
-//! entry that ends `a` cannot change `b`. And once `a` is acked it is gone, so nobody can look up later how it has ended.
+//! Task `b` must run after task `a`, but their queues are in different buckets. These may be in different shards, so
+//! the entry that ends `a` cannot change `b`. And once `a` is acked it is gone, so nobody can look up later how it has
+//! ended.
 //!
 //! # Our solution
 //! The bucket of `a` promises to tell. This promise is a *link*, and the message that keeps it is a *notice*.
@@ -11,19 +12,19 @@
 //!                          │                                   │                            ↑
 //! bucket of b              └─▶ CreateLinked: b is blocked      └─▶ Notify: b is due ────────┘
 //! ```
-//! In the bucket of `a`, a link is an ordinary edge (`after.rs`) whose successor is only a number and a bucket. So it ends
-//! like any other edge, also if `a` is redriven. Notices are rows. They are sent until they are handled, so they can
-//! arrive twice or late, which does no harm.
+//! In the bucket of `a`, a link is an ordinary edge (`after.rs`) whose successor is only a number and a bucket. So it
+//! ends like any other edge, also if `a` is redriven. Notices are rows. They are sent until they are handled, so they
+//! can arrive twice or late, which does no harm.
 //!
-//! A notice can also arrive *early*: `a` ends at once, and its notice overtakes the create of `b`. Then `b` would wait for
-//! ever. So a bucket remembers each notice for ten minutes, and creates nothing with a link that has ended. The host then
-//! asks again, and learns that `a` has ended. When a notice is forgotten, all older links from its bucket count as ended. So
-//! even a create that is hours late cannot be stuck.
+//! A notice can also arrive *early*: `a` ends at once, and its notice overtakes the create of `b`. Then `b` would wait
+//! for ever. So a bucket remembers each notice for ten minutes, and creates nothing with a link that has ended. The
+//! host then asks again, and learns that `a` has ended. When a notice is forgotten, all older links from its bucket
+//! count as ended. So even a create that is hours late cannot be stuck.
 //!
 //! # Invariants
 //! - For each edge from another bucket, that bucket has the link or its notice.
-//! - The notices from one bucket to another are handled in the order of their links. So if a task fails, is redriven and
-//!   succeeds, the tasks that waited for the first attempt learn of the failure.
+//! - The notices from one bucket to another are handled in the order of their links. So if a task fails, is redriven
+//!   and succeeds, the tasks that waited for the first attempt learn of the failure.
 //! # Not here
 //! - Applying the steps: `apply/link.rs`. Sending them: `leading/links.rs` in `z4-service`.
 //!
@@ -98,7 +99,8 @@ impl Notice {
 }
 
 impl Machine {
-    /// Returns up to `limit` notices that have to be sent, without those for the buckets `busy`. Send them in this order.
+    /// Returns up to `limit` notices that have to be sent, without those for the buckets `busy`. Send them in this
+    /// order.
     ///
     /// # Errors
     /// If storage fails.
@@ -124,8 +126,8 @@ impl Machine {
         malformed.map_or(Ok(notices), |error| Err(error.into()))
     }
 
-    /// Returns the notices that tasks of this shard wait for, from the row `from` on, and the row to go on with. After a rescue,
-    /// their links may be lost, so they must be asked for again.
+    /// Returns the notices that tasks of this shard wait for, from the row `from` on, and the row to go on with. After
+    /// a rescue, their links may be lost, so they must be asked for again.
     ///
     /// # Errors
     /// If storage fails.

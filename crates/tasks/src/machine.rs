@@ -232,7 +232,8 @@ impl Machine {
         })
     }
 
-    /// Returns the queue that has the number in `id` now, and the counter that the next task of its bucket gets. Reads only memory.
+    /// Returns the queue that has the number in `id` now, and the counter that the next task of its bucket gets. Reads
+    /// only memory.
     #[must_use]
     pub fn queue_of(&self, id: TaskId) -> Option<(&QueueName, u64)> {
         Some((&self.queue(id.queue())?.name, self.bucket(id.bucket())?.meta.next_counter))
@@ -315,7 +316,8 @@ impl Machine {
         self.of(queue).map_or(Ok(None), |bucket| bucket.due(store, queue, now))
     }
 
-    /// Returns how many tasks of `queue` are due at `now`, or up to ten seconds later. This is cheaper than [`Machine::due`].
+    /// Returns how many tasks of `queue` are due at `now`, or up to ten seconds later. This is cheaper than
+    /// [`Machine::due`].
     ///
     /// # Errors
     /// If storage fails.
@@ -484,8 +486,8 @@ impl Machine {
                 self.eventful.push(id);
             }
             if bucket.meta.next_queue == 0 && bucket.meta.next_counter == Meta::NEW.next_counter {
-                // All its commands were refused, so it has no rows. A replica that opens its rows now does not have this
-                // bucket, and must go on like this one.
+                // All its commands were refused, so it has no rows. A replica that opens its rows now does not have
+                // this bucket, and must go on like this one.
                 *place = None;
             }
         }

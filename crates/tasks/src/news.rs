@@ -58,8 +58,8 @@ impl Machine {
         news
     }
 
-    /// Begins or stops to report the end of an open task. Watching stops by itself when the task has ended or its bucket
-    /// has left.
+    /// Begins or stops to report the end of an open task. Watching stops by itself when the task has ended or its
+    /// bucket has left.
     pub fn watch(&mut self, id: TaskId, is_watched: bool) {
         let Some(bucket) = &mut self.buckets[usize::from(id.bucket().number())] else { return };
         if is_watched {

@@ -157,7 +157,8 @@ pub struct TaskInfo {
     pub progress: Option<String>,
     /// Length of the task's result in bytes, if it has one. The result was stored with the ack; see [`result`].
     pub result_bytes: Option<u32>,
-    /// The etag of the task: one higher after each change of its state. It begins at 0, or higher after a rescue or a restore.
+    /// The etag of the task: one higher after each change of its state. It begins at 0, or higher after a rescue or a
+    /// restore.
     pub revision: u64,
     /// The key of the task. No other open task of the queue has the same key.
     pub key: Option<String>,
@@ -349,8 +350,8 @@ pub fn queues_in(
     first.into_values().map(|number| queue_record(store, number)).collect()
 }
 
-/// Returns the first `limit` queues of one bucket whose names are `wanted`, from the name `from` on. The bucket must not be
-/// closed.
+/// Returns the first `limit` queues of one bucket whose names are `wanted`, from the name `from` on. The bucket must
+/// not be closed.
 ///
 /// # Errors
 /// If storage fails.

@@ -3,7 +3,8 @@
 //! To find the task of one user among thousands, we would have to read the body of each, with its payload. An index by
 //! metadata would avoid that, but it would cost a row for each pair of each task. So the row by which a new task waits
 //! has a Bloom filter instead: each pair sets four bits. If a bit of the wanted pair is missing, so is the pair.
-//! Otherwise the body decides. With three pairs about one task in a thousand is read in vain, with ten pairs one in twenty.
+//! Otherwise the body decides. With three pairs about one task in a thousand is read in vain, with ten pairs one in
+//! twenty.
 //!
 //! # Caveats
 //! - Only tasks that have not changed since they were created have a signature, and not those that have a group and

@@ -174,8 +174,8 @@ impl Steps {
         Ok(counts)
     }
 
-    /// Returns how many waiting tasks are due by the end of each of these steps. They must be in ascending order, and none
-    /// may be before the last step that has passed. Call this only between log entries.
+    /// Returns how many waiting tasks are due by the end of each of these steps. They must be in ascending order, and
+    /// none may be before the last step that has passed. Call this only between log entries.
     pub(crate) fn sums(
         &self,
         store: &dyn Read,

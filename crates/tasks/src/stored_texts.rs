@@ -1,7 +1,8 @@
 //! The sentences that the state machine writes into rows.
 //!
 //! **This file is a format.** Every replica writes these words into its rows, and replicas compare digests of them. So
-//! a release that rewords one would differ from its neighbours. New rows store a code and its values instead (ADR-0040).
+//! a release that rewords one would differ from its neighbours. New rows store a code and its values instead
+//! (ADR-0040).
 
 use std::fmt;
 

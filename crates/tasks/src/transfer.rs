@@ -1,9 +1,9 @@
 //! Moving buckets to another shard: what the two shards write into their logs.
 //!
 //! # The problem
-//! A bucket with a million tasks has to go from one shard, the *source*, to another, the *target*. If both served it for
-//! a moment, a task could be leased twice. If the target began with an incomplete copy, tasks would be lost. The shards
-//! have separate logs, so no single entry can change both.
+//! A bucket with a million tasks has to go from one shard, the *source*, to another, the *target*. If both served it
+//! for a moment, a task could be leased twice. If the target began with an incomplete copy, tasks would be lost. The
+//! shards have separate logs, so no single entry can change both.
 //!
 //! # The simplest solution, and why it is not enough
 //! Stop serving the bucket, copy its rows, and serve it at the target. That is correct, but clients would wait for as
@@ -28,7 +28,8 @@
 //! - A closed bucket is not in memory, and nothing but the steps of a move changes its rows.
 //! - A shard takes part in one move at a time. The registry begins the next one only after the last `Delete`.
 //! # Not here
-//! - Applying the steps: `apply/transfer.rs`. Sending them: `Mover` in `z4-task-shard`. Choosing the buckets: `z4-registry`.
+//! - Applying the steps: `apply/transfer.rs`. Sending them: `Mover` in `z4-task-shard`. Choosing the buckets:
+//!   `z4-registry`.
 //!
 //! Sources: ADR-0022.
 
@@ -127,8 +128,8 @@ pub struct MoveState {
 pub(crate) const HALTED: u64 = 1 << 63;
 
 impl MoveState {
-    /// Returns the buckets of which a halted shard has all rows, and a number that is higher if those are newer. `used` are the
-    /// buckets with rows that it serves.
+    /// Returns the buckets of which a halted shard has all rows, and a number that is higher if those are newer. `used`
+    /// are the buckets with rows that it serves.
     #[must_use]
     pub fn claim(&self, used: &BucketSet) -> (u64, BucketSet) {
         let is_frozen = matches!(self.phase, Phase::Frozen(..) | Phase::Released(_));

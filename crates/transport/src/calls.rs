@@ -11,7 +11,8 @@
 //! # Invariants
 //! - A call that may have reached the handler ends with its answer or with [`Error::Unanswered`].
 //! - The handler begins the calls of a connection in the order in which they were made.
-//! - If a caller stops waiting, or its connection ends, the handler's future is dropped. So calls need no time limit here.
+//! - If a caller stops waiting, or its connection ends, the handler's future is dropped. So calls need no time limit
+//!   here.
 //! - The calls of a connection that are being answered take at most [`ROOM_BYTES`]. Further ones are refused.
 //! - Answers that wait for a slow connection take at most [`UNSENT_BYTES`]. Further long ones are lost.
 

@@ -1,10 +1,10 @@
 //! The queue of an outgoing lane. Any thread adds frames, and the lane's task sends them. Frames and bytes are limited.
 //!
-//! Adding a frame never blocks. Only a frame that is added to an empty queue wakes the sender. The sender checks the queue
-//! again before it sleeps, so it misses none.
+//! Adding a frame never blocks. Only a frame that is added to an empty queue wakes the sender. The sender checks the
+//! queue again before it sleeps, so it misses none.
 //!
-//! Waking the sender costs more than writing a small frame. So while it sleeps, it leaves its connection here, and whoever
-//! adds a small frame writes it. The sender is woken only for what the socket does not take at once (ADR-0036).
+//! Waking the sender costs more than writing a small frame. So while it sleeps, it leaves its connection here, and
+//! whoever adds a small frame writes it. The sender is woken only for what the socket does not take at once (ADR-0036).
 //!
 //! While a host cannot be reached, its queue keeps only the frames since the last attempt but one ([`Queue::age`]). So
 //! a vote survives a short interruption, but a host that returns after an hour does not get the heartbeats of an hour.
@@ -175,8 +175,8 @@ impl Queue {
         state.aged = state.frames.len();
     }
 
-    /// Waits until there may be a new frame, or the queue was closed. Meanwhile others can write to `wire`. Returns it with
-    /// what they have left, and with a ping if the time `beat` has passed.
+    /// Waits until there may be a new frame, or the queue was closed. Meanwhile others can write to `wire`. Returns it
+    /// with what they have left, and with a ping if the time `beat` has passed.
     pub(crate) async fn wait(&self, wire: Wire, beat: Duration) -> Wire {
         /// Closes the connection if the wait is cancelled.
         struct Lent<'q>(&'q Queue);

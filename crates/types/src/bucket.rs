@@ -1,9 +1,9 @@
 //! Buckets: how queues are spread over shards.
 //!
-//! We must find the shard of a queue by the queue's name alone, and we want to add shards later. If the hash of the name
-//! chose the shard directly, adding a shard would send nearly every queue to another one. So the hash chooses one of 1,024
-//! buckets, whose number never changes, and a small table says which shard holds each bucket. A new shard takes over some
-//! buckets, one at a time, and all other queues stay where they are.
+//! We must find the shard of a queue by the queue's name alone, and we want to add shards later. If the hash of the
+//! name chose the shard directly, adding a shard would send nearly every queue to another one. So the hash chooses one
+//! of 1,024 buckets, whose number never changes, and a small table says which shard holds each bucket. A new shard
+//! takes over some buckets, one at a time, and all other queues stay where they are.
 //!
 //! ```text
 //! "acme/emails" ──hash──> bucket 783 ──table of the registry──> shard 3

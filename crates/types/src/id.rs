@@ -8,8 +8,8 @@
 //! 32 bits   queue: 16 bits for its bucket, 16 bits for its number in the bucket
 //! 48 bits   counter: grows with every task of the bucket
 //! ```
-//! Ids of one queue therefore sort by creation, unless somebody has set the clock back. They are printed as 26 characters of
-//! Crockford base 32 in lower case, which sort like the numbers. We took the text form from ULID.
+//! Ids of one queue therefore sort by creation, unless somebody has set the clock back. They are printed as 26
+//! characters of Crockford base 32 in lower case, which sort like the numbers. We took the text form from ULID.
 
 use std::fmt;
 use std::str::FromStr;

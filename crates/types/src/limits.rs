@@ -22,14 +22,14 @@ pub const CONSUMERS_MAX: usize = 20_000;
 /// How long a consumer that has lost its connection keeps its tasks, in milliseconds. After a change of the leader,
 /// this time starts again.
 pub const CONSUMER_ABSENCE_MS: u64 = 2_000;
-/// After an outage, such as a change of leader, no earlier lease ends for this long, ms. Clients need up to four seconds
-/// to leave a silent host, and some more to find the new leader.
+/// After an outage, such as a change of leader, no earlier lease ends for this long, ms. Clients need up to four
+/// seconds to leave a silent host, and some more to find the new leader.
 pub const OUTAGE_GRACE_MS: u64 = 10_000;
 /// The connection of a managed consumer may be silent for its lease duration, and at least for this long, ms. Then its
 /// stream is ended.
 pub const CONSUMER_SILENCE_MS_MIN: u64 = 5_000;
-/// How much longer than its time limit the lease of a managed consumer can last, ms. The task may wait there for almost this
-/// long before it begins.
+/// How much longer than its time limit the lease of a managed consumer can last, ms. The task may wait there for almost
+/// this long before it begins.
 pub const TIME_LIMIT_SLACK_MS: u64 = 250;
 /// After this many interruptions in a row, a task must run alone.
 pub const INTERRUPTIONS_TO_ISOLATE: u8 = 2;

@@ -1,10 +1,11 @@
 //! Bugs that are planted on purpose, to check that the simulator finds them.
 //!
-//! A test that has never failed proves little. So the code of z4 contains some bugs of a kind that real databases have had, and
-//! `cargo xtask bugs` checks that the simulator finds each of them.
+//! A test that has never failed proves little. So the code of z4 contains some bugs of a kind that real databases have
+//! had, and `cargo xtask bugs` checks that the simulator finds each of them.
 //!
-//! They exist only in builds with the feature `planted-bugs`. Such a build behaves correctly until [`PlantedBug::plant`] chooses one
-//! bug. In all other builds [`PlantedBug::is_on`] is the constant `false`, and the compiler removes what depends on it.
+//! They exist only in builds with the feature `planted-bugs`. Such a build behaves correctly until
+//! [`PlantedBug::plant`] chooses one bug. In all other builds [`PlantedBug::is_on`] is the constant `false`, and the
+//! compiler removes what depends on it.
 
 #[cfg(feature = "planted-bugs")]
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};

@@ -21,8 +21,9 @@ impl Renewal {
         Millis(EPOCH.0 + floor / 1_000)
     }
 
-    /// Returns the floor for the wall time `now`. It grows by a million a second, which is faster than any counter. So numbers
-    /// do not go back even if the same backup is restored twice. `before` is the last floor, in case the clock is wrong.
+    /// Returns the floor for the wall time `now`. It grows by a million a second, which is faster than any counter. So
+    /// numbers do not go back even if the same backup is restored twice. `before` is the last floor, in case the clock
+    /// is wrong.
     #[must_use]
     pub fn floor_at(now: Millis, before: u64) -> u64 {
         (now.since(EPOCH).0 * 1_000).max(before + 1_000_000_000)

@@ -10,8 +10,8 @@ use crate::limits::SHARD_KIND_BYTES_MAX;
 /// The kind of a shard: the name of the state machine that it runs. A letter, then letters, digits and `-`, all
 /// lower case, 1 to 32 bytes.
 ///
-/// A host looks up by the kind which state machine it has to run. [`ShardKind::REGISTRY`] and [`ShardKind::TASKS`] belong to
-/// z4. If you add a state machine, define a constant for its kind:
+/// A host looks up by the kind which state machine it has to run. [`ShardKind::REGISTRY`] and [`ShardKind::TASKS`]
+/// belong to z4. If you add a state machine, define a constant for its kind:
 /// ```
 /// # use z4_types::ShardKind;
 /// const COUNTER: ShardKind = ShardKind::literal("counter");

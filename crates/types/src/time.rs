@@ -1,8 +1,8 @@
 //! Points and spans of time, in whole milliseconds.
 //!
-//! People mean two things by time. A date is what the clock on the wall shows; a lease of thirty seconds ends when thirty
-//! seconds have passed, whatever somebody does to that clock meanwhile. So log entries carry a [`Time`]: the wall clock, which may
-//! be set forward or back, and elapsed time, which only goes on (ADR-0012).
+//! People mean two things by time. A date is what the clock on the wall shows; a lease of thirty seconds ends when
+//! thirty seconds have passed, whatever somebody does to that clock meanwhile. So log entries carry a [`Time`]: the
+//! wall clock, which may be set forward or back, and elapsed time, which only goes on (ADR-0012).
 
 use std::fmt;
 use std::ops::{Add, Sub};

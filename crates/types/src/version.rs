@@ -7,7 +7,8 @@ use std::sync::Arc;
 /// All changes until the next release share one version. The first of them adds that release here (`docs/FORMATS.md`).
 const RELEASES: &[&str] = &["0.1.0"];
 
-/// A version of z4's own formats. A program reads all up to [`ClusterVersion::NEWEST`], and writes the one that its cluster has.
+/// A version of z4's own formats. A program reads all up to [`ClusterVersion::NEWEST`], and writes the one that its
+/// cluster has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClusterVersion(u8);
 

@@ -34,8 +34,8 @@
 //! - The lock on the directory and the cluster id in it: `z4-host`.
 //! # Caveats
 //! - Nothing follows the *last* batch to prove that it was synced, so damage to it looks like a write that a crash
-//!   interrupted. [`Wal::seal`] adds such a proof when the log falls idle, and at a clean stop. A second file has one too,
-//!   unless the power has failed (`mark`).
+//!   interrupted. [`Wal::seal`] adds such a proof when the log falls idle, and at a clean stop. A second file has one
+//!   too, unless the power has failed (`mark`).
 //! - We assume that overwriting part of a sector leaves its other bytes as they were ("powersafe overwrite").
 //! - A checksum is not a signature: whoever can write to the directory can forge the log.
 //!

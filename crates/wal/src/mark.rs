@@ -1,7 +1,8 @@
 //! The file `SYNCED`, which says how far the log went.
 //!
-//! A log whose end was cut off or zeroed looks like a complete one. So after each sync, the number of the batch is written here.
-//! This file is never synced, and costs one small write to the page cache. It may be old or missing, but it never claims too much.
+//! A log whose end was cut off or zeroed looks like a complete one. So after each sync, the number of the batch is
+//! written here. This file is never synced, and costs one small write to the page cache. It may be old or missing, but
+//! it never claims too much.
 //!
 //! It also says roughly which shards had entries in the log. Without that, damage would put all of them in doubt.
 

@@ -9,8 +9,8 @@
 //! These are ordinary records, and reading them twice gives the same log. It costs a few hundred bytes per shard.
 //!
 //! *Many* entries usually mean that the base is behind, and then a checkpoint is what helps. But if a state machine has
-//! failed or hangs, no checkpoint ever gets its entries. So they are copied too, once all such entries together are only
-//! a small part of the log. That limits both the size of the log and the cost of copying.
+//! failed or hangs, no checkpoint ever gets its entries. So they are copied too, once all such entries together are
+//! only a small part of the log. That limits both the size of the log and the cost of copying.
 //!
 //! # Invariants
 //! - A file is renamed only after the data that replaces it was synced, so nothing is recycled while a sync is pending.
@@ -40,7 +40,8 @@ const COPY_TAIL_BYTES_MAX: u64 = 64 << 10;
 const COPY_BYTES_MAX: u64 = 4 << 20;
 /// The number of bytes with which a record without log entries counts towards [`COPY_BYTES_MAX`].
 const COPY_RECORD_BYTES: u64 = 64;
-/// Longer runs of entries are written again if the log is this many times as large as all entries that are still needed.
+/// Longer runs of entries are written again if the log is this many times as large as all entries that are still
+/// needed.
 const GARBAGE_RATIO: u64 = 4;
 /// A run of entries with more bytes than this is never written again. No replica keeps nearly as many for its machine.
 const LONG_TAIL_BYTES_MAX: u64 = 256 << 20;
@@ -81,8 +82,8 @@ impl Wal {
     }
 
     /// Gives disk space back: frees the files that only idle shards still use, and removes the spare files beyond
-    /// [`Config::spares`](crate::Config::spares) that were not needed since the last call. Call it every few seconds. It may
-    /// write and sync a batch of its own. Does nothing if a batch is not synced yet.
+    /// [`Config::spares`](crate::Config::spares) that were not needed since the last call. Call it every few seconds.
+    /// It may write and sync a batch of its own. Does nothing if a batch is not synced yet.
     ///
     /// # Errors
     /// As [`Wal::recycle`] and [`Wal::seal`].

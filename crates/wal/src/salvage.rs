@@ -1,10 +1,11 @@
 //! What becomes of a damaged log.
 //!
-//! While the host runs, everything that matters is also in memory. So the scrub only has to make the log leave the damaged
-//! segment, which goes after the next checkpoint.
+//! While the host runs, everything that matters is also in memory. So the scrub only has to make the log leave the
+//! damaged segment, which goes after the next checkpoint.
 //!
-//! At a start, the segments are *set aside*, and a new log begins. Their valid records become *fragments*, from which the
-//! replicas rebuild their logs. They may be the last copies of some entries, so they stay until every replica has done that.
+//! At a start, the segments are *set aside*, and a new log begins. Their valid records become *fragments*, from which
+//! the replicas rebuild their logs. They may be the last copies of some entries, so they stay until every replica has
+//! done that.
 //!
 //! # Invariants
 //! - While the file `DAMAGED` exists, every start sets the log aside again. So a crash cannot end a replica's doubt.
@@ -123,8 +124,8 @@ impl Wal {
         disk.exists(&dir.join(MARKER)).map_err(io_error("list", dir))
     }
 
-    /// Renames the segments in `dir`, so that [`Wal::open`] starts a new log, and returns what can still be read from them.
-    /// `floor` gives the last entry that each shard has in the base. Only later entries are returned.
+    /// Renames the segments in `dir`, so that [`Wal::open`] starts a new log, and returns what can still be read from
+    /// them. `floor` gives the last entry that each shard has in the base. Only later entries are returned.
     ///
     /// # Errors
     /// `Internal` for any error of the system.
@@ -158,7 +159,8 @@ impl Wal {
         Ok(salvaged)
     }
 
-    /// Removes the segments that were set aside. Call this when no replica is in doubt any more, and their logs are durable.
+    /// Removes the segments that were set aside. Call this when no replica is in doubt any more, and their logs are
+    /// durable.
     ///
     /// # Errors
     /// `Internal` for any error of the system. The log can still be used.
@@ -170,8 +172,8 @@ impl Wal {
 }
 
 impl Reader {
-    /// Reads the log from the disk, and returns new damage. The log then leaves that segment, and frees it after a checkpoint.
-    /// Now and then this calls `goes_on` with the bytes that it has read, and ends if that returns false.
+    /// Reads the log from the disk, and returns new damage. The log then leaves that segment, and frees it after a
+    /// checkpoint. Now and then this calls `goes_on` with the bytes that it has read, and ends if that returns false.
     pub fn scrub(&self, goes_on: &mut dyn FnMut(u64) -> bool) -> Option<Error> {
         let sequences: Vec<u64> = self.lock().segments.keys().rev().copied().collect();
         for sequence in sequences {

@@ -152,8 +152,8 @@ impl Wal {
     ///
     /// # Errors
     /// `Corrupt` if data that was synced is damaged or missing; `Unsupported` if a newer version wrote the log;
-    /// `Invalid` if the segment size is less than 4,096 bytes, or 4 GiB and more; `Overloaded` if there is no space for a
-    /// new log; `Internal` for any error of the system.
+    /// `Invalid` if the segment size is less than 4,096 bytes, or 4 GiB and more; `Overloaded` if there is no space for
+    /// a new log; `Internal` for any error of the system.
     pub fn open(
         disk: Arc<dyn Disk>,
         config: Config,

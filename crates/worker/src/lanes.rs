@@ -4,12 +4,13 @@
 //! lanes, empty queues would keep places idle. If we offered every place to every lane, order and weights would mean
 //! nothing. So we guess from the last delivery:
 //!
-//! - A *wet* lane has used up what it was given, so it probably has more. Credit for it reserves a place. The free places
-//!   are dealt to the wet lanes by rank and weight.
+//! - A *wet* lane has used up what it was given, so it probably has more. Credit for it reserves a place. The free
+//!   places are dealt to the wet lanes by rank and weight.
 //! - A *dry* lane has left credit unused. It may fill all free places, and reserves none. If several dry lanes deliver
 //!   at once, the pool holds too much for a moment, and gives back what it does not begin soon.
 //!
-//! A dry lane gets no credit while a lane of a better rank is wet, or is new and has not shown yet whether it has tasks.
+//! A dry lane gets no credit while a lane of a better rank is wet, or is new and has not shown yet whether it has
+//! tasks.
 //!
 //! With one lane, both cases are the same: its credit is the number of free places.
 
@@ -19,8 +20,8 @@ use z4_types::{Duration, Millis};
 
 use crate::{Action, Care, LaneId, Lease, Share};
 
-/// A queue with tasks answers within one commit. So a lane is dry if its credit has been unused for two round trips, but at
-/// least and at most for this many milliseconds.
+/// A queue with tasks answers within one commit. So a lane is dry if its credit has been unused for two round trips,
+/// but at least and at most for this many milliseconds.
 const DRY_AFTER_MS: (u64, u64) = (50, 1_000);
 
 /// How long a new lane may take to connect and deliver, before lanes of worse ranks stop waiting for it.

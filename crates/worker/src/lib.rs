@@ -17,13 +17,13 @@
 //!
 //! # Who has crashed the process
 //! When a worker dies, the server cannot see which of its tasks is to blame. It blames only a task of which the worker
-//! has said that it runs *alone*. Saying so costs a commit, so the server asks for it only where it matters: see [`Care`].
-//! A crash takes all pools of a process with it, so they share one [`Process`].
+//! has said that it runs *alone*. Saying so costs a commit, so the server asks for it only where it matters: see
+//! [`Care`]. A crash takes all pools of a process with it, so they share one [`Process`].
 //!
 //! # Leases that end early
-//! If the server ends a lease, a task that has not begun is dropped, and a running handler is told why. If the lease was
-//! only lost, the server may deliver the same task to us again while the old run goes on. This *twin* waits behind the
-//! old run. If that succeeds, its result settles the twin, and the work is done once.
+//! If the server ends a lease, a task that has not begun is dropped, and a running handler is told why. If the lease
+//! was only lost, the server may deliver the same task to us again while the old run goes on. This *twin* waits behind
+//! the old run. If that succeeds, its result settles the twin, and the work is done once.
 //!
 //! ```
 //! use z4_worker::{Action, Care, Delivery, Pool, Process, Rules, Share};

@@ -11,7 +11,8 @@ use crate::{Action, Care, Delivery, LaneId, Lease, Process, Rules, Share, Stop};
 /// A task that has waited this long for a place is given back, because another worker may be idle. This also limits how
 /// late a task can begin after a cancel whose message was lost.
 pub const READY_WAIT_MAX: Duration = Duration(200);
-/// A task that is still held after this time has begun. If it has a time limit, its lease is extended then, to tell the server.
+/// A task that is still held after this time has begun. If it has a time limit, its lease is extended then, to tell the
+/// server.
 pub const BEGUN_AFTER: Duration = Duration(READY_WAIT_MAX.0 + 20);
 /// How long a handler can clean up after its time limit.
 pub const TIME_LIMIT_GRACE: Duration = Duration(5_000);
@@ -41,8 +42,8 @@ struct Claim<T, P> {
     isolated: bool,
     /// The task, until it begins.
     ready: Option<Ready<T, P>>,
-    /// Since when we wait for the answer. Before the task begins, that is the answer to `alone`. Later, it is the answer
-    /// to taking that back.
+    /// Since when we wait for the answer. Before the task begins, that is the answer to `alone`. Later, it is the
+    /// answer to taking that back.
     asked: Option<Millis>,
 }
 
@@ -154,7 +155,8 @@ impl<T, P: PartialEq> Pool<T, P> {
         }
     }
 
-    /// Notes that the server has ended a lease: it has said so, or has refused to extend it. Unknown leases are ignored.
+    /// Notes that the server has ended a lease: it has said so, or has refused to extend it. Unknown leases are
+    /// ignored.
     pub fn revoked(&mut self, lease: Lease, stop: Stop, now: Millis) {
         self.lanes.forget(lease);
         self.suspects.retain(|suspect| suspect.lease != lease);
@@ -197,8 +199,8 @@ impl<T, P: PartialEq> Pool<T, P> {
         self.unsettled.remove(&lease);
     }
 
-    /// Notes how long the server has taken to answer some settlements. Without this, the queues of a slow or distant server
-    /// look empty, and their order and weights are lost.
+    /// Notes how long the server has taken to answer some settlements. Without this, the queues of a slow or distant
+    /// server look empty, and their order and weights are lost.
     pub fn round_trip(&mut self, lane: LaneId, took: Duration) {
         self.lanes.round_trip(lane, took);
     }
@@ -340,7 +342,8 @@ impl<T, P: PartialEq> Pool<T, P> {
         self.counted = self.running.len();
     }
 
-    /// Begins what may begin, or asks the server for leave to do so. Returns whether another pool's claim is in the way.
+    /// Begins what may begin, or asks the server for leave to do so. Returns whether another pool's claim is in the
+    /// way.
     fn begin(&mut self, process: &Process, now: Millis) -> bool {
         if self.left > 0
             && self.unsettled.is_empty()

@@ -113,7 +113,8 @@ pub enum Action<T> {
     /// Release the task as `unstarted`.
     GiveBack(Lease),
     /// Extend the lease with `alone`, and repeat that until it is answered. Then call
-    /// [`Pool::alone_answered`](crate::Pool::alone_answered), or [`Pool::revoked`](crate::Pool::revoked) if the lease is over.
+    /// [`Pool::alone_answered`](crate::Pool::alone_answered), or [`Pool::revoked`](crate::Pool::revoked) if the lease
+    /// is over.
     Alone {
         /// The delivery.
         lease: Lease,

@@ -23,10 +23,11 @@ from concurrent.futures import ThreadPoolExecutor
 from gateway_cases import WITH_LEADER, WITHOUT_LEADER, post
 
 # For each round: after how many seconds of silence an answer counts as still open, and how many cases run at once.
-# The last round runs one case at a time, because etcd drops a change of its members without an answer while another is under way.
+# The last round runs one case at a time, because etcd drops a change of its members without an answer while another is
+# under way.
 ROUNDS = [(1, 32), (4, 16), (10, 1)]
-# How often a case with a short timeout is run. etcd's gateway and its server both notice the timeout, and the answer depends
-# on which of them is first. One equal answer is enough.
+# How often a case with a short timeout is run. etcd's gateway and its server both notice the timeout, and the answer
+# depends on which of them is first. One equal answer is enough.
 RACES = 8
 # How many seconds we wait for an answer that has to come.
 TIMEOUT = 60

@@ -1,8 +1,8 @@
 //! Kills a real server under load at random moments, again and again, and then checks that it kept
 //! its promises.
 //!
-//! Each cycle lets producers and consumers work, and kills a server: mostly in the middle of the load, sometimes while it
-//! is still recovering. It is started again on the same data. After the last cycle, the consumers empty the queues.
+//! Each cycle lets producers and consumers work, and kills a server: mostly in the middle of the load, sometimes while
+//! it is still recovering. It is started again on the same data. After the last cycle, the consumers empty the queues.
 //!
 //! # Not here
 //! - The load and the check: [`z4_testkit::crash`], which `z4 demo` uses too.

@@ -1,6 +1,7 @@
 //! Compares the JSON gateway with that of a real etcd 3.5, first in a healthy cluster and then without a majority.
 //!
-//! This file only provides the clusters. `testing/e2e/real-programs/gateway.py` sends the requests and says what it compares.
+//! This file only provides the clusters. `testing/e2e/real-programs/gateway.py` sends the requests and says what it
+//! compares.
 
 use std::process::Command;
 

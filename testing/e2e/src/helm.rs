@@ -3,8 +3,8 @@
 //! `testing/e2e/real-programs/kubernetes-node` starts the node. Its apiserver keeps its own data in another z4.
 //!
 //! # Not here
-//! - Several nodes, and so zones and evictions. KEDA and the Prometheus operator, whose images cannot be built from packages:
-//!   `grpcurl` asks in KEDA's place.
+//! - Several nodes, and so zones and evictions. KEDA and the Prometheus operator, whose images cannot be built from
+//!   packages: `grpcurl` asks in KEDA's place.
 
 use std::path::Path;
 use std::process::Command;

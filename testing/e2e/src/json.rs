@@ -1,8 +1,9 @@
-//! Uses JSON over HTTP with programs that know nothing of z4: `connectrpc`, `schemathesis`, and the workers of the guide.
+//! Uses JSON over HTTP with programs that know nothing of z4: `connectrpc`, `schemathesis`, and the workers of the
+//! guide.
 //!
-//! The workers are cut out of `docs/guide/http.md`, so the page cannot show one that does not work. `schemathesis` makes
-//! random requests from the OpenAPI file that a host serves. No answer may be a 5xx, and each must fit that file. It comes
-//! last, because it leaves the cluster in a random state.
+//! The workers are cut out of `docs/guide/http.md`, so the page cannot show one that does not work. `schemathesis`
+//! makes random requests from the OpenAPI file that a host serves. No answer may be a 5xx, and each must fit that file.
+//! It comes last, because it leaves the cluster in a random state.
 
 use std::fs;
 use std::path::Path;

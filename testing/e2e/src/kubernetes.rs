@@ -1,8 +1,9 @@
-//! Gives a Kubernetes apiserver many large objects, kills the leader of the store meanwhile, and restarts the apiserver.
+//! Gives a Kubernetes apiserver many large objects, kills the leader of the store meanwhile, and restarts the
+//! apiserver.
 //!
-//! The restart is the hard part. A running apiserver learns of each object through a watch, one at a time. A new one fills
-//! its caches with ranges of 10,000 keys, however large these are, and never asks for less. So a store that limits the size
-//! of an answer seems to work, until the next restart.
+//! The restart is the hard part. A running apiserver learns of each object through a watch, one at a time. A new one
+//! fills its caches with ranges of 10,000 keys, however large these are, and never asks for less. So a store that
+//! limits the size of an answer seems to work, until the next restart.
 //!
 //! If the store is secured, the apiserver logs in with a client certificate, as a user with the role `key-writer`.
 
@@ -17,8 +18,8 @@ use z4_testkit::{Port, Process, say};
 use super::store::{Store, WAIT};
 use super::tools;
 
-/// The objects to create: their kind, their number, and the length of their text. Each kind has more than 15 MiB in all.
-/// The text of a Secret is base64, and stands for 1 MB.
+/// The objects to create: their kind, their number, and the length of their text. Each kind has more than 15 MiB in
+/// all. The text of a Secret is base64, and stands for 1 MB.
 const KINDS: [(&str, usize, usize); 2] = [("Secret", 17, 1_333_336), ("ConfigMap", 1_600, 10_000)];
 /// The leader is killed when this many objects exist.
 const KILL_AFTER: usize = 400;

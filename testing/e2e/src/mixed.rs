@@ -1,7 +1,8 @@
-//! Runs the previous release and this build in one cluster, and makes every call between hosts in both directions (P15).
+//! Runs the previous release and this build in one cluster, and makes every call between hosts in both directions
+//! (P15).
 //!
-//! All commands go to `peer1`. It runs one of the two programs, and the hosts that lead the shards run the other one. So
-//! it has to pass everything on. Then a second cluster does the same with the programs swapped.
+//! All commands go to `peer1`. It runs one of the two programs, and the hosts that lead the shards run the other one.
+//! So it has to pass everything on. Then a second cluster does the same with the programs swapped.
 //!
 //! The recordings of the release list its calls, and the hosts of this build log which calls have succeeded with whom
 //! (`host/src/first_calls.rs`). The test fails if one is missing; then add a command that makes it.

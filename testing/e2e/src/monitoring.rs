@@ -1,8 +1,8 @@
 //! Lets a real Prometheus watch three hosts under load, with the files in `deploy/`, and makes the fault of each alert.
 //!
-//! Each step makes or ends faults, and names the alerts that must then fire. It waits until exactly those do. Meanwhile, no
-//! alert may fire that belongs neither to this step nor to the one before. So the test also finds false alarms. Faults that
-//! have nothing to do with each other share a step, because each step takes about ten seconds.
+//! Each step makes or ends faults, and names the alerts that must then fire. It waits until exactly those do.
+//! Meanwhile, no alert may fire that belongs neither to this step nor to the one before. So the test also finds false
+//! alarms. Faults that have nothing to do with each other share a step, because each step takes about ten seconds.
 //!
 //! # Not here
 //! - Whether the numbers are right: `bin/z4/tests/z4/metrics.rs` holds them against those of the API.

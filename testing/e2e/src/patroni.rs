@@ -1,8 +1,9 @@
 //! Restarts one host after the other under Patroni, and checks that its PostgreSQL stays the primary.
 //!
-//! Patroni remembers the highest Raft term that it has seen in any answer, and refuses hosts that report a lower one. If
-//! it refuses all of them, it cannot renew its lease, and makes PostgreSQL read-only. So we first raise the term, and let
-//! an operator ask for the status of the hosts. z4 once reported its real term only after that, and 1 after each start.
+//! Patroni remembers the highest Raft term that it has seen in any answer, and refuses hosts that report a lower one.
+//! If it refuses all of them, it cannot renew its lease, and makes PostgreSQL read-only. So we first raise the term,
+//! and let an operator ask for the status of the hosts. z4 once reported its real term only after that, and 1 after
+//! each start.
 //!
 //! If the store is secured, Patroni logs in with a password, as a user who may use only its own keys.
 
@@ -129,7 +130,8 @@ impl Patroni {
         Ok(patroni)
     }
 
-    /// Changes a setting, and waits until PostgreSQL has it. For that, Patroni must write to the store and see the change.
+    /// Changes a setting, and waits until PostgreSQL has it. For that, Patroni must write to the store and see the
+    /// change.
     async fn use_store(&self, megabytes: u32) -> Result<()> {
         let value = format!("{megabytes}MB");
         let change = json!({"postgresql": {"parameters": {"work_mem": value}}}).to_string();
@@ -166,7 +168,8 @@ impl Patroni {
 
 impl Drop for Patroni {
     fn drop(&mut self) {
-        // PostgreSQL outlives Patroni, and Patroni would start it again. Each step fails only if there is nothing to end.
+        // PostgreSQL outlives Patroni, and Patroni would start it again. Each step fails only if there is nothing to
+        // end.
         drop(self.process.kill());
         let mut stop = unprivileged(&self.postgresql.join("pg_ctl"));
         drop(stop.args(["stop", "--mode=immediate", "--pgdata"]).arg(&self.data).output());

@@ -1,4 +1,5 @@
-//! Tests of healing, rescue, backup and restore. They harm the files of real hosts, and then type what an operator would.
+//! Tests of healing, rescue, backup and restore. They harm the files of real hosts, and then type what an operator
+//! would.
 
 mod backup;
 mod damage;

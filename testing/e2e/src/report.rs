@@ -1,6 +1,7 @@
 //! The report card: three real hosts get one fault after the other, while clients use tasks and keys.
 //!
-//! The ledger of `z4-testkit` judges the tasks, and `keys.rs` the keys. After each fault, the replicas must agree again without help.
+//! The ledger of `z4-testkit` judges the tasks, and `keys.rs` the keys. After each fault, the replicas must agree again
+//! without help.
 //!
 //! # Not here
 //! - Faults that overlap: the simulator, and the test `damage`.

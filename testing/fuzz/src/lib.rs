@@ -1,15 +1,16 @@
 //! Fuzz targets for the parsers that a stranger can reach: those that run before a login.
 //!
-//! A [`Target`] is one function that takes any bytes, and some valid inputs to start from. It is used in two ways. The normal
-//! tests give it a few thousand damaged inputs (`tests/damage.rs`). `cargo xtask fuzz` gives it to libFuzzer, which watches
-//! which code each input reaches, and so gets much deeper (`main.rs`).
+//! A [`Target`] is one function that takes any bytes, and some valid inputs to start from. It is used in two ways. The
+//! normal tests give it a few thousand damaged inputs (`tests/damage.rs`). `cargo xtask fuzz` gives it to libFuzzer,
+//! which watches which code each input reaches, and so gets much deeper (`main.rs`).
 //!
 //! # Not here
 //! - The parsers of libraries, such as those of TLS records and of HTTP. Their own projects fuzz them.
 //! - Damaged conversations with a running host: `crates/doors/mysql/src/tests/fuzz.rs`.
 //!
 //! # Caveats
-//! - libFuzzer watches only this crate, with the files that it includes. Code in other crates runs, but does not guide it.
+//! - libFuzzer watches only this crate, with the files that it includes. Code in other crates runs, but does not guide
+//!   it.
 
 mod targets;
 

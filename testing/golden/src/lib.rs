@@ -4,9 +4,9 @@
 //! `UPDATE_SCRIPTS=1` rewrites it. A recording shows what a release has done, which stays true for ever. Other hosts
 //! and other people's programs rely on it, so nothing rewrites it (ADR-0040).
 //!
-//! A recording is a list of [`Facts`] in `releases/VERSION/NAME.txt`. A test computes the same facts from this build and
-//! gives them to [`pin`]. New facts are fine, but the recorded ones must all still hold. These tests have `released` in
-//! their names.
+//! A recording is a list of [`Facts`] in `releases/VERSION/NAME.txt`. A test computes the same facts from this build
+//! and gives them to [`pin`]. New facts are fine, but the recorded ones must all still hold. These tests have
+//! `released` in their names.
 //!
 //! # Not here
 //! - How to change a format, and how to record a release: `docs/FORMATS.md`.

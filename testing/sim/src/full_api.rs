@@ -19,8 +19,8 @@
 //! let its clients act, and let them read their answers.
 //!
 //! # Invariants
-//! - Full-API queues have random numbers of their own. So they influence what the plain clients do only through time and
-//!   load.
+//! - Full-API queues have random numbers of their own. So they influence what the plain clients do only through time
+//!   and load.
 //! # Not here
 //! - Reads: they are checked on the plain queues.
 
@@ -170,7 +170,8 @@ pub struct FullApi {
     /// Collects all log entries that are applied.
     tap: Tap,
     twins: BTreeMap<ShardId, Twin>,
-    /// The new entries of the shards that hold no tasks and are not the registry. Other parts of the simulator check them.
+    /// The new entries of the shards that hold no tasks and are not the registry. Other parts of the simulator check
+    /// them.
     pub other_entries: BTreeMap<ShardId, Vec<Entry>>,
     /// The last shard that can have full-API queues.
     pub last_shard: ShardId,

@@ -1,7 +1,7 @@
 //! Real hosts inside the process of a test, with real sockets and disks, so that the test can look into them.
 //!
-//! Each host has a runtime of its own for all its sockets. If that runtime ends, all connections close without a word, as
-//! if the machine had lost power. A host keeps its data and its ports when it is started again.
+//! Each host has a runtime of its own for all its sockets. If that runtime ends, all connections close without a word,
+//! as if the machine had lost power. A host keeps its data and its ports when it is started again.
 //!
 //! ```text
 //! let mut hosts = Hosts::with_doors(3, |door| { … serve door.listener … }).configure(|config| …).form();

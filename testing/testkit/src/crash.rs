@@ -1,8 +1,8 @@
 //! Load, kill, check: shows with real servers that no task is lost, early or delivered after its ack.
 //!
 //! A [`CrashTest`] pushes and consumes tasks while its caller kills and restarts servers. `z4 demo` kills the leader
-//! once and shows what happens. `cargo xtask e2e crash` kills at random moments, again and again. A ledger records every
-//! push, delivery and ack, and it alone decides whether the servers have kept their promises.
+//! once and shows what happens. `cargo xtask e2e crash` kills at random moments, again and again. A ledger records
+//! every push, delivery and ack, and it alone decides whether the servers have kept their promises.
 //!
 //! # Not here
 //! - Power cuts. The page cache survives `kill -9`, so this tests recovery and that nothing is confirmed too early, but

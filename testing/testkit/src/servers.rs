@@ -130,7 +130,8 @@ impl DerefMut for Server {
     }
 }
 
-/// Some servers and their folder. It can be used as a slice of [`Server`]s. Dropping it kills them and removes the folder.
+/// Some servers and their folder. It can be used as a slice of [`Server`]s. Dropping it kills them and removes the
+/// folder.
 #[derive(Debug)]
 pub struct Servers {
     all: Vec<Server>,
@@ -267,7 +268,8 @@ impl DerefMut for Servers {
     }
 }
 
-/// Keeps the user's own settings from a command: the variables that begin with `Z4_`, and the contexts of `z4t`. Set yours afterwards.
+/// Keeps the user's own settings from a command: the variables that begin with `Z4_`, and the contexts of `z4t`. Set
+/// yours afterwards.
 pub fn isolate(command: &mut Command) -> &mut Command {
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("Z4_")) {
         command.env_remove(name);

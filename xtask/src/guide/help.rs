@@ -1,8 +1,8 @@
 //! Runs the examples in the help texts of `z4t`. People copy them, so they must work.
 //!
-//! `z4t __examples` prints all examples. They run in the order of the commands, on a server that has what they need: the
-//! queues `shop/mail` and `shop/reports`, some tasks, one of them dead, and a file with orders. They must end with exit
-//! code 0; their output is not checked.
+//! `z4t __examples` prints all examples. They run in the order of the commands, on a server that has what they need:
+//! the queues `shop/mail` and `shop/reports`, some tasks, one of them dead, and a file with orders. They must end with
+//! exit code 0; their output is not checked.
 
 use std::path::Path;
 

@@ -1,7 +1,7 @@
 //! Replaces what is different each time a command runs: ids of tasks, and times.
 //!
-//! A page can then show real ones, which are easier to read than `...`. Spaces count as one, because a longer time makes
-//! a column of a table wider.
+//! A page can then show real ones, which are easier to read than `...`. Spaces count as one, because a longer time
+//! makes a column of a table wider.
 
 /// Replaces each time in a line of output by a fixed word, and each id by another one. So the output of a command
 /// can be compared with an earlier one, although times and ids are different.

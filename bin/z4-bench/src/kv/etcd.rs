@@ -22,7 +22,8 @@ pub(super) struct Etcd {
 }
 
 impl Etcd {
-    /// Starts `count` servers with their data in a new folder inside `parent`. They may not answer yet when this returns.
+    /// Starts `count` servers with their data in a new folder inside `parent`. They may not answer yet when this
+    /// returns.
     pub(super) fn start(program: &Path, parent: &Path, count: usize) -> Result<Self> {
         let folder = tempfile::Builder::new().prefix("z4-etcd-").tempdir_in(parent)?;
         let ports: Vec<_> = (0..count).map(|_| [Port::reserve(), Port::reserve()]).collect();

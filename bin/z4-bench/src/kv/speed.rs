@@ -1,8 +1,8 @@
 //! Puts, gets and ranges, as fast as the store answers.
 //!
 //! The store is filled first, so every put replaces a value and leaves an old version behind. Each caller makes one
-//! call at a time, for keys from all over the store. Reads are linearizable unless they are called stale. The calls go to
-//! the leader, except in the measurements named "any host": they use all hosts evenly, as a client with
+//! call at a time, for keys from all over the store. Reads are linearizable unless they are called stale. The calls go
+//! to the leader, except in the measurements named "any host": they use all hosts evenly, as a client with
 //! several addresses does.
 
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! A small gRPC client for calls with one request and one answer.
 //!
 //! The load generator shares the cores with the servers, so its own cost hides the difference between them. tonic's
-//! channel passes each call through two more tasks and several layers. This client uses the HTTP/2 library directly, and
-//! sends the same frames. It does not reconnect.
+//! channel passes each call through two more tasks and several layers. This client uses the HTTP/2 library directly,
+//! and sends the same frames. It does not reconnect.
 //!
 //! Sources: gRPC over HTTP/2.
 

@@ -1,6 +1,7 @@
 //! Runs a real Redis as a child process, to compare z4 with it.
 //!
-//! It has `appendfsync always`, so it syncs before it answers, as z4 does. It writes no snapshots. A task is one `LPUSH`.
+//! It has `appendfsync always`, so it syncs before it answers, as z4 does. It writes no snapshots. A task is one
+//! `LPUSH`.
 
 use std::path::Path;
 use std::process::Command;

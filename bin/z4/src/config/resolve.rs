@@ -93,7 +93,8 @@ fn refuse_unknown(
     Ok(())
 }
 
-/// Drops the variables that Kubernetes sets in every pod for each Service. For one named `z4-peer`, they include `Z4_PEER_PORT`.
+/// Drops the variables that Kubernetes sets in every pod for each Service. For one named `z4-peer`, they include
+/// `Z4_PEER_PORT`.
 fn without_service_links(environment: &BTreeMap<String, String>) -> BTreeMap<String, String> {
     let mut own = environment.clone();
     for service in environment.keys().filter_map(|name| name.strip_suffix("_SERVICE_HOST")) {

@@ -1,7 +1,7 @@
 //! The two short forms for a cluster on one machine. They stand for ordinary settings.
 //!
-//! Each host is named by a single port, the one for clients. Its other ports are 1,000, 2,000 and 3,000 above that, so hosts with
-//! neighbouring ports do not collide.
+//! Each host is named by a single port, the one for clients. Its other ports are 1,000, 2,000 and 3,000 above that, so
+//! hosts with neighbouring ports do not collide.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -23,7 +23,8 @@ pub(crate) struct Short {
     /// Address of this host [default: 127.0.0.1]
     #[arg(long, value_name = "HOST", requires = "port")]
     address: Option<String>,
-    /// Port for clients. Peers use PORT+1000, the dashboard PORT+2000, and SQL PORT+3000. Without --remote-port, this starts a single host
+    /// Port for clients. Peers use PORT+1000, the dashboard PORT+2000, and SQL PORT+3000. Without --remote-port, this
+    /// starts a single host
     #[arg(long)]
     port: Option<u16>,
     /// The --address of another host; repeat it for each [default: 127.0.0.1]
@@ -35,7 +36,8 @@ pub(crate) struct Short {
 }
 
 impl Short {
-    /// Returns the settings that the short forms stand for. `listed` is the `cluster` of the file, and `id` the name of this host.
+    /// Returns the settings that the short forms stand for. `listed` is the `cluster` of the file, and `id` the name of
+    /// this host.
     pub(crate) fn expand(
         &self,
         listed: Option<Members>,

@@ -1,8 +1,9 @@
 //! An imaginary web shop that uses z4, so that the dashboard has something to show.
 //!
 //! [`set_up`] creates what a shop would have after some weeks: queues, schedules, keys, a few dead tasks, and many
-//! reminders for later. [`open`] starts its producers and consumers, which handle some tens of tasks a second. Like in any real system,
-//! not everything is all right: one queue has lost its consumer, one is paused, and one tenant sends too much.
+//! reminders for later. [`open`] starts its producers and consumers, which handle some tens of tasks a second. Like in
+//! any real system, not everything is all right: one queue has lost its consumer, one is paused, and one tenant sends
+//! too much.
 //!
 //! # Invariants
 //! - The data is bounded, however long the shop runs. Each queue has a limit on its backlog, and on what it keeps.

@@ -4,11 +4,12 @@
 //!   start three hosts ─ set up the shop ─ restart them ─ print the addresses ─ run the shop, and watch the hosts
 //! ```
 //!
-//! It kills no leader, because who asks for it wants to see the dashboard soon. Users can kill a host themselves. The shop
-//! goes on, and the host is started again a little later, as a service manager would do it.
+//! It kills no leader, because who asks for it wants to see the dashboard soon. Users can kill a host themselves. The
+//! shop goes on, and the host is started again a little later, as a service manager would do it.
 //!
 //! # Invariants
-//! - No host outlives the demo. Each has a pipe as its input and ends when that is closed, which also happens after kill -9.
+//! - No host outlives the demo. Each has a pipe as its input and ends when that is closed, which also happens after
+//!   kill -9.
 //! # Not here
 //! - The queues and their load: [`shop`].
 //! # Caveats
@@ -66,8 +67,8 @@ async fn stay(parent: &Path, free_ports: bool) -> Result<Infallible> {
     let patient = Client::builder(addresses.clone()).timeout(TIMEOUT).build()?;
     shop::set_up(&patient).await.context("cannot set up the shop")?;
 
-    // The setup has pushed the work of weeks in a moment. That peak would flatten the charts for a day. Their history is
-    // in memory, so it begins anew if all hosts restart at once.
+    // The setup has pushed the work of weeks in a moment. That peak would flatten the charts for a day. Their history
+    // is in memory, so it begins anew if all hosts restart at once.
     hosts.servers.iter_mut().try_for_each(|server| server.kill())?;
     hosts.start_all().await?;
 
@@ -141,7 +142,8 @@ fn prefer_usual_ports(server: &mut Server) {
     server.set("Z4_SQL_PORT", server.sql.number().to_string());
 }
 
-/// Prints how to reach the cluster. Scripts look for the lines that begin with `dashboard`, `z4t` and the name of a host.
+/// Prints how to reach the cluster. Scripts look for the lines that begin with `dashboard`, `z4t` and the name of a
+/// host.
 fn print_addresses(servers: &Servers) {
     let (first, last) = (&servers[0], &servers[servers.len() - 1]);
     let target = match first.service.number() {

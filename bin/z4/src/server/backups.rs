@@ -1,6 +1,7 @@
 //! Makes backups by a schedule, on the host that leads the registry.
 //!
-//! The registry knows the time of the last complete one. So a backup that was missed is made up for, once, by the next leader.
+//! The registry knows the time of the last complete one. So a backup that was missed is made up for, once, by the next
+//! leader.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;

@@ -252,7 +252,8 @@ async fn bind(address: SocketAddr, key: &str, purpose: Purpose) -> Result<Listen
     })
 }
 
-/// Returns the address to open in a browser. If the host listens on all addresses, it has the name that other hosts use.
+/// Returns the address to open in a browser. If the host listens on all addresses, it has the name that other hosts
+/// use.
 fn dashboard_url(settings: &Settings, http: SocketAddr) -> String {
     let scheme = if settings.host.tls.is_some() { "https" } else { "http" };
     match settings.host.advertise.rsplit_once(':') {

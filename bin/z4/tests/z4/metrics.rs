@@ -107,7 +107,8 @@ fn total(queues: &[QueueStatus], number: Number) -> u64 {
     queues.iter().filter_map(|queue| queue.stats.as_ref()).map(number).sum()
 }
 
-/// Waits until the gauges agree with the API, in total and for each queue that has a label. Returns them and the queues.
+/// Waits until the gauges agree with the API, in total and for each queue that has a label. Returns them and the
+/// queues.
 async fn agreed(servers: &Servers, client: &Client) -> Result<(Scrape, Vec<QueueStatus>)> {
     let since = now();
     let compare = async || {

@@ -1,4 +1,5 @@
-//! Secured servers: who gets in through each port, what happens when secrets and certificates change, and what is never shown.
+//! Secured servers: who gets in through each port, what happens when secrets and certificates change, and what is never
+//! shown.
 //!
 //! # Not here
 //! - The SQL port, whose TLS begins inside its own protocol: `z4-mysql`. What users may do: `z4-api` and `z4-etcd`.

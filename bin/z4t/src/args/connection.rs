@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-/// Options that every command accepts. Clap could read their variables, but would then show them in usage lines, and we could not
-/// tell an option from a variable.
+/// Options that every command accepts. Clap could read their variables, but would then show them in usage lines, and we
+/// could not tell an option from a variable.
 #[derive(Default, Args)]
 pub(crate) struct ConnectionFlags {
     /// Address of any host of the cluster, or several separated by commas, which are tried in turn

@@ -29,7 +29,8 @@ impl Payload {
         }
     }
 
-    /// Returns a payload that the server may have left out. Then there is no field for it, so that no script takes it for an empty one.
+    /// Returns a payload that the server may have left out. Then there is no field for it, so that no script takes it
+    /// for an empty one.
     pub(crate) fn unless_hidden(bytes: &[u8], is_hidden: bool) -> Self {
         if is_hidden { Self { payload_hidden: true, ..Self::default() } } else { Self::new(bytes) }
     }

@@ -1,6 +1,7 @@
 //! `ca`: prints the CAs that clients should trust, for programs that need them in a file.
 //!
-//! A host knows best, because it also has those of the operator, and of a secret that is being replaced. Without one, the secret is enough.
+//! A host knows best, because it also has those of the operator, and of a secret that is being replaced. Without one,
+//! the secret is enough.
 
 use serde_json::json;
 use z4_client::Secret;

@@ -1,7 +1,8 @@
-//! `events --cluster` and `audit`: the feed of changes, oldest first. The audit trail is those changes that a user has made.
+//! `events --cluster` and `audit`: the feed of changes, oldest first. The audit trail is those changes that a user has
+//! made.
 //!
-//! Each change is one line that begins with its number. There is no table, because lines are printed as they come. The server leaves out
-//! what the caller may not see, so a page can be empty although more follow.
+//! Each change is one line that begins with its number. There is no table, because lines are printed as they come. The
+//! server leaves out what the caller may not see, so a page can be empty although more follow.
 
 use serde_json::json;
 use z4_access::Verb;

@@ -1,8 +1,8 @@
-//! `consume QUEUE…`: runs a consumer until there is a reason to end. Its handler prints the task (`consume_print.rs`), or
-//! runs a command (`exec.rs`).
+//! `consume QUEUE…`: runs a consumer until there is a reason to end. Its handler prints the task (`consume_print.rs`),
+//! or runs a command (`exec.rs`).
 //!
-//! Ctrl-C and SIGTERM are heard at every step. The first one takes no more tasks, and gives back those that have not begun.
-//! The second one ends running commands. Without commands, it ends the program without waiting for answers.
+//! Ctrl-C and SIGTERM are heard at every step. The first one takes no more tasks, and gives back those that have not
+//! begun. The second one ends running commands. Without commands, it ends the program without waiting for answers.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -169,8 +169,8 @@ impl Drop for Busy {
 /// Waits until the consumer has ended, or has been connected without a task for `idle`.
 ///
 /// # Errors
-/// If it cannot connect. A host that has answered before may be restarting, so it is tried for as long as `retry_timeout` says.
-/// One that has never answered is not: nobody wants to wait for a wrong address.
+/// If it cannot connect. A host that has answered before may be restarting, so it is tried for as long as
+/// `retry_timeout` says. One that has never answered is not: nobody wants to wait for a wrong address.
 async fn watch(
     z4: &Session,
     consumer: &Consumer,

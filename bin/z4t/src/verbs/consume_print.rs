@@ -1,10 +1,10 @@
-//! The handler of `consume` without `--exec`: prints a task as a line of JSON and then acknowledges it; with `--nack`, it
-//! fails the task instead.
+//! The handler of `consume` without `--exec`: prints a task as a line of JSON and then acknowledges it; with `--nack`,
+//! it fails the task instead.
 //!
 //! A line is written and flushed before its task is acknowledged. So after a crash a reader may see a task again, but
 //! no task is acknowledged that nobody has seen. Lines go into a pipe one by one: the next is written when the last was
-//! read. If the reader goes away, tasks that were not read are given back at once. If a write may have to wait, another thread does it, so that
-//! we hear signals and the server while nobody reads.
+//! read. If the reader goes away, tasks that were not read are given back at once. If a write may have to wait, another
+//! thread does it, so that we hear signals and the server while nobody reads.
 //!
 //! # Caveats
 //! - If a reader is busy for more than a moment, several lines wait in its pipe. If it goes away then, their tasks were
@@ -32,7 +32,8 @@ const LINE_GRACE: Duration = Duration::from_millis(200);
 const SHORT_LINE_BYTES: usize = 4_096;
 
 pub(super) struct Printer {
-    /// It is held while a line is written. The line of a cancelled task may wait for the reader after its handler has ended.
+    /// It is held while a line is written. The line of a cancelled task may wait for the reader after its handler has
+    /// ended.
     turn: Arc<tokio::sync::Mutex<()>>,
     /// What is reported to the server for each task that was printed.
     outcome: Result<(), HandlerError>,

@@ -1,14 +1,14 @@
 //! The handler of `consume --exec CMD`: runs a command for each task.
 //!
 //! `sh` runs the command. It reads the payload on its standard input and finds the task's fields in its environment. If
-//! it ends with exit code 0, the task is done, and its output is the result. With any other exit code the task has failed,
-//! and the last lines of stderr are the reason.
+//! it ends with exit code 0, the task is done, and its output is the result. With any other exit code the task has
+//! failed, and the last lines of stderr are the reason.
 //!
-//! When the lease ends early, the command gets SIGTERM, and SIGKILL five seconds later. Commands run in process groups of
-//! their own, so that these signals reach all that they have started, and the terminal's Ctrl-C does not.
+//! When the lease ends early, the command gets SIGTERM, and SIGKILL five seconds later. Commands run in process groups
+//! of their own, so that these signals reach all that they have started, and the terminal's Ctrl-C does not.
 //!
-//! A mistyped command would use up the attempts of every task in the queue. So the shell checks it before the first task
-//! is taken. It cannot check everything, so we also end if the first tasks all fail with "command not found".
+//! A mistyped command would use up the attempts of every task in the queue. So the shell checks it before the first
+//! task is taken. It cannot check everything, so we also end if the first tasks all fail with "command not found".
 //!
 //! # Caveats
 //! - If no host can be reached for long enough, the lease is lost and the task is delivered to somebody else while the
@@ -184,7 +184,8 @@ impl Commands {
             .spawn()
     }
 
-    /// Waits until the command has to end. If the worker stops before that, passes on `--stop-signal` and sets `warned`.
+    /// Waits until the command has to end. If the worker stops before that, passes on `--stop-signal` and sets
+    /// `warned`.
     async fn reason_to_end(&self, task: &Task, group: &Group<'_>, warned: &mut bool) -> Stop {
         let revoked = async {
             if let (Stop::Stopping, Some(signal)) = (task.attempt.stopped().await, self.stop_signal) {

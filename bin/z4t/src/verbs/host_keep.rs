@@ -1,4 +1,5 @@
-//! `host keep HOST…`: drains or removes all other hosts. It is for tools that know only which hosts should remain, such as Helm.
+//! `host keep HOST…`: drains or removes all other hosts. It is for tools that know only which hosts should remain, such
+//! as Helm.
 
 use std::collections::BTreeSet;
 

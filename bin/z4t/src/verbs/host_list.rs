@@ -1,4 +1,5 @@
-//! `host list`: the hosts of the cluster, how much each of them does, how full their disks are, and which of them are silent.
+//! `host list`: the hosts of the cluster, how much each of them does, how full their disks are, and which of them are
+//! silent.
 
 use serde_json::json;
 use z4_client::{Error, HostReport, Kind, Member};
@@ -67,7 +68,8 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
     table.print()
 }
 
-/// Returns what the hosts say about themselves. The list is useful without that, if the user may not ask or the server is older.
+/// Returns what the hosts say about themselves. The list is useful without that, if the user may not ask or the server
+/// is older.
 async fn reports(z4: &Session) -> Result<Vec<HostReport>, Error> {
     match z4.client.host_reports().await {
         Err(error) if matches!(error.kind(), Kind::Denied | Kind::Unsupported) => Ok(Vec::new()),
@@ -75,7 +77,8 @@ async fn reports(z4: &Session) -> Result<Vec<HostReport>, Error> {
     }
 }
 
-/// Returns how much of a host's disk is used, in percent and rounded up. What the file system reserves for root counts as used.
+/// Returns how much of a host's disk is used, in percent and rounded up. What the file system reserves for root counts
+/// as used.
 fn disk_used(report: &HostReport) -> String {
     let used = report.disk_bytes.saturating_sub(report.disk_free_bytes);
     format!("{}%", (u128::from(used) * 100).div_ceil(u128::from(report.disk_bytes)))

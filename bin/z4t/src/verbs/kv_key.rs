@@ -1,7 +1,7 @@
 //! `get`, `set` and `delete`: one key of the key-value store.
 //!
-//! Changes are sent as transactions, which the client repeats safely if a host dies. So `set --if-revision` does not take its
-//! own first attempt for somebody else's change.
+//! Changes are sent as transactions, which the client repeats safely if a host dies. So `set --if-revision` does not
+//! take its own first attempt for somebody else's change.
 
 use std::io::Read;
 

@@ -1,8 +1,8 @@
 //! `scan`: lists keys of the key-value store with their values.
 //!
-//! The list is read in pages, all at the revision of the first one, so it shows one state of the store. Each page is printed
-//! before the next is read, so a list of any length takes little memory. For the same reason it is not a table, which would have
-//! to know its longest key: each line has a key, a tab and the value.
+//! The list is read in pages, all at the revision of the first one, so it shows one state of the store. Each page is
+//! printed before the next is read, so a list of any length takes little memory. For the same reason it is not a table,
+//! which would have to know its longest key: each line has a key, a tab and the value.
 
 use std::io::IsTerminal as _;
 

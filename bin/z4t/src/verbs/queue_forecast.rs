@@ -1,7 +1,7 @@
 //! `queue forecast QUEUE`: how many tasks come due in each of the next minutes, hours or days, as bars.
 //!
-//! The periods begin at full minutes, hours or days in UTC. So the first one has begun already, and has only what is still
-//! to come.
+//! The periods begin at full minutes, hours or days in UTC. So the first one has begun already, and has only what is
+//! still to come.
 
 use std::time::Duration;
 

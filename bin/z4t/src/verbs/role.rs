@@ -1,11 +1,11 @@
 //! `role …`: creates, lists, changes and removes roles.
 //!
-//! One command can name several verbs and several targets. Each target gets those of the verbs that mean something for it, so
-//! `--verbs read,monitor --queues '*' --cluster` is one command.
+//! One command can name several verbs and several targets. Each target gets those of the verbs that mean something for
+//! it, so `--verbs read,monitor --queues '*' --cluster` is one command.
 //!
 //! # Caveats
-//! - `allow` and `disallow` read the role, and then replace the verbs of one target after the other. If two admins change the same target
-//!   at the same moment, the later one wins.
+//! - `allow` and `disallow` read the role, and then replace the verbs of one target after the other. If two admins
+//!   change the same target at the same moment, the later one wins.
 
 use serde_json::json;
 use z4_access::Verb;

@@ -3,7 +3,8 @@
 //! Each stores a wish in the cluster, and then only watches how the data moves. So Ctrl-C stops nothing.
 //!
 //! # Caveats
-//! - `update` reads the placement and writes it back. If two people update a shard at the same moment, the last one wins.
+//! - `update` reads the placement and writes it back. If two people update a shard at the same moment, the last one
+//!   wins.
 
 use serde_json::json;
 use z4_client::{Kind, Placement};

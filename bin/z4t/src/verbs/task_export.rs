@@ -1,7 +1,7 @@
 //! `task export QUEUE…` and `task import FILE`.
 //!
-//! An id contains the number of its queue, which may be another one after the import. So tasks that wait for others are imported
-//! last, when the new numbers are known.
+//! An id contains the number of its queue, which may be another one after the import. So tasks that wait for others are
+//! imported last, when the new numbers are known.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read};

@@ -1,6 +1,7 @@
 //! `task wait`, and the second half of `task push --wait`: waits for the end of a task, and prints its result.
 //!
-//! Only the result goes to stdout, byte for byte. The exit code is 0 if the task is done, even if its result is not known.
+//! Only the result goes to stdout, byte for byte. The exit code is 0 if the task is done, even if its result is not
+//! known.
 
 use serde::Serialize;
 use z4_client::{TaskId, TaskState, Waited};

@@ -1,11 +1,11 @@
 //! `user …`: creates, lists, changes and removes users.
 //!
-//! A new token is the only thing on stdout, so that a script can put it into a file. It reaches stderr only if stdout is a terminal too,
-//! because scripts send stderr to logs.
+//! A new token is the only thing on stdout, so that a script can put it into a file. It reaches stderr only if stdout
+//! is a terminal too, because scripts send stderr to logs.
 //!
 //! # Invariants
-//! - z4 cannot show a token again. So everything that can fail is done before one is made, and that call is never repeated if it may have
-//!   succeeded.
+//! - z4 cannot show a token again. So everything that can fail is done before one is made, and that call is never
+//!   repeated if it may have succeeded.
 
 use std::io::{IsTerminal as _, stderr, stdout};
 

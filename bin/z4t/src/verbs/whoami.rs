@@ -69,7 +69,8 @@ pub(super) fn may(me: &WhoAmI, verb: Verb) -> bool {
         })
 }
 
-/// Returns whether the caller is `<secret>` or `<anonymous>`. These have no roles, and a host that lets them in lets them do everything.
+/// Returns whether the caller is `<secret>` or `<anonymous>`. These have no roles, and a host that lets them in lets
+/// them do everything.
 fn may_do_everything(me: &WhoAmI) -> bool {
     me.user.as_ref().is_some_and(|user| user.name.starts_with('<'))
 }

@@ -24,7 +24,8 @@ async fn ends_well(cluster: &Cluster, id: TaskId) {
     cluster.has_lines("begun", 2).await;
     cluster.open_gate();
     cluster.done_once(id).await;
-    // SIGSTOP takes a moment, so the old leader may still have leased this one. Then it counts two deliveries, but begins once.
+    // SIGSTOP takes a moment, so the old leader may still have leased this one. Then it counts two deliveries, but
+    // begins once.
     assert_eq!(cluster.ended(second).await.state, TaskState::Done);
     assert_eq!(cluster.lines("begun"), [id.to_string(), second.to_string()]);
 }

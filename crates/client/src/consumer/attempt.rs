@@ -23,8 +23,8 @@ use z4_worker::{Lease, Stop};
 /// }
 /// ```
 ///
-/// A task that does not come from a [`Consumer`](crate::Consumer) has the default value. That is never told to stop, and
-/// ignores progress.
+/// A task that does not come from a [`Consumer`](crate::Consumer) has the default value. That is never told to stop,
+/// and ignores progress.
 #[derive(Clone, Default)]
 pub struct Attempt(Option<Arc<Shared>>);
 
@@ -66,8 +66,8 @@ impl Attempt {
         self.wait(|stop| stop != Stop::Stopping).await
     }
 
-    /// Reports how far the work has got. `z4t task get` shows the first 1,024 bytes. This does not wait, and you can call
-    /// it as often as you like: if reports come faster than they are stored, only the latest is sent.
+    /// Reports how far the work has got. `z4t task get` shows the first 1,024 bytes. This does not wait, and you can
+    /// call it as often as you like: if reports come faster than they are stored, only the latest is sent.
     pub fn progress(&self, text: impl fmt::Display) {
         let Some(shared) = &self.0 else { return };
         let text = z4_types::cut(&text.to_string(), PROGRESS_BYTES_MAX).to_owned();

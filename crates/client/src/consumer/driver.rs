@@ -1,7 +1,7 @@
 //! The background task of a consumer. It carries out what the pool decides, and tells the pool what has happened.
 //!
-//! Each round reads everything that has arrived from lanes and handlers, lets the pool take one step, and lets the lanes
-//! send. So under load, many tasks share one step and one message.
+//! Each round reads everything that has arrived from lanes and handlers, lets the pool take one step, and lets the
+//! lanes send. So under load, many tasks share one step and one message.
 
 use std::collections::{BTreeMap, HashMap};
 use std::future::{Future, poll_fn};

@@ -178,8 +178,8 @@ impl Lane {
         [send_at, self.leases.timer(), self.stalled_at()].into_iter().flatten().min()
     }
 
-    /// Handles everything that has arrived. Returns whether there was anything. It reads to the end, so that a task does
-    /// not begin if its cancel is here already.
+    /// Handles everything that has arrived. Returns whether there was anything. It reads to the end, so that a task
+    /// does not begin if its cancel is here already.
     pub(super) fn poll(&mut self, books: &mut Books, cx: &mut Context<'_>) -> Result<bool, Error> {
         let mut heard = false;
         while let Some(link) = &mut self.link {

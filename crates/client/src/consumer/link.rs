@@ -20,8 +20,8 @@ const FRAMES_MAX: usize = 4;
 /// How many requests can wait to be sent: the frames above, the requests for tasks between them, and some more.
 const REQUESTS_QUEUED_MAX: usize = 32;
 
-/// If we have not asked for tasks for this long, we ask for none, to show that we are alive. Pings do that too, but a proxy
-/// answers them itself.
+/// If we have not asked for tasks for this long, we ask for none, to show that we are alive. Pings do that too, but a
+/// proxy answers them itself.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// The stream's queue of requests is full.
@@ -69,8 +69,8 @@ impl Link {
         }
     }
 
-    /// Returns since when we have been waiting for the server: to open the stream, to answer the oldest settlements, or to
-    /// close its side.
+    /// Returns since when we have been waiting for the server: to open the stream, to answer the oldest settlements, or
+    /// to close its side.
     pub(super) fn waiting_since(&self, outbox: &Outbox) -> Option<Instant> {
         if self.opened { self.closed.or_else(|| outbox.oldest()) } else { Some(self.since) }
     }
@@ -90,8 +90,8 @@ impl Link {
         (self.opened && !self.is_closed()).then_some(self.asked_at + SILENCE_MAX)
     }
 
-    /// Sends settlements, and then asks for tasks. `room` is how many more bytes of payloads the lane can hold. It is `None`
-    /// if the lane wants no more tasks.
+    /// Sends settlements, and then asks for tasks. `room` is how many more bytes of payloads the lane can hold. It is
+    /// `None` if the lane wants no more tasks.
     pub(super) fn send(&mut self, outbox: &mut Outbox, room: Option<i64>, now: Instant) -> Result<(), Full> {
         if room.is_none() && !self.told {
             self.stream.try_send(drain()).map_err(|_| Full)?;

@@ -72,8 +72,8 @@ pub(super) struct Answer {
     pub(super) over: Option<Stop>,
 }
 
-/// Returns a simpler verdict for one that the server has refused although the lease is valid. Without it, the task would
-/// stay leased for as long as we are connected.
+/// Returns a simpler verdict for one that the server has refused although the lease is valid. Without it, the task
+/// would stay leased for as long as we are connected.
 fn fallback(refused: &Verdict, error: &Error) -> Option<Verdict> {
     match refused {
         Verdict::AckWith { .. } => Some(Verdict::NackDead {

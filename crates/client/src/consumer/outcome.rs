@@ -63,8 +63,8 @@ impl HandlerError {
     }
 
     /// Stops the delivery of all tasks of the same group for this long, at most 24 h. For example after a response
-    /// with Retry-After that is about the customer, and not about this one request. A longer time counts as 24 h. It has
-    /// no effect together with [`HandlerError::for_good`] or [`HandlerError::give_back`].
+    /// with Retry-After that is about the customer, and not about this one request. A longer time counts as 24 h. It
+    /// has no effect together with [`HandlerError::for_good`] or [`HandlerError::give_back`].
     #[must_use]
     pub fn slow_group(mut self, span: Duration) -> Self {
         self.slow_group = Some(span.min(Duration::from_millis(SLOW_GROUP_MS_MAX)));
@@ -95,7 +95,8 @@ impl<E: std::error::Error> From<E> for HandlerError {
 }
 
 /// What a handler returns for a task that is done: nothing, or a result of at most 64 KiB. The result goes to those
-/// who wait for the task, and is stored if the task is kept. A larger result makes the task dead, with an error that says so.
+/// who wait for the task, and is stored if the task is kept. A larger result makes the task dead, with an error that
+/// says so.
 pub trait Done: Send + 'static {
     /// Returns the result, if there is one.
     fn into_result(self) -> Option<Bytes>;

@@ -13,7 +13,8 @@ use crate::{Client, Error};
 
 /// How often we look for queues that match a pattern.
 pub(super) const SEARCH_EVERY: Duration = Duration::from_secs(2);
-/// How many queues a consumer takes from its patterns. Each needs a stream, and a connection has a limited number of them.
+/// How many queues a consumer takes from its patterns. Each needs a stream, and a connection has a limited number of
+/// them.
 const FOUND_MAX: usize = 500;
 
 /// The queues that match the patterns, by name.
@@ -71,7 +72,8 @@ impl Sources {
         self.named().count() < self.0.len()
     }
 
-    /// Waits for `pause`, and then returns the queues that match. A name beats a pattern, and an earlier pattern a later one.
+    /// Waits for `pause`, and then returns the queues that match. A name beats a pattern, and an earlier pattern a
+    /// later one.
     pub(super) async fn search(self, client: Client, pause: Duration) -> Result<Found, Error> {
         sleep(pause).await;
         let mut found = Found::new();

@@ -1,8 +1,8 @@
 //! Watches keys of the key-value store, and continues on another host if one fails.
 //!
-//! The watch remembers the first revision that it has not returned yet, and opens each new stream there. So no change is
-//! lost or repeated. The server reports its progress when nothing changes. That keeps this revision recent, so that it is not
-//! compacted, and tells us that the connection is alive.
+//! The watch remembers the first revision that it has not returned yet, and opens each new stream there. So no change
+//! is lost or repeated. The server reports its progress when nothing changes. That keeps this revision recent, so that
+//! it is not compacted, and tells us that the connection is alive.
 
 use std::time::Duration;
 

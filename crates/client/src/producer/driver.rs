@@ -1,4 +1,5 @@
-//! The background task of a producer: it owns the stream, forms frames, sends them again, and answers each push in time.
+//! The background task of a producer: it owns the stream, forms frames, sends them again, and answers each push in
+//! time.
 //!
 //! The documentation of the parent module explains the rules.
 

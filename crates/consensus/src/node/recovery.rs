@@ -52,8 +52,8 @@ impl Node {
         term > Term(0) && self.engine.raft.raft_log.match_term(index.0, term.0)
     }
 
-    /// Adds entries that no leader has sent, if they continue the log and make it more up to date. They must be from the log of some
-    /// leader, in which they follow an entry of `term_before`. Returns whether the log has changed.
+    /// Adds entries that no leader has sent, if they continue the log and make it more up to date. They must be from
+    /// the log of some leader, in which they follow an entry of `term_before`. Returns whether the log has changed.
     pub fn adopt(&mut self, term_before: Term, entries: &[Entry]) -> bool {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return false };
 
@@ -96,7 +96,8 @@ impl Node {
         }
     }
 
-    /// Refuses votes to candidates whose log is behind `least`, and starts no election until our own log has reached it.
+    /// Refuses votes to candidates whose log is behind `least`, and starts no election until our own log has reached
+    /// it.
     pub fn set_least_log(&mut self, least: Position) {
         self.least_log = least;
     }
@@ -157,8 +158,8 @@ impl Node {
         self.engine.raft.pending_request_snapshot = 0;
     }
 
-    /// Commits the whole log without a majority, and after it an entry that makes this replica the only voter. The replicas that
-    /// it leaves out must never be heard again. Returns false while a snapshot is being installed.
+    /// Commits the whole log without a majority, and after it an entry that makes this replica the only voter. The
+    /// replicas that it leaves out must never be heard again. Returns false while a snapshot is being installed.
     pub fn take_over(&mut self, takeover: &Takeover) -> bool {
         if self.is_installing() {
             return false;

@@ -1,5 +1,5 @@
-//! The service `z4.v1.Cluster`: operators change shards, replicas and the tags of hosts, and follow the changes. A change of
-//! a shard or a replica is answered with the shard.
+//! The service `z4.v1.Cluster`: operators change shards, replicas and the tags of hosts, and follow the changes. A
+//! change of a shard or a replica is answered with the shard.
 
 mod changes;
 mod messages;

@@ -1,5 +1,5 @@
-//! Converts requests into the commands of `z4-tasks`, with all checks that do not need the cluster, and converts answers
-//! back.
+//! Converts requests into the commands of `z4-tasks`, with all checks that do not need the cluster, and converts
+//! answers back.
 //!
 //! Every error names the field as it is called in the request (`tasks[3].priority`). The items of a batch are converted
 //! one by one, so a wrong one fails alone.

@@ -1,7 +1,8 @@
 //! KEDA's external scaler: tells Kubernetes how many workers a queue needs.
 //!
-//! A scaler that counts only the backlog starts workers when tasks are late already, and stops those that are still busy. We know
-//! what comes due. So the metric is the tasks that are running, due, or due *soon*, including those that schedules will create.
+//! A scaler that counts only the backlog starts workers when tasks are late already, and stops those that are still
+//! busy. We know what comes due. So the metric is the tasks that are running, due, or due *soon*, including those that
+//! schedules will create.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,8 @@
-//! The task API: the gRPC services `z4.v1.Tasks`, `Queues`, `Schedules`, `Events`, `Insights`, `Admin`, `Cluster` and `Access`.
+//! The task API: the gRPC services `z4.v1.Tasks`, `Queues`, `Schedules`, `Events`, `Insights`, `Admin`, `Cluster` and
+//! `Access`.
 //!
-//! Each method converts its request (`convert.rs`), makes a call of `z4-service`, and converts the answer back. The door
-//! decides nothing by itself. The methods without streams can also be called with JSON over HTTP (`http.rs`).
+//! Each method converts its request (`convert.rs`), makes a call of `z4-service`, and converts the answer back. The
+//! door decides nothing by itself. The methods without streams can also be called with JSON over HTTP (`http.rs`).
 //!
 //! A program that embeds a host opens the API with a [`Listener`]. To share the port with other doors, use [`open`]:
 //!

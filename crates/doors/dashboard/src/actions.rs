@@ -1,7 +1,7 @@
 //! The actions: everything that changes something.
 //!
-//! Each has a page of its own. A GET shows its form, which says what will happen and has the same as a `z4t` command. A POST to
-//! the same URL does it. If that fails, the form is shown again with the reason and with all that was typed.
+//! Each has a page of its own. A GET shows its form, which says what will happen and has the same as a `z4t` command. A
+//! POST to the same URL does it. If that fails, the form is shown again with the reason and with all that was typed.
 
 mod bulk;
 mod new_schedule;

@@ -197,7 +197,8 @@ impl From<Page> for Answer {
     }
 }
 
-/// Returns what to say after an action. The URL has only its name, so that nobody can make a link that shows a text of their own.
+/// Returns what to say after an action. The URL has only its name, so that nobody can make a link that shows a text of
+/// their own.
 fn news(action: &str) -> Option<&'static str> {
     Some(match action {
         "pause-queue" => "The queue is paused.",

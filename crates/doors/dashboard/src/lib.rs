@@ -7,15 +7,15 @@
 //! ```
 //! The **door** logs the visitor in and finds the page by its name. A **page** asks the API and puts the answers into
 //! **parts**: cards, tables, charts and forms. Each part has one template, and these are the only places with HTML. So
-//! all pages look alike, and none can forget to escape a text. An **action** is a form that says what it will do and shows
-//! the same as a `z4t` command. Only a POST does it.
+//! all pages look alike, and none can forget to escape a text. An **action** is a form that says what it will do and
+//! shows the same as a `z4t` command. Only a POST does it.
 //!
 //! Everything works without a script. `assets/z4.js` adds comfort: it fetches a live page again every few seconds and
 //! copies the differences, and it sends the forms that continue a long search or change.
 //!
 //! # How to add a page
-//! Write a function from a [`Visit`](visit::Visit) to a [`Page`](frame::Page) in `pages`, and name it in `pages.rs`. Add
-//! it to `PAGES` in `tests/browser/test_pages.py`, which checks it for accessibility and takes its screenshots, and
+//! Write a function from a [`Visit`](visit::Visit) to a [`Page`](frame::Page) in `pages`, and name it in `pages.rs`.
+//! Add it to `PAGES` in `tests/browser/test_pages.py`, which checks it for accessibility and takes its screenshots, and
 //! to `PAGES` in `bin/z4/tests/z4/dashboard.rs`, which renders it without a browser.
 //!
 //! # Invariants

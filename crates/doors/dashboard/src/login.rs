@@ -1,7 +1,7 @@
 //! Logging in with a token, which a cookie then holds (ADR-0033).
 //!
-//! The cookie names no path, so it is valid for the dashboard's folder under any prefix. `SameSite=Lax` lets a link from a
-//! chat open a page, and keeps the cookie from the forms of other sites.
+//! The cookie names no path, so it is valid for the dashboard's folder under any prefix. `SameSite=Lax` lets a link
+//! from a chat open a page, and keeps the cookie from the forms of other sites.
 
 use axum::http::StatusCode;
 use z4_net::{Proof, Remote};

@@ -1,11 +1,12 @@
 //! The service `Auth`: logins, and z4's users and roles as those of etcd.
 //!
-//! There is one table of users for all doors. So `etcdctl user add` and `z4t user create` make the same kind of user, and a
-//! token of z4 works as a password. A permission of etcd is what a role allows on a range of keys: `READ` is the verb `read`,
-//! and `WRITE` is `change`. What a role allows on queues and on the cluster cannot be seen or changed from here.
+//! There is one table of users for all doors. So `etcdctl user add` and `z4t user create` make the same kind of user,
+//! and a token of z4 works as a password. A permission of etcd is what a role allows on a range of keys: `READ` is the
+//! verb `read`, and `WRITE` is `change`. What a role allows on queues and on the cluster cannot be seen or changed from
+//! here.
 //!
-//! In etcd, a call turns logins on and off. In z4 the cluster secret does, so `AuthEnable` and `AuthDisable` change nothing.
-//! They succeed if the host is already in the state that they ask for.
+//! In etcd, a call turns logins on and off. In z4 the cluster secret does, so `AuthEnable` and `AuthDisable` change
+//! nothing. They succeed if the host is already in the state that they ask for.
 //!
 //! # Not here
 //! - Checking the token of a call: the port does that, before the request gets here.

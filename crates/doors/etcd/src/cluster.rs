@@ -1,7 +1,7 @@
 //! The service `Cluster`: the hosts of the cluster, as members.
 //!
-//! In etcd, an operator first adds a member with its address and then starts it. The registry has *invitations* for this. A host
-//! can also join without one, see `Z4_JOIN`. A *learner* is a host that has a copy of the store, but no
+//! In etcd, an operator first adds a member with its address and then starts it. The registry has *invitations* for
+//! this. A host can also join without one, see `Z4_JOIN`. A *learner* is a host that has a copy of the store, but no
 //! vote and no other data until it is promoted.
 
 use std::time::Duration;
@@ -66,7 +66,8 @@ fn find(store: &Store, member: u64) -> Result<KnownMember, Failure> {
     found.ok_or_else(|| failures::failure(Kind::NotFound, "member not found"))
 }
 
-/// Returns the address in a list of URLs. etcd allows several. We need one, because a host of z4 has one address for other hosts.
+/// Returns the address in a list of URLs. etcd allows several. We need one, because a host of z4 has one address for
+/// other hosts.
 fn address_of<'a>(store: &Store, urls: &'a [String]) -> Result<&'a str, Failure> {
     // The secret decides whether hosts speak TLS, and not the URL. But `https` must not promise what is not there.
     let is_possible = |scheme| scheme == "http" || scheme == "https" && store.service().is_secured();

@@ -1,8 +1,8 @@
 //! The algorithm that locks and elections share: clients wait in line for a name.
 //!
-//! Each client creates a key below the name, attached to its lease. The client with the oldest key has its turn: it holds the lock,
-//! or is the leader. Every other client waits until the key before its own is deleted. If a client dies, its lease ends, and that
-//! deletes its key.
+//! Each client creates a key below the name, attached to its lease. The client with the oldest key has its turn: it
+//! holds the lock, or is the leader. Every other client waits until the key before its own is deleted. If a client
+//! dies, its lease ends, and that deletes its key.
 //!
 //! ```text
 //! jobs/694d…01   created in revision 7    has its turn

@@ -1,7 +1,7 @@
 //! Errors with the codes and texts of etcd.
 //!
-//! Clients of etcd compare texts to find out what happened, some of them character by character. So this module decides what
-//! they get, both for errors of the store and for those of the host.
+//! Clients of etcd compare texts to find out what happened, some of them character by character. So this module decides
+//! what they get, both for errors of the store and for those of the host.
 
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
@@ -93,8 +93,9 @@ pub(crate) fn status(failure: Failure) -> Status {
 
 /// Returns etcd's code and text, if the failure is about the caller's login or rights.
 ///
-/// The Go client logs in again when it sees one of the texts about the token. It opens a watch again only after `UNAVAILABLE`,
-/// and logs in again before that. So a login that ends during a call gets this code, as `RIGHTS_CHANGED` does.
+/// The Go client logs in again when it sees one of the texts about the token. It opens a watch again only after
+/// `UNAVAILABLE`, and logs in again before that. So a login that ends during a call gets this code, as `RIGHTS_CHANGED`
+/// does.
 fn of_access(failure: &Failure) -> Option<(Code, &'static str)> {
     const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
     Some(match &*failure.reason {

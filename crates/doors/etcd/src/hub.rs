@@ -7,11 +7,13 @@
 //! store ──events──> Hub ──interest──> inbox ──> stream ──> client
 //!                                     full: emptied, and the stream reads the history instead
 //! ```
-//! A client that reads slowly must not slow down others, or fill the memory. So each inbox is small. If it is full, the hub
-//! empties it and says so. The stream then reads what it has missed from the store, when its client is ready for it.
+//! A client that reads slowly must not slow down others, or fill the memory. So each inbox is small. If it is full, the
+//! hub empties it and says so. The stream then reads what it has missed from the store, when its client is ready for
+//! it.
 //!
 //! # Invariants
-//! - A stream gets all events that it wants up to the revision that [`Hub::take`] returns, or learns that some are missing.
+//! - A stream gets all events that it wants up to the revision that [`Hub::take`] returns, or learns that some are
+//!   missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -103,7 +105,8 @@ impl Hub {
         true
     }
 
-    /// Forgets the current revision if there are no streams, and returns whether it did. Then no events need to be read.
+    /// Forgets the current revision if there are no streams, and returns whether it did. Then no events need to be
+    /// read.
     pub(crate) fn rest(&self) -> bool {
         let mut state = self.state.lock();
         if state.inboxes.is_empty() {

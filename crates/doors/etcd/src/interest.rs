@@ -1,8 +1,8 @@
 //! Finds the streams that want to know about a key.
 //!
-//! Ten thousand clients may watch a key each, while others write a thousand keys a second. Asking every stream about every
-//! change would be ten million questions a second. So streams are listed by what they watch. Single keys are looked up.
-//! Ranges are tested one by one, but only once for all streams that watch the same range.
+//! Ten thousand clients may watch a key each, while others write a thousand keys a second. Asking every stream about
+//! every change would be ten million questions a second. So streams are listed by what they watch. Single keys are
+//! looked up. Ranges are tested one by one, but only once for all streams that watch the same range.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,8 @@
 //! The API of etcd as JSON over plain HTTP, on the same port.
 //!
-//! Some programs, such as Patroni and APISIX, use etcd without gRPC. They send the same requests as JSON, each method with a
-//! path of its own. Here, such a request is converted to protobuf and given to the gRPC service, and its answer is converted
-//! back. So both ways to use etcd behave the same.
+//! Some programs, such as Patroni and APISIX, use etcd without gRPC. They send the same requests as JSON, each method
+//! with a path of its own. Here, such a request is converted to protobuf and given to the gRPC service, and its answer
+//! is converted back. So both ways to use etcd behave the same.
 //!
 //! ```text
 //!   POST /v3/kv/range {"key":"Zm9v"} ──► RangeRequest ──► KV.Range ──► RangeResponse ──► {"header":{…},"kvs":[…]}

@@ -68,7 +68,8 @@ fn request_id(metadata: &MetadataMap) -> Result<Option<RequestId>, Failure> {
     }
 }
 
-/// Returns whether a transaction consists of serializable reads. One that has only conditions does not ask for old data.
+/// Returns whether a transaction consists of serializable reads. One that has only conditions does not ask for old
+/// data.
 fn is_serializable(txn: &pb::TxnRequest) -> bool {
     let mut operations = txn.success.iter().chain(&txn.failure).peekable();
     operations.peek().is_some()

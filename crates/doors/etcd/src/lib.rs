@@ -1,8 +1,8 @@
 //! The API of etcd, on the key-value store of z4.
 //!
-//! Programs that use etcd can use z4 instead, with the same clients: `etcdctl`, the libraries for Go, Java, Python and Rust,
-//! and everything that is built on them. They call the gRPC services of etcd. This crate converts their requests to those of
-//! [`z4_kv`], which has the semantics, and converts the answers back.
+//! Programs that use etcd can use z4 instead, with the same clients: `etcdctl`, the libraries for Go, Java, Python and
+//! Rust, and everything that is built on them. They call the gRPC services of etcd. This crate converts their requests
+//! to those of [`z4_kv`], which has the semantics, and converts the answers back.
 //!
 //! ```text
 //!   etcdctl ──gRPC──► KV, Lease, Watch, … ──► Store ──► z4-service ──► the leader's z4-kv

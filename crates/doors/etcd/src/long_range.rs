@@ -1,9 +1,9 @@
 //! Answers a range that is too large for one answer of the store.
 //!
 //! etcd answers a range of any size with one message. Kubernetes relies on that: it limits a list by the number of
-//! objects, however large they are, and does not ask for less if that fails. We must not build such a message in memory.
-//! So we read the range in parts, all at the same revision, and send each part when the client has read the one before.
-//! gRPC needs the length of the message first, so for gRPC the range is read twice.
+//! objects, however large they are, and does not ask for less if that fails. We must not build such a message in
+//! memory. So we read the range in parts, all at the same revision, and send each part when the client has read the one
+//! before. gRPC needs the length of the message first, so for gRPC the range is read twice.
 //!
 //! # Caveats
 //! - If the revision is compacted meanwhile, the answer ends with that error.
@@ -41,7 +41,8 @@ impl LongRange {
         Self { store, range, is_stale, after: None }
     }
 
-    /// Returns the parts. Only the last one has `more` set, if the limit has left pairs out. None has a header or a count.
+    /// Returns the parts. Only the last one has `more` set, if the limit has left pairs out. None has a header or a
+    /// count.
     pub(crate) fn parts(self) -> impl Stream<Item = Result<pb::RangeResponse, Failure>> + Send {
         stream::try_unfold(Some(self), async |rest: Option<Self>| match rest {
             Some(rest) => rest.read().await.map(Some),

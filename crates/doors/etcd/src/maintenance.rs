@@ -1,7 +1,8 @@
 //! The service `Maintenance`: the state of a host, hashes, and moving the leader.
 //!
-//! Some of its methods exist because etcd needs them, and z4 does not. There is nothing to defragment, because free space is
-//! used again. A full disk raises no alarm that somebody has to clear: new keys are refused as long as the disk is full.
+//! Some of its methods exist because etcd needs them, and z4 does not. There is nothing to defragment, because free
+//! space is used again. A full disk raises no alarm that somebody has to clear: new keys are refused as long as the
+//! disk is full.
 
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -1,8 +1,8 @@
 //! The members of a cluster, as etcd's clients see them: each host is one.
 //!
-//! In etcd, members and clusters have random numbers. Our hosts have names, which we hash. So a host keeps its number when its disk
-//! is replaced. A host that was invited and has not started yet has no name, so we hash its address. This number stays valid after
-//! the start.
+//! In etcd, members and clusters have random numbers. Our hosts have names, which we hash. So a host keeps its number
+//! when its disk is replaced. A host that was invited and has not started yet has no name, so we hash its address. This
+//! number stays valid after the start.
 
 use xxhash_rust::xxh3::xxh3_64;
 use z4_host::{Handle, HostStatus, Member};

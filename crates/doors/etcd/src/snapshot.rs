@@ -1,19 +1,19 @@
 //! Snapshots that a real etcd can be restored from.
 //!
-//! `etcdctl snapshot save` downloads the store as a file in the format of etcd. So you can always go back to etcd, and all tools for
-//! its backups work. The file has the current pairs and the leases, but no history.
+//! `etcdctl snapshot save` downloads the store as a file in the format of etcd. So you can always go back to etcd, and
+//! all tools for its backups work. The file has the current pairs and the leases, but no history.
 //!
-//! The pairs are read page by page at one revision, so a snapshot needs little memory however large the store is. They are read
-//! twice, because the file begins with numbers that are only known at the end (see `bbolt.rs`).
+//! The pairs are read page by page at one revision, so a snapshot needs little memory however large the store is. They
+//! are read twice, because the file begins with numbers that are only known at the end (see `bbolt.rs`).
 //!
 //! # How it differs from a snapshot of etcd
-//! etcd stores pairs in the order of their revisions. We read them in the order of their keys. So each pair is stored as if it
-//! belonged to the newest revision, and everything before that is marked as compacted. The revisions that clients see are in the
-//! value, and they are right.
+//! etcd stores pairs in the order of their revisions. We read them in the order of their keys. So each pair is stored
+//! as if it belonged to the newest revision, and everything before that is marked as compacted. The revisions that
+//! clients see are in the value, and they are right.
 //!
 //! # Caveats
-//! - If the snapshot takes longer than old revisions are kept, it fails. Nothing is wrong with the part that was sent, but its
-//!   checksum is missing, and `etcdctl` reports the error.
+//! - If the snapshot takes longer than old revisions are kept, it fails. Nothing is wrong with the part that was sent,
+//!   but its checksum is missing, and `etcdctl` reports the error.
 
 mod bbolt;
 

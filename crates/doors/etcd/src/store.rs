@@ -72,14 +72,14 @@ impl Store {
         self.session.service()
     }
 
-    /// Returns the host, if the caller is logged in. As in etcd, every user may see the members and their state: clients
-    /// need that to find the other hosts.
+    /// Returns the host, if the caller is logged in. As in etcd, every user may see the members and their state:
+    /// clients need that to find the other hosts.
     pub(crate) fn inspect(&self) -> Result<&Handle, Failure> {
         self.session.require_login().map(|()| self.service().handle())
     }
 
-    /// Returns the host, if the caller may change the cluster. The change itself must go through [`Call::cluster`], so that
-    /// the audit trail names the caller.
+    /// Returns the host, if the caller may change the cluster. The change itself must go through [`Call::cluster`], so
+    /// that the audit trail names the caller.
     pub(crate) fn operate(&self) -> Result<&Handle, Failure> {
         self.session.authorize(Verb::Operate, Resource::Cluster).map(|()| self.service().handle())
     }

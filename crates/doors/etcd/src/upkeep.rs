@@ -1,8 +1,9 @@
-//! What a server does for the key-value store besides answering clients: it reports metrics, and sets how much history is kept.
+//! What a server does for the key-value store besides answering clients: it reports metrics, and sets how much history
+//! is kept.
 //!
-//! All replicas must compact at the same place in the log, so the retention is a part of the replicated state, and a host cannot
-//! simply use its own setting. Instead, a host proposes its setting whenever it becomes the leader. After a rolling restart with a
-//! new setting, the whole cluster has it.
+//! All replicas must compact at the same place in the log, so the retention is a part of the replicated state, and a
+//! host cannot simply use its own setting. Instead, a host proposes its setting whenever it becomes the leader. After a
+//! rolling restart with a new setting, the whole cluster has it.
 
 use std::sync::Arc;
 use std::time::Duration;

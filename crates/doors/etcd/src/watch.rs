@@ -1,15 +1,15 @@
 //! The service `Watch`: clients get every change of some keys.
 //!
-//! A stream has any number of watchers. `z4_kv::Watchers` decides what each of them gets. This module connects it with the
-//! client, with the hub that brings new events, and with the history of the store.
+//! A stream has any number of watchers. `z4_kv::Watchers` decides what each of them gets. This module connects it with
+//! the client, with the hub that brings new events, and with the history of the store.
 //!
 //! ```text
 //!   client ──create, cancel, progress──► Stream ◄──new events── hub
 //!      ▲                                  │  ▲
 //!      └────────────responses─────────────┘  └──missed events── store
 //! ```
-//! A client that does not read its responses blocks only its own stream. Its inbox in the hub fills up and is emptied. When the
-//! client reads again, the stream continues with the history.
+//! A client that does not read its responses blocks only its own stream. Its inbox in the hub fills up and is emptied.
+//! When the client reads again, the stream continues with the history.
 //!
 //! The hub has the events of all keys. A client gets only those of its watchers, and may read the whole range of each.
 //!

@@ -7,7 +7,8 @@
 //! harder. Each statement has its own result and its own limits, and the first error ends the query.
 //!
 //! While a statement runs on its thread, the connection passes its rows on and watches the socket. If the client
-//! leaves, the statement is stopped. If its user is removed or loses a right, the connection ends, whatever it is doing.
+//! leaves, the statement is stopped. If its user is removed or loses a right, the connection ends, whatever it is
+//! doing.
 
 use std::net::SocketAddr;
 use std::ops::ControlFlow;

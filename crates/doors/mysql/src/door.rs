@@ -44,7 +44,8 @@ pub struct Sql {
     pub(crate) views: Views,
 }
 
-/// Adds the gRPC service for SQL to `port`, and offers views to the other hosts. The MySQL port is opened by [`Sql::serve`].
+/// Adds the gRPC service for SQL to `port`, and offers views to the other hosts. The MySQL port is opened by
+/// [`Sql::serve`].
 pub fn open(port: &mut Port, config: Config) -> Sql {
     // `z4.v1.Sql` is described together with the task API. A statement can take long, so it must not use the places
     // that the port keeps for short calls.

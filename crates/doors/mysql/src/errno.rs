@@ -31,7 +31,8 @@ pub(crate) fn of_failure(failure: Failure) -> Error {
     Error::new(code, state, failure.message)
 }
 
-/// Converts an error for gRPC. A statement that has reached a limit counts as invalid, so that clients do not repeat it.
+/// Converts an error for gRPC. A statement that has reached a limit counts as invalid, so that clients do not repeat
+/// it.
 pub(crate) fn to_failure(error: Error) -> Failure {
     let kind = match error.code {
         TRY_AGAIN | SHUTDOWN => Kind::Unavailable,

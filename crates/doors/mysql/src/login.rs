@@ -1,14 +1,15 @@
 //! The conversation in which a client logs in.
 //!
 //! We greet with a challenge and offer `mysql_native_password`. Most clients answer with a proof at
-//! once, by that method or by `caching_sha2_password`. If one cannot, we ask again with a new challenge. COM_CHANGE_USER
-//! always gets a new challenge, so an old proof is of no use.
+//! once, by that method or by `caching_sha2_password`. If one cannot, we ask again with a new challenge.
+//! COM_CHANGE_USER always gets a new challenge, so an old proof is of no use.
 //!
 //! We do not offer the newer method first, because `sqlx` computes a wrong proof for it. MySQL hides that by asking for
 //! the password itself, encrypted with RSA. We never ask for it.
 //!
-//! A secured host also offers TLS in its greeting, and the client asks for it before it names its user. The password is one of
-//! the user's tokens. It can be empty if the client's certificate names the user. Other hosts accept any name and password.
+//! A secured host also offers TLS in its greeting, and the client asks for it before it names its user. The password is
+//! one of the user's tokens. It can be empty if the client's certificate names the user. Other hosts accept any name
+//! and password.
 //!
 //! # Invariants
 //! - No error repeats the name that the client has sent, because people also put their token there.

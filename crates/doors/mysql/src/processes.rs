@@ -1,11 +1,11 @@
 //! The connections of this host and what they are doing, for SHOW PROCESSLIST and KILL.
 //!
-//! A statement can quote payloads and the names of queues. So users see and kill only their own connections, unless they may
-//! `operate` the cluster.
+//! A statement can quote payloads and the names of queues. So users see and kill only their own connections, unless
+//! they may `operate` the cluster.
 //!
-//! A connection that has not logged in is a *stranger*. Strangers have places of their own, and a new one is never refused,
-//! because then anybody could close the port by leaving logins unfinished. Instead the oldest one gives way, of the address
-//! that has the most.
+//! A connection that has not logged in is a *stranger*. Strangers have places of their own, and a new one is never
+//! refused, because then anybody could close the port by leaving logins unfinished. Instead the oldest one gives way,
+//! of the address that has the most.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,9 +21,11 @@ use crate::errno;
 use crate::pages::Builder;
 use crate::stop::Stop;
 
-/// How many connections can be logged in. An idle one needs a file descriptor and about ten kilobytes, or fifty with TLS.
+/// How many connections can be logged in. An idle one needs a file descriptor and about ten kilobytes, or fifty with
+/// TLS.
 pub(crate) const CONNECTIONS_MAX: usize = 2_000;
-/// How many can be on their way to a login. That takes milliseconds, so this is enough for all pools to connect at once.
+/// How many can be on their way to a login. That takes milliseconds, so this is enough for all pools to connect at
+/// once.
 pub(crate) const STRANGERS_MAX: usize = 512;
 /// How much of a statement the list shows.
 const SHOWN_CHARS: usize = 500;

@@ -5,7 +5,8 @@
 //! once more. So the token is never sent, and the table of users alone is not enough to log in.
 //!
 //! # Caveats
-//! - The protocol leaves no room for a salt or a slow hash. So only tokens work here, and no password that somebody has chosen.
+//! - The protocol leaves no room for a salt or a slow hash. So only tokens work here, and no password that somebody has
+//!   chosen.
 
 use sha1::Sha1;
 use sha2::{Digest, Sha256};

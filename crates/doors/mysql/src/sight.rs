@@ -1,8 +1,8 @@
 //! What a caller may see of the tables.
 //!
-//! The simplest way would be to remove rows from the result. But a statement could still count them, join them, or fail because
-//! of them. So the caller's rights travel with each request for a page, and what is hidden never gets into one. For the engine,
-//! such rows do not exist, and such payloads are NULL.
+//! The simplest way would be to remove rows from the result. But a statement could still count them, join them, or fail
+//! because of them. So the caller's rights travel with each request for a page, and what is hidden never gets into one.
+//! For the engine, such rows do not exist, and such payloads are NULL.
 //!
 //! | a scan of | needs | otherwise |
 //! |---|---|---|

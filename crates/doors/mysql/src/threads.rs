@@ -3,8 +3,9 @@
 //! Threads are started when they are first needed, so a host that nobody asks in SQL has none. Work goes to the thread
 //! that was used last, because its caches are warm. If all are busy, callers wait in the order of their arrival.
 //!
-//! A low priority is not enough to give way. It limits a thread's share of a core, but Linux still lets the thread finish
-//! a time slice of some milliseconds while a push waits. So long work also offers its core to others, in [`offer_core`].
+//! A low priority is not enough to give way. It limits a thread's share of a core, but Linux still lets the thread
+//! finish a time slice of some milliseconds while a push waits. So long work also offers its core to others, in
+//! [`offer_core`].
 
 use std::cell::Cell;
 use std::sync::{Arc, mpsc};

@@ -157,8 +157,8 @@ impl axum::serve::Listener for Limited {
 }
 
 impl Connection {
-    /// Returns the result of `poll`, after the handshake. If that is pending, returns an error when the time is over or when the
-    /// connection has to make room for a newer one.
+    /// Returns the result of `poll`, after the handshake. If that is pending, returns an error when the time is over or
+    /// when the connection has to make room for a newer one.
     fn in_time<T>(
         &mut self,
         cx: &mut Context<'_>,

@@ -11,7 +11,8 @@
 //! | `host.rs` | calls, disk, memory, clock and certificates | every host, for itself |
 //!
 //! # Not here
-//! - The alerts and the Grafana dashboard that use these names: `deploy/`. `cargo xtask e2e monitoring` checks that they fit.
+//! - The alerts and the Grafana dashboard that use these names: `deploy/`. `cargo xtask e2e monitoring` checks that
+//!   they fit.
 
 mod cluster;
 mod host;

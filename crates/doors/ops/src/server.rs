@@ -2,8 +2,8 @@
 //!
 //! `/healthz` says that the process is running: restart it if there is no answer. `/readyz` says that the host can
 //! serve requests: it belongs to a cluster, every shard on it has a leader, and it is not stopping. Send it no traffic
-//! otherwise. Both need no login and no TLS. On a secured host, `/metrics` needs TLS and a user with the verb `monitor`.
-//! All other paths are the dashboard's.
+//! otherwise. Both need no login and no TLS. On a secured host, `/metrics` needs TLS and a user with the verb
+//! `monitor`. All other paths are the dashboard's.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Writes metrics in the text format of Prometheus. All values are read when the page is asked for, so there is no
 //! registry of metrics.
 //!
-//! A sample can only be written through its [`Metric`]. So each has a type and a help text, and the help text says how to
-//! combine the values of several hosts.
+//! A sample can only be written through its [`Metric`]. So each has a type and a help text, and the help text says how
+//! to combine the values of several hosts.
 //!
 //! Source: Prometheus, "Exposition formats", text version 0.0.4.
 

@@ -96,8 +96,8 @@ impl AnswerBody {
         }
     }
 
-    /// Passes on the counter for the first bytes of `body`, if there is one already, so that these bytes are not counted
-    /// twice against the limit for answers that clients have not read.
+    /// Passes on the counter for the first bytes of `body`, if there is one already, so that these bytes are not
+    /// counted twice against the limit for answers that clients have not read.
     pub(crate) fn with_counted(self, counted: Option<Unread>) -> Self {
         Self { counted, ..self }
     }

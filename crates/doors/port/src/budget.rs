@@ -29,17 +29,18 @@
 //! | open calls, about 8 KiB each | `CALLS_MAX` = 8,192 | 64 |
 //! | pages of watched events, one waiting and one being sent | 2 × `WATCHES_MAX` = 512 × 16 KiB | 8 |
 //!
-//! TLS adds up to 32 KiB of read buffer and 80 KiB inside rustls for each connection, which is 112 MiB more on a secured host.
+//! TLS adds up to 32 KiB of read buffer and 80 KiB inside rustls for each connection, which is 112 MiB more on a
+//! secured host.
 //!
-//! Without it, that is 272 MiB. Together with the host's working sets (144), inbox (48), outbox (48) and page cache (48), the
-//! process uses up to 560 MiB. The windows only fill up if every client sends data and reads no answers.
+//! Without it, that is 272 MiB. Together with the host's working sets (144), inbox (48), outbox (48) and page cache
+//! (48), the process uses up to 560 MiB. The windows only fill up if every client sends data and reads no answers.
 //!
-//! Large requests in JSON add up to 96 MiB while they are parsed (`connect/convert.rs`). Tasks that come due soon out of a large
-//! backlog add up to 64 MiB (`service/src/leading/read_ahead.rs`), and the filters for tens of millions of unique keys up to 96 MiB
-//! (`store/src/base/files.rs`).
+//! Large requests in JSON add up to 96 MiB while they are parsed (`connect/convert.rs`). Tasks that come due soon out
+//! of a large backlog add up to 64 MiB (`service/src/leading/read_ahead.rs`), and the filters for tens of millions of
+//! unique keys up to 96 MiB (`store/src/base/files.rs`).
 //!
-//! A call that another host has to answer also counts in the host's inbox until it is answered. Tasks that come from another
-//! host count in its outbox.
+//! A call that another host has to answer also counts in the host's inbox until it is answered. Tasks that come from
+//! another host count in its outbox.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};

@@ -1,8 +1,8 @@
 //! Serves the methods without streams over plain HTTP, by the Connect protocol.
 //!
-//! gRPC needs HTTP/2 and a library. Connect is the same call without them: a POST to the path of the method, whose body is
-//! the request as JSON or protobuf. So there is no code for single methods. A request is converted by its descriptor, and
-//! from there on it is a gRPC call, with the same login, limits and counts.
+//! gRPC needs HTTP/2 and a library. Connect is the same call without them: a POST to the path of the method, whose body
+//! is the request as JSON or protobuf. So there is no code for single methods. A request is converted by its
+//! descriptor, and from there on it is a gRPC call, with the same login, limits and counts.
 //!
 //! ```text
 //!   origin ─► login ─► place ─► read the body ─► gzip, JSON ─► Calls::run ─► JSON ─► AnswerBody
@@ -62,7 +62,8 @@ pub struct ConnectConfig {
     pub shortcuts: &'static [Shortcut],
 }
 
-/// A POST with a path and a body of its own that stands for a call of a method. The answer is that of the method, as JSON.
+/// A POST with a path and a body of its own that stands for a call of a method. The answer is that of the method, as
+/// JSON.
 #[derive(Debug, Clone, Copy)]
 pub struct Shortcut {
     /// How its paths begin.
@@ -153,7 +154,8 @@ impl Connect {
         let session = visitor.session();
         *places = Some(calls.places(link, visitor, served.waits)?);
 
-        // The body is read before the head is judged. Otherwise HTTP/1 would have to close the connection after a mistake.
+        // The body is read before the head is judged. Otherwise HTTP/1 would have to close the connection after a
+        // mistake.
         let (mut head, body) = request.into_parts();
         let reading = plain::read(&head, body, &calls.budget, served.purpose);
         let (body, share) = while_allowed(session.as_ref(), reading).await??;

@@ -5,9 +5,9 @@
 //! solve this: a short time disconnects honest clients that are idle, and a long one is too late. So a connection
 //! is closed only when its place or its memory is needed:
 //!
-//! - **Too many connections.** The new one replaces an idle one: first those that never made a call with a login, then the one
-//!   that has been idle longest. Its client opens a new connection with its next call. If none is idle, some may
-//!   have open calls that last: long polls, streams, calls for a shard without a leader. These can have three
+//! - **Too many connections.** The new one replaces an idle one: first those that never made a call with a login, then
+//!   the one that has been idle longest. Its client opens a new connection with its next call. If none is idle, some
+//!   may have open calls that last: long polls, streams, calls for a shard without a leader. These can have three
 //!   quarters of all places. If they have more, the newest of them is closed. So a thousand long polls cannot lock
 //!   out other clients, and connections that have been there for longer stay.
 //! - **Too much memory in answers that are not read.** A connection is closed if its client has read nothing for
@@ -229,8 +229,8 @@ impl Link {
         self.0.reads.fetch_add(1, Relaxed);
     }
 
-    /// Waits until nothing has come from the client for `span`, not even a ping. A time during which this process stands
-    /// still does not count.
+    /// Waits until nothing has come from the client for `span`, not even a ping. A time during which this process
+    /// stands still does not count.
     pub async fn silent_for(&self, span: std::time::Duration) {
         const LOOKS: u32 = 4;
         let (mut reads, mut in_vain) = (self.0.reads.load(Relaxed), 0);

@@ -1,5 +1,5 @@
-//! A door: a set of services for one kind of client, such as the task API. This module turns a gRPC request into a call of
-//! `z4-service`, with its caller and its deadline.
+//! A door: a set of services for one kind of client, such as the task API. This module turns a gRPC request into a call
+//! of `z4-service`, with its caller and its deadline.
 //!
 //! Sources: gRPC over HTTP/2, "Timeout".
 
@@ -14,8 +14,8 @@ use crate::budget::Budget;
 /// Describes an API that a port offers to one kind of client.
 #[derive(Debug, Clone, Copy)]
 pub struct DoorConfig {
-    /// The .proto files of the API, as an encoded `FileDescriptorSet`. They describe the methods, so that limits need no
-    /// code for each method.
+    /// The .proto files of the API, as an encoded `FileDescriptorSet`. They describe the methods, so that limits need
+    /// no code for each method.
     pub descriptors: &'static [u8],
     /// Paths of the methods that create something. They are refused first if memory is short.
     pub creates: &'static [&'static str],
@@ -96,11 +96,12 @@ impl Unary<'_> {
     }
 }
 
-/// Implements the trait of a gRPC service for a tuple struct whose first field is a [`Door`]. The documentation of the crate
-/// has an example.
+/// Implements the trait of a gRPC service for a tuple struct whose first field is a [`Door`]. The documentation of the
+/// crate has an example.
 ///
-/// Each line names a unary method, its messages, and the async function that answers it. `=>` instead of `=` also sets the
-/// field `forwarded_to` of the answer. A long poll adds `, waits DURATION`. Other methods follow the block, written by hand.
+/// Each line names a unary method, its messages, and the async function that answers it. `=>` instead of `=` also sets
+/// the field `forwarded_to` of the answer. A long poll adds `, waits DURATION`. Other methods follow the block, written
+/// by hand.
 #[macro_export]
 macro_rules! methods {
     (

@@ -1,15 +1,15 @@
 //! Follows the frames of HTTP/2 on their way from the socket to the library, for two things that it cannot be told.
 //!
-//! **Turns.** The library reads as long as there is something to read, and closes the connection if it then has some 260
-//! small frames that nobody has taken (`inbound.rs`). So the socket pauses after every 2 KiB of small frames, until they
-//! are taken. Large frames need no pauses, and must not have any, because they would be read in many small steps.
+//! **Turns.** The library reads as long as there is something to read, and closes the connection if it then has some
+//! 260 small frames that nobody has taken (`inbound.rs`). So the socket pauses after every 2 KiB of small frames, until
+//! they are taken. Large frames need no pauses, and must not have any, because they would be read in many small steps.
 //!
 //! **The `:authority` of Go's clients.** Up to 3.5.0, etcd's client sends a value such as `#initially=[10.0.0.1:2379]`.
 //! That is not an authority, and the library resets the stream. gRPC has no use for the header. Removing it would mean
 //! decoding and encoding all headers again, because both sides keep a table of earlier ones. But one byte changes its
 //! *name* to `set-cookie`, which means nothing in a request. That name is just as long, so the tables stay in step.
-//! Normal headers must follow those that begin with a colon. So we do this only if it comes after the method, the scheme
-//! and the path, as it does in Go.
+//! Normal headers must follow those that begin with a colon. So we do this only if it comes after the method, the
+//! scheme and the path, as it does in Go.
 //!
 //! Sources: RFC 9113, §3.4, §4.1 and §8.3; RFC 7541, §4.1, §6 and appendix A.
 

@@ -1,5 +1,5 @@
-//! The body of a streaming request. A method finds it in the extensions, so that [`Messages`](crate::Messages) can read it
-//! instead of tonic.
+//! The body of a streaming request. A method finds it in the extensions, so that [`Messages`](crate::Messages) can read
+//! it instead of tonic.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -6,8 +6,9 @@
 //! ```
 //! hyper would do all this for us, except for what `inbound.rs` is about (ADR-0028).
 //!
-//! Only streams, calls that wait and large requests get a task of their own. The others run in the connection's task. So all
-//! calls that arrive together wake the driver once, and their answers wake one task and take one write (ADR-0035).
+//! Only streams, calls that wait and large requests get a task of their own. The others run in the connection's task.
+//! So all calls that arrive together wake the driver once, and their answers wake one task and take one write
+//! (ADR-0035).
 //!
 //! # Invariants
 //! - Between two turns of the socket (`frames.rs`), every frame of a request is taken out of the library.
@@ -110,7 +111,8 @@ pub(crate) async fn serve(
     poll_fn(|cx| z4_host::wake_afterwards(|| rounds.poll(cx, &mut round))).await
 }
 
-/// Lets the calls go on that can. Returns whether one has ended. A call that panics is dropped, which resets its stream.
+/// Lets the calls go on that can. Returns whether one has ended. A call that panics is dropped, which resets its
+/// stream.
 fn run(calls: &mut FuturesUnordered<impl Future<Output = ()>>, cx: &mut Context<'_>) -> bool {
     let before = calls.len();
     while let Ok(Poll::Ready(Some(()))) | Err(_) =

@@ -1,11 +1,11 @@
 //! The body of a request over HTTP/2, between the connection and the code that reads it.
 //!
-//! A method that is busy stops reading its stream, and flow control then stops the client after 64 KiB. But if the client
-//! sends small messages, those are thousands of frames. The HTTP/2 library takes a few hundred unread small frames for
-//! an attack, because each costs it much more than its bytes, and closes the connection.
+//! A method that is busy stops reading its stream, and flow control then stops the client after 64 KiB. But if the
+//! client sends small messages, those are thousands of frames. The HTTP/2 library takes a few hundred unread small
+//! frames for an attack, because each costs it much more than its bytes, and closes the connection.
 //!
-//! So the connection takes frames out of the library as they arrive, and joins the small ones. It does not tell the client
-//! that there is room again. That happens only when the method has read them.
+//! So the connection takes frames out of the library as they arrive, and joins the small ones. It does not tell the
+//! client that there is room again. That happens only when the method has read them.
 //!
 //! # Invariants
 //! - What waits here counts against the windows of its stream and its connection, so it is limited by them.

@@ -1,10 +1,11 @@
 //! Converts messages between protobuf and JSON, according to the .proto files of a door.
 //!
-//! The rules are those of protobuf's JSON format: bytes are base64, numbers with 64 bits are strings, a `Timestamp` is a
-//! date as in RFC 3339, a `Duration` is a text like `"1.5s"`, and fields with default values are left out. A request may
-//! name a field as the .proto file does (`max_attempts`) or in camel case (`maxAttempts`).
+//! The rules are those of protobuf's JSON format: bytes are base64, numbers with 64 bits are strings, a `Timestamp` is
+//! a date as in RFC 3339, a `Duration` is a text like `"1.5s"`, and fields with default values are left out. A request
+//! may name a field as the .proto file does (`max_attempts`) or in camel case (`maxAttempts`).
 //!
-//! `prost-reflect` does the work. It knows messages only by their descriptors, so each one passes through its encoded form:
+//! `prost-reflect` does the work. It knows messages only by their descriptors, so each one passes through its encoded
+//! form:
 //!
 //! ```text
 //!   JSON ◄──► DynamicMessage ◄──► protobuf bytes ◄──► the generated Rust type

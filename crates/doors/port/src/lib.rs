@@ -12,8 +12,8 @@
 //!
 //! # How to add a door
 //! Compile the .proto files with `tonic-prost-build`, with type names (`Config::enable_type_names`), and keep their
-//! descriptors. Write a function for each method that translates between its messages and `z4-service`, and list them in
-//! [`methods!`]. Limits, deadlines and finding the leader need no code:
+//! descriptors. Write a function for each method that translates between its messages and `z4-service`, and list them
+//! in [`methods!`]. Limits, deadlines and finding the leader need no code:
 //!
 //! ```no_run
 //! use z4_port::{Door, DoorConfig, Port};
@@ -44,8 +44,8 @@
 //! }
 //! ```
 //!
-//! The program makes a `Port::new(service)`, calls `open` of each door, and then `port.serve(listener)`. A method with a
-//! stream of requests reads them with [`Messages`], and gets its caller from [`Door::session`].
+//! The program makes a `Port::new(service)`, calls `open` of each door, and then `port.serve(listener)`. A method with
+//! a stream of requests reads them with [`Messages`], and gets its caller from [`Door::session`].
 //!
 //! The port is only for clients. Hosts talk to each other on the peer port, and no header says where a call comes from.
 //!

@@ -1,7 +1,8 @@
 //! Logs the caller of each request in, before the request is read, and ends its calls when the login does.
 //!
-//! A stranger gets nothing of what the port has only a limited amount of. Its call takes no place and no memory, and its connection is
-//! the first to be closed if there are too many. The few paths that need no login have places of their own on each connection.
+//! A stranger gets nothing of what the port has only a limited amount of. Its call takes no place and no memory, and
+//! its connection is the first to be closed if there are too many. The few paths that need no login have places of
+//! their own on each connection.
 //!
 //! # Not here
 //! - Tokens and rights: `z4-service`.
@@ -28,7 +29,8 @@ use crate::meter::{PIECE_MAX, PREFIX_BYTES, too_slow};
 
 /// The largest request without a login, bytes. It has at most a name and a password.
 const STRANGER_BYTES_MAX: usize = 4 << 10;
-/// How long a call with one answer may go on after its user has lost a right. Most end by then, and their outcome is known.
+/// How long a call with one answer may go on after its user has lost a right. Most end by then, and their outcome is
+/// known.
 const GRACE: Duration = Duration::from_secs(1);
 
 /// What a path needs in place of a login. See [`Port::exempt`](crate::Port::exempt).
@@ -57,7 +59,8 @@ pub(crate) struct Logins {
 }
 
 impl Logins {
-    /// Logs the caller in. On a secured host, puts its [`Session`] and its [`z4_net::Remote`] into the extensions of the request.
+    /// Logs the caller in. On a secured host, puts its [`Session`] and its [`z4_net::Remote`] into the extensions of
+    /// the request.
     pub(crate) async fn admit(&self, link: &Link, request: &mut Request<Body>) -> Result<Visitor, Failure> {
         if !self.service.is_secured() {
             return Ok(Visitor::Anybody);

@@ -1,7 +1,8 @@
-//! Describes the methods that are served by the Connect protocol in OpenAPI 3.1, from the .proto files and their comments.
+//! Describes the methods that are served by the Connect protocol in OpenAPI 3.1, from the .proto files and their
+//! comments.
 //!
-//! People generate clients from such a file, or import it into a tool for trying calls. Each method without streams is a POST.
-//! Each message is a schema, named as in the .proto file without the package.
+//! People generate clients from such a file, or import it into a tool for trying calls. Each method without streams is
+//! a POST. Each message is a schema, named as in the .proto file without the package.
 //!
 //! # Caveats
 //! - Unknown fields are errors in every request. But a schema says so only if it is never part of an answer, because

@@ -2,11 +2,13 @@
 //!
 //! Listening on loopback keeps other machines out, but not the browser on this one. Any page that it shows can send a
 //! request to `127.0.0.1`. The page may not read the answer, but the keys are deleted all the same. Browsers say where
-//! such a request comes from, in `Sec-Fetch-Site` and `Origin`, and we refuse it. Only following a link is allowed, so a GET must change nothing.
+//! such a request comes from, in `Sec-Fetch-Site` and `Origin`, and we refuse it. Only following a link is allowed, so
+//! a GET must change nothing.
 //!
-//! A page can also let its own name point to `127.0.0.1` after it has loaded ("DNS rebinding"). Then its requests are of
-//! the same origin, and it can read the answers too. But they carry its name in `Host`. So we answer only to names
-//! that we know, and to IP addresses, which nobody can rebind. With TLS any name will do, because the browser checks our certificate.
+//! A page can also let its own name point to `127.0.0.1` after it has loaded ("DNS rebinding"). Then its requests are
+//! of the same origin, and it can read the answers too. But they carry its name in `Host`. So we answer only to names
+//! that we know, and to IP addresses, which nobody can rebind. With TLS any name will do, because the browser checks
+//! our certificate.
 //!
 //! Programs other than browsers send neither of the first two headers, so only the name concerns them.
 //!

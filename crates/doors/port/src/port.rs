@@ -1,8 +1,8 @@
 //! Opens one TCP port for any number of doors, over HTTP/2 and HTTP/1.1.
 //!
 //! Clients are told apart by their first bytes: HTTP/2 begins with a fixed text. gRPC calls are found by their
-//! path, as are calls by the Connect protocol (`connect.rs`). All other requests go to the plain routes (`plain.rs`). Health
-//! checks and reflection for all services are added here.
+//! path, as are calls by the Connect protocol (`connect.rs`). All other requests go to the plain routes (`plain.rs`).
+//! Health checks and reflection for all services are added here.
 //!
 //! When the host stops, health says NOT_SERVING, streams end, long polls return, and no connection is accepted any
 //! more. Calls that have begun are answered. What is left after `DRAIN_MAX` is cut off.
@@ -131,8 +131,8 @@ impl Port {
         self.streams.extend(paths);
     }
 
-    /// Lets the gRPC methods or routes with these paths be called without a login. Their requests can have 4 KiB. On a secured
-    /// host, their session is that of nobody, and their extensions have the [`z4_net::Remote`].
+    /// Lets the gRPC methods or routes with these paths be called without a login. Their requests can have 4 KiB. On a
+    /// secured host, their session is that of nobody, and their extensions have the [`z4_net::Remote`].
     pub fn exempt(&mut self, needs: Needs, paths: impl IntoIterator<Item = impl Into<String>>) {
         self.exempt.extend(paths.into_iter().map(|path| (path.into(), needs)));
     }

@@ -1,8 +1,8 @@
 //! Polls a task again at once when it wakes itself, without going through the scheduler.
 //!
-//! A connection that runs calls wakes itself all the time: a call gives an answer to HTTP/2, which wakes the connection to
-//! send it. tokio takes that for a sign that there is more work than this thread can do, and wakes another thread. That
-//! costs more than the call (ADR-0035).
+//! A connection that runs calls wakes itself all the time: a call gives an answer to HTTP/2, which wakes the connection
+//! to send it. tokio takes that for a sign that there is more work than this thread can do, and wakes another thread.
+//! That costs more than the call (ADR-0035).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};

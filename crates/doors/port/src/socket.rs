@@ -41,7 +41,8 @@ impl Turn {
 }
 
 impl Socket {
-    /// Does the TLS handshake if the host is secured. The connection has its place already, and loses it like an idle one.
+    /// Does the TLS handshake if the host is secured. The connection has its place already, and loses it like an idle
+    /// one.
     pub(crate) async fn open(
         stream: Stream,
         (link, mut end): (Link, oneshot::Receiver<()>),

@@ -1,11 +1,12 @@
 //! A disk in memory. It can have the same faults as real ones, and with the same seed, it behaves the same again.
 //!
-//! A new [`MemoryDisk`] never fails, and any number of threads can use it. So a real host can run on it and touch no file.
+//! A new [`MemoryDisk`] never fails, and any number of threads can use it. So a real host can run on it and touch no
+//! file.
 //!
-//! The simulator and crash tests turn faults on. After a power failure, everything that was synced is still there. Everything
-//! else may be lost, kept, or partly written; this is decided for each sector and each file name (see `inode.rs` and
-//! `names.rs`). Tests keep a second handle to the disk, with which they can cut the power, restart, flip bits, fill the
-//! disk and read its counters.
+//! The simulator and crash tests turn faults on. After a power failure, everything that was synced is still there.
+//! Everything else may be lost, kept, or partly written; this is decided for each sector and each file name (see
+//! `inode.rs` and `names.rs`). Tests keep a second handle to the disk, with which they can cut the power, restart, flip
+//! bits, fill the disk and read its counters.
 //!
 //! ```
 //! use std::path::Path;

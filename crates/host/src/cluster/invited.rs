@@ -1,9 +1,9 @@
 //! Adds hosts that were invited before they had started, and members that are back with an empty disk.
 //!
-//! An operator who adds a member to an etcd cluster first tells the cluster its address, and then starts it. So the registry can have
-//! invitations, which consist of an address. The host that leads the registry greets these addresses every second. As soon as
-//! somebody answers, it becomes a member under the name that it gives. Missing members are greeted in the same way, because one that has
-//! lost its disk may not know whom to ask (ADR-0025).
+//! An operator who adds a member to an etcd cluster first tells the cluster its address, and then starts it. So the
+//! registry can have invitations, which consist of an address. The host that leads the registry greets these addresses
+//! every second. As soon as somebody answers, it becomes a member under the name that it gives. Missing members are
+//! greeted in the same way, because one that has lost its disk may not know whom to ask (ADR-0025).
 //!
 //! # Not here
 //! - A host that asks to join by itself uses up its invitation, too: `z4-registry`.
@@ -52,8 +52,8 @@ impl Cluster {
         }
     }
 
-    /// Greets each missing member once, and adds those again that no longer know their cluster. Does nothing unless this
-    /// host leads the registry.
+    /// Greets each missing member once, and adds those again that no longer know their cluster. Does nothing unless
+    /// this host leads the registry.
     pub(super) async fn add_emptied(self: &Arc<Self>) {
         if !self.leads(SHARD) {
             return;

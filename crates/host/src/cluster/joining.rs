@@ -7,19 +7,20 @@
 //! ids, it would have forgotten how it has voted.
 //!
 //! So the host asks the others first:
-//! - If one of them knows a leader, the cluster exists already. The host asks to join. It gets new replica ids and starts
-//!   empty, even if the registry knows no old disk: that may have been lost before it was recorded. There are two exceptions
-//!   for a host without a recorded disk, in which it starts its first replicas now. Either the leader saw this very
-//!   directory before it formed the cluster, so the host is merely late. Or some shard needs the host's vote.
+//! - If one of them knows a leader, the cluster exists already. The host asks to join. It gets new replica ids and
+//!   starts empty, even if the registry knows no old disk: that may have been lost before it was recorded. There are
+//!   two exceptions for a host without a recorded disk, in which it starts its first replicas now. Either the leader
+//!   saw this very directory before it formed the cluster, so the host is merely late. Or some shard needs the host's
+//!   vote.
 //! - If all others answer and none of them knows this host, the host starts.
 //! - After a while, it is enough if most of them have answered.
 //!
 //! # Caveats
 //! - The last rule can be wrong: perhaps the hosts that know this one are down, and those that answer have never
 //!   heard of it. But for that, two of three disks must be lost or offline at the same moment.
-//! - A host that loses its disk before the registry has recorded it starts again under its old replica ids if its vote is
-//!   needed, or if nobody knows a leader. Recording takes a moment after the first start, or as long as the registry has no
-//!   leader.
+//! - A host that loses its disk before the registry has recorded it starts again under its old replica ids if its vote
+//!   is needed, or if nobody knows a leader. Recording takes a moment after the first start, or as long as the registry
+//!   has no leader.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

@@ -1,9 +1,11 @@
-//! What a host needs to find its way back: new addresses of the others, a copy of the registry, and a list of lost hosts.
+//! What a host needs to find its way back: new addresses of the others, a copy of the registry, and a list of lost
+//! hosts.
 //!
 //! # New addresses
-//! A host announces its address to the registry, which needs a leader, which needs the hosts to find each other. So while a member
-//! cannot be reached, we greet every address that we know: those in the configuration, those in the registry, and those that
-//! callers have named. Where the right data directory answers, we connect, until the registry says the same.
+//! A host announces its address to the registry, which needs a leader, which needs the hosts to find each other. So
+//! while a member cannot be reached, we greet every address that we know: those in the configuration, those in the
+//! registry, and those that callers have named. Where the right data directory answers, we connect, until the registry
+//! says the same.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};

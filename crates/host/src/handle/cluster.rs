@@ -60,8 +60,9 @@ impl Handle {
         self.cluster()?.add_peer(host, address, timeout, |command| self.signed(command)).await
     }
 
-    /// Lets the host at `address` (host:port for other hosts) join when it starts, under whatever name it has. A `learner`
-    /// gets only non-voting replicas of the registry and the key-value store, until [`Handle::undrain`] promotes it.
+    /// Lets the host at `address` (host:port for other hosts) join when it starts, under whatever name it has. A
+    /// `learner` gets only non-voting replicas of the registry and the key-value store, until [`Handle::undrain`]
+    /// promotes it.
     ///
     /// # Errors
     /// `NoPeerPort`; otherwise as [`Handle::change`]. `Registry` if a member has this address.
@@ -113,8 +114,8 @@ impl Handle {
     }
 
     /// Hands over the leadership of `shard` to the replica on host `to`. This host must be the leader. Returns when
-    /// the hand-over has started; [`Handle::leader`] shows when it is done. That replica stays the preferred leader until
-    /// the placement is updated, provided that the registry has a leader to record this.
+    /// the hand-over has started; [`Handle::leader`] shows when it is done. That replica stays the preferred leader
+    /// until the placement is updated, provided that the registry has a leader to record this.
     ///
     /// # Errors
     /// `NoSuchShard`; `NotLeader`; `Registry` if `to` is not a member, or has no voter of the shard that answers.

@@ -32,10 +32,11 @@ impl Leadership {
 }
 
 impl Handle {
-    /// Runs `job` for each shard of `kind` that this host leads, until the host stops. Must be called in a tokio runtime.
+    /// Runs `job` for each shard of `kind` that this host leads, until the host stops. Must be called in a tokio
+    /// runtime.
     ///
-    /// A job begins within a tenth of a second after the election, and is dropped as soon after the leadership has ended.
-    /// So for a moment it can run on two hosts. If it returns, it is started again.
+    /// A job begins within a tenth of a second after the election, and is dropped as soon after the leadership has
+    /// ended. So for a moment it can run on two hosts. If it returns, it is started again.
     pub fn while_leading<Job: Future<Output = ()> + Send + 'static>(
         &self,
         kind: ShardKind,

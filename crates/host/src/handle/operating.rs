@@ -82,7 +82,8 @@ impl Handle {
     /// [`Handle::transfer_leader`], this works on any host. The balancing of leaders may move the leadership on later.
     ///
     /// # Errors
-    /// `NoSuchShard`; `NoPeerPort`; `Registry` if `to` has no voter; `Peer` if it does not take over within ten seconds.
+    /// `NoSuchShard`; `NoPeerPort`; `Registry` if `to` has no voter; `Peer` if it does not take over within ten
+    /// seconds.
     pub async fn move_leader(&self, shard: ShardId, to: &HostId) -> Result<(), Error> {
         self.refuse_if_idle()?;
         self.cluster()?.move_leader(shard, to).await

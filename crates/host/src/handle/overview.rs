@@ -1,9 +1,9 @@
 //! The state of each shard and replica in one word, for operators.
 //!
 //! The facts come from several places. The registry knows which hosts are missing, which replicas have stopped and
-//! which placements cannot be met. Raft knows the leaders. Only a replica's own host knows that its state machine hangs,
-//! and tells the others when they ask about its disk. An [`Overview`] combines these, so that `z4t`, the metrics and the
-//! SQL tables agree.
+//! which placements cannot be met. Raft knows the leaders. Only a replica's own host knows that its state machine
+//! hangs, and tells the others when they ask about its disk. An [`Overview`] combines these, so that `z4t`, the metrics
+//! and the SQL tables agree.
 //!
 //! It asks no other host and does not wait. So it also works without a majority, which is when it is needed most.
 //!
@@ -223,7 +223,8 @@ impl Overview<'_> {
         Some(replica.host.clone())
     }
 
-    /// Returns a sentence for each replica that is missing, hangs or is full. The registry describes those that have stopped.
+    /// Returns a sentence for each replica that is missing, hangs or is full. The registry describes those that have
+    /// stopped.
     fn failures(&self, shard: &Shard) -> Vec<String> {
         let failure = |replica: &Replica| match self.replica(shard.id, replica) {
             // Every member has a copy of the registry, however long it is away. The shard does not need it.

@@ -40,7 +40,8 @@ impl Handle {
         }
     }
 
-    /// Begins to collect rows for the empty replica `replica`, which will count as applied up to `index`. Blocks the thread.
+    /// Begins to collect rows for the empty replica `replica`, which will count as applied up to `index`. Blocks the
+    /// thread.
     ///
     /// # Errors
     /// `Storage`.

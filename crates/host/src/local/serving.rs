@@ -29,7 +29,8 @@ const NEWS_MAX: usize = 1_024;
 const BEHIND_PAUSES_MS: [u64; 8] = [1, 1, 2, 4, 8, 16, 32, 64];
 
 impl LocalReplicas {
-    /// Reserves the memory for a call. Changes of the registry need none, because they must work however busy a host is.
+    /// Reserves the memory for a call. Changes of the registry need none, because they must work however busy a host
+    /// is.
     pub(crate) fn reserve_for(&self, shard: ShardId, wanted: &Wanted) -> Result<Option<Arc<Permit>>, Error> {
         match wanted {
             Wanted::Propose(_) if shard == ShardId(0) => Ok(None),

@@ -1,8 +1,8 @@
 //! Frozen views of the replicas on this host, for reads that take long. They are read on another thread, so that nobody
 //! has to wait for them.
 //!
-//! A *stale* read shows what the replica has applied, without asking the leader. Everything that is applied is committed,
-//! so it shows a state that was once true. It works without a majority, even on a host that is cut off.
+//! A *stale* read shows what the replica has applied, without asking the leader. Everything that is applied is
+//! committed, so it shows a state that was once true. It works without a majority, even on a host that is cut off.
 //!
 //! # Invariants
 //! - A replica that has no complete data, because it waits for a snapshot or is installing one, refuses stale reads.
@@ -33,8 +33,8 @@ pub struct Freshness {
 }
 
 impl LocalReplicas {
-    /// Returns a view of a shard. It has all changes that were confirmed before the call, unless `stale` names the entry
-    /// that the replica must have applied. The caller must limit how many views it holds, and for how long.
+    /// Returns a view of a shard. It has all changes that were confirmed before the call, unless `stale` names the
+    /// entry that the replica must have applied. The caller must limit how many views it holds, and for how long.
     ///
     /// # Errors
     /// `NotLeader`, or for a stale view `NoReplica` and `Behind`. `Overloaded`, `Stopping`, `Storage`.

@@ -1,7 +1,7 @@
 //! Calls to shards that run a state machine of the trait [`z4_machine::Apply`], from any host.
 //!
-//! Each proposal has a request id. The shard recognizes it and does not run the command twice, so every proposal is safe
-//! to repeat at the next leader.
+//! Each proposal has a request id. The shard recognizes it and does not run the command twice, so every proposal is
+//! safe to repeat at the next leader.
 
 use std::sync::Arc;
 
@@ -62,8 +62,8 @@ impl Router {
         self.call_machine(route, Wanted::Propose(propose)).await.map(Answered::new)
     }
 
-    /// Asks questions about one state. The read is linearizable, unless `stale` names an entry: then any replica that has
-    /// applied it may answer.
+    /// Asks questions about one state. The read is linearizable, unless `stale` names an entry: then any replica that
+    /// has applied it may answer.
     ///
     /// # Errors
     /// As [`Router::route`].

@@ -20,8 +20,8 @@ const SEARCH_MAX: Duration = Duration::from_secs(1);
 pub(super) type Offered = Arc<dyn Fn(ShardId, Bytes) -> Boxed<'static, Result<Bytes, Error>> + Send + Sync>;
 
 impl Router {
-    /// Lets other members call `function` under `name`, until the host stops. Calls from one host begin in their order, and
-    /// a call's future is dropped if nobody waits for it any more.
+    /// Lets other members call `function` under `name`, until the host stops. Calls from one host begin in their order,
+    /// and a call's future is dropped if nobody waits for it any more.
     pub fn offer<Called: Future<Output = Result<Bytes, Error>> + Send + 'static>(
         &self,
         name: &str,
@@ -31,7 +31,8 @@ impl Router {
         self.offered.write().insert(name.to_owned(), function);
     }
 
-    /// Calls a function that another member has offered, once. The call is queued before this returns, and has no time limit.
+    /// Calls a function that another member has offered, once. The call is queued before this returns, and has no time
+    /// limit.
     ///
     /// # Errors
     /// That of the function. `Unreachable` if the host has not received the call, and `Unanswered` if it may have.

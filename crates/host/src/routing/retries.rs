@@ -1,13 +1,14 @@
 //! The one rule for what a failed attempt means: whether the call is made again, and what its caller is told.
 //!
-//! A leader that has crashed or lost its network says nothing, and it may or may not have done what it was asked. If the
-//! call is safe to repeat, it goes to the next leader, and the failover is only a delay. That leader may refuse it and say
-//! "nothing was done". But this is true only of the second attempt, and the caller wants to know about the whole call.
+//! A leader that has crashed or lost its network says nothing, and it may or may not have done what it was asked. If
+//! the call is safe to repeat, it goes to the next leader, and the failover is only a delay. That leader may refuse it
+//! and say "nothing was done". But this is true only of the second attempt, and the caller wants to know about the
+//! whole call.
 //!
 //! # Invariants
 //! - If any attempt may have been done, the caller is not told that nothing was done.
-//! - A write is in doubt for at most [`DOUBT_MAX`] before its last attempt begins. Shards remember request ids for longer
-//!   than that (`multiraft/src/replicated/requests.rs`), so it takes effect once.
+//! - A write is in doubt for at most [`DOUBT_MAX`] before its last attempt begins. Shards remember request ids for
+//!   longer than that (`multiraft/src/replicated/requests.rs`), so it takes effect once.
 
 use std::time::Duration;
 
@@ -55,7 +56,8 @@ impl Retries {
         Self { repeat, doubt: None }
     }
 
-    /// Notes an attempt that has failed, and returns whether another one is worth making. The call has taken `age` so far.
+    /// Notes an attempt that has failed, and returns whether another one is worth making. The call has taken `age` so
+    /// far.
     pub fn failed(&mut self, error: &Error, age: Duration) -> bool {
         if error.kind() == Kind::OutcomeUnknown && self.repeat != Repeat::Reads {
             self.doubt.get_or_insert_with(|| {

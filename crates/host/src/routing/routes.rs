@@ -57,7 +57,8 @@ impl Routes {
         }
     }
 
-    /// Returns whether it is time to ask the replicas again who leads. All calls that wait for a shard share one search.
+    /// Returns whether it is time to ask the replicas again who leads. All calls that wait for a shard share one
+    /// search.
     pub(crate) fn may_search(&mut self, shard: ShardId, now_ns: u64) -> bool {
         let next = self.next_search.entry(shard).or_default();
         let is_time = *next <= now_ns;
@@ -72,8 +73,8 @@ impl Routes {
         self.leaders.get(&shard)
     }
 
-    /// Returns the nearest healthy one of the `replicas`, or else the nearest. Each is given as its host and whether the
-    /// registry has it as healthy.
+    /// Returns the nearest healthy one of the `replicas`, or else the nearest. Each is given as its host and whether
+    /// the registry has it as healthy.
     pub(crate) fn nearest<'h>(
         &self,
         own: &HostId,

@@ -1,4 +1,5 @@
-//! A removed or drained host can be stopped as soon as it is reported that nobody needs it, and the cluster keeps working.
+//! A removed or drained host can be stopped as soon as it is reported that nobody needs it, and the cluster keeps
+//! working.
 
 use std::time::Duration;
 

@@ -54,7 +54,8 @@ fn is_spread(registry: &Registry) -> bool {
     })
 }
 
-/// Waits until every running host runs exactly the replicas that the registry lists, and those of `shard` have the note.
+/// Waits until every running host runs exactly the replicas that the registry lists, and those of `shard` have the
+/// note.
 async fn match_the_registry(machines: &Machines, shard: ShardId) {
     for handle in machines.running() {
         until("the host runs what it should", || async {

@@ -33,7 +33,8 @@ pub(super) struct Healing {
 }
 
 impl<M: StateMachine> Driver<M> {
-    /// Tells the driver that the log was set aside at the start, and why. The driver lets it go when no replica needs it any more.
+    /// Tells the driver that the log was set aside at the start, and why. The driver lets it go when no replica needs
+    /// it any more.
     pub fn log_set_aside(&mut self, why: String) {
         self.healing.aside = Some(BATCHES_AHEAD);
         self.report(Incident { shard: None, kind: IncidentKind::Damaged, text: why });

@@ -37,7 +37,8 @@ impl<M: StateMachine> Driver<M> {
         self.clock.monotonic_ns()
     }
 
-    /// Returns for each replica its shard, how many bytes of log it has committed since it started, and whether it leads.
+    /// Returns for each replica its shard, how many bytes of log it has committed since it started, and whether it
+    /// leads.
     #[must_use]
     pub fn log_bytes(&self) -> Vec<(ShardId, u64, bool)> {
         self.replicas.iter().map(|(id, local)| (*id, local.log_bytes, local.consensus.is_leader())).collect()

@@ -1,7 +1,7 @@
 //! What rescues, backups and restores ask of the driver (ADR-0038).
 //!
-//! A restore needs no way of its own into a shard. An empty replica gets a snapshot from a leader that does not exist, and is
-//! then rescued.
+//! A restore needs no way of its own into a shard. An empty replica gets a snapshot from a leader that does not exist,
+//! and is then rescued.
 
 use z4_consensus::{Membership, Message, SnapshotMark, Takeover};
 use z4_store::{Meta, SnapshotReader, Staged};
@@ -25,8 +25,8 @@ pub fn loaded_meta(replica: u64, index: Index) -> Meta {
 }
 
 impl<M: StateMachine> Driver<M> {
-    /// Makes the replica of `shard` its only voter, and returns its new term. None if it is not the one that `takeover` names, or
-    /// has no rows yet.
+    /// Makes the replica of `shard` its only voter, and returns its new term. None if it is not the one that `takeover`
+    /// names, or has no rows yet.
     pub fn take_over(&mut self, shard: ShardId, takeover: &Takeover) -> Option<Term> {
         let local =
             self.replicas.get_mut(&shard).filter(|local| local.consensus.replica() == takeover.voter)?;
@@ -34,7 +34,8 @@ impl<M: StateMachine> Driver<M> {
         (local.store.meta().applied > Index(0) && local.take_over(takeover)).then(|| local.consensus.term())
     }
 
-    /// Tells the replica of `shard` that another one has taken over in `term`, or with 0 that those it differed from are gone.
+    /// Tells the replica of `shard` that another one has taken over in `term`, or with 0 that those it differed from
+    /// are gone.
     pub fn follow_takeover(&mut self, shard: ShardId, term: Term) {
         if let Some(local) = self.replicas.get_mut(&shard) {
             local.follow_takeover(term);

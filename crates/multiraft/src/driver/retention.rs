@@ -4,10 +4,11 @@
 //! has dropped them, it needs another snapshot, and under steady load this never ends. So a leader that has offered a
 //! snapshot keeps the shard's log until that replica has caught up with a checkpoint.
 //!
-//! A larger snapshot takes longer, so no fixed length of the log is enough for all. The log may grow with the bytes that were
-//! sent. A replica that takes none, because it is down or full, gets no more than the fixed length.
+//! A larger snapshot takes longer, so no fixed length of the log is enough for all. The log may grow with the bytes
+//! that were sent. A replica that takes none, because it is down or full, gets no more than the fixed length.
 //!
-//! A damaged replica keeps its log too. It cannot send a snapshot, and the replica that is behind may have the only good rows.
+//! A damaged replica keeps its log too. It cannot send a snapshot, and the replica that is behind may have the only
+//! good rows.
 //!
 //! # Caveats
 //! - If the log gets too long or the disk is full, it is dropped all the same ([`Retention::give_up`]).

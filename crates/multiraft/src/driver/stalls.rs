@@ -1,7 +1,8 @@
-//! Notices that a leader gets its turn much later than it has asked for, because the process or its disk has stood still.
+//! Notices that a leader gets its turn much later than it has asked for, because the process or its disk has stood
+//! still.
 //!
-//! Timers that have run out meanwhile say nothing about the clients, who could not be heard. So the state machine is told
-//! before it acts on them.
+//! Timers that have run out meanwhile say nothing about the clients, who could not be heard. So the state machine is
+//! told before it acts on them.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,8 @@
 //! Ticks: which replicas get one, and which hibernate instead.
 //!
 //! A follower hibernates while its leader agrees that there is nothing to do. A leader needs the agreement of all other
-//! members, except those on hosts that are down. It never hibernates without a majority, because then it must step down.
+//! members, except those on hosts that are down. It never hibernates without a majority, because then it must step
+//! down.
 //!
 //! # Not here
 //! - Why this is safe, and how hosts find out that they agree: `idle.rs`.
@@ -18,8 +19,8 @@ use crate::machine::StateMachine;
 const CLOCK_TICKS: u64 = 20;
 
 impl<M: StateMachine> Driver<M> {
-    /// Returns whether the replica of `shard` hibernates: it is idle, gets no ticks, and nothing has happened to it since
-    /// the last one.
+    /// Returns whether the replica of `shard` hibernates: it is idle, gets no ticks, and nothing has happened to it
+    /// since the last one.
     #[must_use]
     pub fn is_hibernating(&self, shard: ShardId) -> bool {
         !self.hibernation.active().contains(&shard)

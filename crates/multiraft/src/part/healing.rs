@@ -21,9 +21,11 @@ pub(crate) enum Healing {
     Offer(Index),
     /// Asks for rows of the offered checkpoint.
     Fetch(Index, Keys),
-    /// All rows with these keys, in the state with this digest. The range is empty if the sender cannot read them either.
+    /// All rows with these keys, in the state with this digest. The range is empty if the sender cannot read them
+    /// either.
     Rows { digest: u64, keys: Keys, rows: Vec<Row> },
-    /// Comes with the answer to an inquiry: the host of each replica. The asker may have lost that part of the registry too.
+    /// Comes with the answer to an inquiry: the host of each replica. The asker may have lost that part of the registry
+    /// too.
     Routes(Vec<(u64, HostId)>),
 }
 

@@ -1,11 +1,12 @@
 //! Finds users' state machines that are not deterministic, by comparing the digests of their replicas.
 //!
-//! For our own machines, followers compare with the leader at every 256th entry (`digests.rs`). That is not enough here.
-//! A user's shard may see one entry a day. And if the leader is the one that differs, say because its host runs another
-//! build, the healthy replicas must not be the ones that stop.
+//! For our own machines, followers compare with the leader at every 256th entry (`digests.rs`). That is not enough
+//! here. A user's shard may see one entry a day. And if the leader is the one that differs, say because its host runs
+//! another build, the healthy replicas must not be the ones that stop.
 //!
-//! So shortly after it has applied something, each replica sends its digest to all others. A replica stops if most voters
-//! differ from it. If that decides nothing, for example because the third voter is down, the leader counts as right.
+//! So shortly after it has applied something, each replica sends its digest to all others. A replica stops if most
+//! voters differ from it. If that decides nothing, for example because the third voter is down, the leader counts as
+//! right.
 //!
 //! A corrected build does not undo the difference, which is in the rows by then. So after a restart, a replica that
 //! differs does not stop for good, but copies the state of the leader. A leader that finds most voters agreeing on
@@ -13,14 +14,15 @@
 //! stays. Once a replica has seen that most voters agree with it, any difference is a new one, and stops it.
 //!
 //! # Caveats
-//! - A digest contains all earlier changes. So the entry that is named is where the difference was seen, and its cause can
-//!   be an earlier one. For the same reason a lost message does no harm: the next one shows the difference too.
+//! - A digest contains all earlier changes. So the entry that is named is where the difference was seen, and its cause
+//!   can be an earlier one. For the same reason a lost message does no harm: the next one shows the difference too.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use z4_types::Index;
 
-/// For how many of the last entries the digest is kept. Of two replicas that are further apart, the slower one compares.
+/// For how many of the last entries the digest is kept. Of two replicas that are further apart, the slower one
+/// compares.
 const KEPT: usize = 256;
 /// How many digests of others can wait until their entry is applied here.
 const AWAITED_MAX: usize = 32;

@@ -263,7 +263,8 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Goes on after a difference, and elects nobody who has not seen `term`. If the other copy is still there, it is noticed again.
+    /// Goes on after a difference, and elects nobody who has not seen `term`. If the other copy is still there, it is
+    /// noticed again.
     pub(crate) fn follow_takeover(&mut self, term: z4_types::Term) {
         self.health.difference = None;
         if term.0 > 0 && self.health.log_recovery.is_none() {

@@ -4,7 +4,8 @@
 //! confirmed, and a leader fills it in. [`Evidence`] has these rules and their reasons. This module asks, answers, and
 //! does what the rules say.
 //!
-//! There may be no leader, because all logs have holes. So each answer also brings entries, from the log or its fragments:
+//! There may be no leader, because all logs have holes. So each answer also brings entries, from the log or its
+//! fragments:
 //! ```text
 //! A  1 2 _ 4 5        A gets 3 from B, and then its own 4 and 5 fit.
 //! B  1 2 3 _ 5        Whoever has 5 first can be elected.
@@ -142,8 +143,8 @@ impl<M: StateMachine> Replica<M> {
             Some(Fragment { term_before: at.term, entries })
         };
 
-        // A leader sends the entries anyway. The asker's end may be from a deposed leader, and then our entries continue
-        // only the committed part of its log.
+        // A leader sends the entries anyway. The asker's end may be from a deposed leader, and then our entries
+        // continue only the committed part of its log.
         let has_leader = self.consensus.leader() != 0;
         let fragment = if has_leader { None } else { after(end).or_else(|| after(committed)) };
         self.health.send(from, Healing::Log(Box::new(self.log_report()), fragment));

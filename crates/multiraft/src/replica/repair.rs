@@ -10,8 +10,9 @@
 //! ```
 //! Each gap can come from another donor. If all replicas are damaged, all pause, and so they end up at the same index.
 //!
-//! A replica is *stuck* if it needs the damaged rows to go on. It goes back to its checkpoint, and can meet others only before the
-//! entry that failed. If the round fails, it asks the leader for a snapshot. One that is not stuck serves again between rounds.
+//! A replica is *stuck* if it needs the damaged rows to go on. It goes back to its checkpoint, and can meet others only
+//! before the entry that failed. If the round fails, it asks the leader for a snapshot. One that is not stuck serves
+//! again between rounds.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -32,7 +33,8 @@ use crate::snapshot::{RepairDone, RepairWork};
 const OFFERS_TICKS: u32 = 8;
 /// A round fails after this long without progress.
 const TIMEOUT_TICKS: u32 = 40;
-/// The rest after the first round that has failed. It doubles, up to ten minutes, or a few seconds if the replica is stuck.
+/// The rest after the first round that has failed. It doubles, up to ten minutes, or a few seconds if the replica is
+/// stuck.
 const REST_TICKS: u32 = 20;
 const REST_TICKS_MAX: u32 = 6_000;
 /// A donor keeps its checkpoint for this long after the last question.
@@ -143,8 +145,8 @@ impl<M: StateMachine> Replica<M> {
         self.follow_pause();
     }
 
-    /// Deals with a fault of the machine, in the entry `at` or outside of any. If damage is the cause, the replica goes back to its
-    /// checkpoint, because the machine may have stopped halfway.
+    /// Deals with a fault of the machine, in the entry `at` or outside of any. If damage is the cause, the replica goes
+    /// back to its checkpoint, because the machine may have stopped halfway.
     ///
     /// # Errors
     /// Returns any other fault.

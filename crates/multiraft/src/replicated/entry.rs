@@ -6,7 +6,8 @@
 use bytes::{Buf as _, Bytes};
 use z4_types::{ClusterVersion, Fault, Millis, RequestId, Time};
 
-/// How many bytes the header of an entry has: two versions, the elapsed time, and how far the wall clock is ahead of it.
+/// How many bytes the header of an entry has: two versions, the elapsed time, and how far the wall clock is ahead of
+/// it.
 const HEAD_BYTES: usize = 21;
 /// A flag: the command has a request id.
 const REQUEST: u8 = 1;

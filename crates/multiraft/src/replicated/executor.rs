@@ -1,6 +1,7 @@
 //! Runs the commands of one entry on a state machine: the part of [`Replicated`](super::Replicated) that changes rows.
 //!
-//! It knows nothing about callers. So it can run on the driver's thread, or travel with a user's machine to another one.
+//! It knows nothing about callers. So it can run on the driver's thread, or travel with a user's machine to another
+//! one.
 //!
 //! # Invariants
 //! - What is written depends only on the entry and the rows.

@@ -1,16 +1,16 @@
 //! The last events of a shard, for clients that watch it.
 //!
-//! The simplest way to inform watchers is a queue for each of them. But the queue of a slow watcher either grows without a
-//! limit, or blocks the writer. And ten thousand watchers mean ten thousand copies of each event. So there is a single list
-//! of the last events, and each watcher has a position in it.
+//! The simplest way to inform watchers is a queue for each of them. But the queue of a slow watcher either grows
+//! without a limit, or blocks the writer. And ten thousand watchers mean ten thousand copies of each event. So there is
+//! a single list of the last events, and each watcher has a position in it.
 //!
 //! ```text
 //! dropped │ 811: a, b │ 814: c │ 815: d, e │            new events are added at the end, old ones dropped from the front
 //!         ▲ floor          ▲ one watcher   ▲ another one has received everything and sleeps
 //! ```
-//! The list is short. A watcher whose position has been dropped is told that it missed events. That is no loss, because the
-//! state itself is in the rows: the watcher reads it and continues from there. A new watcher starts in the same way, so
-//! clients need this code anyway.
+//! The list is short. A watcher whose position has been dropped is told that it missed events. That is no loss, because
+//! the state itself is in the rows: the watcher reads it and continues from there. A new watcher starts in the same
+//! way, so clients need this code anyway.
 //!
 //! # Invariants
 //! - A watcher receives the events of each entry exactly once, complete and in order, or is told that it missed some.
@@ -39,8 +39,8 @@ pub enum News {
         /// All events of the entry, at least one.
         events: Arc<[Bytes]>,
     },
-    /// Events up to this entry were missed: the watcher is new or was too slow, or the replica received a snapshot instead
-    /// of entries. Read the state at this entry or a later one. The next events come from later entries.
+    /// Events up to this entry were missed: the watcher is new or was too slow, or the replica received a snapshot
+    /// instead of entries. Read the state at this entry or a later one. The next events come from later entries.
     Missed(Index),
 }
 
@@ -137,7 +137,8 @@ fn wake(mut list: MutexGuard<'_, List>) {
 }
 
 impl FeedCursor {
-    /// Returns the next news, or None if the feed has ended. If there is nothing new, the task of `context` is woken later.
+    /// Returns the next news, or None if the feed has ended. If there is nothing new, the task of `context` is woken
+    /// later.
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<News>> {
         let mut list = self.feed.list();
         // A watcher that was on another host can be ahead of this replica. It then waits.

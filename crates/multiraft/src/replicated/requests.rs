@@ -1,16 +1,16 @@
 //! The window of request ids. It lets callers repeat a proposal whose answer was lost.
 //!
-//! A caller proposes "add 5", and the leader dies. Was it done? Nobody can tell. If the caller tries again, 5 may be added
-//! twice. If not, perhaps it is never added. So the caller gives the proposal an id, and tries again with the same id. The
-//! shard remembers the ids that it has seen, and their answers. It stores them in rows when it applies the entry, so every
-//! later leader knows them too.
+//! A caller proposes "add 5", and the leader dies. Was it done? Nobody can tell. If the caller tries again, 5 may be
+//! added twice. If not, perhaps it is never added. So the caller gives the proposal an id, and tries again with the
+//! same id. The shard remembers the ids that it has seen, and their answers. It stores them in rows when it applies the
+//! entry, so every later leader knows them too.
 //!
 //! A hash of the command is kept too. A caller that uses an id for a second command has made a mistake, and must not
 //! take the answer to the first one for its own.
 //!
 //! The ids must be forgotten at some time, or they would fill the disk. A row for each id, and a second one to find the
-//! oldest, would cost more than many commands do. But an entry has many commands, and their ids grow old together. So there
-//! is one row per entry, and an index in memory that says which entry an id came with.
+//! oldest, would cost more than many commands do. But an entry has many commands, and their ids grow old together. So
+//! there is one row per entry, and an index in memory that says which entry an id came with.
 //!
 //! ```text
 //! rows:    entry 811: id 7 -> "12", id 9 -> "15"    entry 812: id 4 -> "16"    …        the oldest are forgotten first
@@ -46,8 +46,8 @@ const BYTES_MAX: usize = 256 << 20;
 const ANSWER_BYTES_MAX: usize = 1 << 10;
 /// The longest list of answers that is remembered for the request id of a batch, bytes.
 const BATCH_ANSWER_BYTES_MAX: usize = 1 << 20;
-/// How many bytes of ids and answers one entry remembers. Beyond that it keeps only ids, because its row must fit into a
-/// chunk of a snapshot. This is part of the data format.
+/// How many bytes of ids and answers one entry remembers. Beyond that it keeps only ids, because its row must fit into
+/// a chunk of a snapshot. This is part of the data format.
 const ROW_BYTES_MAX: usize = 24 << 20;
 /// Written instead of the length of an answer that was too long to be kept.
 const NOT_KEPT: u32 = u32::MAX;

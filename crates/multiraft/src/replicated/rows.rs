@@ -1,8 +1,8 @@
 //! The rows of a shard as its state machine sees them.
 //!
-//! The leader's part has rows of its own in the same shard. So each key in the store starts with a byte that says whose row it
-//! is. The machine can then use any key. That matters for a key-value store, whose users choose the keys: they must not be
-//! able to overwrite our rows.
+//! The leader's part has rows of its own in the same shard. So each key in the store starts with a byte that says whose
+//! row it is. The machine can then use any key. That matters for a key-value store, whose users choose the keys: they
+//! must not be able to overwrite our rows.
 
 use std::borrow::Cow;
 

@@ -9,7 +9,8 @@ use crate::machine::StateMachine;
 
 /// How often metrics are updated.
 const HOUSEKEEPING_NS: u64 = 500_000_000;
-/// While a replica needs the log after a snapshot, it may be this many times as long as the usual log and the snapshot together.
+/// While a replica needs the log after a snapshot, it may be this many times as long as the usual log and the snapshot
+/// together.
 const KEPT_LOG_FACTOR: u64 = 4;
 /// How often a checkpoint is written while the disk is nearly full. The checkpoint frees the space of finished
 /// tasks.

@@ -14,8 +14,8 @@
 //!
 //! # Invariants
 //! - The machine sees each command after the index that `open` returned exactly once, and no earlier one.
-//! - The rows do not depend on how far the files are. They alone decide when the commands are deleted, and the files are
-//!   synced before that.
+//! - The rows do not depend on how far the files are. They alone decide when the commands are deleted, and the files
+//!   are synced before that.
 
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
@@ -33,8 +33,8 @@ use crate::replicated::{pack, unpack};
 const COMMANDS: u8 = b'c';
 /// The key of the row with the last regular sync: its index, its elapsed time, and the bytes since then.
 const LAST_SYNC: &[u8] = b"s";
-/// The files are synced when commands and outcomes have this many bytes. This and the next two numbers decide which rows
-/// exist, so they are part of the data format.
+/// The files are synced when commands and outcomes have this many bytes. This and the next two numbers decide which
+/// rows exist, so they are part of the data format.
 const SYNC_BYTES: u64 = 4 << 20;
 /// The files are synced after an entry that comes this long after the last sync.
 const SYNC_AGE: Duration = Duration(5_000);

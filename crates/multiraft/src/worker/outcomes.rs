@@ -1,5 +1,5 @@
-//! The answers and events of entries that a machine's own files contain, but our checkpoint may not. `files.rs` explains
-//! why they are needed, and `docs/FORMATS.md`, "Machines with their own files", has the bytes.
+//! The answers and events of entries that a machine's own files contain, but our checkpoint may not. `files.rs`
+//! explains why they are needed, and `docs/FORMATS.md`, "Machines with their own files", has the bytes.
 //!
 //! # Invariants
 //! - The file for a sync is durable before that sync begins. It is removed when a checkpoint has reached its index.

@@ -1,7 +1,7 @@
 //! Jobs that read a frozen state while the machine goes on: long queries, and the stream for a snapshot.
 //!
-//! Each of them needs a view of the rows, and the base grows for as long as a view exists. So the view stays within reach
-//! of the driver, which takes it away from a job that hangs.
+//! Each of them needs a view of the rows, and the base grows for as long as a view exists. So the view stays within
+//! reach of the driver, which takes it away from a job that hangs.
 
 use std::borrow::Cow;
 use std::io;

@@ -1,4 +1,5 @@
-//! What is promised about users' state machines, tested without threads. `host/tests/cluster/machines.rs` has real ones.
+//! What is promised about users' state machines, tested without threads. `host/tests/cluster/machines.rs` has real
+//! ones.
 
 pub(crate) mod hosts;
 mod machines;

@@ -1,6 +1,7 @@
 //! Invite: a host may join when it starts. So far only its address is known.
 //!
-//! The host that leads the registry looks for invited hosts, and adds each one as soon as it answers. Then its invitation is removed.
+//! The host that leads the registry looks for invited hosts, and adds each one as soon as it answers. Then its
+//! invitation is removed.
 
 use crate::command::check;
 use crate::limits::INVITATIONS_MAX;

@@ -1,7 +1,8 @@
 //! The registry's part in a rescue and in a restore (ADR-0038).
 //!
-//! Both begin with one command that lists the replicas as they really are, and that stops all moves. A shard that gets new rows has a
-//! single empty replica, which waits for them. When all shards have leaders, `Settle` records where the buckets really are.
+//! Both begin with one command that lists the replicas as they really are, and that stops all moves. A shard that gets
+//! new rows has a single empty replica, which waits for them. When all shards have leaders, `Settle` records where the
+//! buckets really are.
 //!
 //! The floor also names the attempt: steps of an earlier one are refused.
 
@@ -34,8 +35,8 @@ pub struct Recovery {
 pub enum RecoveryCommand {
     /// Removes the `lost` hosts at once. Of the `shards`, only the named replicas stay.
     Rescue { floor: u64, lost: Vec<HostId>, shards: Vec<Survivors> },
-    /// Empties or creates the `shards`. With the encoded `registry` of a backup, they replace all task shards, and its users and
-    /// policies are added.
+    /// Empties or creates the `shards`. With the encoded `registry` of a backup, they replace all task shards, and its
+    /// users and policies are added.
     Restore { floor: u64, shards: Vec<Refill>, registry: Vec<u8> },
     /// Records which shards have the rows of buckets. Later ones in the list win.
     Settle { floor: u64, holders: Vec<(ShardId, BucketSet)> },

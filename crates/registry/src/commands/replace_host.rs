@@ -17,8 +17,8 @@
 //! # Caveats
 //! - Suppose that a member loses its disk before it was recorded, while most other members are not recorded
 //!   either. Then it is treated like one that has never run.
-//! - A needed disk can still be given up if another voter has died within the last ten seconds, or was replaced while it
-//!   was leaving.
+//! - A needed disk can still be given up if another voter has died within the last ten seconds, or was replaced while
+//!   it was leaving.
 
 use z4_types::HostId;
 
@@ -109,8 +109,8 @@ impl Registry {
         })
     }
 
-    /// Returns whether `shard` has too few other voters to elect a leader. Those on missing hosts may never come back. One
-    /// that was replaced a moment ago still counts in the Raft group; it is no longer listed, but its successor is.
+    /// Returns whether `shard` has too few other voters to elect a leader. Those on missing hosts may never come back.
+    /// One that was replaced a moment ago still counts in the Raft group; it is no longer listed, but its successor is.
     fn needs_vote_of(&self, shard: &Shard, host: &HostId) -> bool {
         let voting = || shard.replicas.iter().filter(|replica| replica.observed == Some(Role::Voter));
         let helps =

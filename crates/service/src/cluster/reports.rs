@@ -1,8 +1,8 @@
 //! What each host says about itself: its version, its disk and its warnings.
 //!
-//! People ask for this when something is wrong, and the dashboard asks each time it shows the overview. So a host answers from
-//! counters that it keeps anyway, all hosts are asked at the same time, and nobody waits long for one that does not answer.
-//! It needs no leader and no majority.
+//! People ask for this when something is wrong, and the dashboard asks each time it shows the overview. So a host
+//! answers from counters that it keeps anyway, all hosts are asked at the same time, and nobody waits long for one that
+//! does not answer. It needs no leader and no majority.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -15,8 +15,8 @@ use super::Cluster;
 use crate::service::Service;
 use crate::step::Step;
 
-/// How long a host may take to answer. That is enough for a round trip between continents. A frozen host counts as silent only
-/// after half a minute, and until then every call waits this long.
+/// How long a host may take to answer. That is enough for a round trip between continents. A frozen host counts as
+/// silent only after half a minute, and until then every call waits this long.
 const ANSWER_MAX: Duration = Duration::from_millis(300);
 
 /// What a host says about itself.

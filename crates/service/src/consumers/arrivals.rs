@@ -78,8 +78,8 @@ pub(crate) struct Sink {
     unused: Arc<Unused>,
 }
 
-/// The tasks that were leased for a consumer. Take them only when they can be sent: those that are left when this value is
-/// dropped go back to their queue at once.
+/// The tasks that were leased for a consumer. Take them only when they can be sent: those that are left when this value
+/// is dropped go back to their queue at once.
 pub struct Arrivals {
     service: Service,
     events: UnboundedReceiver<Event>,
@@ -148,7 +148,8 @@ impl Deliver for Sink {
 }
 
 impl Arrivals {
-    /// Waits for a message, or for tasks, of which it returns as many as fit into one message. `None` if there will be no more.
+    /// Waits for a message, or for tasks, of which it returns as many as fit into one message. `None` if there will be
+    /// no more.
     ///
     /// # Errors
     /// The reason why the consumer was closed.

@@ -59,7 +59,8 @@ pub(super) static LIST: Step<Option<QueueName>, Vec<ConsumerInfo>> =
     });
 
 impl Tasks<'_> {
-    /// Returns the consumers of a queue, or of all queues that the caller may read. Callers of [`Tasks::lease`] are left out.
+    /// Returns the consumers of a queue, or of all queues that the caller may read. Callers of [`Tasks::lease`] are
+    /// left out.
     pub async fn consumers(self, queue: Option<&QueueName>) -> Result<ConsumerList, Failure> {
         let (call, mut list) = (self.0.aside(), ConsumerList::default());
         if let Some(queue) = queue {

@@ -30,7 +30,8 @@ pub(super) enum Order {
     Leave(Departure),
 }
 
-/// A consumer that a shard on this host knows. If it is dropped without a `Leave`, we have lost the host that it came through.
+/// A consumer that a shard on this host knows. If it is dropped without a `Leave`, we have lost the host that it came
+/// through.
 pub(super) struct LocalConsumer {
     service: Service,
     shard: ShardId,

@@ -5,12 +5,14 @@
 //!                      ├─ TELL ────>            credit, close, leave: one call at a time, in their order
 //!                      └─ FETCH ───>            a message of tasks, when the client has taken the ones before
 //! ```
-//! If the follower dies, its connection ends, and `STAY` with it. The shard then treats the consumer as lost, like one whose
-//! own connection has broken. Tasks that the client does not read wait on the leader, within its limits for consumers.
+//! If the follower dies, its connection ends, and `STAY` with it. The shard then treats the consumer as lost, like one
+//! whose own connection has broken. Tasks that the client does not read wait on the leader, within its limits for
+//! consumers.
 //!
 //! # Invariants
 //! - Each task that arrives here is passed on or given back, also after the consumer has left.
-//! - Tasks that no client is ready for take at most half of the follower's outbox. So stalled clients hold up nobody else.
+//! - Tasks that no client is ready for take at most half of the follower's outbox. So stalled clients hold up nobody
+//!   else.
 
 use std::sync::Arc;
 
@@ -86,7 +88,8 @@ impl Drop for Staying<'_> {
     }
 }
 
-/// Opens a consumer on `host`, and serves it in the background. Returns where to send its orders; the last must be `Leave`.
+/// Opens a consumer on `host`, and serves it in the background. Returns where to send its orders; the last must be
+/// `Leave`.
 pub(super) async fn open(
     service: &Service,
     (host, shard): (HostId, ShardId),

@@ -1,8 +1,8 @@
 //! The changes of the key-value store, for the watchers of a host.
 //!
-//! If the host has a replica, the feed listens to it, which costs nothing. Otherwise it asks the nearest replica for the
-//! events after the last ones, again and again. That brings all changes over the network, so drop such a feed when nobody
-//! watches.
+//! If the host has a replica, the feed listens to it, which costs nothing. Otherwise it asks the nearest replica for
+//! the events after the last ones, again and again. That brings all changes over the network, so drop such a feed when
+//! nobody watches.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

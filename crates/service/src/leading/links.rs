@@ -1,7 +1,7 @@
 //! Sends requests for links, and their notices, to other shards (ADR-0026). `link.rs` in `z4-tasks` explains both.
 //!
-//! The leader of each task shard has a *courier* that sends the shard's notices. It has one batch on its way to each shard,
-//! so a shard without a leader does not hold up the others. The courier of the next leader reads the same rows.
+//! The leader of each task shard has a *courier* that sends the shard's notices. It has one batch on its way to each
+//! shard, so a shard without a leader does not hold up the others. The courier of the next leader reads the same rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -43,7 +43,8 @@ pub(super) async fn courier(session: Session, leadership: Leadership) {
                 let (Ok(Ok(notices)), registry) = (notices, handle.registry()) else { return };
                 for (to, notices) in by_holder(&registry, notices, |notice| notice.to) {
                     let buckets = registry.buckets.of(to).chain(notices.iter().map(|notice| notice.to)).collect();
-                    // If a bucket has just moved to `to`, a batch may still be on its way there. These notices wait for it.
+                    // If a bucket has just moved to `to`, a batch may still be on its way there. These notices wait for
+                    // it.
                     if busy.insert(to, buckets).is_none() {
                         deliveries.push(deliver(&session, shard, to, notices));
                     }
@@ -53,8 +54,9 @@ pub(super) async fn courier(session: Session, leadership: Leadership) {
     }
 }
 
-/// Asks the buckets of `tasks` how they stand, and for links to the bucket `to`. Waits some seconds for shards that have no
-/// leader, and for buckets that are moving. The outcome is never unknown, because a link that nobody uses does no harm.
+/// Asks the buckets of `tasks` how they stand, and for links to the bucket `to`. Waits some seconds for shards that
+/// have no leader, and for buckets that are moving. The outcome is never unknown, because a link that nobody uses does
+/// no harm.
 pub(crate) async fn link(
     call: Call<'_>,
     to: BucketId,
@@ -99,8 +101,8 @@ async fn deliver(session: &Session, from: ShardId, to: ShardId, notices: Vec<Not
     to
 }
 
-/// Proposes a step. It takes no memory from the budget for requests: a create has reserved some for its links, and a courier
-/// has few notices on their way.
+/// Proposes a step. It takes no memory from the budget for requests: a create has reserved some for its links, and a
+/// courier has few notices on their way.
 async fn step(call: Call<'_>, shard: ShardId, step: LinkStep) -> Result<LinkAnswer, Failure> {
     let call = call.until(call.deadline.sooner(TIMEOUT));
     call.propose(shard, Repeat::Safe, Proposal::own(&Command::Link(step)), outcome!(Linked)).await

@@ -1,8 +1,8 @@
 //! Loads the bodies of tasks from the disk in the minute before they come due.
 //!
-//! The driver reads a body when it delivers the task, and waits for the disk if it is not in memory. That allows only a few
-//! thousand tasks a second. Asked in advance, the disk reads many at the same time. And it has a minute for a peak that
-//! is more than it can read in a second.
+//! The driver reads a body when it delivers the task, and waits for the disk if it is not in memory. That allows only a
+//! few thousand tasks a second. Asked in advance, the disk reads many at the same time. And it has a minute for a peak
+//! that is more than it can read in a second.
 //!
 //! # Caveats
 //! - This is only for queues that have a consumer and a large backlog. Tasks that were overdue before are not loaded.

@@ -1,6 +1,7 @@
 //! Lists the events of a queue, and waits for the first one if the caller wants that.
 //!
-//! A page is read on the driver's thread. That is quick, because readers usually want the newest events, which are in memory.
+//! A page is read on the driver's thread. That is quick, because readers usually want the newest events, which are in
+//! memory.
 //!
 //! # Invariants
 //! - A call that waits registers as a watcher before it reads. Both go through the same inbox, so no event is missed.
@@ -29,7 +30,8 @@ pub(super) static EVENTS: Step<(EventsRequest, Duration), Events> =
 struct Watching<'a>(Here<'a>, WatcherId);
 
 impl Queues<'_> {
-    /// Returns a page of the events of a queue. If there are none yet, waits for `wait` at most, or until the host stops.
+    /// Returns a page of the events of a queue. If there are none yet, waits for `wait` at most, or until the host
+    /// stops.
     pub async fn events(self, mut request: EventsRequest, wait: Duration) -> Result<Events, Failure> {
         let (call, bucket, began) = (self.0, BucketId::of(&request.queue), Instant::now());
         call.authorize(Verb::Read, Resource::Queue(request.queue.as_str()))?;

@@ -1,7 +1,7 @@
 //! The failed tasks of a queue, counted by their last error.
 //!
-//! Whoever may list the tasks sees their errors there, so this needs no other right. With many failed tasks, the answer is
-//! used again for some seconds (`reuse.rs`).
+//! Whoever may list the tasks sees their errors there, so this needs no other right. With many failed tasks, the answer
+//! is used again for some seconds (`reuse.rs`).
 
 use z4_access::{Resource, Verb};
 use z4_tasks::Failures;
@@ -25,8 +25,8 @@ pub(super) static FAILURES: Step<QueueName, Failures> = Step::new("queues.failur
 });
 
 impl Queues<'_> {
-    /// Counts the dead tasks of a queue, and those that wait for another try, by their last error. If they are more than a
-    /// thousand, the answer can be some seconds old.
+    /// Counts the dead tasks of a queue, and those that wait for another try, by their last error. If they are more
+    /// than a thousand, the answer can be some seconds old.
     pub async fn failures(self, queue: QueueName) -> Result<Failures, Failure> {
         self.0.authorize(Verb::Read, Resource::Queue(queue.as_str()))?;
         let compute = async {

@@ -1,7 +1,7 @@
 //! The future of a queue: how many tasks come due in each of a row of periods, and how many its schedules will create.
 //!
-//! Both are read from the same view, so a task that a schedule has just created is counted once. A month of a large queue
-//! has a quarter of a million rows, so such answers are used again for some seconds (`reuse.rs`).
+//! Both are read from the same view, so a task that a schedule has just created is counted once. A month of a large
+//! queue has a quarter of a million rows, so such answers are used again for some seconds (`reuse.rs`).
 
 use z4_access::{Resource, Verb};
 use z4_task_shard::Upcoming;
@@ -16,7 +16,8 @@ use crate::step::Step;
 /// How many schedules are read at most, and how many pages of them. A page has about 1 MiB at most.
 const SCHEDULES_MAX: usize = 20_000;
 const SCHEDULE_PAGES_MAX: usize = 32;
-/// How many times of schedules are computed at most. That is enough for a month of three different ones that fire every minute.
+/// How many times of schedules are computed at most. That is enough for a month of three different ones that fire every
+/// minute.
 const SLOTS_MAX: u64 = 150_000;
 /// Reading a schedule, and computing one of its times, take about as long as reading so many rows in order.
 const SCHEDULE_WORK: u64 = 20;
@@ -32,7 +33,8 @@ pub(super) static FORECAST: Step<(QueueName, Horizon), (Forecast, u64)> =
     });
 
 impl Queues<'_> {
-    /// Returns how many tasks of a queue will come due in each period. For a large queue, the answer can be some seconds old.
+    /// Returns how many tasks of a queue will come due in each period. For a large queue, the answer can be some
+    /// seconds old.
     pub async fn forecast(self, queue: QueueName, horizon: Horizon) -> Result<Forecast, Failure> {
         self.0.authorize(Verb::Read, Resource::Queue(queue.as_str()))?;
         let compute = self.0.ask(BucketId::of(&queue), &FORECAST, (queue.clone(), horizon));

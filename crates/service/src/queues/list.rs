@@ -1,4 +1,5 @@
-//! Lists queues by name. The leader of each shard returns a whole page of its queues, and we keep the first of all these.
+//! Lists queues by name. The leader of each shard returns a whole page of its queues, and we keep the first of all
+//! these.
 //!
 //! Shards are asked at different times. If each were asked for all that it has, a moving bucket could be shown twice or
 //! never. So we keep the set of buckets that are still unread, and ask each shard for exactly its part of them.
@@ -20,8 +21,8 @@ use crate::step::{Here, Sent, Step};
 /// How many queues the driver's thread is asked about at a time. It needs some microseconds for each.
 const AT_ONCE: usize = 64;
 
-/// How long a list of statuses waits for a shard to elect a leader. If one shard does not, we do not wait for others, which
-/// probably miss the same hosts.
+/// How long a list of statuses waits for a shard to elect a leader. If one shard does not, we do not wait for others,
+/// which probably miss the same hosts.
 const ELECTION: Duration = Duration::from_secs(1);
 
 /// A page of queues.
@@ -46,7 +47,8 @@ pub struct QueueStatus {
 
 type Part = (BucketSet, Vec<(Vec<u8>, Option<Vec<u8>>)>, String, Option<QueueName>, usize);
 
-/// The arguments are the buckets, the names that the caller may see, their prefix, the last queue of the page before, and the limit. The answer says whether there are more.
+/// The arguments are the buckets, the names that the caller may see, their prefix, the last queue of the page before,
+/// and the limit. The answer says whether there are more.
 type PartStep<T> = Step<Part, (Vec<(QueueName, T)>, bool)>;
 
 pub(super) static NAMES: PartStep<QueueStats> =
@@ -97,8 +99,8 @@ async fn names(
 }
 
 impl Queues<'_> {
-    /// Returns a page of the queues in `shards` that the caller may read, with their counters. If `shards` is empty, all
-    /// are meant. Only names that begin with `prefix` are listed.
+    /// Returns a page of the queues in `shards` that the caller may read, with their counters. If `shards` is empty,
+    /// all are meant. Only names that begin with `prefix` are listed.
     pub async fn list(
         self,
         shards: &[ShardId],
@@ -109,8 +111,8 @@ impl Queues<'_> {
         self.gather(&NAMES, (shards, prefix), (page_token, limit), false).await
     }
 
-    /// Does the same as [`Queues::list`] with more about each queue. People look at this when something is wrong. So if a
-    /// shard has no leader, the page has the queues of the other shards, and names this one.
+    /// Does the same as [`Queues::list`] with more about each queue. People look at this when something is wrong. So if
+    /// a shard has no leader, the page has the queues of the other shards, and names this one.
     pub async fn statuses(
         self,
         shards: &[ShardId],

@@ -30,7 +30,8 @@ pub struct Purged {
 }
 
 impl Queues<'_> {
-    /// Deletes the tasks of a queue that are in one of these states, as long as there is time. `page_token` is empty at first.
+    /// Deletes the tasks of a queue that are in one of these states, as long as there is time. `page_token` is empty at
+    /// first.
     pub async fn purge(
         self,
         queue: QueueName,

@@ -1,7 +1,7 @@
 //! Freezes a view of each shard on its leader, and gives out its rows part by part.
 //!
-//! A view stays valid if its host stops leading. It keeps old files on the disk, so it is dropped when nobody reads any more.
-//! `holds.rs` in `z4-task-shard` says why the views of task shards fit together.
+//! A view stays valid if its host stops leading. It keeps old files on the disk, so it is dropped when nobody reads any
+//! more. `holds.rs` in `z4-task-shard` says why the views of task shards fit together.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Goes on without hosts that are lost for good. [`Fate`] chooses the copies.
 //!
-//! The order makes it safe to stop anywhere. First all survivors refuse the lost hosts, so that these can never make a majority
-//! again. Then the registry gets a leader, and records the plan. Only then do the other shards change.
+//! The order makes it safe to stop anywhere. First all survivors refuse the lost hosts, so that these can never make a
+//! majority again. Then the registry gets a leader, and records the plan. Only then do the other shards change.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! Fills shards with rows from outside: from a backup, or from a snapshot of etcd.
 //!
-//! Each shard gets a single empty replica. Its host collects the rows like a snapshot, and installs them at the end. Then the
-//! replica takes over, and the coordinator gives it as many copies as this cluster wants.
+//! Each shard gets a single empty replica. Its host collects the rows like a snapshot, and installs them at the end.
+//! Then the replica takes over, and the coordinator gives it as many copies as this cluster wants.
 
 use std::sync::Arc;
 
@@ -186,7 +186,8 @@ impl Recovery<'_> {
         self.has_keys().await
     }
 
-    /// Adds rows to a shard, in the order of their keys. Parts count from 0, and the last one has no rows. A repeat changes nothing.
+    /// Adds rows to a shard, in the order of their keys. Parts count from 0, and the last one has no rows. A repeat
+    /// changes nothing.
     pub async fn write_restore(
         self,
         floor: u64,
@@ -210,7 +211,8 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Starts the `shards` once their rows are installed. Revisions jump ahead unless `keeps_revisions` is set, as for `kv import`.
+    /// Starts the `shards` once their rows are installed. Revisions jump ahead unless `keeps_revisions` is set, as for
+    /// `kv import`.
     ///
     /// # Errors
     /// `Unavailable` if the rows are still being installed at the deadline. Repeat the call then.

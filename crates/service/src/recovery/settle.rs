@@ -1,7 +1,7 @@
 //! The end of a rescue or a restore: task shards that come from different moments agree again.
 //!
-//! A bucket belongs to the shard that has its newest complete rows, whatever the registry thought. Tasks that wait for tasks of other
-//! shards ask for their links again. Every step can be repeated.
+//! A bucket belongs to the shard that has its newest complete rows, whatever the registry thought. Tasks that wait for
+//! tasks of other shards ask for their links again. Every step can be repeated.
 
 use std::collections::BTreeMap;
 

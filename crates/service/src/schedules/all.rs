@@ -1,8 +1,10 @@
-//! Lists the schedules of all queues. The leader of each shard returns a whole page, and we keep the first of all these.
+//! Lists the schedules of all queues. The leader of each shard returns a whole page, and we keep the first of all
+//! these.
 //!
-//! As in `queues/list.rs`, each shard is asked for exactly its part of the buckets that are still unread. So a bucket that moves
-//! is read once. One thing is different: a shard's page can be short because its payloads are large. Then we do not know
-//! what that shard has after its last schedule, so our page must end there too, whatever the other shards have returned.
+//! As in `queues/list.rs`, each shard is asked for exactly its part of the buckets that are still unread. So a bucket
+//! that moves is read once. One thing is different: a shard's page can be short because its payloads are large. Then we
+//! do not know what that shard has after its last schedule, so our page must end there too, whatever the other shards
+//! have returned.
 
 use serde::{Deserialize, Serialize};
 use z4_access::{Names, Realm, Verb};
@@ -43,8 +45,8 @@ pub(super) static PART: Step<Part, SchedulePage> =
     });
 
 impl Schedules<'_> {
-    /// Returns up to `limit` schedules of all queues that the caller may read. There are fewer if they are large. `after` is the
-    /// queue and the name of the last schedule on the page before.
+    /// Returns up to `limit` schedules of all queues that the caller may read. There are fewer if they are large.
+    /// `after` is the queue and the name of the last schedule on the page before.
     pub async fn list_all(
         self,
         after: Option<(QueueName, String)>,

@@ -1,15 +1,15 @@
 //! The history of one shard: rings for its sum and for each queue, and the times at which somebody was watching.
 //!
 //! The counters of a queue only grow, and they are equal on all replicas. So what has happened between two readings is
-//! their difference, whichever replica has made them. That is why a host can take the whole history of another one, with its
-//! last reading, and go on from there.
+//! their difference, whichever replica has made them. That is why a host can take the whole history of another one,
+//! with its last reading, and go on from there.
 //!
 //! If two readings are more than a minute apart, we do not guess what happened when. The time between them is a gap.
 //!
 //! # Invariants
 //! - The sum counts only differences of single queues. So it does not jump when a queue is deleted, or moves.
-//! - Each queue keeps its last minute. Beyond that, all rings together have a limited number of points. If there are too
-//!   many, the least active queues lose their past, and the late ones last.
+//! - Each queue keeps its last minute. Beyond that, all rings together have a limited number of points. If there are
+//!   too many, the least active queues lose their past, and the late ones last.
 //! # Caveats
 //! - A queue that moves to another shard begins a new history there.
 //! - If a queue is deleted, created again and used more than before, all between two readings, too little is counted.
@@ -288,8 +288,8 @@ impl ShardHistory {
     }
 }
 
-/// Adds up the histories of shards. A step is known if exactly one shard has contributed each bucket. So a shard that does
-/// not answer makes a gap, but one that did not exist yet does not.
+/// Adds up the histories of shards. A step is known if exactly one shard has contributed each bucket. So a shard that
+/// does not answer makes a gap, but one that did not exist yet does not.
 pub(super) fn add_up(contributions: &[Contribution]) -> Vec<HistoryStep> {
     // The buckets are None once one has come twice.
     let mut sums = BTreeMap::<Millis, (HistoryStep, Option<BucketSet>)>::new();

@@ -12,8 +12,8 @@ pub(super) const LATE_AFTER: Duration = Duration::from_secs(60);
 /// For how long a task must be due before we miss a consumer. One that takes queues by a pattern needs a few seconds to
 /// find a new queue.
 const UNCLAIMED_FOR: Duration = Duration::from_secs(10);
-/// For how long a queue counts as consumed after the last sign of that. A worker that polls is not connected between two
-/// polls, and all consumers are away for a moment when the leader changes.
+/// For how long a queue counts as consumed after the last sign of that. A worker that polls is not connected between
+/// two polls, and all consumers are away for a moment when the leader changes.
 const CONSUMED_FOR: Duration = Duration::from_secs(15);
 
 /// Why a queue needs attention, the most urgent first.
@@ -156,8 +156,8 @@ impl SurveyedQueue {
         Attention::ALL.into_iter().filter(|attention| self.needs(*attention))
     }
 
-    /// Returns `Less` if this queue comes first: by the most urgent attention, then the later one, then the one with more
-    /// tasks to do, and then by name.
+    /// Returns `Less` if this queue comes first: by the most urgent attention, then the later one, then the one with
+    /// more tasks to do, and then by name.
     #[must_use]
     pub fn cmp_urgency(&self, other: &Self) -> Ordering {
         let oldest = |queue: &Self| queue.numbers.due.oldest_due.unwrap_or(Millis::NEVER);

@@ -68,8 +68,8 @@ pub(super) static PART: Step<(BucketSet, Ranges, QueueSelection), (BucketSet, Qu
     });
 
 impl Queues<'_> {
-    /// Returns the sums of all queues that the caller may read, and the most urgent of the selected ones. The numbers are up
-    /// to some seconds old.
+    /// Returns the sums of all queues that the caller may read, and the most urgent of the selected ones. The numbers
+    /// are up to some seconds old.
     pub async fn overview(self, selection: &QueueSelection) -> Result<QueueOverview, Failure> {
         let call = self.0.aside();
         let handle = self.0.handle();

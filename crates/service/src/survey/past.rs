@@ -1,7 +1,7 @@
 //! Histories between hosts: answering a caller from them, and fetching them from other replicas after a start.
 //!
-//! A caller gets the history of the leader, which has the newest reading. If there is no leader, any replica will do: people
-//! want to see the past most when something is wrong.
+//! A caller gets the history of the leader, which has the newest reading. If there is no leader, any replica will do:
+//! people want to see the past most when something is wrong.
 //!
 //! A replica asks the others when it is new, and after a gap. It says how much it knows, and only one that knows more
 //! sends its history. That replaces ours. So a rolling restart loses nothing.

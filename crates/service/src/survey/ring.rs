@@ -1,7 +1,7 @@
 //! The past of one queue or shard, in steps of ten seconds for an hour, or of five minutes for a day.
 //!
-//! Most queues are idle most of the time. So a ring has a *point* only for a step in which something has changed. In a step
-//! without a point, nothing has happened, and the queue has stayed as the point before has left it:
+//! Most queues are idle most of the time. So a ring has a *point* only for a step in which something has changed. In a
+//! step without a point, nothing has happened, and the queue has stayed as the point before has left it:
 //! ```text
 //! step       1    2    3    4    5    6
 //! points     ●              ●    ●
@@ -159,8 +159,9 @@ pub(super) fn clamped(number: u64) -> u32 {
 }
 
 impl Ring {
-    /// Notes what has happened between the readings at `from` and `to`, and the level at `to`. If there is a step's end in
-    /// between, the counts are divided in proportion to the time. `from` must not be before the `to` of the last call.
+    /// Notes what has happened between the readings at `from` and `to`, and the level at `to`. If there is a step's end
+    /// in between, the counts are divided in proportion to the time. `from` must not be before the `to` of the last
+    /// call.
     pub(super) fn record(&mut self, span: Span, (from, to): (Millis, Millis), counts: Counts, level: Level) {
         let last = span.step_at(to);
         let (before, is_open) = match self.points.back() {
@@ -209,8 +210,8 @@ impl Ring {
         self.points.back_mut().expect("there is one now")
     }
 
-    /// Returns what happened in each of these steps, which must be in order. With each comes whether the queue was paused
-    /// at its end.
+    /// Returns what happened in each of these steps, which must be in order. With each comes whether the queue was
+    /// paused at its end.
     pub(super) fn read(&self, span: Span, steps: &[Seen]) -> impl Iterator<Item = (HistoryStep, bool)> {
         let (mut points, mut level) = (self.points.iter().peekable(), Level::EMPTY);
         steps.iter().map(move |seen| {

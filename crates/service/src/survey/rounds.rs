@@ -1,12 +1,12 @@
 //! The rounds of the survey: reading the replicas of this host in slices, and recording what was read.
 //!
-//! The counters are in the memory of the driver's thread, and reading them there is much cheaper than reading rows from a
-//! view. But all shards wait while that thread reads. So it stops after a millisecond, at the end of a bucket, and goes
-//! on after its other work.
+//! The counters are in the memory of the driver's thread, and reading them there is much cheaper than reading rows from
+//! a view. But all shards wait while that thread reads. So it stops after a millisecond, at the end of a bucket, and
+//! goes on after its other work.
 //!
-//! A replica that is catching up shows old counters, and then a jump. Its history would have a lull and a burst that never
-//! happened. So a follower is recorded only if it had a leader in this round and the last, and has not applied old entries
-//! in between.
+//! A replica that is catching up shows old counters, and then a jump. Its history would have a lull and a burst that
+//! never happened. So a follower is recorded only if it had a leader in this round and the last, and has not applied
+//! old entries in between.
 //!
 //! # Caveats
 //! - A follower that hears its leader but gets no entries looks idle until it does.
@@ -41,8 +41,8 @@ const REST_FACTOR: u32 = 4;
 const UNREADY_REST: Duration = Duration::from_millis(20);
 /// A follower is behind if it applies entries that are this much older than the round before.
 const BEHIND: z4_types::Duration = z4_types::Duration::from_secs(2);
-/// How many points the rings of a host's queues have, besides those of the last minute. Each takes 56 bytes. A queue that
-/// is busy all day has 650, so this is enough for 500 such queues. The shards with buckets get equal parts.
+/// How many points the rings of a host's queues have, besides those of the last minute. Each takes 56 bytes. A queue
+/// that is busy all day has 650, so this is enough for 500 such queues. The shards with buckets get equal parts.
 const POINTS_MAX: usize = 325_000;
 
 /// A task replica of this host, as the rounds know it.

@@ -39,8 +39,8 @@ pub(super) struct Watched {
 }
 
 impl Surveys {
-    /// Returns a recent survey of a shard that this host leads. It waits for a new one if the last has read other buckets than
-    /// `expected`, but even that may have, because buckets move.
+    /// Returns a recent survey of a shard that this host leads. It waits for a new one if the last has read other
+    /// buckets than `expected`, but even that may have, because buckets move.
     pub(super) async fn of(
         &self,
         handle: &Handle,

@@ -37,8 +37,8 @@ pub struct Listing {
     pub bounds: ListFilter,
     /// Whether only scheduled or only due tasks are wanted.
     pub timing: Timing,
-    /// A filter in the language of `z4-filter`, or empty. The number of tasks that are tested for a page is limited, so a
-    /// page can be empty although there are more.
+    /// A filter in the language of `z4-filter`, or empty. The number of tasks that are tested for a page is limited, so
+    /// a page can be empty although there are more.
     pub filter: String,
     /// The largest number of tasks on a page. Without a filter, there are never more than a thousand.
     pub limit: u32,

@@ -21,12 +21,13 @@ use crate::usage::Amount;
 /// The memory that is counted for each id in `after`, bytes. Even the largest batch must still fit into the budget.
 const AFTER_OVERHEAD: usize = 32;
 
-/// How many times a push tries to link a task to its predecessors. It tries again only if one of them has ended meanwhile.
+/// How many times a push tries to link a task to its predecessors. It tries again only if one of them has ended
+/// meanwhile.
 const LINK_ATTEMPTS: u32 = 16;
 
 impl<'a> Tasks<'a> {
-    /// Creates tasks in a queue, and returns an answer for each. With a request id, for the batch or for each task, the call
-    /// is safe to repeat, and the loss of a leader only delays it.
+    /// Creates tasks in a queue, and returns an answer for each. With a request id, for the batch or for each task, the
+    /// call is safe to repeat, and the loss of a leader only delays it.
     ///
     /// The tasks are encoded at once, so the future does not borrow them. Its first poll queues them at their shard.
     pub fn push(
@@ -123,7 +124,8 @@ impl<'a> Tasks<'a> {
             _ => None,
         };
 
-        // A shard looks at the links before the request id. So "too old" can be the answer to a repeat of what it has created.
+        // A shard looks at the links before the request id. So "too old" can be the answer to a repeat of what it has
+        // created.
         let mut may_be_done = false;
         let attempts = async {
             for _ in 0..LINK_ATTEMPTS {

@@ -1,8 +1,8 @@
 //! Searches all queues for the tasks that match a filter.
 //!
-//! There is no index over all queues, so a search goes through them: by bucket, within a bucket by name, and within a queue
-//! by `deliver_at`. This order does not depend on which shard holds a bucket. So the page token is just a place in it, and
-//! stays valid while buckets move. Each step takes the following buckets as far as one shard holds them.
+//! There is no index over all queues, so a search goes through them: by bucket, within a bucket by name, and within a
+//! queue by `deliver_at`. This order does not depend on which shard holds a bucket. So the page token is just a place
+//! in it, and stays valid while buckets move. Each step takes the following buckets as far as one shard holds them.
 //!
 //! A call ends when its page is full, or after [`WORK`]. So a page can be empty although more follow.
 //!
@@ -84,8 +84,8 @@ pub(super) static SEARCH: Step<Part, Found> = Step::new("tasks.search", |here, p
 });
 
 impl Tasks<'_> {
-    /// Returns up to `limit` tasks that match `filter`, from all queues that the caller may read. `page_token` is empty for
-    /// the first page. Finished tasks are found if the filter names their state, or uses `id`, `key` or `metadata`.
+    /// Returns up to `limit` tasks that match `filter`, from all queues that the caller may read. `page_token` is empty
+    /// for the first page. Finished tasks are found if the filter names their state, or uses `id`, `key` or `metadata`.
     pub async fn search(self, filter: &str, limit: u32, page_token: &str) -> Result<SearchPage, Failure> {
         let call = self.0.aside();
         let began = Instant::now();

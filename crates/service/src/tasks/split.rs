@@ -1,11 +1,11 @@
 //! Splits a batch of settlements, cancels or redrives, because its tasks may be on several shards.
 //!
-//! Each shard gets one command with its items, all at the same time. Items whose bucket is moving are divided again after a
-//! pause.
+//! Each shard gets one command with its items, all at the same time. Items whose bucket is moving are divided again
+//! after a pause.
 //!
 //! # Invariants
-//! - A part goes to the shard for which it was made, and does not follow a bucket. That shard has held all its buckets, so
-//!   it knows which of them have left. Another shard would say that their tasks do not exist.
+//! - A part goes to the shard for which it was made, and does not follow a bucket. That shard has held all its buckets,
+//!   so it knows which of them have left. Another shard would say that their tasks do not exist.
 //! - If a part of a batch may have been done, the answer never says "nothing was done". The caller would repeat
 //!   the call, and take the second answer for the first.
 

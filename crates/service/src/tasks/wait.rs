@@ -82,8 +82,8 @@ async fn look(here: Here<'_>, task: TaskId, was_open: bool, wait: Duration) -> R
 }
 
 impl Tasks<'_> {
-    /// Waits until a task has ended or is dead, but at most for `wait` and `LEASE_WAIT_MAX`. `was_open` says that the caller
-    /// has seen the task open within the last ten minutes.
+    /// Waits until a task has ended or is dead, but at most for `wait` and `LEASE_WAIT_MAX`. `was_open` says that the
+    /// caller has seen the task open within the last ten minutes.
     ///
     /// # Errors
     /// `NotFound` if the task has never existed, or has ended too long ago.

@@ -1,7 +1,7 @@
 //! The types of arithmetic.
 //!
-//! Integers give integers, except that `/` gives a decimal with four more digits. If a decimal takes part, the result is
-//! exact too. If a double or a text takes part, the result is a double.
+//! Integers give integers, except that `/` gives a decimal with four more digits. If a decimal takes part, the result
+//! is exact too. If a double or a text takes part, the result is a double.
 
 use super::typed::{Typed, call, scale};
 use crate::error::Result;

@@ -221,7 +221,8 @@ impl Compiler<'_> {
     }
 }
 
-/// Returns what a function of SQLite has joined from these parts. It calls its result text, even if the parts are bytes.
+/// Returns what a function of SQLite has joined from these parts. It calls its result text, even if the parts are
+/// bytes.
 pub(super) fn joined(sql: String, ty: Type, parts: &[Typed]) -> Typed {
     let sql = if ty == Type::Blob { format!("CAST({sql} AS BLOB)") } else { sql };
     Typed { collation: collation_of(parts), ..Typed::new(sql, ty) }

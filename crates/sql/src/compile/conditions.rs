@@ -5,8 +5,8 @@
 //! offer the condition to the scan as a bound. JSON and texts with a collation are compared by keys that we make of
 //! them.
 //!
-//! We differ from MySQL in one point. It compares a text with an integer as two doubles, so a search for a long id finds
-//! all ids that begin with the same 16 digits. We compare all digits.
+//! We differ from MySQL in one point. It compares a text with an integer as two doubles, so a search for a long id
+//! finds all ids that begin with the same 16 digits. We compare all digits.
 
 use sqlparser::ast::{BinaryOperator, Expr, InTarget, Query};
 

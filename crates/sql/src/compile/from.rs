@@ -166,8 +166,8 @@ impl Compiler<'_> {
     fn listing(&self, listing: &Listing, columns: &[(&str, Type)]) -> Result<String> {
         let mut rows = (listing.rows)(self.context.session);
         let count = rows.len();
-        // VALUES needs at least one row. There must be no spare one otherwise: SQLite may apply the LIMIT after an outer
-        // ORDER BY.
+        // VALUES needs at least one row. There must be no spare one otherwise: SQLite may apply the LIMIT after an
+        // outer ORDER BY.
         rows.resize(count.max(1), Vec::new());
         let mut values = Vec::new();
         for row in rows {

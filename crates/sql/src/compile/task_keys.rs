@@ -43,7 +43,8 @@ impl TaskKeys {
         (!hidden.is_empty()).then(|| Self { hidden, ..Self::default() })
     }
 
-    /// Returns the SQL for a column of a table. In SQLite a plus changes no value, but keeps a column from being a bound.
+    /// Returns the SQL for a column of a table. In SQLite a plus changes no value, but keeps a column from being a
+    /// bound.
     pub(super) fn column(&self, name: &str, (table, column): Origin) -> String {
         let sql = format!("t{table}.c{column}");
         if name == "task_key" && self.hidden.contains(&(table, column)) { format!("(+{sql})") } else { sql }

@@ -2,8 +2,8 @@
 //!
 //! MySQL uses the library ICU, and we use the crate `regex`, which never backtracks. So the time of a match is at most
 //! the length of the pattern times the length of the text. Both know all of Unicode, and their patterns look much the
-//! same. We translate the parts that differ, and refuse those that need backtracking. Whether a pattern is refused never
-//! depends on the text.
+//! same. We translate the parts that differ, and refuse those that need backtracking. Whether a pattern is refused
+//! never depends on the text.
 //!
 //! The hard part is `$`, which in ICU also matches before a line break at the end. `regex` cannot look ahead. So our
 //! translation takes that line break into the match, and marks with an empty group where the match really ends.

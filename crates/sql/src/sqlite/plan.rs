@@ -137,7 +137,8 @@ impl Plan {
             }
             let mut usage = info.constraint_usage(term.index);
             usage.set_argv_index(number);
-            // SQLite skips the OFFSET itself. It also checks point reads, metadata and states again, which costs little.
+            // SQLite skips the OFFSET itself. It also checks point reads, metadata and states again, which costs
+            // little.
             usage.set_omit(!matches!(term.role, Count | Id | TaskKey | Pair | State | States));
         }
         info.set_order_by_consumed(plan.order.is_some());

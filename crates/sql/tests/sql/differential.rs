@@ -1,7 +1,7 @@
 //! Compares our answers with MySQL's: the names of the columns, and every cell as text. Doubles count as numbers.
 //!
-//! The statements are in `tests/corpus`, and MySQL's answers are recorded beside them. `cargo xtask e2e sql-corpus` asks a running
-//! MySQL instead, records its answers anew, and also compares tens of thousands of generated statements.
+//! The statements are in `tests/corpus`, and MySQL's answers are recorded beside them. `cargo xtask e2e sql-corpus`
+//! asks a running MySQL instead, records its answers anew, and also compares tens of thousands of generated statements.
 
 use std::collections::BTreeMap;
 

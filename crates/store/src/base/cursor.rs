@@ -91,8 +91,8 @@ impl Cursor {
         Some((key, value?))
     }
 
-    /// Returns a key before which the cursor has no more rows, or would have none if its range were longer. `None` if the
-    /// shard has no more rows at all.
+    /// Returns a key before which the cursor has no more rows, or would have none if its range were longer. `None` if
+    /// the shard has no more rows at all.
     pub(crate) fn empty_until(&self) -> Option<&[u8]> {
         let unread =
             self.runs().iter().map(|run| &run.summary.first[..]).filter(|first| self.is_beyond(first));

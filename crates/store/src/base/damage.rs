@@ -1,7 +1,7 @@
 //! Finds damaged blocks, and writes their sections again.
 //!
-//! The index of a run says which keys a block had, so a damaged block is a *gap* in the keys. All other rows of its section can
-//! still be read. Whoever has the same shard at the same index can fill the gap, however its own runs look.
+//! The index of a run says which keys a block had, so a damaged block is a *gap* in the keys. All other rows of its
+//! section can still be read. Whoever has the same shard at the same index can fill the gap, however its own runs look.
 //!
 //! # Invariants
 //! - A damaged run is neither merged nor moved. Only a patch replaces it.
@@ -125,7 +125,8 @@ impl Stored {
         (0..self.sections.len()).filter(|at| self.sections[*at].is_damaged())
     }
 
-    /// Calls `leaf` with all that is left of a section, oldest run first. Returns its gaps, which ascend and do not overlap.
+    /// Calls `leaf` with all that is left of a section, oldest run first. Returns its gaps, which ascend and do not
+    /// overlap.
     fn read_section(&self, at: usize, mut leaf: impl FnMut(&Block)) -> Vec<Keys> {
         let (section, next, mut gaps) = (&self.sections[at], self.sections.get(at + 1), Vec::new());
         for run in &section.runs {

@@ -1,6 +1,7 @@
 //! The manifest: the file that lists all shards, sections and runs. Replacing it is what commits a change.
 //!
-//! Without it no row can be read, and no other host has it, so a second file holds a copy. `docs/FORMATS.md`, "Manifest", draws the bytes.
+//! Without it no row can be read, and no other host has it, so a second file holds a copy. `docs/FORMATS.md`,
+//! "Manifest", draws the bytes.
 //!
 //! # Caveats
 //! - Each commit writes the whole manifest: about 15 kB for each GB of rows, and 500 bytes for each shard.
@@ -147,7 +148,8 @@ pub(super) fn is_whole(directory: &Directory) -> bool {
     one == other && one.is_some_and(|bytes| checked(&bytes).is_some())
 }
 
-/// Removes the copy if the manifest itself is good. A crash may have left it at another commit, whose files are about to go.
+/// Removes the copy if the manifest itself is good. A crash may have left it at another commit, whose files are about
+/// to go.
 pub(super) fn drop_older_copy(directory: &Directory) -> Result<(), Error> {
     let is_good = read_file(directory, NAME)?.is_some_and(|bytes| checked(&bytes).is_some());
     directory.remove(is_good.then_some(&directory.path.join(NAME_COPY)).into_iter())

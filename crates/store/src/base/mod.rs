@@ -1,13 +1,14 @@
 //! The base: the part of the LSM tree that is on disk, in sorted runs (SSTables) that are merged (compacted) lazily.
 //!
 //! # The problem
-//! A timer can be set for any time, so keys arrive in random order. In a tree that is updated in place, each of them lands
-//! in another leaf. Once the tree is larger than a checkpoint, thirty new bytes cost a page of four thousand.
+//! A timer can be set for any time, so keys arrive in random order. In a tree that is updated in place, each of them
+//! lands in another leaf. Once the tree is larger than a checkpoint, thirty new bytes cost a page of four thousand.
 //!
 //! # Sections and runs
 //! So nothing is updated in place. The keys of a shard are divided into *sections* of about 16 MiB. A checkpoint writes
-//! the changes of a section as a sorted *run*, which lies on top of its older runs. A deleted row becomes a *tombstone*.
-//! Readers look at the newest run first. In the background, runs of similar size are merged, so there are only a few.
+//! the changes of a section as a sorted *run*, which lies on top of its older runs. A deleted row becomes a
+//! *tombstone*. Readers look at the newest run first. In the background, runs of similar size are merged, so there are
+//! only a few.
 //!
 //! ```text
 //!             bodies, in the order of their keys      |  the schedule, in random order
@@ -21,12 +22,12 @@
 //! written again, and the tombstones at the head of a queue go as soon as they are a fifth of their section.
 //!
 //! # Commits
-//! Runs are written to new files and synced. Then a new *manifest*, which lists all runs, replaces the old one by a rename.
-//! Files that the new manifest does not list are removed, which gives their space back to the file system.
+//! Runs are written to new files and synced. Then a new *manifest*, which lists all runs, replaces the old one by a
+//! rename. Files that the new manifest does not list are removed, which gives their space back to the file system.
 //!
 //! # Invariants
-//! - The manifest is renamed only when the contents and the names of its files are durable. A file is removed only when a
-//!   manifest without it is durable.
+//! - The manifest is renamed only when the contents and the names of its files are durable. A file is removed only when
+//!   a manifest without it is durable.
 //! - A commit that finds the disk full changes nothing. After any other failure of a commit, there are no more commits.
 //! - A merge does not change what a reader sees.
 //!

@@ -1,8 +1,8 @@
 //! Single rows that are kept in memory, because somebody knows that they will be read soon.
 //!
 //! A cache of blocks needs 4 KiB for each of many scattered rows, and may drop them before they are used. A pinned row
-//! takes little more than its own size, and stays. It belongs to its run, which never changes, so it cannot be outdated.
-//! If the run is merged, the row is read from the disk again.
+//! takes little more than its own size, and stays. It belongs to its run, which never changes, so it cannot be
+//! outdated. If the run is merged, the row is read from the disk again.
 
 use std::sync::{Arc, Weak};
 

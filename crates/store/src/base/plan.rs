@@ -9,8 +9,8 @@
 //! | a ninth of all files is unused | the runs in the emptiest ones move | those files can be removed |
 //! | there are many small files | their runs move | few files are open |
 //!
-//! By the first rule, a run grows fourfold with each merge. So a row is written once more each time that its table grows
-//! fourfold. By the second and the fifth, the files take at most 1.4 times the size of the rows.
+//! By the first rule, a run grows fourfold with each merge. So a row is written once more each time that its table
+//! grows fourfold. By the second and the fifth, the files take at most 1.4 times the size of the rows.
 //!
 //! Sources: size-tiered merging within key ranges, as in Raju et al., "PebblesDB" (SOSP 2017); ADR-0034.
 

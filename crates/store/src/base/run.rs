@@ -129,7 +129,8 @@ impl Run {
         if let Some(whole) = self.file.caches.filters.get(&number) {
             return Ok(filter::may_have(&whole[page as usize * filter::PAGE_BYTES..], hash));
         }
-        // Waiting for as many lookups as there are pages limits the extra reading if the cache keeps evicting the filter.
+        // Waiting for as many lookups as there are pages limits the extra reading if the cache keeps evicting the
+        // filter.
         if self.pages_asked.fetch_add(1, Relaxed) >= pages {
             self.pages_asked.store(0, Relaxed);
             self.file.caches.filters.insert(number, self.read_filter(begin)?);

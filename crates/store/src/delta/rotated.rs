@@ -3,8 +3,8 @@
 //! Each view leaves a layer behind, and each layer makes reads slower. So layers are merged. This happens on the thread
 //! that applies changes, where merging the changes of one second would hold up all requests for ten milliseconds.
 //!
-//! Therefore only small layers are merged at once. The others move into the oldest layer row by row, a few rows with each
-//! new change. That has to wait while a view uses them, but usually the view ends or a checkpoint takes them all.
+//! Therefore only small layers are merged at once. The others move into the oldest layer row by row, a few rows with
+//! each new change. That has to wait while a view uses them, but usually the view ends or a checkpoint takes them all.
 //!
 //! # Caveats
 //! - If views overlap without a break and no checkpoint comes, large layers are merged at once after all.

@@ -1,7 +1,7 @@
 //! Converts a snapshot to plain rows for a backup, and back again for a restore.
 //!
-//! In a backup, rows are plain pairs of a key and a value, each with its length as u32. So a backup does not depend on how hosts
-//! cut their chunks, and a restore can give the rows another shard and another index.
+//! In a backup, rows are plain pairs of a key and a value, each with its length as u32. So a backup does not depend on
+//! how hosts cut their chunks, and a restore can give the rows another shard and another index.
 
 use z4_types::{Reader, ShardId, put_long_bytes};
 

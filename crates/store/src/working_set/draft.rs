@@ -3,9 +3,9 @@
 //! A user's state machine may hang or panic in the middle of an entry. So it cannot have the working set itself, which
 //! checkpoints need. It gets a draft, which shares the read-only layers and collects new changes in a layer of its own.
 //!
-//! A view would keep the base as it was, and the space of its files would not return for as long as the machine hangs. A draft reads the
-//! newest base instead. That gives the same rows: the working set does not change while its draft exists, so a
-//! checkpoint can only write rows that the draft has in its layers anyway.
+//! A view would keep the base as it was, and the space of its files would not return for as long as the machine hangs.
+//! A draft reads the newest base instead. That gives the same rows: the working set does not change while its draft
+//! exists, so a checkpoint can only write rows that the draft has in its layers anyway.
 //!
 //! # Invariants
 //! - A shard has at most one draft, and its working set is not changed until the draft is accepted or dropped.

@@ -1,7 +1,7 @@
 //! Lets a few acks wait for the entry of the next timer, so that they need no commit of their own.
 //!
-//! If tasks come due every millisecond, there is an entry with leases every millisecond. The acks arrive in between, and
-//! would double the number of commits. In a shard without such timers, acks never wait.
+//! If tasks come due every millisecond, there is an entry with leases every millisecond. The acks arrive in between,
+//! and would double the number of commits. In a shard without such timers, acks never wait.
 //!
 //! # Invariants
 //! - An ack waits at most [`WAIT_MAX`], and nothing else waits behind it.

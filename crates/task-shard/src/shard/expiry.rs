@@ -1,9 +1,9 @@
 //! When leases expire, and which ones the leader spares (ADR-0032).
 //!
-//! A lease that runs out says that its consumer has not extended it. That is not always the consumer's fault. We may have
-//! been the ones who were away: the leader has changed, or the process has stood still. And a consumer that is too busy to
-//! extend its leases is not dead, as long as its connection answers. So before the leader proposes an `Advance` command,
-//! it looks at the leases that this would end, and extends some of them in the same entry:
+//! A lease that runs out says that its consumer has not extended it. That is not always the consumer's fault. We may
+//! have been the ones who were away: the leader has changed, or the process has stood still. And a consumer that is too
+//! busy to extend its leases is not dead, as long as its connection answers. So before the leader proposes an `Advance`
+//! command, it looks at the leases that this would end, and extends some of them in the same entry:
 //!
 //! | the lease | is extended |
 //! |---|---|
@@ -29,15 +29,15 @@ use crate::rows::RowsRef;
 /// with the rest.
 const ADVANCE_LIMIT: u32 = 2_000;
 
-/// How long leases last at least after an outage that has ended during the grace of another one. With a full grace each time, no lease
-/// would ever expire on a host that stalls every few seconds.
+/// How long leases last at least after an outage that has ended during the grace of another one. With a full grace each
+/// time, no lease would ever expire on a host that stalls every few seconds.
 const FURTHER_GRACE: Duration = Duration(3_000);
 
 /// The times during which consumers could not reach this leader.
 #[derive(Debug, Default)]
 pub(super) struct Outages {
-    /// The buckets whose outage has just ended, and the last entry that was in flight then. It may contain leases, so we note
-    /// the outage only when it has been applied.
+    /// The buckets whose outage has just ended, and the last entry that was in flight then. It may contain leases, so
+    /// we note the outage only when it has been applied.
     ended: Option<(BucketSet, Option<Index>)>,
     /// For each bucket: leases with a smaller token than this one are spared until this elapsed time.
     graces: BTreeMap<BucketId, (Token, Millis)>,
@@ -92,8 +92,8 @@ impl TaskShard {
         self.inflight.front().map(|(index, ..)| *index)
     }
 
-    /// Returns the wall time at which the next `Advance` command should be proposed. If the clock was set since the last
-    /// entry, that is now.
+    /// Returns the wall time at which the next `Advance` command should be proposed. If the clock was set since the
+    /// last entry, that is now.
     pub(super) fn next_advance(&self, rows: &RowsRef<'_>, now: Time) -> Result<Option<Millis>, Fault> {
         if self.advancing || self.is_stopping || self.outages.ended.is_some() {
             return Ok(None);

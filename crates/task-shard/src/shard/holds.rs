@@ -1,10 +1,12 @@
 //! Lets a backup see all task shards at one moment, as far as they depend on each other.
 //!
-//! Views of two shards are never taken at the same time. A moving bucket is in neither if its source is read after the release,
-//! and its target before the adoption. A task waits for ever if it is read before its notice, and the sender after that.
+//! Views of two shards are never taken at the same time. A moving bucket is in neither if its source is read after the
+//! release, and its target before the adoption. A task waits for ever if it is read before its notice, and the sender
+//! after that.
 //!
-//! So the backup first *holds* every shard: its leader refuses steps of moves and links, whose senders try again. Then it takes the
-//! views, and then it asks whether all holds have lasted. Other calls go on meanwhile. A hold is only in the leader's memory.
+//! So the backup first *holds* every shard: its leader refuses steps of moves and links, whose senders try again. Then
+//! it takes the views, and then it asks whether all holds have lasted. Other calls go on meanwhile. A hold is only in
+//! the leader's memory.
 
 use z4_types::{Duration, Millis, PlantedBug};
 

@@ -3,11 +3,12 @@
 //! To a consumer, a move looks like a change of leader. Its stream ends, it connects again and lists the leases that it
 //! holds, and it keeps them (`expiry.rs`).
 //!
-//! A frozen bucket cannot take back tasks that were leased for a consumer which has just gone. So the leader first stops
-//! leasing in it, and proposes the freeze when the leases on their way have been delivered or given back.
+//! A frozen bucket cannot take back tasks that were leased for a consumer which has just gone. So the leader first
+//! stops leasing in it, and proposes the freeze when the leases on their way have been delivered or given back.
 //!
-//! If a bucket is written faster than it is copied, the move would go on until the disk is full. So callers wait while the copy
-//! is behind. But they wait only briefly for each chunk, so a target that does not answer cannot stop the source.
+//! If a bucket is written faster than it is copied, the move would go on until the disk is full. So callers wait while
+//! the copy is behind. But they wait only briefly for each chunk, so a target that does not answer cannot stop the
+//! source.
 
 use z4_types::{BucketId, BucketSet, Duration, Index, Millis};
 

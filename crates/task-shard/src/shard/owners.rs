@@ -64,8 +64,8 @@ struct Away {
 #[derive(Debug, Clone)]
 struct Wanted {
     fate: Fate,
-    /// End only leases with a smaller token than this one: the others belong to a newer connection of the consumer. `None`:
-    /// end all of them.
+    /// End only leases with a smaller token than this one: the others belong to a newer connection of the consumer.
+    /// `None`: end all of them.
     before: Option<Token>,
 }
 
@@ -160,8 +160,8 @@ impl Owners {
     }
 
     /// Adds a consumer that has connected. `held` are the leases it knows, if it was connected before. `renewal` is
-    /// its lease duration, if it is managed. It `may_hold` leases that we do not know of. Returns its earlier stream, which the
-    /// new one replaces.
+    /// its lease duration, if it is managed. It `may_hold` leases that we do not know of. Returns its earlier stream,
+    /// which the new one replaces.
     pub(super) fn came(
         &mut self,
         owner: Owner,

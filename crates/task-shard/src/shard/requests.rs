@@ -131,7 +131,8 @@ pub struct Terms {
     pub held: Option<Vec<Token>>,
     /// Whether the consumer wants only one delivery, with as many tasks as its credit allows.
     pub once: bool,
-    /// Whether the consumer is managed (ADR-0032). Whoever has opened it must then close it if its connection falls silent.
+    /// Whether the consumer is managed (ADR-0032). Whoever has opened it must then close it if its connection falls
+    /// silent.
     pub is_managed: bool,
     /// Who the consumer is.
     pub origin: Origin,

@@ -1,7 +1,7 @@
 //! Callers who wait until a task has ended, on the leader of its shard.
 //!
-//! Looking at the task and beginning to wait happen in one step, so no end is missed. The state machine then reports the
-//! end with the result, even if it deletes the task.
+//! Looking at the task and beginning to wait happen in one step, so no end is missed. The state machine then reports
+//! the end with the result, even if it deletes the task.
 //!
 //! # Not here
 //! - Limits for the number of callers, and trying again at the next leader: `z4-service`.
@@ -49,8 +49,8 @@ impl Results {
 }
 
 impl TaskShard {
-    /// Looks whether a task has ended. If it is open, `waiter` gets its end later, unless [`crate::Write::StopWaiting`] comes
-    /// first. `open_at` is a wall time at which the task is known to have been open.
+    /// Looks whether a task has ended. If it is open, `waiter` gets its end later, unless [`crate::Write::StopWaiting`]
+    /// comes first. `open_at` is a wall time at which the task is known to have been open.
     ///
     /// # Errors
     /// If storage fails.

@@ -31,8 +31,8 @@ impl Bucket {
         self.change_lease(store, id, state, &State { at, run, ..*state }, progress)
     }
 
-    /// Extends a lease for a consumer that is too busy to do so. A task whose time limit has not started yet is left out, or a consumer
-    /// that hangs would keep it for ever.
+    /// Extends a lease for a consumer that is too busy to do so. A task whose time limit has not started yet is left
+    /// out, or a consumer that hangs would keep it for ever.
     pub(super) fn renew(
         &mut self,
         store: &mut dyn Store,

@@ -1,8 +1,8 @@
 //! Import: brings back tasks that were exported, or that a backup has.
 //!
-//! A task keeps its id, except for the part that names its queue. So importing it again changes nothing, and programs that have
-//! stored the id find the task. A leased task waits again. A finished one is kept only if its queue keeps such tasks, and its end
-//! counts from now.
+//! A task keeps its id, except for the part that names its queue. So importing it again changes nothing, and programs
+//! that have stored the id find the task. A leased task waits again. A finished one is kept only if its queue keeps
+//! such tasks, and its end counts from now.
 
 use std::sync::Arc;
 

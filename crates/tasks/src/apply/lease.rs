@@ -284,8 +284,8 @@ impl Bucket {
         })
     }
 
-    /// Sets the deadline of an attempt that begins now, if there is a time limit, and ends the lease no later. If the task
-    /// `may_wait` at its consumer, it gets a little longer.
+    /// Sets the deadline of an attempt that begins now, if there is a time limit, and ends the lease no later. If the
+    /// task `may_wait` at its consumer, it gets a little longer.
     pub(super) fn start_attempt(&self, state: &mut State, may_wait: bool) -> Result<(), Fault> {
         let own = Some(state.time_limit).filter(|limit| limit.0 > 0);
         if let Some(limit) = own.or(self.queue(state.queue)?.effective.time_limit) {
@@ -296,8 +296,8 @@ impl Bucket {
         Ok(())
     }
 
-    /// Ends a task whose TTL is over, or deletes a dead or finished one that has been kept long enough. `group` is set if the scheduler no longer counts the task among the waiting
-    /// tasks of that group.
+    /// Ends a task whose TTL is over, or deletes a dead or finished one that has been kept long enough. `group` is set
+    /// if the scheduler no longer counts the task among the waiting tasks of that group.
     pub(crate) fn expire(
         &mut self,
         store: &mut dyn Store,

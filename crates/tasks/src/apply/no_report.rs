@@ -1,8 +1,8 @@
 //! What happens to a task if its lease ends and its consumer has not reported anything.
 //!
-//! A worker runs sixteen tasks, and one of them crashes it. If we counted a failure for all, fifteen healthy tasks would
-//! lose an attempt. If we counted none, the culprit would crash workers for ever. We cannot see which one it was, so a
-//! *managed* consumer helps (ADR-0032):
+//! A worker runs sixteen tasks, and one of them crashes it. If we counted a failure for all, fifteen healthy tasks
+//! would lose an attempt. If we counted none, the culprit would crash workers for ever. We cannot see which one it was,
+//! so a *managed* consumer helps (ADR-0032):
 //!
 //! | the lease ends because | the task |
 //! |---|---|
@@ -14,8 +14,8 @@
 //!
 //! A task that was interrupted twice in a row must run alone. So the culprit is found, and the others get through.
 //!
-//! The consumer may still be alive and finish the task. Except after a time limit, its ack then counts, as long as nothing
-//! else has happened to the task.
+//! The consumer may still be alive and finish the task. Except after a time limit, its ack then counts, as long as
+//! nothing else has happened to the task.
 
 use z4_types::limits::INTERRUPTIONS_TO_ISOLATE;
 use z4_types::{Duration, PlantedBug, TaskId};

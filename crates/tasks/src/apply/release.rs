@@ -3,8 +3,8 @@
 //! Without a delay, the task returns to its old place, before the tasks that became due after it. So a consumer
 //! that shuts down does not cost it its turn.
 //!
-//! If a lease never reached its consumer, or that has not begun the task, it is taken back in the same way. Then it does
-//! not count as a delivery either, and does not use up the rate limit.
+//! If a lease never reached its consumer, or that has not begun the task, it is taken back in the same way. Then it
+//! does not count as a delivery either, and does not use up the rate limit.
 
 use z4_types::{Duration, Millis, TaskId};
 

@@ -1,5 +1,5 @@
-//! After a rescue or a restore, a shard has forgotten a part of its past, but its clients have not. So it raises the numbers that
-//! they compare: lease tokens and etags (ADR-0038).
+//! After a rescue or a restore, a shard has forgotten a part of its past, but its clients have not. So it raises the
+//! numbers that they compare: lease tokens and etags (ADR-0038).
 
 use z4_types::{PlantedBug, Renewal};
 

@@ -1,8 +1,8 @@
 //! Settle: consumers report what became of the tasks that they have leased. Each report succeeds or fails on its
 //! own.
 //!
-//! A lease is valid until something ends it, even if its time is over: nobody else can have the task before that. An ack
-//! can count even later (`no_report.rs`).
+//! A lease is valid until something ends it, even if its time is over: nobody else can have the task before that. An
+//! ack can count even later (`no_report.rs`).
 
 use z4_types::TaskState;
 

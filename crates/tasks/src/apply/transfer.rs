@@ -64,7 +64,8 @@ impl Machine {
         Ok(Some(chunk))
     }
 
-    /// If moving buckets change faster than they are copied, returns the number of the chunk that callers should wait for.
+    /// If moving buckets change faster than they are copied, returns the number of the chunk that callers should wait
+    /// for.
     #[must_use]
     pub fn awaited_chunk(&self) -> Option<u64> {
         self.copier.as_ref().filter(|copier| copier.is_behind()).map(|copier| copier.chunks)

@@ -1,4 +1,5 @@
-//! What time does to the groups of a queue: their first tasks become due, pauses end, and groups without tasks are forgotten.
+//! What time does to the groups of a queue: their first tasks become due, pauses end, and groups without tasks are
+//! forgotten.
 
 use z4_types::Millis;
 

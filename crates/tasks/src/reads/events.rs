@@ -215,8 +215,9 @@ pub fn events(
     Ok(Events::Page(page))
 }
 
-/// Looks for the number of the event that has created `task`, by bisection over the times of the events. No event of the task
-/// comes before it. Returns `None` if it is not kept, or is not where its time says, because the clock was set back.
+/// Looks for the number of the event that has created `task`, by bisection over the times of the events. No event of
+/// the task comes before it. Returns `None` if it is not kept, or is not where its time says, because the clock was set
+/// back.
 fn creation(
     store: &dyn Read,
     (bucket, stream): (BucketId, u64),

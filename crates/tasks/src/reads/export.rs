@@ -20,7 +20,8 @@ const PAGE_BYTES: usize = 256 << 10;
 /// A greater counter in an id would leave its bucket too few.
 const COUNTER_MAX: u64 = 1 << 47;
 
-/// A task as it is exported. Times are in RFC 3339, and durations in milliseconds. Bytes that are not text are in base64.
+/// A task as it is exported. Times are in RFC 3339, and durations in milliseconds. Bytes that are not text are in
+/// base64.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TaskLine {

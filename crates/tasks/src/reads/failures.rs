@@ -1,12 +1,13 @@
 //! Counts the failed tasks of a queue by the text of their last error.
 //!
-//! The index by date has the dead tasks, and those waiting tasks that have a state row. So we neither pass new tasks nor
-//! read a payload (ADR-0007). All texts may differ, and each can have a kilobyte. So we count by their hashes, and read
-//! only the most frequent texts again at the end.
+//! The index by date has the dead tasks, and those waiting tasks that have a state row. So we neither pass new tasks
+//! nor read a payload (ADR-0007). All texts may differ, and each can have a kilobyte. So we count by their hashes, and
+//! read only the most frequent texts again at the end.
 //!
 //! # Caveats
-//! - A waiting task can have a state row without having failed, for instance if it has a time limit. It then counts towards
-//!   the limit of tasks that are read. But we begin with the earliest `deliver_at`, where the failed ones usually are.
+//! - A waiting task can have a state row without having failed, for instance if it has a time limit. It then counts
+//!   towards the limit of tasks that are read. But we begin with the earliest `deliver_at`, where the failed ones
+//!   usually are.
 //! - A task that was redriven has no failures, and is not counted until it fails again.
 
 use std::cmp::Reverse;
@@ -46,8 +47,8 @@ pub struct FailureCount {
     pub example: TaskId,
 }
 
-/// Returns the `errors_max` most frequent errors of a queue, or `None` if it does not exist. Reads at most `tasks_max` dead
-/// tasks, and as many waiting ones.
+/// Returns the `errors_max` most frequent errors of a queue, or `None` if it does not exist. Reads at most `tasks_max`
+/// dead tasks, and as many waiting ones.
 ///
 /// # Errors
 /// If storage fails.

@@ -54,7 +54,8 @@ impl Periods {
     }
 }
 
-/// When the waiting tasks of a queue come due. Those that do so between now and the first period are in none of the numbers.
+/// When the waiting tasks of a queue come due. Those that do so between now and the first period are in none of the
+/// numbers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ComingDue {
     /// Tasks that are due already, as in [`DueCounts`](crate::DueCounts).

@@ -141,8 +141,8 @@ impl Row {
 
 /// Puts a page together from the rows of several indexes.
 pub(super) trait Collector {
-    /// Whether `tried_from` and `tried_to` also exclude tasks that have a state row. No index has these in that order, so there
-    /// is then no limit for the rows that are passed.
+    /// Whether `tried_from` and `tried_to` also exclude tasks that have a state row. No index has these in that order,
+    /// so there is then no limit for the rows that are passed.
     const TESTS_NEXT_TRY: bool = true;
 
     /// Adds a task that may belong on the page.
@@ -266,8 +266,8 @@ pub(super) fn gather<C: Collector>(
     top: &mut C,
 ) -> Result<(), Fault> {
     let tried = filter.tried_from.unwrap_or(Millis(0))..filter.tried_to.unwrap_or(Millis::NEVER);
-    // The index by date comes first. The others also have rows of tasks that are in this one. Once the page is full, these
-    // rows can be skipped without reading on to the end.
+    // The index by date comes first. The others also have rows of tasks that are in this one. Once the page is full,
+    // these rows can be skipped without reading on to the end.
     for state in filter.states.iter() {
         let from = key::by_date(queue, state, start.0, start.1);
         let to = key::by_date(queue, state, end, TaskId(0));

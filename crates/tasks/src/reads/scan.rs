@@ -196,8 +196,8 @@ impl<'a> Scan<'a> {
         Self { filter: ListFilter { states, ..self.filter }, ..self }
     }
 
-    /// Returns a scan that leaves out new tasks that are tried before `from`, or at `to` or later. It still finds the other
-    /// waiting tasks, whenever they are tried.
+    /// Returns a scan that leaves out new tasks that are tried before `from`, or at `to` or later. It still finds the
+    /// other waiting tasks, whenever they are tried.
     #[must_use]
     pub fn new_ones_between(self, from: Option<Millis>, to: Option<Millis>) -> Self {
         Self { filter: ListFilter { tried_from: from, tried_to: to, ..self.filter }, ..self }
@@ -244,8 +244,8 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Looks at the first few of `tasks`, and returns how many: at least one, and fewer if they are large. Calls `visit`,
-    /// in any order, with the position and the details of those whose metadata has all of `pairs`.
+    /// Looks at the first few of `tasks`, and returns how many: at least one, and fewer if they are large. Calls
+    /// `visit`, in any order, with the position and the details of those whose metadata has all of `pairs`.
     ///
     /// # Errors
     /// If storage fails.

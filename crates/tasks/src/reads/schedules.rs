@@ -44,9 +44,9 @@ pub fn schedules(
     Ok(Some(page.found))
 }
 
-/// Returns up to `limit` schedules of the queues in `buckets` whose names are `wanted`, and whether there are more. They
-/// are sorted by queue and name, and start after `after`. Returns fewer if the schedules are large, but at least one. The
-/// buckets must not be closed.
+/// Returns up to `limit` schedules of the queues in `buckets` whose names are `wanted`, and whether there are more.
+/// They are sorted by queue and name, and start after `after`. Returns fewer if the schedules are large, but at least
+/// one. The buckets must not be closed.
 ///
 /// Queues without schedules cost nothing. Each queue with schedules costs two reads, even if it is on another page.
 ///

@@ -20,7 +20,8 @@ pub struct QueueReading {
     pub stats: QueueStats,
     /// How many tasks are due now and soon.
     pub due: DueCounts,
-    /// Whether a person or the circuit breaker has paused the queue. It stays paused while the breaker tries a delivery.
+    /// Whether a person or the circuit breaker has paused the queue. It stays paused while the breaker tries a
+    /// delivery.
     pub is_paused: bool,
     /// Whether it was the circuit breaker.
     pub is_paused_by_breaker: bool,
@@ -29,8 +30,8 @@ pub struct QueueReading {
 }
 
 impl Machine {
-    /// Calls `visit` with the numbers of each queue in a bucket at `now`, in the order of their numbers. A closed bucket
-    /// has no queues.
+    /// Calls `visit` with the numbers of each queue in a bucket at `now`, in the order of their numbers. A closed
+    /// bucket has no queues.
     ///
     /// # Errors
     /// If storage fails.

@@ -46,7 +46,8 @@ pub(crate) struct Meta {
     pub(crate) next_token: u64,
     /// The highest etag that any deleted queue or schedule had. New queues and schedules start with a higher one.
     pub(crate) spent_etag: u64,
-    /// The floor of the policies to which the numbers of this bucket were raised. The etags of its tasks count from here.
+    /// The floor of the policies to which the numbers of this bucket were raised. The etags of its tasks count from
+    /// here.
     pub(crate) floor: u64,
     /// Number of schedules in the bucket.
     pub(crate) schedules: u64,

@@ -275,8 +275,8 @@ pub(crate) struct State {
     /// finished: when the task died or finished. Waiting: when the task is tried again (elapsed time) if the other
     /// tasks of its group have to wait for that, otherwise 0.
     pub(crate) at: Millis,
-    /// When the task expires, or `Millis::NEVER`. If it is dead or finished: when it is deleted, unless the retention of
-    /// its queue decides that.
+    /// When the task expires, or `Millis::NEVER`. If it is dead or finished: when it is deleted, unless the retention
+    /// of its queue decides that.
     pub(crate) ttl_at: Millis,
     /// How often the state of the task was written to storage. 0 if that never happened: new tasks have no stored
     /// state.
@@ -301,7 +301,8 @@ pub(crate) struct State {
     /// For a leased task: when the attempt reaches its time limit, in elapsed time, or `Millis::NEVER`. Invariant: not
     /// before the end of the lease.
     pub(crate) deadline: Millis,
-    /// How long the task itself asks to be kept, as in its body. Zero: it does not. Invariant: if it does, it has a state row.
+    /// How long the task itself asks to be kept, as in its body. Zero: it does not. Invariant: if it does, it has a
+    /// state row.
     pub(crate) keep: Duration,
 }
 
@@ -560,8 +561,8 @@ impl State {
         }
     }
 
-    /// Returns the time by which a finished task is sorted among those of its queue, whose retention deletes the first ones. A
-    /// task with a `keep` of its own comes last, and is deleted at `ttl_at`.
+    /// Returns the time by which a finished task is sorted among those of its queue, whose retention deletes the first
+    /// ones. A task with a `keep` of its own comes last, and is deleted at `ttl_at`.
     pub(crate) fn retained_from(&self) -> Millis {
         if self.keep.0 > 0 { Millis::MAX_NAMEABLE } else { self.at }
     }

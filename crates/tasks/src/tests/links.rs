@@ -1,4 +1,5 @@
-//! Tasks that wait for tasks of another bucket. The two buckets are in different shards, and the test carries the steps.
+//! Tasks that wait for tasks of another bucket. The two buckets are in different shards, and the test carries the
+//! steps.
 
 use z4_types::limits::REQUEST_WINDOW_MS;
 use z4_types::{BucketId, BucketSet, Duration, Millis, QueueName, TaskId, TaskState, Time};

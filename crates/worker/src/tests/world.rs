@@ -181,8 +181,8 @@ impl World {
     }
 }
 
-/// Lets four places work for the time of 2,000 tasks. Each queue has a rank, a weight and a number of tasks. Returns how
-/// many have begun from each.
+/// Lets four places work for the time of 2,000 tasks. Each queue has a rank, a weight and a number of tasks. Returns
+/// how many have begun from each.
 fn shares(takes: u64, queues: &[(u32, u32, usize)]) -> Vec<u64> {
     let mut world = World::default();
     let queue = |&(rank, weight, tasks)| (Share { rank, weight }, 1, vec![(Care::Ordinary, takes); tasks]);
@@ -238,7 +238,8 @@ fn queue() -> impl Strategy<Value = (Share, u64, Vec<Job>)> {
 }
 
 proptest! {
-    /// [`World::run`] checks that a task which is alone has no neighbour, and that a pool holds a limited number of tasks.
+    /// [`World::run`] checks that a task which is alone has no neighbour, and that a pool holds a limited number of
+    /// tasks.
     #[test]
     fn p13_pools_of_one_process_keep_their_word_and_finish_everything(
         pools in prop::collection::vec((1..5u32, 0..8u32, prop::collection::vec(queue(), 1..4)), 1..4),

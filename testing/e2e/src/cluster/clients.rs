@@ -1,9 +1,9 @@
 //! Runs programs that use unchanged client libraries of etcd against three hosts, and kills the leader under them.
 //!
-//! The programs are in `testing/e2e/etcd-clients`. Each gets a new cluster, and the addresses of its hosts as the first argument.
-//! When it holds its locks, it prints `kill the leader`. We then make sure that the first host leads the store, kill it
-//! with SIGKILL, and answer with a line on the program's standard input. The program checks what it sees, and its exit
-//! code is the result. At the end the host is started again, and all replicas must agree.
+//! The programs are in `testing/e2e/etcd-clients`. Each gets a new cluster, and the addresses of its hosts as the first
+//! argument. When it holds its locks, it prints `kill the leader`. We then make sure that the first host leads the
+//! store, kill it with SIGKILL, and answer with a line on the program's standard input. The program checks what it
+//! sees, and its exit code is the result. At the end the host is started again, and all replicas must agree.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};

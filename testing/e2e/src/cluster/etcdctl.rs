@@ -1,8 +1,9 @@
 //! Uses the key-value store with `etcdctl`, the tool of etcd, as an operator of etcd would.
 //!
-//! Every command of `etcdctl help` is run, except those that only read files of etcd, and `check perf`, whose result depends on
-//! the machine. Those for users and roles are in `cargo xtask e2e secured`. The cluster grows with `member add`. At the end, its
-//! leader is killed while one client holds a lock, one waits for it, one is elected and one watches.
+//! Every command of `etcdctl help` is run, except those that only read files of etcd, and `check perf`, whose result
+//! depends on the machine. Those for users and roles are in `cargo xtask e2e secured`. The cluster grows with
+//! `member add`. At the end, its leader is killed while one client holds a lock, one waits for it, one is elected and
+//! one watches.
 //!
 //! `etcdctl` is not installed by this test. Debian has version 3.4 as `etcd-client`.
 

@@ -1,7 +1,7 @@
 //! Three hosts whose certificates, disks and clocks a test can spoil.
 //!
-//! z4 does not know that it is being tested. All hosts have certificates from `openssl`. `peer2` reads its clock through
-//! libfaketime. `peer3` has its data on a small file system that only it can see.
+//! z4 does not know that it is being tested. All hosts have certificates from `openssl`. `peer2` reads its clock
+//! through libfaketime. `peer3` has its data on a small file system that only it can see.
 //!
 //! # Caveats
 //! - That file system needs a user namespace, and is gone when `peer3` ends. So `peer3` must not be restarted.

@@ -127,7 +127,8 @@ async fn no_good_copy(mut cluster: Cluster) -> Result<()> {
     cluster.has(&confirmed).await
 }
 
-/// A host loses the part of its log in which another one got new replicas. It needs their answers, but does not know where they are.
+/// A host loses the part of its log in which another one got new replicas. It needs their answers, but does not know
+/// where they are.
 async fn forgotten_member(mut cluster: Cluster) -> Result<()> {
     cluster.servers[2].kill()?;
     std::fs::remove_dir_all(cluster.folder(2))?;

@@ -1,6 +1,7 @@
 //! Reads the data directory and the backup that each release has recorded in `testing/e2e/releases` (P15).
 //!
-//! A recording also has the answers of that release to some questions. Later releases may add fields to them, but must not change any.
+//! A recording also has the answers of that release to some questions. Later releases may add fields to them, but must
+//! not change any.
 
 use std::path::Path;
 

@@ -1,7 +1,7 @@
 //! Measures what the scrub costs pushes.
 //!
-//! The difference is smaller than the noise between two runs. So a host with the scrub and one without take many short turns, and
-//! the one that waits is frozen.
+//! The difference is smaller than the noise between two runs. So a host with the scrub and one without take many short
+//! turns, and the one that waits is frozen.
 
 use std::path::Path;
 use std::time::Instant;

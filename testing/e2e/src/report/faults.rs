@@ -1,10 +1,11 @@
 //! The faults of the report card. z4 does not know that it is being tested.
 //!
-//! Each host has an ext4 file system of its own, in a file. It runs with its own group id, by which the firewall knows its
-//! connections. And it reads its clock through libfaketime.
+//! Each host has an ext4 file system of its own, in a file. It runs with its own group id, by which the firewall knows
+//! its connections. And it reads its clock through libfaketime.
 //!
 //! # Caveats
-//! - A power cut loses what the kernel had not written. It does not tear sectors or lose a drive's cache; the simulator does that.
+//! - A power cut loses what the kernel had not written. It does not tear sectors or lose a drive's cache; the simulator
+//!   does that.
 
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;

@@ -1,7 +1,8 @@
 //! Clients that read, write and compare-and-swap a few keys, and the check that their history is linearizable.
 //!
-//! Usually such a check must search for an order of the calls. Here the store names one: every answer has the revision of its key, and
-//! every written value is unique. So we only verify that this order agrees with real time and with the values.
+//! Usually such a check must search for an order of the calls. Here the store names one: every answer has the revision
+//! of its key, and every written value is unique. So we only verify that this order agrees with real time and with the
+//! values.
 //!
 //! # Caveats
 //! - Of a write without an answer that nobody has read, nothing is checked.

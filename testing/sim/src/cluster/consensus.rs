@@ -16,8 +16,9 @@
 //! # Caveats
 //! - C6 is checked only if the members have not changed since the entry. Otherwise it is not visible from outside which
 //!   of them had to agree.
-//! - C10 is not checked for a deleted shard. A host that was away while it was removed never hears of the deletion. Several
-//!   such hosts can be a majority of that shard and elect a leader, but no member has a replica that they could disturb.
+//! - C10 is not checked for a deleted shard. A host that was away while it was removed never hears of the deletion.
+//!   Several such hosts can be a majority of that shard and elect a leader, but no member has a replica that they could
+//!   disturb.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -9,8 +9,8 @@
 //!
 //! # Not here
 //! - Rot in a batch that was written within 50 ms of a power cut. It looks like a torn write (ADR-0037).
-//! - The calls with which a host leads a rescue, and the fence on the peer port. This scenario takes the same steps on the drivers;
-//!   `cargo xtask e2e disasters` uses real programs.
+//! - The calls with which a host leads a rescue, and the fence on the peer port. This scenario takes the same steps on
+//!   the drivers; `cargo xtask e2e disasters` uses real programs.
 
 use std::collections::BTreeSet;
 use std::sync::mpsc::{Receiver, Sender, channel};

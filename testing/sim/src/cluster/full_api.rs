@@ -1,5 +1,5 @@
-//! Connects the full-API queues (see [`crate::full_api`]) to the simulation of a cluster. Their clients go to any host that
-//! claims to be the leader, and are cut off from hosts like all other clients.
+//! Connects the full-API queues (see [`crate::full_api`]) to the simulation of a cluster. Their clients go to any host
+//! that claims to be the leader, and are cut off from hosts like all other clients.
 
 use z4_env::{Clock, Rng, SeededRng};
 use z4_host::Permit;

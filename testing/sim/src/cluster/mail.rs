@@ -243,8 +243,8 @@ impl World {
         self.history.told(shard, index, waiting.floor, self.latest, told)
     }
 
-    /// Handles a request that a host has refused. Returns whether the request certainly had no effect. The rule of the real
-    /// router decides that, so the history checks it.
+    /// Handles a request that a host has refused. Returns whether the request certainly had no effect. The rule of the
+    /// real router decides that, so the history checks it.
     fn failed(&mut self, at: usize, waiting: &Waiting, error: &Error) -> bool {
         let mut retries = Retries::new(Repeat::Safe);
         let goes_on = retries.failed(error, std::time::Duration::ZERO);

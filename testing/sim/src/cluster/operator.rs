@@ -1,5 +1,5 @@
-//! An operator who changes shards, placements and tags while the faults go on, and the troubles that a coordinator has to
-//! handle: hosts that stay away beyond their grace, and state machines that hang or panic.
+//! An operator who changes shards, placements and tags while the faults go on, and the troubles that a coordinator has
+//! to handle: hosts that stay away beyond their grace, and state machines that hang or panic.
 //!
 //! The operator does not think. Many commands are refused, and many come while the last one is still being carried out.
 //!

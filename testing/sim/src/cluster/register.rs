@@ -1,13 +1,13 @@
-//! Registers: shards with a user's state machine that holds one number. Every simulated cluster has one, and its operator
-//! may create more (`operator.rs`).
+//! Registers: shards with a user's state machine that holds one number. Every simulated cluster has one, and its
+//! operator may create more (`operator.rs`).
 //!
 //! Callers write, compare-and-set and read, at any host that claims to lead. They come in bursts, so that the shards
-//! hibernate in between. Unlike the other checks, this one never looks at a log. It knows only when each call began, and
-//! when and how it was answered.
+//! hibernate in between. Unlike the other checks, this one never looks at a log. It knows only when each call began,
+//! and when and how it was answered.
 //!
 //! # What is checked
-//! - `REG-LIN`: the history of each register is linearizable (`linearizability.rs`). A call that was refused is left out
-//!   of the history, so it must have had no effect.
+//! - `REG-LIN`: the history of each register is linearizable (`linearizability.rs`). A call that was refused is left
+//!   out of the history, so it must have had no effect.
 //! - `LIVE`: in the end every register takes a write.
 //!
 //! # Not here

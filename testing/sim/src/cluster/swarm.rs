@@ -248,7 +248,8 @@ impl Swarm {
         self.config_with(at, Defect::default(), None)
     }
 
-    /// Returns the configuration of a host whose registers panic when `defect` is set. To run them, it needs its `disk`.
+    /// Returns the configuration of a host whose registers panic when `defect` is set. To run them, it needs its
+    /// `disk`.
     pub(super) fn config_with(
         &self,
         at: usize,

@@ -1,8 +1,10 @@
-//! Simulates crashing workers on a failing cluster, and checks that no task is blamed for a failure that it did not have (P13).
+//! Simulates crashing workers on a failing cluster, and checks that no task is blamed for a failure that it did not
+//! have (P13).
 //!
 //! The workers use the same logic as the Rust client (`z4-worker`). Their tasks are short or long, fail, hang, or crash
-//! their process. One upset follows another: the leader dies or freezes, all hosts lose their power or stand still, a worker
-//! is too busy to talk, or is killed. The simulation knows what each attempt has really done, and compares (`truth.rs`).
+//! their process. One upset follows another: the leader dies or freezes, all hosts lose their power or stand still, a
+//! worker is too busy to talk, or is killed. The simulation knows what each attempt has really done, and compares
+//! (`truth.rs`).
 //!
 //! # Not here
 //! - Partitions that keep a worker from all hosts for long. It loses its leases then, as it should.

@@ -1,5 +1,5 @@
-//! The clients of full-API queues. They send commands to the host that they believe to be the leader, remember the calls
-//! that wait for an answer, and consume tasks.
+//! The clients of full-API queues. They send commands to the host that they believe to be the leader, remember the
+//! calls that wait for an answer, and consume tasks.
 //!
 //! # Not here
 //! - Checks: the ledger and the judge do them. The choice of commands: see `draw.rs`.

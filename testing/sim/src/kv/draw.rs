@@ -1,8 +1,8 @@
 //! Random requests to the key-value store.
 //!
-//! Blind chance would seldom name a lease that exists, or the revision in which a key was set. So requests are drawn with
-//! a look at the model, as if the client had just read the store. By the time that a request is applied, others may
-//! have changed the same keys. These are the races that we want.
+//! Blind chance would seldom name a lease that exists, or the revision in which a key was set. So requests are drawn
+//! with a look at the model, as if the client had just read the store. By the time that a request is applied, others
+//! may have changed the same keys. These are the races that we want.
 
 use bytes::Bytes;
 use z4_env::{Rng, SeededRng};

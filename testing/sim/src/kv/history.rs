@@ -1,8 +1,8 @@
 //! Checks that the requests to the key-value store and their answers are linearizable.
 //!
-//! They are if there is one order of all requests that agrees with real time, and in which a simple store gives the same
-//! answers. Searching for such an order is expensive. We do not have to, because the log proposes one: a write has its
-//! place in an entry, and a read comes after the last entry that it saw. We check that this order is a valid one:
+//! They are if there is one order of all requests that agrees with real time, and in which a simple store gives the
+//! same answers. Searching for such an order is expensive. We do not have to, because the log proposes one: a write has
+//! its place in an entry, and a read comes after the last entry that it saw. We check that this order is a valid one:
 //!
 //! - Time: a request that was sent after an answer had arrived comes later than that answer.
 //! - Meaning: the model runs the commands that clients have sent, in this order, and gives the same answers.

@@ -1,8 +1,9 @@
 //! What the key-value store must answer: a model that keeps a whole copy of all pairs for every revision.
 //!
-//! It has no rows, never restarts and never removes anything. Of `z4-kv` it uses only the types of requests and answers.
-//! A command works on a copy of the pairs, which is thrown away if the command fails. So the model cannot apply half of
-//! a transaction. Clones share their revisions, which makes it cheap to keep one for every entry of the log.
+//! It has no rows, never restarts and never removes anything. Of `z4-kv` it uses only the types of requests and
+//! answers. A command works on a copy of the pairs, which is thrown away if the command fails. So the model cannot
+//! apply half of a transaction. Clones share their revisions, which makes it cheap to keep one for every entry of the
+//! log.
 //!
 //! # Not here
 //! - What `draw.rs` never asks for: sorting, filters, and requests that are invalid in any state. Faults change nothing

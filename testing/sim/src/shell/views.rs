@@ -3,7 +3,8 @@
 use super::*;
 
 impl Shell {
-    /// Returns whether a read has failed since the start. A replica then goes back to its checkpoint, and applies entries again.
+    /// Returns whether a read has failed since the start. A replica then goes back to its checkpoint, and applies
+    /// entries again.
     #[must_use]
     pub fn has_seen_damage(&self) -> bool {
         self.driver.store().damage_found() > 0

@@ -1,5 +1,5 @@
-//! What the shop has in the key-value store: settings, flags, services that are registered with a lease, and a number that
-//! changes all the time.
+//! What the shop has in the key-value store: settings, flags, services that are registered with a lease, and a number
+//! that changes all the time.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};

@@ -1,9 +1,9 @@
 //! The reminders of the shop: tens of thousands of tasks for the next hour, days and weeks.
 //!
-//! The time until a reminder is due has an exponential distribution. That distribution has no memory: the reminders that wait
-//! at any moment are spread in the same way as new ones. So the same function makes the reminders at the start and those
-//! that replace them, and the future keeps its shape while the demo runs. On top of that, mornings and working days get more than
-//! nights and weekends, and there is one campaign next week.
+//! The time until a reminder is due has an exponential distribution. That distribution has no memory: the reminders
+//! that wait at any moment are spread in the same way as new ones. So the same function makes the reminders at the
+//! start and those that replace them, and the future keeps its shape while the demo runs. On top of that, mornings and
+//! working days get more than nights and weekends, and there is one campaign next week.
 //!
 //! # Caveats
 //! - Mornings are those of UTC.

@@ -1,7 +1,8 @@
 //! The producers and consumers of the shop.
 //!
-//! Business comes in waves of some minutes, so that the charts soon have a shape. All producers push on a common beat, once
-//! a second, and short tasks end on that beat too. So many pushes and acks share one write to the disk, which saves CPU time.
+//! Business comes in waves of some minutes, so that the charts soon have a shape. All producers push on a common beat,
+//! once a second, and short tasks end on that beat too. So many pushes and acks share one write to the disk, which
+//! saves CPU time.
 
 use std::f64::consts::TAU;
 use std::time::{Duration, Instant};

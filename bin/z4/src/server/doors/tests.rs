@@ -1,7 +1,7 @@
 //! Calls every method of every door of a secured host, without a login and as a user without roles.
 //!
-//! `verbs.txt` lists what each method needs. If a new method is missing there, the failure shows the new list. Think twice before
-//! you add a line that needs no verb.
+//! `verbs.txt` lists what each method needs. If a new method is missing there, the failure shows the new list. Think
+//! twice before you add a line that needs no verb.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,8 @@
 //! The process groups of running commands, and the guard that kills them if `z4t` dies.
 //!
-//! When `z4t` is killed, its tasks go to other workers. If their commands went on, these tasks would run twice at once. A
-//! process that gets SIGKILL cannot clean up, so a small shell does it: we write the list of groups to its input whenever
-//! that changes. When the input ends, we are gone, and it kills the groups of the last list.
+//! When `z4t` is killed, its tasks go to other workers. If their commands went on, these tasks would run twice at once.
+//! A process that gets SIGKILL cannot clean up, so a small shell does it: we write the list of groups to its input
+//! whenever that changes. When the input ends, we are gone, and it kills the groups of the last list.
 
 use std::collections::BTreeSet;
 use std::io::Write as _;

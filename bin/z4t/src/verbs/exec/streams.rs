@@ -1,7 +1,7 @@
 //! What a command writes: its result on stdout, and its messages and progress on stderr.
 //!
-//! Both are read in the background, so that the command never has to wait for us. Stderr is shown as it arrives, except for
-//! lines that begin with `z4-progress:`. These become the progress of the task.
+//! Both are read in the background, so that the command never has to wait for us. Stderr is shown as it arrives, except
+//! for lines that begin with `z4-progress:`. These become the progress of the task.
 
 use std::io::Write as _;
 use std::sync::Arc;

@@ -8,8 +8,8 @@
 //!
 //! get colour                 what to do otherwise
 //! ```
-//! Each empty line ends a part, so a transaction without conditions begins with one. Text in double quotes can have escapes
-//! such as `\n` and `\xff`. Text in single quotes is taken as it is.
+//! Each empty line ends a part, so a transaction without conditions begins with one. Text in double quotes can have
+//! escapes such as `\n` and `\xff`. Text in single quotes is taken as it is.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;

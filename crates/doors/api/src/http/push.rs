@@ -1,7 +1,7 @@
 //! `POST /v1/push/QUEUE?delay=5s`: a `CreateTask` whose payload is the body of the request.
 //!
-//! In JSON a payload is base64, which is awkward with curl. Here it is sent as it is. The options are those of `z4t task
-//! push`, with the same names and values. One table has them all, for reading a query and for the OpenAPI file.
+//! In JSON a payload is base64, which is awkward with curl. Here it is sent as it is. The options are those of `z4t
+//! task push`, with the same names and values. One table has them all, for reading a query and for the OpenAPI file.
 
 use std::collections::BTreeSet;
 

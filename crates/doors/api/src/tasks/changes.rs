@@ -1,5 +1,5 @@
-//! The methods that change existing tasks: settle, cancel, run now, redrive, update. In a batch, each item succeeds or fails
-//! alone, and its error has its position in the request.
+//! The methods that change existing tasks: settle, cancel, run now, redrive, update. In a batch, each item succeeds or
+//! fails alone, and its error has its position in the request.
 
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1;

@@ -29,8 +29,8 @@ pub(super) async fn batch(
     all(call, request, None).await
 }
 
-/// Creates the valid tasks of a batch, and returns an error for each of the others. `share` stands for the memory that the
-/// request uses. It is given back as soon as the tasks are encoded, which is during the first poll of this future.
+/// Creates the valid tasks of a batch, and returns an error for each of the others. `share` stands for the memory that
+/// the request uses. It is given back as soon as the tasks are encoded, which is during the first poll of this future.
 pub(super) async fn all(
     call: Call<'_>,
     request: v1::BatchCreateTasksRequest,
@@ -42,7 +42,8 @@ pub(super) async fn all(
         v1::BatchCreateTasksResponse { ids: vec![String::new(); tasks.len()], ..Default::default() };
     let (tasks, sorted) = Sorted::out(tasks);
     let pushing = (!tasks.is_empty()).then(|| call.tasks().push(queue, request, &tasks));
-    // The tasks are encoded now and count in the host's budget. The decoded ones are dropped before we wait for the disk.
+    // The tasks are encoded now and count in the host's budget. The decoded ones are dropped before we wait for the
+    // disk.
     drop((tasks, share));
     let answers = if let Some(pushing) = pushing { pushing.await? } else { Vec::new() };
     for (made, &at) in answers.iter().zip(&sorted.positions) {

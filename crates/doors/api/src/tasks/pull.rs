@@ -22,8 +22,9 @@
 //! did not leave properly.
 //!
 //! # Managed consumers
-//! The shard does not let their leases run out while they are connected (ADR-0032). So it is our job to notice a dead one,
-//! whose machine cannot close the connection: we end its stream when the connection has been silent for a lease duration.
+//! The shard does not let their leases run out while they are connected (ADR-0032). So it is our job to notice a dead
+//! one, whose machine cannot close the connection: we end its stream when the connection has been silent for a lease
+//! duration.
 //!
 //! # Invariants
 //! - The first message opens the consumer. Anything else before it, or opening it twice, ends the stream.
@@ -244,7 +245,8 @@ impl Reader {
                                        () = &mut stopping => break,
                                        why = &mut silent => {
 
-                                           // At once, because the answer may have to wait for a client that does not read.
+                                           // At once, because the answer may have to wait for a client that does not
+                                           // read.
             self.consumer.take().into_iter().for_each(Consumer::give_up);
                                            return Err(Broken::Refused(why));
                                        }
@@ -360,8 +362,8 @@ impl Reader {
     }
 }
 
-/// Waits until the connection of a consumer with this lease duration has been silent for too long, and returns its error.
-/// Without a connection, it waits for ever.
+/// Waits until the connection of a consumer with this lease duration has been silent for too long, and returns its
+/// error. Without a connection, it waits for ever.
 async fn silence(link: Option<Link>, lease: z4_types::Duration) -> Failure {
     let Some(link) = link else { return std::future::pending().await };
     let span = z4_types::Duration(lease.0.max(CONSUMER_SILENCE_MS_MIN));
@@ -372,7 +374,8 @@ async fn silence(link: Option<Link>, lease: z4_types::Duration) -> Failure {
     Failure::new(Kind::Unavailable, reason::CONSUMER_SILENT, what)
 }
 
-/// Returns an error if the id of a consumer is too long, if it lists too many leases, or if its options contradict each other.
+/// Returns an error if the id of a consumer is too long, if it lists too many leases, or if its options contradict each
+/// other.
 fn check(open: &Open) -> Result<(), Failure> {
     if open.managed && open.keep_leases {
         return Err(Failure::invalid(

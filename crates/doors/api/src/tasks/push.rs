@@ -11,8 +11,8 @@
 //!   were never proposed.
 //!
 //! # Caveats
-//! - Batches that wait for a leader or for their bucket can be created in another order. So can those whose `after` names
-//!   tasks of other queues.
+//! - Batches that wait for a leader or for their bucket can be created in another order. So can those whose `after`
+//!   names tasks of other queues.
 //! - If a client does not read the answers, its stream is not read either. It loses its connection if others need
 //!   the memory for their answers.
 

@@ -4,8 +4,8 @@
 //!   GET: count ─┬─► "Retry 312 tasks?" ─► POST: change ─┬─► "Retried 312 tasks"
 //!       ▲───────┘ not finished               ▲──────────┘ not finished
 //! ```
-//! Counting and changing both go piece by piece, a few seconds with each request. The form of each answer has all that is
-//! needed to go on, so the host keeps nothing, and the work stops when the visitor leaves the page.
+//! Counting and changing both go piece by piece, a few seconds with each request. The form of each answer has all that
+//! is needed to go on, so the host keeps nothing, and the work stops when the visitor leaves the page.
 
 use z4_proto::v1::{self, Matched, PurgeState};
 use z4_service::Verb;

@@ -181,7 +181,8 @@ fn hosts(visit: &Visit, cluster: &State) -> Table {
     let may_drain = visit.may(Verb::Operate, Resource::Cluster);
     let row = |host: &Member| {
         let report = cluster.reports.iter().find(|report| report.host == host.id);
-        // A drained host keeps a copy of the registry, as every member does. Nobody needs that copy once it has no vote.
+        // A drained host keeps a copy of the registry, as every member does. Nobody needs that copy once it has no
+        // vote.
         let is_needed = |shard: &ShardPlacement, it: &ReplicaPlacement| {
             !host.draining || shard.kind != "registry" || it.role() == ReplicaRole::Voter
         };

@@ -1,7 +1,7 @@
 //! The key-value store: its keys as folders, and their latest changes.
 //!
-//! These pages call `z4-service` and not etcd's API, whose watch needs a stream. They read the changes from the store's history,
-//! so none is missed between two refreshes.
+//! These pages call `z4-service` and not etcd's API, whose watch needs a stream. They read the changes from the store's
+//! history, so none is missed between two refreshes.
 
 use z4_kv::{Body, Event, KeyRange, KvAnswer, Pair, Question, Range, Revision};
 use z4_service::Deadline;
@@ -47,7 +47,8 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Failure> {
     Ok(page.add(card.add(table.or(empty))).add(more(&visit.link, &hex(&next))).add(changes))
 }
 
-/// Returns a row for each key and folder that begins with `prefix`, where the next page begins, and the store's revision.
+/// Returns a row for each key and folder that begins with `prefix`, where the next page begins, and the store's
+/// revision.
 async fn browse(visit: &Visit, prefix: &[u8]) -> Result<(Vec<[Line; 3]>, Vec<u8>, Revision), Failure> {
     let (mut rest, mut rows) = (KeyRange::prefix(prefix), Vec::new());
     rest.key = rest.key.max(unhex(visit.get("page")).unwrap_or_default().into());

@@ -102,7 +102,8 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
     Ok(page.add(tiles(visit, &queue, explained.consumers)).add(future).add(past))
 }
 
-/// Says what keeps the queue from delivering tasks. A healthy queue gets a notice too, so that the layout stays the same.
+/// Says what keeps the queue from delivering tasks. A healthy queue gets a notice too, so that the layout stays the
+/// same.
 fn state(visit: &Visit, stats: &QueueStats, explained: &v1::ExplainQueueResponse) -> Notice {
     let is_late = visit.clock.age(stats.oldest_due_at) > LATE;
     let Some(first) = explained.obstacles.first() else {

@@ -55,7 +55,8 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
     Ok(page.add(Card::plain().add(switch).add(form).add(rows)).add(more))
 }
 
-/// Returns the table of some queues. Within each kind of attention they are sorted by name, so that rows keep their place.
+/// Returns the table of some queues. Within each kind of attention they are sorted by name, so that rows keep their
+/// place.
 pub(super) fn table(visit: &Visit, mut queues: Vec<QueueSummary>) -> Table {
     queues.sort_by_cached_key(|it| (it.attention.first().copied().unwrap_or(i32::MAX), it.queue.clone()));
     let row = |queue: QueueSummary| {

@@ -1,7 +1,7 @@
 //! The tasks that match a filter, in one queue or in all.
 //!
-//! A filter may have to look at millions of tasks. So a request searches for about a second. If it has found nothing by then,
-//! its page has a form that goes on from there, which the script sends at once.
+//! A filter may have to look at millions of tasks. So a request searches for about a second. If it has found nothing by
+//! then, its page has a form that goes on from there, which the script sends at once.
 
 use std::time::Duration;
 

@@ -9,7 +9,8 @@ use crate::parts::{Card, Line, Moment, Span, Timeline, Tone, command, folded, pa
 use crate::visit::{Called as _, Visit};
 use crate::words::{Command, shortened, things};
 
-/// How many calls may be made for the events of a task. Each looks at a thousand events of the queue, from the task's creation on.
+/// How many calls may be made for the events of a task. Each looks at a thousand events of the queue, from the task's
+/// creation on.
 const CALLS_MAX: usize = 30;
 /// How many events are shown. Those in the middle are left out.
 const EVENTS_MAX: usize = 20;

@@ -1,6 +1,7 @@
 //! Charts in SVG: lines for the past, and stacked bars for the future.
 //!
-//! Positions are percentages, so a chart fills any width while its text keeps its size. Colours come from the style sheet.
+//! Positions are percentages, so a chart fills any width while its text keeps its size. Colours come from the style
+//! sheet.
 
 use std::fmt::Write as _;
 

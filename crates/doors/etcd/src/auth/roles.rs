@@ -1,7 +1,8 @@
 //! The methods of `Auth` for roles.
 //!
-//! In etcd, the operator creates the role `root`, and it allows everything whatever its permissions are. In z4 it is built
-//! in. Scripts for etcd must still work, so creating it, or granting it a permission, succeeds and changes nothing.
+//! In etcd, the operator creates the role `root`, and it allows everything whatever its permissions are. In z4 it is
+//! built in. Scripts for etcd must still work, so creating it, or granting it a permission, succeeds and changes
+//! nothing.
 
 use z4_access::{BUILT_IN_ROLES, Command, Role, Target, Verb, Verbs};
 use z4_types::{Failure, Kind};

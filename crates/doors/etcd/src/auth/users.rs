@@ -1,8 +1,8 @@
 //! The methods of `Auth` for users.
 //!
 //! # Caveats
-//! - `z4t` can limit a user's role to some keys. etcd's API has no field for that, so such a role is listed like any other,
-//!   and granting it again from here removes the limit.
+//! - `z4t` can limit a user's role to some keys. etcd's API has no field for that, so such a role is listed like any
+//!   other, and granting it again from here removes the limit.
 
 use z4_access::{Command, Password, Scope, User};
 use z4_types::{Failure, Kind};

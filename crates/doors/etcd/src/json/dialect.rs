@@ -1,8 +1,9 @@
 //! Rewrites a request from the JSON that etcd accepts to the standard JSON of protobuf.
 //!
-//! etcd reads JSON with Go's standard library, which has its own rules. It accepts some things that the standard refuses:
-//! bytes as a list of numbers, line breaks in base64, `null` as a message, several fields of one `oneof`. And it refuses
-//! some that the standard accepts: base64 without padding or in the alphabet for URLs, and `1.0` as an integer.
+//! etcd reads JSON with Go's standard library, which has its own rules. It accepts some things that the standard
+//! refuses: bytes as a list of numbers, line breaks in base64, `null` as a message, several fields of one `oneof`. And
+//! it refuses some that the standard accepts: base64 without padding or in the alphabet for URLs, and `1.0` as an
+//! integer.
 //!
 //! # Caveats
 //! - Only the types that etcd's API uses are supported: no floating point numbers or maps.

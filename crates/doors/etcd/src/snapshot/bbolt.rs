@@ -1,14 +1,14 @@
 //! Writes bbolt files, the format in which etcd stores its data.
 //!
-//! A bbolt file consists of pages of 4 KiB. It has several *buckets*, which are sorted maps from bytes to bytes. Each bucket is a
-//! tree: leaf pages have the entries, and branch pages have the first key of each page below them. The first page says where
-//! everything is.
+//! A bbolt file consists of pages of 4 KiB. It has several *buckets*, which are sorted maps from bytes to bytes. Each
+//! bucket is a tree: leaf pages have the entries, and branch pages have the first key of each page below them. The
+//! first page says where everything is.
 //!
 //! ```text
 //! page 0, 1: meta    2: free pages (none)    3: names of the buckets    4…: leaves of a bucket, then its branches, then the next bucket
 //! ```
-//! The file is written from front to back, so it can be sent while it is made, however large it is. But the first pages contain
-//! numbers that are only known at the end. So it has to be made twice: the first time only for these numbers.
+//! The file is written from front to back, so it can be sent while it is made, however large it is. But the first pages
+//! contain numbers that are only known at the end. So it has to be made twice: the first time only for these numbers.
 //!
 //! # Invariants
 //! - The same entries make the same file.
@@ -197,7 +197,8 @@ impl Head {
             for number in [MAGIC, VERSION, PAGE_BYTES as u32, 0] {
                 out.extend_from_slice(&number.to_le_bytes());
             }
-            // The root bucket and its counter, the list of free pages, the number of pages, and the transaction that wrote this.
+            // The root bucket and its counter, the list of free pages, the number of pages, and the transaction that
+            // wrote this.
             for number in [ROOT_AT, 0, FREE_PAGES_AT, self.pages, id] {
                 out.extend_from_slice(&number.to_le_bytes());
             }

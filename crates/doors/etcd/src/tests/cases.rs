@@ -181,8 +181,8 @@ impl<'a> Case<'a> {
     }
 }
 
-/// Normalizes the messages of a watch stream. Events of several revisions may come in one message or in several, and watchers
-/// may get them in any order. The revision in the header must not be older than the events.
+/// Normalizes the messages of a watch stream. Events of several revisions may come in one message or in several, and
+/// watchers may get them in any order. The revision in the header must not be older than the events.
 fn canonical(answer: &Value) -> Value {
     let Value::Array(messages) = answer else { return answer.clone() };
     let mut watchers: BTreeMap<String, Vec<Value>> = BTreeMap::new();

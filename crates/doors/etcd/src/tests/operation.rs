@@ -1,4 +1,5 @@
-//! What operators and z4's own client rely on: automatic compaction, metrics, request ids, and reads without a majority.
+//! What operators and z4's own client rely on: automatic compaction, metrics, request ids, and reads without a
+//! majority.
 
 use prost::Message as _;
 use tonic::{Code, Request};

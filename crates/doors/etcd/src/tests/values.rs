@@ -1,7 +1,7 @@
 //! Converts the JSON of the recorded cases to that of protobuf, and back.
 //!
-//! In the cases, each character of a string is a byte, and revisions are relative to the start of the case. `crates/kv` has
-//! the description of the format with the cases.
+//! In the cases, each character of a string is a byte, and revisions are relative to the start of the case. `crates/kv`
+//! has the description of the format with the cases.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

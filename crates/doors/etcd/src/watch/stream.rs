@@ -26,8 +26,8 @@ const HISTORY_RETRY: Duration = Duration::from_millis(100);
 /// How long a new watcher waits until this host has caught up with the leader. It takes longer only if there is no
 /// leader, or this host is overloaded.
 const PRESENT_WAIT: Duration = Duration::from_secs(1);
-/// How often a quiet watcher gets a progress report, if its client wants them. Kubernetes recommends this value for etcd, whose
-/// default is ten minutes.
+/// How often a quiet watcher gets a progress report, if its client wants them. Kubernetes recommends this value for
+/// etcd, whose default is ten minutes.
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 /// How often we check whether there is a leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -183,9 +183,9 @@ impl Stream {
         }
     }
 
-    /// Waits until this host has the events of all changes that were answered before now. So a client that sets a key and then
-    /// watches it does not get its own change as an event, whichever host it uses. Without a leader, nobody knows whether there
-    /// are newer changes, so this gives up after a moment.
+    /// Waits until this host has the events of all changes that were answered before now. So a client that sets a key
+    /// and then watches it does not get its own change as an event, whichever host it uses. Without a leader, nobody
+    /// knows whether there are newer changes, so this gives up after a moment.
     async fn reach_the_present(&self) {
         if let Ok(status) = self.store.own().within(PRESENT_WAIT).status().await {
             drop(timeout(PRESENT_WAIT, self.hub.reached(status.revision)).await);
@@ -282,8 +282,8 @@ impl Stream {
         let (headers, mut batch, mut bytes) = (self.store.headers(), Vec::new(), 0);
         for notice in notices {
             let wishes = self.wishes.get_mut(&notice.id);
-            // The port ends a stream whose user loses a right. But while the client does not read, it cannot see a right
-            // that is granted and taken back, and a watcher can be created in between.
+            // The port ends a stream whose user loses a right. But while the client does not read, it cannot see a
+            // right that is granted and taken back, and a watcher can be created in between.
             if wishes.as_ref().is_some_and(|wishes| self.store.may_read(&wishes.range).is_err()) {
                 let what = "the rights of the user have changed; watch again";
                 return Err(Failure::new(Kind::Unavailable, reason::RIGHTS_CHANGED, what).into());

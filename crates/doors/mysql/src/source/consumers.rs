@@ -1,7 +1,7 @@
 //! The table `consumers`.
 //!
-//! Consumers are not stored: only the leader of a shard knows them. So they are not read from a view, and `z4_stale` makes no
-//! difference. The service leaves out the queues that the caller may not read.
+//! Consumers are not stored: only the leader of a shard knows them. So they are not read from a view, and `z4_stale`
+//! makes no difference. The service leaves out the queues that the caller may not read.
 
 use z4_service::Call;
 use z4_sql::Bounds;

@@ -77,7 +77,8 @@ impl Shards {
         Self { around, caller, stop, stale, until, views: RefCell::default() }
     }
 
-    /// Reads a page from the view that has the shard or bucket `to`. Also returns all buckets that are read from this view.
+    /// Reads a page from the view that has the shard or bucket `to`. Also returns all buckets that are read from this
+    /// view.
     pub(super) fn read(
         &self,
         to: Destination,

@@ -1,7 +1,7 @@
 //! Decodes what clients send: logins, commands, and the parameters of prepared statements.
 //!
-//! These bytes come from strangers. Every function returns `None` for what it cannot understand, and none allocates by a
-//! length that the client names. The file needs only `std`, so the fuzz target includes it as it is.
+//! These bytes come from strangers. Every function returns `None` for what it cannot understand, and none allocates by
+//! a length that the client names. The file needs only `std`, so the fuzz target includes it as it is.
 
 /// The features that a client and a server agree on.
 pub(crate) mod capability {
@@ -112,8 +112,8 @@ pub(crate) struct Login<'a> {
     pub(crate) is_libmariadb: bool,
 }
 
-/// Returns whether the client's answer to our greeting asks for TLS. It is then only the head of a login, and the whole login
-/// follows after the handshake.
+/// Returns whether the client's answer to our greeting asks for TLS. It is then only the head of a login, and the whole
+/// login follows after the handshake.
 pub(crate) fn asks_for_tls(payload: &[u8]) -> bool {
     payload.len() == 32 && Reader(payload).int(4).is_some_and(|bits| bits as u32 & capability::TLS != 0)
 }

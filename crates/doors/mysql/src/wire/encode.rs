@@ -1,7 +1,7 @@
 //! Encodes what the server sends: greetings, OK and error packets, columns and rows.
 //!
-//! The rows of a plain query are text. Those of a prepared statement are binary: numbers and times have fixed forms, and
-//! a bitmap says which values are NULL.
+//! The rows of a plain query are text. Those of a prepared statement are binary: numbers and times have fixed forms,
+//! and a bitmap says which values are NULL.
 
 use z4_sql::{Civil, Column, Error, Result, SERVER_VERSION, Session, Type, Value};
 

@@ -1,8 +1,8 @@
 //! Reads and writes the packets of one connection.
 //!
 //! Several commands can arrive together, because some have no answer. So what was read beyond a packet is kept for the
-//! next one. Output is queued as whole packets, and the queue remembers how far it was written. A statement can therefore
-//! be stopped at any moment, and its error still follows the last row properly.
+//! next one. Output is queued as whole packets, and the queue remembers how far it was written. A statement can
+//! therefore be stopped at any moment, and its error still follows the last row properly.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -48,7 +48,8 @@ impl Socket {
 
     /// Does the TLS handshake that the client has asked for.
     pub(crate) async fn encrypt(&mut self, tls: &Tls) -> Result<()> {
-        // What was read ahead goes to TLS. Otherwise somebody in between could slip in packets that would count as encrypted.
+        // What was read ahead goes to TLS. Otherwise somebody in between could slip in packets that would count as
+        // encrypted.
         let (plain, read) = (self.stream.take().ok_or_else(errno::disconnected)?, self.input.split_off(0));
         self.stream = Some(tls.upgrade(plain, read).await.map_err(|_| errno::disconnected())?);
         Ok(())
@@ -110,8 +111,8 @@ impl Socket {
         Ok(())
     }
 
-    /// Writes a little. If there is nothing to write, it reads ahead, to notice when the client leaves. Nothing is lost if
-    /// the future is dropped.
+    /// Writes a little. If there is nothing to write, it reads ahead, to notice when the client leaves. Nothing is lost
+    /// if the future is dropped.
     pub(crate) async fn attend(&mut self) -> Result<()> {
         let Some((bytes, _)) = self.output.front() else {
             if self.input.len() == self.input.capacity() {

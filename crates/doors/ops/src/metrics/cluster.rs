@@ -1,7 +1,7 @@
 //! Metrics of the cluster as this host sees it, and of the Raft state of its own replicas.
 //!
-//! Every host reports the whole cluster, without asking another one. So these numbers are still there when the majority is
-//! lost, and they must never be added up.
+//! Every host reports the whole cluster, without asking another one. So these numbers are still there when the majority
+//! is lost, and they must never be added up.
 
 use z4_host::{Handle, Liveness, ReplicaState, ReplicaStatus, ShardState};
 use z4_service::Combine::{Max, Min, Never, Sum};

@@ -10,9 +10,11 @@
 //! All others together are `queue="_other"`. Their tasks are added up, and their age is the greatest one.
 //!
 //! # Invariants
-//! - Each queue is in exactly one sample of each gauge, on one host. So `sum()` and `max()` are those of the whole cluster.
+//! - Each queue is in exactly one sample of each gauge, on one host. So `sum()` and `max()` are those of the whole
+//!   cluster.
 //! # Caveats
-//! - While a shard changes its leader, a scrape can miss its queues, or find them on both hosts. `z4_surveyed_shards` shows that.
+//! - While a shard changes its leader, a scrape can miss its queues, or find them on both hosts. `z4_surveyed_shards`
+//!   shows that.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -187,7 +189,8 @@ impl Row {
 mod tests {
     use super::*;
 
-    /// Returns `count` queues whose names begin with `prefix`. `change` gets the number of each, and its row with one task.
+    /// Returns `count` queues whose names begin with `prefix`. `change` gets the number of each, and its row with one
+    /// task.
     fn queues(prefix: &str, count: u64, change: impl Fn(u64, &mut Row)) -> Vec<(QueueName, Row)> {
         let queue = |number| {
             let mut row = Row::default();

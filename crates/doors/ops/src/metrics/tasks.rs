@@ -5,7 +5,8 @@
 //! # Not here
 //! - Which queues have counters of their own: `TaskMetrics` in `z4-task-shard`.
 //! # Caveats
-//! - If a leader dies, what it did after the last scrape is missing. So are the entries that it has left to its successor.
+//! - If a leader dies, what it did after the last scrape is missing. So are the entries that it has left to its
+//!   successor.
 
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -1,11 +1,11 @@
 //! Converts requests from JSON and answers to JSON, with a limit for the memory and the threads that this takes.
 //!
-//! The converter first builds a tree of the whole message, in which `{"a":1}` takes most of a KiB. So 16 MiB of JSON could
-//! become gigabytes. That is why the objects and items of a request are counted before it is parsed, and why a large
-//! answer is converted one item at a time.
+//! The converter first builds a tree of the whole message, in which `{"a":1}` takes most of a KiB. So 16 MiB of JSON
+//! could become gigabytes. That is why the objects and items of a request are counted before it is parsed, and why a
+//! large answer is converted one item at a time.
 //!
-//! Converting some MiB also takes too long for a thread that serves other calls. Large messages go to other threads, and
-//! only `LANES` at once.
+//! Converting some MiB also takes too long for a thread that serves other calls. Large messages go to other threads,
+//! and only `LANES` at once.
 //!
 //! # Invariants
 //! - The trees of large requests together take at most about `LANES` × `DECODED_BYTES_MAX`.
@@ -23,7 +23,8 @@ use super::mistakes;
 use crate::json::Json;
 use crate::schema::DECODED_BYTES_MAX;
 
-/// Messages of up to this many bytes are converted on the spot, and in one piece. That takes about a millisecond at most.
+/// Messages of up to this many bytes are converted on the spot, and in one piece. That takes about a millisecond at
+/// most.
 const SMALL_BYTES_MAX: usize = 16 << 10;
 /// How many larger messages are converted at once. With two, one huge message does not hold up all others.
 const LANES: usize = 2;

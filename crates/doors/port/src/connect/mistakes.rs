@@ -1,8 +1,8 @@
 //! Finds out what is wrong with a request in JSON, and says what to write instead.
 //!
-//! The converter only says something like "failed to parse duration at line 1 column 58". So when it has failed, we walk
-//! through the request beside its descriptor, and give it one field at a time until it fails again. Correct requests
-//! pay nothing for this.
+//! The converter only says something like "failed to parse duration at line 1 column 58". So when it has failed, we
+//! walk through the request beside its descriptor, and give it one field at a time until it fails again. Correct
+//! requests pay nothing for this.
 
 use prost_reflect::{FieldDescriptor, Kind as FieldKind, MessageDescriptor};
 use serde_json::{Map, Value};

@@ -1,7 +1,7 @@
 //! Finds the message in an HTTP request: in the body of a POST, or in the query of a GET.
 //!
-//! Nothing that a caller has written is ignored. A `?delay=5s` behind the path of a method is an error, because the task would
-//! run at once otherwise.
+//! Nothing that a caller has written is ignored. A `?delay=5s` behind the path of a method is an error, because the
+//! task would run at once otherwise.
 
 use std::io::Read as _;
 

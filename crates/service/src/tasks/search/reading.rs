@@ -1,12 +1,13 @@
 //! Searches the queues of some buckets in a frozen view, and reads as little as it can.
 //!
 //! - A task with a given id, and the open tasks with a given key, are looked up.
-//! - The counters of a queue say in which states it has tasks at all. The bounds of the filter narrow the states and times.
-//! - The remaining tasks come from the indexes, through the same [`Scan`] as for SQL. Their stored rows are only read if the
-//!   filter needs them, and if the signature of their metadata fits.
+//! - The counters of a queue say in which states it has tasks at all. The bounds of the filter narrow the states and
+//!   times.
+//! - The remaining tasks come from the indexes, through the same [`Scan`] as for SQL. Their stored rows are only read
+//!   if the filter needs them, and if the signature of their metadata fits.
 //!
-//! A list shows finished tasks only if its filter names their state. But somebody who searches for an id, a key or metadata
-//! wants to know what has become of a task. So these filters also find finished tasks that are kept.
+//! A list shows finished tasks only if its filter names their state. But somebody who searches for an id, a key or
+//! metadata wants to know what has become of a task. So these filters also find finished tasks that are kept.
 //!
 //! # Invariants
 //! - Every search gets further than where it began, however little time it has.

@@ -7,7 +7,8 @@ use crate::base::run::{Run, Summary};
 const ROOMY: u64 = 32 * SECTION;
 const TIGHT: u64 = ROOMY - 1;
 
-/// Returns a manifest with these sections. The first word of each is its key, and the others are its runs, oldest first.
+/// Returns a manifest with these sections. The first word of each is its key, and the others are its runs, oldest
+/// first.
 ///
 /// `100` is a run of that size, `100-20` one that makes 20 bytes of garbage, and `100/500` one in a file of 500 bytes.
 /// `!100` is damaged. Each run has its own file, and they are numbered from 1.

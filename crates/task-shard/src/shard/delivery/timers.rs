@@ -1,8 +1,8 @@
 //! Notices when the tasks of a queue come due one after the other, and then asks for them in steady rounds.
 //!
-//! Until a lease is applied, its tasks still look due. For a backlog, it is right to propose the next lease meanwhile. For
-//! timers, that lease finds nothing, and costs a commit. So if a queue has nothing left that is due, and only time brings
-//! more, it gets one round of leases in each [`ROUND`].
+//! Until a lease is applied, its tasks still look due. For a backlog, it is right to propose the next lease meanwhile.
+//! For timers, that lease finds nothing, and costs a commit. So if a queue has nothing left that is due, and only time
+//! brings more, it gets one round of leases in each [`ROUND`].
 //!
 //! # Invariants
 //! - A task waits less than a round for this, and only if its queue had a lease less than a round ago.
@@ -25,7 +25,8 @@ pub(super) struct Timers {
     pub(super) asked_at: Millis,
     /// Whether the last lease found fewer tasks than it had room for.
     pub(super) is_caught_up: bool,
-    /// Whether the queue has got a task or a consumer, or one of its limits has changed, since the last call of `next_round`.
+    /// Whether the queue has got a task or a consumer, or one of its limits has changed, since the last call of
+    /// `next_round`.
     pub(super) is_disturbed: bool,
     quiet_from: Millis,
 }

@@ -46,7 +46,8 @@ impl Stand {
 struct Reader {
     /// The position of the reader in the events of the queue. `None`, if the queue had no events or did not exist.
     place: Option<Position>,
-    /// The state, the deliveries and the failures of each task. A release may have taken a delivery back, so after it their number is unknown.
+    /// The state, the deliveries and the failures of each task. A release may have taken a delivery back, so after it
+    /// their number is unknown.
     tasks: BTreeMap<TaskId, (Stand, Option<u32>, u32)>,
 }
 

@@ -1,7 +1,8 @@
 //! Replicas write the same rows in the same order, whenever they were opened.
 //!
-//! Hosts compare digests of what their replicas write, and stop if these differ. One replica may have run for a month while
-//! another one was opened from its rows a moment ago. So nothing that is only in memory may have an influence on the rows.
+//! Hosts compare digests of what their replicas write, and stop if these differ. One replica may have run for a month
+//! while another one was opened from its rows a moment ago. So nothing that is only in memory may have an influence on
+//! the rows.
 
 use proptest::prelude::*;
 use z4_types::{Duration, Millis, QueueName, Time};

@@ -1,8 +1,8 @@
 //! Uses the key-value store with the crate `etcd-client`, while the leader is killed.
 //!
 //! This client has no locks of its own: it calls the services `Lock` and `Election`. It does not open a broken stream
-//! again, so each of our two clients uses one of the hosts that survive. `testing/e2e/src/cluster/clients.rs` explains the
-//! rules.
+//! again, so each of our two clients uses one of the hosts that survive. `testing/e2e/src/cluster/clients.rs` explains
+//! the rules.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! What the attempts of each task have really done, and whether the server's count agrees.
 //!
-//! An attempt has really failed if its handler has said so, has run past its time limit, or was the only one in a process
-//! that died. For a process that was killed from outside, it is enough that it had said so: no protocol can tell whether
-//! the handler had begun or was over already.
+//! An attempt has really failed if its handler has said so, has run past its time limit, or was the only one in a
+//! process that died. For a process that was killed from outside, it is enough that it had said so: no protocol can
+//! tell whether the handler had begun or was over already.
 //!
 //! # Invariants
 //! - P13: a task never has more failures than attempts that have really failed.

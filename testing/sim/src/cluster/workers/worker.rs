@@ -1,7 +1,8 @@
 //! A simulated worker: a process with a real [`Pool`], handlers that only take time, and a connection to the leader.
 //!
 //! It does what the driver of the client library does, in the simplest way: one batch of settlements is on its way at a
-//! time, and all leases are extended together. It leaves a silent host after four seconds, and starts again after a crash.
+//! time, and all leases are extended together. It leaves a silent host after four seconds, and starts again after a
+//! crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -169,8 +170,8 @@ impl Worker {
 
     /// Keeps the worker from doing anything, as a handler does that holds the GIL. Its connection stays.
     ///
-    /// It cannot report what it has finished, or begin what it has said to run alone. If such a task has a time limit, the server cannot tell that
-    /// from a handler that hangs.
+    /// It cannot report what it has finished, or begin what it has said to run alone. If such a task has a time limit,
+    /// the server cannot tell that from a handler that hangs.
     pub(super) fn keep_busy(&mut self, truth: &mut Truth, until: Millis) {
         self.busy_until = until;
         for lease in self.life.alone.iter().chain(self.life.outbox.iter().map(|(lease, _)| lease)) {

@@ -77,7 +77,8 @@ impl Judge {
         );
         let leased_until = if let State::Leased { until, .. } = task.state { Some(until) } else { None };
         let (failures, max_attempts, due) = (task.failures + 1, task.max_attempts, task.due);
-        // When the task is due if it is given back. It was due when it was leased, even if the clock was set back since then.
+        // When the task is due if it is given back. It was due when it was leased, even if the clock was set back since
+        // then.
         let returned = if task.is_dated { due } else { due.min(now) };
         match (&one.verdict, settled) {
             (Verdict::Ack | Verdict::AckWith { .. }, Settled::Acked) => {

@@ -4,7 +4,8 @@ use super::Violation::{Duplicated, Early, Lost, Phantom, Redelivered, TokenReuse
 use super::*;
 
 /// Runs a script about one task that is due at 100 ms. The clock starts there. The commands are:
-/// `push ID`, `deliver ID TOKEN [NTH]`, `ack TOKEN`, `gone TOKEN`, `at MS`, `kill`, `back`, and `reconnect` for a new stream.
+/// `push ID`, `deliver ID TOKEN [NTH]`, `ack TOKEN`, `gone TOKEN`, `at MS`, `kill`, `back`, and `reconnect` for a new
+/// stream.
 fn play(script: &str) -> Ledger {
     let (mut ledger, mut now, mut outages) = (Ledger::new(1, Millis(0)), Millis(100), 0);
     let task = ledger.add(now).expect("there is room");

@@ -12,8 +12,8 @@ use z4_types::Time;
 
 use super::machines::NAMES;
 
-/// Panics at the command `panic`. The machine that has a gate writes a row of its own at `differ`, and at any other command
-/// it waits until the gate opens.
+/// Panics at the command `panic`. The machine that has a gate writes a row of its own at `differ`, and at any other
+/// command it waits until the gate opens.
 struct Faulty(Option<Arc<OnceLock<()>>>);
 
 impl Apply for Faulty {
