@@ -136,7 +136,7 @@ impl<M: StateMachine + 'static> Runner<M> {
         let inbox = Arc::clone(&shared.inbox);
         let metrics = Arc::clone(&shared.metrics);
 
-        // Whatever waits for the disk gets its own thread, and reports to the driver's inbox.
+        // Background work on the disk gets its own threads, which report to the driver's inbox.
         let (spares, spares_thread) = threads::start_spares(wal.spare_maker(), shared.clone())?;
         let (checkpoints, checkpoint_turn, checkpoints_thread) =
             threads::start_checkpoints(driver.store().clone(), shared.clone())?;

@@ -202,11 +202,17 @@ impl Bucket {
             Err(refusal) => {
                 progress.counts.refused += 1;
                 let why = match &refusal {
-                    Refusal::BacklogFull { queue, limit } => StoredText::BacklogFull { queue, limit: *limit },
-                    Refusal::TooManyGroups(groups) => StoredText::TooManyGroups(*groups),
-                    other => unreachable!("`create_in` refuses only for these two limits: {other}"),
+                    Refusal::BacklogFull { queue, limit } => {
+                        StoredText::BacklogFull { queue, limit: *limit }.to_string()
+                    }
+                    Refusal::TooManyGroups(groups) => StoredText::TooManyGroups(*groups).to_string(),
+                    other => {
+                        // In a release, a panic here would stop all replicas at the same entry.
+                        debug_assert!(false, "this refusal needs a stored form (ADR-0040): {other}");
+                        other.to_string()
+                    }
                 };
-                let why = cut(&why.to_string(), REASON_BYTES_MAX).to_owned();
+                let why = cut(&why, REASON_BYTES_MAX).to_owned();
                 (SlotFate::Refused { why }, RunResult::Refused(refusal))
             }
         };
