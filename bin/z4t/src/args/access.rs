@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use z4_access::Verb;
 
 use super::Feed;
-use super::values::parse_size;
+use super::values::{Count, parse_size};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserVerb {
@@ -101,7 +101,7 @@ user with its name."
         #[arg(long, value_name = "PREFIX")]
         out: PathBuf,
         /// How many days the certificate is valid
-        #[arg(long, default_value = "365", value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
+        #[arg(long, default_value = "365", value_name = "N", value_parser = Count(clap::value_parser!(u16).range(1..)))]
         days: u16,
     },
 
@@ -163,16 +163,16 @@ pub(crate) struct Targets {
 #[derive(Debug, Args)]
 pub(crate) struct QuotaFlags {
     /// How many tasks the user may push in a second
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = Count(clap::value_parser!(u64)))]
     pub(crate) pushes_per_second: Option<u64>,
     /// How many unfinished tasks its queues may have
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = Count(clap::value_parser!(u64)))]
     pub(crate) tasks: Option<u64>,
     /// How large their payloads may be together, such as 500MB or 2GiB
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub(crate) bytes: Option<u64>,
     /// How many connections it may have to each host
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = Count(clap::value_parser!(u64)))]
     pub(crate) connections: Option<u64>,
 }
 

@@ -6,6 +6,7 @@ use clap::Args;
 use rustix::process::Signal;
 use z4_types::limits::SLOW_GROUP_MS_MAX;
 
+use super::values::Count;
 use crate::time::parse_span;
 
 /// The text that `z4t consume --help` shows after the options.
@@ -36,7 +37,7 @@ pub(crate) struct Consume {
     pub(crate) weights: Vec<u32>,
 
     /// Stop after N tasks
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "N", value_parser = Count(clap::value_parser!(u64).range(1..)))]
     pub(crate) count: Option<u64>,
 
     /// Stop if no task has arrived for this long

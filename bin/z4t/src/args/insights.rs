@@ -2,6 +2,8 @@
 
 use clap::{Args, ValueEnum};
 
+use super::values::Count;
+
 #[derive(Debug, Args)]
 pub(crate) struct QueueStats {
     /// Name of the queue. With --history it can be left out, for all queues together
@@ -33,7 +35,7 @@ pub(crate) struct QueueForecast {
     pub(crate) by: Period,
 
     /// Show N periods [default: 60 minutes, 24 hours or 30 days]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    #[arg(long, value_name = "N", value_parser = Count(clap::value_parser!(u32).range(1..=1_000)))]
     pub(crate) count: Option<u32>,
 }
 
@@ -55,6 +57,6 @@ pub(crate) struct Search {
     pub(crate) filter: String,
 
     /// Show at most N tasks; 0 shows all [default: 100, or all if the output is JSON and not a terminal]
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = Count(clap::value_parser!(u64)))]
     pub(crate) limit: Option<u64>,
 }

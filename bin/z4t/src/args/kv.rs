@@ -2,6 +2,8 @@
 
 use clap::{Args, Subcommand, value_parser};
 
+use super::values::Count;
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum KvVerb {
     #[command(flatten)]
@@ -123,7 +125,7 @@ pub(crate) struct KvScan {
     pub(crate) keys_only: bool,
 
     /// Show at most this many keys; 0 shows all [default: 100 in a terminal, otherwise all]
-    #[arg(long, value_name = "COUNT")]
+    #[arg(long, value_name = "COUNT", value_parser = Count(clap::value_parser!(u64)))]
     pub(crate) limit: Option<u64>,
 
     #[command(flatten)]
@@ -144,6 +146,6 @@ pub(crate) struct KvWatch {
     pub(crate) revision: Option<i64>,
 
     /// Stop after this many changes
-    #[arg(long, value_name = "COUNT", value_parser = value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "COUNT", value_parser = Count(value_parser!(u64).range(1..)))]
     pub(crate) count: Option<u64>,
 }

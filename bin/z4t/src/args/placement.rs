@@ -6,13 +6,13 @@ use clap::{Args, ValueEnum};
 use z4_client::placement::{Cover, Learners, Tag};
 use z4_client::{Placement, ReplicaRole};
 
-use super::values::parse_pair;
+use super::values::{Count, parse_pair};
 
 #[derive(Debug, Args, Default, PartialEq)]
 #[command(next_help_heading = "Placement")]
 pub(crate) struct PlacementFlags {
     /// Number of replicas that vote [default: that of the cluster, usually 3]
-    #[arg(long, alias = "replicas", value_name = "N")]
+    #[arg(long, alias = "replicas", value_name = "N", value_parser = Count(clap::value_parser!(u32)))]
     voters: Option<u32>,
 
     /// Spread the voters over the values of this tag, and never put a majority on one value

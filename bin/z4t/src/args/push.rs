@@ -6,7 +6,7 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
 use z4_client::TaskId;
 
-use super::values::{parse_id, parse_pair};
+use super::values::{Count, parse_id, parse_pair};
 use crate::time::{Time, parse_span, parse_time};
 
 #[derive(Debug, Args)]
@@ -24,7 +24,7 @@ pub(crate) struct Push {
     pub(crate) lines: bool,
 
     /// With --lines: skip the first N lines, for example because they were pushed before
-    #[arg(long, requires = "lines", default_value_t = 0, hide_default_value = true, value_name = "N")]
+    #[arg(long, requires = "lines", default_value_t = 0, hide_default_value = true, value_name = "N", value_parser = Count(clap::value_parser!(u64)))]
     pub(crate) skip: u64,
 
     /// Run the task this long from now, not at once
@@ -40,7 +40,7 @@ pub(crate) struct Push {
     pub(crate) priority: Option<u8>,
 
     /// Give up on the task after N failures. It is then marked as dead, but not deleted
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..), value_name = "N")]
+    #[arg(long, value_parser = Count(clap::value_parser!(u32).range(1..)), value_name = "N")]
     pub(crate) max_attempts: Option<u32>,
 
     /// Drop the task if it is not done this long after it was pushed

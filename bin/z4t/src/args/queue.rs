@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use z4_client::{EventType, EventsFrom, PurgeState, TaskId};
 
-use super::values::parse_rate;
+use super::values::{Count, parse_rate};
 use super::{QueueForecast, QueueRedrive, QueueStats, SettingFlags};
 use crate::time::parse_span;
 
@@ -193,7 +193,7 @@ pub(crate) struct QueueEvents {
     pub(crate) from: EventsFrom,
 
     /// Show at most N events; 0 shows all [default: 100, or all if the output is JSON and not a terminal]
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = Count(clap::value_parser!(u64)))]
     pub(crate) limit: Option<u64>,
 }
 
@@ -220,11 +220,11 @@ pub(crate) struct QueueTop {
     pub(crate) interval: Duration,
 
     /// Stop after N updates
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "N", value_parser = Count(clap::value_parser!(u64).range(1..)))]
     pub(crate) count: Option<u64>,
 
     /// Show the N largest queues
-    #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=200))]
+    #[arg(long, value_name = "N", default_value_t = 20, value_parser = Count(clap::value_parser!(u16).range(1..=200)))]
     pub(crate) rows: u16,
 }
 
@@ -363,7 +363,7 @@ Examples:
         queue: String,
 
         /// Show at most N groups; 0 shows all [default: 100, or all if the output is JSON and not a terminal]
-        #[arg(long, value_name = "N")]
+        #[arg(long, value_name = "N", value_parser = Count(clap::value_parser!(u64)))]
         limit: Option<u64>,
     },
 }
@@ -380,11 +380,11 @@ pub(crate) struct GroupSet {
 
     /// Weight of the group, 1 to 1000: with weight 5, five of its tasks are delivered for each task of a group with
     /// weight 1
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = Count(clap::value_parser!(u32)))]
     pub(crate) weight: Option<u32>,
 
     /// How many tasks of the group may run at the same time
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = Count(clap::value_parser!(u32)))]
     pub(crate) concurrency: Option<u32>,
 
     /// Limit how many tasks of the group start in a given time: 100/s, 30/m or 5/h
@@ -392,7 +392,7 @@ pub(crate) struct GroupSet {
     pub(crate) rate: Option<f64>,
 
     /// With --rate: how many tasks may start at once after a quiet period [default: as many as in one second]
-    #[arg(long, requires = "rate", value_name = "N")]
+    #[arg(long, requires = "rate", value_name = "N", value_parser = Count(clap::value_parser!(u32)))]
     pub(crate) burst: Option<u32>,
 
     /// Run the tasks of the group one at a time, in their order

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use z4_client::RetryPolicy;
 
 use super::settings::parse_retry;
-use super::values::parse_pair;
+use super::values::{Count, parse_pair};
 use crate::time::{Time, parse_span, parse_time};
 
 /// Arguments that name a schedule: its queue and its own name.
@@ -85,7 +85,7 @@ Examples:
         time_zone: String,
 
         /// Show the next N times, at most 100
-        #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
+        #[arg(long, value_name = "N", default_value_t = 5, value_parser = Count(clap::value_parser!(u32).range(1..=100)))]
         count: u32,
     },
 
@@ -220,7 +220,7 @@ pub(crate) struct ScheduleFlags {
     pub(crate) priority: Option<u8>,
 
     /// Give up on a task after N failures. It is then marked as dead, but not deleted
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..), value_name = "N")]
+    #[arg(long, value_parser = Count(clap::value_parser!(u32).range(1..)), value_name = "N")]
     pub(crate) max_attempts: Option<u32>,
 
     /// How long to wait before a failed task is tried again. 5s:10m means 5s at first, then twice as long each time,

@@ -148,7 +148,7 @@ fn parse_breaker(text: &str) -> Result<Breaker, String> {
 }
 
 fn number(text: &str) -> Result<u32, String> {
-    text.trim_end_matches('%').parse().map_err(|_| format!("{text:?} is not a whole number"))
+    parse_count(text.trim_end_matches('%'), u32::MAX)
 }
 
 fn parse_pb_span(text: &str) -> Result<z4_proto::Duration, String> {
@@ -188,6 +188,7 @@ mod tests {
         for wrong in ["", "1", "1s:1h:x", "1s:2s:3:4:5"] {
             assert!(parse_retry(wrong).is_err(), "{wrong}");
         }
+        assert_eq!(parse_breaker("95 %:1,000"), parse_breaker("95:1000"), "as the dashboard shows it");
         let breaker = parse_breaker("90:5:2m").expect("fine");
         assert_eq!(
             (breaker.failure_percent, breaker.min_deliveries, breaker.cool_down),

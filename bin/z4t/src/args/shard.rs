@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 
 use super::placement::{PlacementFlags, Rule};
+use super::values::Count;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ShardVerb {
@@ -199,7 +200,7 @@ pub(crate) struct Listed {
     #[arg(long)]
     pub(crate) problems: bool,
     /// Show at most N; 0 shows all [default: 100, or all if the output is JSON and not a terminal]
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = Count(clap::value_parser!(u64)))]
     pub(crate) limit: Option<u64>,
 }
 
@@ -226,12 +227,12 @@ pub(crate) struct ClusterEvents {
 #[derive(Debug, Args)]
 pub(crate) struct Feed {
     /// Begin after the change with this number; 0 is the oldest that is kept [default: show the latest]
-    #[arg(long, alias = "from", value_name = "N")]
+    #[arg(long, alias = "from", value_name = "N", value_parser = Count(clap::value_parser!(u64)))]
     pub(crate) after: Option<u64>,
     /// Keep running and show new changes. If the host fails, continue on another one
     #[arg(short, long, alias = "watch")]
     pub(crate) follow: bool,
     /// Show at most N past changes; 0 shows all [default: 100, or all if the output is JSON and not a terminal]
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = Count(clap::value_parser!(u64)))]
     pub(crate) limit: Option<u64>,
 }

@@ -11,7 +11,7 @@ use z4_client::{EventsFrom, TaskId, TaskState};
 use super::insights::Search;
 use super::push::Push;
 use super::queue::{WhichEvents, parse_from};
-use super::values::{parse_id, parse_pair, parse_rate};
+use super::values::{Count, parse_id, parse_pair, parse_rate};
 use crate::failure::Failure;
 use crate::time::{Time, parse_span, parse_time};
 
@@ -222,7 +222,7 @@ pub(crate) struct List {
     pub(crate) to: Option<Time>,
 
     /// Show at most N tasks; 0 shows all [default: 100, or all if the output is JSON and not a terminal]
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = Count(clap::value_parser!(u64)))]
     pub(crate) limit: Option<u64>,
 
     /// Ask any host that has a copy, even if no leader can be reached; the answer may be out of date
@@ -465,7 +465,7 @@ pub(crate) struct Tail {
     pub(crate) from: EventsFrom,
 
     /// Stop after N events
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "N", value_parser = Count(clap::value_parser!(u64).range(1..)))]
     pub(crate) count: Option<u64>,
 
     /// Stop if there was no event for this long

@@ -142,7 +142,8 @@ fn set<T>(field: &mut T, value: Result<impl Into<T>, String>) -> Result<(), Stri
 }
 
 fn number(text: &str) -> Result<u32, String> {
-    text.parse().map_err(|_| format!("must be a whole number from 0 to {}", u32::MAX))
+    let count = z4_types::values::parse_count(text).and_then(|count| count.try_into().ok());
+    count.ok_or_else(|| format!("must be a whole number from 0 to {}", u32::MAX))
 }
 
 fn span(text: &str) -> Result<z4_proto::Duration, String> {
@@ -154,7 +155,9 @@ fn time(text: &str) -> Result<Schedule, String> {
         Moment::At(time) => Ok(Schedule::DeliverAt(timestamp(time))),
         Moment::In(delay) => Ok(Schedule::Delay(pb_duration(delay))),
         // The leader's clock says what now is, and the API has no negative delays.
-        Moment::Ago(_) => Err("is in the past; write now, or a time such as 2020-01-31T09:30:00Z".to_owned()),
+        Moment::Ago(_) => {
+            Err("is in the past; write now, or that time in full, such as 2020-01-31T09:30:00Z".to_owned())
+        }
     }
 }
 

@@ -86,7 +86,7 @@ pub(super) fn retry(policy: RetryPolicy) -> String {
     match policy.multiplier_percent.unwrap_or(200) {
         percent if percent == 100 || first == longest => format!("after {first}"),
         200 => format!("after {first}, doubling up to {longest}"),
-        percent => format!("after {first}, growing by {} % up to {longest}", percent.saturating_sub(100)),
+        percent => format!("after {first}, then {percent} % of the wait before, up to {longest}"),
     }
 }
 
