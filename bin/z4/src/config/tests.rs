@@ -187,8 +187,8 @@ fn what_kubernetes_says_of_a_service_named_z4_is_passed_over() {
 #[test]
 fn the_guide_has_all_settings() {
     let mut page = "# Settings\n<!-- Made from bin/z4/src/config/keys.rs by `UPDATE_SCRIPTS=1 cargo test -p z4 --bin z4 guide`. -->\n\
-        `Z4_PEER_ID` is also the flag `--peer-id`, and `peer_id` in the file of `z4 server -c FILE`. A flag overrides the variable,\n\
-        and both override the file. `z4 server --check-config` shows the result.\n\n| setting | default | meaning |\n|---|---|---|\n".to_owned();
+        `Z4_PEER_ID` is also the flag `--peer-id`, and `peer_id` in the file of `z4 server -c FILE`. A flag overrides the\n\
+        variable, and both override the file. `z4 server --check-config` shows the result.\n\n| setting | default | meaning |\n|---|---|---|\n".to_owned();
     for key in super::keys::KEYS {
         let default = match (key.default)() {
             Some(_) if key.name.ends_with("_threads") => "by the number of cores".to_owned(),
