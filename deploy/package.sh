@@ -14,6 +14,8 @@ name=z4-$version-linux-$(uname -m)
 tree=$work/$name
 glibc=$(objdump -T "$programs"/{z4,z4t} | grep -o 'GLIBC_[0-9.]*' | cut -d_ -f2 | sort -V | tail -1)
 export PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_QUIET=1
+# A server would take it for a misspelt setting.
+unset Z4_TOOLS
 
 # What all packages have, laid out as in /usr.
 collect() {
