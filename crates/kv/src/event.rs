@@ -18,7 +18,7 @@ pub const LIVE_BYTES_MAX: usize = 256 << 10;
 pub struct Events {
     /// The revision that these events belong to.
     pub revision: Revision,
-    /// The events. None if they have too many bytes; then read them with [`crate::history()`].
+    /// The events. None if they have too many bytes; then read them from the [`crate::History`].
     pub events: Option<Vec<Event>>,
 }
 

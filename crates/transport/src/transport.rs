@@ -166,10 +166,11 @@ impl Transport {
         Port(Arc::clone(&self.peers))
     }
 
-    /// Sends a single request to the host at `address`, and returns its answer. See [`ask()`].
+    /// Sends a single request to the host at `address`, and returns its answer.
+    /// If `expects` is set, only that host may answer.
     ///
     /// # Errors
-    /// The same as for [`ask()`].
+    /// Any error of the connection. With `Unanswered`, the other host may have carried out the request.
     pub async fn ask(
         &self,
         address: &str,

@@ -14,7 +14,7 @@ const CHECKPOINT_RETRY_NS: u64 = 1_000_000_000;
 
 impl<M: StateMachine> Driver<M> {
     /// Returns the changes that a new checkpoint must write, if one should start now. Write them with
-    /// [`Store::checkpoint`], then call [`Driver::checkpointed`].
+    /// [`z4_store::Store::checkpoint`], then call [`Driver::checkpointed`].
     pub fn checkpoint_due(&mut self) -> Option<Vec<Frozen>> {
         if self.checkpointing {
             return None;

@@ -3,8 +3,8 @@
 //! Normal seeds set clocks too, but their other faults can delay a task for any time, and they compare dates with the
 //! time in the log. Here nothing else goes wrong, and each delivery is compared with the clock that most hosts show,
 //! which is the clock of the simulation itself:
-//! - No task comes before its date. After most clocks were set back, the old time may be used for [`FOLLOW_NS`].
-//! - No task comes more than [`FOLLOW_NS`] after that clock has reached its date.
+//! - No task comes before its date. After most clocks were set back, the old time may be used for `FOLLOW_NS`.
+//! - No task comes more than `FOLLOW_NS` after that clock has reached its date.
 //!
 //! A real host with a wrong clock soon hands over its shards. Here it goes on leading them, which is harder.
 //!
