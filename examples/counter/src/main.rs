@@ -3,12 +3,14 @@
 //! `cargo run -p counter -- NUMBER DIR 127.0.0.1:7000 127.0.0.1:7001 127.0.0.1:7002`
 //!
 //! Type `add 50 7` to add 50 with the request id 7; the same id adds nothing a second time. `history` prints every sum
-//! so far, and `ready` waits until all replicas are in place. Kill a host, delete its folder, and go on at another.
+//! so far, `ready` waits until all replicas are in place, and `lead 1` makes host 1 the leader. Kill a host, delete its
+//! folder, and go on at another.
 
 use std::{error::Error, path::Path, time::Duration};
 
 use z4_embed::{
-    Config, Context, Fault, Host, Index, Json, Machines, Placement, RequestId, Table, Typed, TypedShard,
+    Config, Context, Fault, Host, HostId, Index, Json, Machines, Placement, RequestId, Table, Typed,
+    TypedShard,
 };
 
 struct Counter;
@@ -71,6 +73,10 @@ async fn answer(host: &Host, counter: &TypedShard<Counter>, line: &str) -> Resul
             }
             Ok(format!("host {} leads", counter.leader().await?))
         }
-        _ => Err("type `add NUMBER ID`, `history` or `ready`".into()),
+        ["lead", other] => {
+            host.move_leader(counter.id(), &HostId(other.into())).await?;
+            Ok(format!("host {other} leads"))
+        }
+        _ => Err("type `add NUMBER ID`, `history`, `ready` or `lead HOST`".into()),
     }
 }

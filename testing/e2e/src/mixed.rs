@@ -9,12 +9,15 @@
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::io::Write as _;
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::process::ChildStdout;
 use z4_client::{Lease, OverviewRequest};
-use z4_testkit::{Process, Servers, TIMEOUT, isolate, say};
+use z4_testkit::{Port, Process, Servers, TIMEOUT, isolate, say};
 
 use crate::previous_release::{self, VERSION};
 use crate::store::WAIT;
@@ -28,7 +31,7 @@ const CALLED: [usize; 3] = [1, 2, 4];
 const NOT_LOGGED: [&str; 2] = [
     // It is never answered, but lasts as long as its consumer. `consumer.fetch` can only succeed meanwhile.
     "consumer.stay",
-    // `z4` never makes it; only users of `z4-embed` do. A test of `z4-host` compares its bytes with the release's.
+    // `z4` never makes it; only users of `z4-embed` do. See `hand_over` below.
     "hand-over",
 ];
 
@@ -70,6 +73,7 @@ const DAILY_WORK: &[(&str, &str)] = &[
 pub(super) async fn run(programs: &Path) -> Result<()> {
     let previous = previous_release::DEBUG.folder()?;
     let calls = released_calls()?;
+    hand_over(&previous).await.context("a user's program")?;
 
     let cluster =
         Cluster::exercise(programs, &previous).await.with_context(|| format!("calls to {VERSION}"))?;
@@ -81,6 +85,30 @@ pub(super) async fn run(programs: &Path) -> Result<()> {
         Cluster::exercise(&previous, programs).await.with_context(|| format!("calls from {VERSION}"))?;
     cluster.has_logged(&calls, &CALLED, "from", &CALLERS).await?;
     say!("this build has answered {} kinds of calls of {VERSION}, and the replicas are equal", calls.len());
+    Ok(())
+}
+
+/// Runs the counter of the examples with both libraries. Each host makes the other one leader, and then itself again.
+async fn hand_over(previous: &Path) -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let ports = [Port::reserve(), Port::reserve()];
+    let mut hosts = Vec::new();
+    for (number, programs) in [previous, &workspace::build(&["counter"])?].into_iter().enumerate() {
+        let mut command = Command::new(programs.join("counter"));
+        command.arg(number.to_string()).arg(folder.path()).args(ports.iter().map(Port::address));
+        let mut process = Process::new(command, folder.path().join(format!("{number}.log")));
+        let (input, output) = process.start_piped()?;
+        hosts.push((process, input, BufReader::new(ChildStdout::from_std(output)?).lines()));
+    }
+
+    for (own, (process, input, answers)) in hosts.iter_mut().enumerate() {
+        for line in ["ready".to_owned(), format!("lead {}", 1 - own), format!("lead {own}")] {
+            writeln!(input, "{line}")?;
+            let answer = tokio::time::timeout(TIMEOUT, answers.next_line()).await??.unwrap_or_default();
+            ensure!(answer.ends_with(" leads"), "`{line}` at host {own}: {answer}; {}", process.log_tail());
+        }
+    }
+    say!("users' programs with {VERSION} and with this build hand a shard over to each other");
     Ok(())
 }
 

@@ -15,6 +15,9 @@ use crate::{tools, workspace};
 pub(crate) const VERSION: &str = "0.1.0";
 const COMMIT: &str = "9880772cf3c9acdb7012ead50d3ca273324f7376";
 
+/// A user's program, which we build unchanged with the old library.
+const COUNTER: &str = "examples/counter/src/main.rs";
+
 /// A way to build the release.
 pub struct Build {
     profile: &'static str,
@@ -24,7 +27,7 @@ pub struct Build {
 }
 
 /// The build for tests.
-pub const DEBUG: Build = Build { profile: "dev", output: "debug", programs: &["z4", "z4t"] };
+pub const DEBUG: Build = Build { profile: "dev", output: "debug", programs: &["z4", "z4t", "counter"] };
 /// The build for benchmarks.
 pub const OPTIMISED: Build = Build { profile: "dist", output: "dist", programs: &["z4", "z4t", "z4-bench"] };
 
@@ -47,6 +50,7 @@ impl Build {
 
         let source = home.join("source");
         unpack(&source)?;
+        fs::copy(workspace::root().join(COUNTER), source.join(COUNTER))?;
         eprintln!("building z4 {VERSION} in {}; this takes some minutes, but only once", source.display());
         let mut cargo = workspace::cargo();
         cargo.current_dir(&source).args([
