@@ -496,6 +496,13 @@ impl Client {
         Queue::from_pb(reply.queue.ok_or_else(|| incomplete("queue"))?)
     }
 
+    /// Returns the life of the cluster that this client met first, or `None` if no host has answered yet. The client
+    /// talks only to that cluster, and to one that was restored from its backups.
+    #[must_use]
+    pub fn life(&self) -> Option<crate::Life> {
+        self.inner.endpoints.life()
+    }
+
     /// Returns what a host says about itself, its cluster and its shards.
     ///
     /// # Errors

@@ -19,7 +19,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio::time::Instant;
 use tonic::transport::Endpoint;
 use z4_proto::reason;
-use z4_types::{BucketId, Kind, ShardId, TaskId};
+use z4_types::{BucketId, Kind, Life, ShardId, TaskId};
 
 use crate::Error;
 use crate::channel::{Channel, Cluster, Login};
@@ -247,6 +247,10 @@ impl Endpoints {
         // A channel and all its connections stay in the runtime in which it was created.
         let _inside = STEADY.as_ref().map(Handle::enter);
         self.channel_to(route_key, true)
+    }
+
+    pub(crate) fn life(&self) -> Option<Life> {
+        Life::at_end_of(self.cluster.get()?.to_str().ok()?)
     }
 
     fn channel_to(&self, route_key: RouteKey<'_>, steady: bool) -> (String, Channel) {

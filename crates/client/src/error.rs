@@ -106,6 +106,7 @@ impl Error {
             reason::STARTING,
             reason::NOT_JOINED,
             reason::OTHER_CLUSTER,
+            reason::RESTORING,
             reason::NO_REPLICA,
             reason::DEADLINE_EXCEEDED,
         ];

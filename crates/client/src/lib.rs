@@ -134,5 +134,5 @@ pub use z4_proto::v1::{
     ShardVerdict,
 };
 pub use z4_proto::v1::{OverlapPolicy, Schedule, ScheduleCounts, ScheduleStatus, SlotFate, SlotRecord};
-pub use z4_types::{Kind, Millis, TaskId, Token};
+pub use z4_types::{Kind, Life, Millis, TaskId, Token};
 pub use z4_worker::{Care, Stop};

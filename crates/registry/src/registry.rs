@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use z4_access::Access;
-use z4_types::{ClusterId, Millis, ShardId};
+use z4_types::{ClusterId, ClusterVersion, Life, Millis, ShardId};
 
 use crate::buckets::Buckets;
 use crate::command::Command;
@@ -19,7 +19,7 @@ pub struct Registry {
     /// The id of the cluster. It was chosen when the cluster was formed.
     pub cluster: ClusterId,
     /// The first instance id that any host has announced, or 0 until then. It never changes after that. Clusters that
-    /// were formed from the same list of peers have the same id, but clients can tell them apart by this.
+    /// were formed from the same list of peers have the same id, so this is their [`Registry::life`].
     pub first_instance: u64,
     /// The name that the operator gave to the cluster.
     pub name: String,
@@ -122,6 +122,18 @@ impl Registry {
         }
         *self = next;
         Ok(true)
+    }
+
+    /// Returns the random identity of this life of the cluster. A new cluster has none until it has elected a leader.
+    #[must_use]
+    pub fn life(&self) -> Option<Life> {
+        (self.first_instance != 0).then_some(Life(self.first_instance))
+    }
+
+    /// Returns whether the formats of `version` may be written.
+    #[must_use]
+    pub fn has_version(&self, version: ClusterVersion) -> bool {
+        self.upgrade.current.cluster() >= version
     }
 
     /// Returns a new replica id, which was never used before.

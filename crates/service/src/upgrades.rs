@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use z4_access::{Resource, Verb};
 use z4_host::{Error, ReplicaStatus};
 use z4_registry::{Command, Refusal, Registry, UpgradeCommand};
-use z4_types::{Failure, HostId, ShardId};
+use z4_types::{ClusterVersion, Failure, HostId, Kind, ShardId, reason};
 
 use crate::Call;
 use crate::step::Step;
@@ -66,6 +66,33 @@ impl Call<'_> {
                 .is_some_and(|replica| !working.get(&shard.id).is_some_and(|all| survives(all, replica.id)))
         });
         Ok(needing.map(|shard| shard.name.clone()).collect())
+    }
+
+    /// Refuses `what`, such as "a standby", unless the cluster has `version`.
+    ///
+    /// # Errors
+    /// `Conflict`, with what the upgrade is waiting for.
+    pub async fn require_version(self, version: ClusterVersion, what: &str) -> Result<(), Failure> {
+        let registry = self.settled_versions().await?;
+        if registry.has_version(version) {
+            return Ok(());
+        }
+
+        let advice = registry
+            .upgrade_state()
+            .unwrap_or_else(|| "upgrade all hosts, and run `z4t upgrade finish`".into());
+        let text =
+            format!("{what} needs cluster version {} (z4 {}): {advice}", version.number(), version.release());
+        Err(Failure::new(Kind::Conflict, reason::UPGRADE_NEEDED, text))
+    }
+
+    /// Returns the registry. Waits a moment if its versions are about to rise, as those of a new cluster are.
+    pub(crate) async fn settled_versions(self) -> Result<Arc<Registry>, Failure> {
+        let is_settled = |Registry { upgrade, .. }: &Registry| {
+            upgrade.wanted.number > 0 && upgrade.current.covers(&upgrade.wanted)
+        };
+        self.read(self.handle().wait_for_registry(FINISH_WAIT, is_settled)).await?;
+        Ok(self.handle().registry())
     }
 
     /// Holds or finishes an upgrade if there is a `command`, and returns the registry afterwards.

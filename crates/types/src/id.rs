@@ -37,10 +37,25 @@ pub struct Token(pub u64);
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ShardId(pub u32);
 
-/// A random number that was chosen when the cluster was formed. It is used to refuse data and connections of other
-/// clusters.
+/// A number that was drawn, or computed from the initial peers, when the cluster was formed. It is used to refuse data
+/// and connections of other clusters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u128);
+
+/// The random identity of one life of a cluster, shown as 16 hexadecimal digits (ADR-0041).
+///
+/// Hosts that lose all disks and start with the same settings have the same [`ClusterId`] again, but another life.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Life(pub u64);
+
+impl Life {
+    /// Reads a life from its digits, or from a name that ends with a dash and these digits.
+    #[must_use]
+    pub fn at_end_of(name: &str) -> Option<Self> {
+        let digits = name.rsplit('-').next().filter(|digits| digits.len() == 16)?;
+        u64::from_str_radix(digits, 16).ok().map(Self)
+    }
+}
 
 /// The name that the operator gives a host (`Z4_PEER_ID`). It never changes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -174,6 +189,12 @@ impl fmt::Display for Token {
 impl fmt::Display for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}", self.0)
+    }
+}
+
+impl fmt::Display for Life {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
     }
 }
 

@@ -130,6 +130,8 @@ reasons! {
     STARTING
     /// The host belongs to another cluster than the one that the client met first. Nothing was done.
     OTHER_CLUSTER
+    /// The cluster waits for its restore, or for the release after it. Nothing was done; try again later.
+    RESTORING
     /// The host is stopping. Use another one.
     DRAINING
     /// No host could be reached.
@@ -190,6 +192,8 @@ reasons! {
     DEADLINE_EXCEEDED
     /// This version of z4 does not support what was asked for.
     UNSUPPORTED
+    /// This needs a later cluster version. Upgrade all hosts, and finish the upgrade.
+    UPGRADE_NEEDED
     /// Stored data does not match its checksum.
     CORRUPT
     /// The caller did not authenticate.

@@ -93,7 +93,7 @@ pub(super) async fn run(programs: &Path, is_long: bool) -> Result<()> {
             !servers[0].wait()?.success() && files().await? == before,
             "the old program has not left the data alone"
         );
-        ensure!(servers[0].log_tail().contains("needs z4 0.1.999 or later"), "{}", servers[0].log_tail());
+        ensure!(servers[0].log_tail().contains("needs z4 0.2.999 or later"), "{}", servers[0].log_tail());
         say!("{}", servers[0].log().lines().last().unwrap_or_default());
     }
     Ok(())
