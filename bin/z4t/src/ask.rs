@@ -1,12 +1,97 @@
-//! Questions before something is removed, or much is changed.
+//! Previews and questions before something is removed, or much is changed (P19).
 //!
-//! They are for people: whoever runs a script has decided already, and nobody would answer. So a question is asked only
-//! if stdin and stderr are terminals. Commands have `--yes` to skip it.
+//! A destructive command first finds out what it would do, and puts that into a [`Preview`]. With `--dry-run` it ends
+//! there. Otherwise a person is asked, unless there is `--yes`. Nobody would answer in a script, so a question is asked
+//! only if stdin and stderr are terminals.
 
 use std::io::{BufRead as _, Write as _};
 
+use serde_json::{Map, Value};
+
 use crate::failure::Failure;
-use crate::output::is_person;
+use crate::output::{self, Text, is_person};
+use crate::session::Session;
+
+// The options of every destructive command. A doc comment would replace the help of those commands.
+#[derive(Debug, Clone, Copy, Default, clap::Args)]
+pub(crate) struct Consent {
+    /// Do not ask
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+    /// Only show what would happen
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+}
+
+/// What a destructive command is about to do.
+pub(crate) struct Preview {
+    /// For people: a label and a text on each line.
+    lines: Vec<(&'static str, Text)>,
+    /// For programs, with `--dry-run -o json`.
+    facts: Map<String, Value>,
+    /// Whether a script must say `--yes`.
+    pub(crate) needs_yes: bool,
+}
+
+impl Preview {
+    /// Begins a preview with the cluster that would be changed.
+    ///
+    /// # Errors
+    /// If no host answers.
+    pub(crate) async fn of(z4: &Session) -> Result<Self, Failure> {
+        // Every user may ping, and it needs no majority.
+        let host = z4.client.ping().await?.server_id;
+        let life = z4.client.life().map(|life| life.to_string());
+
+        let mut preview = Self { lines: Vec::new(), facts: Map::new(), needs_yes: true };
+        preview
+            .line("cluster", format!("life {}, through host {host}", life.as_deref().unwrap_or("unknown")));
+        preview.fact("life", life);
+        preview.fact("dry_run", true);
+        Ok(preview)
+    }
+
+    /// Adds a line for people.
+    pub(crate) fn line(&mut self, label: &'static str, text: impl Into<Text>) {
+        self.lines.push((label, text.into()));
+    }
+
+    /// Adds a value for programs.
+    pub(crate) fn fact(&mut self, key: &str, value: impl Into<Value>) {
+        self.facts.insert(key.to_owned(), value.into());
+    }
+
+    /// Shows the preview, and asks `question` if somebody has to agree. Returns false after a dry run.
+    ///
+    /// # Errors
+    /// If the user does not agree, or a script lacks `--yes`.
+    pub(crate) fn agreed(self, z4: &Session, consent: Consent, question: &str) -> Result<bool, Failure> {
+        if consent.dry_run {
+            if z4.is_json() {
+                output::json(&self.facts)?
+            } else {
+                output::fields(&self.lines)?
+            }
+            output::talk(format_args!("this was a dry run, so nothing was changed"));
+            return Ok(false);
+        }
+
+        // On stderr, so that stdout has only the result.
+        let width = self.lines.iter().map(|(label, _)| label.len()).max().unwrap_or(0);
+        for (label, text) in &self.lines {
+            output::talk(format_args!("{label:width$}  {}", output::harmless(&text.text)));
+        }
+
+        if consent.yes {
+            return Ok(true);
+        }
+        if self.needs_yes && !is_person() {
+            let why = "refusing to go on without confirmation: this is not a terminal, so add --yes";
+            return Err(Failure::Usage(why.to_owned()));
+        }
+        confirm(question).map(|()| true)
+    }
+}
 
 /// Asks the user whether to continue. If there is no terminal, does not ask and continues.
 ///
