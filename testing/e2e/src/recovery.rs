@@ -4,15 +4,16 @@
 mod backup;
 mod damage;
 mod disasters;
+mod drill;
 mod releases;
 mod scrub;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context as _, Result, ensure};
-use z4_client::{Client, NewTask};
+use anyhow::{Context as _, Result, bail, ensure};
+use z4_client::{Client, ClientTls, NewTask, Source};
 use z4_testkit::{Servers, TIMEOUT, isolate};
 
 use super::store::WAIT;
@@ -27,6 +28,8 @@ pub(super) use scrub::scrub;
 const QUEUES: [&str; 3] = ["alpha", "bravo", "charlie"];
 
 struct Cluster {
+    /// The hosts that a supervisor keeps running, by their names. They end before their folder is removed.
+    supervised: BTreeMap<String, drill::Supervisor>,
     servers: Servers,
     programs: PathBuf,
     /// More variables for `z4t`.
@@ -34,24 +37,38 @@ struct Cluster {
 }
 
 impl Cluster {
+    fn of(servers: Servers, programs: &Path, variables: &[(&'static str, String)]) -> Self {
+        Self {
+            supervised: BTreeMap::new(),
+            servers,
+            programs: programs.to_owned(),
+            variables: variables.to_vec(),
+        }
+    }
+
     async fn start(programs: &Path, hosts: usize, variables: &[(&'static str, String)]) -> Result<Self> {
         let mut servers = Servers::new(&std::env::temp_dir(), hosts, || Command::new(programs.join("z4")))?;
         servers.iter_mut().for_each(|server| _ = server.command.envs(variables.iter().cloned()));
         servers.start().await?;
-        let cluster = Self { servers, programs: programs.to_owned(), variables: variables.to_vec() };
+        let cluster = Self::of(servers, programs, variables);
         cluster.settled().await.map(|()| cluster)
     }
 
     fn running(&self) -> Vec<String> {
         self.servers
             .iter()
-            .filter(|server| server.pid().is_some())
+            .filter(|server| server.pid().is_some() || self.supervised.contains_key(&server.id))
             .map(|server| server.service.address())
             .collect()
     }
 
     fn client(&self) -> Result<Client> {
-        Ok(Client::builder(self.running()).timeout(TIMEOUT).build()?)
+        let mut builder = Client::builder(self.running()).timeout(TIMEOUT);
+        let secret = self.servers.secret_file();
+        if secret.exists() {
+            builder = builder.tls(ClientTls { secrets: Some(Source::File(secret)), ..ClientTls::default() });
+        }
+        Ok(builder.build()?)
     }
 
     fn folder(&self, host: usize) -> PathBuf {
@@ -67,6 +84,17 @@ impl Cluster {
 
     async fn z4t(&self, words: &str) -> Result<String> {
         tools::output(self.command(words)).await
+    }
+
+    /// Checks that a command fails, and that its error contains `text`. Returns the error.
+    async fn refuses(&self, words: &str, text: &str) -> Result<String> {
+        let error = match self.z4t(words).await {
+            Ok(printed) => bail!("`z4t {words}` has succeeded: {printed}"),
+            Err(error) => error.to_string(),
+        };
+        let said = error.split_once("` failed: ").map_or("", |(_, said)| said);
+        ensure!(said.contains(text), "the error does not say {text:?}: {error}");
+        Ok(said.to_owned())
     }
 
     /// Repeats a command until its output or its error contains `text`, and returns that.
