@@ -26,15 +26,23 @@ calls! {
     RecoveryClient:
     scrub(ScrubRequest) -> ScrubResponse;
     rescue(RescueRequest) -> RescueResponse;
+    salvage(SalvageRequest) -> SalvageResponse;
     begin_backup(BeginBackupRequest) -> BeginBackupResponse;
     read_backup(ReadBackupRequest) -> ReadBackupResponse;
     end_backup(EndBackupRequest) -> EndBackupResponse;
+    plan_restore(PlanRestoreRequest) -> PlanRestoreResponse;
+    prepare_restore(PrepareRestoreRequest) -> PrepareRestoreResponse;
     begin_restore(BeginRestoreRequest) -> BeginRestoreResponse;
     write_restore(WriteRestoreRequest) -> WriteRestoreResponse;
     finish_restore(FinishRestoreRequest) -> FinishRestoreResponse;
     release_restore(ReleaseRestoreRequest) -> ReleaseRestoreResponse;
     export_tasks(ExportTasksRequest) -> ExportTasksResponse;
     import_tasks(ImportTasksRequest) -> ImportTasksResponse;
+    plan_removal(PlanRemovalRequest) -> PlanRemovalResponse;
+    list_followers(ListFollowersRequest) -> ListFollowersResponse;
+    export_tasks_by_id(ExportTasksByIdRequest) -> ExportTasksByIdResponse;
+    export_setup(ExportSetupRequest) -> ExportSetupResponse;
+    import_setup(ImportSetupRequest) -> ImportSetupResponse;
 }
 
 calls! {
@@ -43,4 +51,19 @@ calls! {
     get_upgrade(UpgradeRequest) -> UpgradeState;
     hold_upgrade(UpgradeRequest) -> UpgradeState;
     finish_upgrade(UpgradeRequest) -> UpgradeState;
+}
+
+impl Client {
+    /// Sends a [`v1::RemoveTasksRequest`]. It is not repeated if it may have been done, because the second answer would
+    /// say that nothing was removed.
+    ///
+    /// # Errors
+    /// An error of any kind. After `OutcomeUnknown`, any of the tasks may be removed.
+    pub async fn remove_tasks(
+        &self,
+        request: v1::RemoveTasksRequest,
+    ) -> Result<v1::RemoveTasksResponse, Error> {
+        let send = |channel, request| async move { RecoveryClient::new(channel).remove_tasks(request).await };
+        self.call(RouteKey::Nothing, Idempotency::IfNotDone, request, send).await
+    }
 }

@@ -10,6 +10,7 @@
 pub mod convert;
 pub mod gather;
 pub mod partial;
+pub mod removals;
 pub mod settings;
 
 mod shards;
@@ -47,6 +48,10 @@ pub const KV_REQUEST_ID: &str = "z4-request-id";
 /// The name of the gRPC metadata that identifies a cluster. Answers carry it. A client sends back the first value that
 /// it has seen, and hosts of other clusters then refuse its calls (ADR-0028).
 pub const CLUSTER: &str = "z4-cluster";
+
+/// Before a name in [`CLUSTER`], this means a restored successor of that cluster, and not that cluster itself. A client
+/// that gets such a name uses it from then on (ADR-0041).
+pub const SUCCESSOR_OF: &str = "after-";
 
 /// The descriptors of the package `z4.v1`, as an encoded `google.protobuf.FileDescriptorSet`. Used for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/z4.v1.bin"));

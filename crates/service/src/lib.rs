@@ -88,7 +88,10 @@ pub use keys::{KEY_STORE, KeyFeed, KeyNews, Keys, with_keys};
 pub use metric::{Combine, Metric, Reading};
 pub use queues::{EVENTS_WAIT_MAX, Purged, QueuePage, QueueStatus, Queues};
 pub use quotas::USER_CALLS_MAX;
-pub use recovery::{Backup, BackupShard, Recovery, Refilled, ShardFate};
+pub use recovery::{
+    Backup, BackupShard, Exported, ImportedSetup, Previewed, Recovery, Refilled, Rescue, RescueOptions,
+    RestorePlan, SalvageReport, ShardFate,
+};
 pub use refusals::{bad_token, defect, etag_text, refused};
 pub use schedules::{SchedulePage, Schedules};
 pub use service::{API, Service};
@@ -97,8 +100,8 @@ pub use survey::{
     Attention, History, HistoryStep, Numbers, QueueOverview, QueueSelection, Span, Survey, SurveyedQueue,
 };
 pub use tasks::{
-    Action, Change, Listing, Matched, SearchPage, Selection, Spread, Staleness, TaskFound, TaskPage, Tasks,
-    Timing, Waited,
+    Action, Change, Listing, Matched, Removal, RemovalPlan, SearchPage, Selection, Spread, Staleness,
+    TaskFound, TaskPage, Tasks, Timing, Waited,
 };
 pub use usage::{CountedCall, CountedConnection};
 pub use users::Users;

@@ -24,6 +24,7 @@ use crate::step::{Here, Sent, Step, outcome};
 pub use events::EVENTS_WAIT_MAX;
 pub use list::{QueuePage, QueueStatus};
 pub use purge::Purged;
+pub(crate) use purge::reserved_keys_token;
 
 /// How long a change of a policy waits until this host's registry shows it. After that, the call returns anyway.
 const SEEN_MAX: std::time::Duration = std::time::Duration::from_secs(3);

@@ -9,9 +9,13 @@
 mod backup;
 mod jobs;
 mod lines;
+mod prepare;
 mod rescue;
 mod restore;
+mod salvage;
 mod settle;
+mod setup;
+mod witnesses;
 
 use std::time::Duration;
 
@@ -27,8 +31,12 @@ use crate::{Call, Service};
 
 pub use backup::{Backup, BackupShard};
 pub(crate) use jobs::Jobs;
-pub use rescue::ShardFate;
+pub use lines::Exported;
+pub use prepare::RestorePlan;
+pub use rescue::{Previewed, Rescue, RescueOptions, ShardFate};
 pub use restore::Refilled;
+pub use salvage::SalvageReport;
+pub use setup::ImportedSetup;
 
 /// How long a call waits for long work before it says that the work goes on.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -60,8 +68,11 @@ static SCRUB: Step<u64, bool> = Step::new("recovery.scrub", |here, id| {
 
 pub(crate) fn offer(service: &Service) {
     SCRUB.offer(service);
+    prepare::IS_CLOSED.offer(service);
+    witnesses::TESTIFY.offer(service);
     lines::EXPORT.offer(service);
-    for offer in [backup::offer, rescue::offer, restore::offer, settle::offer] {
+    lines::EXPORT_READABLE.offer(service);
+    for offer in [backup::offer, rescue::offer, restore::offer, salvage::offer, settle::offer] {
         offer(service);
     }
 }
@@ -80,14 +91,6 @@ impl Recovery<'_> {
     pub async fn scrub(self, id: u64) -> Result<Vec<(HostId, Result<bool, Failure>)>, Failure> {
         self.0.authorize(Verb::Operate, Resource::Cluster)?;
         Ok(self.everywhere(&SCRUB, id).await)
-    }
-
-    /// Lets deliveries and schedules go on after a restore. Returns whether they were held.
-    pub async fn release(self) -> Result<bool, Failure> {
-        self.0.authorize(Verb::Operate, Resource::Cluster)?;
-        self.0.cluster().catch_up().await?;
-        let is_held = self.0.handle().registry().policies.is_held;
-        self.record(RecoveryCommand::Release).await.map(|()| is_held)
     }
 
     /// A backup contains all data and all users, so only admins may make or restore one. The same goes for rescues.
@@ -109,7 +112,13 @@ impl Recovery<'_> {
         arguments: A,
     ) -> Vec<(HostId, Result<R, Failure>)> {
         let call = self.0.until(self.0.deadline.sooner(2 * LONG_POLL_TIMEOUT));
-        let hosts: Vec<_> = call.handle().registry().members().map(|host| host.id.clone()).collect();
+
+        // A standby whose link is cut must not hold up the main region.
+        let silent = call.handle().silent_hosts();
+        let is_asked = |host: &&z4_host::Member| !(host.is_standby() && silent.contains(&host.id));
+        let hosts: Vec<_> =
+            call.handle().registry().members().filter(is_asked).map(|host| host.id.clone()).collect();
+
         let asked: Vec<_> =
             hosts.iter().map(|host| call.on_host(host, ShardId(0), step, arguments.clone())).collect();
         let answers = join_all(asked).await;

@@ -2,8 +2,10 @@
 
 mod blocked;
 mod filters;
+mod followers;
 mod list;
 mod push;
+mod removal;
 mod search;
 mod selection;
 mod split;
@@ -27,6 +29,7 @@ use crate::service::Service;
 use crate::step::{Step, outcome};
 use crate::usage::Amount;
 pub use list::{Listing, TaskPage, Timing};
+pub use removal::{Removal, RemovalPlan};
 pub use search::SearchPage;
 pub use selection::{Action, Change, Matched, Selection, Spread};
 use split::{ITEM_OVERHEAD, each};
@@ -73,6 +76,9 @@ static EXPLAIN: Step<Which, (Millis, Option<Explained>)> = Step::new("tasks.expl
 pub(crate) fn offer(service: &Service) {
     GET.offer(service);
     EXPLAIN.offer(service);
+    followers::AWAITED.offer(service);
+    followers::FOLLOWERS.offer(service);
+    removal::EXPORT.offer(service);
     list::LIST.offer(service);
     search::SEARCH.offer(service);
     stale::GET.offer(service);

@@ -145,6 +145,11 @@ impl Machine {
                     (holder(&target), move |bucket, store| bucket.cancel_if(store, &target))
                 })?)
             }
+            Raw::PurgeIf(list) => {
+                Outcome::Cancelled(self.each(store, list, List::next_target, |target| {
+                    (holder(&target), move |bucket, store| bucket.purge_if(store, &target))
+                })?)
+            }
             Raw::Redrive(list) => {
                 Outcome::Redriven(self.each(store, list, List::next_redrive, |(target, delay)| {
                     (holder(&target), move |bucket, store| bucket.redrive(store, &target, delay))

@@ -77,6 +77,23 @@ pub fn involves_other_shard(encoded: &[u8]) -> bool {
     matches!(encoded.get(size_of::<u32>()), Some(&(raw::MOVE | raw::LINK)))
 }
 
+/// Decodes a command if it is one with which an operator changes existing tasks.
+pub(crate) fn change_of_tasks(encoded: &[u8]) -> Option<Command> {
+    let bytes = encoded.get(size_of::<u32>()..)?;
+    let kinds = [
+        raw::PURGE,
+        raw::PURGE_IF,
+        raw::CANCEL,
+        raw::CANCEL_IF,
+        raw::REDRIVE,
+        raw::RUN_NOW,
+        raw::UPDATE,
+        raw::IMPORT,
+    ];
+    bytes.first().filter(|kind| kinds.contains(kind))?;
+    Raw::read(bytes).and_then(Raw::into_command).ok()
+}
+
 /// Turns the result of [`encode_create`] into a `CreateLinked` command.
 #[must_use]
 pub fn with_standings(create: &[u8], standings: &Standings) -> Bytes {
@@ -278,6 +295,11 @@ fn put_command(out: &mut Vec<u8>, command: &Command) {
         Command::Purge(purge) => queue::put_purge(out, purge),
         Command::CancelIf(tasks) => {
             out.push(raw::CANCEL_IF);
+            put_len(out, tasks.len());
+            tasks.iter().for_each(|target| update::put_target(out, target));
+        }
+        Command::PurgeIf(tasks) => {
+            out.push(raw::PURGE_IF);
             put_len(out, tasks.len());
             tasks.iter().for_each(|target| update::put_target(out, target));
         }

@@ -287,6 +287,8 @@ pub enum Command {
     /// Cancels tasks that are named by id or key. If an etag is given, only a task that still has this etag is
     /// cancelled.
     CancelIf(Vec<Target>),
+    /// Purges exactly these tasks, in any state, if they still have their etags. Needs cluster version 2.
+    PurgeIf(Vec<Target>),
     /// Gives dead tasks all their attempts again. Each becomes due after the delay that is listed with it.
     Redrive(Vec<(Target, Duration)>),
     /// Changes a task that is waiting.

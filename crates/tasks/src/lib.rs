@@ -130,9 +130,11 @@ mod prompt;
 mod queue;
 mod queues;
 mod reads;
+mod regroup;
 mod retention;
 mod retry;
 mod rows;
+mod salvage;
 mod schedule;
 mod settings;
 mod signature;
@@ -162,12 +164,15 @@ pub use owner::Owner;
 pub use paused::Paused;
 pub use reads::{
     AHEAD_MAX, Body, Care, ComingDue, Details, EventFilter, EventPage, Events, FailureCount, Failures,
-    GROUPS_COUNTED_MAX, GroupCursor, GroupInfo, GroupPage, HeldGroups, Hold, Lease, LeaseInfo, ListFilter,
-    Page, PageToken, Periods, Position, QueueInfo, QueueReading, ResumeToken, Scan, ScanPosition,
-    ScannedTask, Start, TaskInfo, TaskLine, Why, bodies_coming_due, by_key, coming_due, events, explain,
-    explain_queue, export, failures, get, hydrate, is_exported_row, leases, leases_in, list, open_with_key,
-    queue, queues, queues_from, queues_in, result, schedule, schedule_history, schedules, schedules_in,
+    Follower, GROUPS_COUNTED_MAX, GroupCursor, GroupInfo, GroupPage, HeldGroups, Hold, Lease, LeaseInfo,
+    ListFilter, Page, PageToken, Periods, Position, QueueInfo, QueueReading, ResumeToken, Scan, ScanPosition,
+    ScannedTask, Setup, SetupLine, Start, TaskInfo, TaskLine, Why, bodies_coming_due, buckets_with_followers,
+    by_key, coming_due, events, explain, explain_queue, export, export_by_id, failures, followers, get,
+    hydrate, is_exported_row, leases, leases_in, list, open_with_key, queue, queues, queues_from, queues_in,
+    result, schedule, schedule_history, schedules, schedules_in,
 };
+pub use regroup::{Outline, Regrouping};
+pub use salvage::{Surroundings, lost_tasks, salvage};
 pub use schedule::{
     DueSlot, LastRun, Overlap, Schedule, ScheduleCounts, ScheduleInfo, SchedulePatch, SlotFate, SlotRecord,
     TemplateField,

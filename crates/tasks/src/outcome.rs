@@ -17,7 +17,7 @@ pub enum Outcome {
     Leased(Leased),
     /// Answer to `Settle`: the result for each settlement.
     Settled(Vec<Result<Settled, Refusal>>),
-    /// Answer to `Cancel` and `CancelIf`: the result for each task.
+    /// Answer to `Cancel`, `CancelIf` and `PurgeIf`: the result for each task.
     Cancelled(Vec<Result<(), Refusal>>),
     /// Answer to `Advance`.
     Advanced {

@@ -41,6 +41,7 @@ mod messages;
 
 mod queues;
 mod recovery;
+mod removals;
 mod schedules;
 
 mod keda;

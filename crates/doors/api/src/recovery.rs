@@ -1,12 +1,12 @@
 //! The service `z4.v1.Recovery`: scrubs, rescues, backups and restores.
 
-use z4_host::Fate;
+use z4_host::{Fate, Sighting};
 use z4_port::Door;
 use z4_proto::convert::{queue_name, task_id};
 use z4_proto::v1;
 use z4_proto::v1::recovery_server::Recovery;
-use z4_service::{Backup, BackupShard, Call, KEY_STORE, Refilled, ShardFate};
-use z4_types::{Failure, HostId, Millis, ShardId};
+use z4_service::{Backup, BackupShard, Call, KEY_STORE, Previewed, Refilled, RescueOptions, ShardFate};
+use z4_types::{BucketSet, Failure, HostId, Millis, ShardId};
 
 pub(crate) struct RecoveryService(pub(crate) Door);
 
@@ -14,15 +14,24 @@ z4_port::methods! {
     impl Recovery for RecoveryService, in v1 {
         scrub(ScrubRequest) -> ScrubResponse = scrub;
         rescue(RescueRequest) -> RescueResponse = rescue;
+        salvage(SalvageRequest) -> SalvageResponse = salvage;
         begin_backup(BeginBackupRequest) -> BeginBackupResponse = begin_backup;
         read_backup(ReadBackupRequest) -> ReadBackupResponse = read_backup;
         end_backup(EndBackupRequest) -> EndBackupResponse = end_backup;
+        plan_restore(PlanRestoreRequest) -> PlanRestoreResponse = plan_restore;
+        prepare_restore(PrepareRestoreRequest) -> PrepareRestoreResponse = prepare_restore;
         begin_restore(BeginRestoreRequest) -> BeginRestoreResponse = begin_restore;
         write_restore(WriteRestoreRequest) -> WriteRestoreResponse = write_restore;
         finish_restore(FinishRestoreRequest) -> FinishRestoreResponse = finish_restore;
         release_restore(ReleaseRestoreRequest) -> ReleaseRestoreResponse = release_restore;
         export_tasks(ExportTasksRequest) -> ExportTasksResponse = export_tasks;
         import_tasks(ImportTasksRequest) -> ImportTasksResponse = import_tasks;
+        plan_removal(PlanRemovalRequest) -> PlanRemovalResponse = crate::removals::plan_removal;
+        list_followers(ListFollowersRequest) -> ListFollowersResponse = crate::removals::list_followers;
+        export_tasks_by_id(ExportTasksByIdRequest) -> ExportTasksByIdResponse = crate::removals::export_tasks_by_id;
+        remove_tasks(RemoveTasksRequest) -> RemoveTasksResponse = crate::removals::remove_tasks;
+        export_setup(ExportSetupRequest) -> ExportSetupResponse = crate::removals::export_setup;
+        import_setup(ImportSetupRequest) -> ImportSetupResponse = crate::removals::import_setup;
     }
 }
 
@@ -39,12 +48,68 @@ async fn scrub(call: Call<'_>, request: v1::ScrubRequest) -> Result<v1::ScrubRes
 }
 
 async fn rescue(call: Call<'_>, request: v1::RescueRequest) -> Result<v1::RescueResponse, Failure> {
-    let lost: Vec<_> = request.lost.into_iter().map(HostId).collect();
-    let plan = match request.apply {
-        true => call.recovery().rescue(&lost, &request.empty).await?,
-        false => call.recovery().plan_rescue(&lost).await?,
+    let mut options = RescueOptions {
+        lost: request.lost.into_iter().map(HostId).collect(),
+        empty: request.empty,
+        assume_stopped: request.assume_stopped,
+        previewed: request.previewed.iter().map(|shard| (shard.name.clone(), previewed(shard))).collect(),
     };
-    Ok(v1::RescueResponse { shards: plan.into_iter().map(pb_fate).collect() })
+
+    let rescue = if request.apply {
+        call.recovery().rescue(&options).await?
+    } else if request.check {
+        if request.takeover {
+            options.lost.extend(call.recovery().main_region()?);
+        }
+        call.recovery().preview_rescue(&options).await?
+    } else {
+        let plan = call.recovery().plan_rescue(&options.lost).await?;
+        return Ok(v1::RescueResponse {
+            shards: plan.into_iter().map(pb_fate).collect(),
+            ..Default::default()
+        });
+    };
+
+    Ok(v1::RescueResponse {
+        shards: rescue.shards.into_iter().map(pb_fate).collect(),
+        checked: true,
+        lost: rescue.lost.into_iter().map(pb_lost_host).collect(),
+        complete_until_ms: rescue.complete_until.map_or(0, |until| until.0),
+    })
+}
+
+fn previewed(shard: &v1::ShardFate) -> Previewed {
+    match (shard.fate.as_str(), shard.copies.first()) {
+        ("lost", _) => Previewed::Nothing,
+        ("continues", Some(copy)) => Previewed::UpTo(z4_types::Index(copy.last_index)),
+        _ => Previewed::Everything,
+    }
+}
+
+fn pb_lost_host((host, sighting): (HostId, Sighting)) -> v1::LostHost {
+    let evidence = match sighting {
+        Sighting::Unknown(why) => format!("assumed to be stopped; {why}"),
+        Sighting::Stopped => "its port is closed".into(),
+        Sighting::Empty => "it runs with empty directories".into(),
+        Sighting::Running => "it is running".into(),
+    };
+    v1::LostHost { host: host.0, evidence }
+}
+
+async fn salvage(call: Call<'_>, request: v1::SalvageRequest) -> Result<v1::SalvageResponse, Failure> {
+    let confirm = Some(request.confirm).filter(|confirm| !confirm.is_empty());
+    let Some(report) = call.recovery().salvage(ShardId(request.shard), request.id, confirm).await? else {
+        return Ok(v1::SalvageResponse { busy: true, ..Default::default() });
+    };
+
+    let pb_loss = |z4_types::Loss { kind, queue, name, text }| v1::Loss { kind, queue, name, text };
+    Ok(v1::SalvageResponse {
+        busy: false,
+        fingerprint: report.fingerprint,
+        lost_tasks: report.losses.tasks.into_iter().collect(),
+        losses: report.losses.named.into_iter().map(pb_loss).collect(),
+        left_out: report.losses.left_out,
+    })
 }
 
 /// Answers `BeginBackup`. The server also calls this for its scheduled backups.
@@ -67,6 +132,7 @@ pub async fn begin_backup(
         backup: id,
         at_ms: at.0,
         cluster: call.service().handle().identity().cluster.to_string(),
+        life: registry.life().map(|life| life.to_string()).unwrap_or_default(),
         registry: registry.encode().into(),
         shards: shards.collect(),
     })
@@ -92,14 +158,37 @@ async fn end_backup(call: Call<'_>, request: v1::EndBackupRequest) -> Result<v1:
     Ok(v1::EndBackupResponse {})
 }
 
+async fn plan_restore(
+    call: Call<'_>,
+    request: v1::PlanRestoreRequest,
+) -> Result<v1::PlanRestoreResponse, Failure> {
+    let plan = call.recovery().plan_restore(request.find_data).await?;
+    Ok(v1::PlanRestoreResponse {
+        registry: plan.registry.encode().into(),
+        founded_at_ms: plan.founded_at.unwrap_or_default().0,
+        used_shards: plan.used_shards,
+    })
+}
+
+async fn prepare_restore(
+    call: Call<'_>,
+    request: v1::PrepareRestoreRequest,
+) -> Result<v1::PrepareRestoreResponse, Failure> {
+    call.recovery().prepare_restore(request.close, request.carried).await?;
+    Ok(v1::PrepareRestoreResponse {})
+}
+
 async fn begin_restore(
     call: Call<'_>,
     request: v1::BeginRestoreRequest,
 ) -> Result<v1::BeginRestoreResponse, Failure> {
-    let what = match (&request.registry[..], request.shard.as_str()) {
-        ([], KEY_STORE) => Refilled::Keys,
-        (registry, "") => Refilled::Cluster(registry),
-        (registry, shard) => Refilled::Shard(registry, shard),
+    let buckets = BucketSet::from_bytes(&request.buckets);
+    let what = match (&request.registry[..], request.shard.as_str(), &buckets) {
+        ([], KEY_STORE, _) => Refilled::Keys,
+        (registry, "", _) if request.replace => Refilled::ClosedCluster(registry),
+        (registry, "", _) => Refilled::Cluster(registry),
+        (registry, shard, Some(buckets)) => Refilled::Buckets(registry, shard, buckets),
+        (registry, shard, None) => Refilled::Shard(registry, shard),
     };
     Ok(v1::BeginRestoreResponse { restore: call.recovery().begin_restore(what).await? })
 }
@@ -129,9 +218,9 @@ async fn finish_restore(
 
 async fn release_restore(
     call: Call<'_>,
-    _: v1::ReleaseRestoreRequest,
+    request: v1::ReleaseRestoreRequest,
 ) -> Result<v1::ReleaseRestoreResponse, Failure> {
-    Ok(v1::ReleaseRestoreResponse { was_held: call.recovery().release().await? })
+    Ok(v1::ReleaseRestoreResponse { was_held: call.recovery().release(request.empty).await? })
 }
 
 async fn export_tasks(
@@ -139,8 +228,12 @@ async fn export_tasks(
     request: v1::ExportTasksRequest,
 ) -> Result<v1::ExportTasksResponse, Failure> {
     let after = (!request.after.is_empty()).then(|| task_id(&request.after, "after")).transpose()?;
+    let queue = queue_name(&request.queue, "queue")?;
+    let page = call.recovery().export_tasks(queue, after, request.skip_damage).await?;
     Ok(v1::ExportTasksResponse {
-        lines: call.recovery().export_tasks(queue_name(&request.queue, "queue")?, after).await?,
+        lines: page.lines,
+        damage: page.damage,
+        missing: page.missing.iter().map(ToString::to_string).collect(),
     })
 }
 

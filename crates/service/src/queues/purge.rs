@@ -47,7 +47,15 @@ impl Queues<'_> {
         let purged =
             self.0.audited("queue-purged", text, self.purge_batches(queue.clone(), states, page_token)).await;
         self.0.service().forget_answers(&queue);
-        purged
+
+        // Many errors say that nothing was done, which is true only of this call.
+        purged.map_err(|mut failure| {
+            if !page_token.is_empty() && failure.kind != z4_types::Kind::Invalid {
+                failure.message =
+                    format!("what was purged so far is gone, and the rest has failed: {}", failure.message);
+            }
+            failure
+        })
     }
 
     async fn purge_batches(
@@ -98,6 +106,11 @@ impl Queues<'_> {
             }
         }
     }
+}
+
+/// Returns the page token of a purge that removes no task, and only frees the keys of tasks older than `before`.
+pub(crate) fn reserved_keys_token(before: TaskId) -> String {
+    Position { before, after: Some(PurgeCursor::RESERVED_KEYS) }.part(0).next_page_token
 }
 
 /// How far a purge has come. The page token contains this.

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
 use z4_access::{Resource, Verb};
-use z4_host::{Error, RETRY_AFTER, Repeat};
+use z4_host::{Error, Fault, RETRY_AFTER, Repeat, Salvage, SalvagedRows};
 use z4_tasks::TaskLine;
 use z4_tasks::command::{Command, Import};
 use z4_tasks::outcome::{Made, Outcome};
 use z4_types::limits::{BATCH_LINKS_MAX, BATCH_TASKS_MAX};
-use z4_types::{BucketId, Failure, QueueName, TaskId, reason};
+use z4_types::{BucketId, ClusterVersion, Failure, Kind, QueueName, TaskId, reason};
 
 use super::Recovery;
 use crate::leading::link;
@@ -18,24 +19,81 @@ use crate::usage::Amount;
 
 /// The lines of one call may have so many bytes, which is enough for the largest task.
 const IMPORT_BYTES_MAX: usize = 4 << 20;
+/// A page names so many missing tasks.
+const MISSING_MAX: usize = 10_000;
+/// How often a page with damage is read. Each try can find more damage, or reach a leader that has not found it yet.
+const DAMAGED_TRIES: usize = 8;
 
 pub(super) static EXPORT: Step<(QueueName, Option<TaskId>), Vec<String>> =
     Step::new("tasks.export", |here, (queue, after)| {
         Box::pin(here.view([BucketId::of(&queue)].into_iter().collect(), move |rows, _| {
-            Ok(z4_tasks::export(rows, &queue, after)?
-                .iter()
-                .map(|line| serde_json::to_string(line).expect("all keys are texts"))
-                .collect())
+            Ok(lines(rows, &queue, after)?)
         }))
     });
 
+/// This reads the damaged sections and the indexes of the bucket. So it is only for pages on which [`EXPORT`] fails.
+pub(super) static EXPORT_READABLE: Step<(QueueName, Option<TaskId>), Exported> =
+    Step::new("tasks.export-readable", |here, (queue, after)| {
+        let shard = here.shard;
+        Box::pin(here.view(BucketId::of(&queue).into(), move |rows, _| {
+            let mut salvage = Salvage::of(rows.0).map_err(Fault::from)?;
+            let has_gaps = !salvage.gaps().is_empty();
+            let mut rows = SalvagedRows::all(&mut salvage);
+
+            let lost = z4_tasks::lost_tasks(&mut rows, &queue)?.into_iter();
+            let missing = lost.filter(|id| Some(*id) > after).take(MISSING_MAX).collect();
+            let damage =
+                has_gaps.then(|| Error::damaged(shard, "tasks may be missing or outdated").to_string());
+            Ok(Exported { lines: lines(&rows, &queue, after)?, damage: damage.unwrap_or_default(), missing })
+        }))
+    });
+
+/// A page of an export.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Exported {
+    /// One object of JSON for each task. Empty at the end.
+    pub lines: Vec<String>,
+    /// What to do about the damage that this page has met. Empty if there was none.
+    pub damage: String,
+    /// Tasks from this page on that cannot be read.
+    pub missing: Vec<TaskId>,
+}
+
+fn lines(rows: &dyn z4_tasks::Read, queue: &QueueName, after: Option<TaskId>) -> Result<Vec<String>, Fault> {
+    let tasks = z4_tasks::export(rows, queue, after)?;
+    Ok(tasks.iter().map(|line| serde_json::to_string(line).expect("all keys are texts")).collect())
+}
+
 impl Recovery<'_> {
+    /// Returns whether the caller may export the tasks of a queue.
+    #[must_use]
+    pub fn may_export(self, queue: &QueueName) -> bool {
+        self.0.session.allows(Verb::Read, Resource::Queue(queue.as_str())) && self.0.shows_payloads(queue)
+    }
+
     /// Returns the tasks that follow `after`, in the order of their ids. At the end there are none.
-    pub async fn export_tasks(self, queue: QueueName, after: Option<TaskId>) -> Result<Vec<String>, Failure> {
+    pub async fn export_tasks(
+        self,
+        queue: QueueName,
+        after: Option<TaskId>,
+        skips_damage: bool,
+    ) -> Result<Exported, Failure> {
         [Verb::Read, Verb::ReadPayloads]
             .into_iter()
             .try_for_each(|verb| self.0.authorize(verb, Resource::Queue(queue.as_str())))?;
-        self.0.ask(BucketId::of(&queue), &EXPORT, (queue, after)).await
+
+        let bucket = BucketId::of(&queue);
+        let whole = self.0.ask(bucket, &EXPORT, (queue.clone(), after)).await;
+        let mut page = whole.map(|lines| Exported { lines, ..Exported::default() });
+
+        let may_skip = skips_damage && self.0.handle().registry().has_version(ClusterVersion::SECOND);
+        for _ in 0..DAMAGED_TRIES {
+            if !may_skip || !page.as_ref().is_err_and(|failure| failure.kind == Kind::Corrupt) {
+                break;
+            }
+            page = self.0.ask(bucket, &EXPORT_READABLE, (queue.clone(), after)).await;
+        }
+        page
     }
 
     /// Imports tasks into `queue`, and returns a result for each line. Tasks that are there already stay as they are.

@@ -156,7 +156,7 @@ impl Listing {
     }
 }
 
-fn after(text: &str) -> Result<Option<PageToken>, Failure> {
+pub(super) fn after(text: &str) -> Result<Option<PageToken>, Failure> {
     if text.is_empty() {
         return Ok(None);
     }

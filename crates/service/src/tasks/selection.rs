@@ -38,10 +38,10 @@ const TOKEN_HEAD: usize = 17;
 
 /// How many tasks one batch changes. That takes the shard a few milliseconds. With four times as many, others who
 /// push tasks at the same time would have to wait ten times as long.
-const BATCH: u32 = 500;
+pub(super) const BATCH: u32 = 500;
 /// The longest pause after a batch, which is several times the work of the shard. If a batch takes longer than
 /// that, it is waiting for the disk, and others are served in the meantime.
-const REST_MAX: std::time::Duration = std::time::Duration::from_millis(40);
+pub(super) const REST_MAX: std::time::Duration = std::time::Duration::from_millis(40);
 /// How many bytes of new payloads and metadata a batch can have. This is a part of the host's memory for requests.
 const BATCH_BYTES: usize = 4 << 20;
 

@@ -8,21 +8,24 @@
 //! if a consumer gives one back in the meantime, the purge finds it later among the waiting tasks. Then come the
 //! blocked ones, because ending the tasks that they wait for would turn them into waiting tasks.
 //!
+//! `PurgeIf` names its tasks instead, with their etags. So its caller can save exactly those first (ADR-0043).
+//!
 //! # Invariants
-//! - One command ends at most `PURGE_TASKS_MAX` tasks, and looks at no more than `ROWS_MAX`.
+//! - One `Purge` ends at most `PURGE_TASKS_MAX` tasks, and looks at no more than `ROWS_MAX`.
 //! # Caveats
 //! - A task that moves to a place which the purge has already passed is not found. To empty a queue for certain,
 //!   pause it first.
 
 use z4_types::limits::PURGE_TASKS_MAX;
-use z4_types::{Millis, TaskId, TaskState};
+use z4_types::{Millis, TaskId, TaskState, TaskStates};
 
 use crate::after::Ending;
 use crate::bucket::Bucket;
 use crate::chunks;
 use crate::codec::Malformed;
-use crate::command::{IN_GROUPS, KEYS, LEASED, Purge, PurgeCursor, WALK};
+use crate::command::{IN_GROUPS, KEYS, LEASED, Purge, PurgeCursor, Target, WALK};
 use crate::event::{EventKind, Facts};
+use crate::index::FoundTask;
 use crate::keys::Holder;
 use crate::news::Revocation;
 use crate::outcome::{Purged, Refusal};
@@ -53,6 +56,36 @@ impl Bucket {
             return Ok(Err(Refusal::QueueNotFound(purge.queue.clone())));
         };
         self.write_lines(store);
+        let (batch, next) = self.next_batch(store, number, purge)?;
+        let all = self.find_many(store, &batch.found)?;
+        let open = all.iter().filter(|(_, found)| !found.state.phase.is_finished());
+        self.remember_purged(store, number, open.map(|(id, _)| *id))?;
+        for &id in &batch.found {
+            // This is safe after `find_many`: ending one task of the batch changes no other task of it. Tasks that
+            // wait for it are told later.
+            let found = all.get(&id).ok_or_else(|| {
+                Fault::corrupt(format!("an index contains task {id}, which does not exist"))
+            })?;
+            self.purge_one(store, id, found)?;
+        }
+        for name in &batch.keys {
+            self.forget_key(store, number, name)?;
+        }
+        Ok(Ok(Purged { count: batch.found.len() as u32, next }))
+    }
+
+    /// Returns the tasks that `purge` would remove now.
+    pub(crate) fn purged_by(&self, store: &dyn Read, purge: &Purge) -> Result<Vec<TaskId>, Fault> {
+        let Some((number, _)) = self.named(purge.queue.as_str()) else { return Ok(Vec::new()) };
+        self.next_batch(store, number, purge).map(|(batch, _)| batch.found)
+    }
+
+    fn next_batch(
+        &self,
+        store: &dyn Read,
+        number: u32,
+        purge: &Purge,
+    ) -> Result<(Batch, Option<PurgeCursor>), Fault> {
         let mut batch = Batch {
             queue: number,
             before: purge.before,
@@ -74,31 +107,42 @@ impl Bucket {
                 break;
             }
         }
-        let all = self.find_many(store, &batch.found)?;
-        let open = all.iter().filter(|(_, found)| !found.state.phase.is_finished());
-        self.remember_purged(store, number, open.map(|(id, _)| *id))?;
-        for &id in &batch.found {
-            // This is safe after `find_many`: ending one task of the batch changes no other task of it. Tasks that
-            // wait for it are told later.
-            let found = all.get(&id).ok_or_else(|| {
-                Fault::corrupt(format!("an index contains task {id}, which does not exist"))
-            })?;
-            if !found.state.phase.is_finished() {
-                self.revoke(store, id, &found.state, Revocation::Cancelled)?;
-                self.tell_end(id, TaskState::Cancelled, None, String::new);
-                self.free_key(store, id, &found.state, false)?;
-                if found.state.phase != TaskState::Dead {
-                    self.record_end(store, id, number, Ending::Failed)?;
-                }
-                self.queue_mut(number)?.stats.cancelled += 1;
-                self.emit(store, number, id, EventKind::Cancelled, || Facts::ended(&found.state))?;
+        Ok((batch, next))
+    }
+
+    /// Purges one task, if it still has its etag.
+    pub(super) fn purge_if(
+        &mut self,
+        store: &mut dyn Store,
+        target: &Target,
+    ) -> Result<Result<(), Refusal>, Fault> {
+        let (id, found) = match self.target_in(store, target, TaskStates::ALL)? {
+            Ok(task) => task,
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+
+        // A range of purged ids would leave in doubt the tasks in it that workers finish. An undo could then not bring
+        // back the tasks that wait for those.
+        if !found.state.phase.is_finished() {
+            self.remember_failed(store, id, TaskState::Cancelled);
+        }
+        self.purge_one(store, id, &found).map(Ok)
+    }
+
+    /// Removes a task. Unlike a cancelled one it is never kept, and its key is free at once.
+    fn purge_one(&mut self, store: &mut dyn Store, id: TaskId, found: &FoundTask) -> Result<(), Fault> {
+        let queue = id.queue();
+        if !found.state.phase.is_finished() {
+            self.revoke(store, id, &found.state, Revocation::Cancelled)?;
+            self.tell_end(id, TaskState::Cancelled, None, String::new);
+            self.free_key(store, id, &found.state, false)?;
+            if found.state.phase != TaskState::Dead {
+                self.record_end(store, id, queue, Ending::Failed)?;
             }
-            self.remove(store, id, found)?;
+            self.queue_mut(queue)?.stats.cancelled += 1;
+            self.emit(store, queue, id, EventKind::Cancelled, || Facts::ended(&found.state))?;
         }
-        for name in &batch.keys {
-            self.forget_key(store, number, name)?;
-        }
-        Ok(Ok(Purged { count: batch.found.len() as u32, next }))
+        self.remove(store, id, found)
     }
 }
 

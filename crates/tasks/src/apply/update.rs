@@ -6,7 +6,7 @@
 //! revision there counts the changes.
 
 use z4_types::limits::MAX_ATTEMPTS_DEFAULT;
-use z4_types::{Duration, Millis, TaskId, TaskState};
+use z4_types::{Duration, Millis, TaskId, TaskState, TaskStates};
 
 use crate::after::blockers_of;
 use crate::bucket::Bucket;
@@ -158,6 +158,16 @@ impl Bucket {
         store: &dyn Store,
         target: &Target,
     ) -> Result<Result<(TaskId, FoundTask), Refusal>, Fault> {
+        self.target_in(store, target, TaskStates::OPEN)
+    }
+
+    /// Does the same as [`Bucket::target`] for a task in one of `states`.
+    pub(super) fn target_in(
+        &self,
+        store: &dyn Store,
+        target: &Target,
+        states: TaskStates,
+    ) -> Result<Result<(TaskId, FoundTask), Refusal>, Fault> {
         let id = match &target.which {
             Which::Id(id) => *id,
             Which::Key { queue, key } => match self.open_by_key(store, queue, key)? {
@@ -165,7 +175,7 @@ impl Bucket {
                 Err(refusal) => return Ok(Err(refusal)),
             },
         };
-        let found = self.find(store, id)?.filter(|found| !found.state.phase.is_finished());
+        let found = self.find(store, id)?.filter(|found| states.contains(found.state.phase));
         let Some(found) = found else { return Ok(Err(Refusal::NotFound(id))) };
         let revision = self.meta.floor + u64::from(found.state.revision);
         Ok(match target.etag {

@@ -40,6 +40,7 @@ pub(super) const MOVE: u8 = 26;
 pub(super) const LINK: u8 = 27;
 pub(super) const CREATE_LINKED: u8 = 28;
 pub(super) const IMPORT: u8 = 29;
+pub(super) const PURGE_IF: u8 = 30;
 
 pub(super) const ACK: u8 = 1;
 pub(super) const NACK: u8 = 2;
@@ -76,6 +77,7 @@ pub(crate) enum Raw<'a> {
     Pause(Box<Pause>),
     Purge(Box<Purge>),
     CancelIf(List<'a>),
+    PurgeIf(List<'a>),
     Redrive(List<'a>),
     Update(Box<UpdateTask>),
     RunNow(List<'a>),
@@ -334,6 +336,7 @@ impl<'a> Raw<'a> {
             PAUSE => queue::read_pause(reader).map(|pause| Self::Pause(Box::new(pause))),
             PURGE => queue::read_purge(reader).map(|purge| Self::Purge(Box::new(purge))),
             CANCEL_IF => Ok(Self::CancelIf(List::read(reader, update::TARGET_BYTES_MIN)?)),
+            PURGE_IF => Ok(Self::PurgeIf(List::read(reader, update::TARGET_BYTES_MIN)?)),
             REDRIVE => Ok(Self::Redrive(List::read(reader, update::TARGET_BYTES_MIN + 8)?)),
             UPDATE => update::read_update(reader).map(|update| Self::Update(Box::new(update))),
             RUN_NOW => Ok(Self::RunNow(List::read(reader, update::TARGET_BYTES_MIN)?)),
@@ -412,6 +415,10 @@ impl<'a> Raw<'a> {
                     tasks.push(task);
                 }
                 Command::CancelIf(tasks)
+            }
+            Self::PurgeIf(mut list) => {
+                let tasks = std::iter::from_fn(|| list.next_target().transpose());
+                Command::PurgeIf(tasks.collect::<Result<_, _>>()?)
             }
             Self::Redrive(mut list) => {
                 let mut tasks = Vec::with_capacity(list.len());

@@ -34,6 +34,7 @@ impl Command {
             | Self::Settle(_)
             | Self::Cancel(_)
             | Self::CancelIf(_)
+            | Self::PurgeIf(_)
             | Self::Advance { .. }
             | Self::DeleteQueue { .. }
             | Self::SetPolicies(_)

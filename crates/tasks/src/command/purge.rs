@@ -54,6 +54,9 @@ pub struct PurgeCursor {
 }
 
 impl PurgeCursor {
+    /// The place behind all tasks. From here on, a purge only frees the keys that finished tasks still reserve.
+    pub const RESERVED_KEYS: Self = Self { place: KEYS, key: Vec::new() };
+
     /// Returns the cursor as bytes, which [`PurgeCursor::from_bytes`] reads.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {

@@ -83,12 +83,36 @@ pub fn export(store: &dyn Read, queue: &QueueName, after: Option<TaskId>) -> Res
     Ok(lines)
 }
 
-/// Returns whether [`export`] may read the row with this key, for a queue of `bucket`.
+/// Returns the first of these tasks, as many as fit a page. `None` stands for one that no longer exists.
+///
+/// # Errors
+/// If storage fails.
+pub fn export_by_id(store: &dyn Read, ids: &[TaskId]) -> Result<Vec<Option<TaskLine>>, Fault> {
+    let mut lines = Vec::new();
+    let mut bytes = 0;
+    for &id in ids.iter().take(PAGE_TASKS) {
+        let (Some(task), Some(body)) = (super::get(store, id)?, store.get(&key::body(id))?) else {
+            lines.push(None);
+            continue;
+        };
+
+        bytes += task.weight() + task.result_bytes.unwrap_or(0) as usize;
+        let key_window_ms = read_body(&body)?.key.map(|key| key.window);
+        lines.push(Some(TaskLine { key_window_ms, ..TaskLine::of(store, task)? }));
+        if bytes >= PAGE_BYTES {
+            break;
+        }
+    }
+    Ok(lines)
+}
+
+/// Returns whether the row with this key is needed to export the tasks and the setup of a queue of `bucket`.
 #[must_use]
 pub fn is_exported_row(key: &[u8], bucket: BucketId) -> bool {
     key == key::MOVE
         || key == key::TIME
-        || key::read_bucket(key) == Ok(bucket) && b"ABDNQRTam".contains(&key[0])
+        || key == key::POLICIES
+        || key::read_bucket(key) == Ok(bucket) && key::LETTERS.contains(&key[0])
 }
 
 impl TaskLine {
@@ -155,6 +179,12 @@ impl TaskLine {
             .find(|state| state.name() == self.state)
             .ok_or("`state` is not a state of a task")?;
         let deliver_at = time("deliver_at", self.deliver_at)?.unwrap_or(id.created_at());
+
+        // The import ends a finished task anew. A whole new window would keep its key from the task that has it now.
+        let ended_at = time("ended_at", self.ended_at)?;
+        let passed = ended_at.filter(|_| state.is_finished()).map_or(0, |at| now.0.saturating_sub(at.0));
+        let window = Duration(self.key_window_ms.unwrap_or_default().0.saturating_sub(passed));
+
         let task = NewTask {
             payload: bytes("payload_base64", self.payload_base64)?
                 .or(self.payload.map(String::into_bytes))
@@ -170,9 +200,7 @@ impl TaskLine {
             keep: self.keep_ms,
             request: None,
             group: self.group,
-            key: self.key.map(|name| {
-                Box::new(Key { name, window: self.key_window_ms.unwrap_or_default(), ..Key::default() })
-            }),
+            key: self.key.map(|name| Box::new(Key { name, window, ..Key::default() })),
             after: self.after.iter().map(read_id).collect::<Result<_, _>>()?,
             on_failure: if self.runs_after_failure { OnFailure::Run } else { OnFailure::Cancel },
         };
@@ -181,7 +209,7 @@ impl TaskLine {
         if result.as_ref().is_some_and(|result| result.len() > RESULT_BYTES_MAX) {
             return Err(format!("`result_base64` has more than {RESULT_BYTES_MAX} bytes"));
         }
-        let at = time("ended_at", self.ended_at)?.or(time("next_try", self.next_try)?).unwrap_or(deliver_at);
+        let at = ended_at.or(time("next_try", self.next_try)?).unwrap_or(deliver_at);
         let short = |text: Option<String>, max| cut(&text.unwrap_or_default(), max).to_owned();
         let (last_error, progress) =
             (short(self.last_error, REASON_BYTES_MAX), short(self.progress, PROGRESS_BYTES_MAX));

@@ -309,6 +309,7 @@ fn of_tasks() -> impl Strategy<Value = Command> {
     );
     prop_oneof![
         proptest::collection::vec(target(), 0..3).prop_map(Command::CancelIf),
+        proptest::collection::vec(target(), 0..3).prop_map(Command::PurgeIf),
         proptest::collection::vec(redrive, 0..3).prop_map(Command::Redrive),
         proptest::collection::vec(target(), 0..3).prop_map(Command::RunNow),
         (queue(), "[a-c]{1,2}").prop_map(|(queue, key)| Command::FreeKey { queue, key }),

@@ -156,7 +156,9 @@ impl Model {
             Command::Move(_) | Command::Link(_) | Command::CreateLinked { .. } => {
                 unreachable!("the model has a single bucket")
             }
-            Command::FreeKey { .. } | Command::Import(_) => unreachable!("scripts test this"),
+            Command::FreeKey { .. } | Command::PurgeIf(_) | Command::Import(_) => {
+                unreachable!("scripts test this")
+            }
             Command::Create { queue, request, tasks } => {
                 Outcome::Created(self.answer(queue, *request, tasks))
             }

@@ -42,7 +42,7 @@ impl Runner {
                 Verdict::ExtendWith { ttl, progress: line.values["progress"].into() }
             }
             "kill" => Verdict::NackDead { reason },
-            "update" | "run" | "redrive" | "cancelif" => return self.of_tasks(line),
+            "update" | "run" | "redrive" | "cancelif" | "purgeif" => return self.of_tasks(line),
             "pull" => {
                 return Some(Command::Lease {
                     queue: line.queue(),
@@ -98,6 +98,7 @@ impl Runner {
                 Command::Redrive(targets.into_iter().map(|target| (target, delay)).collect())
             }
             "cancelif" => Command::CancelIf(targets),
+            "purgeif" => Command::PurgeIf(targets),
             _ => {
                 let due = match (line.number("at"), line.number("after"), line.number("now")) {
                     (Some(at), ..) => Some(Due::At(Millis(at))),

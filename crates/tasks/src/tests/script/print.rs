@@ -118,7 +118,9 @@ impl Runner {
             Outcome::Cancelled(results) => {
                 let names: Vec<String> = match command {
                     Command::Cancel(ids) => ids.iter().map(|id| number(id).to_string()).collect(),
-                    Command::CancelIf(targets) => targets.iter().map(name).collect(),
+                    Command::CancelIf(targets) | Command::PurgeIf(targets) => {
+                        targets.iter().map(name).collect()
+                    }
                     _ => panic!("an answer to a cancel"),
                 };
                 for (name, result) in names.iter().zip(results) {

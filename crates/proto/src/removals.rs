@@ -1,0 +1,100 @@
+//! What a removal takes with it, for `z4t` and the dashboard (ADR-0043).
+//!
+//! When a task is cancelled or purged, the tasks that wait for it are cancelled, and then those that wait for these.
+//! `ListFollowers` answers one step of that. [`Followers`] says what to ask next, and puts the answers together. It
+//! does no IO, so that each tool can use its own client.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use z4_types::limits::BATCH_TASKS_MAX;
+
+use crate::v1::{Follower, ListFollowersRequest, ListFollowersResponse};
+
+/// All tasks that are cancelled together with some others.
+#[derive(Debug, Default)]
+pub struct Followers {
+    /// The followers by id, without the tasks that we began with.
+    pub cancelled: BTreeMap<String, Follower>,
+    /// The tasks that wait for any of them, and run in spite of the failure.
+    pub released: BTreeSet<String>,
+    first: BTreeSet<String>,
+    /// For each task, those that are cancelled directly with it.
+    successors: Edges,
+    /// The same edges in the other direction.
+    predecessors: Edges,
+    unasked: Vec<String>,
+    request: ListFollowersRequest,
+}
+
+type Edges = BTreeMap<String, Vec<String>>;
+
+impl Followers {
+    /// Begins with the tasks that would be removed.
+    pub fn of(ids: impl IntoIterator<Item = String>) -> Self {
+        let first = BTreeSet::from_iter(ids);
+        Self { unasked: first.iter().cloned().collect(), first, ..Self::default() }
+    }
+
+    /// Returns the next request, or `None` if all followers are known. Give its answer to [`Followers::add`].
+    pub fn next_request(&mut self) -> Option<ListFollowersRequest> {
+        if self.request.page_token.is_empty() {
+            self.request.ids = self.unasked.split_off(self.unasked.len().saturating_sub(BATCH_TASKS_MAX));
+        }
+        (!self.request.ids.is_empty()).then(|| self.request.clone())
+    }
+
+    /// Takes the answer to the last request.
+    pub fn add(&mut self, answer: ListFollowersResponse) {
+        self.request.page_token = answer.next_page_token;
+        for follower in answer.followers {
+            let id = follower.id.clone();
+            if follower.runs_after_failure {
+                self.released.extend(Some(id).filter(|id| !self.first.contains(id)));
+                continue;
+            }
+
+            self.successors.entry(follower.waits_for.clone()).or_default().push(id.clone());
+            self.predecessors.entry(id.clone()).or_default().push(follower.waits_for.clone());
+            if self.first.contains(&id) || self.cancelled.contains_key(&id) {
+                continue;
+            }
+
+            // We would be refused if we asked about a task of a hidden queue.
+            if !follower.queue.is_empty() {
+                self.unasked.push(id.clone());
+            }
+            self.cancelled.insert(id, follower);
+        }
+    }
+
+    /// Returns the followers that the caller may export, ordered by queue.
+    #[must_use]
+    pub fn exportable(&self) -> Vec<String> {
+        let mut followers = Vec::from_iter(self.cancelled.values().filter(|follower| follower.exportable));
+        followers.sort_by_key(|follower| &follower.queue);
+        followers.into_iter().map(|follower| follower.id.clone()).collect()
+    }
+
+    /// Returns `ids`, and all tasks that are cancelled with them.
+    #[must_use]
+    pub fn with_successors(&self, ids: Vec<String>) -> BTreeSet<String> {
+        reachable(&self.successors, ids)
+    }
+
+    /// Returns `ids`, and all tasks whose removal would cancel one of them.
+    #[must_use]
+    pub fn with_predecessors(&self, ids: Vec<String>) -> BTreeSet<String> {
+        reachable(&self.predecessors, ids)
+    }
+}
+
+fn reachable(edges: &Edges, mut next: Vec<String>) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    while let Some(id) = next.pop() {
+        let neighbours = edges.get(&id);
+        if found.insert(id) {
+            next.extend(neighbours.into_iter().flatten().cloned());
+        }
+    }
+    found
+}
