@@ -46,12 +46,12 @@ pub(crate) use queue::{
     GroupSet, GroupVerb, PolicyVerb, Purge, PurgeOf, QueueEvents, QueuePause, QueueSet, QueueTop, QueueVerb,
     WhichEvents,
 };
-pub(crate) use recovery::{BackupKey, BackupVerb, RescueVerb, Restore};
+pub(crate) use recovery::{BackupKey, BackupVerb, RescueFlags, RescueVerb, Restore};
 pub(crate) use schedule::{Named, OverlapFlag, ScheduleFlags, ScheduleSet, ScheduleVerb};
 pub(crate) use settings::SettingFlags;
-pub(crate) use shard::{ClusterEvents, Feed, Listed, ReplicaVerb, ShardVerb, Wait};
+pub(crate) use shard::{ClusterEvents, Feed, Listed, NamedReplica, ReplicaVerb, ShardVerb, Wait};
 pub(crate) use task::{
-    List, NamedTask, NamedTasks, QueueRedrive, Redrive, State, Tail, TaskVerb, Update, Which,
+    Import, List, NamedTask, NamedTasks, QueueRedrive, Redrive, State, Tail, TaskVerb, Update, Which,
 };
 
 /// Talk to a z4 server: push tasks, look at them, run the cluster.
@@ -343,5 +343,7 @@ fn parse_timeout(text: &str) -> Result<Duration, String> {
     }
 }
 
+#[cfg(test)]
+mod destructive;
 #[cfg(test)]
 mod tests;

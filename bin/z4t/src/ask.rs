@@ -31,6 +31,8 @@ pub(crate) struct Preview {
     facts: Map<String, Value>,
     /// Whether a script must say `--yes`.
     pub(crate) needs_yes: bool,
+    /// What a dry run prints on stdout, for commands whose scripts read that. The lines then go to stderr.
+    pub(crate) dry_result: Option<String>,
 }
 
 impl Preview {
@@ -39,16 +41,44 @@ impl Preview {
     /// # Errors
     /// If no host answers.
     pub(crate) async fn of(z4: &Session) -> Result<Self, Failure> {
-        // Every user may ping, and it needs no majority.
-        let host = z4.client.ping().await?.server_id;
-        let life = z4.client.life().map(|life| life.to_string());
+        Self::through(&z4.client).await
+    }
 
-        let mut preview = Self { lines: Vec::new(), facts: Map::new(), needs_yes: true };
+    /// Does the same for a command that has a client of its own.
+    pub(crate) async fn through(client: &z4_client::Client) -> Result<Self, Failure> {
+        // Every user may ping, and it needs no majority.
+        let host = client.ping().await?.server_id;
+        let life = client.life().map(|life| life.to_string());
+
+        let mut preview = Self { lines: Vec::new(), facts: Map::new(), needs_yes: true, dry_result: None };
         preview
             .line("cluster", format!("life {}, through host {host}", life.as_deref().unwrap_or("unknown")));
         preview.fact("life", life);
         preview.fact("dry_run", true);
         Ok(preview)
+    }
+
+    /// Begins the preview of a command that scripts have always run without `--yes`.
+    ///
+    /// # Errors
+    /// If no host answers.
+    pub(crate) async fn asking_only_people(z4: &Session) -> Result<Self, Failure> {
+        Ok(Self { needs_yes: false, ..Self::of(z4).await? })
+    }
+
+    /// Returns what was read for the preview. If the user may make the change but may not look, this says so and
+    /// returns `None`, because a preview must not take a right away.
+    ///
+    /// # Errors
+    /// Any other error of the read: a command that cannot check refuses.
+    pub(crate) fn if_allowed<T>(&mut self, read: Result<T, z4_client::Error>) -> Result<Option<T>, Failure> {
+        match read {
+            Err(error) if error.kind() == z4_client::Kind::Denied => {
+                self.line("unknown", Text::warn("your roles do not let you see what this changes"));
+                Ok(None)
+            }
+            read => Ok(Some(read?)),
+        }
     }
 
     /// Adds a line for people.
@@ -69,6 +99,9 @@ impl Preview {
         if consent.dry_run {
             if z4.is_json() {
                 output::json(&self.facts)?
+            } else if let Some(result) = &self.dry_result {
+                self.show();
+                return output::line(result).map(|()| false);
             } else {
                 output::fields(&self.lines)?
             }
@@ -76,12 +109,7 @@ impl Preview {
             return Ok(false);
         }
 
-        // On stderr, so that stdout has only the result.
-        let width = self.lines.iter().map(|(label, _)| label.len()).max().unwrap_or(0);
-        for (label, text) in &self.lines {
-            output::talk(format_args!("{label:width$}  {}", output::harmless(&text.text)));
-        }
-
+        self.show();
         if consent.yes {
             return Ok(true);
         }
@@ -91,6 +119,35 @@ impl Preview {
         }
         confirm(question).map(|()| true)
     }
+
+    /// Prints the lines on stderr, so that stdout has only the result.
+    fn show(&self) {
+        let width = self.lines.iter().map(|(label, _)| label.len()).max().unwrap_or(0);
+        for (label, text) in &self.lines {
+            output::talk(format_args!("{label:width$}  {}", output::harmless(&text.text)));
+        }
+    }
+}
+
+/// Returns some names for a line of a preview, and says how many more there are.
+pub(crate) fn some_of<T: AsRef<str>>(names: impl IntoIterator<Item = T>) -> String {
+    /// More than this would hide the other lines.
+    const NAMES_MAX: usize = 8;
+
+    let mut names = names.into_iter();
+    let shown =
+        Vec::from_iter(names.by_ref().take(NAMES_MAX).map(|name| name.as_ref().to_owned())).join(", ");
+    match names.count() {
+        0 if shown.is_empty() => "none".to_owned(),
+        0 => shown,
+        more => format!("{shown} and {} more", output::count(more as u64)),
+    }
+}
+
+/// Warns that a command has found nothing to change. That is no error, or a nightly purge would fail on a good night.
+pub(crate) fn warn_of_nothing(queue: &str) {
+    let what = format_args!("no task of {queue} matches, so nothing was changed");
+    output::talk_of("warning", output::Mark::Warn, what);
 }
 
 /// Asks the user whether to continue. If there is no terminal, does not ask and continues.

@@ -22,6 +22,7 @@ mod session;
 mod settings;
 mod shards;
 mod time;
+mod undo;
 mod verbs;
 
 use std::process::ExitCode;

@@ -27,6 +27,8 @@ pub(crate) struct Session {
     pub(crate) client: Client,
     /// What the client was made from.
     pub(crate) connection: Connection,
+    /// The options that name this cluster, for commands that we suggest. Each has a space before it.
+    pub(crate) typed_options: String,
     /// The output format from `-o`. `None`: each command chooses its own.
     pub(crate) format: Option<Format>,
     /// How long a call may take.
@@ -44,7 +46,15 @@ impl Session {
         let connection = Connection::chosen(&all.connection)?;
         let timeout = all.timeout.unwrap_or(TIMEOUT_DEFAULT).min(TIMEOUT_MAX);
         let client = connection.builder()?.timeout(timeout).fail_fast(true).build()?;
-        Ok(Self { client, connection, format: all.output, timeout, given_timeout: all.timeout })
+        let typed_options = all.connection.without_secrets();
+        Ok(Self {
+            client,
+            connection,
+            typed_options,
+            format: all.output,
+            timeout,
+            given_timeout: all.timeout,
+        })
     }
 
     /// Returns a client for long work, which waits through elections.

@@ -45,10 +45,12 @@ mod queue_redrive;
 mod queue_set;
 mod queue_stats;
 mod queue_top;
+mod removal;
 mod remove_peer;
 mod replica;
 mod rescue;
 mod restore;
+mod restore_queue;
 mod role;
 mod schedule_create;
 mod schedule_delete;
@@ -61,6 +63,7 @@ mod schedule_run;
 mod schedule_set;
 mod shard_change;
 mod shard_list;
+mod shard_salvage;
 mod shard_show;
 mod shard_transfer_leader;
 mod shard_verify;
@@ -71,6 +74,7 @@ mod task_explain;
 mod task_export;
 mod task_free_key;
 mod task_get;
+mod task_import;
 mod task_list;
 mod task_redrive;
 mod task_run;
@@ -115,7 +119,7 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
         Verb::Backup(verb) => backup::run(&z4, verb).await,
         Verb::Restore(restore) => restore::run(&z4, restore).await,
         Verb::Rescue(verb) => rescue::run(&z4, verb).await,
-        Verb::Kv(KvVerb::Import { file }) => restore::import_keys(&z4, &file).await,
+        Verb::Kv(KvVerb::Import { file, consent }) => restore::import_keys(&z4, &file, consent).await,
         Verb::Whoami => whoami::run(&z4).await,
         Verb::Audit(audit) => cluster_events::audit(&z4, audit).await,
         Verb::Ca { hash } => ca::run(&z4, hash).await,
@@ -152,7 +156,7 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
         Verb::Schedule(verb) => schedule(&z4, verb).await,
         Verb::Key(verb) | Verb::Kv(KvVerb::Key(verb)) => key(&z4, verb).await,
         Verb::Kv(KvVerb::Watch(watch)) => kv_watch::run(&z4, watch).await,
-        Verb::Kv(KvVerb::Txn) => kv_txn::run(&z4).await,
+        Verb::Kv(KvVerb::Txn(consent)) => kv_txn::run(&z4, consent).await,
         Verb::Completions { .. } | Verb::Context(_) => unreachable!("answered above, without a client"),
     };
     done.inspect_err(|failure| z4.tell_of_context(failure))
@@ -162,7 +166,7 @@ async fn task(z4: &Session, verb: TaskVerb) -> Result<(), Failure> {
     match verb {
         TaskVerb::Push(push) => push::run(z4, *push).await,
         TaskVerb::Export { queues } => task_export::export(z4, &queues).await,
-        TaskVerb::Import { file, into } => task_export::import(z4, &file, into).await,
+        TaskVerb::Import(import) => task_import::run(z4, import).await,
         TaskVerb::Wait { id } => task_wait::run(z4, id).await,
         TaskVerb::FreeKey { queue, key } => task_free_key::run(z4, &queue, &key).await,
         TaskVerb::List(list) => task_list::run(z4, list).await,
@@ -172,7 +176,7 @@ async fn task(z4: &Session, verb: TaskVerb) -> Result<(), Failure> {
         TaskVerb::Run(which) => task_run::run(z4, which).await,
         TaskVerb::Redrive(redrive) => task_redrive::run(z4, redrive).await,
         TaskVerb::Update(update) => task_update::run(z4, *update).await,
-        TaskVerb::Cancel(which) => task_cancel::run(z4, which).await,
+        TaskVerb::Cancel { which, saving } => task_cancel::run(z4, which, &saving).await,
         TaskVerb::Tail(tail) => task_tail::run(z4, tail).await,
     }
 }
@@ -197,7 +201,9 @@ async fn queue(z4: &Session, verb: QueueVerb) -> Result<(), Failure> {
         QueueVerb::Purge(purge) => queue_purge::run(z4, purge).await,
         QueueVerb::Redrive(redrive) => queue_redrive::run(z4, redrive).await,
         QueueVerb::Events(events) => queue_events::run(z4, events).await,
-        QueueVerb::Delete { queue, if_etag } => queue_delete::run(z4, &queue.queue, if_etag.as_deref()).await,
+        QueueVerb::Delete { queue, if_etag, consent, saving } => {
+            queue_delete::run(z4, &queue.queue, if_etag, consent, &saving).await
+        }
         QueueVerb::Group(GroupVerb::Set(set)) => queue_group::set(z4, set).await,
         QueueVerb::Group(GroupVerb::Get { queue, group }) => queue_group::get(z4, &queue, &group).await,
         QueueVerb::Group(GroupVerb::List { queue, limit }) => queue_group::list(z4, &queue, limit).await,
@@ -214,7 +220,9 @@ async fn schedule(z4: &Session, verb: ScheduleVerb) -> Result<(), Failure> {
         ScheduleVerb::Pause { named, note, author } => schedule_pause::pause(z4, &named, &note, author).await,
         ScheduleVerb::Resume(named) => schedule_pause::resume(z4, &named).await,
         ScheduleVerb::Run(named) => schedule_run::run(z4, &named).await,
-        ScheduleVerb::Delete { named, if_etag } => schedule_delete::run(z4, &named, if_etag.as_deref()).await,
+        ScheduleVerb::Delete { named, if_etag, consent } => {
+            schedule_delete::run(z4, &named, if_etag, consent).await
+        }
         ScheduleVerb::Next { queue: Some(queue), name: Some(name), count, .. } => {
             schedule_next::of_schedule(z4, &queue, &name, count).await
         }
@@ -236,13 +244,14 @@ async fn shard(z4: &Session, verb: ShardVerb) -> Result<(), Failure> {
         ShardVerb::Update { shard, reset, wait, placement } => {
             shard_change::update(z4, &shard, &reset, *placement, wait).await
         }
-        ShardVerb::Voters { count } => shard_change::voters(z4, count).await,
+        ShardVerb::Voters { count, consent } => shard_change::voters(z4, count, consent).await,
         ShardVerb::Move { shard, from, to, wait } => {
             shard_change::move_replica(z4, &shard, &from, &to, wait).await
         }
         ShardVerb::Split { shard, name, wait } => shard_change::split(z4, &shard, name, wait).await,
-        ShardVerb::Delete { shard, yes, wait } => shard_change::delete(z4, &shard, yes, wait).await,
+        ShardVerb::Delete { shard, consent, wait } => shard_change::delete(z4, &shard, consent, wait).await,
         ShardVerb::TransferLeader { shard, to } => shard_transfer_leader::run(z4, &shard, &to).await,
+        ShardVerb::Salvage { shard, consent } => shard_salvage::run(z4, &shard, consent).await,
         ShardVerb::Verify { shards, deep } => shard_verify::run(z4, &shards, deep).await,
     }
 }

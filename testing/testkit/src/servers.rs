@@ -274,6 +274,8 @@ pub fn isolate(command: &mut Command) -> &mut Command {
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("Z4_")) {
         command.env_remove(name);
     }
+    // That is where z4t saves what it purges.
+    command.env("XDG_STATE_HOME", std::env::temp_dir().join("z4-tests"));
     command.env("XDG_CONFIG_HOME", "/nonexistent")
 }
 

@@ -48,6 +48,7 @@ impl Shell {
         let path = std::env::var("PATH").unwrap_or_default();
         let mut process = z4_testkit::isolate(&mut Command::new("sh"))
             .env("XDG_CONFIG_HOME", work.join(".config"))
+            .env("XDG_STATE_HOME", work.join(".local/state"))
             .env("PATH", format!("{}:{path}", programs.display()))
             .env("Z4_TARGET", target)
             .env("NO_COLOR", "1")

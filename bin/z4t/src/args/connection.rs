@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use crate::undo::quoted;
+
 /// Options that every command accepts. Clap could read their variables, but would then show them in usage lines, and we
 /// could not tell an option from a variable.
 #[derive(Default, Args)]
@@ -40,6 +42,26 @@ pub(crate) struct ConnectionFlags {
     /// The key of the certificate
     #[arg(long, global = true, hide = true, value_name = "FILE")]
     pub(crate) key_file: Option<PathBuf>,
+}
+
+impl ConnectionFlags {
+    /// Returns these options for another command line. A variable stands for each value that may have a token.
+    pub(crate) fn without_secrets(&self) -> String {
+        let target = self.target.join(",");
+        let is_url = self.url.is_some() || target.contains('@');
+        let file = |path: &Option<PathBuf>| path.as_ref().map(|path| quoted(&path.to_string_lossy()));
+        let options = [
+            ("-t", (!is_url && !target.is_empty()).then(|| quoted(&target))),
+            ("--url", is_url.then(|| r#""$Z4_URL""#.to_owned())),
+            ("--token", self.token.as_ref().map(|_| r#""$Z4_TOKEN""#.to_owned())),
+            ("--context", self.context.as_deref().map(quoted)),
+            ("--ca-file", file(&self.ca_file)),
+            ("--secret-file", file(&self.secret_file)),
+            ("--cert-file", file(&self.cert_file)),
+            ("--key-file", file(&self.key_file)),
+        ];
+        options.into_iter().filter_map(|(name, value)| Some(format!(" {name} {}", value?))).collect()
+    }
 }
 
 /// Shows nothing, because several of the options can have a token.

@@ -7,7 +7,9 @@ use z4_client::{EventType, EventsFrom, PurgeState, TaskId};
 
 use super::values::{Count, parse_rate};
 use super::{QueueForecast, QueueRedrive, QueueStats, SettingFlags};
+use crate::ask::Consent;
 use crate::time::parse_span;
+use crate::undo::Saving;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum QueueVerb {
@@ -109,7 +111,9 @@ Examples:
     #[command(after_help = "\
 Examples:
   z4t queue purge shop/mail --yes
-  z4t queue purge shop/mail --state dead,finished --yes")]
+  z4t queue purge shop/mail --state dead,finished --yes
+
+The tasks are saved in a file first, and z4t prints the command that brings them back.")]
     Purge(Purge),
 
     /// Try the dead tasks of a queue again; each gets all its attempts back
@@ -143,6 +147,11 @@ To follow them live: `z4t task tail QUEUE`.")]
         /// Delete the queue only if its settings have not changed since `z4t queue get` showed this etag
         #[arg(long, value_name = "ETAG")]
         if_etag: Option<String>,
+
+        #[command(flatten)]
+        consent: Consent,
+        #[command(flatten)]
+        saving: Saving,
     },
 
     /// Look at the groups of a queue (such as its customers), and set limits for single groups
@@ -307,9 +316,8 @@ a queue, each setting comes from the longest pattern that has it."
         #[arg(value_name = "PATTERN")]
         pattern: String,
 
-        /// Do not ask for confirmation, even if several queues match
-        #[arg(short, long)]
-        yes: bool,
+        #[command(flatten)]
+        consent: Consent,
 
         #[command(flatten)]
         settings: Box<SettingFlags>,
@@ -326,9 +334,8 @@ a queue, each setting comes from the longest pattern that has it."
         #[arg(value_name = "PATTERN")]
         pattern: String,
 
-        /// Do not ask for confirmation, even if several queues match
-        #[arg(short, long)]
-        yes: bool,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 
@@ -423,6 +430,9 @@ pub(crate) struct QueueSet {
     pub(crate) if_etag: Option<String>,
 
     #[command(flatten)]
+    pub(crate) consent: Consent,
+
+    #[command(flatten)]
     pub(crate) settings: SettingFlags,
 }
 
@@ -440,9 +450,11 @@ pub(crate) struct Purge {
     #[arg(long, conflicts_with = "state")]
     pub(crate) all: bool,
 
-    /// Do not ask for confirmation
-    #[arg(short, long)]
-    pub(crate) yes: bool,
+    #[command(flatten)]
+    pub(crate) saving: Saving,
+
+    #[command(flatten)]
+    pub(crate) consent: Consent,
 }
 
 /// States of tasks that can be purged.

@@ -12,8 +12,10 @@ use super::insights::Search;
 use super::push::Push;
 use super::queue::{WhichEvents, parse_from};
 use super::values::{Count, parse_id, parse_pair, parse_rate};
+use crate::ask::Consent;
 use crate::failure::Failure;
 use crate::time::{Time, parse_span, parse_time};
+use crate::undo::Saving;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TaskVerb {
@@ -40,13 +42,7 @@ The variables TRACEPARENT and TRACESTATE become labels, so the task joins the tr
 
     /// Bring back exported tasks; those that exist stay as they are
     #[command(after_help = "Example:\n  z4t task import mail.jsonl")]
-    Import {
-        /// What `task export` has printed, or - for standard input
-        file: String,
-        /// Put all tasks into this queue
-        #[arg(long, value_name = "QUEUE")]
-        into: Option<String>,
-    },
+    Import(Import),
 
     /// Wait until a task has ended, and print its result
     #[command(
@@ -169,7 +165,12 @@ z4t task cancel <ID>...
 Examples:
   z4t task cancel $(z4t task push shop/mail 'hello' --delay 5m)
   z4t task cancel shop/mail --filter 'metadata.customer = c7' --dry-run")]
-    Cancel(Which),
+    Cancel {
+        #[command(flatten)]
+        which: Which,
+        #[command(flatten)]
+        saving: Saving,
+    },
 
     /// Free a key that is still taken by the --key-window of a task that has ended
     #[command(after_help = "\
@@ -197,6 +198,20 @@ Examples:
 In a pipe or file, each line is a JSON object. To continue after an event, pass its resume_token to --from. If the connection to \
 the server breaks, z4t tries to reconnect for a minute, or for --timeout if that is longer.")]
     Tail(Tail),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Import {
+    /// What `task export` has printed or a purge has saved, or - for standard input
+    pub(crate) file: String,
+    /// Put all tasks into this queue
+    #[arg(long, value_name = "QUEUE")]
+    pub(crate) into: Option<String>,
+    /// Refuse unless the cluster has this life, as a preview shows it
+    #[arg(long)]
+    pub(crate) life: Option<String>,
+    #[command(flatten)]
+    pub(crate) consent: Consent,
 }
 
 #[derive(Debug, Args)]
@@ -321,24 +336,19 @@ pub(crate) struct Which {
     #[arg(long, value_name = "FILTER")]
     filter: Option<String>,
 
-    /// With --filter: change nothing, only count the tasks that match
-    #[arg(long, requires = "filter")]
-    dry_run: bool,
-
     /// Change the task only if it has not changed since `z4t task get` showed this etag; works with a single task
     #[arg(long, conflicts_with = "filter", value_name = "ETAG")]
     pub(crate) if_etag: Option<String>,
 
-    /// Do not ask for confirmation, even if many tasks match
-    #[arg(short, long)]
-    pub(crate) yes: bool,
+    #[command(flatten)]
+    pub(crate) consent: Consent,
 }
 
 /// How the user has named some tasks: by their IDs, by their keys, or by a filter.
 pub(crate) enum NamedTasks {
     Ids(Vec<TaskId>),
     Keys { queue: String, keys: Vec<String> },
-    Filter { queue: String, filter: String, dry_run: bool },
+    Filter { queue: String, filter: String },
 }
 
 impl Which {
@@ -349,11 +359,7 @@ impl Which {
     pub(crate) fn named(&self) -> Result<NamedTasks, Failure> {
         let words = self.words.clone();
         if let Some(filter) = self.filter.clone() {
-            return Ok(NamedTasks::Filter {
-                queue: only_queue(words, "--filter")?,
-                filter,
-                dry_run: self.dry_run,
-            });
+            return Ok(NamedTasks::Filter { queue: only_queue(words, "--filter")?, filter });
         }
         if self.if_etag.is_some() && self.words.len().max(self.key.len()) > 1 {
             return Err(Failure::Usage("--if-etag goes with one task".to_owned()));
@@ -442,13 +448,8 @@ pub(crate) struct QueueRedrive {
     #[arg(long, value_parser = parse_rate, value_name = "RATE")]
     pub(crate) rate: Option<f64>,
 
-    /// Change nothing, only count the tasks that match
-    #[arg(long)]
-    pub(crate) dry_run: bool,
-
-    /// Do not ask for confirmation, even if many tasks match
-    #[arg(short, long)]
-    pub(crate) yes: bool,
+    #[command(flatten)]
+    pub(crate) consent: Consent,
 }
 
 #[derive(Debug, Args)]

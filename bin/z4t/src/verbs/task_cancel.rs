@@ -1,15 +1,26 @@
 //! `task cancel`: cancels tasks, even if a consumer is working on them.
 
-use super::matched::{self, Action, Chosen};
+use super::matched::{self, Action, Chosen, Loses};
+use super::removal::Removal;
 use crate::args::Which;
 use crate::failure::Failure;
 use crate::session::Session;
+use crate::undo::Saving;
 
-const CANCEL: Action = Action { question: "Cancel", done: "cancelled", key: "cancelled", removes: true };
+const CANCEL: Action =
+    Action { question: "Cancel", done: "cancelled", key: "cancelled", loses: Loses::Tasks };
 
-pub(super) async fn run(z4: &Session, which: Which) -> Result<(), Failure> {
+pub(super) async fn run(z4: &Session, which: Which, saving: &Saving) -> Result<(), Failure> {
     let (client, json) = (&z4.client, z4.is_json());
-    match Chosen::of(z4, &which).await? {
+    let chosen = Chosen::of(z4, &which).await?;
+    if saving.save.is_some() && !matches!(chosen, Chosen::All(_)) {
+        return Err(Failure::Usage("--save goes with --filter, such as --filter 'id = ID'".to_owned()));
+    }
+    if !chosen.agreed(z4, CANCEL, which.consent).await? {
+        return Ok(());
+    }
+
+    match chosen {
         Chosen::Ids(ids, etag) => {
             let call = |targets: Vec<_>| async move { client.cancel_if(&targets).await };
             matched::each(&ids, etag.as_deref(), CANCEL, json, call).await
@@ -18,8 +29,8 @@ pub(super) async fn run(z4: &Session, which: Which) -> Result<(), Failure> {
             matched::each_key(&keys, CANCEL, json, |keys| client.cancel_by_key(&queue, keys)).await
         }
         Chosen::All(selection) => {
-            let call = |selection| async move { client.cancel_all(&selection).await };
-            matched::all(z4, selection, CANCEL, which.yes, call).await
+            let removal = Removal { queue: selection.queue, states: Vec::new(), filter: selection.filter };
+            removal.run(z4, which.consent, saving).await
         }
     }
 }

@@ -1,0 +1,214 @@
+//! Saves and removes the tasks of a plan, one page after the other.
+//!
+//! Each page is listed again, so that its etags and its followers are only moments old. Its tasks and followers are
+//! synced to the file. Then the host removes those whose etags still hold, and we strike the others out of the file.
+//!
+//! # Invariants
+//! - A line is struck out only if its task is certain to have stayed. If an answer is lost, the file keeps too much.
+//! # Caveats
+//! - A follower that is pushed between the listing of a page and its removal is cancelled without being saved.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+use z4_client::{Client, Kind};
+use z4_proto::v1::{ExportTasksByIdRequest, PlanRemovalRequest, PlannedTask, RemoveTasksRequest};
+
+use super::{Plan, Removal, Tally, followers};
+use crate::failure::Failure;
+use crate::output::{self, Mark, Progress, things};
+use crate::undo::UndoFile;
+
+/// How often we go through the queue if tasks keep changing, as they do while a worker fails on them.
+const PASSES_MAX: usize = 5;
+/// A host exports no more tasks than this in one call.
+const EXPORT_TASKS: usize = 1_000;
+/// How long we wait for a follower to be cancelled, and how often we look. It usually takes milliseconds.
+const FOLLOWERS_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A removal that is under way.
+pub(super) struct Sweep<'a> {
+    client: &'a Client,
+    removal: &'a Removal,
+    plan: &'a Plan,
+    file: Option<&'a mut UndoFile>,
+    tally: &'a mut Tally,
+    /// The tasks that were cancelled as followers. They are saved and counted, but a later page may list them again.
+    followed: BTreeSet<String>,
+    /// Whether this pass may have left something that another can remove.
+    is_incomplete: bool,
+}
+
+impl<'a> Sweep<'a> {
+    pub(super) fn new(
+        client: &'a Client,
+        removal: &'a Removal,
+        plan: &'a Plan,
+        file: Option<&'a mut UndoFile>,
+        tally: &'a mut Tally,
+    ) -> Self {
+        Self { client, removal, plan, file, tally, followed: BTreeSet::new(), is_incomplete: false }
+    }
+
+    pub(super) async fn run(mut self) -> Result<(), Failure> {
+        let mut progress = Progress::new(self.removal.done());
+        for _ in 0..PASSES_MAX {
+            let passed = self.pass(&mut progress).await;
+            progress.clear();
+            passed?;
+            if !std::mem::take(&mut self.is_incomplete) {
+                break;
+            }
+        }
+
+        let Removal { queue, states, .. } = self.removal;
+        let mut token = Some(self.plan.reserved_keys_token.clone()).filter(|token| !token.is_empty());
+        while token.is_some() {
+            token = self.client.purge_queue_part(queue, states, token.as_deref()).await?.next;
+        }
+        Ok(())
+    }
+
+    async fn pass(&mut self, progress: &mut Progress) -> Result<(), Failure> {
+        let mut request = self.plan.request.clone();
+        loop {
+            let mut page = self.client.plan_removal(request.clone()).await?;
+            let mut seen = BTreeSet::new();
+            page.tasks.retain(|task| self.plan.selects(&task.id) && seen.insert(task.id.clone()));
+            self.page(page.tasks).await?;
+
+            let removed = self.tally.removed;
+            progress.at(removed, Some(removed as f64 / self.plan.ids.len().max(1) as f64));
+            if page.next_page_token.is_empty() {
+                return Ok(());
+            }
+            request.page_token = page.next_page_token;
+        }
+    }
+
+    async fn page(&mut self, mut tasks: Vec<PlannedTask>) -> Result<(), Failure> {
+        // A task that has got a follower since the preview stays, because the follower would go with it.
+        let followers = followers(self.client, tasks.iter().map(|task| task.id.clone())).await?;
+        let is_new = |id: &&String| !self.plan.selects(id) && !self.plan.followers.contains_key(*id);
+        let spared =
+            followers.with_predecessors(followers.cancelled.keys().filter(is_new).cloned().collect());
+        tasks.retain(|task| !spared.contains(&task.id));
+
+        let mut ids = Vec::from_iter(tasks.iter().map(|task| task.id.clone()).chain(followers.exportable()));
+        ids.retain(|id| !self.followed.contains(id));
+        let mut places = BTreeMap::new();
+        let mut removed = Vec::new();
+        let done = match self.save(&ids, &mut places).await {
+            Ok(()) => self.remove(&tasks, &mut removed).await,
+            unsaved => unsaved,
+        };
+
+        let gone = followers.with_successors(removed.clone());
+        self.count(&gone, &removed.into_iter().collect());
+        let is_in_doubt = matches!(&done, Err(Failure::Api(error)) if !error.is_refusal());
+        if let Some(file) = self.file.as_mut().filter(|_| !is_in_doubt) {
+            for (_, place) in places.into_iter().filter(|(id, _)| !gone.contains(id)) {
+                file.strike_out(place)?;
+            }
+        }
+        done?;
+
+        let mut cancelled = followers.exportable();
+        cancelled.retain(|id| gone.contains(id));
+        self.wait_until_cancelled(&cancelled).await
+    }
+
+    /// Appends tasks to the file, and notes their `places` there.
+    async fn save(
+        &mut self,
+        mut ids: &[String],
+        places: &mut BTreeMap<String, Range<u64>>,
+    ) -> Result<(), Failure> {
+        let Some(file) = &mut self.file else { return Ok(()) };
+        while !ids.is_empty() {
+            let lines = export_some(self.client, ids).await?;
+            let answered = lines.len();
+            let (found, lines): (Vec<_>, Vec<_>) =
+                ids.iter().cloned().zip(lines).filter(|(_, line)| !line.is_empty()).unzip();
+            places.extend(found.into_iter().zip(file.append(&lines)?));
+            ids = &ids[answered..];
+        }
+        Ok(())
+    }
+
+    /// Removes the tasks that have not changed, and adds them to `removed`.
+    async fn remove(&mut self, mut tasks: &[PlannedTask], removed: &mut Vec<String>) -> Result<(), Failure> {
+        while !tasks.is_empty() {
+            let PlanRemovalRequest { queue, states, filter, .. } = self.plan.request.clone();
+            let request = RemoveTasksRequest { queue, states, filter, tasks: tasks.to_vec() };
+            let answers = self.client.remove_tasks(request).await.inspect_err(|error| {
+                if error.kind() == Kind::OutcomeUnknown {
+                    let tasks = things(tasks.len() as u64, "more task");
+                    output::talk_of(
+                        "warning",
+                        Mark::Warn,
+                        format_args!("up to {tasks} may have been removed"),
+                    );
+                }
+            })?;
+
+            for (task, is_removed) in tasks.iter().zip(&answers.removed) {
+                removed.extend(is_removed.then(|| task.id.clone()));
+                self.is_incomplete |= !is_removed;
+            }
+            tasks = tasks.get(answers.removed.len()..).unwrap_or_default();
+        }
+        Ok(())
+    }
+
+    /// Counts the tasks that are `gone`. Those that were not `removed` directly have gone as followers.
+    fn count(&mut self, gone: &BTreeSet<String>, removed: &BTreeSet<String>) {
+        for id in gone {
+            if self.followed.contains(id) {
+                continue;
+            }
+            let is_selected = self.plan.selects(id);
+            self.tally.removed += u64::from(is_selected);
+            self.tally.followers += u64::from(!is_selected);
+
+            if !removed.contains(id) {
+                self.followed.insert(id.clone());
+                // Its queue may keep it as cancelled, and a purge of everything must not leave that.
+                self.is_incomplete |= is_selected;
+            }
+        }
+    }
+
+    /// Followers are cancelled a moment after their tasks. An undo before that would find them, and then lose them.
+    async fn wait_until_cancelled(&self, mut ids: &[String]) -> Result<(), Failure> {
+        let is_blocked =
+            |line: &str| serde_json::from_str::<Value>(line).is_ok_and(|task| task["state"] == "blocked");
+        let mut advanced = Instant::now();
+        while let Some(first) = ids.first() {
+            let ended =
+                export_some(self.client, ids).await?.iter().take_while(|line| !is_blocked(line)).count();
+            if ended > 0 {
+                ids = &ids[ended..];
+                advanced = Instant::now();
+            } else if advanced.elapsed() < FOLLOWERS_TIMEOUT {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            } else {
+                return Err(Failure::NotServing(format!(
+                    "follower {first} is not cancelled yet; see `z4t status`"
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the lines of the first of these tasks. The line of a task that is gone is empty.
+async fn export_some(client: &Client, ids: &[String]) -> Result<Vec<String>, Failure> {
+    let request = ExportTasksByIdRequest { ids: ids.iter().take(EXPORT_TASKS).cloned().collect() };
+    let mut lines = client.export_tasks_by_id(request).await?.lines;
+    lines.truncate(ids.len());
+    Ok(lines)
+}

@@ -1,0 +1,268 @@
+//! `task import FILE`: brings back what `task export` has printed, or what a removal has saved.
+//!
+//! An id contains the number of its queue, which may be another one after the import. So tasks that wait for others are
+//! imported last, when the new numbers are known.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{BufRead as _, BufReader, Read};
+
+use serde::Deserialize;
+use serde_json::json;
+use z4_client::Client;
+use z4_proto::v1::{ImportSetupRequest, ImportTasksRequest};
+use z4_types::TaskId;
+
+use crate::args::Import;
+use crate::ask::{Preview, some_of};
+use crate::failure::Failure;
+use crate::output::{self, Progress, count, things};
+use crate::session::Session;
+
+const BATCH_TASKS: usize = 1_000;
+const BATCH_BYTES: usize = 512 << 10;
+const NO_TASKS: &str = "nothing was imported: the input has no tasks; give a file from `z4t task export`";
+
+/// The fields of a line that z4t needs. The server checks the others.
+#[derive(Deserialize)]
+pub(super) struct Head {
+    #[serde(default)]
+    pub(super) id: String,
+    #[serde(default)]
+    pub(super) state: String,
+    /// Set in a line that has settings or a schedule instead of a task.
+    setup: Option<String>,
+    queue: String,
+    #[serde(default)]
+    after: Vec<String>,
+}
+
+struct Line {
+    number: u64,
+    head: Head,
+    text: String,
+}
+
+/// Sends lines in batches, and reports those that are refused.
+pub(super) struct Importer {
+    client: Client,
+    into: Option<String>,
+    first_queue: Option<String>,
+    /// Lines of one queue, and their size.
+    batch: (Vec<Line>, usize),
+    blocked: Vec<Line>,
+    /// The new number of each queue, by its old one.
+    numbers: BTreeMap<u32, u32>,
+    lines: u64,
+    imported: u64,
+    existed: u64,
+    refused: u64,
+    /// How many lines had settings or a schedule.
+    setups: u64,
+    progress: Progress,
+}
+
+pub(super) async fn run(z4: &Session, Import { file, into, life, consent }: Import) -> Result<(), Failure> {
+    let mut preview = Preview::asking_only_people(z4).await?;
+    let own = z4.client.life().map_or("unknown".to_owned(), |life| life.to_string());
+    if let Some(life) = life.filter(|life| *life != own) {
+        return Err(Failure::Conflict(format!(
+            "nothing was imported: this cluster has life {own}, not {life}; choose the right one, or leave --life out"
+        )));
+    }
+
+    // A pipe can be read only once.
+    let is_pipe = file == "-" || std::fs::metadata(&file).is_ok_and(|file| !file.is_file());
+    if is_pipe && !consent.dry_run {
+        preview.line("imports", "all that the pipe delivers");
+    } else {
+        describe(&file, into.as_deref(), &mut preview)?;
+    }
+    if !preview.agreed(z4, consent, "Import them?")? {
+        return Ok(());
+    }
+
+    let mut importer = Importer::new(z4, into)?;
+    for line in lines(&file)? {
+        importer.add(line?).await?;
+    }
+    importer.finish(z4).await
+}
+
+/// Adds what a file contains to the preview.
+fn describe(file: &str, into: Option<&str>, preview: &mut Preview) -> Result<(), Failure> {
+    let mut tasks = BTreeMap::<String, u64>::new();
+    let mut setups = BTreeSet::new();
+    for line in lines(file)? {
+        let Ok(head) = serde_json::from_str::<Head>(&line?) else { continue };
+        let queue = into.map_or(head.queue, str::to_owned);
+        match head.setup {
+            Some(_) => _ = setups.insert(queue),
+            None => *tasks.entry(queue).or_default() += 1,
+        }
+    }
+    if tasks.is_empty() && setups.is_empty() {
+        return Err(Failure::Failed(NO_TASKS.to_owned()));
+    }
+
+    if !setups.is_empty() {
+        preview.line("imports", format!("the settings of {}", some_of(setups)));
+    }
+    if !tasks.is_empty() {
+        let each = tasks.iter().map(|(queue, tasks)| format!("{} into {queue}", things(*tasks, "task")));
+        preview.line("imports", some_of(each));
+        preview.line("caution", "tasks that have run since the file was written run again");
+    }
+    preview.fact("tasks", tasks.values().sum::<u64>());
+    Ok(())
+}
+
+fn lines(file: &str) -> Result<impl Iterator<Item = Result<String, Failure>>, Failure> {
+    let unreadable = move |error| Failure::Failed(format!("cannot read {file}: {error}"));
+    let input: Box<dyn Read> = if file == "-" {
+        Box::new(std::io::stdin())
+    } else {
+        Box::new(std::fs::File::open(file).map_err(unreadable)?)
+    };
+    Ok(BufReader::new(input).lines().map(move |line| line.map_err(unreadable)))
+}
+
+impl Importer {
+    pub(super) fn new(z4: &Session, into: Option<String>) -> Result<Self, Failure> {
+        Ok(Self {
+            client: z4.patient_client()?,
+            into,
+            first_queue: None,
+            batch: (Vec::new(), 0),
+            blocked: Vec::new(),
+            numbers: BTreeMap::new(),
+            lines: 0,
+            imported: 0,
+            existed: 0,
+            refused: 0,
+            setups: 0,
+            progress: Progress::new("imported"),
+        })
+    }
+
+    pub(super) async fn add(&mut self, text: String) -> Result<(), Failure> {
+        self.lines += 1;
+        match serde_json::from_str::<Head>(&text) {
+            // Tasks of two queues could get the same id there.
+            Ok(head)
+                if self.into.is_some()
+                    && *self.first_queue.get_or_insert_with(|| head.queue.clone()) != head.queue =>
+            {
+                self.refuse(self.lines, "with --into, all tasks must come from one queue")
+            }
+            Ok(head) if head.setup.is_some() => self.set_up(head.queue, text).await?,
+            Ok(head) if head.after.is_empty() => self.push(Line { number: self.lines, head, text }).await?,
+            Ok(head) => self.blocked.push(Line { number: self.lines, head, text }),
+            Err(_) if text.trim().is_empty() => {}
+            Err(_) => self.refuse(self.lines, "this is not a line of `z4t task export`"),
+        }
+        Ok(())
+    }
+
+    /// Sends all lines that are left. Returns how many were refused in all.
+    pub(super) async fn flush(&mut self) -> Result<u64, Failure> {
+        self.send().await?;
+        self.blocked.sort_by(|one, other| one.head.id.cmp(&other.head.id));
+        for mut line in std::mem::take(&mut self.blocked) {
+            let renumber = |text: &String| {
+                let id: TaskId = text.parse().ok()?;
+                Some(TaskId::new(id.created_at(), *self.numbers.get(&id.queue())?, id.counter()).to_string())
+            };
+            if let Ok(mut fields) = serde_json::from_str::<serde_json::Map<_, _>>(&line.text) {
+                fields.insert(
+                    "after".into(),
+                    line.head.after.iter().map(|id| renumber(id).unwrap_or_else(|| id.clone())).collect(),
+                );
+                line.text = json!(fields).to_string();
+            }
+            let is_new_queue = renumber(&line.head.id).is_none();
+            self.push(line).await?;
+            if is_new_queue
+                || self.batch.0.iter().map(|line| line.head.after.len()).sum::<usize>() >= BATCH_TASKS
+            {
+                self.send().await?;
+            }
+        }
+        self.send().await?;
+        self.progress.clear();
+        Ok(self.refused)
+    }
+
+    pub(super) async fn finish(mut self, z4: &Session) -> Result<(), Failure> {
+        self.flush().await?;
+        let Self { imported, existed, refused, setups, .. } = self;
+        if imported + existed + refused + setups == 0 {
+            return Err(Failure::Failed(NO_TASKS.to_owned()));
+        }
+        match z4.is_json() {
+            true => output::json(&json!({ "imported": imported, "existed": existed, "refused": refused }))?,
+            false => output::line(format_args!(
+                "{} imported, {} there already, {} refused",
+                things(imported, "task"),
+                count(existed),
+                count(refused)
+            ))?,
+        }
+        if refused == 0 { Ok(()) } else { Err(Failure::Partly(1)) }
+    }
+
+    async fn set_up(&mut self, queue: String, line: String) -> Result<(), Failure> {
+        let queue = self.into.clone().unwrap_or(queue);
+        let part = self
+            .client
+            .import_setup(ImportSetupRequest { queue: queue.clone(), line, dry_run: false })
+            .await?;
+        self.setups += 1;
+        match (part.existed, part.differs) {
+            (false, _) => output::talk(format_args!("brought back {}", part.what)),
+            (true, false) => output::talk(format_args!("there already: {}", part.what)),
+            (true, true) => self
+                .refuse(self.lines, &format!("{queue} has other values now, and does not get {}", part.what)),
+        }
+        Ok(())
+    }
+
+    async fn push(&mut self, line: Line) -> Result<(), Failure> {
+        let (lines, bytes) = &self.batch;
+        if lines.len() == BATCH_TASKS
+            || bytes + line.text.len() > BATCH_BYTES
+            || lines.last().is_some_and(|last| last.head.queue != line.head.queue)
+        {
+            self.send().await?;
+        }
+        self.batch.1 += line.text.len();
+        self.batch.0.push(line);
+        Ok(())
+    }
+
+    async fn send(&mut self) -> Result<(), Failure> {
+        let (mut batch, _) = std::mem::take(&mut self.batch);
+        let Some(queue) = batch.first().map(|first| self.into.as_ref().unwrap_or(&first.head.queue).clone())
+        else {
+            return Ok(());
+        };
+        let lines = batch.iter_mut().map(|line| std::mem::take(&mut line.text)).collect();
+        for (line, task) in
+            batch.iter().zip(self.client.import_tasks(ImportTasksRequest { queue, lines }).await?.tasks)
+        {
+            let (Ok(old), Ok(new)) = (line.head.id.parse::<TaskId>(), task.id.parse::<TaskId>()) else {
+                self.refuse(line.number, &task.error);
+                continue;
+            };
+            self.numbers.insert(old.queue(), new.queue());
+            *if task.existed { &mut self.existed } else { &mut self.imported } += 1;
+        }
+        self.progress.at(self.imported, None);
+        Ok(())
+    }
+
+    fn refuse(&mut self, line: u64, why: &str) {
+        self.refused += 1;
+        self.progress.clear();
+        output::talk(format_args!("line {line}: {why}"));
+    }
+}
