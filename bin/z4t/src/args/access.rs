@@ -8,6 +8,7 @@ use z4_access::Verb;
 
 use super::Feed;
 use super::values::{Count, parse_size};
+use crate::ask::Consent;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserVerb {
@@ -68,6 +69,8 @@ it to your programs, and then revoke the old one with --revoke.")]
         /// Print the whole value for Z4_URL instead of the token
         #[arg(long, conflicts_with = "revoke")]
         print_url: bool,
+        #[command(flatten)]
+        consent: Consent,
     },
 
     /// Show or change how much of the cluster a user may use
@@ -119,9 +122,8 @@ The command names such hosts."
     Remove {
         /// Name of the user
         user: String,
-        /// Do not ask for confirmation
-        #[arg(short, long)]
-        yes: bool,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 
@@ -256,9 +258,8 @@ forbid anything, so you cannot take one queue out of a pattern.")]
     Remove {
         /// Name of the role
         role: String,
-        /// Do not ask for confirmation
-        #[arg(short, long)]
-        yes: bool,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use super::values::parse_pair;
+use crate::ask::Consent;
 use crate::time::parse_span;
 
 #[derive(Debug, Subcommand)]
@@ -104,9 +105,8 @@ pub(crate) struct HostDrain {
     #[arg(long)]
     pub(crate) no_wait: bool,
 
-    /// Do not ask for confirmation
-    #[arg(short, long)]
-    pub(crate) yes: bool,
+    #[command(flatten)]
+    pub(crate) consent: Consent,
 }
 
 #[derive(Debug, Args)]
@@ -139,9 +139,8 @@ pub(crate) struct HostRemove {
     #[arg(long)]
     pub(crate) no_wait: bool,
 
-    /// Do not ask for confirmation
-    #[arg(short, long)]
-    pub(crate) yes: bool,
+    #[command(flatten)]
+    pub(crate) consent: Consent,
 }
 
 #[derive(Debug, Args)]
@@ -152,9 +151,8 @@ pub(crate) struct HostKeep {
     /// Only drain the others
     #[arg(long)]
     pub(crate) drain: bool,
-    /// Do not ask for confirmation
-    #[arg(short, long)]
-    pub(crate) yes: bool,
+    #[command(flatten)]
+    pub(crate) consent: Consent,
 }
 
 #[derive(Debug, Subcommand)]
@@ -168,8 +166,7 @@ pub(crate) enum UpgradeVerb {
     /// Use the new formats from now on, and end a hold. You cannot go back after this
     #[command(after_help = "Example:\n  z4t upgrade finish --yes")]
     Finish {
-        /// Do not ask for confirmation
-        #[arg(short, long)]
-        yes: bool,
+        #[command(flatten)]
+        consent: Consent,
     },
 }

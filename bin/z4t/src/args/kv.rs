@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand, value_parser};
 
 use super::values::Count;
+use crate::ask::Consent;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum KvVerb {
@@ -32,13 +33,15 @@ The text has three parts, and an empty line ends each: the conditions, what to d
 
 A condition compares value, version, create, mod or lease with =, !=, < or >. The operations are put KEY VALUE, get KEY [END] and \
 del KEY [END]. Exit code 4 if a condition did not hold.")]
-    Txn,
+    Txn(Consent),
 
     /// Fill an unused store from a snapshot of etcd, with its revisions and leases
     #[command(after_help = "Example:\n  z4t kv import snapshot.db")]
     Import {
         /// What `etcdctl snapshot save` has written, from etcd or from z4
         file: String,
+        #[command(flatten)]
+        consent: crate::ask::Consent,
     },
 }
 

@@ -7,6 +7,7 @@ use z4_client::RetryPolicy;
 
 use super::settings::parse_retry;
 use super::values::{Count, parse_pair};
+use crate::ask::Consent;
 use crate::time::{Time, parse_span, parse_time};
 
 /// Arguments that name a schedule: its queue and its own name.
@@ -144,6 +145,9 @@ Examples:
         /// Delete the schedule only if it has not changed since `z4t schedule get` showed this etag
         #[arg(long, value_name = "ETAG")]
         if_etag: Option<String>,
+
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 

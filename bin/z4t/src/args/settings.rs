@@ -17,7 +17,7 @@ const LONGEST_WAIT: Duration = Duration::from_secs(3_600);
 
 /// The settings that were given on the command line.
 #[derive(Debug, Default)]
-pub(crate) struct SettingFlags(QueueSettings);
+pub(crate) struct SettingFlags(pub(crate) QueueSettings);
 
 impl SettingFlags {
     /// Converts the options into a change of a queue's settings.

@@ -4,6 +4,7 @@ use clap::{Args, Subcommand};
 
 use super::placement::{PlacementFlags, Rule};
 use super::values::Count;
+use crate::ask::Consent;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ShardVerb {
@@ -72,6 +73,8 @@ Examples:
         /// The number of voters, 1 to 7. With fewer hosts than that, each host has one
         #[arg(value_parser = clap::value_parser!(u32).range(1..=7))]
         count: u32,
+        #[command(flatten)]
+        consent: Consent,
     },
 
     /// Move a replica to another host. The shard stays in use
@@ -127,14 +130,27 @@ Exit code 1 if copies differ, 6 if some could not be compared.")]
         shards: Vec<String>,
     },
 
+    /// Give up the rows of a shard that have no good copy, and keep all others
+    #[command(after_help = "\
+Examples:
+  z4t shard salvage 2 --dry-run
+  z4t shard salvage 2 --yes > lost.txt
+
+Use this when `z4t status` says \"no good copy\". It prints what was lost.")]
+    Salvage {
+        /// Name or number of the shard
+        shard: String,
+        #[command(flatten)]
+        consent: crate::ask::Consent,
+    },
+
     /// Delete a shard and its data for good. A task shard first gives its queues to the others
     #[command(visible_alias = "rm", after_help = "Example:\n  z4t shard delete extra --yes")]
     Delete {
         /// Name or number of the shard
         shard: String,
-        /// Do not ask for confirmation
-        #[arg(short, long)]
-        yes: bool,
+        #[command(flatten)]
+        consent: Consent,
         #[command(flatten)]
         wait: Wait,
     },
@@ -166,7 +182,12 @@ pub(crate) enum ReplicaVerb {
     /// Remove a replica. To replace it with one on another host, use `shard move`
     #[command(visible_alias = "rm", alias = "remove")]
     #[command(after_help = "Example:\n  z4t replica delete --shard kv --host peer4")]
-    Delete(NamedReplica),
+    Delete {
+        #[command(flatten)]
+        replica: NamedReplica,
+        #[command(flatten)]
+        consent: Consent,
+    },
 
     /// Make a learner a voter
     #[command(after_help = "Example:\n  z4t replica promote --shard kv --host peer4")]

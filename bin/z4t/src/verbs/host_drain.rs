@@ -7,21 +7,28 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::remove_peer::wait_until_empty;
+use super::remove_peer::{Leaving, describe, wait_until_empty};
 use crate::args::HostDrain;
-use crate::ask::confirm;
+use crate::ask::Preview;
 use crate::failure::Failure;
-use crate::output::{self, is_person, talk, things};
+use crate::output::{self, talk};
 use crate::session::Session;
 
 /// The time between two questions about the progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) async fn drain(z4: &Session, drain: HostDrain) -> Result<(), Failure> {
-    let HostDrain { host, no_wait, yes } = drain;
-    if !yes && is_person() {
-        ask(z4, &host).await?;
+    let HostDrain { host, no_wait, consent } = drain;
+    let mut preview = Preview::asking_only_people(z4).await?;
+    describe(z4, std::slice::from_ref(&host), Leaving::Drained, &mut preview).await?;
+    if !preview.agreed(z4, consent, &format!("Drain {host}?"))? {
+        return Ok(());
     }
+    move_off(z4, host, no_wait).await
+}
+
+/// Drains a host without asking.
+pub(super) async fn move_off(z4: &Session, host: String, no_wait: bool) -> Result<(), Failure> {
     let mut left = z4.client.start_draining_host(&host).await?;
     if !no_wait {
         let look = async || {
@@ -39,24 +46,6 @@ pub(super) async fn drain(z4: &Session, drain: HostDrain) -> Result<(), Failure>
         return output::line(format_args!("{host} is being drained"));
     }
     output::line(format_args!("{host} drained; you can stop it now"))
-}
-
-/// Asks the user, unless the host is drained already or the server will refuse anyway.
-async fn ask(z4: &Session, host: &str) -> Result<(), Failure> {
-    let (info, shards) = tokio::try_join!(z4.client.cluster_info(), z4.client.list_shards())?;
-    let active: Vec<_> = info.members.iter().filter(|member| !member.draining && !member.learner).collect();
-    if active.len() < 2 || active.iter().all(|member| member.id != host) {
-        return Ok(());
-    }
-    let copies = shards.iter().filter(|shard| shard.replicas.iter().any(|each| each.host == host)).count();
-    let others = active.len() - 1;
-    // Of fewer than three hosts, a majority is all of them.
-    let risk = if others < 3 { "\nUntil you undrain it, no other host may fail." } else { "" };
-    confirm(&format!(
-        "Drain {host}? It has data of {}, which moves to {}.{risk}",
-        things(copies as u64, "shard"),
-        things(others as u64, "other host")
-    ))
 }
 
 pub(super) async fn undrain(z4: &Session, host: &str) -> Result<(), Failure> {

@@ -3,36 +3,53 @@
 
 use std::collections::BTreeSet;
 
-use super::{host_drain, remove_peer};
-use crate::args::{HostDrain, HostKeep, HostRemove};
+use super::host_drain;
+use super::remove_peer::{self, Leaving};
+use crate::args::HostKeep;
+use crate::ask::{Preview, some_of};
 use crate::failure::Failure;
-use crate::output::is_person;
 use crate::session::Session;
 
-pub(super) async fn run(z4: &Session, HostKeep { hosts, drain, yes }: HostKeep) -> Result<(), Failure> {
-    if !yes && !is_person() {
-        return Err(Failure::Usage(
-            "this can remove several hosts, and this is not a terminal, so add --yes".into(),
-        ));
-    }
+pub(super) async fn run(z4: &Session, HostKeep { hosts, drain, consent }: HostKeep) -> Result<(), Failure> {
     let members = z4.client.cluster_info().await?.members;
-    for kept in members.iter().filter(|member| member.draining && hosts.contains(&member.id)) {
-        host_drain::undrain(z4, &kept.id).await?;
-    }
-    let members: BTreeSet<_> = members.into_iter().map(|member| member.id).collect();
     if members.is_empty() {
         return Err(Failure::NotServing("this host belongs to no cluster yet; ask another one".into()));
     }
-    for host in members.iter().rev().filter(|member| !hosts.contains(member)).cloned() {
-        // A misspelt name must not cost a host.
-        if let Some(unknown) = hosts.iter().find(|host| !members.contains(*host)) {
-            return Err(Failure::NotFound(format!(
-                "there is no host {unknown}, so no host is removed; see `z4t host list`"
-            )));
-        }
+    let names = BTreeSet::from_iter(members.iter().map(|member| &member.id));
+    let others = Vec::from_iter(names.iter().rev().copied().filter(|name| !hosts.contains(name)).cloned());
+    let drained = members.iter().filter(|member| member.draining && hosts.contains(&member.id));
+    let drained = Vec::from_iter(drained.map(|member| &member.id));
+
+    // A misspelt name must not cost a host.
+    if let Some(unknown) = hosts.iter().find(|host| !names.contains(host))
+        && !others.is_empty()
+    {
+        return Err(Failure::NotFound(format!(
+            "there is no host {unknown}, so no host is removed; see `z4t host list`"
+        )));
+    }
+
+    let mut preview = Preview::of(z4).await?;
+    if others.is_empty() {
+        preview.line("removes", "nothing: there are no other hosts");
+    } else {
+        let leaving = if drain { Leaving::Drained } else { Leaving::ForGood };
+        remove_peer::describe(z4, &others, leaving, &mut preview).await?;
+    }
+    if !drained.is_empty() {
+        preview.line("undrains", some_of(&drained));
+    }
+    if !preview.agreed(z4, consent, &format!("Keep only {}?", some_of(&hosts)))? {
+        return Ok(());
+    }
+
+    for host in drained {
+        host_drain::undrain(z4, host).await?;
+    }
+    for host in others {
         match drain {
-            true => host_drain::drain(z4, HostDrain { host, no_wait: false, yes }).await?,
-            false => remove_peer::run(z4, HostRemove { host, no_wait: false, yes }).await?,
+            true => host_drain::move_off(z4, host, false).await?,
+            false => remove_peer::remove(z4, host, false).await?,
         }
     }
     Ok(())

@@ -3,16 +3,17 @@
 use std::fmt::Display;
 
 use serde_json::json;
-use z4_client::{Error, Matched, Selection, TaskId};
+use z4_client::{Error, Kind, Matched, Selection, TaskId};
 use z4_types::limits::BATCH_TASKS_MAX;
 
+use super::removal::{describe_followers, followers, if_supported};
 use crate::args::{NamedTasks, Which};
-use crate::ask::confirm;
+use crate::ask::{Consent, Preview, some_of, warn_of_nothing};
 use crate::failure::{Failure, code_of};
-use crate::output::{self, Mark, Progress, is_person, things};
+use crate::output::{self, Mark, Progress, Text, things};
 use crate::session::Session;
 
-/// A command that would change more tasks than this asks for confirmation. Changing a few is harmless.
+/// A command that would change more tasks than this asks for confirmation. Running a few is harmless.
 const MANY: u64 = 100;
 
 /// The result of a batch: one result for each task, in order, or an error for the whole batch.
@@ -38,10 +39,67 @@ impl Chosen {
                 Self::Ids(vec![z4.client.get_by_key(&queue, &keys[0]).await?.id], which.if_etag.clone())
             }
             NamedTasks::Keys { queue, keys } => Self::Keys(queue, keys),
-            NamedTasks::Filter { queue, filter, dry_run } => {
-                Self::All(Selection { queue, filter, dry_run, page_token: String::new() })
+            NamedTasks::Filter { queue, filter } => {
+                Self::All(Selection { queue, filter, ..Selection::default() })
             }
         })
+    }
+
+    /// Returns whether to go on with tasks that the user has named one by one. The command line shows what will happen,
+    /// so there is a preview only in a dry run, or if other tasks would be cancelled too.
+    pub(super) async fn agreed(
+        &self,
+        z4: &Session,
+        action: Action,
+        consent: Consent,
+    ) -> Result<bool, Failure> {
+        let removes = action.loses == Loses::Tasks;
+        if matches!(self, Self::All(_)) || !(removes || consent.dry_run) {
+            return Ok(true);
+        }
+
+        let ids = self.ids(z4, consent.dry_run).await?;
+        let found = if removes { if_supported(followers(&z4.client, ids.clone()).await) } else { Ok(None) };
+        let found = match found {
+            // The cancel itself will name the right that is missing.
+            Err(error) if error.is_refusal() && !consent.dry_run => return Ok(true),
+            found => found?.unwrap_or_default(),
+        };
+        if found.cancelled.is_empty() && !consent.dry_run {
+            return Ok(true);
+        }
+
+        let mut preview = Preview::asking_only_people(z4).await?;
+        preview.line(if removes { "removes" } else { "changes" }, some_of(&ids));
+        preview.fact("ids", ids);
+        describe_followers(&found.cancelled, found.released.len(), &mut preview);
+        preview.agreed(z4, consent, "Cancel them? Only a backup brings them back.")
+    }
+
+    /// Returns the ids of the named tasks. Unless all `must_exist`, those that we cannot find are left out.
+    async fn ids(&self, z4: &Session, must_exist: bool) -> Result<Vec<String>, Failure> {
+        let mut found = Vec::new();
+        match self {
+            Self::Ids(ids, _) => {
+                for id in ids {
+                    if must_exist {
+                        z4.client.get(*id).await?;
+                    }
+                    found.push(id.to_string());
+                }
+            }
+            Self::Keys(queue, keys) => {
+                for key in keys {
+                    match z4.client.get_by_key(queue, key).await {
+                        Err(error)
+                            if !must_exist && [Kind::NotFound, Kind::Denied].contains(&error.kind()) => {}
+                        task => found.push(task?.id.to_string()),
+                    }
+                }
+            }
+            Self::All(_) => {}
+        }
+        Ok(found)
     }
 }
 
@@ -54,8 +112,15 @@ pub(super) struct Action {
     pub(super) done: &'static str,
     /// The name of the result in JSON.
     pub(super) key: &'static str,
-    /// Whether the command removes the tasks.
-    pub(super) removes: bool,
+    pub(super) loses: Loses,
+}
+
+/// What is gone after a command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Loses {
+    Nothing,
+    OldValues,
+    Tasks,
 }
 
 /// Changes tasks by ID. Prints the IDs of those that were changed, and errors for the others. The exit code is that of
@@ -122,40 +187,58 @@ pub(super) fn tell_of_error(name: &str, error: &Error) {
     output::talk_of("error", Mark::Bad, text);
 }
 
-/// Changes all tasks of a selection and prints how many there were. On a terminal, asks first if tasks would be removed
-/// or many would be changed.
+/// Changes all tasks of a selection and prints how many there were. On a terminal, asks first if values would be lost
+/// or many tasks would change. Cancels are in `removal.rs`.
 pub(super) async fn all<Answer>(
     z4: &Session,
     mut selection: Selection,
     action: Action,
-    yes: bool,
+    consent: Consent,
     call: impl Fn(Selection) -> Answer,
 ) -> Result<(), Failure>
 where
     Answer: Future<Output = Result<Matched, Error>>,
 {
-    let mut expected = None;
-    if !yes && !selection.dry_run && is_person() {
-        let (count, _) = each_part(Selection { dry_run: true, ..selection.clone() }, &call, |_| ()).await?;
-        expected = Some(count);
-        if count > 0 && (action.removes || count > MANY) {
-            let tasks = things(count, "task");
-            confirm(&format!("{} {tasks} of {}?", action.question, selection.queue))?;
-        }
+    let mut preview = Preview::asking_only_people(z4).await?;
+    let (count, _) = each_part(Selection { dry_run: true, ..selection.clone() }, &call, |_| ()).await?;
+    let queue = selection.queue.clone();
+    let tasks = things(count, "task");
+    preview.line("changes", format!("{tasks} of {queue}"));
+    preview.fact("queue", queue.as_str());
+    preview.fact(action.key, count);
+    preview.fact("skipped", 0);
+    preview.dry_result = Some(format!("{tasks} would be {}", action.done));
+
+    if action.loses == Loses::OldValues {
+        preview.line("undo", Text::warn("none: the old values are not saved"));
+        // Tasks that are pushed from now on are not in the preview.
+        let counted = format!("created_at <= {}", z4.clock().await.now().rfc3339_with_millis());
+        selection.filter = match selection.filter.trim() {
+            "" => counted,
+            filter => format!("({filter}) AND {counted}"),
+        };
     }
+
+    let is_harmless = count == 0 || (action.loses == Loses::Nothing && count <= MANY);
+    let consent = Consent { yes: consent.yes || is_harmless, ..consent };
+    if !preview.agreed(z4, consent, &format!("{} {tasks} of {queue}?", action.question))? {
+        return Ok(());
+    }
+
     let mut progress = Progress::new(action.done);
-    let share = |done: u64| expected.map(|all| done as f64 / all.max(1) as f64);
-    selection.page_token.clear();
+    let share = |done: u64| Some(done as f64 / count.max(1) as f64);
     let done = each_part(selection.clone(), &call, |done| progress.at(done, share(done))).await;
     progress.clear();
     let (changed, skipped) = done?;
-    let (queue, dry_run) = (&selection.queue, selection.dry_run);
+
+    if changed + skipped == 0 {
+        warn_of_nothing(&queue);
+    }
     if z4.is_json() {
         return output::json(
-            &json!({ "queue": queue, action.key: changed, "skipped": skipped, "dry_run": dry_run }),
+            &json!({ "queue": queue, action.key: changed, "skipped": skipped, "dry_run": false }),
         );
     }
-    let would = if dry_run { "would be " } else { "" };
     let tasks = things(changed, "task");
     let rest = match skipped {
         0 => String::new(),
@@ -163,7 +246,7 @@ where
             format!("; {} changed in the meantime and {} left alone", things(skipped, "task"), were(skipped))
         }
     };
-    output::line(format_args!("{tasks} {would}{}{rest}", action.done))
+    output::line(format_args!("{tasks} {}{rest}", action.done))
 }
 
 fn were(number: u64) -> &'static str {

@@ -1,23 +1,25 @@
 //! `queue policy set|list|delete`: settings of all queues whose names match a pattern.
 
 use serde_json::{Value, json};
-use z4_client::Policy;
+use z4_client::{Policy, QueueSettings};
 
 use super::queue_list::{Queues, matches};
-use super::queue_set::settings;
+use super::queue_set::{settings, settings_text};
 use crate::args::{PolicyVerb, SettingFlags};
-use crate::ask::confirm;
+use crate::ask::{Consent, Preview, some_of};
 use crate::failure::Failure;
-use crate::output::{self, Column, Table, Text, is_person, things};
+use crate::output::{self, Column, Table, Text, things};
 use crate::session::Session;
 use crate::settings::fields;
 
 pub(super) async fn run(z4: &Session, verb: PolicyVerb) -> Result<(), Failure> {
     match verb {
-        PolicyVerb::Set { pattern, yes, settings } => set(z4, &pattern, *settings, yes).await,
+        PolicyVerb::Set { pattern, consent, settings } => set(z4, &pattern, *settings, consent).await,
         PolicyVerb::List => list(z4).await,
-        PolicyVerb::Delete { pattern, yes } => {
-            ask(z4, "Delete", &pattern, yes).await?;
+        PolicyVerb::Delete { pattern, consent } => {
+            if !agreed(z4, &pattern, None, consent).await? {
+                return Ok(());
+            }
             z4.client.delete_policy(&pattern).await?;
             if z4.is_json() {
                 output::json(&json!({ "pattern": pattern, "deleted": true }))
@@ -28,14 +30,18 @@ pub(super) async fn run(z4: &Session, verb: PolicyVerb) -> Result<(), Failure> {
     }
 }
 
-async fn set(z4: &Session, pattern: &str, flags: SettingFlags, yes: bool) -> Result<(), Failure> {
+async fn set(z4: &Session, pattern: &str, flags: SettingFlags, consent: Consent) -> Result<(), Failure> {
+    let new = flags.0.clone();
     let patch = flags.patch();
     if patch.is_empty() {
         let what =
             "give at least one setting, such as --max-attempts 5; `z4t queue policy set --help` lists all";
         return Err(Failure::Usage(what.to_owned()));
     }
-    ask(z4, "Set", pattern, yes).await?;
+    if !agreed(z4, pattern, Some(&new), consent).await? {
+        return Ok(());
+    }
+
     let policy = z4.client.set_policy(pattern, patch).await?;
     if z4.is_json() {
         return output::json(&policy_json(&policy));
@@ -45,19 +51,51 @@ async fn set(z4: &Session, pattern: &str, flags: SettingFlags, yes: bool) -> Res
     output::fields(&pairs.iter().map(|(name, text)| (name.as_str(), text.clone())).collect::<Vec<_>>())
 }
 
-/// Asks the user before the settings of several queues change.
-async fn ask(z4: &Session, verb: &str, pattern: &str, yes: bool) -> Result<(), Failure> {
-    if yes || !is_person() {
-        return Ok(());
+/// Shows what a policy is now and which queues it applies to, and asks. Without `new` settings, it is deleted.
+async fn agreed(
+    z4: &Session,
+    pattern: &str,
+    new: Option<&QueueSettings>,
+    consent: Consent,
+) -> Result<bool, Failure> {
+    let verb = if new.is_some() { "Set" } else { "Delete" };
+    let question = format!("{verb} the policy of {pattern}?");
+    let mut preview = Preview::asking_only_people(z4).await?;
+    preview.fact("pattern", pattern);
+    let Some(policies) = preview.if_allowed(z4.client.list_policies().await)? else {
+        return preview.agreed(z4, consent, &question);
+    };
+
+    let mut queues = Queues::all(z4).await?;
+    queues.list.retain(|queue| matches(pattern, &queue.queue));
+    if let Some(shard) = queues.shards_without_leader.first() {
+        return Err(Failure::NotServing(format!(
+            "nothing was changed: shard {shard} has no leader, so its queues cannot be checked; see `z4t status`"
+        )));
     }
-    let count = Queues::all(z4).await?.list.iter().filter(|queue| matches(pattern, &queue.queue)).count();
-    if count > 1 {
-        confirm(&format!(
-            "{verb} the policy of {pattern}? It applies to {}.",
-            things(count as u64, "queue")
-        ))?;
+    let names = some_of(queues.list.iter().map(|queue| &queue.queue));
+    preview.line("changes", format!("{}: {names}", things(queues.list.len() as u64, "queue")));
+    preview.fact("queues", queues.list.len());
+
+    let old =
+        policies.into_iter().find(|policy| policy.pattern == pattern).and_then(|policy| policy.settings);
+    preview.line("replaces", settings_text(old.as_ref()));
+
+    // Which value applies to a queue also depends on its own settings and on other policies.
+    let kept =
+        |settings: Option<&QueueSettings>| settings.map_or((None, None), |it| (it.retention, it.events_kept));
+    let may_delete = kept(old.as_ref()) != kept(new) && !queues.list.is_empty();
+    if may_delete {
+        let finished = queues.list.iter().map(|queue| queue.stats.unwrap_or_default().finished).sum();
+        let tasks = things(finished, "finished task");
+        preview.line("deletes", format!("up to {tasks} and old events, where less is kept than before"));
     }
-    Ok(())
+
+    let loses_nothing = old.is_none() && !may_delete;
+    if loses_nothing && queues.list.len() <= 1 && !consent.dry_run {
+        return Ok(true);
+    }
+    preview.agreed(z4, consent, &question)
 }
 
 async fn list(z4: &Session) -> Result<(), Failure> {

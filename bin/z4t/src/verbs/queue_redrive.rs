@@ -9,7 +9,7 @@ use crate::failure::Failure;
 use crate::session::Session;
 
 pub(super) async fn run(z4: &Session, redrive: QueueRedrive) -> Result<(), Failure> {
-    let QueueRedrive { queue, filter, rate, dry_run, yes } = redrive;
-    let selection = Selection { queue, filter, dry_run, page_token: String::new() };
-    task_redrive::chosen(z4, Chosen::All(selection), rate, yes).await
+    let QueueRedrive { queue, filter, rate, consent } = redrive;
+    let selection = Selection { queue, filter, ..Selection::default() };
+    task_redrive::chosen(z4, Chosen::All(selection), rate, consent).await
 }

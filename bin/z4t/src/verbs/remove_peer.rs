@@ -11,9 +11,9 @@ use serde_json::json;
 use z4_client::{Error, Kind};
 
 use crate::args::HostRemove;
-use crate::ask::confirm;
+use crate::ask::{Preview, some_of};
 use crate::failure::Failure;
-use crate::output::{self, is_person, talk, things};
+use crate::output::{self, talk, things};
 use crate::session::Session;
 
 /// How long the server may wait for data to move away before it answers a request.
@@ -22,20 +22,61 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT_MIN: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(z4: &Session, remove: HostRemove) -> Result<(), Failure> {
-    let HostRemove { host, no_wait, yes } = remove;
-    if !yes && is_person() {
-        // If there is no such host, or no other one, the server refuses, so there is no need to ask.
-        let (info, shards) = tokio::try_join!(z4.client.cluster_info(), z4.client.list_shards())?;
-        if info.members.len() > 1 && info.members.iter().any(|member| member.id == host) {
-            let copies =
-                shards.iter().filter(|shard| shard.replicas.iter().any(|each| each.host == host)).count();
-            confirm(&format!(
-                "Remove {host} from the cluster? It has data of {}, which moves to other hosts.\n\
-                 Its data directory cannot be used again.",
-                things(copies as u64, "shard")
-            ))?;
+    let HostRemove { host, no_wait, consent } = remove;
+    let mut preview = Preview::asking_only_people(z4).await?;
+    describe(z4, std::slice::from_ref(&host), Leaving::ForGood, &mut preview).await?;
+    if !preview.agreed(z4, consent, &format!("Remove {host} from the cluster?"))? {
+        return Ok(());
+    }
+    self::remove(z4, host, no_wait).await
+}
+
+/// Why data moves off a host.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Leaving {
+    Drained,
+    ForGood,
+}
+
+/// Adds to a preview what `hosts` have, and who remains.
+pub(super) async fn describe(
+    z4: &Session,
+    hosts: &[String],
+    leaving: Leaving,
+    preview: &mut Preview,
+) -> Result<(), Failure> {
+    preview.fact("hosts", hosts);
+    let read = tokio::try_join!(z4.client.cluster_info(), z4.client.list_shards());
+    let Some((info, shards)) = preview.if_allowed(read)? else { return Ok(()) };
+
+    let label = if leaving == Leaving::ForGood { "removes" } else { "drains" };
+    for host in hosts {
+        let copies =
+            shards.iter().filter(|shard| shard.replicas.iter().any(|each| each.host == *host)).count();
+        // Only the registry knows whether that is a misspelt name, or a removal that is repeated.
+        if copies == 0 && info.members.iter().all(|member| member.id != *host) {
+            preview.line(label, format!("nothing: {host} is not a member of this cluster"));
+        } else {
+            preview.line(
+                label,
+                format!("{host}, whose data of {} moves to other hosts", things(copies as u64, "shard")),
+            );
         }
     }
+
+    let active = info.members.iter().filter(|member| !member.draining && !member.learner);
+    let others = Vec::from_iter(active.map(|member| &member.id).filter(|id| !hosts.contains(id)));
+    // Of fewer than three hosts, a majority is all of them.
+    let risk = if matches!(others.len(), 1 | 2) { "; after this, no host may fail" } else { "" };
+    preview.line("leaves", format!("{}{risk}", some_of(others)));
+    if leaving == Leaving::ForGood {
+        preview.line("undo", "none: the data directory of a removed host cannot be used again");
+    }
+    Ok(())
+}
+
+/// Removes a host without asking.
+pub(super) async fn remove(z4: &Session, host: String, no_wait: bool) -> Result<(), Failure> {
     let mut left = z4.client.start_removing_peer(&host, Duration::ZERO).await?;
     if !no_wait {
         let look =

@@ -13,7 +13,7 @@ use z4_client::{AccessChanged, Grant, Role};
 
 use crate::access::{report, role_json, target_text};
 use crate::args::{RoleVerb, Targets};
-use crate::ask::confirm;
+use crate::ask::{Consent, Preview, some_of};
 use crate::failure::Failure;
 use crate::output::{self, Column, Table};
 use crate::session::Session;
@@ -34,14 +34,28 @@ pub(super) async fn run(z4: &Session, verb: RoleVerb) -> Result<(), Failure> {
         RoleVerb::List => list(z4).await,
         RoleVerb::Allow { role, verbs, targets } => allow(z4, &role, grants(&verbs, &targets)?).await,
         RoleVerb::Disallow { role, verbs, targets } => disallow(z4, &role, grants(&verbs, &targets)?).await,
-        RoleVerb::Remove { role, yes } => {
-            if !yes {
-                confirm(&format!("Remove role {role}, also from the users who have it?"))?;
+        RoleVerb::Remove { role, consent } => {
+            if !agreed_to_remove(z4, &role, consent).await? {
+                return Ok(());
             }
             let said = format!("removed role {role}");
             report(z4, &z4.client.remove_role(&role).await?, json!({ "name": role, "removed": true }), &said)
         }
     }
+}
+
+async fn agreed_to_remove(z4: &Session, name: &str, consent: Consent) -> Result<bool, Failure> {
+    let role = named(z4, name).await?;
+    let mut users = z4.client.list_users().await?;
+    users.retain(|user| user.roles.iter().any(|own| own.role == name));
+    let users = Vec::from_iter(users.into_iter().map(|user| user.name));
+
+    let mut preview = Preview::asking_only_people(z4).await?;
+    preview.line("removes", format!("role {name}, which allows {}", allowed(&role)));
+    preview.line("users", some_of(&users));
+    preview.fact("role", role_json(&role));
+    preview.fact("users", users);
+    preview.agreed(z4, consent, &format!("Remove role {name}, also from the users who have it?"))
 }
 
 /// Returns a grant for each target, with the verbs that fit it. No `verbs` stand for all.

@@ -3,13 +3,33 @@
 use serde_json::json;
 
 use crate::args::Named;
+use crate::ask::{Consent, Preview};
 use crate::failure::Failure;
 use crate::output;
 use crate::session::Session;
 
-pub(super) async fn run(z4: &Session, named: &Named, etag: Option<&str>) -> Result<(), Failure> {
+pub(super) async fn run(
+    z4: &Session,
+    named: &Named,
+    mut etag: Option<String>,
+    consent: Consent,
+) -> Result<(), Failure> {
     let Named { queue, name } = named;
-    z4.client.delete_schedule(queue, name, etag).await?;
+    let mut preview = Preview::asking_only_people(z4).await?;
+    preview.line("deletes", format!("schedule {name} of {queue} and its history; its tasks stay"));
+    preview.fact("queue", queue.as_str());
+    preview.fact("name", name.as_str());
+    if let Some(status) = preview.if_allowed(z4.client.schedule(queue, name).await)? {
+        let schedule = status.schedule.unwrap_or_default();
+        preview.line("times", format!("{} in {}", schedule.cron, schedule.time_zone));
+        // If somebody changes it after the preview, it stays.
+        etag.get_or_insert(status.etag);
+    }
+    if !preview.agreed(z4, consent, &format!("Delete schedule {name}?"))? {
+        return Ok(());
+    }
+
+    z4.client.delete_schedule(queue, name, etag.as_deref()).await?;
     if z4.is_json() {
         output::json(&json!({ "queue": queue, "name": name, "deleted": true }))
     } else {

@@ -7,12 +7,13 @@
 //!   wins.
 
 use serde_json::json;
-use z4_client::{Kind, Placement};
+use z4_client::{Kind, Placement, ShardPlacement};
+use z4_proto::etcd::RangeRequest;
 
 use crate::args::{PlacementFlags, Rule, Wait};
-use crate::ask::confirm;
+use crate::ask::{Consent, Preview, some_of};
 use crate::failure::Failure;
-use crate::output::{self, is_person};
+use crate::output::{self, things};
 use crate::session::Session;
 use crate::shards::{finish, settle};
 
@@ -78,23 +79,21 @@ pub(super) async fn split(
     finish(z4, new, wait, &done).await
 }
 
-pub(super) async fn delete(z4: &Session, shard: &str, yes: bool, wait: Wait) -> Result<(), Failure> {
+pub(super) async fn delete(z4: &Session, shard: &str, consent: Consent, wait: Wait) -> Result<(), Failure> {
     let shard = z4.client.get_newest_shard(shard).await?;
     let (name, has_tasks) = (&shard.name, shard.kind == "tasks");
-    // The server refuses to delete the registry, so there is no need to ask.
-    if !yes && shard.id != 0 {
-        if !is_person() {
-            let what =
-                "refusing to delete a shard without confirmation: this is not a terminal, so pass --yes";
-            return Err(Failure::Usage(what.to_owned()));
-        }
-        let effect = if has_tasks {
-            "Its queues move to the other task shards."
-        } else {
-            "All its data is lost for good."
-        };
-        confirm(&format!("Delete shard {name}? {effect}"))?;
+    if shard.id == 0 {
+        return Err(Failure::Usage(
+            "the registry cannot be deleted, because it describes the cluster".to_owned(),
+        ));
     }
+
+    let mut preview = Preview::of(z4).await?;
+    describe_deletion(z4, &shard, &mut preview).await?;
+    if !preview.agreed(z4, consent, &format!("Delete shard {name}?"))? {
+        return Ok(());
+    }
+
     // By number, because the name may mean another shard by now.
     z4.client.delete_shard(&shard.id.to_string()).await?;
     if has_tasks && !wait.no_wait {
@@ -109,6 +108,34 @@ pub(super) async fn delete(z4: &Session, shard: &str, yes: bool, wait: Wait) -> 
         return output::json(&json!({ "id": shard.id, "name": name, "deleted": is_gone }));
     }
     output::line(format_args!("shard {name} {}", if is_gone { "deleted" } else { "is being deleted" }))
+}
+
+async fn describe_deletion(
+    z4: &Session,
+    shard: &ShardPlacement,
+    preview: &mut Preview,
+) -> Result<(), Failure> {
+    let hosts = some_of(shard.replicas.iter().map(|replica| &replica.host));
+    preview.line("deletes", format!("shard {} of kind {}, on {hosts}", shard.name, shard.kind));
+    preview.fact("id", shard.id);
+    preview.fact("name", shard.name.as_str());
+
+    if shard.kind == "tasks" {
+        preview.line("loses", "nothing: its queues move to the other task shards");
+        return Ok(());
+    }
+    preview.line("loses", "all its data; only a backup brings that back");
+
+    // We cannot look into the state machines of users.
+    if shard.name == "kv" {
+        let all =
+            RangeRequest { key: "\0".into(), range_end: "\0".into(), count_only: true, ..Default::default() };
+        if let Some(keys) = preview.if_allowed(z4.client.kv_range(all).await)? {
+            preview.line("contains", things(keys.count as u64, "key"));
+            preview.fact("keys", keys.count);
+        }
+    }
+    Ok(())
 }
 
 fn combine(rules: Placement, flags: PlacementFlags) -> Result<Placement, Failure> {
@@ -130,15 +157,27 @@ async fn unused_name(z4: &Session) -> Result<String, Failure> {
         .expect("there are more numbers than shards"))
 }
 
-pub(super) async fn voters(z4: &Session, count: u32) -> Result<(), Failure> {
-    if count < 3 {
-        confirm("With fewer than 3 voters, a shard stops when one of its hosts fails. Go on?")?;
+pub(super) async fn voters(z4: &Session, count: u32, consent: Consent) -> Result<(), Failure> {
+    if count < 3 || consent.dry_run {
+        let mut preview = Preview::asking_only_people(z4).await?;
+        let voters = things(count.into(), "voter");
+        preview.line("leaves", format!("up to {voters} for each shard without a number of its own"));
+        preview.line("may fail", things(u64::from(count.saturating_sub(1) / 2), "host"));
+        preview.fact("voters", count);
+        if !preview.agreed(
+            z4,
+            consent,
+            "With fewer than 3 voters, a shard stops when one of its hosts fails. Go on?",
+        )? {
+            return Ok(());
+        }
     }
+
     z4.client.set_replication(count).await?;
     if z4.is_json() {
         return output::json(&serde_json::json!({ "voters": count }));
     }
-    let voters = output::things(count.into(), "voter");
+    let voters = things(count.into(), "voter");
     output::line(format_args!(
         "shards now get up to {voters}; `z4t status` shows when their replicas are in place"
     ))

@@ -1,15 +1,20 @@
 //! `task run`: runs waiting tasks now instead of at their time.
 
-use super::matched::{self, Action, Chosen};
+use super::matched::{self, Action, Chosen, Loses};
 use crate::args::Which;
 use crate::failure::Failure;
 use crate::session::Session;
 
-const RUN: Action = Action { question: "Run", done: "due now", key: "due", removes: false };
+const RUN: Action = Action { question: "Run", done: "due now", key: "due", loses: Loses::Nothing };
 
 pub(super) async fn run(z4: &Session, which: Which) -> Result<(), Failure> {
     let (client, json) = (&z4.client, z4.is_json());
-    match Chosen::of(z4, &which).await? {
+    let chosen = Chosen::of(z4, &which).await?;
+    if !chosen.agreed(z4, RUN, which.consent).await? {
+        return Ok(());
+    }
+
+    match chosen {
         Chosen::Ids(ids, etag) => {
             let call = |targets: Vec<_>| async move { client.run(&targets).await };
             matched::each(&ids, etag.as_deref(), RUN, json, call).await
@@ -19,7 +24,7 @@ pub(super) async fn run(z4: &Session, which: Which) -> Result<(), Failure> {
         }
         Chosen::All(selection) => {
             let call = |selection| async move { client.run_all(&selection).await };
-            matched::all(z4, selection, RUN, which.yes, call).await
+            matched::all(z4, selection, RUN, which.consent, call).await
         }
     }
 }

@@ -3,7 +3,7 @@
 use serde_json::json;
 use z4_client::{Error, TaskPatch, Updated};
 
-use super::matched::{self, Action, Chosen};
+use super::matched::{self, Action, Chosen, Loses};
 use super::push::payload;
 use crate::args::Update;
 use crate::failure::{Failure, code_of};
@@ -11,12 +11,19 @@ use crate::output;
 use crate::session::Session;
 use crate::time::{Time, format_time};
 
-const UPDATE: Action = Action { question: "Change", done: "updated", key: "updated", removes: false };
+const UPDATE: Action =
+    Action { question: "Change", done: "updated", key: "updated", loses: Loses::OldValues };
 
 pub(super) async fn run(z4: &Session, update: Update) -> Result<(), Failure> {
-    let (client, json, yes) = (&z4.client, z4.is_json(), update.which.yes);
+    let client = &z4.client;
+    let json = z4.is_json();
+    let consent = update.which.consent;
     let chosen = Chosen::of(z4, &update.which).await?;
     let patch = patch(update)?;
+    if !chosen.agreed(z4, UPDATE, consent).await? {
+        return Ok(());
+    }
+
     let mut worst = 0;
     match chosen {
         Chosen::Ids(ids, etag) => {
@@ -36,7 +43,7 @@ pub(super) async fn run(z4: &Session, update: Update) -> Result<(), Failure> {
                 let patch = patch.clone();
                 async move { client.update_all(&selection, patch).await }
             };
-            matched::all(z4, selection, UPDATE, yes, call).await?;
+            matched::all(z4, selection, UPDATE, consent, call).await?;
         }
     }
     if worst == 0 { Ok(()) } else { Err(Failure::Partly(worst)) }

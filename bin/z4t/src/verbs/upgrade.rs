@@ -6,9 +6,9 @@ use serde_json::json;
 use z4_proto::v1::{CanStopRequest, CanStopResponse, UpgradeRequest};
 
 use crate::args::UpgradeVerb;
-use crate::ask::confirm;
+use crate::ask::{Consent, Preview, some_of};
 use crate::failure::Failure;
-use crate::output::{self, Column, Table, is_person, things};
+use crate::output::{self, Column, Table, things};
 use crate::session::Session;
 
 /// The time between two questions of `can-stop --wait`.
@@ -18,9 +18,9 @@ pub(super) async fn run(z4: &Session, verb: UpgradeVerb) -> Result<(), Failure> 
     let state = match verb {
         UpgradeVerb::Status => z4.client.get_upgrade(UpgradeRequest {}).await?,
         UpgradeVerb::Hold => z4.client.hold_upgrade(UpgradeRequest {}).await?,
-        UpgradeVerb::Finish { yes } => {
-            if !yes && is_person() {
-                confirm("Finish the upgrade? After that you cannot go back to the old release.")?;
+        UpgradeVerb::Finish { consent } => {
+            if !agreed_to_finish(z4, consent).await? {
+                return Ok(());
             }
             z4.client.finish_upgrade(UpgradeRequest {}).await?
         }
@@ -49,6 +49,21 @@ pub(super) async fn run(z4: &Session, verb: UpgradeVerb) -> Result<(), Failure> 
         text => text,
     };
     output::line(format_args!("the cluster has version {}; {under_way}", state.version))
+}
+
+async fn agreed_to_finish(z4: &Session, consent: Consent) -> Result<bool, Failure> {
+    let mut preview = Preview::asking_only_people(z4).await?;
+    if let Some(state) = preview.if_allowed(z4.client.get_upgrade(UpgradeRequest {}).await)? {
+        let under_way = if state.under_way.is_empty() { "no upgrade is under way" } else { &state.under_way };
+        preview.line("version", format!("{}; {under_way}", state.version));
+        preview.line(
+            "hosts",
+            some_of(state.hosts.iter().map(|it| format!("{} can run {}", it.host, it.newest_version))),
+        );
+        preview.fact("version", state.version);
+    }
+    preview.line("undo", "none: after this you cannot go back to the old release");
+    preview.agreed(z4, consent, "Finish the upgrade?")
 }
 
 pub(super) async fn can_stop(z4: &Session, host: String, wait: Duration) -> Result<(), Failure> {

@@ -10,14 +10,14 @@
 use std::io::{IsTerminal as _, stderr, stdout};
 
 use serde_json::json;
-use z4_client::{AccessChanged, Error, Kind, NewUser, Quota, Url};
+use z4_client::{AccessChanged, Error, Kind, NewUser, Quota, Url, User};
 
 use super::user_certificate;
 use crate::access::{quota_json, quota_text, report, role_text, user_json, warn_of_unconfirmed};
 use crate::args::{QuotaFlags, UserCreate, UserVerb};
-use crate::ask::confirm;
+use crate::ask::{Consent, Preview, some_of};
 use crate::failure::Failure;
-use crate::output::{self, Column, Mark, Table, Text};
+use crate::output::{self, Column, Mark, Table, Text, things};
 use crate::session::Session;
 use crate::settings::millis;
 
@@ -45,11 +45,14 @@ pub(super) async fn run(z4: &Session, verb: UserVerb) -> Result<(), Failure> {
                 &said,
             )
         }
-        UserVerb::Token { user, revoke: Some(id), .. } => {
+        UserVerb::Token { user, revoke: Some(id), consent, .. } => {
             if z4_net::is_secret(&id) {
                 return Err(Failure::Usage(
                     "--revoke takes the ID of a token, which `z4t user list` shows".to_owned(),
                 ));
+            }
+            if !agreed_to_revoke(z4, &user, &id, consent).await? {
+                return Ok(());
             }
             let said = format!("revoked token {id} of user {user}");
             report(
@@ -59,20 +62,53 @@ pub(super) async fn run(z4: &Session, verb: UserVerb) -> Result<(), Failure> {
                 &said,
             )
         }
-        UserVerb::Token { user, revoke: None, print_url } => {
+        UserVerb::Token { consent, .. } if consent.dry_run => {
+            Err(Failure::Usage("--dry-run goes with --revoke".to_owned()))
+        }
+        UserVerb::Token { user, revoke: None, print_url, .. } => {
             let said = format!("made a token for user {user}");
             hand_out(z4, &user, print_url, &said, client.create_token(&user)).await
         }
         UserVerb::Quota { user, quota } => self::quota(z4, &user, &quota).await,
         UserVerb::Certificate { user, out, days } => user_certificate::run(z4, &user, &out, days),
-        UserVerb::Remove { user, yes } => {
-            if !yes {
-                confirm(&format!("Remove user {user}? Its programs will be refused at once."))?;
+        UserVerb::Remove { user, consent } => {
+            if !agreed_to_remove(z4, &user, consent).await? {
+                return Ok(());
             }
             let said = format!("removed user {user}");
             report(z4, &client.remove_user(&user).await?, json!({ "user": user, "removed": true }), &said)
         }
     }
+}
+
+async fn agreed_to_remove(z4: &Session, name: &str, consent: Consent) -> Result<bool, Failure> {
+    let user = named(z4, name).await?;
+    let mut preview = Preview::asking_only_people(z4).await?;
+    preview.line("removes", format!("user {name} with {}", things(user.tokens.len() as u64, "token")));
+    preview.line("roles", some_of(user.roles.iter().map(role_text)));
+    preview.fact("user", user_json(&user));
+    preview.agreed(z4, consent, &format!("Remove user {name}? Its programs will be refused at once."))
+}
+
+async fn agreed_to_revoke(z4: &Session, name: &str, id: &str, consent: Consent) -> Result<bool, Failure> {
+    let tokens = named(z4, name).await?.tokens;
+    let others = Vec::from_iter(tokens.iter().map(|token| token.id.as_str()).filter(|other| *other != id));
+    if others.len() == tokens.len() {
+        return Err(Failure::NotFound(format!(
+            "user {name} has no such token; `z4t user list` shows the IDs"
+        )));
+    }
+
+    let mut preview = Preview::asking_only_people(z4).await?;
+    preview.line("revokes", format!("token {id} of user {name}"));
+    preview.line("leaves", some_of(&others));
+    preview.fact("tokens_left", others);
+    preview.agreed(z4, consent, "Revoke it? Programs that use it will be refused at once.")
+}
+
+async fn named(z4: &Session, name: &str) -> Result<User, Failure> {
+    let user = z4.client.list_users().await?.into_iter().find(|user| user.name == name);
+    user.ok_or_else(|| Failure::NotFound(format!("there is no user {name}; `z4t user list` shows the users")))
 }
 
 async fn create(z4: &Session, create: UserCreate) -> Result<(), Failure> {
@@ -190,9 +226,7 @@ async fn list(z4: &Session) -> Result<(), Failure> {
 }
 
 async fn quota(z4: &Session, name: &str, flags: &QuotaFlags) -> Result<(), Failure> {
-    let user = z4.client.list_users().await?.into_iter().find(|user| user.name == name);
-    let missing = || Failure::NotFound(format!("there is no user {name}; `z4t user list` shows the users"));
-    let old = user.ok_or_else(missing)?.quota.unwrap_or_default();
+    let old = named(z4, name).await?.quota.unwrap_or_default();
     let new = flags.applied_to(old);
     let changed = if new == old { AccessChanged::default() } else { z4.client.set_quota(name, new).await? };
     let said = match quota_text(new) {
