@@ -1,14 +1,14 @@
 //! Looks into the rows of a backup: to cut them into requests, and to find the tasks of one queue.
 
 use bytes::Bytes;
-use z4_tasks::{MemoryStore, Store as _};
+use z4_tasks::{Machine, MemoryStore, SetupLine, Store as _};
 use z4_types::{BucketId, BucketSet, Failure, QueueName, Reader, ShardKind, TaskId};
 
 use crate::{Backup, damaged};
 
-const PIECE_BYTES: usize = 1 << 20;
+pub(crate) const PIECE_BYTES: usize = 1 << 20;
 
-fn row<'a>(rows: &mut Reader<'a>) -> Result<(&'a [u8], &'a [u8]), Failure> {
+pub(crate) fn row<'a>(rows: &mut Reader<'a>) -> Result<(&'a [u8], &'a [u8]), Failure> {
     rows.long_bytes("key")
         .and_then(|key| Ok((key, rows.long_bytes("value")?)))
         .map_err(|_| damaged("a row is malformed"))
@@ -31,7 +31,7 @@ pub fn pieces(mut rows: Bytes) -> Result<Vec<Bytes>, Failure> {
     Ok(pieces)
 }
 
-/// The tasks that a queue has in a backup. They are all in memory.
+/// The tasks, settings and schedules that a queue has in a backup. They are all in memory.
 pub struct SavedQueue {
     queue: QueueName,
     rows: MemoryStore,
@@ -39,7 +39,7 @@ pub struct SavedQueue {
 }
 
 impl SavedQueue {
-    /// Reads all task shards, and calls `progress` with the size of each part. None if the queue had no tasks.
+    /// Reads all task shards, and calls `progress` with the size of each part. None if there was no such queue.
     ///
     /// # Errors
     /// As [`Backup::read`].
@@ -65,9 +65,7 @@ impl SavedQueue {
             // While a bucket moves, two shards have rows of it.
             let state = z4_tasks::move_state(&rows).map_err(damaged)?;
             let (_, complete) = state.claim(&BucketSet::from_iter([bucket]).without(&state.closed));
-            if complete.contains(bucket)
-                && !z4_tasks::export(&rows, &queue, None).map_err(damaged)?.is_empty()
-            {
+            if complete.contains(bucket) && z4_tasks::queue(&rows, &queue).map_err(damaged)?.is_some() {
                 found.push((state.epoch(), rows));
             }
         }
@@ -78,12 +76,37 @@ impl SavedQueue {
         }))
     }
 
-    /// Returns the next tasks as they would be exported, or None at the end.
+    /// Returns a line for the settings of the queue, and one for each group with settings and each schedule.
+    ///
+    /// # Errors
+    /// If a row is malformed.
+    pub fn setup_lines(&self) -> Result<Vec<String>, Failure> {
+        let Self { queue, rows, .. } = self;
+        let machine = Machine::open(rows).map_err(damaged)?;
+        let config = machine.config(queue).ok_or_else(|| damaged("the queue has no settings"))?;
+        let mut lines = vec![SetupLine::of_queue(queue, config.settings)];
+
+        let groups = machine.groups(queue, None, usize::MAX).into_iter().flat_map(|page| page.groups);
+        lines.extend(groups.filter_map(|group| SetupLine::of_group(queue, group)));
+
+        let mut after = None;
+        loop {
+            let page = z4_tasks::schedules(rows, queue, after.as_deref(), usize::MAX)
+                .map_err(damaged)?
+                .unwrap_or_default();
+            let Some(last) = page.last() else { break };
+            after = Some(last.name.clone());
+            lines.extend(page.into_iter().map(SetupLine::of_schedule));
+        }
+        Ok(lines.iter().map(|line| serde_json::json!(line).to_string()).collect())
+    }
+
+    /// Returns the next tasks as they would be exported, or None at the end. After that it begins again.
     ///
     /// # Errors
     /// If a row is malformed.
     pub fn next_lines(&mut self) -> Result<Option<Vec<String>>, Failure> {
-        let lines = z4_tasks::export(&self.rows, &self.queue, self.after).map_err(damaged)?;
+        let lines = z4_tasks::export(&self.rows, &self.queue, self.after.take()).map_err(damaged)?;
         let Some(last) = lines.last() else { return Ok(None) };
         self.after = last.id.parse().ok();
         Ok(Some(lines.iter().map(|line| serde_json::to_string(line).expect("all keys are texts")).collect()))

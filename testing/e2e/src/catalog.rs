@@ -16,10 +16,20 @@ pub(crate) enum Test {
     Browser,
     /// Let Prometheus watch a cluster, and make the fault of each alert.
     Monitoring,
-    /// Move all hosts, start one from an old disk, destroy all copies of a task, and lose a majority.
+    /// Move all hosts, empty the disk of one, and start one from an old disk.
     Disasters,
+    /// Purge, cancel and delete by mistake beside a running application, and undo it.
+    Mistakes,
+    /// Lose all disks, and restore clusters and shards beside a running application.
+    Lives,
+    /// Cut off a standby 80 ms away, and let it take over. With --long: measure what it costs instead.
+    Standby,
+    /// Lose a majority while DNS is down, and while empty hosts wait.
+    Rescue,
     /// The report card: check tasks and keys under all kinds of faults. Needs root.
     Report,
+    /// Lose sectors, and all copies of some rows, beside a running application. Needs a C compiler.
+    Salvage,
     /// Damage the files of one, two or three hosts, again and again.
     Damage,
     /// Back up to MinIO beside pushes and a split, and restore into one host and into five.
@@ -98,10 +108,9 @@ impl Test {
     fn suite(self) -> Option<Suite> {
         use Test::*;
         match self {
-            Python | Browser | Monitoring | Disasters | Report | Damage | Docs | Backup | Packages
-            | Etcdctl | Gateway | Secured | Upgrade | Django | Coredns | Crash | Releases | Sql => {
-                Some(Suite::Quick)
-            }
+            Python | Browser | Monitoring | Disasters | Mistakes | Standby | Rescue | Lives | Report
+            | Salvage | Damage | Docs | Backup | Packages | Etcdctl | Gateway | Secured | Upgrade
+            | Django | Coredns | Crash | Releases | Sql => Some(Suite::Quick),
             Mixed | Json | Million | Kubernetes | Migration | Patroni | SqlClients | SqlCorpus
             | EtcdClients | CeleryFaults | Walk | Starts => Some(Suite::Slow),
             Helm | Compose | Scrub | Record => None,

@@ -5,8 +5,14 @@ mod backup;
 mod damage;
 mod disasters;
 mod drill;
+mod lives;
+mod mistakes;
+mod network;
 mod releases;
+mod rescue;
+mod salvage;
 mod scrub;
+mod standby;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -22,8 +28,13 @@ use super::tools;
 pub(super) use backup::backup;
 pub(super) use damage::damage;
 pub(super) use disasters::disasters;
+pub(super) use lives::lives;
+pub(super) use mistakes::mistakes;
 pub(super) use releases::{record, releases};
+pub(super) use rescue::rescue;
+pub(super) use salvage::salvage;
 pub(super) use scrub::scrub;
+pub(super) use standby::standby;
 
 const QUEUES: [&str; 3] = ["alpha", "bravo", "charlie"];
 
