@@ -17,7 +17,7 @@ mod protobuf;
 use std::sync::Arc;
 
 use z4_access::{Access, Password, Quota, Scope, Target, Token, User, Verbs};
-use z4_types::{BUCKETS, BucketSet, ClusterId, HostId, Index, Millis, ShardId, ShardKind, Term};
+use z4_types::{BUCKETS, BucketSet, ClusterId, HostId, Index, Life, Millis, ShardId, ShardKind, Term};
 
 pub use protobuf::Malformed;
 use protobuf::{Field, Message, Value, Wire, enums, messages, one_of, values, wrappers};
@@ -54,7 +54,7 @@ messages! {
     Placement { 1 voters, 2 spread, 3 required, 4 forbidden, 5 learners, 6 cover, 7 pinned, 8 avoided }
     Learners { 1 count, 2 tags }
     Policies { 1 version, 2 list, 3 floor, 4 is_held }
-    Recovery { 1 is_settling, 2 is_restoring, 3 backed_up_at }
+    Recovery { 1 is_settling, 2 is_restoring, 3 backed_up_at, 4 predecessors, 5 is_preparing, 6 carried, 7 began_empty }
     Upgrade { 1 current, 2 wanted, 3 is_held }
     Program { 1 release, 2 newest, 3 since, 4 required }
     Versions { 1 number, 2 release, 3 machines }
@@ -114,6 +114,7 @@ one_of! {
         34 By { 1 user, 2 command }
         35 Recovery(1 command)
         36 Upgrade(1 command)
+        37 AddStandby { 1 host, 2 address, 3 instance }
     }
     UpgradeCommand, "this command about upgrades is unknown" {
         1 Report { 1 host, 2 program }
@@ -128,6 +129,8 @@ one_of! {
         4 Finish { 1 floor }
         5 Release
         6 BackedUp { 1 at }
+        7 Prepare { 1 closes, 2 carried }
+        8 BeginEmpty
     }
     z4_access::Command, "this command about users is unknown" {
         1 CreateUser { 1 name, 2 user }
@@ -159,10 +162,10 @@ one_of! {
 enums! {
     Role, "unknown role of a replica" { 1 Voter, 2 Learner, 3 Leaving }
     Liveness, "unknown liveness of a host" { 1 Up, 2 Missing, 3 Lost }
-    HostStatus, "unknown status of a host" { 1 Active, 2 Draining, 3 Removed, 4 Learner }
+    HostStatus, "unknown status of a host" { 1 Active, 2 Draining, 3 Removed, 4 Learner, 5 Standby }
 }
 
-wrappers! { ClusterId, HostId, Index, Millis, ShardId, Term, Verbs }
+wrappers! { ClusterId, HostId, Index, Life, Millis, ShardId, Term, Verbs }
 
 values! {
     ShardKind: |kind| Wire::Bytes(kind.as_str().as_bytes().into()),

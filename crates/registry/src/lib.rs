@@ -54,6 +54,7 @@ mod form;
 mod host;
 mod later;
 mod limits;
+mod lives;
 mod placement;
 mod plan;
 mod refusal;

@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use z4_types::{BucketSet, HostId, Millis, ShardId, ShardKind, Term};
+use z4_types::{BucketSet, HostId, Life, Millis, ShardId, ShardKind, Term};
 
 use crate::buckets::Assignment;
 use crate::command::check;
@@ -27,6 +27,14 @@ pub struct Recovery {
     pub is_restoring: bool,
     /// The wall time of the state in the last complete backup, or 0.
     pub backed_up_at: Millis,
+    /// The lives whose data this cluster continues, the newest last. This and the rest need cluster version 2.
+    pub predecessors: Vec<Life>,
+    /// Whether a restore has closed the cluster, and has not deleted anything yet.
+    pub is_preparing: bool,
+    /// The backup with the tasks from before the restore, until they have been imported again. Otherwise empty.
+    pub carried: String,
+    /// Whether an operator has said that this cluster is not meant to continue another one.
+    pub began_empty: bool,
 }
 
 /// A step of a rescue or a restore.
@@ -46,6 +54,10 @@ pub enum RecoveryCommand {
     Release,
     /// Notes a complete backup of the state at the wall time `at`.
     BackedUp { at: Millis },
+    /// Sets [`Recovery::is_preparing`] and [`Recovery::carried`]. Needs cluster version 2.
+    Prepare { closes: bool, carried: String },
+    /// Sets [`Recovery::began_empty`]. Needs cluster version 2.
+    BeginEmpty,
 }
 
 /// The replicas with which a shard goes on.
@@ -113,6 +125,8 @@ impl Registry {
                 self.policies.version += u64::from(std::mem::take(&mut self.policies.is_held))
             }
 
+            RecoveryCommand::Prepare { closes, carried } => self.prepare_restore(*closes, carried)?,
+            RecoveryCommand::BeginEmpty => self.recovery.began_empty = true,
             RecoveryCommand::BackedUp { at } => {
                 self.recovery.backed_up_at = self.recovery.backed_up_at.max(*at)
             }
@@ -146,6 +160,7 @@ impl Registry {
             .iter_mut()
             .filter(|host| lost.contains(&host.id))
             .for_each(|host| host.status = HostStatus::Removed);
+        let is_takeover = self.active_hosts().next().is_none() && self.standby_hosts().next().is_some();
         if self.active_hosts().next().is_none() {
             self.hosts
                 .iter_mut()
@@ -174,6 +189,9 @@ impl Registry {
                 shard.set_role(&shard.replicas[0].host.clone(), Role::Voter);
             }
             self.shards.insert(shard);
+        }
+        if is_takeover {
+            self.relax_placements();
         }
         self.check()
             .map_err(|why| Refusal::Invalid(format!("the cluster cannot go on without these hosts: {why}")))
@@ -250,6 +268,7 @@ impl Registry {
         access.roles.extend(self.access.roles.clone());
         access.version += self.access.version;
         self.access = Arc::new(access);
+        self.succeed(backup);
         self.check().map_err(wrong)
     }
 
@@ -273,6 +292,17 @@ impl Registry {
             Recovery { is_settling: true, .. } => {
                 Some("a rescue, restore or import has not finished; if it was interrupted, run it again")
             }
+            Recovery { is_preparing: true, .. } => Some(
+                "a restore has closed the cluster, and has deleted nothing yet; if it was interrupted, run it again, or \
+                 give it up with `z4t restore --release`",
+            ),
+            _ if !self.recovery.carried.is_empty() => Some(
+                "the tasks from before the restore are not back yet; if it was interrupted, run it again",
+            ),
+            _ if self.awaits_restore() => Some(
+                "this cluster waits for `z4t restore FROM`, and refuses clients; to begin without data, run \
+                 `z4t restore --release --empty`",
+            ),
             _ => self.policies.is_held.then_some(
                 "deliveries and schedules are held since the restore; run `z4t restore --release`",
             ),
