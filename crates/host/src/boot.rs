@@ -149,7 +149,7 @@ pub(crate) fn boot_as(
 
     check_registry(config, &identity, &records, &metas, &published)?;
     // A single voter elects itself at once, so it has to know now that there are other clocks to wait for.
-    let hosts = published.read().members().count();
+    let hosts = crate::clocks::counted(&published.read(), &config.host);
     driver.hear_clocks(Vec::new(), hosts);
 
     Ok(Boot { driver, wal, registry: published, identity, records, replayed, locks, opener })
@@ -292,7 +292,7 @@ fn registry_to_form(config: &Config, draw: u128, absent: Absent) -> Result<Optio
     if config.bootstrap {
         let host = z4_registry::Host::new(config.host.clone(), config.advertise.clone());
         return Registry::form(ClusterId(draw), &config.cluster_name, host, &config.layout())
-            .map(Some)
+            .map(|registry| Some(config.close_if_wanted(registry)))
             .map_err(|refusal| BootError::Layout(refusal.to_string()));
     }
     match absent {

@@ -22,7 +22,7 @@ use crate::identity;
 /// Members try to connect at least every 500 ms.
 const LOOPBACK_WAIT: Duration = Duration::from_millis(700);
 /// Over a network, an attempt from before this host was up may have to time out first, which takes three seconds.
-const NETWORK_WAIT: Duration = Duration::from_secs(4);
+pub(crate) const NETWORK_WAIT: Duration = Duration::from_secs(4);
 
 impl Config {
     /// Turns [`Config::bootstrap`] off if the data directory is empty and a running cluster expects this host at its

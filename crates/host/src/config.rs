@@ -33,8 +33,15 @@ pub struct Config {
     /// The hosts that form a new cluster together, including this one, with their peer addresses. Empty: do not
     /// form a cluster.
     pub initial_peers: Vec<(HostId, String)>,
+    /// Whether most of the initial peers are enough to form the cluster, after ten seconds. If those have lost their
+    /// disks, they then form a second cluster without the data of the others.
+    pub bootstrap_with_majority: bool,
+    /// Whether a cluster that this host forms refuses clients until it is restored. All initial peers must agree.
+    pub awaits_restore: bool,
     /// Peer addresses of hosts in a cluster that this host should join.
     pub join: Vec<String>,
+    /// Whether to join as a host of the standby. Has no effect on a member.
+    pub standby: bool,
     /// The directory of the database with the state of all shards.
     pub data_dir: PathBuf,
     /// The directory of the Raft log.
@@ -152,7 +159,10 @@ impl Config {
             tags: Tags::new(),
             bootstrap: true,
             initial_peers: Vec::new(),
+            bootstrap_with_majority: false,
+            awaits_restore: false,
             join: Vec::new(),
+            standby: false,
             data_dir: dir.join("data"),
             peer_dir: dir.join("peer"),
             task_shards: 0,
@@ -182,8 +192,13 @@ impl Config {
                 self.host
             ))),
             Some(_) => Registry::form_many(&self.cluster_name, self.initial_peers.clone(), &self.layout())
+                .map(|registry| self.close_if_wanted(registry))
                 .map_err(|refusal| BootError::Peers(refusal.to_string())),
         }
+    }
+
+    pub(crate) fn close_if_wanted(&self, first: Registry) -> Registry {
+        if self.awaits_restore { first.awaiting_restore() } else { first }
     }
 
     /// Returns which shards a new cluster gets.

@@ -205,11 +205,35 @@ pub(crate) const KEYS: &[Key] = &[
         ..required(Kind::Peers)
     },
     Key {
+        name: "bootstrap_with_majority",
+        default: || Some("false".into()),
+        help: "Create the cluster when most initial peers have waited ten seconds for the others. If they have lost \
+               their disks, that is a second cluster, so use it only for a first start",
+        value_name: "BOOL",
+        ..required(Kind::Bool)
+    },
+    Key {
+        name: "await_restore",
+        default: || Some("false".into()),
+        help: "A new cluster refuses clients until `z4t restore` has filled it. Must be the same on all initial peers. \
+               Has no effect on a cluster that exists already",
+        value_name: "BOOL",
+        ..required(Kind::Bool)
+    },
+    Key {
         name: "join",
         help: "host:port,…: join the cluster whose hosts have these peer addresses. Has no effect on a host that \
                belongs to a cluster already",
         value_name: "ADDRS",
         ..required(Kind::Addresses)
+    },
+    Key {
+        name: "standby",
+        default: || Some("false".into()),
+        help: "Join as a host of the standby in another region, which gets a copy of every shard and no vote. Has no \
+               effect on a host that belongs to a cluster already",
+        value_name: "BOOL",
+        ..required(Kind::Bool)
     },
     Key {
         name: "rejoin",

@@ -72,11 +72,14 @@ impl Settings {
         host.cluster_name = read.text("cluster_name")?;
         host.advertise = read.text("peer_advertise_addr")?;
         host.bootstrap = read.bool("bootstrap_cluster")?;
+        host.bootstrap_with_majority = read.bool("bootstrap_with_majority")?;
+        host.awaits_restore = read.bool("await_restore")?;
         host.initial_peers = peers(&read.optional("initial_peers").unwrap_or_default())
             .unwrap_or_default()
             .into_iter()
             .map(|(id, address)| (HostId(id.to_owned()), address.to_owned()))
             .collect();
+        host.standby = read.bool("standby")?;
         host.join = read
             .optional("join")
             .map_or_else(Vec::new, |list| addresses(&list).into_iter().map(str::to_owned).collect());
@@ -252,6 +255,13 @@ impl Settings {
             ("join", !host.join.is_empty()),
         ];
         let given: Vec<&str> = ways.iter().filter(|(_, given)| *given).map(|(name, _)| *name).collect();
+        if host.standby
+            && let Some(way) = given.iter().find(|way| **way != "join")
+        {
+            return Err(Error::Together(format!(
+                "standby and {way} are both set, but a standby cannot create a cluster; use join instead"
+            )));
+        }
         if given.len() > 1 {
             return Err(Error::Together(format!(
                 "{} are both set, but a host either creates a cluster alone (bootstrap_cluster), or creates one with \

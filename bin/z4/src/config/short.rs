@@ -109,6 +109,7 @@ fn of_member(id: &str, members: &Members) -> Result<Vec<(&'static str, String)>,
     let settings = [
         ("peer_id", id.to_owned()),
         ("initial_peers", Vec::from_iter(members.iter().map(peer)).join(",")),
+        ("bootstrap_with_majority", "true".to_owned()),
         ("bind_addr", address.parse().unwrap_or(IpAddr::V4(by_name)).to_string()),
         ("db_data_dir", format!("z4-{id}/db")),
         ("peer_data_dir", format!("z4-{id}/peer")),

@@ -13,16 +13,20 @@
 //!   saw this very directory before it formed the cluster, so the host is merely late. Or some shard needs the host's
 //!   vote.
 //! - If all others answer and none of them knows this host, the host starts.
-//! - After a while, it is enough if most of them have answered.
+//! - A silent peer may have the only copy of the data, so the host waits for it. Only if the operator has chosen so is
+//!   it enough, after a while, that most have answered (ADR-0041).
+//!
+//! A cluster that has grown has members that are not in the list. They keep connecting to this host, so it asks them
+//! too.
 //!
 //! # Caveats
-//! - The last rule can be wrong: perhaps the hosts that know this one are down, and those that answer have never
-//!   heard of it. But for that, two of three disks must be lost or offline at the same moment.
+//! - If all initial peers have lost their disks, and no later member reaches them in time, they form a second cluster.
 //! - A host that loses its disk before the registry has recorded it starts again under its old replica ids if its vote
 //!   is needed, or if nobody knows a leader. Recording takes a moment after the first start, or as long as the registry
 //!   has no leader.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -32,12 +36,13 @@ use z4_registry::Registry;
 use z4_types::{HostId, Kind};
 
 use super::{CHANGE_TIMEOUT, Cluster, QUESTION_TIMEOUT};
+use crate::bootstrap::NETWORK_WAIT;
 use crate::error::Error;
 use crate::questions::{Greeting, PeerAnswer, Question, read_registry};
 
 /// How long a host without a cluster waits before it asks the configured hosts again.
 const ROUND: Duration = Duration::from_millis(300);
-/// How long the host waits for answers of all initial peers, nanoseconds. After that, answers from most of them are
+/// How long the host waits for answers of all initial peers, nanoseconds. After that, answers from most of them may be
 /// enough.
 const ALL_NS: u64 = 10_000_000_000;
 /// How many hosts are asked, one after the other, to find the leader.
@@ -66,7 +71,7 @@ pub(super) async fn seek(this: Weak<Cluster>) {
         }
         let waited = cluster.clock.monotonic_ns() - started;
         let outcome = if !cluster.config.initial_peers.is_empty() {
-            cluster.form_or_join(waited >= ALL_NS).await
+            cluster.form_or_join(waited).await
         } else if !cluster.config.join.is_empty() {
             cluster.join_any().await
         } else {
@@ -94,9 +99,17 @@ impl Cluster {
     ///
     /// # Errors
     /// The reason why the host has to wait.
-    async fn form_or_join(self: &Arc<Self>, most_are_enough: bool) -> Result<(), String> {
+    async fn form_or_join(self: &Arc<Self>, waited_ns: u64) -> Result<(), String> {
         let registry = self.config.first_registry().map_err(|error| error.to_string())?;
+        let most_are_enough = self.config.bootstrap_with_majority && waited_ns >= ALL_NS;
+
+        // On one machine, a quick first start matters more than members that are not in the list.
+        let name = z4_net::machine(&self.config.advertise);
+        let is_local = name == "localhost" || name.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        let has_listened = is_local || Duration::from_nanos(waited_ns) >= NETWORK_WAIT;
+
         match self.look_around(&registry, most_are_enough).await {
+            Decision::Begin(_) if !has_listened => Err("listening whether the cluster exists already".into()),
             Decision::Begin(instances) => {
                 *self.first_instances.lock() = instances;
                 self.become_member(registry, true).await.map_err(|error| error.to_string())
@@ -107,13 +120,14 @@ impl Cluster {
     }
 
     async fn look_around(self: &Arc<Self>, registry: &Registry, most_are_enough: bool) -> Decision {
+        let mut others = self.unknown_peers.callers();
+        others.extend(self.config.initial_peers.iter().cloned());
+        others.remove(&self.config.host);
+
         // All are asked at once, so that their timeouts do not add up.
         let mut asked = JoinSet::new();
-        for (host, address) in self.config.initial_peers.iter().filter(|(host, _)| *host != self.config.host)
-        {
+        for (host, address) in others {
             let this = Arc::clone(self);
-            let host = host.clone();
-            let address = address.clone();
             asked.spawn(async move {
                 let answer = this.ask(&address, Some(&host), Question::Greet(()), QUESTION_TIMEOUT).await;
                 (host, address, answer)
@@ -125,6 +139,12 @@ impl Cluster {
         let mut known = None;
         while let Some(answered) = asked.join_next().await {
             let Ok((host, address, answer)) = answered else { continue };
+            let knows_us =
+                matches!(answer, Ok((_, PeerAnswer::Greeting(Greeting { your_instance: 1.., .. }))));
+            if registry.host(&host).is_none() && !knows_us {
+                continue;
+            }
+
             match answer {
                 // The id comes from the first list of peers, whose addresses may have changed since.
                 Ok((from, PeerAnswer::Greeting(Greeting { your_instance: 1.., .. })))
@@ -136,7 +156,8 @@ impl Cluster {
                 Ok((from, _)) if from.cluster != registry.cluster => {
                     return Decision::Wait(format!(
                         "host {host} at {address} belongs to another cluster, or forms another one, {} ({}): give all hosts the same \
-                         Z4_INITIAL_PEERS, Z4_CLUSTER_NAME and Z4_TASK_SHARDS; or to join that cluster, use Z4_JOIN instead",
+                         Z4_INITIAL_PEERS, Z4_CLUSTER_NAME, Z4_TASK_SHARDS and Z4_AWAIT_RESTORE; or to join that cluster, use \
+                         Z4_JOIN instead",
                         from.cluster_name, from.cluster
                     ));
                 }
@@ -169,7 +190,11 @@ impl Cluster {
         if heard == all || most_are_enough && 2 * heard > all {
             return Decision::Begin(instances);
         }
-        Decision::Wait(format!("waiting for {} to form the cluster together", silent.join(", ")))
+        Decision::Wait(format!(
+            "waiting for {} to form the cluster together. A silent host may have the data of an earlier cluster; if you \
+             know that none has, set Z4_BOOTSTRAP_WITH_MAJORITY=true",
+            silent.join(", ")
+        ))
     }
 
     /// Returns whether `host` had the directory `instance` already when this host formed the cluster.
@@ -199,6 +224,7 @@ impl Cluster {
     async fn join(self: &Arc<Self>, address: &str) -> Result<(), Error> {
         let (mut address, mut expects) = (address.to_owned(), None);
         for _ in 0..HOPS_MAX {
+            self.require_standby_support(&address).await?;
             let question = Question::Join(self.config.advertise.clone());
             let (from, answer) = self.ask(&address, expects.as_ref(), question, CHANGE_TIMEOUT).await?;
             match answer {

@@ -19,6 +19,7 @@
 //!   matters if no other host can tell us about it.
 //! - Hosts are identified by what they say. Without certificates, an attacker can use the name of a member.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,15 +44,32 @@ pub(super) struct UnknownPeers {
     places: Arc<Semaphore>,
     /// A later state of our registry, which another host has shown. None once ours has caught up.
     shown: RwLock<Option<Arc<Registry>>>,
+    /// The addresses of some hosts that have connected before this one had a cluster.
+    callers: RwLock<BTreeMap<HostId, String>>,
 }
 
 impl Default for UnknownPeers {
     fn default() -> Self {
-        Self { places: Arc::new(Semaphore::new(ASKED_MAX)), shown: RwLock::default() }
+        Self {
+            places: Arc::new(Semaphore::new(ASKED_MAX)),
+            shown: RwLock::default(),
+            callers: RwLock::default(),
+        }
     }
 }
 
 impl UnknownPeers {
+    pub(super) fn callers(&self) -> BTreeMap<HostId, String> {
+        self.callers.read().clone()
+    }
+
+    fn note_caller(&self, peer: &Identity) {
+        let mut callers = self.callers.write();
+        if callers.len() < ASKED_MAX {
+            callers.insert(peer.host.clone(), peer.address.clone());
+        }
+    }
+
     /// Returns the registry that another host has shown, unless `own` has caught up with it.
     pub(super) fn shown(&self, own: &Registry) -> Option<Arc<Registry>> {
         let shown = self.shown.read().clone()?;
@@ -80,6 +98,8 @@ impl Cluster {
         };
         if self.registry().is_known() {
             self.ask_for_registry(peer);
+        } else {
+            self.unknown_peers.note_caller(peer);
         }
         Err(refusal)
     }
