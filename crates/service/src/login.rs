@@ -122,6 +122,9 @@ impl Service {
 
     fn unknown_login(&self, remote: &Remote, what: &str) -> Failure {
         // A worker that is told "wrong token" gives up.
+        if let Err(closed) = self.require_open() {
+            return closed;
+        }
         if !self.0.accounts.has_caught_up.load(Relaxed) {
             let what = "this host does not know this login, but it has not heard from its cluster yet; try again, or use another host";
             return Failure::new(Kind::Unavailable, reason::STARTING, what).with_retry_after(ELECTION_WAIT);

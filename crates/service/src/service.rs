@@ -48,6 +48,17 @@ pub(crate) struct Shared {
 }
 
 impl Service {
+    /// Refuses a client while the cluster waits for its restore, or is being restored (ADR-0041).
+    pub(crate) fn require_open(&self) -> Result<(), Failure> {
+        if !self.handle().registry().is_closed() {
+            return Ok(());
+        }
+        let what = "this cluster is closed until it has been restored, so nothing was done; try again later, or see \
+                    `z4t status`";
+        let failure = Failure::new(z4_types::Kind::Unavailable, z4_types::reason::RESTORING, what);
+        Err(failure.with_retry_after(Duration::from_secs(1)))
+    }
+
     pub(crate) fn new(handle: Handle, stopping: watch::Receiver<bool>) -> Self {
         Self(Arc::new(Shared {
             accounts: Accounts::new(&handle),

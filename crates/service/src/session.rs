@@ -77,13 +77,20 @@ impl Session {
     /// Checks that the caller may do `verb` to all of `resource`. All typed calls do this themselves.
     ///
     /// # Errors
-    /// `Unauthenticated` or `Denied`.
+    /// `Unauthenticated` or `Denied`. `Unavailable` if a restore has closed the cluster.
     pub fn authorize(&self, verb: Verb, resource: Resource<'_>) -> Result<(), Failure> {
-        if self.account()?.rights.allows(verb, resource) {
-            Ok(())
-        } else {
-            Err(self.deny(verb, resource.realm(), &resource))
+        if !self.account()?.rights.allows(verb, resource) {
+            return Err(self.deny(verb, resource.realm(), &resource));
         }
+
+        // Programs take a missing key for a fact, for example that nobody holds a lock. Queues may be looked at.
+        let needs_data = match verb {
+            Verb::Push | Verb::Consume | Verb::Change | Verb::Configure => true,
+            Verb::Read => resource.realm() == Realm::Keys,
+            _ => false,
+        };
+        let is_client = !Arc::ptr_eq(&self.account, &self.service.0.accounts.host);
+        if needs_data && is_client { self.service.require_open() } else { Ok(()) }
     }
 
     /// Returns whether [`Session::authorize`] would succeed, and counts no refusal. Lists use it to leave things out.

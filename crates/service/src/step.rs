@@ -247,6 +247,11 @@ impl<'a> Here<'a> {
     }
 
     async fn propose(self, mut proposal: Proposal) -> Result<Outcome, Error> {
+        // The call may have been allowed just before the cluster was closed. A restore would then lose its tasks.
+        if proposal.grows && proposal.weight.is_some() {
+            self.service.require_open().map_err(|closed| Error::Failed(closed.into()))?;
+        }
+
         if self.is_sent {
             proposal = proposal.reserved(self.local())?;
             // The other host may be newer, and an entry that cannot be read would stop every replica.

@@ -71,6 +71,7 @@ static FREEZE: Step<u64, BackupShard> = Step::new("backup.freeze", |here, id| Bo
 static READ: Step<(u64, u32), (Bytes, bool)> = Step::new("backup.read", |here, (id, part)| {
     let reader =
         here.service.0.jobs.backups.lock().get(&id).and_then(|views| views.readers.get(&here.shard).cloned());
+    let shard = here.shard;
     Box::pin(blocking(move || {
         let gone = || {
             Error::Peer(
@@ -78,7 +79,11 @@ static READ: Step<(u64, u32), (Bytes, bool)> = Step::new("backup.read", |here, (
                 "a host has restarted during the backup, or has given up waiting; begin a new backup".into(),
             )
         };
-        let (rows, is_last) = reader.ok_or_else(gone)?.lock().plain_rows(part).map_err(Fault::from)?;
+        let (rows, is_last) =
+            reader.ok_or_else(gone)?.lock().plain_rows(part).map_err(|error| match error.kind() {
+                Kind::Corrupt => Error::damaged(shard, &error.to_string()),
+                _ => Fault::from(error).into(),
+            })?;
         Ok((rows.into(), is_last))
     }))
 });
@@ -145,11 +150,14 @@ impl Recovery<'_> {
         }
     }
 
-    /// Returns None if the views may not fit together.
+    /// Returns None if the views may not fit together, or if the cluster is so new that it has no life yet.
     async fn freeze_all(self, id: u64) -> Result<Option<Backup>, Failure> {
         let call = self.0;
         let at = self.0.handle().wall();
         call.cluster().catch_up().await?;
+        if call.handle().registry().life().is_none() {
+            return Ok(None);
+        }
         if call.handle().registry().recovery.is_settling {
             return Err(refusal("a rescue or restore has not finished; finish it first"));
         }

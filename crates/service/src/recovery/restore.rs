@@ -6,11 +6,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use z4_host::{Error, Fault, Fenced, Pauses, Registry, Repeat};
+use z4_host::{Error, Fault, Pauses, Registry};
 use z4_registry::{RecoveryCommand, Refill};
-use z4_types::{Failure, Index, Kind, Renewal, ShardKind};
+use z4_types::{BucketSet, Failure, Index, Kind, Renewal, ShardKind};
 
-use super::{Recovery, blocking, refusal, rescue, settle, too_slow};
+use super::{Recovery, blocking, refusal, too_slow};
 use crate::step::{Here, Step};
 use crate::{KEY_STORE, Service};
 
@@ -19,6 +19,10 @@ use crate::{KEY_STORE, Service};
 pub enum Refilled<'a> {
     /// A new cluster.
     Cluster(&'a [u8]),
+    /// A cluster that [`Recovery::prepare_restore`] has closed. Its present data is deleted.
+    ClosedCluster(&'a [u8]),
+    /// The task shard with this name, which gets the rows of these buckets from any shards of the backup.
+    Buckets(&'a [u8], &'a str, &'a BucketSet),
     /// The shard with this name, whose present data is deleted.
     Shard(&'a [u8], &'a str),
     /// The key-value store, which was never written to.
@@ -102,7 +106,7 @@ impl Recovery<'_> {
     pub async fn begin_restore(self, what: Refilled<'_>) -> Result<u64, Failure> {
         self.require_admin()?;
         self.0.cluster().catch_up().await?;
-        let own = self.0.handle().registry();
+        let own = self.0.settled_versions().await?;
 
         let read = |bytes| {
             Registry::decode(bytes)
@@ -110,8 +114,10 @@ impl Recovery<'_> {
                 .map_err(|why| refusal(format!("the registry of the backup cannot be read: {why}")))
         };
         let (source, only, registry) = match what {
-            Refilled::Cluster(bytes) => (read(bytes)?, None, bytes.to_vec()),
-            Refilled::Shard(bytes, name) => (read(bytes)?, Some(name), Vec::new()),
+            Refilled::Cluster(bytes) | Refilled::ClosedCluster(bytes) => (read(bytes)?, None, bytes.to_vec()),
+            Refilled::Shard(bytes, name) | Refilled::Buckets(bytes, name, _) => {
+                (read(bytes)?, Some(name), Vec::new())
+            }
             Refilled::Keys => (Arc::clone(&own), Some(KEY_STORE), Vec::new()),
         };
 
@@ -119,13 +125,14 @@ impl Recovery<'_> {
         if !own.upgrade.current.covers(&source.upgrade.current) {
             let needed = &source.upgrade.current;
             return Err(refusal(format!(
-                "the backup has version {needed} (z4 {} or later), and this cluster has {}; upgrade the cluster first",
+                "the backup has version {needed} (z4 {} or later), and this cluster has {}; start all its hosts, or upgrade it first",
                 needed.release, own.upgrade.current
             )));
         }
 
         // Shard 0 is not replaced, because it lists the hosts of this cluster.
-        let wanted = source
+        let listing = if matches!(what, Refilled::Buckets(..)) { &own } else { &source };
+        let wanted = listing
             .shards
             .iter()
             .filter(|shard| shard.kind != ShardKind::REGISTRY && only.is_none_or(|name| shard.name == name));
@@ -137,13 +144,18 @@ impl Recovery<'_> {
             })
             .collect();
 
+        if let Some(name) = only.filter(|_| shards.is_empty()) {
+            return Err(refusal(format!("there is no shard {name:.100} to restore")));
+        }
+
         // An interrupted restore may begin again, because the data that it finds is its own.
         match what {
-            Refilled::Cluster(_) if own.recovery.is_restoring => {}
+            Refilled::Cluster(_) | Refilled::ClosedCluster(_) if own.recovery.is_restoring => {}
             _ if own.recovery.is_restoring => {
                 return Err(refusal("the restore of the cluster has not finished; run it again first"));
             }
-            Refilled::Cluster(_) if self.has_data(&shards).await? => {
+            Refilled::ClosedCluster(_) if own.recovery.is_preparing => {}
+            Refilled::Cluster(_) | Refilled::ClosedCluster(_) if self.has_data(&shards).await? => {
                 return Err(refusal(
                     "this cluster has data; restore into a new one, or bring back one queue with --queue",
                 ));
@@ -154,36 +166,36 @@ impl Recovery<'_> {
             _ => {}
         }
 
+        let check_buckets = || match what {
+            Refilled::Shard(_, name) => self.require_buckets(name, &source.buckets_of(name)),
+            Refilled::Buckets(_, name, buckets) => self.require_buckets(name, buckets),
+            _ => Ok(()),
+        };
+        check_buckets()?;
         let floor = self.next_floor();
-        self.record(RecoveryCommand::Restore { floor, shards, registry }).await.map(|()| floor)
-    }
+        self.record(RecoveryCommand::Restore { floor, shards, registry }).await?;
 
-    async fn has_keys(self) -> Result<bool, Failure> {
-        let registry = self.0.handle().registry();
-        let Some(shard) = registry.shard_named(KEY_STORE) else { return Ok(false) };
-        // After an interrupted import, there is a single replica that never had rows.
-        if registry.recovery.is_settling && shard.replicas.iter().all(|replica| replica.observed.is_none()) {
-            return Ok(false);
-        }
-        Ok(!self.0.keys().ask(&z4_kv::Question::Status).await?.is_ok_and(|answer| answer.revision.0 <= 1))
+        // Only that command stops all moves, so one may have ended in between.
+        check_buckets().map(|()| floor)
     }
 
     async fn has_data(self, replaced: &[Refill]) -> Result<bool, Failure> {
-        let (call, registry) = (self.0, self.0.handle().registry());
-        for shard in self.task_shards() {
-            if call.run(call.route(shard, Repeat::Reads), &settle::USED, || ()).await?.1 > 0 {
-                return Ok(true);
-            }
+        let registry = self.0.handle().registry();
+        let is_replaced = |name: &String| {
+            registry.task_shards().any(|shard| shard.name == *name)
+                || replaced.iter().any(|shard| shard.name == *name)
+        };
+        Ok(self.used_shards().await?.iter().any(is_replaced))
+    }
+
+    /// Checks that the task shard `name` holds only buckets whose rows are `coming`. The others would lose their queues.
+    fn require_buckets(self, name: &str, coming: &BucketSet) -> Result<(), Failure> {
+        if self.0.handle().registry().buckets_of(name).without(coming) == BucketSet::NONE {
+            return Ok(());
         }
-        let others =
-            replaced.iter().filter(|shard| shard.kind != ShardKind::TASKS && shard.name != KEY_STORE);
-        let others: Vec<_> = others.filter_map(|shard| Some(registry.shard_named(&shard.name)?.id)).collect();
-        for (_, copies) in self.everywhere(&rescue::CENSUS, Fenced::new()).await {
-            if copies?.iter().any(|copy| others.contains(&copy.shard) && copy.changed_at.0 > 0) {
-                return Ok(true);
-            }
-        }
-        self.has_keys().await
+        Err(refusal(format!(
+            "shard {name:.100} has taken over queues of another one; give the same command again, with z4t 0.2.0 or later"
+        )))
     }
 
     /// Adds rows to a shard, in the order of their keys. Parts count from 0, and the last one has no rows. A repeat

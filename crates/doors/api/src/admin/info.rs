@@ -6,7 +6,7 @@ use z4_service::{API, Call};
 use z4_types::{Duration, Failure, ShardId};
 
 use crate::cluster::pb_role;
-use crate::convert::pb_duration;
+use crate::convert::{pb_duration, timestamp};
 
 /// The shard that stores the registry: the hosts of the cluster and its shards.
 const REGISTRY: ShardId = ShardId(0);
@@ -37,6 +37,8 @@ pub(super) async fn info(call: Call<'_>, request: v1::InfoRequest) -> Result<v1:
         kinds: host.kinds.iter().map(ToString::to_string).collect(),
         liveness: host.liveness.to_string(),
         learner: host.status == HostStatus::Learner,
+        standby: host.is_standby(),
+        standby_lag_ms: handle.standby_lag(&host.id).map(|lag| lag.0),
     });
     let shards = replicas.iter().map(|status| {
         let leader = registry.host_of_replica(status.shard, status.leader);
@@ -68,6 +70,8 @@ pub(super) async fn info(call: Call<'_>, request: v1::InfoRequest) -> Result<v1:
         members: members.collect(),
         cluster_name: identity.cluster_name.clone(),
         cluster_id: identity.cluster.to_string(),
+        life: registry.life().map(|life| life.to_string()).unwrap_or_default(),
+        backed_up_at: Some(registry.recovery.backed_up_at).filter(|at| at.0 > 0).map(timestamp),
         shards: shards.collect(),
         grace: Some(pb_duration(Duration(registry.grace_ms))),
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -77,12 +81,12 @@ pub(super) async fn info(call: Call<'_>, request: v1::InfoRequest) -> Result<v1:
     })
 }
 
-/// Returns what a client needs to find the hosts.
+/// Returns what a client needs to find the hosts. The standby is left out, because it is far away.
 fn addresses(call: Call<'_>) -> Result<v1::InfoResponse, Failure> {
     call.session.require_login()?;
     let handle = call.service().handle();
     let (registry, leader) = (handle.registry(), handle.leader(REGISTRY));
-    let members = registry.members().map(|host| v1::Member {
+    let members = registry.main_hosts().map(|host| v1::Member {
         id: host.id.to_string(),
         service_address: host.door_for_clients(API).unwrap_or_default().to_owned(),
         leader: leader.as_ref() == Some(&host.id),

@@ -1,0 +1,152 @@
+//! What comes before and after a restore: finding the data that it would replace, and closing and opening the cluster.
+//!
+//! A preview is true only as long as nothing arrives. So `z4t` closes the cluster, and looks again (ADR-0041).
+
+use std::sync::Arc;
+
+use z4_access::{Resource, Verb};
+use z4_host::{Fenced, Pauses, Registry, Repeat};
+use z4_registry::RecoveryCommand;
+use z4_types::{ClusterVersion, Failure, Millis, ShardKind};
+
+use super::{Recovery, refusal, rescue, settle, too_slow};
+use crate::step::Step;
+use crate::{Caller, KEY_STORE};
+
+/// What a restore would find.
+#[derive(Debug)]
+pub struct RestorePlan {
+    /// The newest registry.
+    pub registry: Arc<Registry>,
+    /// When the cluster was founded, as long as its feed of changes goes back so far.
+    pub founded_at: Option<Millis>,
+    /// The names of the shards that have data, if that was asked for.
+    pub used_shards: Vec<String>,
+}
+
+pub(super) static IS_CLOSED: Step<(), bool> = Step::new("restore.is-closed", |here, ()| {
+    Box::pin(async move { Ok(here.service.handle().registry().is_closed()) })
+});
+
+impl Recovery<'_> {
+    /// Says what a restore would find. With `finds_data`, all shards must answer.
+    pub async fn plan_restore(self, finds_data: bool) -> Result<RestorePlan, Failure> {
+        self.require_admin()?;
+        self.0.cluster().catch_up().await?;
+        let registry = self.0.settled_versions().await?;
+
+        let oldest = self.0.read(self.0.handle().changes_stale(0, 1)).await?.pop();
+        let founded_at = oldest.filter(|change| change.sequence == 1).map(|change| change.time);
+
+        // The shards of an interrupted restore have no leaders, and nothing but its own rows.
+        let looks = finds_data && !registry.recovery.is_restoring;
+        let used_shards = if looks { self.used_shards().await? } else { Vec::new() };
+        Ok(RestorePlan { registry, founded_at, used_shards })
+    }
+
+    /// Closes or opens the cluster, and notes the backup whose tasks are `carried` over the restore, if any.
+    ///
+    /// # Errors
+    /// `Unavailable` if some host may still accept tasks. The cluster is closed all the same.
+    pub async fn prepare_restore(self, closes: bool, carried: String) -> Result<(), Failure> {
+        self.require_admin()?;
+        self.0.require_version(ClusterVersion::SECOND, "a restore into a cluster with data").await?;
+
+        let text = match (closes, carried.as_str()) {
+            (true, "") => "closed the cluster for a restore".to_owned(),
+            (false, "") => "opened the cluster to clients".to_owned(),
+            (_, place) => format!("saved the tasks from before the restore in {place}"),
+        };
+        let prepare = self.record(RecoveryCommand::Prepare { closes, carried });
+        self.0.audited("restore-prepared", text, prepare).await?;
+        if closes { self.wait_until_closed().await } else { Ok(()) }
+    }
+
+    /// Lets deliveries and schedules go on after a restore, or without one if the cluster `begins_empty`. Returns
+    /// whether anything was held.
+    pub async fn release(self, begins_empty: bool) -> Result<bool, Failure> {
+        self.0.authorize(Verb::Operate, Resource::Cluster)?;
+        self.0.cluster().catch_up().await?;
+        let registry = self.0.handle().registry();
+
+        if registry.awaits_restore() && !begins_empty {
+            return Err(refusal(
+                "nothing was restored yet; run `z4t restore FROM`, or add --empty to begin without data",
+            ));
+        }
+        if registry.recovery.is_preparing {
+            // Nothing was deleted, so the saved tasks are still here.
+            let open = self.record(RecoveryCommand::Prepare { closes: false, carried: String::new() });
+            self.0.audited("restore-prepared", "gave up a restore".into(), open).await?;
+        } else if !registry.recovery.carried.is_empty() {
+            return Err(refusal("the restore has not finished; run `z4t restore FROM` again"));
+        }
+
+        if begins_empty && self.0.settled_versions().await?.has_version(ClusterVersion::SECOND) {
+            let text = "let the cluster go on without a restore".to_owned();
+            self.0.audited("restore-declined", text, self.record(RecoveryCommand::BeginEmpty)).await?;
+        }
+        self.record(RecoveryCommand::Release).await?;
+        Ok(registry.policies.is_held || registry.recovery.is_preparing)
+    }
+
+    /// Waits for all hosts that could lead a shard.
+    async fn wait_until_closed(self) -> Result<(), Failure> {
+        let mut pauses = Pauses::default();
+        loop {
+            let answers = self.everywhere(&IS_CLOSED, ()).await;
+            let registry = self.0.handle().registry();
+            let votes =
+                |host| registry.task_shards().any(|shard| shard.voters().any(|voter| voter.host == host));
+            let open =
+                answers.into_iter().find(|(host, answer)| !matches!(answer, Ok(true)) && votes(host.clone()));
+            let Some((host, _)) = open else { return Ok(()) };
+
+            let why = format!("host {host} has not confirmed that it refuses clients; start it or remove it");
+            self.0.pause(&mut pauses, too_slow(&why)).await?;
+        }
+    }
+
+    pub(super) async fn used_shards(self) -> Result<Vec<String>, Failure> {
+        let registry = self.0.handle().registry();
+        let mut used = Vec::new();
+        for shard in registry.task_shards() {
+            let (_, queues) = self.0.run(self.0.route(shard.id, Repeat::Reads), &settle::USED, || ()).await?;
+            used.extend((queues > 0).then(|| shard.name.clone()));
+        }
+        used.extend(self.has_keys().await?.then(|| KEY_STORE.to_owned()));
+
+        // We cannot look into users' machines. They count as used once they have applied a command.
+        let is_ours = |kind| [ShardKind::TASKS, ShardKind::REGISTRY].contains(&kind);
+        let others: Vec<_> =
+            registry.shards.iter().filter(|shard| !is_ours(shard.kind) && shard.name != KEY_STORE).collect();
+        if others.is_empty() {
+            return Ok(used);
+        }
+        let mut changed = Vec::new();
+        for (host, copies) in self.everywhere(&rescue::CENSUS, Fenced::new()).await {
+            if others.iter().any(|shard| shard.voters().any(|voter| voter.host == host)) {
+                changed.extend(copies?.iter().filter(|copy| copy.changed_at.0 > 0).map(|copy| copy.shard));
+            }
+        }
+        used.extend(
+            others.iter().filter(|shard| changed.contains(&shard.id)).map(|shard| shard.name.clone()),
+        );
+        Ok(used)
+    }
+
+    pub(super) async fn has_keys(self) -> Result<bool, Failure> {
+        let registry = self.0.handle().registry();
+        let Some(shard) = registry.shard_named(KEY_STORE) else { return Ok(false) };
+
+        // After an interrupted import, there is a single replica that never had rows.
+        if registry.recovery.is_settling && shard.replicas.iter().all(|replica| replica.observed.is_none()) {
+            return Ok(false);
+        }
+
+        // Only the host itself may read keys in a closed cluster.
+        let session = self.0.service().session(Caller::Host);
+        let status = session.call_until(self.0.deadline).keys().ask(&z4_kv::Question::Status).await?;
+        Ok(!status.is_ok_and(|answer| answer.revision.0 <= 1))
+    }
+}
