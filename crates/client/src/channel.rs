@@ -1,7 +1,8 @@
 //! A connection to a host, on which only the cluster that the client met first answers.
 //!
 //! Answers name their cluster. We keep the first name, and send it with every later call to any address. A host of
-//! another cluster refuses these calls before it does anything, with the reason `OTHER_CLUSTER` (ADR-0028).
+//! another cluster refuses these calls before it does anything, with the reason `OTHER_CLUSTER` (ADR-0028). A cluster
+//! that was restored from ours accepts them, and gives us a name that the old one would refuse (ADR-0041).
 //!
 //! Every call also carries the token, if the client has one.
 
@@ -19,7 +20,7 @@ use tonic::transport::Endpoint;
 use tonic::transport::channel::ResponseFuture;
 use z4_net::ClientTls;
 use z4_proto::v1::tasks_client::TasksClient;
-use z4_proto::{CLUSTER, MESSAGE_BYTES_MAX, gather};
+use z4_proto::{CLUSTER, MESSAGE_BYTES_MAX, SUCCESSOR_OF, gather};
 
 use crate::batches::Together;
 use crate::tls::Dial;
@@ -30,7 +31,25 @@ use crate::tls::Dial;
 pub(crate) const TIMER_GRACE: Duration = Duration::from_millis(10);
 
 /// The cluster that a client has met, if any. All its channels share this.
-pub(crate) type Cluster = Arc<OnceLock<HeaderValue>>;
+pub(crate) type Cluster = Arc<ClusterName>;
+
+#[derive(Debug, Default)]
+pub(crate) struct ClusterName {
+    first: OnceLock<HeaderValue>,
+    successor: OnceLock<HeaderValue>,
+}
+
+impl ClusterName {
+    pub(crate) fn get(&self) -> Option<&HeaderValue> {
+        self.successor.get().or_else(|| self.first.get())
+    }
+
+    fn hear(&self, name: &HeaderValue) {
+        let is_successor = name.as_bytes().starts_with(SUCCESSOR_OF.as_bytes());
+        let kept = if is_successor { &self.successor } else { &self.first };
+        kept.get_or_init(|| name.clone());
+    }
+}
 
 /// How a client connects to a secured cluster.
 #[derive(Debug)]
@@ -70,8 +89,7 @@ impl Channel {
 /// Waits for the headers of an answer.
 pub(crate) struct Answering {
     inner: ResponseFuture,
-    /// Where to note the cluster, if it is not known yet.
-    unknown: Option<Cluster>,
+    cluster: Cluster,
 }
 
 impl Service<Request<Body>> for Channel {
@@ -87,14 +105,10 @@ impl Service<Request<Body>> for Channel {
         if let Some(value) = &self.authorization {
             request.headers_mut().insert(AUTHORIZATION, value.clone());
         }
-        let known = self.cluster.get();
-        if let Some(name) = known {
+        if let Some(name) = self.cluster.get() {
             request.headers_mut().insert(CLUSTER, name.clone());
         }
-        Answering {
-            unknown: known.is_none().then(|| Arc::clone(&self.cluster)),
-            inner: self.inner.call(request),
-        }
+        Answering { cluster: Arc::clone(&self.cluster), inner: self.inner.call(request) }
     }
 }
 
@@ -103,8 +117,8 @@ impl Future for Answering {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let answer = ready!(Pin::new(&mut self.inner).poll(cx))?;
-        if let Some((cluster, name)) = self.unknown.as_ref().zip(answer.headers().get(CLUSTER)) {
-            cluster.get_or_init(|| name.clone());
+        if let Some(name) = answer.headers().get(CLUSTER) {
+            self.cluster.hear(name);
         }
         Poll::Ready(Ok(answer))
     }

@@ -236,7 +236,7 @@ class Hosts:
         began = time.monotonic()
         try:
             method = _unary(self.channel(step.address, step.timeout), step.method)
-            if self.endpoints.metadata:
+            if not self.endpoints.is_unsure:
                 return method(step.request, timeout=_left(step, began), metadata=self.metadata)
             answer, call = method.with_call(step.request, timeout=_left(step, began), metadata=self.metadata)
             self.endpoints.met(call.initial_metadata())
@@ -343,7 +343,7 @@ class AsyncCluster(Hosts):
             method = _unary(await self.await_channel(step.address, step.timeout), step.method)
             call = method(step.request, timeout=_left(step, began), metadata=self.metadata)
             answer = await call
-            if not self.endpoints.metadata:
+            if self.endpoints.is_unsure:
                 self.endpoints.met(await call.initial_metadata())
             return answer
         except grpc.RpcError as error:

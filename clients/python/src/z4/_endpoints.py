@@ -23,6 +23,8 @@ from z4.errors import FixRequest
 
 CLUSTER = "z4-cluster"
 """The name of the gRPC metadata that identifies a cluster."""
+_SUCCESSOR_OF = "after-"
+"""A cluster that was restored from ours puts this before our name for it. The old one refuses that name."""
 ADDRESSES_MAX = 64
 LEADERS_MAX = 4096
 LEFT_ALONE = 30.0
@@ -53,16 +55,20 @@ class Endpoints:
         self._look_at = 0.0
         #: The metadata for each call. It is empty until we have met a cluster.
         self.metadata: Tuple[Tuple[str, str], ...] = ()
+        #: Whether another cluster may answer the next call. Reading the metadata of every answer would take too long.
+        self.is_unsure = True
 
     def forked(self) -> None:
         """Replaces the lock in a child, because another thread of the parent may have held it."""
         self._lock = threading.Lock()
 
     def met(self, *metadata: Any) -> None:
-        """Remembers the cluster that the metadata of an answer names, if it is the first."""
+        """Remembers the cluster that the metadata of an answer names, if it is the first or its successor."""
         named = [(key, value) for each in metadata for key, value in each or () if key == CLUSTER]
         with self._lock:
-            self.metadata = self.metadata or tuple(named[:1])
+            self.is_unsure = not named
+            if named and (not self.metadata or named[0][1].startswith(_SUCCESSOR_OF)):
+                self.metadata = (named[0],)
 
     def address(self, queue: str = "") -> str:
         """Returns the address to ask about `queue`, or about anything if it is empty."""

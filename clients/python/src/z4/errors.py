@@ -185,7 +185,16 @@ _OF_ETCD = {
 }
 """The key-value store refuses callers with the texts and codes of etcd. Here are our exceptions and reasons."""
 
-_ABOUT_HOST = {"UNREACHABLE", "DRAINING", "STARTING", "NOT_JOINED", "OTHER_CLUSTER", "NO_REPLICA", "DEADLINE_EXCEEDED"}
+_ABOUT_HOST = {
+    "UNREACHABLE",
+    "DRAINING",
+    "STARTING",
+    "NOT_JOINED",
+    "OTHER_CLUSTER",
+    "RESTORING",
+    "NO_REPLICA",
+    "DEADLINE_EXCEEDED",
+}
 """Reasons that speak of one host. Another one may do better."""
 
 

@@ -121,6 +121,11 @@ impl Calls {
                 None => Box::pin(self.plain.answer(self, link, request)).await,
             };
         }
+        let cluster = match self.cluster.admit(&self.handle, request.headers()) {
+            Ok(name) => name,
+            // Only z4's own clients get here, so they get the original form at every door.
+            Err(failure) => return refused(failure.to_status(), link, End::new(&self.handle, None)),
+        };
         let served = self.methods.get(request.uri().path());
         let visitor = match self.logins.admit(&link, &mut request).await {
             Ok(visitor) => visitor,
@@ -130,10 +135,6 @@ impl Calls {
                 return refused(status, link, End::new(&self.handle, served.map(|served| &served.path)));
             }
         };
-        if let Err(failure) = self.cluster.admit(&self.handle, request.headers()) {
-            // Only z4's own clients get here, so they get the original form at every door.
-            return refused(failure.to_status(), link, End::new(&self.handle, None));
-        }
         let mut answer = match served {
             Some(served) => self.call(served, link, visitor, request).await,
             None => {
@@ -145,7 +146,7 @@ impl Calls {
                 refused(failure.to_status(), link, End::new(&self.handle, None))
             }
         };
-        self.cluster.tell(&self.handle, answer.headers_mut());
+        self.cluster.tell(&self.handle, cluster, answer.headers_mut());
         answer
     }
 

@@ -5,60 +5,74 @@
 //! [`CLUSTER`]. A client sends that name with all later calls. The check comes
 //! before anything is done, so the caller can safely try another address.
 //!
-//! Sources: ADR-0028.
+//! A cluster that was restored from the client's own is accepted too. And the check comes before the login: until its
+//! restore, a new cluster knows no users, and a worker that hears "wrong token" gives up.
+//!
+//! Sources: ADR-0028, ADR-0041.
 
 use std::sync::OnceLock;
 
 use tonic::codegen::http::{HeaderMap, HeaderValue};
 use z4_host::{Error, Handle};
-use z4_proto::{CLUSTER, reason};
-use z4_types::{Failure, Kind};
+use z4_proto::{CLUSTER, SUCCESSOR_OF, reason};
+use z4_types::{Failure, Kind, Life};
 
 /// The name of the cluster that a host belongs to, as clients see it.
 #[derive(Default)]
 pub(crate) struct Membership(OnceLock<HeaderValue>);
 
 impl Membership {
-    /// Adds the name to `headers`. There is none before the host has joined, and in the first moments of a new cluster.
-    pub(crate) fn tell(&self, handle: &Handle, headers: &mut HeaderMap) {
-        if let Some(name) = self.name(handle) {
-            headers.insert(CLUSTER, name.clone());
-        }
-    }
-
-    /// Checks that a request with these headers is meant for this cluster.
+    /// Checks that a request with these headers is meant for this cluster, and returns the name for its answer. There
+    /// is none before the host has joined, and in the first moments of a new cluster.
     ///
     /// # Errors
-    /// `Unavailable`, because another address may do better.
-    pub(crate) fn admit(&self, handle: &Handle, headers: &HeaderMap) -> Result<(), Failure> {
-        let Some(wanted) = headers.get(CLUSTER) else { return Ok(()) };
-        let is_ours = match self.name(handle) {
-            Some(name) => name == wanted,
-            None if !handle.registry().is_known() => return Err(Error::NotJoined.into()),
-            // This host has formed the cluster with the others, and has not heard the rest of the name yet.
-            None => wanted.as_bytes().starts_with(handle.registry().cluster.to_string().as_bytes()),
+    /// `Unavailable`, because another address or a later attempt may do better.
+    pub(crate) fn admit(&self, handle: &Handle, headers: &HeaderMap) -> Result<Option<HeaderValue>, Failure> {
+        let own = self.name(handle);
+        let Some(wanted) = headers.get(CLUSTER).filter(|wanted| Some(*wanted) != own) else {
+            return Ok(own.cloned());
         };
-        if is_ours && self.0.get().is_some() {
-            return Ok(());
-        }
-        let host = &handle.identity().host;
-        let (reason, what) = match is_ours {
-            true => (reason::STARTING, format!("host {host} is starting; try again, or use another host")),
-            false => (
+
+        let registry = handle.registry();
+        let wanted = wanted.to_str().unwrap_or_default().trim_start_matches(SUCCESSOR_OF);
+        let is_predecessor =
+            Life::at_end_of(wanted).is_some_and(|life| registry.recovery.predecessors.contains(&life));
+
+        // The caller has not logged in yet, so these texts name nothing.
+        let (reason, what) = if !registry.is_known() {
+            return Err(Error::NotJoined.into());
+        } else if own.is_none() {
+            (reason::STARTING, "this host is starting; try again, or use another host")
+        } else if registry.is_closed() || is_predecessor && registry.policies.is_held {
+            // Until the release it may be a rehearsal, or the wrong backup.
+            (
+                reason::RESTORING,
+                "the cluster at this address waits for its restore or its release, so nothing was done; try again later",
+            )
+        } else if is_predecessor {
+            return Ok(format!("{SUCCESSOR_OF}{wanted}").try_into().ok());
+        } else {
+            (
                 reason::OTHER_CLUSTER,
-                format!(
-                    "host {host} answers at this address now, and it belongs to another cluster than the one that this \
-                     client met first, so nothing was done. Check the address; to use the other cluster, restart the client"
-                ),
-            ),
+                "the host at this address belongs to another cluster than the one that this client met first, so nothing \
+                 was done. Check the address, or restore the first cluster there; to use the other one, restart the client",
+            )
         };
         Err(Failure::new(Kind::Unavailable, reason, what).with_retry_after(z4_host::ELECTION_WAIT))
     }
 
+    /// Adds the name that [`Membership::admit`] has returned to the `headers` of the answer.
+    pub(crate) fn tell(&self, handle: &Handle, admitted: Option<HeaderValue>, headers: &mut HeaderMap) {
+        // A new cluster may have got its name during the call.
+        if let Some(name) = admitted.or_else(|| self.name(handle).cloned()) {
+            headers.insert(CLUSTER, name);
+        }
+    }
+
     fn name(&self, handle: &Handle) -> Option<&HeaderValue> {
         self.0.get().or_else(|| {
-            let registry = Some(handle.registry()).filter(|registry| registry.first_instance != 0)?;
-            let name = format!("{}-{:016x}", registry.cluster, registry.first_instance);
+            let registry = handle.registry();
+            let name = format!("{}-{}", registry.cluster, registry.life()?);
             Some(self.0.get_or_init(|| name.try_into().expect("hexadecimal digits")))
         })
     }

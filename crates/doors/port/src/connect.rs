@@ -148,8 +148,8 @@ impl Connect {
     ) -> Result<(Codec, Bytes), Refusal> {
         let origin = calls.plain.host_names.admit(link.remote(), &request);
         origin.map_err(|why| Failure::new(Kind::Denied, reason::PERMISSION_DENIED, why))?;
-        let visitor = calls.logins.admit(link, &mut request).await?;
         calls.cluster.admit(&calls.handle, request.headers())?;
+        let visitor = calls.logins.admit(link, &mut request).await?;
         let (served, method) = self.method(calls, served, request.uri().path())?;
         let session = visitor.session();
         *places = Some(calls.places(link, visitor, served.waits)?);
