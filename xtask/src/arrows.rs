@@ -77,7 +77,7 @@ const ARROWS: &[(&str, Allowed)] = &[
         ]),
     ),
     ("z4-worker", Only(&["z4db-types"])),
-    ("z4-backup", Only(&["z4db-types", "z4-proto", "z4-kv", "z4-tasks"])),
+    ("z4-backup", Only(&["z4db-types", "z4-proto", "z4-kv", "z4-tasks", "z4-registry"])),
     ("z4-client", Only(&["z4db-types", "z4-net", "z4-proto", "z4-worker"])),
     ("z4-port", Only(&["z4db-types", "z4-net", "z4-proto", "z4-host", "z4-service"])),
     (

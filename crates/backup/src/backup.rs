@@ -5,7 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep_until};
 use z4_proto::v1::{BeginBackupResponse, ReadBackupRequest, ReadBackupResponse};
-use z4_types::{Failure, Kind, Millis, reason};
+use z4_registry::Registry;
+use z4_types::{Failure, Kind, Life, Millis, reason};
 
 use crate::manifest::{FORMAT, MANIFEST};
 use crate::seal::{self, Seal, sha256};
@@ -28,7 +29,7 @@ impl Backup {
     /// with the size of each answer.
     ///
     /// # Errors
-    /// Those of `read`, or if the place cannot be written. What was written is then incomplete, and [`Place::prune`]
+    /// Those of `read`, or if the place cannot be written. What was written is then incomplete, and [`Backup::prune`]
     /// removes it later.
     pub async fn create<E: From<Failure>, Read: Future<Output = Result<ReadBackupResponse, E>>>(
         place: &Place,
@@ -38,10 +39,13 @@ impl Backup {
         read: impl Fn(ReadBackupRequest) -> Read,
         mut progress: impl FnMut(u64),
     ) -> Result<Self, E> {
+        let life =
+            Life::at_end_of(&frozen.life).ok_or_else(|| invalid("the cluster is starting; try again"))?;
+
         // With a new salt, each backup is encrypted with a key of its own.
         let at = Millis(frozen.at_ms);
         let salt = key.map(|_| z4_types::hex(&seal::random::<32>()));
-        let place = place.for_backup(&frozen.cluster, at);
+        let place = place.for_backup(life, at);
         let seal = key.zip(salt.as_ref()).map(|(key, salt)| key.seal(salt));
         let registry = write(&place, (0, 0), frozen.registry.to_vec(), seal.clone()).await?;
 
@@ -76,35 +80,23 @@ impl Backup {
         }
 
         // The manifest comes last, because it is what makes a backup complete.
-        let manifest =
-            Manifest { format: FORMAT, cluster: frozen.cluster.clone(), at, salt, registry, shards };
+        let manifest = Manifest {
+            format: FORMAT,
+            cluster: format!("{}-{life}", frozen.cluster),
+            at,
+            salt,
+            registry,
+            shards,
+        };
         place.put(MANIFEST, manifest.encode(seal.as_ref())).await?;
         Ok(Self { place, manifest, seal })
     }
 
-    /// Opens the backup whose folder `place` is, or else the newest complete one in `place`.
+    /// Opens the backup whose folder `place` is. See also [`Backup::find`].
     ///
     /// # Errors
-    /// If there is none, if its manifest is damaged, or if the key does not fit.
-    pub async fn open(mut place: Place, key: Option<&Key>) -> Result<Self, Failure> {
-        // A backup with a damaged manifest stays in the list, so that we never take an older one without saying so.
-        if place.get(MANIFEST).await?.is_none() {
-            let mut all = place.list().await?;
-            all.retain(|(_, manifest)| !matches!(manifest, Ok(None)));
-            let clusters: std::collections::BTreeSet<_> = all
-                .iter()
-                .filter_map(|(_, manifest)| Some(&manifest.as_ref().ok()?.as_ref()?.cluster))
-                .collect();
-            if clusters.len() > 1 {
-                return Err(invalid(format!(
-                    "{place} has backups of several clusters; choose one from `z4t backup list {place}`"
-                )));
-            }
-            if let Some((name, _)) = all.last() {
-                place = place.child(name);
-            }
-        }
-
+    /// If it is incomplete, if its manifest is damaged, or if the key does not fit.
+    pub async fn open(place: Place, key: Option<&Key>) -> Result<Self, Failure> {
         let none = || {
             Failure::new(
                 Kind::NotFound,
@@ -131,6 +123,15 @@ impl Backup {
             }
         };
         Ok(Self { place, manifest, seal })
+    }
+
+    /// Returns the shards, users and policies that the cluster had.
+    ///
+    /// # Errors
+    /// As [`Backup::read`], or if a newer version has written them.
+    pub async fn registry(&self) -> Result<Registry, Failure> {
+        let bytes = self.read(&self.manifest.registry).await?;
+        Registry::decode(&bytes).map_err(|why| invalid(format!("{}: {why}", self.place)))
     }
 
     /// Returns the contents of a part.

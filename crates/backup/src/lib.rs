@@ -9,7 +9,9 @@
 
 mod backup;
 mod bbolt;
+mod contents;
 mod etcd;
+mod lives;
 mod manifest;
 mod place;
 mod rows;
@@ -20,7 +22,9 @@ mod tests;
 use z4_types::{Failure, Kind, reason};
 
 pub use backup::Backup;
+pub use contents::{Contents, MergedRows};
 pub use etcd::EtcdSnapshot;
+pub use lives::Listed;
 pub use manifest::{Manifest, Part, Shard};
 pub use place::Place;
 pub use rows::{SavedQueue, pieces};

@@ -17,7 +17,7 @@ pub(crate) const FILE_BYTES_MAX: u64 = 256 << 20;
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Manifest {
     pub(crate) format: u64,
-    /// The id of the cluster.
+    /// The id of the cluster, a dash, and its life. z4 0.1.0 wrote only the id.
     pub cluster: String,
     /// The backup has everything that was confirmed before this time.
     pub at: Millis,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
-use z4_types::{Failure, Kind, Millis, reason};
+use z4_types::{Failure, Kind, Life, Millis, reason};
 
 use crate::manifest::{FILE_BYTES_MAX, MANIFEST, is_part};
 use crate::{Manifest, damaged, invalid};
@@ -84,25 +84,18 @@ impl Place {
         Ok(backups)
     }
 
-    /// Removes what is older than the newest `keep` complete backups of `cluster`, and returns the names. Other
-    /// clusters keep theirs.
-    ///
-    /// # Errors
-    /// If the place cannot be changed.
-    pub async fn prune(&self, cluster: &str, keep: std::num::NonZeroUsize) -> Result<Vec<String>, Failure> {
-        let (mut kept, mut removed) = (0, Vec::new());
-        for (name, manifest) in self.list().await?.into_iter().rev() {
-            if !name.ends_with(&suffix(cluster)) {
-                continue;
-            }
-            if kept < keep.get() {
-                kept += usize::from(matches!(manifest, Ok(Some(_))));
-                continue;
-            }
-            self.child(&name).remove().await.map_err(|error| self.failed(&error))?;
-            removed.push(name);
-        }
-        Ok(removed)
+    /// Returns the place that contains this one, as a text for [`Place::open`]. It fits from any working directory.
+    #[must_use]
+    pub fn parent(&self) -> String {
+        let whole = self.absolute();
+        whole.rsplit_once('/').map_or(".", |(parent, _)| parent).to_owned()
+    }
+
+    /// Returns this place as a text for [`Place::open`] that fits from any working directory.
+    #[must_use]
+    pub fn absolute(&self) -> String {
+        std::fs::canonicalize(&self.shown)
+            .map_or_else(|_| self.shown.clone(), |path| path.display().to_string())
     }
 
     /// Removes a backup. Its manifest goes first, so that the rest never looks complete.
@@ -116,11 +109,13 @@ impl Place {
         Ok(())
     }
 
-    pub(crate) fn for_backup(&self, cluster: &str, at: Millis) -> Self {
-        self.child(&(at.rfc3339_with_millis().replace(['-', ':'], "") + &suffix(cluster)))
+    pub(crate) fn for_backup(&self, life: Life, at: Millis) -> Self {
+        self.child(&format!("{}-{life}", at.rfc3339_with_millis().replace(['-', ':'], "")))
     }
 
-    pub(crate) fn child(&self, name: &str) -> Self {
+    /// Returns the folder `name` inside this one.
+    #[must_use]
+    pub fn child(&self, name: &str) -> Self {
         Self {
             store: Arc::clone(&self.store),
             path: self.path.clone().join(name),
@@ -147,7 +142,7 @@ impl Place {
         }
     }
 
-    fn failed(&self, error: &object_store::Error) -> Failure {
+    pub(crate) fn failed(&self, error: &object_store::Error) -> Failure {
         let advice = if self.shown.starts_with("s3://") {
             "; check the bucket, and AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT"
         } else {
@@ -176,10 +171,6 @@ fn open_s3(bucket: &str) -> object_store::Result<Arc<dyn ObjectStore>> {
 #[cfg(not(feature = "s3"))]
 fn open_s3(_bucket: &str) -> Result<Arc<dyn ObjectStore>, &'static str> {
     Err("this program was built without S3; give a folder, use a package, or build it with `--features s3`")
-}
-
-fn suffix(cluster: &str) -> String {
-    format!("-{cluster:.12}")
 }
 
 fn is_backup(name: &str) -> bool {

@@ -3,9 +3,13 @@
 use std::path::Path;
 
 use z4_proto::v1::{BackupShard, BeginBackupResponse, ReadBackupResponse};
+use z4_types::Life;
 
 use super::*;
 use crate::manifest::MANIFEST;
+
+const CLUSTER: &str = "0123456789abcdef0123456789abcdef";
+const LIFE: Life = Life(1);
 
 fn place(folder: &Path) -> Place {
     Place::open(folder.to_str().unwrap(), true).unwrap()
@@ -14,13 +18,19 @@ fn place(folder: &Path) -> Place {
 async fn create(
     place: &Place,
     key: Option<&Key>,
-    cluster: &str,
+    life: Life,
     at_ms: u64,
     fails: bool,
 ) -> Result<Backup, Failure> {
     let shards = vec![BackupShard { id: 1, ..BackupShard::default() }];
-    let frozen =
-        BeginBackupResponse { backup: 1, at_ms, cluster: cluster.into(), registry: "users".into(), shards };
+    let frozen = BeginBackupResponse {
+        backup: 1,
+        at_ms,
+        cluster: CLUSTER.into(),
+        life: life.to_string(),
+        registry: "users".into(),
+        shards,
+    };
     let read = |_| async move {
         if fails {
             Err(invalid("gone"))
@@ -33,7 +43,7 @@ async fn create(
 
 async fn verify(place: &Place, key: Option<&Key>) -> Result<Vec<u8>, String> {
     let (backup, mut all) =
-        (Backup::open(place.clone(), key).await.map_err(|error| error.to_string())?, Vec::new());
+        (Backup::find(place.clone(), key, None).await.map_err(|error| error.to_string())?, Vec::new());
     for part in backup.manifest.parts() {
         all.extend(backup.read(part).await.map_err(|error| error.to_string())?);
     }
@@ -48,7 +58,7 @@ async fn every_flipped_byte_and_missing_file_is_noticed() {
         Key::read(&folder.path().join(name)).unwrap()
     });
     for (at, key) in [(1, None), (2, Some(&keys[0]))] {
-        let own = create(&place(folder.path()), key, "c", at, false).await.unwrap().place;
+        let own = create(&place(folder.path()), key, LIFE, at, false).await.unwrap().place;
         for name in [MANIFEST, "0-0.part", "1-0.part"] {
             let file = format!("{own}/{name}");
             let good = std::fs::read(&file).unwrap();
@@ -69,25 +79,45 @@ async fn every_flipped_byte_and_missing_file_is_noticed() {
 #[tokio::test]
 async fn a_name_cannot_lead_out_of_the_backup() {
     let folder = tempfile::tempdir().unwrap();
-    let mut backup = create(&place(folder.path()), None, "c", 1, false).await.unwrap();
+    let mut backup = create(&place(folder.path()), None, LIFE, 1, false).await.unwrap();
     backup.manifest.registry.name = "../0-0.part".into();
     backup.place.put(MANIFEST, backup.manifest.encode(None)).await.unwrap();
     assert!(verify(&backup.place, None).await.unwrap_err().contains("cannot have written"));
 }
 
 #[tokio::test]
-async fn only_complete_backups_of_the_same_cluster_count_for_the_retention() {
+async fn only_older_complete_backups_of_the_same_life_count_for_the_retention() {
     let folder = tempfile::tempdir().unwrap();
     let place = place(folder.path());
-    for (at, (cluster, fails)) in
-        (0..).zip([("other", false), ("c", true), ("c", false), ("c", false), ("c", true)])
+    for (at, life, fails) in
+        [(1, Life(2), false), (2, LIFE, true), (3, LIFE, false), (4, LIFE, false), (5, LIFE, true)]
     {
-        assert_eq!(create(&place, None, cluster, at, fails).await.is_err(), fails);
+        assert_eq!(create(&place, None, life, at, fails).await.is_err(), fails);
     }
-    assert_eq!(
-        place.prune("c", 1.try_into().unwrap()).await.unwrap(),
-        ["19700101T000000.002Z-c", "19700101T000000.001Z-c"]
-    );
-    assert_eq!(place.list().await.unwrap().len(), 3);
-    assert!(verify(&place, None).await.unwrap_err().contains("several clusters"));
+    for wrong_time in [8_000, 9_000] {
+        create(&place, None, LIFE, wrong_time, false).await.unwrap();
+    }
+    let of_first_release = create(&place, None, LIFE, 0, false).await.unwrap().place;
+    std::fs::rename(of_first_release.to_string(), format!("{place}/19700101T000000.000Z-{CLUSTER:.12}"))
+        .unwrap();
+
+    let newest = create(&place, None, LIFE, 6, false).await.unwrap();
+    let removed = newest.prune(&place, 2.try_into().unwrap(), |_| true).await.unwrap();
+    assert_eq!(removed, [3, 2].map(|at| format!("19700101T000000.00{at}Z-{LIFE}")));
+    assert_eq!(place.list().await.unwrap().len(), 7);
+}
+
+#[tokio::test]
+async fn somebody_has_to_choose_between_lives() {
+    let folder = tempfile::tempdir().unwrap();
+    let place = place(folder.path());
+    for (at, life) in [(1, LIFE), (2, LIFE), (3, Life(2))] {
+        create(&place, None, life, at, false).await.unwrap();
+    }
+
+    let time_of =
+        async |life| Backup::find(place.clone(), None, life).await.map(|backup| backup.manifest.at.0);
+    assert!(time_of(None).await.unwrap_err().to_string().contains("several clusters or lives"));
+    assert_eq!(time_of(Some(LIFE)).await.unwrap(), 2);
+    assert!(time_of(Some(Life(3))).await.unwrap_err().to_string().contains("no backup of life"));
 }

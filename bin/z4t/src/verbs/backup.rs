@@ -1,11 +1,15 @@
 //! `backup create`, `list` and `verify`. The data goes through z4t, so the hosts need no access to the place.
 
+use std::num::NonZeroUsize;
+
 use serde_json::json;
-use z4_backup::{Backup, Key, Manifest, Place, RATE_DEFAULT};
+use z4_backup::{Backup, Key, Listed, Manifest, Place, RATE_DEFAULT};
 use z4_proto::v1::{BeginBackupRequest, EndBackupRequest};
 use z4_types::values::rough_size;
+use z4_types::{Kind, Life};
 
 use crate::args::{BackupKey, BackupVerb};
+use crate::ask::{Consent, Preview};
 use crate::failure::Failure;
 use crate::output::{self, Column, Progress, Table, Text};
 use crate::session::Session;
@@ -13,41 +17,77 @@ use crate::time::format_time;
 
 pub(super) async fn run(z4: &Session, verb: BackupVerb) -> Result<(), Failure> {
     let (backup, note) = match verb {
-        BackupVerb::List { place } => return list(z4, &Place::open(&place, false)?).await,
-        BackupVerb::Create { place, keep, rate, key } => {
+        BackupVerb::List { place, key } => {
+            return list(z4, &Place::open(&place, false)?, read_key(&key)?).await;
+        }
+        BackupVerb::Create { place, keep, rate, consent, key } => {
             if rate.is_some_and(|rate| rate < 1 << 20) {
                 return Err(Failure::Usage("--rate must be at least 1MiB".to_owned()));
             }
-            let (key, place) = (read_key(&key)?, Place::open(&place, true)?);
+            let key = read_key(&key)?;
+            let Some(named) = preview_retention(z4, &place, keep, consent).await? else { return Ok(()) };
+
+            let place = Place::open(&place, true)?;
             let backup = create(z4, &place, key.as_ref(), rate.unwrap_or(RATE_DEFAULT)).await?;
             if let Some(keep) = keep {
-                for name in place.prune(&backup.manifest.cluster, keep).await? {
+                for name in backup.prune(&place, keep, |name| named.contains(name)).await? {
                     output::talk(format_args!("removed {name}"));
                 }
             }
             (backup, "")
         }
-        BackupVerb::Verify { from, key } => {
-            let backup = open(&from, &key).await?;
+        BackupVerb::Verify { from, life, key } => {
+            let backup = find(&from, read_key(&key)?.as_ref(), life).await?;
             verify(&backup).await?;
             (backup, " is complete and undamaged")
         }
     };
     match z4.is_json() {
-        true => output::json(&as_json(&backup.place.to_string(), "complete", Some(&backup.manifest))),
+        true => {
+            let life = Life::at_end_of(&backup.manifest.cluster);
+            output::json(&as_json(&backup.place.to_string(), "complete", life, Some(&backup.manifest)))
+        }
         false => output::line(format_args!("{}{note}", backup.place)),
     }
 }
 
-fn read_key(key: &BackupKey) -> Result<Option<Key>, Failure> {
+/// Returns the backups that may be removed once the new one is complete, or `None` after a dry run.
+async fn preview_retention(
+    z4: &Session,
+    place: &str,
+    keep: Option<NonZeroUsize>,
+    consent: Consent,
+) -> Result<Option<Vec<String>>, Failure> {
+    let mut preview = Preview::of(z4).await?;
+    let outdated = match (keep, z4.client.life(), Place::open(place, false)) {
+        (Some(keep), Some(life), Ok(place)) => place.outdated(life, z4.clock().await.now(), keep).await?,
+        _ => Vec::new(),
+    };
+    if outdated.is_empty() && !consent.dry_run {
+        return Ok(Some(outdated));
+    }
+
+    preview.needs_yes = false;
+    preview.line("comes", format!("a new backup in {place}"));
+    for name in &outdated {
+        preview.line("goes", format!("{place}/{name}"));
+    }
+    preview.fact("removed", outdated.clone());
+    Ok(preview.agreed(z4, consent, "Remove these once the new backup is complete?")?.then_some(outdated))
+}
+
+pub(super) fn read_key(key: &BackupKey) -> Result<Option<Key>, Failure> {
     Ok(key.backup_key_file.as_deref().map(Key::read).transpose()?)
 }
 
-pub(super) async fn open(from: &str, key: &BackupKey) -> Result<Backup, Failure> {
-    Ok(Backup::open(Place::open(from, false)?, read_key(key)?.as_ref()).await?)
+pub(super) async fn find(from: &str, key: Option<&Key>, life: Option<Life>) -> Result<Backup, Failure> {
+    Backup::find(Place::open(from, false)?, key, life).await.map_err(|failure| match failure.kind {
+        Kind::Conflict => Failure::Conflict(failure.message),
+        _ => failure.into(),
+    })
 }
 
-pub(super) async fn verify(backup: &Backup) -> Result<(), Failure> {
+async fn verify(backup: &Backup) -> Result<(), Failure> {
     let mut progress = meter("checked", backup.manifest.bytes());
     for part in backup.manifest.parts() {
         backup.read(part).await?;
@@ -65,9 +105,19 @@ pub(super) fn meter(word: &'static str, total: u64) -> impl FnMut(u64) {
     }
 }
 
-async fn create(z4: &Session, place: &Place, key: Option<&Key>, rate: u64) -> Result<Backup, Failure> {
+pub(super) async fn create(
+    z4: &Session,
+    place: &Place,
+    key: Option<&Key>,
+    rate: u64,
+) -> Result<Backup, Failure> {
     let client = &z4.patient_client()?;
-    let frozen = client.begin_backup(BeginBackupRequest {}).await?;
+    let mut frozen = client.begin_backup(BeginBackupRequest {}).await?;
+    // A host of 0.1.0 names its life only in the metadata.
+    if let Some(life) = client.life().filter(|_| frozen.life.is_empty()) {
+        frozen.life = life.to_string();
+    }
+
     let read = |request| async move { client.read_backup(request).await.map_err(Failure::from) };
     let made = Backup::create(
         place,
@@ -90,21 +140,23 @@ async fn create(z4: &Session, place: &Place, key: Option<&Key>, rate: u64) -> Re
     made
 }
 
-async fn list(z4: &Session, place: &Place) -> Result<(), Failure> {
+async fn list(z4: &Session, place: &Place, key: Option<Key>) -> Result<(), Failure> {
     let mut table = Table::new(
         z4.format,
         [
             Column::word("BACKUP").always(),
             Column::word("STATE"),
+            Column::word("LIFE"),
             Column::word("TIME"),
             Column::number("SIZE"),
         ],
     );
-    let backups = place.list().await?;
+    let backups = place.list_with_lives(key.as_ref()).await?;
     if backups.is_empty() {
         output::talk(format_args!("{place} has no backups"));
     }
-    for (name, manifest) in backups {
+    for Listed { name, life, manifest } in backups {
+        let shown_life = life.map_or("unknown".into(), |life| life.to_string()).into();
         let state = match &manifest {
             Ok(Some(_)) => "complete",
             Ok(None) => "incomplete",
@@ -112,22 +164,26 @@ async fn list(z4: &Session, place: &Place) -> Result<(), Failure> {
         };
         match manifest.ok().flatten() {
             manifest if z4.is_json() => {
-                output::json(&as_json(&format!("{place}/{name}"), state, manifest.as_ref()))?
+                output::json(&as_json(&format!("{place}/{name}"), state, life, manifest.as_ref()))?
             }
             Some(manifest) => table.row([
                 name.into(),
                 Text::good(state),
+                shown_life,
                 format_time(manifest.at).into(),
                 rough_size(manifest.bytes()).into(),
             ]),
-            None => table.row([name.into(), Text::bad(state), "".into(), "".into()]),
+            None => table.row([name.into(), Text::bad(state), shown_life, "".into(), "".into()]),
         }
     }
     table.print()
 }
 
-fn as_json(path: &str, state: &str, manifest: Option<&Manifest>) -> serde_json::Value {
+fn as_json(path: &str, state: &str, life: Option<Life>, manifest: Option<&Manifest>) -> serde_json::Value {
     let (at, is_encrypted) =
         manifest.map(|manifest| (format_time(manifest.at), manifest.salt.is_some())).unzip();
-    json!({ "backup": path, "state": state, "at": at, "bytes": manifest.map(Manifest::bytes), "encrypted": is_encrypted })
+    json!({
+        "backup": path, "state": state, "life": life.map(|life| life.to_string()), "at": at,
+        "bytes": manifest.map(Manifest::bytes), "encrypted": is_encrypted,
+    })
 }
