@@ -55,8 +55,8 @@ struct Shared {
     identity: Identity,
     calls: CallCounts,
     watchers: Arc<Semaphore>,
-    /// What the program around the host has found wrong. See [`Handle::add_warning`].
-    warnings: RwLock<Vec<String>>,
+    /// What the program around the host has found wrong. Each has a topic; see [`Handle::set_warning`].
+    warnings: RwLock<Vec<(&'static str, String)>>,
     /// The part that connects this host to its cluster. None if the host has no port for other hosts.
     cluster: Option<Arc<Cluster>>,
     tls: Option<Tls>,

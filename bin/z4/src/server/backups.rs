@@ -1,20 +1,37 @@
-//! Makes backups by a schedule, on the host that leads the registry.
+//! Makes backups by a schedule, on the host that leads the registry, and warns if that does not work.
 //!
 //! The registry knows the time of the last complete one. So a backup that was missed is made up for, once, by the next
-//! leader.
+//! leader. The first one is made at once, so that wrong settings show while somebody is still looking.
+//!
+//! Every host watches that time, because a backup that hangs reports nothing. And every host looks into the place for
+//! the backups of a predecessor (ADR-0041).
+//!
+//! # Invariants
+//! - A place or a key that cannot be used never keeps a host from starting. Both are opened anew for each backup.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Result;
+use parking_lot::Mutex;
 use z4_backup::{Backup, Key, Place, RATE_DEFAULT};
 use z4_cron::{Expression, Schedule, Zone};
+use z4_host::Handle;
+use z4_ops::BACKUPS_TOPIC;
 use z4_proto::v1::BeginBackupRequest;
-use z4_service::{CALL_MAX, Caller, Deadline, Service, Session};
-use z4_types::{Failure, Millis, ShardKind};
+use z4_registry::Command;
+use z4_service::{CALL_MAX, Call, Caller, Deadline, Service, Session};
+use z4_types::{Millis, ShardKind, cut};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const RETRY_AFTER: Duration = Duration::from_secs(60);
+/// The pause after a failure doubles up to this.
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// A backup that is so late counts as overdue. At the default rate, that is enough for 100 GiB.
+const OVERDUE_AFTER: z4_types::Duration = z4_types::Duration(3_600_000);
+/// How much of an error or a list goes into the audit trail.
+const NOTE_BYTES_MAX: usize = 1_000;
+const PREDECESSOR_TOPIC: &str = "predecessor";
 
 /// The settings whose names begin with `backup_`.
 #[derive(Debug, Clone)]
@@ -26,64 +43,192 @@ pub(crate) struct Backups {
 }
 
 pub(super) struct Scheduler {
-    place: Place,
+    settings: Backups,
     schedule: Schedule,
     keep: NonZeroUsize,
-    key: Option<Key>,
+    /// Why the last attempt of this host has failed, and when.
+    failure: Mutex<Option<(String, Millis)>>,
 }
 
 impl Backups {
-    pub(super) fn open(&self) -> anyhow::Result<Scheduler> {
+    pub(super) fn open(&self) -> Result<Scheduler> {
         Ok(Scheduler {
-            place: Place::open(&self.to, true)?,
+            settings: self.clone(),
             schedule: Schedule::new(Expression::parse(&self.schedule)?, Zone::utc(), Millis(0)),
             keep: self.keep.try_into()?,
-            key: self.key_file.as_ref().map(|file| Key::read(file.as_ref())).transpose()?,
+            failure: Mutex::default(),
         })
     }
 }
 
 impl Scheduler {
     pub(super) fn start(self, service: &Service) {
-        let (this, session) = (Arc::new(self), service.session(Caller::Host));
+        let this = Arc::new(self);
+        let session = service.session(Caller::Host);
+        tokio::spawn(Arc::clone(&this).warn_of_failures(service.handle().clone()));
+        tokio::spawn(Arc::clone(&this).warn_of_predecessor(session.clone()));
         service.handle().while_leading(ShardKind::REGISTRY, move |_| Arc::clone(&this).run(session.clone()));
     }
 
     async fn run(self: Arc<Self>, session: Session) {
         let handle = session.service().handle();
-        let began = handle.wall();
+        let mut pause = POLL_INTERVAL;
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            let registry = handle.registry();
-            // A new cluster may be waiting for its restore, and a held one may be a rehearsal.
-            let last = Some(registry.recovery.backed_up_at).filter(|at| at.0 > 0).unwrap_or(began);
-            if registry.policies.is_held
-                || self.schedule.next_after(last).is_none_or(|due| due > handle.wall())
-            {
+            tokio::time::sleep(pause).await;
+            let is_due = self.due_at(handle).is_some_and(|due| due <= handle.wall());
+            // A backup by hand goes to another place, and must not hide that this one fails.
+            let retries = self.failure.lock().is_some() && self.due_at(handle).is_some();
+            if !is_due && !retries {
                 continue;
             }
-            if let Err(error) = self.back_up(&session).await {
-                tracing::error!(%error, "the scheduled backup has failed; it is tried again in a minute");
-                tokio::time::sleep(RETRY_AFTER).await;
+
+            let made = self.back_up(&session).await;
+            pause = if matches!(made, Ok(true)) { POLL_INTERVAL } else { (pause * 2).min(RETRY_PAUSE_MAX) };
+            let Err(error) = made else {
+                *self.failure.lock() = None;
+                continue;
+            };
+
+            tracing::error!(%error, "the scheduled backup has failed; it is tried again in {pause:?}");
+            let earlier = self.failure.lock().replace((error.to_string(), handle.wall()));
+            if earlier.is_none() {
+                note(handle, "backup-failed", &error.to_string()).await;
             }
         }
     }
 
-    async fn back_up(&self, session: &Session) -> Result<(), Failure> {
-        let call = || session.call_until(Deadline::of(Some(CALL_MAX), Duration::ZERO));
-        let frozen = z4_api::begin_backup(call(), BeginBackupRequest {}).await?;
-        let made = Backup::create(
-            &self.place,
-            self.key.as_ref(),
-            RATE_DEFAULT,
-            &frozen,
-            |request| z4_api::read_backup(call(), request),
-            drop,
-        )
-        .await;
-        call().recovery().end_backup(frozen.backup, made.is_ok().then_some(Millis(frozen.at_ms))).await?;
-        let backup = made?.place;
-        tracing::info!(%backup, "a backup is complete");
-        self.place.prune(&frozen.cluster, self.keep).await.map(drop)
+    /// Returns when the next backup is due, unless none is wanted now.
+    fn due_at(&self, handle: &Handle) -> Option<Millis> {
+        let registry = handle.registry();
+        // A held cluster may be a rehearsal.
+        if !registry.is_known() || registry.is_closed() || registry.policies.is_held {
+            return None;
+        }
+        self.schedule.next_after(registry.recovery.backed_up_at)
     }
+
+    /// Returns false if the cluster is only the empty successor of another one.
+    async fn back_up(&self, session: &Session) -> Result<bool> {
+        let handle = session.service().handle();
+        let (place, key) = self.open_place().await?;
+
+        // Such a backup would be worth nothing, and whoever restores would have to choose between two lives.
+        if handle.registry().recovery.backed_up_at == Millis(0)
+            && self.find_predecessor(session).await?.is_some()
+            && call(session).recovery().plan_restore(true).await?.used_shards.is_empty()
+        {
+            return Ok(false);
+        }
+
+        let frozen = z4_api::begin_backup(call(session), BeginBackupRequest {}).await?;
+        let read = |request| z4_api::read_backup(call(session), request);
+        let made = Backup::create(&place, key.as_ref(), RATE_DEFAULT, &frozen, read, drop).await;
+        call(session)
+            .recovery()
+            .end_backup(frozen.backup, made.is_ok().then_some(Millis(frozen.at_ms)))
+            .await?;
+        let backup = made?;
+        tracing::info!(backup = %backup.place, "a backup is complete");
+
+        // A bucket may forbid deleting. That is no reason to make the backup again.
+        match backup.prune(&place, self.keep, |_| true).await {
+            Ok(removed) if removed.is_empty() => {}
+            Ok(removed) => note(handle, "backups-removed", &format!("{place}: {}", removed.join(", "))).await,
+            Err(error) => tracing::warn!(%error, "old backups cannot be removed"),
+        }
+        Ok(true)
+    }
+
+    async fn open_place(&self) -> Result<(Place, Option<Key>)> {
+        // A network file system may hang.
+        let Backups { to, key_file, .. } = self.settings.clone();
+        let open =
+            move || Ok((Place::open(&to, true)?, key_file.map(|file| Key::read(file.as_ref())).transpose()?));
+        tokio::task::spawn_blocking(open).await?
+    }
+
+    async fn warn_of_failures(self: Arc<Self>, handle: Handle) {
+        let mut wanted_since = handle.wall();
+        while !handle.is_stopping() {
+            let due = self.due_at(&handle);
+            if due.is_none() {
+                wanted_since = handle.wall();
+            }
+            let is_overdue = due.is_some_and(|due| due.max(wanted_since) + OVERDUE_AFTER < handle.wall());
+
+            // Another leader may have succeeded since our failure.
+            let last = handle.registry().recovery.backed_up_at;
+            let host = &handle.identity().host;
+            let leads = handle.leader(z4_types::ShardId(0)).as_ref() == Some(host);
+            let failure = self.failure.lock().clone().filter(|(_, failed_at)| leads || *failed_at > last);
+
+            let state = if last == Millis(0) { "have never worked" } else { "no longer work" };
+            let why = match failure {
+                Some((error, _)) => Some(format!("on host {host}, {error}")),
+                None => is_overdue
+                    .then(|| "one is more than an hour late; see the log of the leader of shard 0".into()),
+            };
+            handle.set_warning(BACKUPS_TOPIC, why.map(|why| format!("scheduled backups {state}: {why}")));
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Ends when the cluster is restored or begins empty, or when it is clear that there is no predecessor.
+    async fn warn_of_predecessor(self: Arc<Self>, session: Session) {
+        let handle = session.service().handle();
+        let mut pause = POLL_INTERVAL;
+        while !handle.is_stopping() {
+            match self.find_predecessor(&session).await {
+                Ok(None) => break,
+                Ok(warning) => handle.set_warning(PREDECESSOR_TOPIC, warning),
+                Err(error) => tracing::debug!(%error, "cannot look for earlier backups"),
+            }
+
+            // Until the cluster is founded, an attempt costs nothing.
+            if handle.registry().life().is_some() {
+                pause = (pause * 2).min(RETRY_PAUSE_MAX);
+            }
+            if handle.wait_for_registry(pause, |registry| !registry.may_be_successor()).await.is_err() {
+                tokio::time::sleep(pause).await;
+            }
+        }
+        handle.set_warning(PREDECESSOR_TOPIC, None);
+    }
+
+    /// Returns a warning if the place has backups of a life that ended before this one began.
+    async fn find_predecessor(&self, session: &Session) -> Result<Option<String>> {
+        if !session.service().handle().registry().may_be_successor() {
+            return Ok(None);
+        }
+        let own = call(session).recovery().plan_restore(false).await?;
+        anyhow::ensure!(own.registry.life().is_some(), "the cluster is starting");
+        let Some(founded_at) = own.founded_at else { return Ok(None) };
+
+        let (place, key) = self.open_place().await?;
+        let all = place.list_with_lives(key.as_ref()).await?;
+        let complete = || all.iter().filter_map(|listed| Some((listed, listed.complete()?.at)));
+
+        // A life that still makes backups is this one, or a neighbour in the same place.
+        let is_alive = |life| complete().any(|(listed, at)| listed.life == life && at >= founded_at);
+        let newest =
+            complete().rfind(|(listed, _)| listed.life != own.registry.life() && !is_alive(listed.life));
+        Ok(newest.map(|(listed, at)| {
+            format!(
+                "this cluster is new, and {place} has backups of an earlier life, up to {}; bring its data back with \
+                 `z4t restore {place}/{}`, or go on without it with `z4t restore --release --empty`",
+                at.rfc3339(),
+                listed.name
+            )
+        }))
+    }
+}
+
+fn call(session: &Session) -> Call<'_> {
+    session.call_until(Deadline::of(Some(CALL_MAX), Duration::ZERO))
+}
+
+/// Writes to the audit trail. If that fails, the registry has no leader, which `status` shows anyway.
+async fn note(handle: &Handle, kind: &str, text: &str) {
+    let text = cut(text, NOTE_BYTES_MAX).replace(char::is_control, " ");
+    drop(handle.by("<host>").change(Command::Note { kind: kind.into(), text }).await);
 }

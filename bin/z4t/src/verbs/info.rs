@@ -19,6 +19,7 @@ struct InfoJson<'a> {
     members: Vec<MemberJson<'a>>,
     cluster_name: &'a str,
     cluster_id: &'a str,
+    life: &'a str,
     version: &'a str,
     uptime_seconds: u64,
     shards: Vec<ShardJson<'a>>,
@@ -81,6 +82,7 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
         members: members.collect(),
         cluster_name: &info.cluster_name,
         cluster_id: &info.cluster_id,
+        life: &info.life,
         version: &info.version,
         uptime_seconds: uptime.as_secs(),
         shards: shards.collect(),
@@ -93,6 +95,7 @@ fn print_table(z4: &Session, info: &Info, uptime: Duration) -> Result<(), Failur
         ("host", info.server_id.as_str().into()),
         ("leader", info.leader_address.as_str().into()),
         ("cluster", format!("{} ({})", info.cluster_name, info.cluster_id).into()),
+        ("life", info.life.as_str().into()),
         ("version", info.version.as_str().into()),
         ("up", format_span(uptime).into()),
     ])?;

@@ -17,10 +17,13 @@ use crate::failure::Failure;
 use crate::output::{self, Column, Mark, Table, Text, things};
 use crate::session::Session;
 use crate::settings::paused;
-use crate::time::Clock;
+use crate::time::{Clock, format_time};
 
 /// At most this many problems are shown, so that the output of `status` stays short.
 const PROBLEMS_MAX: usize = 20;
+
+/// From this lag on, a host of the standby is a problem. The alert `Z4StandbyBehind` has the same limit.
+const STANDBY_LAG_MS_MAX: u64 = 15_000;
 
 /// A shard can have this many voters.
 const VOTERS_MAX: usize = 7;
@@ -50,6 +53,16 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
     let cluster = cluster.map(Some).or_else(|error| if is_denied(&error) { Ok(None) } else { Err(error) })?;
     let sees_hosts = cluster.is_some();
     let (info, shards) = cluster.unwrap_or_default();
+
+    // Some problems, such as a failed backup, are known only to the host that has them.
+    let reports = if sees_hosts { client.host_reports().await.unwrap_or_default() } else { Vec::new() };
+    for warning in reports.into_iter().flat_map(|report| report.warnings) {
+        if !warnings.contains(&warning) {
+            warnings.push(warning);
+        }
+    }
+
+    let backed_up_at = crate::settings::millis(info.backed_up_at);
     let (queues, sees_queues) = match Queues::all(z4).await {
         Ok(queues) => (queues, true),
         // Either there is nothing to show, or this host belongs to no cluster yet, and the error says how to add it.
@@ -90,6 +103,8 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
         return output::json(&json!({
             "cluster_name": sees_hosts.then_some(info.cluster_name), "hosts": hosts, "failures_tolerated": tolerated, "shards": shards,
             "queues": queues, "waiting": waiting, "leased": leased, "dead": dead, "problems": problems, "warnings": warnings,
+            "life": client.life().map(|life| life.to_string()), "last_backup_at": backed_up_at.map(format_time),
+            "standby_lag_ms": standby_lag_ms(&info.members),
         }));
     }
     let (hosts, count) =
@@ -110,6 +125,12 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
     }
     if sees_hosts {
         output::line(tolerance(&info.members, &shards))?;
+        standby(&info.members).map_or(Ok(()), output::line)?;
+    }
+    // A host of 0.1.0 tells neither its life nor its backups.
+    if !info.life.is_empty() {
+        let when = backed_up_at.map_or("never".into(), |at| clock.both(at));
+        output::line(format_args!("last good backup: {when}"))?;
     }
     output::line("")?;
     if problems.is_empty() && warnings.is_empty() {
@@ -136,8 +157,10 @@ fn print(z4: &Session, problems: Vec<Problem>) -> Result<(), Failure> {
 
 /// Says what the cluster tolerates, and how to raise that if it has the hosts for more.
 fn tolerance(hosts: &[Member], shards: &[ShardPlacement]) -> String {
-    let (now, active) =
-        (failures_tolerated(shards), hosts.iter().filter(|host| !host.draining && !host.learner).count());
+    let (now, active) = (
+        failures_tolerated(shards),
+        hosts.iter().filter(|host| !host.draining && !host.learner && !host.standby).count(),
+    );
     let possible = active.clamp(1, VOTERS_MAX).saturating_sub(1) / 2;
     let said = match now {
         0 => "tolerates no failure of a host".to_owned(),
@@ -153,6 +176,22 @@ fn tolerance(hosts: &[Member], shards: &[ShardPlacement]) -> String {
         .find(|shard| shard.placement.as_ref().is_some_and(|it| it.voters.is_some()));
     let command = own.map_or("voters".to_owned(), |shard| format!("update {} --voters", shard.name));
     format!("{said}; for {possible}, run `z4t shard {command} {}`", 2 * possible + 1)
+}
+
+/// Describes the standby, if there is one.
+fn standby(hosts: &[Member]) -> Option<String> {
+    let count = hosts.iter().filter(|host| host.standby).count() as u64;
+    (count > 0).then(|| format!("standby: {}, {}", things(count, "host"), lag_text(standby_lag_ms(hosts))))
+}
+
+/// A takeover uses the best copies, so the smallest lag counts.
+fn standby_lag_ms(hosts: &[Member]) -> Option<u64> {
+    hosts.iter().filter_map(|host| host.standby_lag_ms).min()
+}
+
+fn lag_text(lag_ms: Option<u64>) -> String {
+    let Some(lag_ms) = lag_ms else { return "no complete copy is known".into() };
+    format!("at most {} behind", z4_types::Duration::from_secs(lag_ms.div_ceil(1_000)).text())
 }
 
 /// Returns a warning if some queues could not be counted. Without it, "0 tasks" would look like lost data.
@@ -177,6 +216,9 @@ fn of_host(host: &Member) -> Option<Problem> {
         }
         "missing" => (Text::bad("missing: it is down or cut off"), "z4t host list".to_owned()),
         _ if host.silent => (Text::bad("silent: it is down or cut off"), "z4t host list".to_owned()),
+        _ if host.standby && host.standby_lag_ms.is_none_or(|lag| lag > STANDBY_LAG_MS_MAX) => {
+            (Text::warn(format!("standby: {}", lag_text(host.standby_lag_ms))), "z4t shard list".to_owned())
+        }
         _ if host.draining => (Text::warn("drained: it gets no data"), format!("z4t host undrain {id}")),
         _ if host.learner => (Text::warn("learner: it has no vote yet"), format!("z4t host promote {id}")),
         _ => return None,

@@ -12,3 +12,6 @@ mod server;
 mod text;
 
 pub use server::{MoreMetrics, metrics_route, serve};
+
+/// The topic of the warning that the metric `z4_backups_failing` shows. See `Handle::set_warning`.
+pub const BACKUPS_TOPIC: &str = "backups";

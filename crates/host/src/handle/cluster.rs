@@ -203,13 +203,26 @@ impl Handle {
             };
             warnings.extend(tls.allows_anonymous().then(anonymous));
         }
-        warnings.extend_from_slice(&self.shared.warnings.read());
+        warnings.extend(self.shared.warnings.read().iter().map(|(_, text)| text.clone()));
         warnings
     }
 
     /// Adds a warning that stays until the host stops, for example about a port that could not be opened.
     pub fn add_warning(&self, warning: String) {
-        self.shared.warnings.write().push(warning);
+        self.shared.warnings.write().push(("", warning));
+    }
+
+    /// Replaces the warning about `topic`, or takes it back.
+    pub fn set_warning(&self, topic: &'static str, warning: Option<String>) {
+        let mut warnings = self.shared.warnings.write();
+        warnings.retain(|(other, _)| *other != topic);
+        warnings.extend(warning.map(|text| (topic, text)));
+    }
+
+    /// Returns whether there is a warning about `topic`.
+    #[must_use]
+    pub fn warns_of(&self, topic: &str) -> bool {
+        self.shared.warnings.read().iter().any(|(other, _)| *other == topic)
     }
 
     /// Returns how full the disk of each host is. Hosts that do not answer are left out.

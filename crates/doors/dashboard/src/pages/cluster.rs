@@ -18,6 +18,8 @@ pub(super) struct State {
     hosts: Vec<Member>,
     shards: Vec<ShardPlacement>,
     reports: Vec<HostReport>,
+    /// How old the last complete backup is.
+    backup_age: Option<String>,
 }
 
 impl State {
@@ -28,8 +30,10 @@ impl State {
             second.list_shards(v1::ListShardsRequest {}),
             cluster.list_host_reports(v1::ListHostReportsRequest {}),
         );
+        let info = info.answer()?;
         Ok(Self {
-            hosts: info.answer()?.members,
+            backup_age: info.backed_up_at.map(|at| roughly(visit.clock.age(Some(at)))),
+            hosts: info.members,
             shards: shards.answer()?.shards,
             reports: reports.answer()?.reports,
         })
@@ -38,12 +42,15 @@ impl State {
     /// Returns a sentence about a cluster without problems.
     pub(super) fn summary(&self) -> String {
         let hosts = things(self.hosts.len() as u64, "host");
-        match failures_tolerated(&self.shards) {
-            0 => format!("The cluster is healthy. It has {hosts}, and tolerates no failure."),
-            failures => {
-                format!("The cluster is healthy. It has {hosts}, and tolerates the failure of {failures}.")
-            }
-        }
+        let tolerated = match failures_tolerated(&self.shards) {
+            0 => "no failure".to_owned(),
+            failures => format!("the failure of {failures}"),
+        };
+        let backup = match &self.backup_age {
+            Some(age) => format!("Its last good backup is {age} old."),
+            None => "It has no backup yet.".to_owned(),
+        };
+        format!("The cluster is healthy. It has {hosts}, and tolerates {tolerated}. {backup}")
     }
 
     /// Returns whether no shard with tasks has a leader.
@@ -138,6 +145,7 @@ fn state(host: &Member) -> (Tone, &'static str) {
         "missing" if !host.draining => (Tone::Bad, "missing"),
         _ if host.draining => (Tone::Warn, "drained"),
         _ if host.silent => (Tone::Bad, "silent"),
+        _ if host.standby => (Tone::Quiet, "standby"),
         _ if host.learner => (Tone::Warn, "learner"),
         _ => (Tone::Good, "up"),
     }
@@ -155,7 +163,7 @@ fn shard_tone(shard: &ShardPlacement) -> Tone {
     }
 }
 
-fn tiles(State { hosts, shards, .. }: &State) -> Tiles {
+fn tiles(State { hosts, shards, backup_age, .. }: &State) -> Tiles {
     let up = hosts.iter().filter(|host| !host.silent && host.liveness == "up").count();
     let zones: BTreeSet<_> = hosts.iter().filter_map(|host| host.tags.get("zone")).collect();
     let zones = if zones.is_empty() {
@@ -174,6 +182,11 @@ fn tiles(State { hosts, shards, .. }: &State) -> Tiles {
         Tile::new("Shards with a leader", of(led, shards.len()), "each needs one to work")
             .tone_if(led < shards.len(), Tone::Bad),
         Tile::new("Moves", count(moving as u64), "shards on their way").tone_if(moving > 0, Tone::Busy),
+        match backup_age {
+            Some(age) => Tile::new("Last good backup", age.clone(), "ago"),
+            None => Tile::new("Last good backup", "never".to_owned(), "see z4t backup create")
+                .tone_if(true, Tone::Warn),
+        },
     ])
 }
 

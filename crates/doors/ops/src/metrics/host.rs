@@ -63,6 +63,11 @@ fn recovery(page: &mut Page, handle: &Handle) {
         Metric::gauge("z4_last_backup_timestamp_seconds", Max, meaning),
         handle.registry().recovery.backed_up_at.0 / 1_000,
     );
+    let meaning = "1 if scheduled backups fail or are overdue, as far as this host knows.";
+    page.single(
+        Metric::gauge("z4_backups_failing", Max, meaning),
+        u64::from(handle.warns_of(crate::BACKUPS_TOPIC)),
+    );
 }
 
 /// Adds the log, checkpoints and snapshots.
