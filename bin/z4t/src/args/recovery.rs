@@ -4,8 +4,10 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use z4_types::Life;
 
 use super::values::parse_size;
+use crate::ask::Consent;
 
 #[derive(Debug, Args)]
 pub(crate) struct BackupKey {
@@ -25,12 +27,14 @@ S3 takes AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT."
     Create {
         /// A folder on this machine, or s3://BUCKET/PREFIX
         place: String,
-        /// Keep only this many backups of the cluster, and remove older ones
+        /// Keep only this many backups of this life of the cluster, and remove older ones
         #[arg(long, value_name = "COUNT")]
         keep: Option<NonZeroUsize>,
         /// How many bytes to read per second [default: 32MiB]
         #[arg(long, value_parser = parse_size, value_name = "BYTES")]
         rate: Option<u64>,
+        #[command(flatten)]
+        consent: Consent,
         #[command(flatten)]
         key: BackupKey,
     },
@@ -40,6 +44,8 @@ S3 takes AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT."
     List {
         /// A folder on this machine, or s3://BUCKET/PREFIX
         place: String,
+        #[command(flatten)]
+        key: BackupKey,
     },
 
     /// Read a backup and check every byte; needs no cluster
@@ -47,6 +53,9 @@ S3 takes AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT."
     Verify {
         /// A backup, or a place whose newest backup is meant
         from: String,
+        /// Use a backup of this life of a cluster
+        #[arg(long, value_parser = parse_life)]
+        life: Option<Life>,
         #[command(flatten)]
         key: BackupKey,
     },
@@ -61,14 +70,28 @@ pub(crate) struct Restore {
     #[arg(long, conflicts_with = "shard")]
     pub(crate) queue: Option<String>,
     /// Replace only this shard; what it has now is deleted
-    #[arg(long, requires = "yes")]
+    #[arg(long)]
     pub(crate) shard: Option<String>,
-    /// Confirm --shard
-    #[arg(short, long)]
-    yes: bool,
-    /// Let deliveries and schedules go on after a restore
-    #[arg(long, conflicts_with_all = ["from", "queue", "shard"])]
+    /// Use a backup of this life of a cluster; `z4t backup list` shows the lives
+    #[arg(long, value_parser = parse_life)]
+    pub(crate) life: Option<Life>,
+    /// Replace the data of a cluster that is in use. It is saved first
+    #[arg(long, conflicts_with_all = ["queue", "shard"])]
+    pub(crate) replace: bool,
+    /// Where to save what the cluster has now [default: before-restore, beside the backup]
+    #[arg(long, value_name = "PLACE", conflicts_with_all = ["queue", "shard"])]
+    pub(crate) save_to: Option<String>,
+    /// Take the users of this backup, even those that are known to be removed since
+    #[arg(long, conflicts_with_all = ["queue", "shard"])]
+    pub(crate) old_users: bool,
+    /// Accept a backup without data. With --release: go on without a restore
+    #[arg(long, conflicts_with = "queue")]
+    pub(crate) empty: bool,
+    /// Let deliveries, schedules and the clients of the earlier cluster go on after a restore
+    #[arg(long, conflicts_with_all = ["from", "queue", "shard", "life", "replace", "save_to", "old_users"])]
     release: bool,
+    #[command(flatten)]
+    pub(crate) consent: Consent,
     #[command(flatten)]
     pub(crate) key: BackupKey,
 }
@@ -85,15 +108,28 @@ pub(crate) enum RescueVerb {
 
     /// Go on with those copies. The lost hosts are refused for good
     #[command(after_help = "Example:\n  z4t rescue apply --lost b,c --yes")]
-    Apply {
-        /// The hosts whose data is gone for good
-        #[arg(long, value_delimiter = ',', value_name = "HOST,…")]
-        lost: Vec<String>,
-        /// Shards that may begin again without data, if they have no copy
-        #[arg(long, value_delimiter = ',', value_name = "SHARD,…")]
-        empty: Vec<String>,
-        /// Do not ask
-        #[arg(short, long)]
-        yes: bool,
-    },
+    Apply(RescueFlags),
+
+    /// Let the standby go on without the main region, whose hosts are refused for good
+    #[command(after_help = "Example:\n  z4t rescue takeover --dry-run")]
+    Takeover(RescueFlags),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RescueFlags {
+    /// The hosts whose data is gone for good; a takeover adds those of the main region
+    #[arg(long, value_delimiter = ',', value_name = "HOST,…")]
+    pub(crate) lost: Vec<String>,
+    /// Shards that may begin again without data, if they have no copy
+    #[arg(long, value_delimiter = ',', value_name = "SHARD,…")]
+    pub(crate) empty: Vec<String>,
+    /// Go on if lost hosts cannot be checked; you have made sure that they stay off
+    #[arg(long)]
+    pub(crate) assume_stopped: bool,
+    #[command(flatten)]
+    pub(crate) consent: crate::ask::Consent,
+}
+
+fn parse_life(text: &str) -> Result<Life, &'static str> {
+    Life::at_end_of(text).ok_or("a life has 16 hexadecimal digits; `z4t backup list PLACE` shows them")
 }

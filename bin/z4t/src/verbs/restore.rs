@@ -1,170 +1,244 @@
-//! `restore FROM`, `restore --release` and `kv import FILE`. The whole source is checked before the cluster is touched.
+//! `restore FROM`, `restore --release` and `kv import FILE` (ADR-0041).
+//!
+//! The whole source is checked and counted before the cluster is touched. This file chooses the backup; `cluster.rs`,
+//! `shard.rs` and `restore_queue.rs` each fill something with it.
+
+mod cluster;
+mod shard;
+mod upload;
+mod users;
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde_json::json;
-use z4_backup::{Backup, EtcdSnapshot, SavedQueue, pieces};
-use z4_client::Client;
-use z4_proto::v1::{BeginRestoreRequest, FinishRestoreRequest, ReleaseRestoreRequest, WriteRestoreRequest};
-use z4_types::QueueName;
+use z4_backup::{Backup, Contents, EtcdSnapshot, Key, pieces};
+use z4_proto::v1::{BeginRestoreRequest, PlanRestoreRequest, ReleaseRestoreRequest};
+use z4_registry::Registry;
+use z4_types::{Kind, Millis};
 
-use super::backup::{self, meter};
-use super::task_export::Importer;
+use super::backup;
+use super::queue_list::Queues;
 use crate::args::Restore;
+use crate::ask::{Consent, Preview};
 use crate::failure::Failure;
-use crate::output::{self, things};
+use crate::output::{self, Text, things};
 use crate::session::Session;
 use crate::time::format_time;
+use upload::Upload;
 
-/// Hosts install at least so many bytes during one call of `FinishRestore`.
-const INSTALLED_BYTES_MIN: usize = 256 << 20;
-
-pub(super) async fn run(
-    z4: &Session,
-    Restore { from, queue, shard: only, key, .. }: Restore,
-) -> Result<(), Failure> {
-    let Some(from) = from else {
-        let was_held = z4.client.release_restore(ReleaseRestoreRequest {}).await?.was_held;
-        return say(
-            z4,
-            &json!({ "released": was_held }),
-            if was_held { "deliveries and schedules go on" } else { "nothing was held" },
-        );
-    };
-    let mut backup = backup::open(&from, &key).await?;
-    if let Some(queue) = queue {
-        return restore_queue(z4, &backup, &queue).await;
-    }
-    if let Some(only) = &only {
-        let names = Vec::from_iter(backup.manifest.shards.iter().map(|shard| shard.name.as_str())).join(", ");
-        backup.manifest.shards.retain(|shard| shard.name == *only);
-        if backup.manifest.shards.is_empty() {
-            return Err(Failure::NotFound(format!("the backup has no shard {only}, only {names:.200}")));
-        }
-    }
-    backup::verify(&backup).await?;
-    let request = BeginRestoreRequest {
-        registry: backup.read(&backup.manifest.registry).await?,
-        shard: only.clone().unwrap_or_default(),
-    };
-    let (mut upload, mut progress) =
-        (Upload::begin(z4, request).await?, meter("restored", backup.manifest.bytes()));
-    for shard in &backup.manifest.shards {
-        for part in &shard.parts {
-            for rows in pieces(backup.read(part).await?)? {
-                upload.write(&shard.name, rows).await?;
-            }
-            progress(part.bytes);
-        }
-        upload.write(&shard.name, Bytes::new()).await?;
-    }
-    drop(progress);
-    upload.finish(false).await?;
-    let at = format_time(backup.manifest.at);
-    say(
-        z4,
-        &json!({ "backup": backup.place.to_string(), "at": at }),
-        &format!("restored the state of {at}"),
-    )?;
-    if only.is_none() {
-        output::talk(format_args!(
-            "deliveries and schedules are held; when you are ready: z4t restore --release"
-        ));
-    }
-    Ok(())
+/// The backup that is restored.
+struct Source {
+    backup: Backup,
+    registry: Registry,
+    key: Option<Key>,
 }
 
-pub(super) async fn import_keys(z4: &Session, file: &str) -> Result<(), Failure> {
+/// The cluster that is filled.
+struct Target {
+    /// Unknown if the host runs 0.1.0, or if the user is not an admin.
+    registry: Registry,
+    founded_at: Millis,
+    used_shards: Vec<String>,
+}
+
+pub(super) async fn run(z4: &Session, options: Restore) -> Result<(), Failure> {
+    let Some(from) = &options.from else { return release(z4, &options).await };
+    let key = backup::read_key(&options.key)?;
+    let backup = backup::find(from, key.as_ref(), options.life).await?;
+    let source = Source { registry: backup.registry().await?, backup, key };
+
+    let life = source.registry.life();
+    let shown_life = life.map_or("unknown".into(), |life| life.to_string());
+    let place = &source.backup.place;
+    if options.life.is_some() && options.life != life {
+        return Err(Failure::Conflict(format!("{place} is of life {shown_life}; check --life")));
+    }
+
+    let is_whole = options.queue.is_none() && options.shard.is_none();
+    let target = Target::read(z4, is_whole).await?;
+    let mut preview = Preview::of(z4).await?;
+    let at = source.backup.manifest.at;
+    preview.line("backup", place.to_string());
+    preview.line(
+        "made",
+        format!("{}, by life {shown_life} of {}", z4.clock().await.both(at), source.registry.name),
+    );
+    preview.fact("backup", place.to_string());
+    preview.fact("backup_life", shown_life.clone());
+    preview.fact("at", format_time(at));
+
+    // A part of another cluster is nearly always a mistake in the address or in the path.
+    let is_related =
+        life.is_some_and(|life| z4.client.life() == Some(life) || target.registry.descends_from(life));
+    if !is_whole && !is_related && options.life.is_none() {
+        return Err(Failure::Conflict(format!(
+            "{place} was made by another cluster; check the address and the backup. If you mean it, add --life {shown_life}"
+        )));
+    }
+
+    match (&options.queue, &options.shard) {
+        (Some(queue), _) => {
+            super::restore_queue::run(z4, &source.backup, queue, preview, options.consent).await
+        }
+        (_, Some(name)) => shard::run(z4, source, &target, name, preview, &options).await,
+        _ => cluster::run(z4, source, &target, preview, &options).await,
+    }
+}
+
+async fn release(z4: &Session, options: &Restore) -> Result<(), Failure> {
+    let mut preview = Preview::of(z4).await?;
+    preview.needs_yes = false;
+    // An operator need not have the right to read queues.
+    if let Ok(queues) = Queues::all(z4).await {
+        let due = queues.list.iter().filter_map(|queue| queue.stats).map(|stats| stats.due).sum();
+        preview.line("due", format!("{}; some may have run since the backup", things(due, "task")));
+        preview.fact("due", due);
+    }
+    let fate = if options.empty {
+        "stay refused, unless it was restored here"
+    } else {
+        "go on with this one, for good"
+    };
+    preview.line("clients", format!("those of the earlier cluster {fate}"));
+    if !preview.agreed(z4, options.consent, "Let deliveries and schedules go on?")? {
+        return Ok(());
+    }
+
+    let was_held =
+        z4.patient_client()?.release_restore(ReleaseRestoreRequest { empty: options.empty }).await?.was_held;
+    let text = match was_held {
+        true => "deliveries and schedules go on",
+        false if options.empty => "this cluster goes on without a restore",
+        false => "nothing was held",
+    };
+    say(z4, &json!({ "released": was_held }), text)
+}
+
+pub(super) async fn import_keys(z4: &Session, file: &str, consent: Consent) -> Result<(), Failure> {
     let bytes =
         std::fs::read(file).map_err(|error| Failure::Failed(format!("cannot read {file}: {error}")))?;
     let EtcdSnapshot { revision, keys, leases, rows } =
         EtcdSnapshot::read(&bytes.into(), z4.clock().await.now())?;
+    if keys == 0 {
+        return Err(Failure::NotFound(format!(
+            "{file} has no keys, so nothing was imported; check the snapshot"
+        )));
+    }
+    let coming = format!(
+        "{} and {} at revision {revision}",
+        things(keys as u64, "key"),
+        things(leases as u64, "lease")
+    );
+
+    let mut preview = Preview::of(z4).await?;
+    preview.needs_yes = false;
+    preview.line("comes", coming.clone());
+    preview.line("goes", "nothing: a store that is in use refuses the import");
+    preview.fact("keys", keys);
+    if !preview.agreed(z4, consent, "Import them?")? {
+        return Ok(());
+    }
+
     let mut upload =
-        Upload::begin(z4, BeginRestoreRequest { registry: Bytes::new(), shard: "kv".into() }).await?;
+        Upload::begin(z4, BeginRestoreRequest { shard: "kv".into(), ..Default::default() }).await?;
     for rows in pieces(rows)?.into_iter().chain([Bytes::new()]) {
         upload.write("kv", rows).await?;
     }
     upload.finish(true).await?;
-    let text = format!(
-        "imported {} and {} at revision {revision}",
-        things(keys as u64, "key"),
-        things(leases as u64, "lease")
-    );
-    say(z4, &json!({ "keys": keys, "leases": leases, "revision": revision }), &text)
+    say(z4, &json!({ "keys": keys, "leases": leases, "revision": revision }), &format!("imported {coming}"))
 }
 
-async fn restore_queue(z4: &Session, backup: &Backup, queue: &str) -> Result<(), Failure> {
-    let name = QueueName::new(queue).map_err(|why| Failure::Usage(why.to_string()))?;
-    let saved = SavedQueue::find(backup, name, meter("searched", backup.manifest.bytes())).await?;
-    let mut saved =
-        saved.ok_or_else(|| Failure::NotFound(format!("{} has no tasks of queue {queue}", backup.place)))?;
-    if let Err(error) = z4.client.create_queue(queue, Default::default()).await
-        && error.kind() != z4_types::Kind::AlreadyExists
-    {
-        return Err(error.into());
+impl Target {
+    async fn read(z4: &Session, find_data: bool) -> Result<Self, Failure> {
+        let plan = match z4.patient_client()?.plan_restore(PlanRestoreRequest { find_data }).await {
+            Ok(plan) => plan,
+            // The host itself then refuses to replace a cluster with data.
+            Err(error) if matches!(error.kind(), Kind::Unsupported | Kind::Denied) => {
+                return Ok(Self {
+                    registry: Registry::unknown(),
+                    founded_at: Millis(0),
+                    used_shards: Vec::new(),
+                });
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let registry = Registry::decode(&plan.registry)
+            .map_err(|why| Failure::Failed(format!("{why}; use the z4t of the cluster's release")))?;
+        Ok(Self { registry, founded_at: Millis(plan.founded_at_ms), used_shards: plan.used_shards })
     }
-    // Some of the tasks may have run since the backup.
-    z4.client.pause_queue(queue, "restored from a backup", &super::author(None)).await?;
-    output::talk(format_args!("{queue} is paused; when you are ready: z4t queue resume {queue}"));
-    let mut importer = Importer::new(z4, None)?;
-    while let Some(lines) = saved.next_lines()? {
-        for line in lines {
-            importer.add(line).await?;
+}
+
+impl Source {
+    /// Adds what comes to the preview. Refuses if that is nothing, unless the operator `accepts_empty`.
+    fn announce(
+        &self,
+        contents: &Contents,
+        accepts_empty: bool,
+        preview: &mut Preview,
+    ) -> Result<(), Failure> {
+        if contents.is_empty() && !accepts_empty {
+            let place = &self.backup.place;
+            return Err(Failure::NotFound(format!(
+                "{place} has no data to restore, so nothing was changed; choose another one from `z4t backup list {}`, \
+                 or add --empty",
+                place.parent()
+            )));
         }
+        preview.line("comes", Text::good(described(contents)));
+        preview.fact("tasks", contents.tasks());
+        preview.fact("queues", json!(contents.queues));
+        preview.fact("keys", contents.keys);
+        Ok(())
     }
-    importer.finish(z4).await
+
+    /// Checks that the queues have arrived, and prints the result.
+    async fn report(&self, z4: &Session, contents: &Contents) -> Result<(), Failure> {
+        if !contents.queues.is_empty() {
+            // The list leaves out shards that are in an election, so we ask again for what it lacks.
+            let listed = tasks_by_queue(&Queues::all(z4).await.unwrap_or_default());
+            let client = z4.patient_client()?;
+            for queue in contents.queues.keys().filter(|queue| !listed.contains_key(*queue)) {
+                client.get_queue(queue).await.map_err(|error| {
+                    Failure::Failed(format!(
+                        "the rows are restored, but queue {queue} cannot be read: {error}"
+                    ))
+                })?;
+            }
+        }
+
+        let at = format_time(self.backup.manifest.at);
+        let facts = json!({
+            "backup": self.backup.place.to_string(), "at": at, "tasks": contents.tasks(), "keys": contents.keys,
+        });
+        say(z4, &facts, &format!("restored the state of {at}: {}", described(contents)))
+    }
+}
+
+/// Counts as [`Contents::queues`] does.
+fn tasks_by_queue(queues: &Queues) -> BTreeMap<String, u64> {
+    let counted = queues.list.iter().map(|queue| {
+        let stats = queue.stats.unwrap_or_default();
+        let ended = stats.acked_total + stats.expired_total + stats.cancelled_total;
+        (queue.queue.clone(), stats.created_total.saturating_sub(ended))
+    });
+    counted.collect()
+}
+
+fn described(contents: &Contents) -> String {
+    let mut parts = Vec::new();
+    parts.extend((!contents.queues.is_empty()).then(|| described_queues(&contents.queues)));
+    parts.extend((contents.keys > 0).then(|| things(contents.keys, "key")));
+    parts.extend(
+        (contents.machine_rows > 0).then(|| things(contents.machine_rows, "row") + " of state machines"),
+    );
+    if parts.is_empty() { "no data".into() } else { parts.join(", ") }
+}
+
+fn described_queues(queues: &BTreeMap<String, u64>) -> String {
+    format!("{} in {}", things(queues.values().sum(), "task"), things(queues.len() as u64, "queue"))
 }
 
 fn say(z4: &Session, json: &serde_json::Value, text: &str) -> Result<(), Failure> {
     if z4.is_json() { output::json(json) } else { output::line(text) }
-}
-
-/// Rows on their way into a cluster.
-struct Upload {
-    client: Client,
-    restore: u64,
-    /// The shards that are complete.
-    shards: Vec<String>,
-    /// The number of the next part of the current shard.
-    part: u32,
-    bytes: usize,
-}
-
-impl Upload {
-    async fn begin(z4: &Session, request: BeginRestoreRequest) -> Result<Self, Failure> {
-        let client = z4.patient_client()?;
-        Ok(Self {
-            restore: client.begin_restore(request).await?.restore,
-            client,
-            shards: Vec::new(),
-            part: 0,
-            bytes: 0,
-        })
-    }
-
-    /// Without rows, this ends the shard.
-    async fn write(&mut self, shard: &str, rows: Bytes) -> Result<(), Failure> {
-        let request =
-            WriteRestoreRequest { restore: self.restore, shard: shard.into(), part: self.part, rows };
-        (self.part, self.bytes) = (self.part + 1, self.bytes + request.rows.len());
-        if request.rows.is_empty() {
-            self.shards.push(shard.into());
-            self.part = 0;
-        }
-        Ok(self.client.write_restore(request).await.map(drop)?)
-    }
-
-    async fn finish(self, keep_revisions: bool) -> Result<(), Failure> {
-        let (request, mut attempts) = (
-            FinishRestoreRequest { restore: self.restore, shards: self.shards, keep_revisions },
-            0..self.bytes / INSTALLED_BYTES_MIN,
-        );
-        loop {
-            match self.client.finish_restore(request.clone()).await {
-                Err(error) if error.kind().is_temporary() && attempts.next().is_some() => {
-                    output::talk(format_args!("the hosts are installing the rows"))
-                }
-                finished => return Ok(finished.map(drop)?),
-            }
-        }
-    }
 }

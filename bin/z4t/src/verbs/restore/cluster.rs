@@ -1,0 +1,272 @@
+//! `restore FROM`: fills a whole cluster, which an application may have begun to use.
+//!
+//! ```text
+//! preview ─> close ─> look again ─> save what is there ─> replace the shards ─> import the saved tasks
+//! ```
+//! The registry knows how far this has come, and where the saved tasks are. So after an interruption, the same command
+//! goes on without losing them.
+
+use serde_json::json;
+use z4_backup::{Backup, Contents, Place, RATE_DEFAULT, SavedQueue};
+use z4_proto::v1::{BeginRestoreRequest, PrepareRestoreRequest};
+use z4_types::{BucketSet, ClusterVersion, QueueName};
+
+use super::upload::Upload;
+use super::{Source, Target, described_queues, tasks_by_queue, users};
+use crate::args::Restore;
+use crate::ask::{Preview, some_of};
+use crate::failure::Failure;
+use crate::output::{self, Mark, Text};
+use crate::session::Session;
+use crate::verbs::backup::{self, meter};
+use crate::verbs::queue_list::Queues;
+use crate::verbs::task_import::Importer;
+
+/// What a restore finds in the cluster.
+#[derive(Debug, PartialEq, Eq)]
+struct Present {
+    has_queues: bool,
+    /// The other shards whose data would be replaced.
+    used_shards: Vec<String>,
+    /// Whether the cluster has only been used since the backup, by an application that did not wait. Then its tasks
+    /// cannot be in the backup too, and we keep them.
+    is_new: bool,
+}
+
+pub(super) async fn run(
+    z4: &Session,
+    mut source: Source,
+    target: &Target,
+    mut preview: Preview,
+    options: &Restore,
+) -> Result<(), Failure> {
+    let state = &target.registry.recovery;
+    let only_lacks_import = !state.carried.is_empty() && !target.registry.is_closed();
+    if only_lacks_import && !options.replace {
+        return resume(z4, &source, &state.carried, options).await;
+    }
+
+    let present = Present::of(&source, target);
+    present.check(options)?;
+    let contents =
+        Contents::read(&source.backup, &BucketSet::ALL, meter("checked", source.backup.manifest.bytes()))
+            .await?;
+    let save_to = options.save_to.clone().unwrap_or_else(|| source.backup.place.parent() + "/before-restore");
+
+    source.announce(&contents, options.empty, &mut preview)?;
+    present.show(z4, &save_to, &mut preview).await?;
+    show_state(&source, target, &mut preview);
+    let warning = users::choose(&mut source, target, options.old_users, &mut preview).await;
+    if !preview.agreed(z4, options.consent, "Restore this backup?")? {
+        return Ok(());
+    }
+
+    // An empty cluster of version 1 cannot be closed, but it can be restored as in 0.1.0.
+    let closes = target.registry.has_version(ClusterVersion::SECOND) || present.has_data();
+    let mut carried = state.carried.clone();
+    if closes && !state.is_restoring {
+        let saved = close_and_save(z4, &source, &save_to, options).await;
+        if saved.is_err() && prepare(z4, false, "").await.is_ok() {
+            output::talk(format_args!("the restore has not begun, and nothing was changed"));
+        }
+        carried = saved?;
+    }
+
+    let request = BeginRestoreRequest {
+        registry: source.registry.encode().into(),
+        replace: true,
+        ..Default::default()
+    };
+    let mut upload = Upload::begin(z4, request).await?;
+    upload.write_all(&source.backup).await?;
+    upload.finish(false).await?;
+    if !carried.is_empty() {
+        carry(z4, &source, &carried).await?;
+    }
+
+    source.report(z4, &contents).await?;
+    if let Some(warning) = warning {
+        output::talk_of("warning", Mark::Warn, format_args!("{warning}; check `z4t user list`"));
+    }
+    tell_of_hold();
+    Ok(())
+}
+
+impl Present {
+    fn of(source: &Source, target: &Target) -> Self {
+        let has_tasks = |name: &String| target.registry.task_shards().any(|shard| shard.name == *name);
+        let is_replaced = |name: &&String| !has_tasks(name) && source.registry.shard_named(name).is_some();
+        let is_later_life =
+            target.registry.life() != source.registry.life() && target.founded_at > source.backup.manifest.at;
+        Self {
+            has_queues: target.used_shards.iter().any(has_tasks),
+            used_shards: target.used_shards.iter().filter(is_replaced).cloned().collect(),
+            is_new: is_later_life && target.registry.may_be_successor(),
+        }
+    }
+
+    fn has_data(&self) -> bool {
+        self.has_queues || !self.used_shards.is_empty()
+    }
+
+    fn check(&self, options: &Restore) -> Result<(), Failure> {
+        let loses_queues = self.has_queues && !self.is_new;
+        if options.replace || !loses_queues && self.used_shards.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::Conflict(
+            "this cluster has data that a restore would replace. Check the address, or bring back one queue with \
+             --queue. To see what would go, add --replace --dry-run"
+                .into(),
+        ))
+    }
+
+    async fn show(&self, z4: &Session, save_to: &str, preview: &mut Preview) -> Result<(), Failure> {
+        preview.needs_yes = self.has_data();
+        if !self.has_data() {
+            preview.line("goes", "no data");
+            return Ok(());
+        }
+
+        if self.has_queues {
+            let listed = Queues::all(z4).await?;
+            if let Some(shard) = listed.shards_without_leader.first() {
+                return Err(Failure::NotServing(format!(
+                    "cannot count the tasks of shard {shard}; try again"
+                )));
+            }
+            let queues = tasks_by_queue(&listed);
+            let text = format!(
+                "{} ({}), and those that still arrive",
+                described_queues(&queues),
+                some_of(queues.keys())
+            );
+            if self.is_new {
+                preview.line("stays", text);
+                preview.line("goes", "their settings and schedules, where the backup has others");
+            } else {
+                preview.line("goes", Text::bad(text));
+            }
+            preview.fact(if self.is_new { "kept_queues" } else { "replaced_queues" }, json!(queues));
+        }
+        if !self.used_shards.is_empty() {
+            preview
+                .line("goes", Text::bad(format!("all data of these shards: {}", some_of(&self.used_shards))));
+            preview.fact("replaced_shards", self.used_shards.clone());
+        }
+        preview.line("first", format!("everything that is here now is saved in {save_to}"));
+        Ok(())
+    }
+}
+
+/// Adds what the registry knows to the preview.
+fn show_state(source: &Source, Target { registry, .. }: &Target, preview: &mut Preview) {
+    let is_replaced = |(pattern, settings): &(&String, &Vec<u8>)| {
+        source.registry.policies.list.get(*pattern) != Some(settings)
+    };
+    let policies =
+        Vec::from_iter(registry.policies.list.iter().filter(is_replaced).map(|(pattern, _)| pattern));
+    if !policies.is_empty() {
+        preview.line("goes", Text::warn(format!("the policies for {}", some_of(policies))));
+    }
+
+    let carried = &registry.recovery.carried;
+    if !carried.is_empty() && !registry.recovery.is_preparing {
+        let fate = if registry.recovery.is_restoring { "stays" } else { "goes" };
+        preview.line(fate, format!("what an interrupted restore has saved in {carried}"));
+    }
+    if !registry.has_version(ClusterVersion::SECOND) {
+        preview
+            .line("clients", Text::warn("must be restarted, because this cluster does not have version 2"));
+    }
+}
+
+/// Returns the backup whose tasks must be imported afterwards, or an empty text.
+async fn close_and_save(
+    z4: &Session,
+    source: &Source,
+    save_to: &str,
+    options: &Restore,
+) -> Result<String, Failure> {
+    prepare(z4, true, "").await?;
+
+    // Clients may have written since the preview, and now they cannot.
+    let present = Present::of(source, &Target::read(z4, true).await?);
+    present.check(options)?;
+    if !present.has_data() {
+        return Ok(String::new());
+    }
+
+    let save =
+        async { backup::create(z4, &Place::open(save_to, true)?, source.key.as_ref(), RATE_DEFAULT).await };
+    let saved = save.await.map_err(|error| {
+        Failure::Failed(format!(
+            "cannot save what the cluster has now: {error}. --save-to chooses another place"
+        ))
+    })?;
+    output::talk(format_args!("what the cluster had is saved in {}", saved.place));
+
+    let carried = if present.is_new && present.has_queues { saved.place.absolute() } else { String::new() };
+    prepare(z4, true, &carried).await.map(|()| carried)
+}
+
+async fn resume(z4: &Session, source: &Source, carried: &str, options: &Restore) -> Result<(), Failure> {
+    let mut preview = Preview::of(z4).await?;
+    preview.needs_yes = false;
+    preview.line("comes", format!("only the tasks in {carried}; an interrupted restore has done the rest"));
+    if preview.agreed(z4, options.consent, "Finish that restore?")? {
+        carry(z4, source, carried).await?;
+        super::say(z4, &json!({ "carried": carried }), "the interrupted restore is complete")?;
+        tell_of_hold();
+    }
+    Ok(())
+}
+
+/// Imports the queues that the cluster had before the restore.
+async fn carry(z4: &Session, source: &Source, carried: &str) -> Result<(), Failure> {
+    let open = async { Backup::open(Place::open(carried, false)?, source.key.as_ref()).await };
+    let saved = open.await.map_err(|error| {
+        Failure::Failed(format!(
+            "cannot read the tasks from before the restore: {error}. Run this where it was begun, or give them up with \
+             --replace"
+        ))
+    })?;
+
+    let contents = Contents::read(&saved, &BucketSet::ALL, drop).await?;
+    let mut importer = Importer::new(z4, None)?;
+    for name in contents.queues.keys().filter_map(|name| QueueName::new(name).ok()) {
+        let Some(mut queue) = SavedQueue::find(&saved, name, drop).await? else { continue };
+        let mut next = Some(queue.setup_lines()?);
+        while let Some(lines) = next {
+            for line in lines {
+                importer.add(line).await?;
+            }
+            next = queue.next_lines()?;
+        }
+    }
+
+    // A task is refused if one of the backup has its key, for example. Trying again would not change that.
+    let refused = importer.flush().await?;
+    prepare(z4, false, "").await?;
+    if refused > 0 {
+        tell_of_hold();
+        return Err(Failure::Failed(format!(
+            "the backup is restored, but not {} from before. Remove the reason above, and run `z4t restore {carried} \
+             --queue QUEUE`",
+            output::things(refused, "task")
+        )));
+    }
+    output::talk(format_args!("kept {} from before the restore", described_queues(&contents.queues)));
+    Ok(())
+}
+
+async fn prepare(z4: &Session, close: bool, carried: &str) -> Result<(), Failure> {
+    z4.patient_client()?.prepare_restore(PrepareRestoreRequest { close, carried: carried.into() }).await?;
+    Ok(())
+}
+
+fn tell_of_hold() {
+    output::talk(format_args!(
+        "deliveries and schedules are held; when you are ready: z4t restore --release"
+    ));
+}
