@@ -36,6 +36,10 @@ backup:
   # A Secret whose key backup.key encrypts the backups.
   keySecret: ""
 
+# A new cluster refuses clients until `z4t restore` has filled it. It has no effect on one that exists, so set it
+# after the first installation, and leave it on.
+awaitRestore: false
+
 monitoring:
   # A Secret with the keys token and ca.pem. If set, there are a ServiceMonitor and alert rules.
   secretName: ""

@@ -41,6 +41,13 @@ const INSTALL: &str = "
     kubectl create secret generic z4 --from-file z4.secret
     kubectl create service clusterip z4-peer --tcp 6356
     helm install z4 chart --set image.pullPolicy=Never,resources.requests.cpu=100m,backup.claim=backups --set 'backup.schedule=@every 30s'";
+/// The pods are ended by force, because the last ones would wait five minutes for a moment at which they can stop.
+const REINSTALL: &str = "
+    helm get values z4 --output yaml > values.yaml
+    helm uninstall z4
+    kubectl delete pods --all --grace-period 1
+    kubectl delete $(kubectl get pvc --output name | grep data-z4)
+    helm install z4 chart --values values.yaml --set replicas=3";
 const PYTHON: &str = "import time, z4
 client = z4.Client()
 while True:
@@ -118,6 +125,28 @@ pub(super) async fn run(programs: &Path) -> Result<()> {
     let restarts = shell("kubectl get pods --output 'jsonpath={..restartCount}'").await?;
     ensure!(restarts.split(' ').all(|count| count == "0"), "pods have crashed: {restarts}");
     say!("{}", shell("kubectl exec z4-0 -- /z4t backup verify /backups").await?);
+
+    // From here on, pushes fail. The worker is never restarted.
+    let mut worker = Process::new(tools::z4t(programs, ("Z4_URL", url))(), folder.join("worker.log"));
+    worker.command.args(["consume", "survivor"]);
+    worker.start()?;
+    shell("z4t task push kept x --repeat 4000 >/dev/null; kubectl exec z4-0 -- /z4t backup create /backups")
+        .await?;
+    for (awaits, warning) in [(false, "backups of an earlier life"), (true, "waits for `z4t restore")] {
+        let life = shell("z4t info | grep -w life | grep -o -E '[0-9a-f]{16}'").await?;
+        step(("a second installation", &format!("{REINSTALL} --set awaitRestore={awaits}"), 3)).await?;
+        WAIT.until(warning, async || shell("z4t status").await.map(|status| status.contains(warning)))
+            .await?;
+
+        say!("{}", shell(&format!("kubectl exec z4-0 -- /z4t restore /backups 2>&1 --life {life}")).await?);
+        shell("z4t restore --release; test $(z4t task export kept | wc -l) = 4000").await?;
+        let id = shell("z4t task push survivor x").await?;
+        worker.until(WAIT, "it goes on", async |worker| worker.log().contains(id.trim())).await?;
+        WAIT.until("a new backup", async || {
+            shell("z4t status | grep 'last good backup: 2'").await.map(|_| true)
+        })
+        .await?;
+    }
     Ok(())
 }
 

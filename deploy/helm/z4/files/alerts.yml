@@ -72,12 +72,22 @@ groups:
           guide: docs/guide/monitoring.md#z4shardsdegraded
 
       - alert: Z4BackupOverdue
-        expr: time() - max by (job) (z4_last_backup_timestamp_seconds > 0) > 26 * 3600
+        expr: time() - max by (job) (z4_last_backup_timestamp_seconds > 0) > 26 * 3600 or max by (job) (z4_backups_failing) > 0
+        for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "The last backup is {{ $value | humanizeDuration }} old."
+          summary: "Scheduled backups fail, or the last backup is too old."
           guide: docs/guide/monitoring.md#z4backupoverdue
+
+      - alert: Z4StandbyBehind
+        expr: min by (job, standby) (z4_standby_lag_seconds) > 15
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Standby host {{ $labels.standby }} is {{ $value | humanizeDuration }} behind."
+          guide: docs/guide/monitoring.md#z4standbybehind
 
       - alert: Z4HostDown
         expr: up{job=~"z4.*"} == 0

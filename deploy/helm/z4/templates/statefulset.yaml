@@ -72,6 +72,7 @@ spec:
               "Z4_CLUSTER_SECRET_FILE" "/secret/z4.secret"
               "Z4_SECRET_FILE" "/secret/z4.secret"
               "Z4_REJOIN" "true"
+              "Z4_AWAIT_RESTORE" (ternary "" "true" (empty .Values.awaitRestore))
               "Z4_STOP_DELAY_SECONDS" "5"
               "Z4_BACKUP_TO" (ternary $backup.to "/backups" (empty $backup.claim))
               "Z4_BACKUP_SCHEDULE" $backup.schedule
