@@ -27,7 +27,7 @@ pub(crate) async fn backup(programs: &Path, is_long: bool) -> Result<()> {
         .args(["server", "s3", "--address", &port.address()]);
     let mut minio = Process::new(command, folder.path().join("minio.log"));
     minio.start()?;
-    let mut variables = vec![
+    let variables = [
         ("AWS_ENDPOINT", format!("http://{}", port.address())),
         ("AWS_ACCESS_KEY_ID", "minioadmin".into()),
         ("AWS_SECRET_ACCESS_KEY", "minioadmin".into()),
@@ -100,22 +100,7 @@ pub(crate) async fn backup(programs: &Path, is_long: bool) -> Result<()> {
         say!("restored into {hosts} in {took:.1?}: all fields of {} tasks are equal", expected.0);
     }
 
-    variables.extend([
-        ("Z4_BACKUP_TO", "s3://bucket/timed".into()),
-        ("Z4_BACKUP_SCHEDULE", "@every 1s".into()),
-        ("Z4_BACKUP_KEEP", "2".into()),
-    ]);
-    let cluster = Cluster::start(programs, 1, &variables).await?;
-    let oldest = cluster.says("backup list s3://bucket/timed -o json", "\"complete").await?;
-    let is_gone = async || {
-        anyhow::Ok(
-            !cluster
-                .z4t("backup list s3://bucket/timed -o json")
-                .await?
-                .contains(oldest.lines().next().unwrap_or_default()),
-        )
-    };
-    WAIT.until("scheduled backups replace each other", is_gone).await
+    super::lives::all_disks_lost(programs, "s3://bucket/timed", &variables).await
 }
 
 /// Returns the number of exported tasks, and their hash.
