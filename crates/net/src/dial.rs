@@ -16,12 +16,27 @@ const ADDRESSES_MAX: usize = 8;
 ///
 /// # Errors
 /// If the name has no address, or none of its addresses accepts in time.
-#[expect(clippy::disallowed_methods, reason = "the one place that connects")]
 pub async fn dial(address: &str, timeout: Duration) -> Result<Stream, Error> {
-    let found = within(timeout, lookup_host(address)).await.map_err(Error::Unresolved)?;
-    let targets: Vec<SocketAddr> = found.take(ADDRESSES_MAX).collect();
+    let targets = within(timeout, resolve(address)).await.map_err(Error::Unresolved)?;
+    connect(&targets, timeout).await
+}
+
+/// Returns the IP addresses of `address` (host:port). This has no time limit.
+///
+/// # Errors
+/// If the name has no address, or DNS fails.
+pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
+    Ok(lookup_host(address).await?.take(ADDRESSES_MAX).collect())
+}
+
+/// Connects to the first of `targets` that accepts.
+///
+/// # Errors
+/// If none does within `timeout`.
+#[expect(clippy::disallowed_methods, reason = "the one place that connects")]
+pub async fn connect(targets: &[SocketAddr], timeout: Duration) -> Result<Stream, Error> {
     let mut last = io::Error::from(ErrorKind::NotFound);
-    for target in &targets {
+    for target in targets {
         // Each address gets its share of the time, so that one which never answers leaves some for the next.
         match within(timeout / targets.len() as u32, TcpStream::connect(target)).await {
             Ok(socket) => return Ok(Stream::new(socket, *target)),

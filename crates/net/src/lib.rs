@@ -35,7 +35,7 @@ mod verifier;
 
 pub use certificate::CaHash;
 pub use client::ClientTls;
-pub use dial::{dial, machine};
+pub use dial::{connect, dial, machine, resolve};
 pub use error::{Error, Invalid};
 pub use listener::Listener;
 pub use material::{Files, TlsConfig};

@@ -17,7 +17,7 @@ use rustls::pki_types::UnixTime;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::certificate::{CaHash, Certificate, pem};
-use crate::dial::{dial, within};
+use crate::dial::{connect, within};
 use crate::error::{Error, Invalid, explain};
 use crate::material::{Contents, Material, TlsConfig};
 use crate::stream::{Proof, Stream, TrustCheck};
@@ -196,16 +196,22 @@ impl Tls {
         ))
     }
 
-    /// Connects to the peer port at `address`. Connecting may take as long as `timeout`, and so may the handshake.
+    /// Secures `socket`, a new connection to the peer port at `address`.
     ///
     /// # Errors
-    /// As [`dial`]. `Untrusted` if the other side is not a host of this cluster.
-    pub async fn dial_host(&self, address: &str, timeout: Duration) -> Result<Stream, Error> {
-        let handshake = dial(address, timeout).await?.connect(Arc::clone(&self.material().to_hosts), address);
+    /// As [`connect`]. `Untrusted` if the other side is not a host of this cluster.
+    pub async fn secure_to_host(
+        &self,
+        socket: Stream,
+        address: &str,
+        timeout: Duration,
+    ) -> Result<Stream, Error> {
+        let target = socket.remote().address;
+        let handshake = socket.connect(Arc::clone(&self.material().to_hosts), address);
         let stream = match within(timeout, handshake).await {
             Ok(stream) => stream,
             Err(error) if error.kind() != ErrorKind::TimedOut && self.0.allows_plain_hosts.load(Relaxed) => {
-                dial(address, timeout).await?
+                connect(&[target], timeout).await?
             }
             Err(error) if matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) => {
                 let what = "it has closed the connection during the TLS handshake; check that it has the cluster secret";

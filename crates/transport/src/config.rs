@@ -11,6 +11,7 @@ use z4_types::limits::FRAME_BYTES_MAX;
 
 use crate::error::Error;
 use crate::hello::{Identity, Lane, NAME_BYTES_MAX};
+use crate::resolver::Resolver;
 
 /// The settings of the connections between hosts.
 #[derive(Clone)]
@@ -31,6 +32,8 @@ pub struct Config {
     pub clock: Arc<dyn Clock>,
     /// If set, hosts prove themselves to each other, and connections are encrypted.
     pub tls: Option<Tls>,
+    /// Remembers the IP addresses of other hosts.
+    pub resolver: Resolver,
 }
 
 /// Time limits and intervals.
@@ -153,6 +156,7 @@ impl Config {
             sizes: Sizes::default(),
             clock: Arc::new(RealClock::new()),
             tls: None,
+            resolver: Resolver::default(),
         }
     }
 

@@ -159,9 +159,9 @@ pub(crate) async fn connect(
     vet: impl FnOnce(&Identity) -> Result<(), Refusal>,
 ) -> Result<(Stream, Identity), Error> {
     let timing = &config.timing;
-    let dialled = match &config.tls {
-        Some(tls) => tls.dial_host(address, timing.connect).await,
-        None => z4_net::dial(address, timing.connect).await,
+    let dialled = match (config.resolver.dial(address, timing.connect).await, &config.tls) {
+        (Ok(socket), Some(tls)) => tls.secure_to_host(socket, address, timing.connect).await,
+        (plain, _) => plain,
     };
     let socket = dialled.map_err(|error| match error {
         z4_net::Error::Untrusted(why) => Error::Untrusted(why),

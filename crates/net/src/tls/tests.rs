@@ -71,7 +71,7 @@ async fn peers(a: &Tls, b: &Tls) -> Ends {
     connect(
         "127.0.0.1",
         async |stream| a.accept_host(stream).await,
-        async |at| b.dial_host(at, TIMEOUT).await,
+        async |at| b.secure_to_host(crate::dial(at, TIMEOUT).await?, at, TIMEOUT).await,
     )
     .await
 }
