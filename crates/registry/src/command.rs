@@ -60,6 +60,15 @@ pub enum Command {
         /// The instance id of the host's data directory. None if an operator adds the host before it has started.
         instance: Option<u64>,
     },
+    /// As [`Command::AddHost`], but the host joins the standby. Since cluster version 2.
+    AddStandby {
+        /// The name of the host.
+        host: HostId,
+        /// The address of its peer port, as host:port.
+        address: String,
+        /// The instance id of its data directory.
+        instance: u64,
+    },
     /// Removes a host from the cluster for good. Its replicas move to other hosts.
     RemoveHost {
         /// The host to remove.
@@ -282,6 +291,7 @@ impl Command {
                 registry.announce(host, *instance, address, doors, tags, (kinds, *secured))
             }
             Self::AddHost { host, address, instance } => registry.add_host(host, address, *instance),
+            Self::AddStandby { host, address, instance } => registry.add_standby(host, address, *instance),
             Self::RemoveHost { host } => registry.remove_host(host),
             Self::ReplaceHost { host, instance, address } => registry.replace_host(host, *instance, address),
             Self::SetReplication { replication } => registry.set_replication(*replication),

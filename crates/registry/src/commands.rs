@@ -18,6 +18,7 @@ mod reports;
 mod set_address;
 mod set_policy;
 mod set_replication;
+mod standby;
 mod tag_host;
 mod undrain_host;
 mod update_shard;

@@ -16,6 +16,9 @@ use crate::placement::Tags;
 /// The name in [`Host::doors`] of the address at which clients reach all APIs, if that is not where other hosts do.
 pub const FOR_CLIENTS: &str = "clients";
 
+/// The word for [`HostStatus::Standby`]. No event has it, because a host never changes to that status.
+pub(crate) const STANDBY: &str = "standby";
+
 /// A server of the cluster, or what is remembered of a removed one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Host {
@@ -61,6 +64,8 @@ pub enum HostStatus {
     /// A member that has joined as a learner, in etcd's sense, and has not been promoted yet. It has non-voting
     /// replicas of the registry and of the key-value store, and no others.
     Learner,
+    /// A member in another region, which has a non-voting replica of every shard. Since cluster version 2.
+    Standby,
     /// The host is no longer a member. The registry keeps its name for ever, so that the host is told that it was
     /// removed.
     Removed,
@@ -132,6 +137,12 @@ impl Host {
     #[must_use]
     pub fn is_member(&self) -> bool {
         self.status != HostStatus::Removed
+    }
+
+    /// Returns whether the host belongs to the standby.
+    #[must_use]
+    pub fn is_standby(&self) -> bool {
+        self.status == HostStatus::Standby
     }
 
     /// Returns whether new replicas can be placed on the host.

@@ -45,7 +45,12 @@ impl Registry {
     /// members. It may still lack replicas for which there is no host: see [`Registry::problems`].
     #[must_use]
     pub fn is_placed(&self, shard: &Shard) -> bool {
-        shard.is_settled() && Choice::new(self, shard).target().is_none()
+        // Nobody should have to wait for a standby whose link is cut.
+        let is_cut_off = |host: &Host| host.is_standby() && !host.is_up();
+        let is_done = |replica: &Replica| {
+            replica.observed == Some(replica.role) || self.host(&replica.host).is_some_and(is_cut_off)
+        };
+        shard.replicas.iter().all(is_done) && Choice::new(self, shard).target().is_none()
     }
 
     /// Returns how many shards are copying their data to a new replica.
@@ -54,10 +59,10 @@ impl Registry {
         self.shards.unsettled().filter(|shard| self.is_copying(shard)).count()
     }
 
-    /// Returns whether more than half of the members are missing or lost.
+    /// Returns whether more than half of the members are missing or lost. The standby does not count.
     #[must_use]
     pub fn is_majority_missing(&self) -> bool {
-        2 * self.members().filter(|host| !host.is_up()).count() > self.members().count()
+        2 * self.main_hosts().filter(|host| !host.is_up()).count() > self.main_hosts().count()
     }
 
     /// Places replicas after a command. `before` is the registry without that command.

@@ -271,6 +271,7 @@ impl fmt::Display for HostStatus {
         f.write_str(match self {
             Self::Active => "active",
             Self::Draining => "draining",
+            Self::Standby => crate::host::STANDBY,
             Self::Learner => "learner",
             Self::Removed => "removed",
         })

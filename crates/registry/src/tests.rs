@@ -10,6 +10,7 @@ mod placement;
 mod recorded;
 mod released;
 mod script;
+mod standby;
 
 use std::collections::BTreeMap;
 

@@ -9,7 +9,12 @@ use crate::registry::Registry;
 
 impl Registry {
     pub(crate) fn drain_host(&mut self, host: &HostId) -> Result<(), Refusal> {
-        self.member_mut(host)?;
+        // The `undrain` that follows would give it votes.
+        if self.member_mut(host)?.is_standby() {
+            return Err(Refusal::Invalid(format!(
+                "host {host} belongs to the standby, so it needs no draining; just stop it, or remove it"
+            )));
+        }
         self.require_another_active(host)?;
         self.member_mut(host)?.status = HostStatus::Draining;
         self.require_other_places(host)?;

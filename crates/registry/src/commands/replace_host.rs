@@ -101,7 +101,9 @@ impl Registry {
     fn can_do_without(&self, host: &HostId) -> bool {
         self.shards.iter().filter(|shard| shard.on(host).is_some()).all(|shard| {
             let is_there = |other: &HostId| self.host(other).is_some_and(|known| known.instance != 0);
-            let leaves = |other: &HostId| self.host(other).is_some_and(|known| !known.is_active());
+            let leaves = |other: &HostId| {
+                self.host(other).is_some_and(|known| !known.is_active() && !known.is_standby())
+            };
             let counts =
                 || shard.replicas.iter().filter(|each| each.role != Role::Learner || leaves(&each.host));
             let there = counts().filter(|each| each.host != *host && is_there(&each.host)).count();

@@ -83,6 +83,9 @@ impl Registry {
         let shard = self.require_shard(id)?;
         self.host(host).ok_or_else(|| Refusal::NotFound(host.clone()))?;
         match shard.on(host) {
+            Some(_) if self.is_standby(host) => Err(Refusal::Invalid(format!(
+                "host {host} belongs to the standby, which has a learner of every shard; promote or remove the host"
+            ))),
             Some(replica) if replica.is_wanted() => Ok((shard.clone(), replica.clone())),
             _ => Err(Refusal::NoReplica { host: host.clone(), shard: id }),
         }
@@ -146,7 +149,7 @@ impl Registry {
                 let first =
                     |verb| Refusal::Invalid(format!("{why}; run `z4t host {verb} {}` first", host.id));
                 return Err(match host.status {
-                    HostStatus::Learner => first("promote"),
+                    HostStatus::Learner | HostStatus::Standby => first("promote"),
                     HostStatus::Draining => first("undrain"),
                     _ => Refusal::Unplaceable { name, why },
                 });

@@ -196,6 +196,7 @@ impl<'a> Choice<'a> {
                 self.rules.pinned.get(&host.id) == Some(&Role::Learner) || self.covers(host)
             }
             HostStatus::Learner => self.shard.is_kv(),
+            HostStatus::Standby => true,
             HostStatus::Draining | HostStatus::Removed => false,
         };
         let can_begin = host.is_up() && self.shard.on(&host.id).is_none();

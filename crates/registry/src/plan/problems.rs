@@ -43,6 +43,9 @@ impl Registry {
         if !self.has_task_shard(shard.id) || self.buckets.progress(shard.id).is_done() {
             return None;
         }
+        if let Some(host) = self.standby_hosts().find(|host| !host.is_up()) {
+            return Some(format!("buckets cannot move until standby host {} is back or removed", host.id));
+        }
         let running = self.buckets.current_move().map(|running| [running.from, running.to]);
         let own = self.buckets.ways().filter(|way| way.contains(&shard.id));
         let mut needed = running.into_iter().chain(own).flatten().filter_map(|id| self.shard(id));
@@ -65,7 +68,8 @@ impl Registry {
             }));
         }
         let kinds: BTreeSet<_> = self.shards.iter().map(|shard| shard.kind).collect();
-        for host in self.members() {
+        warnings.extend(self.standby_warnings());
+        for host in self.main_hosts() {
             warnings.extend((!host.is_up()).then(|| self.liveness_text(host)));
             for kind in kinds.iter().filter(|kind| host.announced && !host.runs(**kind)) {
                 let lack = Obstacle::LacksKind(*kind);
